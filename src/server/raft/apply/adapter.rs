@@ -14,16 +14,13 @@ use wharf_storage::snapshots::Snapshot as SnapshotFile;
 
 use super::applier::Applier;
 use super::state::State;
-use super::yielding::{self, Outlook};
-use crate::raft::fatal::Fatal;
-use crate::raft::store::log_store::LogStore;
+use super::yielding::{self, NodeLoad};
+use crate::raft::common::{Fatal, TypeConfig};
+use crate::raft::store::LogStore;
 use crate::raft::store::snapshots::{self, Snapshot, SnapshotStore, Written, meta_from_stored, meta_to_stored};
-use crate::raft::types::TypeConfig;
 
-/// openraft's node, with this state machine.
 pub(crate) type Raft = openraft::Raft<TypeConfig, Adapter>;
 
-/// See the module.
 pub struct Adapter {
     applier: Applier,
     store: Arc<SnapshotStore>,
@@ -40,16 +37,14 @@ impl Adapter {
         &self.applier.state
     }
 
-    /// Before an entry with commands.
-    fn outlook(&self, index: u64) -> Outlook {
-        Outlook {
+    fn node_load(&self, index: u64) -> NodeLoad {
+        NodeLoad {
             leads: self.state().effects.term() != 0,
             changes: self.state().last_changes.load(Ordering::Relaxed),
             behind: self.log.log().committed().map_or(0, |committed| committed.index.saturating_sub(index)),
         }
     }
 
-    /// Continues with a machine that was restored from this snapshot.
     fn resume(&mut self, kept: &SnapshotFile, machine: Machine) -> io::Result<()> {
         self.applier.resume(kept, machine)?;
         self.store.set_current(kept);
@@ -70,7 +65,7 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        // These entries have no commands (see `log_store`), so they only say how far to apply.
+        // These entries have no commands (see `store::log_store`), so they only say how far to apply.
         let (mut range, mut responders) = (self.applier.next_index()..0, VecDeque::new());
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
@@ -83,7 +78,12 @@ impl RaftStateMachine<TypeConfig> for Adapter {
             let entry =
                 entry.ok_or_else(|| io::Error::other(format!("the committed entry {index} is not in the log")))?;
             if let EntryPayload::Normal(bytes) = &entry.payload {
-                yielding::give_way(bytes.0.len(), || self.outlook(entry.log_id.index), std::thread::yield_now).await;
+                yielding::yield_before_apply(
+                    bytes.0.len(),
+                    || self.node_load(entry.log_id.index),
+                    std::thread::yield_now,
+                )
+                .await;
                 self.state().cache.admit().await;
             }
             let reply = self.applier.apply(entry).map_err(|fatal| self.state().halt(fatal))?;
@@ -123,10 +123,10 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         self.log.log().append(Vec::new(), Box::new(move |result| drop(done.send(result))))?;
         flushed.await.map_err(io::Error::other)??;
         let received = matches!(snapshot, Snapshot::Received(_));
-        let (knows, payloads) = (self.state().machine_version, self.store.payloads().clone());
+        let (max_version, payloads) = (self.state().machine_version, self.store.payloads().clone());
         let restore = move || -> io::Result<(SnapshotFile, Machine)> {
             let parse = |body: &mut dyn Read| -> io::Result<_> {
-                let restored = snapshots::restore(body, knows, &payloads).map_err(io::Error::other)?;
+                let restored = snapshots::restore(body, max_version, &payloads).map_err(io::Error::other)?;
                 io::copy(body, &mut io::sink()).map(|_| restored)
             };
             // An unusable snapshot must not replace the one that a restart would need.
@@ -155,7 +155,6 @@ impl RaftStateMachine<TypeConfig> for Adapter {
     }
 }
 
-/// Writes a frozen state out.
 pub struct Builder {
     /// Raft cannot continue without this snapshot.
     is_required: bool,
@@ -201,8 +200,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
 #[cfg(test)]
 mod tests {
-    use super::super::state::tests::state;
     use super::*;
+    use crate::raft::apply::state::tests::state;
 
     fn payload_files() -> wharf_storage::payloads::PayloadFiles {
         let disk = Arc::new(wharf_storage::disk::SimDisk::new());
@@ -210,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn the_outlook_tells_who_leads_and_how_much_is_committed_beyond_an_entry() {
+    fn node_load_reports_leadership_and_the_committed_entries_after_an_index() {
         use wharf_storage::disk::SimDisk;
         use wharf_storage::memory::MemoryLog;
         use wharf_storage::snapshots::Snapshots;
@@ -222,9 +221,9 @@ mod tests {
             Arc::new(SnapshotStore::new(files, payload_files(), 1)),
             LogStore::new(log.clone()),
         );
-        let seen = |index| (adapter.outlook(index).leads, adapter.outlook(index).behind);
+        let seen = |index| (adapter.node_load(index).leads, adapter.node_load(index).behind);
         assert_eq!(seen(3), (false, 0));
-        log.save_committed(Some(LogId { term: 1, index: 10 })).expect("noted");
+        log.save_committed(Some(LogId { term: 1, index: 10 })).expect("saved");
         state.effects.set_term(1);
         assert_eq!([3, 10, 11].map(seen), [(true, 7), (true, 0), (true, 0)]);
     }
@@ -239,7 +238,7 @@ mod tests {
     #[tokio::test]
     async fn a_received_snapshot_that_cannot_be_parsed_is_not_published() {
         let mut adapter = adapter_on(&Default::default());
-        let mut file = adapter.store.files().build(Default::default()).expect("begun");
+        let mut file = adapter.store.files().build(Default::default()).expect("created");
         io::Write::write_all(&mut file, b"not a state").expect("written");
         let received = Snapshot::Received(file.complete().expect("complete"));
         assert!(adapter.install_snapshot(&SnapshotMeta::default(), received).await.is_err());
@@ -250,17 +249,17 @@ mod tests {
     async fn a_snapshot_that_does_not_fit_is_deferred_unless_raft_requires_it() {
         let disk = Default::default();
         let mut adapter = adapter_on(&disk);
-        let mut begun = adapter.try_create_snapshot_builder(false).await.expect("it fits");
+        let mut builder = adapter.try_create_snapshot_builder(false).await.expect("it fits");
         disk.fill();
         assert!(adapter.try_create_snapshot_builder(false).await.is_none());
-        assert!(matches!(begun.build_snapshot().await.expect("Raft continues").snapshot, Snapshot::Unwritten));
+        assert!(matches!(builder.build_snapshot().await.expect("Raft continues").snapshot, Snapshot::Unwritten));
         let mut required = adapter.try_create_snapshot_builder(true).await.expect("never deferred");
         assert!(required.build_snapshot().await.is_err());
     }
 
-    /// The same stretch may be other tombstones there.
+    /// In the restored machine, the same stretch may contain different tombstones.
     #[test]
-    fn what_was_written_of_one_machine_does_not_count_for_the_next() {
+    fn a_restored_machine_does_not_reuse_the_parts_of_the_previous_one() {
         use wharf_storage::disk::SimDisk;
         use wharf_storage::snapshots;
         let files = snapshots::Snapshots::open(Arc::new(SimDisk::new()), "/snapshots".as_ref()).expect("opened");

@@ -9,11 +9,9 @@ use wharf_machine::{Machine, Meta};
 use wharf_storage::snapshots::Snapshot as SnapshotFile;
 
 use super::state::State;
-use crate::raft::fatal::Fatal;
+use crate::raft::common::{Fatal, GroupReply, TypeConfig};
 use crate::raft::store::snapshots::meta_from_stored;
-use crate::raft::types::{GroupReply, TypeConfig};
 
-/// See the module.
 pub struct Applier {
     pub(super) state: Arc<State>,
     pub(super) last: Option<LogIdOf<TypeConfig>>,
@@ -21,7 +19,6 @@ pub struct Applier {
 }
 
 impl Applier {
-    /// Before the first entry.
     pub fn new(state: Arc<State>) -> Self {
         Self { state, last: None, membership: StoredMembership::default() }
     }

@@ -1,13 +1,12 @@
-//! The latest changes of packages, as this node applied them: a ring that many read, each at its own
-//! pace, to watch packages or to keep their history.
+//! A ring buffer of the package changes that this node applied most recently. Watchers and the history recorder read it, each at
+//! its own pace.
 //!
-//! Invariants: the ring holds every change from its oldest revision to the state's, each once, in
-//! order; all nodes hold the same ones, so a reader may go on at a revision on any of them. A reader
-//! that the ring has left behind is told so: it never misses anything without knowing. Apply appends
-//! and goes on, whatever readers do; waking them is a task of its own. What is kept is bounded by
-//! number and by bytes.
-//!
-//! Absent on purpose: what readers make of a change, and changes from before the node's snapshot.
+//! Invariants:
+//! - The ring has every change from its oldest revision to the state's revision, once and in order. It is bounded by count and by
+//!   bytes, and has nothing from before the snapshot that the node last restored.
+//! - All nodes record the same changes, so a reader can resume at a revision on any node.
+//! - A reader that falls behind the ring gets [`Compacted`]. It never misses a change silently.
+//! - Apply never waits for readers. A separate task wakes them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,7 +21,6 @@ use wharf_machine::{Change, ChangeList};
 /// The changes of one batch.
 pub type Chunk = Arc<ChangeList>;
 
-/// See the module. Shared by the machine's adapter, which appends, and by readers.
 pub struct Changes {
     ring: Mutex<Ring>,
     appended: Notify,
@@ -34,13 +32,12 @@ struct Ring {
     count: usize,
     bytes: usize,
     bounds: Bounds,
-    /// From this revision on nothing is missing.
+    /// The ring is complete from this revision on.
     oldest: u64,
     /// The state's revision.
     latest: u64,
 }
 
-/// How much is kept.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     pub count: usize,
@@ -53,7 +50,7 @@ impl Default for Bounds {
     }
 }
 
-/// Who is to be woken. Every change up to `routed` has woken whom it concerns.
+/// The registered readers. Wake-ups have been sent for every change up to `routed`.
 #[derive(Default)]
 struct Readers {
     of_queue: BTreeMap<QueueName, Vec<Arc<Signal>>>,
@@ -64,20 +61,19 @@ struct Readers {
 #[derive(Default)]
 struct Signal {
     wake: Notify,
-    /// The last change that concerns the reader.
+    /// An upper bound on the revision of the last change that matched the reader.
     touched: AtomicU64,
-    /// No client waits for what it reads.
+    /// No client is waiting for this reader.
     patient: AtomicBool,
 }
 
-/// The changes wanted are not kept any more.
+/// The requested changes are no longer retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the oldest retained change is at revision {oldest}")]
 pub struct Compacted {
     pub oldest: Revision,
 }
 
-/// As many readers as there may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the limit of {limit} watchers is reached")]
 pub struct Full {
@@ -90,41 +86,41 @@ impl Changes {
         Arc::new(Self { ring: Mutex::new(ring), appended: Notify::new(), readers: Mutex::default() })
     }
 
-    /// Takes the changes of a batch, after which the state is at `revision`. Never waits.
+    /// Appends the changes of a batch that brought the state to `revision`. It never waits for readers.
     pub fn append(&self, mut changes: ChangeList, revision: Revision) {
         if mutant::is(Mutant::SkipChange) {
             changes = changes.iter().take(changes.len().saturating_sub(1)).collect();
         }
-        let told = !changes.is_empty();
+        let has_changes = !changes.is_empty();
         changes.trim();
-        let gone = {
+        let evicted = {
             let mut ring = self.ring.lock();
             ring.latest = revision.0;
-            if told { ring.push(Arc::new(changes)) } else { Vec::new() }
+            if has_changes { ring.push(Arc::new(changes)) } else { Vec::new() }
         };
-        // Freeing them may take long; nobody waits for it.
-        drop(gone);
-        if told {
+        // Freeing can be slow, so it happens outside the lock.
+        drop(evicted);
+        if has_changes {
             self.appended.notify_one();
         }
     }
 
-    /// The state was replaced: what led to it is not known here.
+    /// Empties the ring, because a snapshot has replaced the state.
     pub fn restart(&self, revision: Revision) {
-        let gone = {
+        let evicted = {
             let mut ring = self.ring.lock();
             (ring.oldest, ring.latest) = (revision.0 + 1, revision.0);
             (ring.count, ring.bytes) = (0, 0);
             std::mem::take(&mut ring.kept)
         };
-        drop(gone);
+        drop(evicted);
         self.appended.notify_one();
     }
 
-    /// A reader of one queue's changes, or of all, that begins at `start`; 0: with the next change.
+    /// Creates a reader for one queue, or for all. It starts at revision `start`, or at the next change if that is 0.
     pub fn read(self: &Arc<Self>, queue: Option<QueueName>, start: Revision) -> Result<Reader, Full> {
         let signal = Arc::new(Signal::default());
-        let (place, registered) = {
+        let (position, registered) = {
             let mut readers = self.readers.lock();
             if readers.count() >= limits::MAX_CHANGE_READERS {
                 return Err(Full { limit: limits::MAX_CHANGE_READERS });
@@ -133,7 +129,7 @@ impl Changes {
             (queue, readers.routed)
         };
         let next = if start.0 == 0 { self.latest().0 + 1 } else { start.0 };
-        Ok(Reader { changes: self.clone(), queue: place, signal, registered, next })
+        Ok(Reader { changes: self.clone(), queue: position, signal, registered, next })
     }
 
     /// The state's revision.
@@ -141,7 +137,7 @@ impl Changes {
         Revision(self.ring.lock().latest)
     }
 
-    /// Wakes readers for as long as the node lives.
+    /// The task that wakes readers when their queues change. It runs for the life of the node.
     pub async fn route(self: Arc<Self>) {
         let mut next = 1;
         loop {
@@ -151,7 +147,7 @@ impl Changes {
                 let mut readers = self.readers.lock();
                 match taken {
                     Ok(taken) => readers.wake(&taken),
-                    // The ring went on faster, or begins anew: everybody looks for themselves.
+                    // The ring overtook this task or was restarted, so every reader must check for itself.
                     Err(Compacted { oldest }) => readers.wake_all(oldest.0 - 1),
                 }
                 if readers.routed + 1 == next {
@@ -162,24 +158,21 @@ impl Changes {
         }
     }
 
-    /// Keeps less or more from now on.
     #[cfg(test)]
     pub fn bound(&self, bounds: Bounds) {
         self.ring.lock().bounds = bounds;
     }
 
-    /// Some client waits for what is read here.
     pub fn is_awaited(&self) -> bool {
         let readers = self.readers.lock();
         !readers.of_queue.is_empty() || readers.of_all.iter().any(|signal| !signal.patient.load(Ordering::Relaxed))
     }
 
-    /// Readers at this moment.
     pub fn readers(&self) -> usize {
         self.readers.lock().count()
     }
 
-    /// How much is kept: changes and bytes.
+    /// The number and the total bytes of the retained changes.
     pub fn kept(&self) -> (usize, usize) {
         let ring = self.ring.lock();
         (ring.count, ring.bytes)
@@ -187,47 +180,47 @@ impl Changes {
 }
 
 impl Ring {
-    /// Answers what had to go for it.
+    /// Returns the chunks that were evicted to make space.
     fn push(&mut self, kept: Chunk) -> Vec<Chunk> {
         self.count += kept.len();
         self.bytes += kept.bytes();
         self.kept.push_back(kept);
-        let mut gone = Vec::new();
+        let mut evicted = Vec::new();
         while self.count > self.bounds.count || self.bytes > self.bounds.bytes {
             let Some(first) = self.kept.pop_front() else { break };
             self.count -= first.len();
             self.bytes -= first.bytes();
             self.oldest = last(&first) + 1;
-            gone.push(first);
+            evicted.push(first);
         }
-        gone
+        evicted
     }
 
-    /// About `most` changes from `next` on.
-    fn take(&self, next: u64, most: usize) -> Result<Taken, Compacted> {
+    /// Returns about `max_count` changes, starting at revision `next`.
+    fn take(&self, next: u64, max_count: usize) -> Result<Taken, Compacted> {
         if next < self.oldest {
             return Err(Compacted { oldest: Revision(self.oldest) });
         }
-        let first = self.place(next);
+        let first = self.position_of(next);
         let mut taken = Taken { chunks: Vec::new(), from: next, upto: self.latest };
         let mut count = 0;
         for kept in self.kept.range(first..) {
-            if count >= most {
+            if count >= max_count {
                 taken.upto = taken.chunks.last().map_or(0, last);
                 break;
             }
             count += kept.len();
             taken.chunks.push(kept.clone());
         }
-        // A reader from the future has nothing to read, and stays where it is.
+        // A reader that is ahead of the state keeps its position.
         taken.upto = taken.upto.max(next - 1);
         Ok(taken)
     }
 
-    /// The first of what is kept that reaches `next`. Sought from the end, where most readers are.
-    fn place(&self, next: u64) -> usize {
+    /// The position of the first chunk that ends at or after `next`. The search starts at the end, where most readers are.
+    fn position_of(&self, next: u64) -> usize {
         let len = self.kept.len();
-        let ends_before = |place: usize| last(&self.kept[place]) < next;
+        let ends_before = |position: usize| last(&self.kept[position]) < next;
         let mut step = 1;
         while step < len && !ends_before(len - step) {
             step *= 2;
@@ -244,8 +237,8 @@ impl Ring {
         low
     }
 
-    /// Less than half of what is kept lies after this revision.
-    fn half(&self) -> u64 {
+    /// The revision at the middle of the ring.
+    fn midpoint(&self) -> u64 {
         self.kept.get(self.kept.len() / 2).map_or(self.oldest, last)
     }
 }
@@ -264,7 +257,7 @@ impl Readers {
 
     fn wake(&mut self, taken: &Taken) {
         if !self.of_queue.is_empty() {
-            // Neighbours are often of one queue: it is looked up once.
+            // Consecutive changes often belong to one queue, which is then looked up only once.
             let mut last: Option<&QueueName> = None;
             for change in taken.iter() {
                 let queue = change.queue();
@@ -298,7 +291,6 @@ impl Readers {
     }
 }
 
-/// The revision of its last change.
 fn last(chunk: &Chunk) -> u64 {
     chunk.latest().map_or(0, |revision| revision.0)
 }
@@ -310,7 +302,6 @@ fn wake_each(signals: Option<&Vec<Arc<Signal>>>, upto: u64) {
     }
 }
 
-/// What one look at the ring gave.
 pub struct Taken {
     chunks: Vec<Chunk>,
     from: u64,
@@ -323,64 +314,63 @@ impl Taken {
         self.batches().flatten()
     }
 
-    /// The same, those of each batch together: looked at in two loops they cost less.
+    /// The changes grouped by batch. Two nested loops are faster than [`Self::iter`].
     pub fn batches(&self) -> impl Iterator<Item = impl Iterator<Item = Change<'_>> + Clone> {
         self.chunks.iter().map(|chunk| chunk.from(Revision(self.from)))
     }
 
-    /// All up to this revision has been read.
+    /// The revision up to which the ring has been read.
     pub fn upto(&self) -> Revision {
         Revision(self.upto)
     }
 
-    /// Nothing is new.
     pub fn is_empty(&self) -> bool {
         self.upto < self.from
     }
 }
 
-/// One who reads along. Dropping it lets its place go.
+/// A cursor in the ring. Dropping it unregisters it.
 pub struct Reader {
     changes: Arc<Changes>,
     queue: Option<QueueName>,
     signal: Arc<Signal>,
-    /// Up to here, changes were routed before this reader was known.
+    /// Wake-ups up to this revision were sent before this reader was registered.
     registered: u64,
     /// The next revision to read.
     next: u64,
 }
 
 impl Reader {
-    /// Of a reader of all queues: no client waits for what it reads.
+    /// Marks a reader of all queues as a background reader, for which no client is waiting.
     pub fn patient(self) -> Self {
         self.signal.patient.store(true, Ordering::Relaxed);
         self
     }
 
-    /// What is new since the last look; of other queues, too. Moves on.
+    /// Returns the next changes, including those of other queues, and advances past them.
     pub fn take(&mut self) -> Result<Taken, Compacted> {
         let taken = self.changes.ring.lock().take(self.next, limits::CHANGES_A_READ)?;
         self.next = taken.upto + 1;
         Ok(taken)
     }
 
-    /// Leaves out what it was left behind by.
+    /// Skips forward to `revision`, for example after [`Compacted`].
     pub fn go_on_at(&mut self, revision: Revision) {
         self.next = self.next.max(revision.0);
     }
 
-    /// Whether what it reads next is still kept.
+    /// Fails if the next revision is no longer retained.
     pub fn check(&self) -> Result<(), Compacted> {
         let oldest = self.changes.ring.lock().oldest;
         if self.next < oldest { Err(Compacted { oldest: Revision(oldest) }) } else { Ok(()) }
     }
 
-    /// Waits until there is something new for it. May wake for nothing.
+    /// Waits for a matching change. It may wake spuriously.
     pub async fn changed(&self) {
         self.signal.wake.notified().await;
     }
 
-    /// Moves on over what does not concern it, without reading it.
+    /// Advances past changes of other queues without reading them.
     pub fn skip_quiet(&mut self) {
         let routed = self.changes.readers.lock().routed;
         let touched = self.signal.touched.load(Ordering::Acquire);
@@ -389,14 +379,13 @@ impl Reader {
         }
     }
 
-    /// The next revision that it reads.
     pub fn next(&self) -> Revision {
         Revision(self.next)
     }
 
-    /// More than half of what is kept lies after this revision: who stands there is about to be left behind.
+    /// Whether `at` is in the older half of the ring, so that a reader there risks being overtaken.
     pub fn is_far_behind(&self, at: Revision) -> bool {
-        at.0 <= self.changes.ring.lock().half()
+        at.0 <= self.changes.ring.lock().midpoint()
     }
 }
 

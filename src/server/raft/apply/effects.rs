@@ -10,13 +10,12 @@ use wharf_base::types::{NodeId, Revision, limits};
 use wharf_machine::command::{Batch, Op};
 use wharf_machine::{Effect, Meta};
 
-use crate::raft::interface::{EffectBatch, Feed};
+use crate::raft::common::{EffectBatch, Feed};
 
-/// Set beside the term once its `LeaderStarted` is applied.
+/// Set in `Effects::term` once the term's `LeaderStarted` is applied.
 const STARTED_BIT: u64 = 1 << 63;
 const TERM_BITS: u64 = STARTED_BIT - 1;
 
-/// See the module.
 pub struct Effects {
     node: NodeId,
     term: AtomicU64,
@@ -30,7 +29,7 @@ impl Effects {
         (Self { node, term: AtomicU64::new(0), feed, gap: AtomicBool::new(false) }, receiver)
     }
 
-    /// The term in which this node leads. 0: none.
+    /// The term in which this node leads, or 0 if it does not.
     pub fn term(&self) -> u64 {
         self.term.load(Ordering::Acquire) & TERM_BITS
     }
@@ -84,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn effects_flow_from_the_own_leaders_start_to_the_end_of_its_term() {
+    fn effects_are_sent_from_leader_started_until_the_term_ends() {
         let (sender, mut feed) = Effects::new(1);
         let effects = || vec![Effect::Fingerprint];
         let meta = |index, term| Meta { index, term };
@@ -93,7 +92,7 @@ mod tests {
         sender.set_term(3);
         sender.send(meta(2, 3), &Batch::default(), Revision(1), effects());
         sender.send(meta(3, 3), &started(3, 2), Revision(1), effects());
-        assert!(feed.try_recv().is_err(), "before its own start");
+        assert!(feed.try_recv().is_err(), "before this node's LeaderStarted");
         sender.send(meta(4, 3), &started(3, 1), Revision(1), effects());
         sender.send(meta(5, 3), &Batch::default(), Revision(1), effects());
         for expected in [4, 5] {
@@ -102,11 +101,11 @@ mod tests {
         sender.send(meta(6, 4), &Batch::default(), Revision(1), effects());
         sender.set_term(0);
         sender.send(meta(7, 3), &Batch::default(), Revision(1), effects());
-        assert!(feed.try_recv().is_err(), "after its end");
+        assert!(feed.try_recv().is_err(), "after the term ended");
     }
 
     #[test]
-    fn a_full_feed_loses_effects_and_says_so() {
+    fn a_full_feed_drops_effects_and_reports_a_gap() {
         let (sender, mut feed) = Effects::new(1);
         sender.set_term(1);
         let send = |index| sender.send(Meta { index, term: 1 }, &started(1, 1), Revision(1), vec![Effect::Fingerprint]);

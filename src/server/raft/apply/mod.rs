@@ -1,9 +1,14 @@
-//! Applies committed entries to the state machine, and keeps the resulting changes for readers.
+//! Applies committed entries to the state machine, both at startup (`recovery`) and while Raft runs (`adapter`).
+//!
+//! Applying an entry produces effects for dispatch (`effects`) and changes for watchers (`changes`, `ring`). It also adds
+//! payloads to memory, which `cache` bounds by moving them to files.
 
 pub(crate) mod adapter;
 mod applier;
+pub(crate) mod cache;
 pub mod changes;
 mod effects;
+pub(crate) mod mover;
 pub(crate) mod recovery;
 pub mod ring;
 pub(crate) mod state;

@@ -19,14 +19,13 @@ use wharf_storage::wal::Replay;
 
 use super::State;
 use super::applier::Applier;
-use crate::raft::fatal::Fatal;
-use crate::raft::payloads::cache;
+use super::cache;
+use crate::raft::common::{Blocking, Fatal};
 use crate::raft::store::log_store::to_openraft;
-use crate::raft::store::snapshots::{self, Blocking};
+use crate::raft::store::snapshots;
 
 const BATCHES_AHEAD: usize = limits::REPLAY_AHEAD_BYTES / limits::MAX_APPEND_BYTES as usize;
 
-/// The result of [`recover`].
 pub struct Recovered {
     pub home: Home,
     pub applier: Applier,
@@ -56,7 +55,8 @@ impl Fallback {
     }
 }
 
-/// Also starts the evictor. `keeps_files`: a seed refers to the payload files. It is slow for a large state or a long log.
+/// Rebuilds the state and starts the payload evictor. This is slow for a large state or a long log. `keeps_files` is set if a
+/// seed refers to the payload files.
 pub async fn recover(claim: Claim, state: &Arc<State>, keeps_files: bool) -> Result<Recovered, Fatal> {
     let (blocking, snapshots, files) = (state.blocking, claim.snapshots.clone(), claim.payloads.clone());
     let (found, batches) = mpsc::channel(BATCHES_AHEAD);
@@ -119,8 +119,8 @@ async fn restore(
     files: &PayloadFiles,
     state: &Arc<State>,
 ) -> Result<(Applier, Option<SnapshotFile>, Vec<String>), Fatal> {
-    let (knows, files) = (state.machine_version, files.clone());
-    let read = move || snapshots.read_latest(|body| snapshots::restore(body, knows, &files));
+    let (max_version, files) = (state.machine_version, files.clone());
+    let read = move || snapshots.read_latest(|body| snapshots::restore(body, max_version, &files));
     let (found, errors) = state.blocking.run(read).await.map_err(unusable)?;
     // The node may start anyway, so the advice to replace it is premature.
     let errors: Vec<_> = errors.iter().map(|error| without_advice(error)).collect();

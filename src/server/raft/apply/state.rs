@@ -18,18 +18,13 @@ use wharf_machine::access::{Access, PrivateQueues};
 use wharf_machine::command::{Batch, Command, Op};
 use wharf_machine::{Applied, AttributeChange, Broken, Effect, Machine, Meta, Publication};
 
+use super::cache::Cache;
 use super::changes::{Bounds, Changes};
 use super::effects::Effects;
 use super::ring::Ring;
 use super::state_checks::StateChecks;
-use crate::raft::clock::AppliedTime;
-use crate::raft::fatal::Fatal;
-use crate::raft::interface::{Feed, FingerprintResult};
-use crate::raft::payloads::cache::Cache;
-use crate::raft::settings::SkipEntry;
-use crate::raft::status::counters::Counters;
-use crate::raft::store::snapshots::Blocking;
-use crate::raft::types::GroupReply;
+use crate::raft::common::clock::AppliedTime;
+use crate::raft::common::{Blocking, Counters, Fatal, Feed, FingerprintResult, GroupReply, SkipEntry};
 
 /// Shared by the handle and the background tasks.
 pub struct State {
@@ -46,7 +41,7 @@ pub struct State {
     pub listening: AtomicBool,
     pub blocking: Blocking,
     pub cache: Cache,
-    /// Queues with a schema, so that calls need not look at the machine while there is none.
+    /// The number of queues with a schema. While it is 0, submits need not lock the machine.
     pub schemas: AtomicU64,
     pub routes: AtomicUsize,
     pub creates_queues: AtomicBool,
@@ -54,9 +49,9 @@ pub struct State {
     pub private_queues: watch::Sender<Arc<PrivateQueues>>,
     /// The state's machine version, for the proposer.
     pub version: Arc<AtomicU32>,
-    /// How many changes of packages the last batch made.
+    /// The number of package changes in the last batch.
     pub(super) last_changes: AtomicUsize,
-    /// Something was applied.
+    /// Notified after entries are applied or the state is replaced.
     pub applied: Notify,
     pub effects: Effects,
     pub fingerprint: watch::Sender<Option<FingerprintResult>>,
@@ -111,7 +106,7 @@ impl State {
         (Arc::new(state), feed)
     }
 
-    /// Applies one batch; the error halts the node.
+    /// Applies one batch. An error halts the node.
     pub(super) fn apply(self: &Arc<Self>, meta: Meta, bytes: &bytes::Bytes) -> Result<GroupReply, Broken> {
         if self.skips(meta.index, bytes) {
             self.machine.write().skip(meta);
@@ -123,7 +118,7 @@ impl State {
             batch.ticks += self.node;
         }
         let started = Instant::now();
-        let (applied, revision) = naming(meta.index, bytes, || {
+        let (applied, revision) = with_current_entry(meta.index, bytes, || {
             let mut machine = self.machine.write();
             // Only the leader delivers. Its term is set before its first entry is written.
             machine.deliver(self.effects.term() != 0);
@@ -187,7 +182,7 @@ impl State {
         false
     }
 
-    /// For `DeliverBeforeCommit`: sends the deliveries that this command would cause if it were applied next.
+    /// For the mutant `DeliverBeforeCommit`: sends the deliveries that this command would cause if it were applied next.
     pub fn deliver_ahead(&self, command: &Command) {
         let (term, frozen) = (self.effects.term(), self.machine.read().freeze());
         let mut bytes = Vec::new();
@@ -209,7 +204,7 @@ impl State {
                     if !result.violations.is_empty() {
                         tracing::error!(index, violations = ?result.violations, "the state violates its invariants");
                     }
-                    // Two may overlap: the later index stays.
+                    // Two fingerprints may run concurrently. The later index wins.
                     state.fingerprint.send_if_modified(|last| {
                         let later = last.as_ref().is_none_or(|last| last.index < index);
                         if later {
@@ -248,12 +243,11 @@ impl State {
 }
 
 thread_local! {
-    /// The entry that this thread applies now.
     static APPLYING: RefCell<Option<(u64, bytes::Bytes)>> = const { RefCell::new(None) };
 }
 
 /// Lets [`died_applying`] name the entry if `apply` panics.
-pub(crate) fn naming<R>(index: u64, bytes: &bytes::Bytes, apply: impl FnOnce() -> R) -> R {
+pub(crate) fn with_current_entry<R>(index: u64, bytes: &bytes::Bytes, apply: impl FnOnce() -> R) -> R {
     APPLYING.set(Some((index, bytes.clone())));
     let applied = apply();
     APPLYING.set(None);
@@ -294,14 +288,14 @@ pub(super) mod tests {
     #[test]
     fn a_panic_while_applying_names_the_entry() {
         let bytes = Bytes::from_static(b"a batch");
-        let said = naming(7, &bytes, died_applying).expect("while it is applied");
-        assert!(matches!(&said, Fatal::Broken { index: 7, crc, .. } if *crc == crc32c::crc32c(&bytes)), "{said}");
-        assert!(said.to_string().contains("recovery.skip_entry"), "{said}");
+        let fatal = with_current_entry(7, &bytes, died_applying).expect("while it is applied");
+        assert!(matches!(&fatal, Fatal::Broken { index: 7, crc, .. } if *crc == crc32c::crc32c(&bytes)), "{fatal}");
+        assert!(fatal.to_string().contains("recovery.skip_entry"), "{fatal}");
         assert_eq!(died_applying(), None, "a panic elsewhere is not the entry's fault");
     }
 
     #[test]
-    fn a_node_is_watched_while_a_client_reads_along() {
+    fn a_node_is_watched_while_a_client_has_a_reader() {
         let (state, _) = state(None);
         let read =
             |queue: &str| state.changes.read(wharf_base::types::QueueName::parse(queue).ok(), Revision(0)).unwrap();

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use wharf_machine::Frozen;
 
-use crate::raft::store::snapshots::Blocking;
+use crate::raft::common::Blocking;
 
 /// The hash of the state at a log index. Both are 0 before the first check.
 #[derive(Clone, Copy, Default)]
@@ -18,7 +18,7 @@ pub struct Checked {
     pub took: Duration,
 }
 
-/// See the module. Checks are skipped during recovery, and while another one runs.
+/// The latest check's result. Checks are skipped during recovery, and while another one runs.
 #[derive(Default)]
 pub struct StateChecks {
     idle: AtomicBool,
@@ -26,7 +26,7 @@ pub struct StateChecks {
 }
 
 impl StateChecks {
-    /// Recovery has ended.
+    /// Allows checks. Call it once recovery has ended.
     pub fn enable(&self) {
         self.idle.store(true, Ordering::Release);
     }

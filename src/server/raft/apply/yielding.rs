@@ -1,42 +1,42 @@
-//! Who goes first when an entry is to be applied.
+//! Yields the CPU before a large entry is applied.
 //!
-//! Apply cannot be interrupted, and shares its thread with the sockets. So before a large entry the other tasks have their turn. A
-//! follower under a flood lets other threads go first too: everybody waits for its log and for the leader, and nobody for what it
-//! applies. `docs/adr/performance.md#yielding-the-cpu` has the reasons.
+//! Apply cannot be interrupted, and shares its thread with the sockets, so it first lets other tasks run. A follower under heavy
+//! load also yields to other threads: commits wait for its log and for the leader, but not for its apply. See
+//! `docs/adr/performance.md#yielding-the-cpu`.
 //!
-//! Invariants: nothing is waited for that is not ready to run. A follower that is `MAX_ENTRIES_BEHIND_TO_YIELD` behind yields to
-//! no thread, so yielding leaves it no further behind than that.
+//! Invariants: yielding waits only for work that is ready to run. A follower that is `MAX_ENTRIES_BEHIND_TO_YIELD` entries behind
+//! does not yield to threads, so yielding cannot put it further behind than that.
 
 use wharf_base::types::limits;
 
-/// Before a larger entry, all else that is ready has its turn: acknowledgements, and what the entry before brought. Then
-/// disks, followers and workers are busy while this thread is.
+/// Before a larger entry, ready tasks send their acknowledgements and the previous entry's deliveries. That keeps disks,
+/// followers and workers busy during the apply.
 const SLOW_ENTRY_BYTES: usize = 1 << 10;
-/// So many changes of one entry tell of a flood. Under a lighter load apply is too short to hold anybody up, and a busy
-/// neighbour would keep the processor for longer than a round takes.
-const FLOOD_CHANGES: usize = 256;
-/// Those that ran the first time mostly brought the next entries, which wake the log's thread.
-const TIMES: usize = 2;
+/// An entry with this many changes indicates heavy load. Under a lighter load, apply is too short to delay anything, and a busy
+/// process on the same host could keep the CPU for longer than a Raft round.
+const HEAVY_LOAD_CHANGES: usize = 256;
+/// The threads that run during the first yield often deliver more entries, which wake the log's thread. It runs in the second.
+const THREAD_YIELDS: usize = 2;
 
-/// How a node stands before an entry.
+/// The load on a node just before it applies an entry.
 #[derive(Clone, Copy)]
-pub struct Outlook {
+pub struct NodeLoad {
     pub leads: bool,
-    /// What the entry before it changed.
+    /// The number of changes that the previous entry made.
     pub changes: usize,
-    /// Committed entries that follow it.
+    /// The number of committed entries after this one.
     pub behind: u64,
 }
 
-/// Returns when it is the turn of an entry of this size. `yield_thread` gives the processor to whoever is ready for it.
-pub async fn give_way(entry_bytes: usize, outlook: impl FnOnce() -> Outlook, yield_thread: impl Fn()) {
+/// Yields as needed before an entry of this size is applied. `yield_thread` gives the CPU to other threads.
+pub async fn yield_before_apply(entry_bytes: usize, node_load: impl FnOnce() -> NodeLoad, yield_thread: impl Fn()) {
     if entry_bytes <= SLOW_ENTRY_BYTES {
         return;
     }
-    let Outlook { leads, changes, behind } = outlook();
+    let NodeLoad { leads, changes, behind } = node_load();
     tokio::task::yield_now().await;
-    if !leads && changes >= FLOOD_CHANGES && behind < limits::MAX_ENTRIES_BEHIND_TO_YIELD {
-        for _ in 0..TIMES {
+    if !leads && changes >= HEAVY_LOAD_CHANGES && behind < limits::MAX_ENTRIES_BEHIND_TO_YIELD {
+        for _ in 0..THREAD_YIELDS {
             yield_thread();
             tokio::task::yield_now().await;
         }
@@ -52,26 +52,25 @@ mod tests {
 
     use super::*;
 
-    /// How often tasks had their turn, and how often threads.
-    fn turns(entry_bytes: usize, outlook: impl FnOnce() -> Outlook) -> (usize, usize) {
+    fn yields(entry_bytes: usize, node_load: impl FnOnce() -> NodeLoad) -> (usize, usize) {
         let threads = Cell::new(0);
-        let mut way = pin!(give_way(entry_bytes, outlook, || threads.set(threads.get() + 1)));
-        let tasks = std::iter::repeat_with(|| way.as_mut().now_or_never()).take_while(Option::is_none).count();
+        let mut future = pin!(yield_before_apply(entry_bytes, node_load, || threads.set(threads.get() + 1)));
+        let tasks = std::iter::repeat_with(|| future.as_mut().now_or_never()).take_while(Option::is_none).count();
         (tasks, threads.get())
     }
 
     #[test]
-    fn only_a_follower_that_keeps_up_with_a_flood_yields_to_threads() {
+    fn only_a_follower_that_keeps_up_with_heavy_load_yields_to_threads() {
         let most = limits::MAX_ENTRIES_BEHIND_TO_YIELD;
-        let flood = Outlook { leads: false, changes: FLOOD_CHANGES, behind: most - 1 };
-        assert_eq!(turns(SLOW_ENTRY_BYTES + 1, || flood), (1 + TIMES, TIMES));
+        let heavy = NodeLoad { leads: false, changes: HEAVY_LOAD_CHANGES, behind: most - 1 };
+        assert_eq!(yields(SLOW_ENTRY_BYTES + 1, || heavy), (1 + THREAD_YIELDS, THREAD_YIELDS));
         for other in [
-            Outlook { leads: true, ..flood },
-            Outlook { changes: FLOOD_CHANGES - 1, ..flood },
-            Outlook { behind: most, ..flood },
+            NodeLoad { leads: true, ..heavy },
+            NodeLoad { changes: HEAVY_LOAD_CHANGES - 1, ..heavy },
+            NodeLoad { behind: most, ..heavy },
         ] {
-            assert_eq!(turns(SLOW_ENTRY_BYTES + 1, || other), (1, 0));
+            assert_eq!(yields(SLOW_ENTRY_BYTES + 1, || other), (1, 0));
         }
-        assert_eq!(turns(SLOW_ENTRY_BYTES, || panic!("a small entry does not even look")), (0, 0));
+        assert_eq!(yields(SLOW_ENTRY_BYTES, || panic!("the load is not read for a small entry")), (0, 0));
     }
 }

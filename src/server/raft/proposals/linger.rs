@@ -1,7 +1,7 @@
 //! Lets a few completions wait briefly for the next submit, so that both share one entry and one fsync.
 //!
-//! That helps only if submits arrive by themselves. A client that waits for each result before it submits again would just
-//! be slower, so lingering pauses when more waits end in vain than with a submit.
+//! That helps only if submits arrive independently. A client that waits for each result before it submits again would just be
+//! slower, so lingering pauses when more waits time out than end with a submit.
 //!
 //! Invariant: a submit never waits.
 
@@ -14,7 +14,7 @@ const WAIT: Duration = Duration::from_micros(900);
 /// Completions wait only if a submit was proposed this recently.
 const RECENTLY: Duration = Duration::from_millis(3);
 const PAUSE: Duration = Duration::from_secs(1);
-/// How many waits in vain a run of useful ones makes up for.
+/// A run of successful waits makes up for at most this many that time out.
 const MAX_CREDIT: u8 = 8;
 
 /// What is waiting to be proposed.
@@ -27,7 +27,6 @@ pub enum Pending {
     Other,
 }
 
-/// See the module.
 #[derive(Default)]
 pub struct Linger {
     submitted: Option<Instant>,
@@ -37,7 +36,7 @@ pub struct Linger {
 }
 
 impl Linger {
-    /// Until when the pending commands are to wait. None: propose them now.
+    /// Until when the pending commands should wait, or `None` to propose them now.
     pub fn until(&mut self, pending: Pending, now: Instant) -> Option<Instant> {
         match (pending, self.until.take()) {
             (Pending::Submit, waited) => {
@@ -66,9 +65,9 @@ mod tests {
     const STEP: Duration = Duration::from_micros(500);
 
     #[test]
-    fn completions_wait_for_submits_that_arrive_by_themselves() {
+    fn completions_wait_for_submits_that_arrive_independently() {
         let (mut linger, mut now) = (Linger::default(), Instant::now());
-        assert_eq!(linger.until(Pending::Completions, now), None, "nobody submits");
+        assert_eq!(linger.until(Pending::Completions, now), None, "there are no submits");
         for _ in 0..100 {
             assert_eq!(linger.until(Pending::Submit, now), None);
             assert_eq!(linger.until(Pending::Completions, now + STEP), Some(now + STEP + WAIT));

@@ -1,8 +1,14 @@
-//! How commands become log entries on the leader, and how reads are linearized.
+//! The leader's side of the commit path. `proposer` groups commands into log entries, `stamper` timestamps them, `ticker`
+//! proposes the commands that advance time, and `read_index` makes reads linearizable.
 
 mod linger;
 mod pacing;
 pub(crate) mod proposer;
 pub(crate) mod read_index;
 mod slots;
+pub(crate) mod stamper;
 pub(crate) mod ticker;
+
+pub(crate) use proposer::Proposer;
+pub(crate) use read_index::Reads;
+pub(crate) use stamper::Stamper;

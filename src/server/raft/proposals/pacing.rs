@@ -1,48 +1,46 @@
-//! How much may be submitted beside completions: as many packages as are settled, or a fixed number a
-//! millisecond, whichever is more, counted over a short window. A little less while workers are behind, so that
-//! they catch up; a little more while nothing waits for them, so that the pace can rise. Arithmetic only.
+//! Limits the rate of submits while completions are arriving (`docs/adr/0009`). Within a short window, the credit is the number
+//! of settled packages or a fixed number per millisecond, whichever is higher. It is slightly lower while workers have a backlog,
+//! so that they catch up, and slightly higher while they have none, so that the rate can rise.
 //!
-//! Invariant: over any time the packages that pass are at most what was earned in it, plus
-//! `MAX_SUBMITS_EARNED` and one command. A command that is larger than the rest of what was earned
-//! passes whole, and the next ones wait until that is made good.
+//! Invariant: in any period, the submitted packages exceed the credit earned by at most `MAX_SUBMITS_EARNED` plus one command. A
+//! command that exceeds the remaining credit passes whole, and later ones wait until the debt is repaid.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 use wharf_base::types::limits;
 
-/// What is settled comes in lumps: the two measures are compared over so long a time.
+/// Settlements arrive in bursts, so the two kinds of credit are compared over this long a period.
 const WINDOW: Duration = Duration::from_millis(50);
 
-/// See the module.
 pub struct Pace {
-    /// What earlier windows left; negative: passed ahead of its time.
+    /// The credit left from earlier windows. A negative value is a debt.
     carried: i64,
     since: Instant,
-    /// What was settled, in eighths of the submits that it earns.
+    /// The credit from this window's settlements, in eighths of a package.
     earned: i64,
-    /// What was settled while workers were behind: it takes the place of as many of the fixed number.
-    pressing: i64,
-    /// Eighths that were not earned since nothing was ready last.
+    /// The packages settled while workers had a backlog. They are subtracted from the fixed-rate credit.
+    settled_behind: i64,
+    /// The eighths that were withheld since the backlog was last empty.
     withheld: i64,
     submitted: i64,
-    /// Packages that were left ready where completions were applied last.
+    /// The packages that were still ready after the latest completions were applied.
     backlog: Option<u64>,
 }
 
 impl Pace {
     pub fn new(now: Instant) -> Self {
-        Self { carried: 0, since: now, earned: 0, pressing: 0, withheld: 0, submitted: 0, backlog: None }
+        Self { carried: 0, since: now, earned: 0, settled_behind: 0, withheld: 0, submitted: 0, backlog: None }
     }
 
-    /// Packages that may be submitted now.
+    /// The number of packages that may be submitted now.
     pub fn allows(&mut self, now: Instant) -> usize {
         let elapsed = now - self.since;
         let steady = elapsed.as_micros() as i64 * limits::SUBMITS_A_MS_WHILE_BUSY as i64 / 1_000;
-        let left = self.carried + (self.earned / 8).max(steady - self.pressing) - self.submitted;
+        let left = self.carried + (self.earned / 8).max(steady - self.settled_behind) - self.submitted;
         if elapsed >= WINDOW {
-            let most = limits::MAX_SUBMITS_EARNED as i64;
-            *self = Self { carried: left.min(most), backlog: self.backlog, withheld: self.withheld, ..Self::new(now) };
+            let max = limits::MAX_SUBMITS_EARNED as i64;
+            *self = Self { carried: left.min(max), backlog: self.backlog, withheld: self.withheld, ..Self::new(now) };
             return self.carried.max(0) as usize;
         }
         left.max(0) as usize
@@ -55,7 +53,7 @@ impl Pace {
             None | Some(..=limits::BACKLOG_BEFORE_HOLD) => self.earned += 8 * packages,
             Some(_) => {
                 self.earned += 7 * packages;
-                self.pressing += packages;
+                self.settled_behind += packages;
                 self.withheld += packages;
             }
         }
@@ -64,7 +62,7 @@ impl Pace {
     pub fn note_backlog(&mut self, packages: u64) {
         self.backlog = Some(packages);
         if packages == 0 {
-            // They have caught up: nobody waits for what was withheld to that end.
+            // The workers have caught up, so the withheld credit may repay any debt.
             let owed = (8 * (self.submitted - self.carried) - self.earned).max(0);
             self.earned += std::mem::take(&mut self.withheld).min(owed);
         }
@@ -79,10 +77,11 @@ impl Pace {
 mod tests {
     use super::*;
 
-    const A_MS: usize = limits::SUBMITS_A_MS_WHILE_BUSY;
+    const PER_MS: usize = limits::SUBMITS_A_MS_WHILE_BUSY;
 
-    /// A flood beside workers that can settle so many in each millisecond: the backlog after 20 s, and what they settled last.
-    fn flood(can_settle: impl Fn(u64) -> usize) -> (u64, usize) {
+    /// Simulates 20 s of saturating submits, with workers that can settle `can_settle(ms)` packages in each millisecond. Returns
+    /// the final backlog and the number settled in the last millisecond.
+    fn saturate(can_settle: impl Fn(u64) -> usize) -> (u64, usize) {
         let began = Instant::now();
         let (mut pace, mut backlog, mut settled) = (Pace::new(began), 0, 0);
         for ms in 0..20_000 {
@@ -96,18 +95,18 @@ mod tests {
         (backlog as u64, settled)
     }
 
-    /// What happened: each stall let the fixed number pass, and that was never worked off.
+    /// During a stall the fixed-rate credit builds a backlog, which must shrink afterwards.
     #[test]
     fn workers_catch_up_after_stalls() {
-        for rate in [A_MS * 3 / 4, 2 * A_MS] {
-            let (backlog, _) = flood(|ms| if ms % 2_000 < 100 { 0 } else { rate });
-            assert!(backlog < 2 * limits::BACKLOG_BEFORE_HOLD, "{backlog} wait at {rate} a millisecond");
+        for rate in [PER_MS * 3 / 4, 2 * PER_MS] {
+            let (backlog, _) = saturate(|ms| if ms % 2_000 < 100 { 0 } else { rate });
+            assert!(backlog < 2 * limits::BACKLOG_BEFORE_HOLD, "{backlog} are waiting at {rate} per millisecond");
         }
     }
 
-    /// As the copies of many publishes are.
+    /// The fan-out of publishes causes such bursts.
     #[test]
-    fn a_burst_is_made_good_once_it_is_worked_off() {
+    fn the_debt_of_a_burst_is_repaid_once_it_is_settled() {
         let now = Instant::now();
         let mut pace = Pace::new(now);
         pace.submitted(100_000);
@@ -119,28 +118,28 @@ mod tests {
     }
 
     #[test]
-    fn the_pace_rises_to_that_of_fast_workers_and_slow_ones_hold_nobody_to_theirs() {
-        assert_eq!(flood(|_| 10 * A_MS).1, 10 * A_MS);
-        assert!(flood(|_| 1).0 > 19_000 * A_MS as u64);
+    fn the_rate_rises_with_fast_workers_and_keeps_its_minimum_with_slow_ones() {
+        assert_eq!(saturate(|_| 10 * PER_MS).1, 10 * PER_MS);
+        assert!(saturate(|_| 1).0 > 19_000 * PER_MS as u64);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_passed_ahead_of_its_time_is_made_good() {
+    async fn a_debt_is_repaid_before_more_is_submitted() {
         let mut pace = Pace::new(Instant::now());
         pace.settled(10);
         assert_eq!(pace.allows(Instant::now()), 10);
-        pace.submitted(100 * A_MS);
+        pace.submitted(100 * PER_MS);
         assert_eq!(pace.allows(Instant::now()), 0);
         tokio::time::advance(WINDOW).await;
         assert_eq!(pace.allows(Instant::now()), 0, "the debt outlives its window");
         tokio::time::advance(WINDOW - Duration::from_millis(1)).await;
         assert_eq!(pace.allows(Instant::now()), 0);
-        pace.settled(60 * A_MS);
-        assert_eq!(pace.allows(Instant::now()), 60 * A_MS - 50 * A_MS, "what is settled counts if it is more");
+        pace.settled(60 * PER_MS);
+        assert_eq!(pace.allows(Instant::now()), 60 * PER_MS - 50 * PER_MS, "the higher credit applies");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_earned_long_ago_lets_no_flood_through() {
+    async fn unused_credit_is_capped() {
         let mut pace = Pace::new(Instant::now());
         pace.settled(10 * limits::MAX_SUBMITS_EARNED);
         tokio::time::advance(WINDOW).await;

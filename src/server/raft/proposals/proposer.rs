@@ -1,9 +1,10 @@
-//! Group commit: whatever waits when a slot is free becomes one log entry.
+//! Group commit: queues commands, and combines those that are waiting into one log entry whenever a slot is free.
 //!
-//! Invariants: every command is answered exactly once, also when leadership ends, the node stops
-//! or nothing comes back in time. "Not applied" is said only of what was never handed to Raft, or
-//! what Raft refused to append; all else is `Unknown`. Completions go before submits. Commands are
-//! proposed in the order of their lane, and who is held back goes on in turn. Nothing is retried here.
+//! Invariants:
+//! - Every command gets exactly one result, even if leadership ends, the node stops or the commit times out.
+//! - A command is reported as not applied only if it was never passed to Raft, or Raft refused to append it. Any other failure is
+//!   `Unknown`. Nothing is retried here.
+//! - Completions go before submits. Within a lane, commands keep their order, and blocked senders resume in FIFO order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,59 +31,55 @@ use wharf_storage::Log;
 
 use super::linger::{Linger, Pending};
 use super::pacing::Pace;
-use super::slots::{Load, Slots, Turn};
+use super::slots::{Load, Schedule, Slots};
+use super::stamper::Stamper;
 use crate::raft::apply::Raft;
-use crate::raft::clock::Stamper;
-use crate::raft::interface::{Lane, Leader, ProposeError, Responder, Standing};
-use crate::raft::status::counters::Counters;
-use crate::raft::types::{EntryBytes, TypeConfig};
+use crate::raft::common::{Counters, EntryBytes, Lane, Leader, ProposeError, Responder, Standing, TypeConfig};
 
-/// What needs a later machine version stands in the log behind the entry that raised it.
+/// The `min_version` of every batch. A command that needs a later version follows the log entry that raised it.
 const MIN_VERSION: u64 = 1;
 
 const PROPOSAL_DEADLINE: Duration = Duration::from_millis(limits::COMMIT_DEADLINE_MS);
 
-/// A command of a package or a few.
+/// The size of a command with one or a few packages.
 const SMALL_COMMAND_BYTES: usize = 1 << 10;
 
-/// An entry of some dozen packages.
+/// The size of an entry with a few dozen packages.
 const SMALL_ENTRY_BYTES: usize = 16 << 10;
-/// Who settles so many at once has little left to work on, however few bytes they take.
-const MANY: usize = 64;
+/// A command that settles this many packages is proposed at once, however small, because its worker is about to go idle.
+const MANY_PACKAGES: usize = 64;
 
-/// So many completions are worth an entry of their own.
+/// This many completions are proposed without lingering for a submit.
 const WORTH_AN_ENTRY: usize = 8;
 
-/// Submits that their pace holds back are looked at again after so long.
-const HELD_BACK: Duration = Duration::from_millis(1);
+/// How soon to check again when pacing or a full log queue has blocked a proposal.
+const RECHECK_AFTER: Duration = Duration::from_millis(1);
 /// A commit that takes this long waits for a disk or a link, so smaller batches would not speed up completions.
 const SLOW_COMMIT: Duration = Duration::from_millis(500);
 
-/// Who may propose.
+/// The stage of leadership, which decides what may be proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Office {
-    /// This node does not lead.
+enum Phase {
+    /// This node is not the leader.
     Closed,
-    /// The same, since no quorum answers it.
+    /// This node has stopped leading because no quorum responds.
     CutOff,
-    /// It leads, but its state is not known to be current: only `LeaderStarted` may pass.
+    /// This node leads in this term, but its state may be out of date. Only `LeaderStarted` is accepted.
     Starting(u64),
     Open(u64),
-    /// The node stops.
     Stopped,
 }
 
-impl Office {
-    /// The term of this leadership.
+impl Phase {
     fn term(self) -> Option<u64> {
         match self {
-            Office::Starting(term) | Office::Open(term) => Some(term),
-            Office::Closed | Office::CutOff | Office::Stopped => None,
+            Phase::Starting(term) | Phase::Open(term) => Some(term),
+            Phase::Closed | Phase::CutOff | Phase::Stopped => None,
         }
     }
 }
 
-/// A command on its way. Dropped without an answer, it answers that nobody knows.
+/// A queued or in-flight command. If it is dropped without a result, its responder gets `Unknown`.
 struct Waiting {
     /// A framed `Batch.commands` field.
     framed: Vec<u8>,
@@ -96,7 +93,7 @@ impl Waiting {
         self.answer_once(result);
     }
 
-    /// Any later answer goes to nobody.
+    /// Later results are discarded.
     fn answer_once(&mut self, result: Result<Outcome, ProposeError>) {
         respond(std::mem::replace(&mut self.responder, Responder::None), result);
     }
@@ -118,21 +115,21 @@ fn respond(responder: Responder, result: Result<Outcome, ProposeError>) {
 }
 
 struct Queue {
-    office: Office,
+    phase: Phase,
     settle: VecDeque<Waiting>,
     submit: VecDeque<Waiting>,
     bytes: usize,
     /// When a batch last carried a completion.
     settled: Option<Instant>,
     pace: Pace,
-    /// The next submit does not fit beside completions: the next batch is its own.
+    /// The next submit did not fit beside the completions, so the next batch has only submits.
     large: bool,
     /// The last commit took at least [`SLOW_COMMIT`].
     is_slow: bool,
 }
 
 impl Queue {
-    fn has_room(&self, lane: Lane) -> bool {
+    fn has_capacity(&self, lane: Lane) -> bool {
         let all = self.settle.len() + self.submit.len();
         match lane {
             Lane::Settle => all < limits::MAX_COMMANDS_WAITING && self.bytes < limits::MAX_BYTES_WAITING,
@@ -142,7 +139,8 @@ impl Queue {
         }
     }
 
-    /// Where streams are held back: well before commands are refused. Never out of office, when nothing waits.
+    /// The backpressure threshold, which is well below the limit at which commands are refused. A follower's queue is empty, so
+    /// it is always ready.
     fn is_ready(&self, lane: Lane) -> bool {
         match lane {
             Lane::Settle => {
@@ -156,16 +154,15 @@ impl Queue {
         }
     }
 
-    /// What goes into the next batch; empty if nothing may go now.
+    /// Removes the commands for the next batch. The result is empty if none may be proposed now.
     ///
-    /// Completions go first. While they come in, not much more is submitted than settled: a flood of submits
-    /// would take the time of all nodes that completions need. The first submit of a batch fits as long as the
-    /// batch holds it, and one that is too large for any batch of others gets its own: no submit waits for
-    /// completions to cease.
+    /// Completions go first. While they are arriving, submits are paced, so that they do not take the CPU time that completions
+    /// need on every node. The first submit is included whenever the batch can hold it, and otherwise gets the next batch. So no
+    /// submit waits for completions to stop.
     fn take(&mut self) -> Vec<Waiting> {
         let mut group = Vec::with_capacity((self.settle.len() + self.submit.len()).min(limits::MAX_BATCH_COMMANDS));
-        let mut room = Room { bytes: limits::MAX_BATCH_BYTES, packages: limits::MAX_BATCH_PACKAGES };
-        let settled = if self.large { 0 } else { fill(&mut self.settle, &mut group, &mut room) };
+        let mut capacity = Capacity { bytes: limits::MAX_BATCH_BYTES, packages: limits::MAX_BATCH_PACKAGES };
+        let settled = if self.large { 0 } else { fill(&mut self.settle, &mut group, &mut capacity) };
         let now = Instant::now();
         if settled > 0 {
             self.settled = Some(now);
@@ -174,18 +171,18 @@ impl Queue {
         let earned = self.pace.allows(now);
         let busy = self.is_busy(now);
         if busy {
-            room.bytes = room.bytes.min(limits::MAX_SUBMIT_BYTES_WHILE_BUSY);
-            room.packages = earned;
+            capacity.bytes = capacity.bytes.min(limits::MAX_SUBMIT_BYTES_WHILE_BUSY);
+            capacity.packages = earned;
         }
         self.large = false;
-        if room.packages > 0
+        if capacity.packages > 0
             && let Some(next) = self.submit.front()
         {
             let settle_bytes = group.iter().map(|waiting| waiting.framed.len()).sum::<usize>();
             if !group.is_empty() && settle_bytes + next.framed.len() > limits::MAX_BATCH_BYTES {
                 self.large = true;
             } else {
-                let submitted = fill(&mut self.submit, &mut group, &mut room);
+                let submitted = fill(&mut self.submit, &mut group, &mut capacity);
                 if busy {
                     self.pace.submitted(submitted);
                 }
@@ -195,7 +192,7 @@ impl Queue {
         group
     }
 
-    /// What waits is small commands, and less than fills a batch: an entry would cost more than what is in it.
+    /// Whether the queue has only small commands, and too few to fill a batch. An entry would then be mostly overhead.
     fn is_trickle(&self) -> bool {
         let commands = self.settle.len() + self.submit.len();
         commands < limits::MAX_BATCH_COMMANDS && self.bytes < commands * SMALL_COMMAND_BYTES
@@ -216,7 +213,7 @@ impl Queue {
         !self.is_slow && self.settled.is_some_and(|at| now - at < Duration::from_millis(limits::TICK_EVERY_MS))
     }
 
-    /// So many packages were published. Nobody knew how many it would be, so they are counted afterwards.
+    /// Charges published packages to the submit credit. Their number is known only after the publish is applied.
     fn published(&mut self, packages: usize) {
         if self.is_busy(Instant::now()) {
             self.pace.submitted(packages);
@@ -229,44 +226,42 @@ impl Queue {
     }
 }
 
-/// What a lane may still put into a batch.
-struct Room {
+struct Capacity {
     bytes: usize,
     packages: usize,
 }
 
-/// Moves commands until the room is used up, the first in any case, and answers how many packages they concern.
-fn fill(from: &mut VecDeque<Waiting>, group: &mut Vec<Waiting>, room: &mut Room) -> usize {
+/// Moves commands into `group` while they fit, and the first one even if it does not. Returns their number of packages.
+fn fill(from: &mut VecDeque<Waiting>, group: &mut Vec<Waiting>, capacity: &mut Capacity) -> usize {
     let mut moved = 0;
     let mut first = true;
     while let Some(next) = from.front() {
-        let fits = next.framed.len() <= room.bytes && next.packages <= room.packages;
+        let fits = next.framed.len() <= capacity.bytes && next.packages <= capacity.packages;
         if group.len() == limits::MAX_BATCH_COMMANDS || !(first || fits) {
             break;
         }
         first = false;
-        room.bytes = room.bytes.saturating_sub(next.framed.len());
-        room.packages = room.packages.saturating_sub(next.packages);
+        capacity.bytes = capacity.bytes.saturating_sub(next.framed.len());
+        capacity.packages = capacity.packages.saturating_sub(next.packages);
         moved += next.packages;
         group.extend(from.pop_front());
     }
     moved
 }
 
-/// See the module.
 pub struct Proposer {
     queue: Mutex<Queue>,
     work: Notify,
-    room: Notify,
-    /// The lines of those who wait for room.
+    capacity: Notify,
+    /// Fair mutexes, which serve as FIFO queues for the senders that wait for capacity.
     settlers: tokio::sync::Mutex<()>,
     submitters: tokio::sync::Mutex<()>,
     streams: tokio::sync::Mutex<()>,
-    /// The term that in-flight proposals belong to; changes when leadership ends.
-    office: watch::Sender<Office>,
+    /// A copy of the queue's phase, through which in-flight proposals learn that leadership has ended.
+    phase: watch::Sender<Phase>,
     disk_full: AtomicBool,
     standing: watch::Receiver<Standing>,
-    /// The machine version of the applied state: every member knows it, and it never falls.
+    /// The machine version of the applied state. Every member supports it, and it never decreases.
     version: Arc<AtomicU32>,
     counters: Arc<Counters>,
 }
@@ -275,7 +270,7 @@ impl Proposer {
     pub fn new(standing: watch::Receiver<Standing>, version: Arc<AtomicU32>, counters: Arc<Counters>) -> Self {
         Self {
             queue: Mutex::new(Queue {
-                office: Office::Closed,
+                phase: Phase::Closed,
                 settle: VecDeque::new(),
                 submit: VecDeque::new(),
                 bytes: 0,
@@ -285,11 +280,11 @@ impl Proposer {
                 is_slow: false,
             }),
             work: Notify::new(),
-            room: Notify::new(),
+            capacity: Notify::new(),
             settlers: tokio::sync::Mutex::default(),
             submitters: tokio::sync::Mutex::default(),
             streams: tokio::sync::Mutex::default(),
-            office: watch::Sender::new(Office::Closed),
+            phase: watch::Sender::new(Phase::Closed),
             disk_full: AtomicBool::new(false),
             standing,
             version,
@@ -297,65 +292,64 @@ impl Proposer {
         }
     }
 
-    /// This node leads, but serves nobody yet.
+    /// This node has been elected. Accepts only [`Self::send_first`].
     pub fn start(&self, term: u64) {
-        self.set_office(Office::Starting(term));
+        self.set_phase(Phase::Starting(term));
     }
 
-    /// This node serves.
     pub fn open(&self, term: u64) {
-        self.set_office(Office::Open(term));
+        self.set_phase(Phase::Open(term));
     }
 
-    /// Leadership ended: what waits is certainly not applied; what is in flight gets its grace.
+    /// Leadership has ended. Rejects the queued commands, and gives those in flight a grace period to commit.
     pub fn close(&self) {
-        self.set_office(Office::Closed);
+        self.set_phase(Phase::Closed);
     }
 
-    /// The same without grace: nobody is there to commit what is in flight, and its senders have another leader to find.
+    /// Like [`Self::close`] without the grace period. No quorum can commit the commands, and their senders need to find the new
+    /// leader.
     pub fn cut_off(&self) {
-        self.set_office(Office::CutOff);
+        self.set_phase(Phase::CutOff);
     }
 
-    /// The node stops.
+    /// Rejects the queued commands and all later ones, because the node is stopping.
     pub fn stop(&self) {
-        self.set_office(Office::Stopped);
+        self.set_phase(Phase::Stopped);
     }
 
-    fn set_office(&self, office: Office) {
+    fn set_phase(&self, phase: Phase) {
         let refused = {
             let mut queue = self.queue.lock();
-            if queue.office == Office::Stopped {
+            if queue.phase == Phase::Stopped {
                 return;
             }
-            let same_leadership = queue.office.term().is_some() && queue.office.term() == office.term();
-            queue.office = office;
+            let same_leadership = queue.phase.term().is_some() && queue.phase.term() == phase.term();
+            queue.phase = phase;
             if same_leadership { Vec::new() } else { queue.take_all() }
         };
-        self.office.send_replace(office);
+        self.phase.send_replace(phase);
         for waiting in refused {
-            waiting.answer(Err(self.refusal(office)));
+            waiting.answer(Err(self.refusal(phase)));
         }
-        self.room.notify_waiters();
+        self.capacity.notify_waiters();
         self.work.notify_one();
     }
 
-    fn refusal(&self, office: Office) -> ProposeError {
-        match office {
-            Office::Stopped => ProposeError::ShuttingDown,
+    fn refusal(&self, phase: Phase) -> ProposeError {
+        match phase {
+            Phase::Stopped => ProposeError::ShuttingDown,
             _ => ProposeError::NotLeader { leader: self.other_leader() },
         }
     }
 
-    /// Who leads, unless that is this node, which then is not ready.
+    /// The leader to redirect to, or `None` if this node leads but is not serving yet.
     fn other_leader(&self) -> Option<Leader> {
-        if self.queue.lock().office.term().is_some() {
+        if self.queue.lock().phase.term().is_some() {
             return None;
         }
         self.standing.borrow().leader.clone()
     }
 
-    /// Submits are refused from now on, or taken again.
     pub fn set_disk_full(&self, full: bool) {
         self.disk_full.store(full, Ordering::Relaxed);
     }
@@ -369,37 +363,37 @@ impl Proposer {
     }
 
     pub fn send_framed(&self, lane: Lane, command: Framed, responder: Responder) {
-        self.enqueue(lane, command, responder, |office| matches!(office, Office::Open(_)));
+        self.enqueue(lane, command, responder, |phase| matches!(phase, Phase::Open(_)));
     }
 
-    /// For `LeaderStarted`, before this node serves anybody.
+    /// Proposes `LeaderStarted`, before this node accepts other commands.
     pub fn send_first(&self, command: &Command, responder: Responder) {
-        self.enqueue(Lane::Settle, self.frame(command), responder, |office| office.term().is_some());
+        self.enqueue(Lane::Settle, self.frame(command), responder, |phase| phase.term().is_some());
     }
 
-    /// In the caller's task: the proposer only strings the fields together.
+    /// Encodes a command in the caller's task, so that the proposer's task only has to concatenate.
     fn frame(&self, command: &Command) -> Framed {
         rows::frame(command, self.version.load(Ordering::Relaxed))
     }
 
-    fn enqueue(&self, lane: Lane, command: Framed, responder: Responder, may: impl Fn(Office) -> bool) {
+    fn enqueue(&self, lane: Lane, command: Framed, responder: Responder, may: impl Fn(Phase) -> bool) {
         let Framed { bytes: framed, packages } = command;
         if framed.len() > limits::MAX_COMMAND_BYTES {
             return respond(responder, Err(ProposeError::TooLarge { len: framed.len() }));
         }
         let refused = {
             let mut queue = self.queue.lock();
-            if !may(queue.office) {
-                Some((responder, Err(queue.office)))
+            if !may(queue.phase) {
+                Some((responder, Err(queue.phase)))
             } else if lane == Lane::Submit && self.is_disk_full() {
                 Some((responder, Ok(ProposeError::DiskFull)))
-            } else if !queue.has_room(lane) {
+            } else if !queue.has_capacity(lane) {
                 Some((responder, Ok(ProposeError::Overloaded)))
             } else {
                 queue.bytes += framed.len();
                 let mut waiting = Waiting { framed, packages, responder };
                 if lane == Lane::Submit && mutant::is(Mutant::ConfirmBeforeCommit) {
-                    waiting.answer_once(Ok(taken(waiting.packages)));
+                    waiting.answer_once(Ok(fake_outcome(waiting.packages)));
                 }
                 match lane {
                     Lane::Settle => queue.settle.push_back(waiting),
@@ -411,47 +405,47 @@ impl Proposer {
         match refused {
             None => self.work.notify_one(),
             Some((responder, Ok(error))) => respond(responder, Err(error)),
-            Some((responder, Err(office))) => respond(responder, Err(self.refusal(office))),
+            Some((responder, Err(phase))) => respond(responder, Err(self.refusal(phase))),
         }
     }
 
-    /// Waits until `lane` may go on, first come first served. On a node that does not lead: at once.
+    /// Waits, in FIFO order, until `lane` has capacity. On a follower it returns at once.
     pub async fn ready(&self, lane: Lane) {
-        let line = match lane {
+        let waiters = match lane {
             Lane::Settle => &self.settlers,
             Lane::Submit => &self.submitters,
         };
-        let _first = line.lock().await;
+        let _first = waiters.lock().await;
         loop {
-            let room = self.room.notified();
+            let capacity = self.capacity.notified();
             if self.queue.lock().is_ready(lane) {
                 return;
             }
-            room.await;
+            capacity.await;
         }
     }
 
-    /// The same for a stream of submits. One of them at a time stands in line: a call has a deadline, which it would spend
-    /// behind hundreds.
+    /// Like [`Self::ready`], for a stream of submits. Only one stream queues at a time, so that a unary call does not spend its
+    /// deadline behind hundreds of streams.
     pub async fn ready_for_stream(&self) {
         let _first = self.streams.lock().await;
         self.ready(Lane::Submit).await;
     }
 
-    /// Commands that wait for a batch.
     pub fn waiting(&self) -> usize {
         let queue = self.queue.lock();
         queue.settle.len() + queue.submit.len()
     }
 
-    /// None: nothing waits.
+    /// Classifies the queued commands. Returns `None` if there are none.
     fn load(&self) -> Option<Load> {
         let queue = self.queue.lock();
-        let small = queue.bytes <= SMALL_ENTRY_BYTES && queue.settle.iter().all(|waiting| waiting.packages < MANY);
+        let small =
+            queue.bytes <= SMALL_ENTRY_BYTES && queue.settle.iter().all(|waiting| waiting.packages < MANY_PACKAGES);
         match queue.settle.len() + queue.submit.len() {
             0 => None,
-            // `LeaderStarted` does not wait for what is left of an earlier term.
-            commands if small && matches!(queue.office, Office::Open(_)) => Some(Load::Small(commands)),
+            // `LeaderStarted` must not wait for entries that are still in flight from an earlier term.
+            commands if small && matches!(queue.phase, Phase::Open(_)) => Some(Load::Small(commands)),
             _ => Some(Load::Large),
         }
     }
@@ -459,38 +453,38 @@ impl Proposer {
     fn take(&self) -> Option<(u64, Vec<Waiting>)> {
         let (term, group) = {
             let mut queue = self.queue.lock();
-            (queue.office.term()?, queue.take())
+            (queue.phase.term()?, queue.take())
         };
         if group.is_empty() {
             return None;
         }
-        self.room.notify_waiters();
+        self.capacity.notify_waiters();
         Some((term, group))
     }
 
-    /// The proposer's task: until the node stops.
+    /// The task. It runs until the node stops.
     pub async fn run(self: Arc<Self>, raft: Raft, stamper: Arc<Stamper>, log: Arc<dyn Log>) {
         let (mut slots, mut linger) = (Slots::new(Instant::now()), Linger::default());
         let mut answers = FuturesUnordered::new();
         let mut bytes_in_flight = 0;
         loop {
-            let look_again = loop {
+            let wake_at = loop {
                 let Some(load) = self.load() else { break None };
                 let now = Instant::now();
                 // The followers can commit without this node's disk, so nothing else bounds what waits for it.
                 if log.room().now_or_never().is_none() {
-                    break Some(now + HELD_BACK);
+                    break Some(now + RECHECK_AFTER);
                 }
                 if let Some(until) = linger.until(self.queue.lock().pending(), now) {
                     break Some(until);
                 }
-                let (term, mut group) = match slots.turn(load, now) {
-                    Turn::Now => match self.take() {
+                let (term, mut group) = match slots.schedule(load, now) {
+                    Schedule::Now => match self.take() {
                         Some(taken) => taken,
-                        None => break Some(now + HELD_BACK),
+                        None => break Some(now + RECHECK_AFTER),
                     },
-                    Turn::At(due) => break Some(due),
-                    Turn::Later => break None,
+                    Schedule::At(due) => break Some(due),
+                    Schedule::Later => break None,
                 };
                 slots.sent(group.len(), now);
                 self.counters.group(group.len());
@@ -501,47 +495,47 @@ impl Proposer {
                 let deadline = now + PROPOSAL_DEADLINE + Rate::PEER.time_for(bytes_in_flight);
                 let (responder, answer) =
                     ProgressResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::complete_only();
-                // The term goes with it: a later leadership of this node must not append it.
+                // With the term attached, Raft cannot append the entry in a later term of this node.
                 let handed = raft.write(EntryBytes(entry)).with_leader(committed(term)).responder(responder).await;
                 if let Err(fatal) = handed {
                     tracing::debug!(%fatal, "Raft no longer accepts proposals");
                 }
-                answers.push(self.follow(term, group, deadline, answer).map(move |()| (now.elapsed(), bytes)));
+                answers.push(self.await_outcome(term, group, deadline, answer).map(move |()| (now.elapsed(), bytes)));
             };
             self.counters.proposals_in_flight.store(slots.in_flight() as u64, Ordering::Relaxed);
-            if self.queue.lock().office == Office::Stopped && answers.is_empty() {
+            if self.queue.lock().phase == Phase::Stopped && answers.is_empty() {
                 return;
             }
             tokio::select! {
-                            biased;
-                            Some((after, bytes)) = answers.next(), if !answers.is_empty() => {
-                                slots.answered(after);
-            self.queue.lock().is_slow = after >= SLOW_COMMIT;
-                                bytes_in_flight -= bytes;
-                            }
-                            () = self.work.notified(), if slots.in_flight() < limits::MAX_PROPOSALS_IN_FLIGHT => {}
-                            Some(()) = OptionFuture::from(look_again.map(sleep_until)) => {}
-                        }
+                biased;
+                Some((after, bytes)) = answers.next(), if !answers.is_empty() => {
+                    slots.answered(after);
+                    self.queue.lock().is_slow = after >= SLOW_COMMIT;
+                    bytes_in_flight -= bytes;
+                }
+                () = self.work.notified(), if slots.in_flight() < limits::MAX_PROPOSALS_IN_FLIGHT => {}
+                Some(()) = OptionFuture::from(wake_at.map(sleep_until)) => {}
+            }
             if self.queue.lock().is_trickle() {
-                // What has arrived at this node and is not read yet goes into the same entry. Nothing is waited for.
+                // Let ready tasks add the requests that have already arrived to the same entry.
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    /// Waits for a proposal's answer and shares it out.
-    async fn follow(
+    /// Waits for an entry's result, and sends each command its outcome.
+    async fn await_outcome(
         &self,
         term: u64,
         group: Vec<Waiting>,
         deadline: Instant,
         answer: impl Future<Output = Result<ClientWriteResult<TypeConfig>, impl std::fmt::Display>>,
     ) {
-        let mut office = self.office.subscribe();
+        let mut phase = self.phase.subscribe();
         let ended = async {
-            let next = office.wait_for(|office| office.term() != Some(term)).await.map(|office| *office);
-            if !matches!(next, Ok(Office::CutOff)) {
-                // Raft keeps the responders of a leader that stepped down: most are still answered.
+            let next = phase.wait_for(|phase| phase.term() != Some(term)).await.map(|phase| *phase);
+            if !matches!(next, Ok(Phase::CutOff)) {
+                // Raft keeps the responders after a leader steps down, and most of them still get a result.
                 sleep(Duration::from_millis(limits::STEP_DOWN_GRACE_MS)).await;
             }
         };
@@ -573,7 +567,7 @@ impl Proposer {
                 }
             }
             Ok(_) => unknown(group, "the entry was skipped by an operator"),
-            // Not appended: certainly not applied.
+            // The entry was not appended, so it is definitely not applied.
             Err(ClientWriteError::ForwardToLeader(_)) => {
                 for waiting in group {
                     waiting.answer(Err(ProposeError::NotLeader { leader: self.other_leader() }));
@@ -594,8 +588,8 @@ fn unknown(group: Vec<Waiting>, why: &'static str) {
     }
 }
 
-/// For `ConfirmBeforeCommit`: so many packages, as if they had been taken.
-fn taken(packages: usize) -> Outcome {
+/// For the mutant `ConfirmBeforeCommit`: an outcome that claims that the packages were submitted.
+fn fake_outcome(packages: usize) -> Outcome {
     let taken = vec![Ok(Submitted::default()); packages];
     Outcome { revision: Revision(0), result: Ok(Reply::Submitted(taken)) }
 }
@@ -604,7 +598,7 @@ fn committed(term: u64) -> openraft::alias::CommittedLeaderIdOf<TypeConfig> {
     openraft::vote::leader_id_std::CommittedLeaderId::new(term)
 }
 
-/// A stored `Batch`: the commands as their senders framed them, then its stamps. A command that is alone is not copied.
+/// Encodes a `Batch` from the framed commands and the timestamps. A single command is not copied.
 fn encode(stamper: &Stamper, group: &mut [Waiting]) -> Bytes {
     use prost::encoding::uint64;
     let (ticks, wall) = stamper.stamp();

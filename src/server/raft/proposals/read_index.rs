@@ -1,7 +1,7 @@
-//! Linearizable read points, shared by all who wait for one.
+//! Read barriers for linearizable reads. Concurrent barriers share one round of Raft's read index protocol.
 //!
-//! Invariants: a barrier is answered by a round that began after it was asked for. A round asks a
-//! quorum (read index); leases are never trusted.
+//! Invariants: a barrier is answered by a round that started after the barrier was requested. Every round contacts a quorum, and
+//! leader leases are never used.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use wharf_base::types::limits;
 use wharf_base::types::mutant::{self, Mutant};
 
 use crate::raft::apply::Raft;
-use crate::raft::interface::{ProposeError, Standing};
+use crate::raft::common::{ProposeError, Standing};
 
 type Answer = oneshot::Sender<Result<(), ProposeError>>;
 
-/// Hands barriers to the task that asks.
+/// Queues barriers for the task that runs the rounds.
 #[derive(Clone)]
 pub struct Reads {
     ask: mpsc::Sender<Answer>,
@@ -25,7 +25,7 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// Starts the task; it ends with the last `Reads`.
+    /// Starts the task, which ends when the last `Reads` is dropped.
     pub fn spawn(raft: Raft, standing: watch::Receiver<Standing>) -> Arc<Self> {
         let (reads, asked) = Self::new(standing.clone());
         tokio::spawn(run(raft, asked, standing));
@@ -65,7 +65,7 @@ async fn run(raft: Raft, mut asked: mpsc::Receiver<Answer>, standing: watch::Rec
         }
         let result = match raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
             Ok(_) => Ok(()),
-            // Leads no more, or cannot know: either way this node has no read point to give.
+            // This node is no longer the leader, or cannot confirm that it is.
             Err(_) => Err(not_leading(&standing).err().unwrap_or(ProposeError::NotLeader { leader: None })),
         };
         for answer in round.drain(..) {
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn barriers_past_a_round_wait_outside_for_the_next_one() {
+    async fn barriers_that_exceed_a_round_wait_for_the_next() {
         const MOST: usize = limits::MAX_BARRIERS_WAITING;
         let (_leads, standing) = watch::channel(Standing { leading: Some(1), ..Standing::default() });
         let (reads, mut asked) = Reads::new(standing);
@@ -92,7 +92,7 @@ mod tests {
         while asked.len() < MOST {
             tokio::task::yield_now().await;
         }
-        // Each was polled by now.
+        // Let every task run once.
         tokio::task::yield_now().await;
         assert_eq!((asked.len(), reads.ask.capacity()), (MOST, 0));
         let mut rounds = Vec::new();
@@ -105,7 +105,7 @@ mod tests {
         for barrier in barriers {
             assert_eq!(barrier.await.expect("it ends"), Ok(()));
         }
-        // Nobody answers any more.
+        // No more rounds are run.
         let late = barrier().await;
         assert_eq!(late, Err(ProposeError::Unknown { why: "no quorum responded in time" }));
     }

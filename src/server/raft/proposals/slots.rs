@@ -1,10 +1,10 @@
-//! When the next entry may join those in flight.
+//! Decides when the next entry may be proposed while others are in flight.
 //!
-//! A small entry costs the nodes far more than what is in it. One that closely follows a fuller one takes that time from it, and is
-//! answered hardly sooner than if its commands had gone with the next. But where a round takes long, nobody should wait for all
-//! of it. `docs/adr/performance.md#batching` has the reasons.
+//! A small entry is mostly overhead. If it closely follows a fuller one, it slows that one down, and commits hardly sooner than
+//! if its commands had joined the next entry. But when rounds are slow, commands should not wait for a whole round. See
+//! `docs/adr/performance.md#batching`.
 //!
-//! Invariants: with nothing in flight, nothing waits here. No more than `MAX_PROPOSALS_IN_FLIGHT` are in flight.
+//! Invariants: nothing is delayed while no entry is in flight. At most `MAX_PROPOSALS_IN_FLIGHT` entries are in flight.
 
 use std::time::Duration;
 
@@ -13,32 +13,29 @@ use wharf_base::types::limits::{MAX_PROPOSALS_IN_FLIGHT, MAX_SMALL_PROPOSALS_IN_
 
 const GAP: Duration = Duration::from_millis(SMALL_PROPOSAL_GAP_MS);
 
-/// What waits for an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
-    /// So many commands, which together make a small entry.
+    /// This many commands, which together make a small entry.
     Small(usize),
-    /// Worth an entry, whatever went before.
+    /// Enough for an entry, regardless of the previous one.
     Large,
 }
 
-/// When it may go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum Schedule {
     Now,
-    /// Or sooner, if more comes or an entry is answered.
+    /// At this time, or earlier if more commands arrive or an entry completes.
     At(Instant),
-    /// Not before an entry is answered.
+    /// Not before an entry completes.
     Later,
 }
 
-/// See the module.
 pub struct Slots {
     in_flight: usize,
-    /// When the last entry went, and with how many commands.
+    /// When the last entry was proposed, and its number of commands.
     sent_at: Instant,
     commands: usize,
-    /// How long the last that was answered had taken.
+    /// The latency of the last completed entry.
     round: Duration,
 }
 
@@ -59,17 +56,17 @@ impl Slots {
         (self.in_flight, self.round) = (self.in_flight - 1, after);
     }
 
-    pub fn turn(&self, load: Load, now: Instant) -> Turn {
+    pub fn schedule(&self, load: Load, now: Instant) -> Schedule {
         let commands = match load {
-            _ if self.in_flight >= MAX_PROPOSALS_IN_FLIGHT => return Turn::Later,
+            _ if self.in_flight >= MAX_PROPOSALS_IN_FLIGHT => return Schedule::Later,
             Load::Small(commands) if self.in_flight > 0 => commands,
-            Load::Small(_) | Load::Large => return Turn::Now,
+            Load::Small(_) | Load::Large => return Schedule::Now,
         };
-        // Half as many again, rounded down: single commands follow each other at once.
+        // At least 1.5 times the previous entry, rounded down so that single commands follow each other at once.
         let is_fuller = self.in_flight < MAX_SMALL_PROPOSALS_IN_FLIGHT && commands >= self.commands + self.commands / 2;
-        // The slots are spread over a long round, or all would be taken at its beginning.
+        // Spread the slots over a long round. Otherwise all would be used at its start.
         let due = self.sent_at + GAP.max(self.round / MAX_PROPOSALS_IN_FLIGHT as u32);
-        if is_fuller || due <= now { Turn::Now } else { Turn::At(due) }
+        if is_fuller || due <= now { Schedule::Now } else { Schedule::At(due) }
     }
 }
 
@@ -81,8 +78,8 @@ mod tests {
 
     const STEP: Duration = Duration::from_micros(10);
 
-    /// A command every so many microseconds, for a second, where a round takes so many. Of the second half: how many entries
-    /// went, and the longest wait in microseconds.
+    /// Simulates one second with a command every `every_us` and rounds of `round_us`. Returns the number of entries and the
+    /// longest wait in microseconds, both for the second half.
     fn steady(every_us: u32, round_us: u64) -> (u32, u64) {
         let (began, round) = (Instant::now(), Duration::from_micros(round_us));
         let mut slots = Slots::new(began);
@@ -95,7 +92,7 @@ mod tests {
                 slots.answered(round);
             }
             waiting.extend((step * 10 % every_us == 0).then_some(now));
-            if !waiting.is_empty() && slots.turn(Load::Small(waiting.len()), now) == Turn::Now {
+            if !waiting.is_empty() && slots.schedule(Load::Small(waiting.len()), now) == Schedule::Now {
                 if step >= 50_000 {
                     (entries, longest) = (entries + 1, longest.max(now - waiting[0]));
                 }
@@ -114,13 +111,13 @@ mod tests {
     }
 
     #[test]
-    fn many_small_commands_share_one_entry_a_round() {
+    fn many_small_commands_share_one_entry_per_round() {
         let (entries, longest_us) = steady(50, 1_000);
         assert!(entries <= 500 && longest_us < 1_000, "{entries} entries, {longest_us} µs");
     }
 
     #[test]
-    fn nobody_waits_for_much_of_a_long_round() {
+    fn a_command_waits_for_only_a_fraction_of_a_long_round() {
         for round_us in [5_000, 10_000, 60_000] {
             let bound_us = (SMALL_PROPOSAL_GAP_MS * 1_000).max(round_us / 4);
             for every_us in [50, 1_000] {
@@ -131,14 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_large_takes_any_slot_and_what_is_small_a_few() {
+    fn large_entries_use_every_slot_and_small_ones_only_a_few() {
         let now = Instant::now();
         let mut slots = Slots::new(now);
         for in_flight in 0..MAX_PROPOSALS_IN_FLIGHT {
-            let small = if in_flight < MAX_SMALL_PROPOSALS_IN_FLIGHT { Turn::Now } else { Turn::At(now + GAP) };
-            assert_eq!([Load::Small(1), Load::Large].map(|load| slots.turn(load, now)), [small, Turn::Now]);
+            let small = if in_flight < MAX_SMALL_PROPOSALS_IN_FLIGHT { Schedule::Now } else { Schedule::At(now + GAP) };
+            assert_eq!([Load::Small(1), Load::Large].map(|load| slots.schedule(load, now)), [small, Schedule::Now]);
             slots.sent(1, now);
         }
-        assert_eq!([Load::Small(1), Load::Large].map(|load| slots.turn(load, now + GAP)), [Turn::Later; 2]);
+        assert_eq!([Load::Small(1), Load::Large].map(|load| slots.schedule(load, now + GAP)), [Schedule::Later; 2]);
     }
 }

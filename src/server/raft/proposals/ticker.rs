@@ -1,8 +1,8 @@
-//! The leader's own commands: `Tick` while timers are armed, `Advance` while work is left over.
+//! Proposes the leader's own commands: `Tick` while timers are armed, and `Advance` while the state has deferred work.
 //!
-//! Invariants: one step is in flight at a time; nothing is proposed while the state waits for nothing.
-//! While both are wanted they take turns: a long sweep must not hold up time, nor a crowd of timers
-//! the sweep. A wall clock that stands still is waited for; one that is far ahead of the quorum is set back.
+//! Invariants: one step is in flight at a time, and nothing is proposed while the state is idle. If both commands are due they
+//! alternate, so that neither a long sweep nor many timers can starve the other. If the cluster's wall clock is far ahead of the
+//! quorum's, it is set back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,18 +15,18 @@ use wharf_machine::version;
 use wharf_machine::view::Summary;
 
 use super::proposer::Proposer;
+use super::stamper::{Stamper, is_far_ahead};
 use crate::raft::apply::State;
-use crate::raft::clock::{Stamper, is_far_ahead};
-use crate::raft::interface::{Lane, Responder, Standing};
+use crate::raft::common::{Lane, Responder, Standing};
 
 const TICK_EVERY: Duration = Duration::from_millis(limits::TICK_EVERY_MS);
 
-/// Under load the state is looked at this often, not after every batch.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// Under load, the state is checked this often instead of after every batch.
+const CHECK_EVERY: Duration = Duration::from_millis(5);
 /// Between the steps of a sweep, while the cluster has other work.
 const SWEEP_PAUSE: Duration = Duration::from_millis(1);
 
-/// The task: until the node stops.
+/// The task. It runs until the node stops.
 pub async fn run(
     state: Arc<State>,
     stamper: Arc<Stamper>,
@@ -76,7 +76,7 @@ pub async fn run(
                 tokio::select! {
                     biased;
                     changed = standing.changed() => if changed.is_err() { return },
-                    () = state.applied.notified() => sleep(LOOK_EVERY.min(wait)).await,
+                    () = state.applied.notified() => sleep(CHECK_EVERY.min(wait)).await,
                     () = sleep(wait) => {}
                 }
             }
@@ -99,11 +99,11 @@ fn next(tick_due: bool, needs_advance: bool, last: Option<Step>) -> Option<Step>
     }
 }
 
-/// How long until a `Tick` is due, by what the next stamp would say. None: nothing waits for time.
+/// The time until a `Tick` is due, given the next timestamps. Returns `None` if no timer or alarm is set.
 fn until_due(summary: &Summary, ticks: Ticks, wall: Wall, since_tick: Duration) -> Option<Duration> {
     let timer = summary.next_timer_ms.map(|ms| {
         let left = Duration::from_millis(ms.saturating_sub(ticks.since(summary.ticks)));
-        // Each package leaves a tombstone, and their timers follow each other as the packages did: none is worth its own entry.
+        // Tombstone timers expire as densely as their packages finished, so a minimum gap lets them share an entry.
         let gap = Duration::from_millis(if further_ticks(summary) == 0 { limits::TICK_GAP_MS } else { 0 });
         left.clamp(gap.saturating_sub(since_tick), TICK_EVERY.saturating_sub(since_tick))
     });
@@ -111,19 +111,19 @@ fn until_due(summary: &Summary, ticks: Ticks, wall: Wall, since_tick: Duration) 
     timer.into_iter().chain(alarm).min()
 }
 
-/// A tick does a bounded amount, and one round of Raft may bring far more. Timers ring in their order, so leases would end
-/// later and later behind tombstones: the further behind they are, the more ticks go together.
+/// How many extra ticks to propose. A tick fires a bounded number of timers, and one Raft round can add far more. Timers fire in
+/// order, so leases would expire ever later behind tombstones unless overdue timers got more ticks.
 fn further_ticks(summary: &Summary) -> u64 {
     (summary.overdue_ms / (2 * limits::TICK_GAP_MS)).min(limits::MAX_TICKS_AT_ONCE - 1)
 }
 
-/// Proposes and waits; whatever the answer, the state tells what is next.
+/// Proposes a command and waits for it. The result is not needed, because the next step depends only on the state.
 async fn propose(proposer: &Proposer, op: Op) {
     let (answer, answered) = oneshot::channel();
     proposer.send(Lane::Settle, &Command { op: Some(op) }, Responder::Oneshot(answer));
     if !matches!(answered.await, Ok(Ok(_))) {
-        // Leadership is about to end, or too much waits.
-        sleep(LOOK_EVERY).await;
+        // Leadership is ending, or the queue is full.
+        sleep(CHECK_EVERY).await;
     }
 }
 
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn timers_go_by_ticks_and_alarms_by_the_calendar() {
+    fn timers_use_ticks_and_alarms_use_the_wall_clock() {
         let (ms, idle) = (Duration::from_millis, Machine::new().summary());
         let idle = Summary { ticks: Ticks(1_000), wall: Wall(50_000), ..idle };
         assert_eq!(until_due(&idle, Ticks(9_000), Wall(0), ms(9_000)), None);
@@ -168,7 +168,11 @@ mod tests {
         let timer = Summary { next_timer_ms: Some(300), ..idle.clone() };
         assert_eq!(until_due(&timer, Ticks(1_100), Wall(99_000), ms(0)), Some(ms(200)));
         assert_eq!(until_due(&timer, Ticks(1_300), Wall(0), ms(300)), Some(ms(0)));
-        assert_eq!(until_due(&timer, Ticks(1_000), Wall(0), TICK_EVERY), Some(ms(0)), "ticks go on while one is armed");
+        assert_eq!(
+            until_due(&timer, Ticks(1_000), Wall(0), TICK_EVERY),
+            Some(ms(0)),
+            "ticks continue while a timer is armed"
+        );
 
         let alarm = Summary { next_alarm: Some(Wall(60_000)), ..idle };
         assert_eq!(until_due(&alarm, Ticks(90_000), Wall(50_000), TICK_EVERY), Some(ms(10_000)), "ticks do not count");

@@ -11,9 +11,8 @@ use wharf_storage::snapshots::Snapshots;
 use wharf_storage::space::Room;
 use wharf_storage::wal::Wal;
 
-use crate::raft::status::report::{DiskStatus, Metrics};
+use crate::raft::common::{DiskStatus, Metrics};
 
-/// See the module.
 pub struct DataDir {
     home: Arc<Home>,
     log: Arc<Wal>,
@@ -40,7 +39,6 @@ impl DataDir {
         self.home.payloads.is_closed()
     }
 
-    /// See [`Home::check_files`].
     pub fn check_files(&self) -> io::Result<bool> {
         if self.is_closed() { Ok(false) } else { self.home.check_files() }
     }
@@ -65,12 +63,10 @@ impl DataDir {
         read.ok()
     }
 
-    /// See [`Wal::preallocated_bytes`].
     pub fn preallocated_bytes(&self) -> u64 {
         self.log.preallocated_bytes()
     }
 
-    /// The size of a log segment.
     pub fn segment_bytes(&self) -> u64 {
         2 * self.home.payloads.file_bytes()
     }
@@ -106,12 +102,11 @@ impl DataDir {
         self.log.is_full()
     }
 
-    /// The error that stopped the log.
     pub fn log_error(&self) -> Option<String> {
         self.log.fatal().borrow().as_ref().map(|error| error.to_string())
     }
 
-    /// Writes what is left and ends the log's threads. Nothing may use it afterwards.
+    /// Flushes pending writes and stops the log's threads. The directory must not be used afterwards.
     pub fn close(&self) {
         self.home.close();
     }

@@ -8,9 +8,9 @@ use openraft::alias::{EntryOf, LogIdOf};
 use openraft::raft::AppendEntriesRequest;
 
 use super::log_store::{LogStore, conflict};
-use crate::raft::types::TypeConfig;
+use crate::raft::common::TypeConfig;
 
-/// It covers only commands, because releases may encode a membership differently. It is never 0.
+/// A checksum of the entry's commands, which is never 0. It omits memberships, because releases may encode them differently.
 fn checksum(entry: &EntryOf<TypeConfig>) -> u64 {
     match &entry.payload {
         EntryPayload::Normal(commands) => xxhash_rust::xxh3::xxh3_64(&commands.0) | 1,
@@ -18,7 +18,7 @@ fn checksum(entry: &EntryOf<TypeConfig>) -> u64 {
     }
 }
 
-/// None: the log has no readable entry with this id.
+/// The checksum of the entry with this id, or `None` if the log has no such readable entry.
 pub async fn stored_checksum(log: &LogStore, id: Option<LogIdOf<TypeConfig>>) -> Option<u64> {
     let id = id?;
     let entry = log.pieces(id.index..id.index + 1).next().await.ok()??;
@@ -55,8 +55,8 @@ mod tests {
     use wharf_storage::log::{Entry, Kind};
     use wharf_storage::{LogId, Vote};
 
-    use super::super::log_store::{id_to_openraft, to_openraft, vote_to_openraft};
     use super::*;
+    use crate::raft::store::log_store::{id_to_openraft, to_openraft, vote_to_openraft};
 
     fn entry(index: u64, payload: &'static str) -> Entry {
         Entry { id: LogId { term: 2, index }, kind: Kind::Normal, payload: Bytes::from(payload) }

@@ -1,9 +1,8 @@
-//! openraft's log traits over a [`Log`]: the WAL or its memory twin.
+//! Implements openraft's log traits on a [`Log`], which is the WAL or an in-memory log.
 //!
-//! Invariants: an append's callback fires only once the entry is durable, in order. A vote is
-//! durable when `save_vote` returns. `save_committed`, `truncate_after` and `purge` wait for no
-//! sync: they stand in the one order of the log, so whatever is acknowledged later has them.
-//! A committed entry is never truncated: the node stops instead.
+//! Invariants: an append's callback fires only once the entry is durable, and in log order. A vote is durable when `save_vote`
+//! returns. `save_committed`, `truncate_after` and `purge` do not wait for a sync, but they are ordered with the appends, so any
+//! later acknowledgement covers them. A committed entry is never truncated: the node stops instead.
 //!
 //! openraft bounds its reads by the number of entries, whatever their size. Only replication can be given fewer than it asks for.
 //! All other reads therefore return entries without their commands, and apply reads those in bounded [`Pieces`].
@@ -29,13 +28,13 @@ use wharf_base::types::{NodeId, limits};
 use wharf_storage::memory::MemoryLog;
 use wharf_storage::{Entry, Kind, Log, LogId, Vote, log};
 
-use crate::raft::election::pacing::ElectionPacing;
-use crate::raft::types::{EntryBytes, Member, TypeConfig};
+use super::election_pacing::ElectionPacing;
+use crate::raft::common::{EntryBytes, Member, TypeConfig};
 
 /// The membership as openraft holds it.
 pub type Membership = openraft::Membership<NodeId, Arc<Member>>;
 
-/// The log store that Raft runs on; also its reader. Cheap to clone.
+/// Raft's log store, which is also its log reader. It is cheap to clone.
 #[derive(Clone)]
 pub struct LogStore {
     log: Arc<dyn Log>,
@@ -49,12 +48,10 @@ impl LogStore {
         Self { log, elections: Arc::default(), damaged_read: Arc::default() }
     }
 
-    /// Over memory: as durable as the process.
     pub fn memory() -> Self {
         Self::new(Arc::new(MemoryLog::new()))
     }
 
-    /// The log below.
     pub fn log(&self) -> &Arc<dyn Log> {
         &self.log
     }
@@ -69,7 +66,7 @@ impl LogStore {
         Pieces { store: self.clone(), left: range, ready: Vec::new().into_iter(), ahead: None }
     }
 
-    /// The same for the next entries to apply.
+    /// Like [`Self::pieces`], for the next entries to apply. It also lets the log drop earlier entries from its cache.
     pub(in crate::raft) fn to_apply(&self, range: Range<u64>) -> Pieces {
         self.log.applied_before(range.start);
         self.pieces(range)
@@ -89,7 +86,6 @@ impl LogStore {
     }
 }
 
-/// A read that has begun.
 enum Reading {
     Done(Vec<Entry>),
     FromDisk(JoinHandle<io::Result<Vec<Entry>>>),
@@ -142,7 +138,7 @@ pub(in crate::raft) struct Pieces {
     store: LogStore,
     left: Range<u64>,
     ready: std::vec::IntoIter<EntryOf<TypeConfig>>,
-    /// Of the first that are left.
+    /// The read-ahead, which starts at `left.start`.
     ahead: Option<Reading>,
 }
 
@@ -313,7 +309,7 @@ pub fn membership_to_proto(membership: &Membership) -> internal::Membership {
     }
 }
 
-/// The inverse of [`membership_to_proto`]; refuses what no cluster can be.
+/// The inverse of [`membership_to_proto`]. It fails if the membership is invalid.
 pub fn membership_from_proto(stored: internal::Membership) -> io::Result<Membership> {
     let configs: Vec<BTreeSet<NodeId>> =
         stored.configs.into_iter().map(|config| config.nodes.into_iter().collect()).collect();

@@ -1,7 +1,11 @@
-//! Adapts the storage layer's log, snapshots and data directory to openraft.
+//! Adapts the storage crate's log, snapshots and data directory to openraft.
 
 pub(crate) mod data_dir;
+pub(crate) mod election_pacing;
 pub(crate) mod forks;
-pub(crate) mod integrity;
 pub mod log_store;
 pub mod snapshots;
+
+pub(crate) use data_dir::DataDir;
+pub(crate) use log_store::LogStore;
+pub(crate) use snapshots::{Snapshot, SnapshotStore};

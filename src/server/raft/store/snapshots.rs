@@ -20,26 +20,9 @@ use wharf_storage::snapshots::{Builder, Complete, Meta, Part, Snapshot as Snapsh
 
 use super::log_store::{Membership, id_from_openraft, id_to_openraft, membership_from_proto, membership_to_proto};
 use crate::backup::rewrite::write_payloads;
-pub use crate::raft::transfer::send::chunks;
-use crate::raft::types::TypeConfig;
-
-/// Where blocking work runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Blocking {
-    /// Tokio's blocking threads.
-    Threads,
-    /// The calling task: a simulation has one thread, and its disk does not block.
-    Inline,
-}
-
-impl Blocking {
-    pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
-        match self {
-            Blocking::Threads => tokio::task::spawn_blocking(work).await.map_err(io::Error::other),
-            Blocking::Inline => Ok(work()),
-        }
-    }
-}
+// Temporary re-export, until the rest of the server imports `raft::Blocking`.
+pub use crate::raft::common::Blocking;
+use crate::raft::common::TypeConfig;
 
 /// openraft's handle to a snapshot's content.
 pub enum Snapshot {
@@ -49,9 +32,6 @@ pub enum Snapshot {
     /// The disk was full.
     Unwritten,
 }
-
-/// The name of [`SnapshotStore`] in release 0.1.0.
-pub type Shelf = SnapshotStore;
 
 /// A node's snapshots. The current one is the newest that is intact.
 pub struct SnapshotStore {
@@ -100,7 +80,7 @@ impl SnapshotStore {
         self.fallback.lock().extend(files);
     }
 
-    /// Lets go of the previous snapshot's payload files if a log that is purged up to this index cannot follow it.
+    /// Releases the previous snapshot's payload files once the log is purged beyond it, so that it is no longer usable.
     pub(crate) fn expire_fallback(&self, purged: Option<u64>) {
         let mut fallback = self.fallback.lock();
         if self.files.previous().is_none_or(|previous| previous.meta.last.map(|id| id.index) < purged) {
@@ -129,7 +109,6 @@ impl SnapshotStore {
         self.current().is_some_and(|current| !current.is_trusted()) || self.files.has_damage()
     }
 
-    /// The size of the snapshots and payload files.
     pub(crate) fn disk_bytes(&self) -> u64 {
         self.files.disk_bytes() + self.payloads.disk_bytes()
     }
@@ -144,7 +123,6 @@ impl SnapshotStore {
         self.repairs.load(Ordering::Relaxed)
     }
 
-    /// Whether the last write failed.
     pub(crate) fn has_failed(&self) -> bool {
         self.has_failed.load(Ordering::Relaxed)
     }
@@ -195,12 +173,12 @@ impl SnapshotStore {
     }
 }
 
-/// The stretches of one machine that are on disk. A machine that is restored needs a new one.
+/// The part files that hold one machine's stretches of tombstones. A restored machine needs a new map.
 #[derive(Default)]
 pub struct Written(Mutex<BTreeMap<Stretch, Weak<Part>>>);
 
 impl Written {
-    /// One for each stretch; writes those that are not there.
+    /// Returns the part file of each stretch, and writes those that are missing or damaged.
     fn parts(&self, frozen: &Frozen, store: &SnapshotStore) -> io::Result<Vec<Arc<Part>>> {
         let mut known = self.0.lock();
         known.retain(|_, part| part.strong_count() > 0);
@@ -217,17 +195,20 @@ impl Written {
 }
 
 /// Builds the state from one of this node's snapshots. Also returns the payload files that the snapshot refers to.
-pub(crate) fn restore(body: &mut dyn Read, knows: u32, payloads: &PayloadFiles) -> Result<(Machine, Pins), Broken> {
+pub(crate) fn restore(
+    body: &mut dyn Read,
+    max_version: u32,
+    payloads: &PayloadFiles,
+) -> Result<(Machine, Pins), Broken> {
     let mut pins = Pins::default();
     let mut resolve = |at| {
         let stored = payloads.resolve(at);
         pins.add(&stored);
         stored
     };
-    Ok((Machine::restore_with(body, knows, &mut resolve)?, pins))
+    Ok((Machine::restore_with(body, max_version, &mut resolve)?, pins))
 }
 
-/// Converts a file's header to openraft's type.
 pub fn meta_from_stored(meta: &Meta) -> io::Result<SnapshotMetaOf<TypeConfig>> {
     let membership = pb::Membership::decode(meta.membership.clone()).map_err(io::Error::other)?;
     // Before the cluster was formed there is none.

@@ -1,13 +1,12 @@
-//! What a node does whose disk is full.
+//! Tests of nodes whose disks are full.
 
 use tokio::time::timeout;
 use wharf_storage::disk::Disk as _;
 
 use super::*;
 
-/// What happened: the node ended, and again at each start, for the snapshot was still due.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_snapshot_that_finds_no_room_ends_nobody_and_comes_once_there_is_some() {
+async fn a_snapshot_that_does_not_fit_is_retried_without_stopping_the_node() {
     let mut cluster = Cluster::new(1);
     cluster.tuning.snapshot_every_log_bytes = 1 << 20;
     cluster.start(1).await;
@@ -22,10 +21,10 @@ async fn a_snapshot_that_finds_no_room_ends_nobody_and_comes_once_there_is_some(
         "FULL" => Ok(()),
         other => Err(other),
     };
-    eventually("word of the full disk", full).await;
-    // A snapshot is due after them. In this lane, for submits are refused.
+    eventually("the status FULL", full).await;
+    // These make a snapshot due. They use the settle lane, because submits are refused.
     for _ in 0..2 {
-        leader.propose(Lane::Settle, submit("b", 600_000), WAIT).await.expect("work goes on");
+        leader.propose(Lane::Settle, submit("b", 600_000), WAIT).await.expect("the settle lane stays open");
     }
     assert!(has(&leader, "b"));
     assert_eq!(leader.status().snapshot_index, 0);
@@ -33,17 +32,17 @@ async fn a_snapshot_that_finds_no_room_ends_nobody_and_comes_once_there_is_some(
     disk.set_capacity(None);
     let taken = || if leader.status().snapshot_index > 0 { Ok(()) } else { Err(()) };
     eventually("the snapshot that is due", taken).await;
-    leader.take_snapshot(WAIT).await.expect("there is room");
+    leader.take_snapshot(WAIT).await.expect("there is space");
 }
 
-/// What happened: the last write found no room when Raft had the snapshot already, and the node ended.
+/// The snapshot's last write must fail before Raft gets the snapshot, because an error inside Raft stops the node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_leaders_snapshot_that_finds_no_room_ends_nobody_and_comes_once_there_is_some() {
+async fn a_received_snapshot_that_does_not_fit_is_retried_without_stopping_the_node() {
     let mut cluster = Cluster::started(3).await;
     let away = cluster.left_behind().await;
     let leader = cluster.leader().await;
 
-    // Room for all of it but its very end.
+    // Leave space for all but the last byte.
     let disk = cluster.stores[away as usize - 1].disk.clone();
     disk.fill();
     let used = disk.space(Path::new("/data")).unwrap().total_bytes;
@@ -64,9 +63,9 @@ async fn a_leaders_snapshot_that_finds_no_room_ends_nobody_and_comes_once_there_
     assert_eq!(*fatal.lock(), None);
 }
 
-/// What happened: Raft waited for its vote to be saved, the vote for room, and the node for Raft.
+/// Shutdown waits for Raft, which waits for its vote to be saved, which waits for disk space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_node_whose_log_waits_for_room_stops_in_time() {
+async fn a_node_whose_log_waits_for_space_stops_in_time() {
     let mut cluster = Cluster::new(3);
     cluster.stores.iter_mut().for_each(|store| store.segment_bytes = 1 << 20);
     for node in 1..=3 {
@@ -83,7 +82,7 @@ async fn a_node_whose_log_waits_for_room_stops_in_time() {
     cluster.stores[at].disk.fill();
     let mut count = 0;
     while !stops.data_dir().log_waits_for_room() {
-        assert!(count < 1_000, "so much has no room");
+        assert!(count < 1_000, "the log never filled up");
         // The last one has no quorum.
         let _ = leader.propose(Lane::Settle, submit(&format!("p{count}"), 100_000), Duration::from_millis(100)).await;
         count += 1;
@@ -96,12 +95,12 @@ async fn a_node_whose_log_waits_for_room_stops_in_time() {
     };
     eventually("the third node's catch-up", is_current).await;
     leader.transfer_leadership(Some(next), WAIT).await.unwrap();
-    let deaf = async {
+    let blocked = async {
         while timeout(Duration::from_millis(200), stops.inner_raft().is_initialized()).await.is_ok() {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(WAIT, deaf).await.expect("its new vote waits for room");
+    timeout(WAIT, blocked).await.expect("its new vote waits for disk space");
     let most = 15 * Duration::from_millis(limits::SHUTDOWN_RAFT_MS);
     timeout(most, stops.halt()).await.expect("it stops");
 }

@@ -1,6 +1,6 @@
-//! Between openraft's types and the messages on the wire (`proto::internal`).
+//! Converts between openraft's types and the peer protocol's messages (`proto::internal`).
 //!
-//! Invariants: what comes from a peer is checked here; nothing malformed reaches Raft.
+//! Invariant: messages from peers are validated here, so nothing malformed reaches Raft.
 
 use bytes::Bytes;
 use openraft::alias::{LogIdOf, VoteOf};
@@ -15,13 +15,13 @@ use wharf_base::proto::outgoing::LARGE_BYTES;
 use wharf_base::proto::write::{self, Written};
 use wharf_base::types::NodeId;
 
+use crate::raft::common::{EntryBytes, Member, TypeConfig};
 use crate::raft::store::log_store::membership_from_proto;
 pub use crate::raft::store::log_store::{Membership, membership_to_proto};
-use crate::raft::types::{EntryBytes, Member, TypeConfig};
 
 pub(crate) type Entry = <TypeConfig as openraft::RaftTypeConfig>::Entry;
 
-/// A message that cannot be: a peer of another make, or damage.
+/// An invalid message, from an incompatible peer or from corruption.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message from a peer: {0}")]
 pub struct Malformed(pub &'static str);
@@ -30,6 +30,11 @@ impl From<Malformed> for tonic::Status {
     fn from(malformed: Malformed) -> Self {
         tonic::Status::invalid_argument(malformed.to_string())
     }
+}
+
+/// The status for a peer's call that failed because Raft has stopped.
+pub fn stopped(error: impl std::fmt::Display) -> tonic::Status {
+    tonic::Status::unavailable(format!("the node is stopping: {error}"))
 }
 
 pub fn vote_to_proto(vote: &VoteOf<TypeConfig>) -> pb::Vote {
@@ -88,8 +93,8 @@ pub fn entry_to_proto(entry: &Entry) -> pb::Entry {
     pb::Entry { log_id: Some(log_id_to_proto(&entry.log_id)), kind: kind as i32, payload }
 }
 
-/// A large payload stays in the buffer that its frame was read into (`proto::incoming`). A small one is copied
-/// out: it could pin a buffer many times its size.
+/// Converts a received entry. A large payload stays in its receive buffer (`proto::incoming`). A small one is copied, because it
+/// could otherwise pin a buffer many times its size.
 pub fn entry(from: pb::Entry) -> Result<Entry, Malformed> {
     use pb::entry::Kind;
     let id = log_id(from.log_id.as_ref().ok_or(Malformed("an entry without a log id"))?);
@@ -120,16 +125,16 @@ pub fn append_to_proto(
     }
 }
 
-/// The same bytes that prost would write, without a copy of what is large.
+/// Encodes the same bytes as prost, without copying large payloads.
 pub fn written(mut append: pb::AppendRequest) -> Written {
-    /// Fields of `AppendRequest` and `Entry`, each the last.
+    /// The numbers of the last fields of `AppendRequest` and `Entry`.
     const ENTRIES: u32 = 5;
     const PAYLOAD: u32 = 3;
-    /// No more stands before a payload.
+    /// The most bytes that precede an entry's payload.
     const HEAD_BYTES: usize = 32;
     let (entries, mut written) = (std::mem::take(&mut append.entries), Written::default());
-    let room = |entry: &pb::Entry| HEAD_BYTES + write::payload_room(&entry.payload);
-    written.fields().reserve(append.encoded_len() + entries.iter().map(room).sum::<usize>());
+    let capacity = |entry: &pb::Entry| HEAD_BYTES + write::payload_room(&entry.payload);
+    written.fields().reserve(append.encoded_len() + entries.iter().map(capacity).sum::<usize>());
     append.encode_raw(written.fields());
     for mut entry in entries {
         write::head(ENTRIES, entry.encoded_len(), written.fields());
@@ -277,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn malformed_messages_are_rejected() {
         assert!(vote(None).is_err());
         assert!(entry(pb::Entry::default()).is_err());
         assert!(entry(pb::Entry { log_id: Some(pb::LogId::default()), kind: 9, ..pb::Entry::default() }).is_err());

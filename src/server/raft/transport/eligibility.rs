@@ -8,7 +8,7 @@
 //! 3. A node is *stale* if it is behind a position that a peer saw it reach. It neither votes nor campaigns, and follows only a
 //!    leader that was confirmed after that. Once it has that leader's log, it is no longer stale.
 //!
-//! Every Raft request, sent or received, passes one of the checks here. `membership::admission` drives the transitions.
+//! Every Raft request, sent or received, passes one of the checks here. `cluster::membership::admission` drives the transitions.
 
 use std::sync::{Arc, OnceLock};
 
@@ -21,9 +21,8 @@ use wharf_base::proto::internal as pb;
 use wharf_storage::acknowledged::Position;
 use wharf_storage::home::Home;
 
-use crate::raft::types::TypeConfig;
+use crate::raft::common::TypeConfig;
 
-/// See the module.
 pub struct Eligibility {
     home: Arc<Home>,
     incarnation: u64,
@@ -43,7 +42,7 @@ pub struct State {
     stale: Option<Stale>,
 }
 
-/// What this node's membership says about its number.
+/// What this node's membership says about its node id.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Listing {
     #[default]
@@ -147,7 +146,6 @@ impl Eligibility {
         Some(Position { term: point.vote.leader_id.term, index: point.last_log_id.map_or(0, |id| id.index) })
     }
 
-    /// What this node reports to its peers.
     pub fn process(&self) -> pb::Process {
         let stale_token = self.state().stale.map_or(0, |stale| stale.token);
         pb::Process { id: self.process_id, position: self.flushed().map(position_to_proto), stale_token }
@@ -185,9 +183,8 @@ impl Eligibility {
     pub fn confirm(&self, confirmation: pb::Confirmation) {
         let Some(leader) = confirmation.position.map(position) else { return };
         self.change(|state| {
-            let is_meant =
-                |stale: &&mut Stale| stale.token == confirmation.stale_token && leader.term >= stale.had.term;
-            if let Some(stale) = state.stale.as_mut().filter(is_meant) {
+            let applies = |stale: &&mut Stale| stale.token == confirmation.stale_token && leader.term >= stale.had.term;
+            if let Some(stale) = state.stale.as_mut().filter(applies) {
                 stale.confirmed = stale.confirmed.max(Some(leader));
             }
         });

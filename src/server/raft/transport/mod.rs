@@ -1,11 +1,12 @@
-//! Connections to the other nodes, and what is sent over them.
+//! Connections to the other nodes (`channels`), the messages on them (`convert`), and what this node knows about each peer
+//! (`peers`) and about its own right to take part in Raft (`eligibility`).
 
-pub(crate) mod commit_notices;
+pub(crate) mod channels;
 pub(crate) mod convert;
 pub(crate) mod eligibility;
 mod greeting;
-pub(crate) mod lazy_replication;
-pub(crate) mod network;
 pub(crate) mod peers;
-mod reversions;
-pub(in crate::raft) mod window;
+pub(crate) mod reversions;
+
+pub(crate) use channels::{Channels, Purpose};
+pub(crate) use peers::{PeerView, Peers};

@@ -1,11 +1,11 @@
-//! What this node knows of itself and the others: identity, membership, health, who speaks to it.
+//! The peer table: this node's identity, and each member's address, health and last contact. It also builds and checks the
+//! envelope that identifies both nodes in every peer call.
 //!
-//! A member is the process that answers at its address. While it does, requests from other processes with its incarnation are
-//! refused. The address is the membership's, unless `probes` has found the member elsewhere.
+//! A member is the process that responds at its address. While it does, requests from other processes with its incarnation are
+//! rejected. The address is the one in the membership, unless `cluster::probes` has found the member elsewhere.
 //!
-//! Invariants: the table never lags the log's membership by more than one metrics update; health
-//! is only what a peer said itself, with the moment it was heard. Locks are held for a look, never
-//! across an await.
+//! Invariants: the table lags the log's membership by at most one metrics update. A peer's health is only what that peer itself
+//! reported, with the time of receipt. No lock is held across an await.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,14 +30,14 @@ use wharf_storage::space::Room;
 
 use super::eligibility::{Eligibility, Listing, position, position_to_proto};
 use super::reversions::Acks;
-use crate::raft::clock::{Reading, SteadyClock};
-use crate::raft::types::{Member, TypeConfig};
+use crate::raft::common::clock::{Reading, SteadyClock};
+use crate::raft::common::{Member, TypeConfig};
 
 const REACHABLE: Duration = Duration::from_millis(limits::PEER_REACHABLE_MS);
 
-/// What a peer last said of itself.
+/// The health that a peer last reported.
 #[derive(Clone, Copy, Debug)]
-pub struct Heard {
+pub struct PeerHealth {
     pub clock: Reading,
     pub room: Room,
     pub free_bytes: Option<u64>,
@@ -66,13 +66,13 @@ pub struct Heard {
 struct Peer {
     member: Option<Member>,
     voter: bool,
-    heard: Option<Heard>,
-    answered: Option<Instant>,
-    /// When a request of its own came last.
-    asked: Option<Instant>,
-    /// As it last told how it wants to be known.
-    told: Option<Member>,
-    /// Append streams that come from it.
+    heard: Option<PeerHealth>,
+    last_response: Option<Instant>,
+    /// When the last request from it arrived.
+    last_request: Option<Instant>,
+    /// The addresses that it last advertised.
+    advertised: Option<Member>,
+    /// The number of open append streams from it.
     inbound: u32,
     /// Where it answers, if not at the membership's address.
     found_at: Option<String>,
@@ -86,12 +86,12 @@ struct Peer {
 }
 
 impl Peer {
-    fn last_word(&self) -> Option<Instant> {
-        self.asked.max(self.answered)
+    fn last_contact(&self) -> Option<Instant> {
+        self.last_request.max(self.last_response)
     }
 
     fn answers(&self) -> bool {
-        self.answered.is_some_and(|at| at.elapsed() < REACHABLE)
+        self.last_response.is_some_and(|at| at.elapsed() < REACHABLE)
     }
 
     fn is(&self, incarnation: u64) -> bool {
@@ -109,16 +109,15 @@ impl Peer {
     }
 }
 
-/// A peer and what is known of it.
 #[derive(Clone, Debug)]
 pub struct PeerView {
     pub node: NodeId,
     pub member: Member,
     pub voter: bool,
-    pub heard: Option<Heard>,
+    pub heard: Option<PeerHealth>,
     pub reachable: bool,
-    /// As it told how it wants to be known; its addresses may have changed.
-    pub told: Option<Member>,
+    /// The addresses that it last advertised, which may differ from the membership's.
+    pub advertised: Option<Member>,
 }
 
 impl PeerView {
@@ -136,7 +135,7 @@ impl PeerView {
     }
 }
 
-/// See the module. Shared by the network, the peer service and the tasks.
+/// The peer table, which the network, the peer service and the background tasks share.
 pub struct Peers {
     pub node: NodeId,
     pub own: Member,
@@ -150,21 +149,21 @@ pub struct Peers {
     /// Raft regards this node as the leader, but no quorum answers it.
     pub lacks_quorum: AtomicBool,
     env: Env,
-    /// What this node reports of itself, apart from its clock.
+    /// The health that this node reports, apart from its clock and process.
     health: Mutex<pb::Health>,
-    /// Its identity takes the cluster's id.
+    /// Stores the cluster id and the members' acknowledged positions.
     home: Arc<Home>,
     machine_version: u32,
     cluster_id: Mutex<Bytes>,
     table: Mutex<BTreeMap<NodeId, Peer>>,
     /// Log index of the membership that the table follows.
     members_at: AtomicU64,
-    /// Why this node takes no part yet, and what to do about it.
+    /// Why this node is not yet part of a cluster, and what to do about it.
     waiting: Mutex<Option<String>>,
-    apart: AtomicBool,
-    /// A cluster means another node of this number: with which incarnation.
+    needs_operator: AtomicBool,
+    /// The incarnation that a cluster expected of this node, if that differs from its own. Otherwise 0.
     mistaken: AtomicU64,
-    /// An append stream broke off: failover looks why.
+    /// The peer whose append stream broke last. The failover task takes it.
     lost: Mutex<Option<NodeId>>,
     pub(crate) lost_notify: Notify,
 }
@@ -189,7 +188,7 @@ impl Peers {
             table: Mutex::default(),
             members_at: AtomicU64::new(0),
             waiting: Mutex::default(),
-            apart: AtomicBool::new(false),
+            needs_operator: AtomicBool::new(false),
             mistaken: AtomicU64::new(0),
             lost: Mutex::new(None),
             lost_notify: Notify::new(),
@@ -205,7 +204,7 @@ impl Peers {
         self.cluster_id.lock().clone()
     }
 
-    /// Belongs to this cluster from now on; durable when it returns.
+    /// Joins this cluster. The id is durable when this returns.
     pub fn adopt_cluster(&self, cluster_id: &Bytes) -> io::Result<()> {
         let mut own = self.cluster_id.lock();
         if *own == *cluster_id {
@@ -220,54 +219,51 @@ impl Peers {
         Ok(())
     }
 
-    /// The highest machine version that this program applies.
     pub fn machine_version(&self) -> u32 {
         self.machine_version
     }
 
-    /// Why this node takes no part yet; None once it does.
+    /// Why this node is not yet part of a cluster, or `None` once it is.
     pub fn waiting(&self) -> Option<String> {
         self.waiting.lock().clone()
     }
 
-    /// This node waits for an operator, not for others that start: no call can be served soon.
-    pub fn stands_apart(&self) -> bool {
-        self.apart.load(Ordering::Relaxed)
+    /// Whether this node is waiting for an operator, and not merely for other nodes to start.
+    pub fn needs_operator(&self) -> bool {
+        self.needs_operator.load(Ordering::Relaxed)
     }
 
-    pub fn set_apart(&self, apart: bool) {
-        self.apart.store(apart, Ordering::Relaxed);
+    pub fn set_needs_operator(&self, needs_operator: bool) {
+        self.needs_operator.store(needs_operator, Ordering::Relaxed);
     }
 
-    /// True if that is news.
+    /// Returns whether the reason has changed.
     pub fn set_waiting(&self, why: Option<String>) -> bool {
         let mut waiting = self.waiting.lock();
-        let news = *waiting != why;
+        let has_changed = *waiting != why;
         *waiting = why;
-        news
+        has_changed
     }
 
-    /// A node of a cluster took this one for its predecessor of that incarnation.
+    /// Records that a cluster expects this node to have another incarnation.
     pub fn mistaken_for(&self, incarnation: u64) {
         self.mistaken.store(incarnation, Ordering::Relaxed);
     }
 
-    /// What a node is told whose cluster knows its number with another data directory.
+    /// The advice for the operator, if a cluster knows this node's id with a different data directory.
     pub fn refused(&self) -> Option<String> {
         let known = self.mistaken.load(Ordering::Relaxed);
-        (known != 0).then(|| rejoin(self.node, self.own.incarnation, known, &self.own.peer_addr))
+        (known != 0).then(|| rejoin_advice(self.node, self.own.incarnation, known, &self.own.peer_addr))
     }
 
     pub fn room(&self) -> Room {
         Room::of(self.health.lock().disk)
     }
 
-    /// Changes what this node reports of itself.
     pub fn report(&self, change: impl FnOnce(&mut pb::Health)) {
         change(&mut self.health.lock());
     }
 
-    /// What this node reports of itself.
     pub fn health(&self) -> pb::Health {
         let Reading { system, steady } = self.clock.read();
         let steady_wall_ms = if steady == system { 0 } else { steady.0 };
@@ -275,22 +271,22 @@ impl Peers {
         pb::Health { wall_ms: system.0, steady_wall_ms, process, ..*self.health.lock() }
     }
 
-    /// A peer told of itself. An answer that another node of its number still owed is ignored.
-    pub fn heard(&self, node: NodeId, incarnation: u64, health: Option<pb::Health>) {
+    /// Records a peer's response and health. A late response from an earlier incarnation is ignored.
+    pub fn record_response(&self, node: NodeId, incarnation: u64, health: Option<pb::Health>) {
         let now = Instant::now();
         let mut table = self.table.lock();
         let Some(peer) = table.get_mut(&node).filter(|peer| peer.is(incarnation)) else { return };
-        (peer.answered, peer.is_disputed) = (Some(now), false);
+        (peer.last_response, peer.is_disputed) = (Some(now), false);
         if let Some(health) = health {
             let process = health.process.unwrap_or_default();
             if process.id != peer.process() {
-                peer.told = None;
+                peer.advertised = None;
             }
             if let Some(reached) = process.position {
-                self.saw(incarnation, position(reached));
+                self.record_position(incarnation, position(reached));
             }
             let steady = if health.steady_wall_ms == 0 { health.wall_ms } else { health.steady_wall_ms };
-            peer.heard = Some(Heard {
+            peer.heard = Some(PeerHealth {
                 clock: Reading { system: Wall(health.wall_ms), steady: Wall(steady) },
                 stalled: Duration::from_millis(health.stalled_ms),
                 slow_flush: Duration::from_millis(health.slow_flush_ms),
@@ -309,8 +305,8 @@ impl Peers {
         }
     }
 
-    /// The member with this incarnation has made this position durable.
-    pub fn saw(&self, incarnation: u64, position: Position) {
+    /// Records that the member with this incarnation has made this position durable.
+    pub fn record_position(&self, incarnation: u64, position: Position) {
         if incarnation != self.own.incarnation && self.home.acknowledged.raise(incarnation, position) {
             self.position_raised.notify_one();
         }
@@ -349,31 +345,31 @@ impl Peers {
         self.table.lock().entry(node).and_modify(|peer| peer.confirmation = Some(confirmation));
     }
 
-    /// A request of this peer came.
-    pub fn asked(&self, node: NodeId) {
-        self.table.lock().entry(node).and_modify(|peer| peer.asked = Some(Instant::now()));
+    pub fn record_request(&self, node: NodeId) {
+        self.table.lock().entry(node).and_modify(|peer| peer.last_request = Some(Instant::now()));
     }
 
-    /// When it last asked or answered anything.
-    pub fn last_word(&self, node: NodeId) -> Option<Instant> {
-        self.table.lock().get(&node).and_then(Peer::last_word)
+    /// When the last request or response from this node arrived.
+    pub fn last_contact(&self, node: NodeId) -> Option<Instant> {
+        self.table.lock().get(&node).and_then(Peer::last_contact)
     }
 
-    /// Since when a majority of the voters has had a word with this node, itself included.
-    pub fn last_word_of_quorum(&self) -> Option<Instant> {
+    /// The latest time by which a majority of the voters, including this node, had been in contact.
+    pub fn last_quorum_contact(&self) -> Option<Instant> {
         let table = self.table.lock();
-        let word =
-            |(node, peer): (&NodeId, &Peer)| if *node == self.node { Some(Instant::now()) } else { peer.last_word() };
-        let mut words: Vec<_> = table.iter().filter(|(_, peer)| peer.voter).map(word).collect();
-        words.sort_unstable();
-        *words.iter().nth_back(words.len() / 2)?
+        let contact = |(node, peer): (&NodeId, &Peer)| {
+            if *node == self.node { Some(Instant::now()) } else { peer.last_contact() }
+        };
+        let mut contacts: Vec<_> = table.iter().filter(|(_, peer)| peer.voter).map(contact).collect();
+        contacts.sort_unstable();
+        *contacts.iter().nth_back(contacts.len() / 2)?
     }
 
-    /// A member answered at this address, and said how it wants to be known. Call it after [`Peers::heard`].
+    /// Records the address at which a member responded, and those that it advertises. Call it after [`Peers::record_response`].
     pub fn found(&self, node: NodeId, addr: &str, member: Member) {
         if let Some(peer) = self.table.lock().get_mut(&node).filter(|peer| peer.is(member.incarnation)) {
             let is_elsewhere = peer.member.as_ref().is_some_and(|known| known.peer_addr != addr);
-            (peer.found_at, peer.told) = (is_elsewhere.then(|| addr.to_owned()), Some(member));
+            (peer.found_at, peer.advertised) = (is_elsewhere.then(|| addr.to_owned()), Some(member));
         }
     }
 
@@ -384,7 +380,8 @@ impl Peers {
         }
     }
 
-    /// A process said in a probe how it wants to be known. That counts only if it is the process that answers as the member.
+    /// Records the addresses that a probe's sender advertises. They are trusted only from the process that responds as the
+    /// member.
     pub fn introduced(&self, node: NodeId, process: u64, member: Member, is_copy: bool) {
         let mut table = self.table.lock();
         let Some(peer) = table.get_mut(&node).filter(|peer| peer.is(member.incarnation)) else { return };
@@ -394,11 +391,11 @@ impl Peers {
         } else if peer.process() == process
             && (process != 0 || peer.located().is_some_and(|now| now.peer_addr == member.peer_addr))
         {
-            peer.told = Some(member);
+            peer.advertised = Some(member);
         }
     }
 
-    /// The addresses at which to probe a member, in order of preference. None if there is no reason to probe it.
+    /// The addresses at which to probe a member, in order of preference. The list is empty if no probe is due.
     pub fn addresses_to_probe(&self, node: NodeId, heard_within: Duration, configured: Option<&str>) -> Vec<String> {
         let table = self.table.lock();
         let is_due =
@@ -435,7 +432,7 @@ impl Peers {
         self.table.lock().iter().filter_map(recent).collect()
     }
 
-    /// Follows Raft's membership.
+    /// Updates the table and this node's eligibility from Raft's membership.
     pub fn follow(&self, view: &RaftServerMetrics<TypeConfig>) {
         let membership = view.membership_config.membership();
         let voters: Vec<_> = membership.voter_ids().collect();
@@ -451,8 +448,7 @@ impl Peers {
         });
     }
 
-    /// The membership in force, of this log index. What was heard of a node does not count for another one
-    /// that has its number now.
+    /// Sets the effective membership, which is from log index `at`. A member with a new incarnation gets a fresh entry.
     pub fn set_members<'a>(&self, at: u64, members: impl Iterator<Item = (NodeId, &'a Member, bool)>) {
         let mut table = self.table.lock();
         self.members_at.store(at, Ordering::Relaxed);
@@ -465,7 +461,7 @@ impl Peers {
             let peer = table.entry(node).or_default();
             let known = before.get(&node).and_then(Option::as_ref);
             if known.is_none_or(|known| known.incarnation != member.incarnation) {
-                *peer = Peer { asked: peer.asked, inbound: peer.inbound, ..Peer::default() };
+                *peer = Peer { last_request: peer.last_request, inbound: peer.inbound, ..Peer::default() };
             } else if known.is_some_and(|known| known.peer_addr != member.peer_addr) {
                 peer.found_at = None;
             }
@@ -480,14 +476,13 @@ impl Peers {
         self.table.lock().get(&node).and_then(Peer::located)
     }
 
-    /// How many voters a quorum can do without; 0 if `node` is no voter.
+    /// How many voters a quorum can do without, or 0 if `node` is not a voter.
     pub fn spare_voters(&self, node: NodeId) -> usize {
         let table = self.table.lock();
         let voters = table.values().filter(|peer| peer.voter).count();
         if table.get(&node).is_some_and(|peer| peer.voter) { (voters - 1) / 2 } else { 0 }
     }
 
-    /// Every member, this node included, by number.
     pub fn members(&self) -> Vec<PeerView> {
         let table = self.table.lock();
         let view = |(node, peer): (&NodeId, &Peer)| {
@@ -499,24 +494,24 @@ impl Peers {
                 voter: peer.voter,
                 heard: peer.heard,
                 reachable,
-                told: peer.told.clone(),
+                advertised: peer.advertised.clone(),
             })
         };
         table.iter().filter_map(view).collect()
     }
 
-    /// The voters, by number, and what each last said. Every batch asks: nothing is copied but that.
-    pub fn voters(&self) -> Vec<(NodeId, Option<Heard>)> {
+    /// The voters and their health, ordered by id. Every batch calls this, so it copies no addresses.
+    pub fn voters(&self) -> Vec<(NodeId, Option<PeerHealth>)> {
         let table = self.table.lock();
         table.iter().filter(|(_, peer)| peer.voter).map(|(node, peer)| (*node, peer.heard)).collect()
     }
 
     /// Whether an append stream from `node` is open.
-    pub fn hears(&self, node: NodeId) -> bool {
+    pub fn has_stream_from(&self, node: NodeId) -> bool {
         self.table.lock().get(&node).is_some_and(|peer| peer.inbound > 0)
     }
 
-    /// Notes an append stream from `node` for as long as the guard lives.
+    /// Registers an append stream from `node` until the guard is dropped.
     pub fn inbound(self: &Arc<Self>, node: NodeId) -> Inbound {
         self.table.lock().entry(node).or_default().inbound += 1;
         Inbound { peers: Arc::clone(self), node, broken: false }
@@ -526,7 +521,7 @@ impl Peers {
         self.lost.lock().take()
     }
 
-    /// This node's side of a request to `to`.
+    /// The envelope for a request to `to`, which is expected to have this incarnation.
     pub fn envelope(&self, to: NodeId, incarnation: u64) -> pb::Envelope {
         let is_stale = |peer: &&Peer| peer.heard.is_some_and(|heard| heard.stale_token != 0);
         let confirmation = self.table.lock().get(&to).filter(is_stale).and_then(|peer| peer.confirmation);
@@ -544,7 +539,7 @@ impl Peers {
         }
     }
 
-    /// Log index of the membership that knows this node by what it is; 0: none does.
+    /// The log index of the current membership if it lists this node's incarnation, and otherwise 0.
     fn known_at(&self) -> u64 {
         let table = self.table.lock();
         let knows = |member: &Member| member.incarnation == self.own.incarnation;
@@ -552,11 +547,11 @@ impl Peers {
         if known { self.members_at.load(Ordering::Relaxed) } else { 0 }
     }
 
-    /// Checks who is meant and who speaks; answers with the sender. A node that belongs to no
-    /// cluster yet adopts that of a sender who knows its incarnation.
+    /// Verifies a request's recipient, sender and cluster, and returns the sender. A node that has no cluster yet adopts that of
+    /// a sender which knows its incarnation.
     ///
-    /// A sender that a later membership knows as it is was replaced while this node was behind: it may lead, and
-    /// be the one from whom that membership comes. A wiped node has no such membership.
+    /// A sender with an unexpected incarnation is accepted if a later membership lists it. It was then replaced while this node
+    /// was behind, and may be the leader that delivers that membership. A wiped node has no such membership.
     pub fn check(&self, envelope: Option<pb::Envelope>) -> Result<NodeId, Status> {
         let envelope = envelope.ok_or_else(|| Status::invalid_argument("no envelope"))?;
         let me = self.node;
@@ -568,7 +563,7 @@ impl Peers {
         }
         if envelope.to_incarnation != self.own.incarnation {
             let (own, known) = (self.own.incarnation, envelope.to_incarnation);
-            return Err(Status::failed_precondition(rejoin(me, own, known, &self.own.peer_addr)));
+            return Err(Status::failed_precondition(rejoin_advice(me, own, known, &self.own.peer_addr)));
         }
         let known = self.member(envelope.from_node);
         if let Some(known) = known
@@ -576,7 +571,7 @@ impl Peers {
             && envelope.known_at <= self.members_at.load(Ordering::Relaxed)
             && !mutant::is(Mutant::AcceptWipedPeer)
         {
-            return Err(Status::failed_precondition(rejoin(
+            return Err(Status::failed_precondition(rejoin_advice(
                 envelope.from_node,
                 envelope.from_incarnation,
                 known.incarnation,
@@ -598,7 +593,7 @@ impl Peers {
         Ok(envelope.from_node)
     }
 
-    /// Refuses a sender while another process answers as that member. Otherwise takes note of what it reports.
+    /// Rejects a sender while another process responds as that member. Otherwise records what it reports.
     pub fn check_process(&self, envelope: &pb::Envelope) -> Result<(), Status> {
         let (from, sender) = (envelope.from_node, envelope.sender.unwrap_or_default());
         if let Some(peer) = self.table.lock().get_mut(&from).filter(|peer| peer.is(envelope.from_incarnation)) {
@@ -609,10 +604,10 @@ impl Peers {
                 return Err(Status::unavailable(format!("another process answers as node {from}")));
             }
             if let Some(reached) = sender.position.filter(|_| peer.process() == sender.id) {
-                self.saw(envelope.from_incarnation, position(reached));
+                self.record_position(envelope.from_incarnation, position(reached));
             }
         }
-        self.asked(from);
+        self.record_request(from);
         if envelope.to_incarnation == self.own.incarnation {
             self.compare(envelope.acknowledged);
             envelope.confirmation.into_iter().for_each(|confirmation| self.eligibility.confirm(confirmation));
@@ -621,15 +616,14 @@ impl Peers {
     }
 }
 
-/// What a wiped node is told.
-pub(crate) fn rejoin(node: NodeId, comes: u64, known: u64, addr: &str) -> String {
+/// The error message for a node whose data directory was wiped.
+pub(crate) fn rejoin_advice(node: NodeId, actual: u64, known: u64, addr: &str) -> String {
     format!(
-        "node {node} has a new data directory (incarnation {comes:016x}, expected {known:016x}). It has lost writes \
+        "node {node} has a new data directory (incarnation {actual:016x}, expected {known:016x}). It has lost writes \
          that it acknowledged, so it cannot vote. To add it again, run: wharf cluster replace {node} --peer {addr}"
     )
 }
 
-/// An open append stream from a peer.
 pub struct Inbound {
     peers: Arc<Peers>,
     node: NodeId,
@@ -637,12 +631,11 @@ pub struct Inbound {
 }
 
 impl Inbound {
-    /// Another request came.
-    pub fn asked(&self) {
-        self.peers.asked(self.node);
+    pub fn record_request(&self) {
+        self.peers.record_request(self.node);
     }
 
-    /// The stream broke off instead of ending.
+    /// Marks the stream as broken, as opposed to closed by its sender.
     pub fn broke(&mut self) {
         self.broken = true;
     }

@@ -18,7 +18,6 @@ pub struct Acked {
     reverted: Option<Instant>,
 }
 
-/// See the module.
 #[derive(Default)]
 pub struct Acks(Mutex<BTreeMap<NodeId, Acked>>);
 

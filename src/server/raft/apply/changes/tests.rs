@@ -1,4 +1,4 @@
-//! The ring of changes: nothing is missed, nothing comes twice, nobody is kept waiting.
+//! Tests of the change ring: every change is read exactly once, within its bounds.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use super::*;
 
 const WAIT: Duration = Duration::from_secs(10);
 
-/// A change only borrows what it tells of.
-fn lent<T>(value: T) -> &'static T {
+/// Leaks a value, because a `Change` only borrows its fields.
+fn leak<T>(value: T) -> &'static T {
     Box::leak(Box::new(value))
 }
 
 fn profile(queue: &str) -> &'static Arc<Profile> {
     let queue = QueueName::parse(queue).unwrap();
-    lent(Arc::new(Profile { queue, kind: "".into(), options: Default::default() }))
+    leak(Arc::new(Profile { queue, kind: "".into(), options: Default::default() }))
 }
 
 fn carried(carried: Carried) -> Option<&'static Arc<Carried>> {
-    Some(lent(Arc::new(carried)))
+    Some(leak(Arc::new(carried)))
 }
 
 fn change(queue: &str, revision: u64) -> Change<'static> {
@@ -33,7 +33,7 @@ fn change(queue: &str, revision: u64) -> Change<'static> {
         lease_end: None,
         history: 0,
         profile: profile(queue),
-        id: lent((&*format!("p{revision}")).into()),
+        id: leak((&*format!("p{revision}")).into()),
         create: Wall(0),
         priority: 4,
         max_attempts: 5,
@@ -47,17 +47,17 @@ fn change(queue: &str, revision: u64) -> Change<'static> {
     }
 }
 
-/// Batches of a few changes each; revisions between them belong to no package.
+/// Appends small batches. Every fifth revision has no package change.
 fn fill(changes: &Changes, queue: &str, revisions: std::ops::RangeInclusive<u64>) {
     let all: Vec<u64> = revisions.collect();
     for batch in all.chunks(3) {
         let last = batch[batch.len() - 1];
-        let told = batch.iter().filter(|revision| *revision % 5 != 0).map(|revision| change(queue, *revision));
-        changes.append(told.collect(), Revision(last));
+        let changed = batch.iter().filter(|revision| *revision % 5 != 0).map(|revision| change(queue, *revision));
+        changes.append(changed.collect(), Revision(last));
     }
 }
 
-fn told(revisions: std::ops::RangeInclusive<u64>) -> Vec<u64> {
+fn changed(revisions: std::ops::RangeInclusive<u64>) -> Vec<u64> {
     revisions.filter(|revision| revision % 5 != 0).collect()
 }
 
@@ -74,24 +74,24 @@ fn read_all(reader: &mut Reader) -> Result<Vec<u64>, Compacted> {
 }
 
 #[test]
-fn a_reader_gets_each_change_once_from_wherever_it_begins() {
+fn a_reader_gets_each_change_once_from_any_start_revision() {
     let changes = Changes::new(Bounds::default());
     fill(&changes, "q", 1..=5_000);
     for start in [1, 2, 3, 4, 5, 999, 4_999, 5_000, 5_001] {
         let mut reader = changes.read(None, Revision(start)).unwrap();
-        assert_eq!(read_all(&mut reader).unwrap(), told(start..=5_000), "from {start}");
+        assert_eq!(read_all(&mut reader).unwrap(), changed(start..=5_000), "from {start}");
         assert_eq!(reader.next(), Revision(5_001));
     }
     let mut now = changes.read(None, Revision(0)).unwrap();
     let mut future = changes.read(None, Revision(5_100)).unwrap();
     assert!(now.take().unwrap().is_empty() && future.take().unwrap().is_empty());
     fill(&changes, "q", 5_001..=5_200);
-    assert_eq!(read_all(&mut now).unwrap(), told(5_001..=5_200));
-    assert_eq!(read_all(&mut future).unwrap(), told(5_100..=5_200));
+    assert_eq!(read_all(&mut now).unwrap(), changed(5_001..=5_200));
+    assert_eq!(read_all(&mut future).unwrap(), changed(5_100..=5_200));
 }
 
 #[test]
-fn what_is_kept_is_bounded_and_who_was_left_behind_is_told() {
+fn the_ring_is_bounded_and_an_overtaken_reader_gets_compacted() {
     let one = change("q", 1).bytes();
     for bounds in [Bounds { count: 100, bytes: usize::MAX }, Bounds { count: usize::MAX, bytes: 100 * one }] {
         let changes = Changes::new(bounds);
@@ -101,13 +101,13 @@ fn what_is_kept_is_bounded_and_who_was_left_behind_is_told() {
         assert!(count <= 100 && count > 90 && bytes <= 100 * (one + 8), "{count} changes, {bytes} bytes");
         let Err(Compacted { oldest }) = slow.take() else { panic!("it was left behind") };
         let mut edge = changes.read(None, oldest).unwrap();
-        assert_eq!(read_all(&mut edge).unwrap(), told(oldest.0..=1_000));
+        assert_eq!(read_all(&mut edge).unwrap(), changed(oldest.0..=1_000));
         assert!(changes.read(None, Revision(oldest.0 - 1)).unwrap().take().is_err());
     }
 }
 
 #[test]
-fn by_default_so_much_is_kept_and_so_much_is_read_at_once() {
+fn the_default_limits_bound_the_ring_and_each_read() {
     const MOST: u64 = limits::CHANGES_KEPT as u64;
     let changes = Changes::new(Bounds::default());
     let append = |revision| changes.append(ChangeList::from_iter([change("q", revision)]), Revision(revision));
@@ -135,7 +135,7 @@ fn by_default_so_much_is_kept_and_so_much_is_read_at_once() {
 }
 
 #[test]
-fn large_changes_count_with_what_they_hold() {
+fn a_change_counts_the_bytes_of_its_result() {
     let changes = Changes::new(Bounds { count: 1_000, bytes: 1 << 20 });
     for revision in 1..=100 {
         let result = wharf_base::types::Blob::copied(&vec![0; 100 << 10]);
@@ -152,7 +152,7 @@ fn large_changes_count_with_what_they_hold() {
 }
 
 #[test]
-fn each_change_counts_with_what_its_profile_has() {
+fn a_change_counts_the_bytes_of_its_profile() {
     let plain = profile("q");
     let typed = plain.with(BodyOptions { content_type: "x".repeat(100).into(), ..Default::default() });
     let of = |(revision, profile)| Change { profile, ..change("q", revision) };
@@ -164,7 +164,7 @@ fn each_change_counts_with_what_its_profile_has() {
 }
 
 #[test]
-fn a_new_state_begins_a_new_ring() {
+fn a_restart_empties_the_ring() {
     let changes = Changes::new(Bounds::default());
     fill(&changes, "q", 1..=100);
     let mut behind = changes.read(None, Revision(50)).unwrap();
@@ -172,11 +172,11 @@ fn a_new_state_begins_a_new_ring() {
     changes.restart(Revision(500));
     assert_eq!(behind.take().err(), Some(Compacted { oldest: Revision(501) }));
     fill(&changes, "q", 501..=600);
-    assert_eq!(read_all(&mut ahead).unwrap(), told(501..=600));
+    assert_eq!(read_all(&mut ahead).unwrap(), changed(501..=600));
 }
 
 #[test]
-fn readers_are_bounded_and_give_their_place_back() {
+fn readers_are_bounded_and_unregister_when_dropped() {
     let changes = Changes::new(Bounds::default());
     let queue = || Some(QueueName::parse("q").unwrap());
     let mut readers: Vec<_> = (0..limits::MAX_CHANGE_READERS)
@@ -191,7 +191,7 @@ fn readers_are_bounded_and_give_their_place_back() {
 }
 
 #[tokio::test]
-async fn only_whom_it_concerns_is_woken_and_the_others_move_on_unread() {
+async fn only_matching_readers_are_woken_and_the_others_can_skip_ahead() {
     let changes = Changes::new(Bounds::default());
     tokio::spawn(changes.clone().route());
     let of = |queue: &str| Some(QueueName::parse(queue).unwrap());
@@ -200,24 +200,24 @@ async fn only_whom_it_concerns_is_woken_and_the_others_move_on_unread() {
     let all = changes.read(None, Revision(0)).unwrap();
     assert!(quiet.take().unwrap().is_empty());
     fill(&changes, "busy", 1..=100);
-    timeout(WAIT, busy.changed()).await.expect("it is of its queue");
-    timeout(WAIT, all.changed()).await.expect("it reads all");
+    timeout(WAIT, busy.changed()).await.expect("its queue changed");
+    timeout(WAIT, all.changed()).await.expect("it reads all queues");
     let routed = || changes.readers.lock().routed;
     while routed() < 100 {
         tokio::task::yield_now().await;
     }
-    assert!(timeout(Duration::from_millis(20), quiet.changed()).await.is_err(), "nothing was for it");
+    assert!(timeout(Duration::from_millis(20), quiet.changed()).await.is_err(), "its queue did not change");
     quiet.skip_quiet();
     assert_eq!(quiet.next(), Revision(101));
     fill(&changes, "quiet", 101..=103);
-    timeout(WAIT, quiet.changed()).await.expect("it is of its queue");
+    timeout(WAIT, quiet.changed()).await.expect("its queue changed");
     quiet.skip_quiet();
-    assert_eq!(quiet.next(), Revision(101), "what concerns it is not skipped");
-    assert_eq!(read_all(&mut quiet).unwrap(), told(101..=103));
+    assert_eq!(quiet.next(), Revision(101), "matching changes are not skipped");
+    assert_eq!(read_all(&mut quiet).unwrap(), changed(101..=103));
 }
 
 #[tokio::test]
-async fn a_reader_that_came_late_skips_nothing_that_was_routed_before() {
+async fn a_new_reader_skips_nothing_that_was_routed_before() {
     let changes = Changes::new(Bounds::default());
     tokio::spawn(changes.clone().route());
     fill(&changes, "q", 1..=50);
@@ -226,5 +226,5 @@ async fn a_reader_that_came_late_skips_nothing_that_was_routed_before() {
     }
     let mut late = changes.read(Some(QueueName::parse("q").unwrap()), Revision(10)).unwrap();
     late.skip_quiet();
-    assert_eq!(read_all(&mut late).unwrap(), told(10..=50));
+    assert_eq!(read_all(&mut late).unwrap(), changed(10..=50));
 }

@@ -1,4 +1,4 @@
-//! A start applies what is committed while it reads the log, and only onto the state that it follows.
+//! Tests of recovery: committed entries are applied while the log is read, and only onto the state that precedes them.
 
 use std::ops::Range;
 use std::path::Path;
@@ -11,7 +11,7 @@ use wharf_storage::wal::{Flusher, Options};
 use wharf_storage::{Kind, Log, LogId};
 
 use super::*;
-use crate::raft::SkipEntry;
+use crate::raft::common::SkipEntry;
 
 const DIR: &str = "/data";
 
@@ -24,7 +24,6 @@ fn id(index: u64) -> LogId {
     LogId { term: 1, index }
 }
 
-/// Entries that are each committed at once.
 fn commit(disk: &SimDisk, indexes: Range<u64>, kind: Kind, payload: Bytes) {
     let home = claim(disk).recover(Replay::default()).unwrap();
     for index in indexes {
@@ -39,7 +38,7 @@ fn snapshot(disk: &SimDisk, index: u64) -> SnapshotFile {
     file.finish().unwrap()
 }
 
-/// The index of the snapshot, and of the first entry that is left to Raft.
+/// Recovers, and returns the index of the snapshot and that of the first entry that is left for Raft to apply.
 async fn start(disk: &SimDisk, blocking: Blocking, skip: Option<SkipEntry>) -> Result<(Option<u64>, u64), Fatal> {
     let (state, _) = State::new(1, 1, Arc::default(), blocking, skip, mpsc::channel(1).0);
     let Recovered { applier, snapshot, .. } = recover(claim(disk), &state, false).await?;
@@ -47,7 +46,7 @@ async fn start(disk: &SimDisk, blocking: Blocking, skip: Option<SkipEntry>) -> R
 }
 
 #[tokio::test]
-async fn more_than_is_read_ahead_is_applied_unless_there_is_one_thread_for_both() {
+async fn recovery_applies_beyond_the_read_ahead_unless_it_runs_inline() {
     let (disk, count) = (SimDisk::new(), BATCHES_AHEAD as u64 + 3);
     commit(&disk, 0..count, Kind::Blank, vec![0; limits::MAX_APPEND_BYTES as usize].into());
     assert_eq!(start(&disk, Blocking::Threads, None).await, Ok((None, count)));
@@ -65,7 +64,7 @@ async fn nothing_is_applied_onto_an_older_snapshot_than_was_expected() {
 }
 
 #[tokio::test]
-async fn an_entry_that_cannot_be_applied_is_named_but_damage_behind_it_comes_first() {
+async fn a_broken_entry_is_reported_unless_the_log_after_it_is_damaged() {
     let (disk, payload) = (SimDisk::new(), Bytes::from(vec![0xff; limits::MAX_APPEND_BYTES as usize]));
     let skip = SkipEntry { index: 0, crc: crc32c::crc32c(&payload) };
     commit(&disk, 0..1, Kind::Normal, payload.clone());
@@ -80,9 +79,9 @@ async fn an_entry_that_cannot_be_applied_is_named_but_damage_behind_it_comes_fir
     assert!(refused.contains("0000000002.wal is damaged"), "{refused}");
 }
 
-/// What happened: they stayed until the next snapshot, for which they took the room.
+/// Otherwise they could take the space that the next snapshot needs.
 #[tokio::test]
-async fn parts_that_no_snapshot_names_go_unless_the_start_is_refused() {
+async fn unreferenced_parts_are_removed_unless_recovery_fails() {
     let (disk, dir) = (SimDisk::new(), Path::new(DIR).join("snapshots"));
     commit(&disk, 0..4, Kind::Blank, Bytes::new());
     let kept = snapshot(&disk, 2).path().to_owned();

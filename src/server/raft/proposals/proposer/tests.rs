@@ -1,4 +1,4 @@
-//! What goes into a batch, in which order, and that everybody is answered once.
+//! Tests of the proposer's queue: limits, batching, ordering and rejections.
 
 use prost::Message;
 use wharf_base::env::Env;
@@ -6,9 +6,8 @@ use wharf_machine::command::{Batch, Complete, Completion, NewPackage, Op, Submit
 use wharf_machine::version;
 
 use super::*;
-use crate::raft::handle::Sink;
+use crate::raft::common::{Member, Sink};
 use crate::raft::transport::peers::{Peers, home};
-use crate::raft::types::Member;
 
 #[derive(Default)]
 struct Answers(Mutex<Vec<Result<Outcome, ProposeError>>>);
@@ -43,7 +42,7 @@ fn refused(answers: &Answers) -> Vec<ProposeError> {
 }
 
 #[test]
-fn what_is_not_taken_is_told_by_name() {
+fn each_rejection_has_its_own_error() {
     let (proposer, answers) = proposer();
     let send = |lane, command: &Command| proposer.send(lane, command, Responder::Sink(answers.clone(), 0));
     send(Lane::Submit, &submit(1));
@@ -58,14 +57,14 @@ fn what_is_not_taken_is_told_by_name() {
     send(Lane::Submit, &submit(1));
     assert_eq!(refused(&answers), [ProposeError::DiskFull]);
     send(Lane::Settle, &tick());
-    assert_eq!(refused(&answers), [], "completions go on");
+    assert_eq!(refused(&answers), [], "completions are still accepted");
     proposer.set_disk_full(false);
     (0..limits::MAX_COMMANDS_WAITING / 2).for_each(|_| send(Lane::Submit, &submit(1)));
     assert_eq!(refused(&answers), []);
     send(Lane::Submit, &submit(1));
     assert_eq!(refused(&answers), [ProposeError::Overloaded]);
     send(Lane::Settle, &tick());
-    assert_eq!(refused(&answers), [], "a flood of submits leaves completions their room");
+    assert_eq!(refused(&answers), [], "submits leave capacity for completions");
     proposer.stop();
     let stopped = refused(&answers);
     assert_eq!(stopped.len(), limits::MAX_COMMANDS_WAITING / 2 + 2);
@@ -73,7 +72,7 @@ fn what_is_not_taken_is_told_by_name() {
 }
 
 #[test]
-fn all_that_waits_is_bounded_and_completions_have_the_last_of_the_room() {
+fn the_queue_is_bounded_and_completions_may_use_all_of_it() {
     let (proposer, answers) = proposer();
     proposer.open(1);
     let send = |lane, command: &Command| proposer.send(lane, command, Responder::Sink(answers.clone(), 0));
@@ -86,7 +85,7 @@ fn all_that_waits_is_bounded_and_completions_have_the_last_of_the_room() {
     proposer.close();
     refused(&answers);
     proposer.open(2);
-    // Large completions, up to the bound of their bytes.
+    // Fill the settle lane up to the byte limit.
     let large = submit(1 << 20);
     (0..limits::MAX_BYTES_WAITING >> 20).for_each(|_| send(Lane::Settle, &large));
     assert_eq!(refused(&answers), []);
@@ -95,7 +94,7 @@ fn all_that_waits_is_bounded_and_completions_have_the_last_of_the_room() {
 }
 
 #[test]
-fn a_batch_closes_at_its_bytes_unless_one_command_has_more() {
+fn a_batch_closes_at_the_byte_limit_unless_one_command_exceeds_it() {
     let (proposer, _) = proposer();
     proposer.open(1);
     let third = submit(limits::MAX_BATCH_BYTES / 3);
@@ -111,17 +110,17 @@ fn a_batch_closes_at_its_bytes_unless_one_command_has_more() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_proposal_without_an_answer_is_unknown_after_its_deadline_or_soon_after_the_office_ends() {
+async fn a_pending_proposal_is_unknown_after_its_deadline_or_soon_after_leadership_ends() {
     let (proposer, answers) = proposer();
     let proposer = Arc::new(proposer);
     proposer.open(1);
     let follow = || {
         proposer.send(Lane::Settle, &tick(), Responder::Sink(answers.clone(), 0));
-        let (term, group) = proposer.take().expect("one waits");
+        let (term, group) = proposer.take().expect("a command is queued");
         let (proposer, never) = (Arc::clone(&proposer), std::future::pending::<Result<_, &str>>());
         let began = Instant::now();
         tokio::spawn(async move {
-            proposer.follow(term, group, began + PROPOSAL_DEADLINE, never).await;
+            proposer.await_outcome(term, group, began + PROPOSAL_DEADLINE, never).await;
             began.elapsed().as_millis() as u64
         })
     };
@@ -141,7 +140,7 @@ async fn a_proposal_without_an_answer_is_unknown_after_its_deadline_or_soon_afte
 }
 
 #[test]
-fn a_batch_is_never_larger_than_its_bytes_or_its_only_command() {
+fn a_submit_that_does_not_fit_beside_completions_gets_the_next_batch() {
     let (proposer, _) = proposer();
     proposer.open(1);
     let huge = submit(limits::MAX_COMMAND_BYTES - 64);
@@ -158,7 +157,7 @@ fn a_batch_is_never_larger_than_its_bytes_or_its_only_command() {
 }
 
 #[test]
-fn bytes_that_wait_are_bounded() {
+fn queued_submit_bytes_are_bounded() {
     let (proposer, answers) = proposer();
     proposer.open(1);
     let fit = limits::MAX_BYTES_WAITING / 2 / (1 << 20);
@@ -169,13 +168,13 @@ fn bytes_that_wait_are_bounded() {
 }
 
 #[test]
-fn completions_go_first_and_hold_submits_small() {
+fn completions_go_first_and_limit_the_bytes_of_submits() {
     let (proposer, _) = proposer();
     proposer.open(1);
     let some = submit(limits::MAX_SUBMIT_BYTES_WHILE_BUSY * 2 / 5);
     (0..20).for_each(|_| proposer.send(Lane::Submit, &some, Responder::None));
     proposer.send(Lane::Settle, &tick(), Responder::None);
-    assert_eq!(proposer.take().unwrap().1.len(), 1 + 9, "the passing of time holds nothing back");
+    assert_eq!(proposer.take().unwrap().1.len(), 1 + 9, "a tick does not limit submits");
     proposer.send(Lane::Settle, &complete(100), Responder::None);
     let framed = rows::frame(&complete(100), 1).bytes;
     let (term, group) = proposer.take().unwrap();
@@ -205,10 +204,14 @@ async fn as_many_are_submitted_as_settled_while_completions_come_in() {
     assert_eq!(proposer.take().unwrap().1.len(), 1 + 1);
     tokio::time::advance(PAUSE).await;
     let rest = limits::SUBMITS_A_MS_WHILE_BUSY - 4 * FEW;
-    assert_eq!(proposer.take().unwrap().1.len(), rest / FEW, "a millisecond's number, if that is more");
+    assert_eq!(proposer.take().unwrap().1.len(), rest / FEW, "the fixed rate applies if it is higher");
     tokio::time::advance(PAUSE).await;
-    assert_eq!(proposer.take().unwrap().1.len(), limits::SUBMITS_A_MS_WHILE_BUSY / FEW, "some pass anyway");
-    // What was settled long ago does not let a flood through.
+    assert_eq!(
+        proposer.take().unwrap().1.len(),
+        limits::SUBMITS_A_MS_WHILE_BUSY / FEW,
+        "the fixed rate needs no completions"
+    );
+    // Credit from earlier windows is capped.
     let (proposer, _) = self::proposer();
     proposer.open(1);
     let settle = |count| proposer.send(Lane::Settle, &complete(count), Responder::None);
@@ -224,12 +227,12 @@ async fn as_many_are_submitted_as_settled_while_completions_come_in() {
     for _ in 0..2 {
         proposer.send(Lane::Settle, &complete(1), Responder::None);
         tokio::time::advance(PAUSE).await;
-        assert_eq!(proposer.take().unwrap().1.len(), 2, "a large one does not wait for completions to cease");
+        assert_eq!(proposer.take().unwrap().1.len(), 2, "a large submit does not wait for completions to stop");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_publishes_made_counts_as_submitted_while_completions_come_in() {
+async fn published_packages_count_as_submitted_while_completions_come_in() {
     for busy in [true, false] {
         let (proposer, _) = proposer();
         proposer.open(1);
@@ -239,12 +242,12 @@ async fn what_publishes_made_counts_as_submitted_while_completions_come_in() {
         proposer.send(Lane::Submit, &submit(1), Responder::None);
         assert_eq!(proposer.take().is_none(), busy);
         tokio::time::advance(Duration::from_millis(2)).await;
-        assert_eq!(proposer.take().is_some(), busy, "it is made good");
+        assert_eq!(proposer.take().is_some(), busy, "the debt is repaid");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_held_stream_goes_on_when_there_is_room() {
+async fn a_blocked_stream_resumes_when_there_is_capacity() {
     let (proposer, _) = proposer();
     let proposer = Arc::new(proposer);
     proposer.open(1);
@@ -260,9 +263,9 @@ async fn a_held_stream_goes_on_when_there_is_room() {
     held.await.unwrap();
 }
 
-/// What happened: the stream that was woken first took all the room, each time, and the others got no confirm at all.
+/// Otherwise the stream that is woken first would take all the capacity every time, and starve the others.
 #[tokio::test]
-async fn held_streams_go_on_in_turn_and_a_call_waits_for_one_of_them() {
+async fn blocked_streams_resume_in_turn_and_a_call_waits_behind_only_one() {
     const CALLER: u32 = 3;
     let proposer = Arc::new(proposer().0);
     proposer.open(1);
@@ -280,7 +283,7 @@ async fn held_streams_go_on_in_turn_and_a_call_waits_for_one_of_them() {
                     _ => proposer.ready_for_stream().await,
                 }
                 send(&proposer);
-                sent.try_send(sender).expect("there was room for one");
+                sent.try_send(sender).expect("only one sender resumes");
             }
         });
     }
@@ -292,7 +295,7 @@ async fn held_streams_go_on_in_turn_and_a_call_waits_for_one_of_them() {
 }
 
 #[tokio::test]
-async fn a_batch_reads_back() {
+async fn an_encoded_batch_decodes_to_its_commands() {
     let peers = Peers::new(1, Member::default(), home(1, 1), 1, Env::real());
     let stamper = Stamper::new(Arc::default(), Arc::new(peers));
     let (proposer, _) = proposer();
@@ -318,7 +321,7 @@ fn rows_are_written_once_the_state_has_their_version() {
 }
 
 #[test]
-fn a_batch_closes_at_its_packages_however_small_they_are() {
+fn a_batch_closes_at_the_package_limit() {
     let (proposer, _) = proposer();
     proposer.open(1);
     (0..17).for_each(|_| proposer.send(Lane::Settle, &complete(limits::MAX_BATCH_PACKAGES / 16), Responder::None));
@@ -332,7 +335,7 @@ fn a_few_small_commands_are_a_small_load_and_many_or_a_large_one_are_not() {
         (10, submit(256), Some(Load::Small(10))),
         (100, submit(256), Some(Load::Large)),
         (9, complete(9), Some(Load::Small(9))),
-        (1, complete(MANY), Some(Load::Large)),
+        (1, complete(MANY_PACKAGES), Some(Load::Large)),
     ] {
         let (proposer, _) = proposer();
         proposer.open(1);

@@ -1,4 +1,4 @@
-//! openraft's own suite, over every log there is.
+//! Runs openraft's storage test suite on every kind of log, and tests the limits on reads.
 
 use std::io;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use wharf_storage::disk::{Disk, RealDisk, SimDisk};
 use wharf_storage::wal::{Flusher, Options, Wal};
 
 use super::LogStore;
-use crate::raft::types::{GroupReply, TypeConfig};
+use crate::raft::common::{GroupReply, TypeConfig};
 
-/// A state machine that knows no more than the Suite asks for: what was applied last.
+/// A minimal state machine for the suite, which records only the last applied log id and membership.
 #[derive(Clone, Default)]
 struct LastApplied {
     state: (Option<LogIdOf<TypeConfig>>, StoredMembershipOf<TypeConfig>),
@@ -76,7 +76,6 @@ impl RaftStateMachine<TypeConfig> for LastApplied {
 
 struct Memory;
 
-/// Over the WAL, on a simulated or a real disk.
 struct OnDisk(Flusher);
 
 impl StoreBuilder<TypeConfig, LogStore, LastApplied, Option<tempfile::TempDir>> for OnDisk {
@@ -107,7 +106,7 @@ impl StoreBuilder<TypeConfig, LogStore, LastApplied> for Memory {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_memory_twin_passes_the_suite() {
+async fn the_memory_log_passes_the_suite() {
     Suite::test_all(Memory).await.expect("the suite passes");
 }
 
@@ -127,12 +126,12 @@ async fn the_wal_passes_the_suite_with_its_thread_on_a_real_disk() {
 }
 
 #[test]
-fn the_log_counts_by_the_buckets_of_the_metrics() {
-    assert_eq!(wharf_storage::stats::MICROS_BUCKETS, crate::raft::handle::MICROS_BUCKETS);
+fn the_log_and_the_metrics_use_the_same_buckets() {
+    assert_eq!(wharf_storage::stats::MICROS_BUCKETS, crate::raft::common::MICROS_BUCKETS);
 }
 
 #[tokio::test]
-async fn one_append_takes_no_more_than_its_bytes_unless_an_entry_has_more() {
+async fn a_replication_read_stops_at_the_byte_limit_unless_one_entry_exceeds_it() {
     let entry = |index, bytes: u64| wharf_storage::Entry {
         id: wharf_storage::LogId { term: 1, index },
         kind: wharf_storage::Kind::Normal,
@@ -149,10 +148,10 @@ async fn one_append_takes_no_more_than_its_bytes_unless_an_entry_has_more() {
         next += read.len() as u64;
         sizes.push(read.len());
     }
-    assert_eq!(sizes, [3, 3, 3, 1, 1], "four and their frames are more than fits");
+    assert_eq!(sizes, [3, 3, 3, 1, 1], "four entries with their frames exceed the limit");
 }
 
-/// With so many entries on its disk, each of which fills a lean cache.
+/// A store with `count` flushed entries of `LOG_CACHE_LEAN_BYTES` each.
 async fn store_of_large(count: u64) -> LogStore {
     let (disk, dir, options) = (Arc::new(SimDisk::new()), std::path::Path::new("/log"), Options::default());
     Wal::create(&*disk, dir, 7, &options).expect("created");
@@ -170,7 +169,7 @@ async fn store_of_large(count: u64) -> LogStore {
 }
 
 #[tokio::test]
-async fn apply_gets_each_entry_once_and_in_order_from_the_disk_and_on_into_the_cache() {
+async fn pieces_return_each_entry_once_and_in_order_across_disk_and_cache() {
     const COUNT: u64 = 2 * limits::LOG_CACHE_BYTES as u64 / limits::LOG_CACHE_LEAN_BYTES as u64;
     let store = store_of_large(COUNT).await;
     assert!(matches!(store.log().read(4..5, 1), Ok(wharf_storage::log::Read::Blocking(_))));
@@ -187,10 +186,10 @@ async fn apply_gets_each_entry_once_and_in_order_from_the_disk_and_on_into_the_c
 }
 
 #[tokio::test]
-async fn what_openraft_reads_ahead_holds_no_commands() {
+async fn openraft_reads_entries_without_their_commands() {
     let mut store = store_of_large(12).await;
     let read: Vec<_> = store.entries_stream(0..12).await.try_collect().await.expect("readable");
-    let empty = EntryPayload::Normal(crate::raft::types::EntryBytes(bytes::Bytes::new()));
+    let empty = EntryPayload::Normal(crate::raft::common::EntryBytes(bytes::Bytes::new()));
     assert_eq!(read.iter().filter(|entry| entry.payload == empty).count(), 12);
 }
 
@@ -201,7 +200,7 @@ async fn append_does_not_wait_for_a_disk_that_hangs() {
     Wal::create(&*disk, dir, 7, &options).expect("created");
     let mut store = LogStore::new(Arc::new(Wal::open(disk.clone(), dir, 7, options).expect("open")));
     disk.hang(true);
-    let payload = EntryPayload::Normal(crate::raft::types::EntryBytes(vec![0; limits::LOG_QUEUE_BYTES / 8].into()));
+    let payload = EntryPayload::Normal(crate::raft::common::EntryBytes(vec![0; limits::LOG_QUEUE_BYTES / 8].into()));
     let entry = |index| openraft::Entry {
         log_id: super::id_to_openraft(wharf_storage::LogId { term: 1, index }),
         payload: payload.clone(),
@@ -214,12 +213,12 @@ async fn append_does_not_wait_for_a_disk_that_hangs() {
 }
 
 #[tokio::test]
-async fn what_apply_has_read_need_not_stay_in_memory() {
+async fn applied_entries_leave_the_cache() {
     let store = store_of_large(3).await;
-    let is_at_hand = |store: &LogStore| matches!(store.log().read(0..1, 1), Ok(wharf_storage::log::Read::Ready(_)));
-    assert!(is_at_hand(&store));
+    let is_cached = |store: &LogStore| matches!(store.log().read(0..1, 1), Ok(wharf_storage::log::Read::Ready(_)));
+    assert!(is_cached(&store));
     drop(store.to_apply(2..3));
-    assert!(!is_at_hand(&store));
+    assert!(!is_cached(&store));
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! A machine's stretches of tombstones are written once, and each snapshot is all of its state.
+//! Tests that each stretch of tombstones is written once, and that every snapshot restores the whole state.
 
 use std::ops::Range;
 use std::path::Path;
@@ -51,8 +51,7 @@ impl Node {
         self.apply([Op::CreateQueue(CreateQueue { name: "jobs".into(), settings })]);
     }
 
-    /// Leaves a tombstone for each of these ids.
-    fn bury(&mut self, ids: Range<u64>) {
+    fn add_tombstones(&mut self, ids: Range<u64>) {
         for first in ids.clone().step_by(500) {
             let ids = (first..ids.end.min(first + 500)).map(|id| id.to_string());
             let packages = ids.clone().map(|id| NewPackage { queue: "jobs".into(), id, ..NewPackage::default() });
@@ -73,7 +72,7 @@ impl Node {
         self.store.write(meta, &self.machine.freeze(), &self.written)
     }
 
-    /// Takes one, sees that a start would find the state in it, and answers the numbers of all parts on the disk.
+    /// Takes a snapshot, verifies that it restores the state, and returns the numbers of all parts on disk.
     fn snapshot(&self) -> Vec<u64> {
         self.write().unwrap();
         let files = Snapshots::open(Arc::new(self.disk.fork()), Path::new(DIR)).unwrap();
@@ -89,28 +88,28 @@ impl Node {
 }
 
 #[test]
-fn a_stretch_is_written_once_and_goes_with_the_last_snapshot_that_has_it() {
+fn a_stretch_is_written_once_and_removed_with_the_last_snapshot_that_uses_it() {
     let mut node = Node::new();
-    node.bury(0..1_500);
+    node.add_tombstones(0..1_500);
     assert!(node.snapshot().is_empty());
     node.pass(2);
-    node.bury(1_500..STRETCH + 7);
+    node.add_tombstones(1_500..STRETCH + 7);
     assert_eq!(node.snapshot(), [1]);
     assert!(node.machine.snapshot_bytes(STRETCH) < 1_000, "it is not written again");
-    node.bury(STRETCH + 7..2 * STRETCH);
+    node.add_tombstones(STRETCH + 7..2 * STRETCH);
     assert_eq!(node.snapshot(), [1, 2]);
     node.pass(1);
-    assert_eq!(node.snapshot(), [1, 2], "the first has begun to go, but the snapshot before has it");
+    assert_eq!(node.snapshot(), [1, 2], "the first is expiring, but the previous snapshot uses it");
     node.pass(1);
     assert_eq!(node.snapshot(), [2]);
 }
 
 #[test]
-fn a_stretch_is_written_again_if_it_is_damaged_or_of_another_queue() {
+fn a_stretch_is_written_again_if_it_is_damaged_or_its_queue_is_recreated() {
     let mut node = Node::new();
-    node.bury(0..2 * STRETCH);
+    node.add_tombstones(0..2 * STRETCH);
     let kept = node.write().unwrap();
-    // What happened: a read ends at the first, and the second went into the next snapshot.
+    // A read stops at the first damaged part, but the second must not be reused either.
     for name in ["0000000001.part", "0000000002.part"] {
         node.disk.damage(&Path::new(DIR).join(name), |bytes| bytes[999] ^= 1);
     }
@@ -119,18 +118,18 @@ fn a_stretch_is_written_again_if_it_is_damaged_or_of_another_queue() {
     assert_eq!(node.snapshot(), [3, 4]);
     assert!(!node.store.is_damaged());
 
-    // It has the same number, and its tombstones the same positions.
+    // The recreated queue has the same number, and its tombstones have the same positions.
     node.apply([Op::DeleteQueue(DeleteQueue { name: "jobs".into(), ..DeleteQueue::default() })]);
     node.create();
-    node.bury(1..STRETCH + 1);
+    node.add_tombstones(1..STRETCH + 1);
     assert_eq!(node.snapshot(), [3, 4, 5]);
 }
 
 #[test]
-fn a_snapshot_without_room_leaves_no_parts() {
+fn a_snapshot_that_does_not_fit_leaves_no_parts() {
     let mut node = Node::new();
-    node.bury(0..2 * STRETCH - 1);
-    // For one of them, and not for the rest.
+    node.add_tombstones(0..2 * STRETCH - 1);
+    // Enough space for one part, but not for the rest.
     node.disk.set_capacity(Some(60 * STRETCH));
     assert_eq!(node.write().err().map(|error| error.kind()), Some(io::ErrorKind::StorageFull));
     assert!(node.disk.is_blank());

@@ -19,7 +19,7 @@ fn from_two() -> pb::Envelope {
 }
 
 #[test]
-fn a_request_for_somebody_else_is_refused() {
+fn a_request_for_another_node_is_refused() {
     let peers = peers();
     assert_eq!(peers.check(Some(from_two())).unwrap(), 2);
     assert_eq!(peers.cluster_id(), [3; 16].as_slice());
@@ -41,25 +41,25 @@ fn a_request_for_somebody_else_is_refused() {
 }
 
 #[test]
-fn a_node_tells_which_membership_knows_it_as_it_is() {
+fn the_envelope_has_the_index_of_the_membership_that_lists_this_incarnation() {
     let peers = peers();
     let own = |incarnation| [(1, Member { incarnation, ..Member::default() })];
-    let tells = |members: &[(NodeId, Member)]| {
+    let known_at = |members: &[(NodeId, Member)]| {
         peers.set_members(9, members.iter().map(|(node, member)| (*node, member, true)));
         peers.envelope(2, 22).known_at
     };
-    assert_eq!(tells(&own(11)), 9);
-    assert_eq!(tells(&own(10)), 0, "it was wiped, and replays an old membership");
-    assert_eq!(tells(&[]), 0);
+    assert_eq!(known_at(&own(11)), 9);
+    assert_eq!(known_at(&own(10)), 0, "it was wiped, and replays an old membership");
+    assert_eq!(known_at(&[]), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_answered_lately_is_reachable() {
+async fn a_peer_that_responded_recently_is_reachable() {
     let peers = peers();
     peers.set_members(1, [(1, &Member::default(), true), (2, &Member::default(), true)].into_iter());
     let reachable = || peers.members().iter().map(|peer| peer.reachable).collect::<Vec<_>>();
-    assert_eq!(reachable(), [true, false], "itself, and nobody else yet");
-    peers.heard(2, 0, None);
+    assert_eq!(reachable(), [true, false], "only this node");
+    peers.record_response(2, 0, None);
     tokio::time::advance(Duration::from_millis(limits::PEER_REACHABLE_MS - 1)).await;
     assert_eq!(reachable(), [true, true]);
     tokio::time::advance(Duration::from_millis(1)).await;
@@ -67,12 +67,12 @@ async fn who_answered_lately_is_reachable() {
 }
 
 #[test]
-fn a_broken_stream_is_told_a_finished_one_is_not() {
+fn a_broken_stream_is_reported_and_a_closed_one_is_not() {
     let peers = peers();
     let stream = peers.inbound(2);
-    assert!(peers.hears(2));
+    assert!(peers.has_stream_from(2));
     drop(stream);
-    assert!(!peers.hears(2));
+    assert!(!peers.has_stream_from(2));
     assert_eq!(peers.take_lost(), None);
     let mut stream = peers.inbound(2);
     stream.broke();
@@ -87,7 +87,7 @@ fn after_an_answer(position: pb::Position) -> Arc<Peers> {
         .map(|node| (node, Member { peer_addr: format!("n{node}"), incarnation: 11 * node, ..Member::default() }));
     peers.set_members(1, members.iter().map(|(node, member)| (*node, member, true)));
     let process = Some(pb::Process { id: 7, position: Some(position), stale_token: 0 });
-    peers.heard(2, 22, Some(pb::Health { process, ..pb::Health::default() }));
+    peers.record_response(2, 22, Some(pb::Health { process, ..pb::Health::default() }));
     peers
 }
 
@@ -98,7 +98,7 @@ async fn a_member_keeps_its_place_while_it_answers() {
     peers.introduced(2, 8, Member { peer_addr: "copy".into(), incarnation: 22, ..Member::default() }, false);
     assert!(peers.check(from(7)).is_ok() && peers.check(from(8)).is_err());
     assert_eq!(peers.addresses_to_probe(2, REACHABLE, Some("configured")), ["n2"]);
-    assert_eq!(peers.members()[1].told, None);
+    assert_eq!(peers.members()[1].advertised, None);
     tokio::time::advance(REACHABLE).await;
     assert!(peers.check(from(8)).is_ok());
     assert_eq!(peers.addresses_to_probe(2, REACHABLE, Some("configured")), ["n2", "configured", "copy"]);

@@ -1,0 +1,115 @@
+//! The gRPC connections to the other nodes. They are made through `env::Net`, which resolves the address again each time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+use tonic::transport::{Channel, Endpoint};
+use wharf_base::env::link::{Keepalive, Link, NO_PING_TIMEOUT, Rate};
+use wharf_base::proto::internal::peer_client::PeerClient;
+use wharf_base::types::{NodeId, limits};
+
+use super::greeting::greet;
+use super::peers::Peers;
+
+/// After a connect times out, forwarded calls fail at once for this long. Otherwise each queued call would make its own attempt,
+/// one after the other.
+const FAIL_TOGETHER: Duration = Duration::from_millis(50);
+
+/// What a connection is used for. Each purpose has its own, so that a large transfer cannot delay heartbeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Purpose {
+    /// Heartbeats, votes and other small messages.
+    Raft,
+    Log,
+    Snapshot,
+    /// Client calls that a follower forwards.
+    Forward,
+    /// Probes of a node that may not be a member, or of a member at a different address.
+    Probe,
+}
+
+/// This node's connections, one per peer and purpose. Each is kept until the peer's address changes.
+pub struct Channels {
+    peers: Arc<Peers>,
+    keepalive: Keepalive,
+    open: Mutex<BTreeMap<(NodeId, Purpose), (String, Channel)>>,
+}
+
+impl Channels {
+    pub fn new(peers: Arc<Peers>, keepalive: Keepalive) -> Self {
+        Self { peers, keepalive, open: Mutex::default() }
+    }
+
+    /// A channel to `addr`, which connects on first use and reconnects after a failure.
+    pub fn get(&self, node: NodeId, addr: &str, purpose: Purpose) -> Channel {
+        let mut open = self.open.lock();
+        if let Some((known, channel)) = open.get(&(node, purpose))
+            && known == addr
+        {
+            return channel.clone();
+        }
+        let channel = self.dial(addr, purpose);
+        open.insert((node, purpose), (addr.to_owned(), channel.clone()));
+        channel
+    }
+
+    /// Drops the connections to the nodes for which `members` returns false.
+    pub fn keep(&self, members: impl Fn(NodeId) -> bool) {
+        self.open.lock().retain(|(node, _), _| members(*node));
+    }
+
+    /// Makes the next call use a new connection.
+    pub fn forget(&self, node: NodeId, purpose: Purpose) {
+        self.open.lock().remove(&(node, purpose));
+    }
+
+    fn dial(&self, addr: &str, purpose: Purpose) -> Channel {
+        let net = Arc::clone(&self.peers.env().net);
+        let (addr, keepalive) = (addr.to_owned(), self.keepalive);
+        let silent = Arc::new(Mutex::new(None::<Instant>));
+        let connector = tower::service_fn(move |_: http::Uri| {
+            let net = Arc::clone(&net);
+            let addr = addr.clone();
+            let silent = Arc::clone(&silent);
+            async move {
+                let late = || std::io::Error::from(std::io::ErrorKind::TimedOut);
+                let just_now = silent.lock().is_some_and(|at| at.elapsed() < FAIL_TOGETHER);
+                if just_now && purpose == Purpose::Forward {
+                    return Err(late());
+                }
+                let connect = async {
+                    let stream = greet(net.secure(&addr, net.connect(&addr).await?).await?).await?;
+                    Ok(Link::default().watch(stream, keepalive, Rate::PEER))
+                };
+                let Ok(connected) = timeout(Duration::from_millis(limits::PEER_CONNECT_MS), connect).await else {
+                    *silent.lock() = Some(Instant::now());
+                    return Err(late());
+                };
+                connected.map(TokioIo::new)
+            }
+        });
+        // The connector knows the address; the URI only fills the `:authority` header.
+        Endpoint::from_static("http://peer")
+            .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
+            .max_frame_size(limits::PEER_FRAME_BYTES)
+            .http2_keep_alive_interval(keepalive.interval)
+            .keep_alive_timeout(NO_PING_TIMEOUT)
+            .keep_alive_while_idle(true)
+            .connect_with_connector_lazy(connector)
+    }
+
+    pub fn client(&self, node: NodeId, addr: &str, purpose: Purpose) -> PeerClient<Channel> {
+        client_of(self.get(node, addr, purpose))
+    }
+}
+
+pub fn client_of(channel: Channel) -> PeerClient<Channel> {
+    PeerClient::new(channel)
+        .max_decoding_message_size(limits::MAX_PEER_MESSAGE_BYTES)
+        .max_encoding_message_size(limits::MAX_PEER_MESSAGE_BYTES)
+}

@@ -1,0 +1,9 @@
+//! Background tasks. `maintenance` takes snapshots and purges the log. `compaction` rewrites payload files, and `reclaim` removes
+//! them. `scrub` and `integrity` find damaged files, and `monitor` detects other faults.
+
+pub(crate) mod compaction;
+pub(crate) mod integrity;
+pub(crate) mod maintenance;
+pub(crate) mod monitor;
+pub(crate) mod reclaim;
+pub(crate) mod scrub;
