@@ -8,7 +8,7 @@
 //! - The wall time decreases only if it is far ahead of the quorum.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;

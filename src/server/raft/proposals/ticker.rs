@@ -168,11 +168,7 @@ mod tests {
         let timer = Summary { next_timer_ms: Some(300), ..idle.clone() };
         assert_eq!(until_due(&timer, Ticks(1_100), Wall(99_000), ms(0)), Some(ms(200)));
         assert_eq!(until_due(&timer, Ticks(1_300), Wall(0), ms(300)), Some(ms(0)));
-        assert_eq!(
-            until_due(&timer, Ticks(1_000), Wall(0), TICK_EVERY),
-            Some(ms(0)),
-            "ticks continue while a timer is armed"
-        );
+        assert_eq!(until_due(&timer, Ticks(1_000), Wall(0), TICK_EVERY), Some(ms(0)), "a timer keeps it ticking");
 
         let alarm = Summary { next_alarm: Some(Wall(60_000)), ..idle };
         assert_eq!(until_due(&alarm, Ticks(90_000), Wall(50_000), TICK_EVERY), Some(ms(10_000)), "ticks do not count");

@@ -419,11 +419,7 @@ impl Answers<'_> {
                 _ => {}
             }
             self.follower.answered(answer.log_id.map_or(0, |id| id.index), answer.patient);
-            self.client.network.peers.record_response(
-                self.client.target,
-                self.client.member.incarnation,
-                answer.health,
-            );
+            network.peers.record_response(*target, self.client.member.incarnation, answer.health);
             return Some(convert::append_result(answer).map_err(|error| malformed(error).into()));
         }
     }

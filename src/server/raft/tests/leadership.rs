@@ -30,7 +30,7 @@ async fn each_period_of_leadership_has_a_new_number_and_serves() {
             if now.leading.is_some() && now.leading != previous.leading { Ok(now) } else { Err(now) }
         })
         .await;
-        assert!(next.leading > previous.leading, "{next:?} after {office:?}");
+        assert!(next.leading > previous.leading, "{next:?} after {previous:?}");
         assert_eq!(next.terms_of_office, previous.terms_of_office + 1);
         assert_ne!(next.office(), previous.office());
         propose(&leader, submit(&format!("p{n}"), 1)).await.expect("the new term serves");

@@ -110,11 +110,7 @@ async fn one_node_grows_to_three_and_shrinks_again() {
     cluster.kill(2).await;
     cluster.kill(3).await;
     propose(&first, submit("b", 10)).await.unwrap();
-    assert_eq!(
-        first.promote_members(&set(&[2]), WAIT).await,
-        Err(Error::Silent(2)),
-        "the new quorum would be unavailable"
-    );
+    assert_eq!(first.promote_members(&set(&[2]), WAIT).await, Err(Error::Silent(2)), "it would lose the quorum");
     cluster.start(2).await;
     cluster.start(3).await;
     promote(&cluster, &[2, 3]).await;

@@ -206,11 +206,7 @@ async fn as_many_are_submitted_as_settled_while_completions_come_in() {
     let rest = limits::SUBMITS_A_MS_WHILE_BUSY - 4 * FEW;
     assert_eq!(proposer.take().unwrap().1.len(), rest / FEW, "the fixed rate applies if it is higher");
     tokio::time::advance(PAUSE).await;
-    assert_eq!(
-        proposer.take().unwrap().1.len(),
-        limits::SUBMITS_A_MS_WHILE_BUSY / FEW,
-        "the fixed rate needs no completions"
-    );
+    assert_eq!(proposer.take().unwrap().1.len(), limits::SUBMITS_A_MS_WHILE_BUSY / FEW, "the fixed rate");
     // Credit from earlier windows is capped.
     let (proposer, _) = self::proposer();
     proposer.open(1);
