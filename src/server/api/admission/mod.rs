@@ -4,5 +4,4 @@ pub mod content_hash;
 pub mod payloads;
 pub mod rejections;
 pub mod schema;
-mod subscribers;
 pub mod validate;

@@ -18,19 +18,14 @@ use wharf_machine::reject::{Rule, Violation};
 
 use super::schema::{Problem, Schema};
 use super::validate::{At, Problems};
-use crate::api::Core;
+use crate::raft;
 use crate::raft::handle::ProposeError;
 
-/// See the module.
-pub struct Doors {
+/// Validates payloads against their queues' schemas.
+pub struct Validator {
+    raft: raft::Handle,
     shelf: Arc<Shelf>,
     places: Arc<Semaphore>,
-}
-
-impl Default for Doors {
-    fn default() -> Self {
-        Self { shelf: Arc::default(), places: Arc::new(Semaphore::new(limits::SCHEMA_CHECKS_AT_ONCE)) }
-    }
 }
 
 /// A payload, and what it must satisfy.
@@ -43,9 +38,13 @@ pub struct Case {
     schema: Bytes,
 }
 
-impl Core {
+impl Validator {
+    pub fn new(raft: raft::Handle) -> Self {
+        Self { raft, shelf: Arc::default(), places: Arc::new(Semaphore::new(limits::SCHEMA_CHECKS_AT_ONCE)) }
+    }
+
     /// Which of these packages are to be checked; `field` is the path of a payload.
-    pub(crate) fn cases(&self, packages: &[NewPackage], field: impl Fn(usize) -> String) -> Vec<Case> {
+    pub fn cases(&self, packages: &[NewPackage], field: impl Fn(usize) -> String) -> Vec<Case> {
         if !self.raft.knows_schemas() {
             return Vec::new();
         }
@@ -60,7 +59,7 @@ impl Core {
     }
 
     /// Checks packages that the cluster submits later against their queues' schemas, which a topology may be about to set.
-    pub(crate) async fn check_templates(
+    pub async fn check_templates(
         &self,
         packages: &[NewPackage],
         declared: &[wharf_machine::command::CreateQueue],
@@ -85,11 +84,11 @@ impl Core {
     }
 
     /// What the schemas have against them, in the order of their places.
-    pub(crate) async fn judge(&self, cases: Vec<Case>) -> Result<Vec<(usize, Reject)>, ProposeError> {
+    pub async fn judge(&self, cases: Vec<Case>) -> Result<Vec<(usize, Reject)>, ProposeError> {
         if cases.is_empty() {
             return Ok(Vec::new());
         }
-        let shelf = self.doors.shelf.clone();
+        let shelf = self.shelf.clone();
         let short = is_short(&cases) && cases.iter().all(|case| shelf.has(&case.queue, &case.schema));
         let work = move || cases.iter().filter_map(|case| case.judge(&shelf)).collect::<Vec<_>>();
         let refused = if short { work() } else { self.aside(work).await? };
@@ -98,7 +97,7 @@ impl Core {
     }
 
     /// A schema must be one before it is set.
-    pub(crate) async fn check_schema(
+    pub async fn check_schema(
         &self,
         schema: Option<&Bytes>,
         at: At,
@@ -113,7 +112,7 @@ impl Core {
 
     /// Few at once. A caller that goes away does not make room for another before its work has ended.
     async fn aside<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, ProposeError> {
-        let place = self.doors.places.clone().acquire_owned().await.map_err(|_| ProposeError::ShuttingDown)?;
+        let place = self.places.clone().acquire_owned().await.map_err(|_| ProposeError::ShuttingDown)?;
         self.raft
             .aside(move || {
                 let done = work();

@@ -11,6 +11,7 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Duration;
+use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use tonic_types::pb;
 use wharf_base::proto::internal::report::{Event, SubmitsRefused};
@@ -19,13 +20,14 @@ use wharf_base::types::limits;
 use wharf_machine::command::{Command, Op, Report};
 use wharf_machine::{Reject, alerts};
 
-use crate::api::Core;
 use crate::api::errors::{self, Refusal};
+use crate::raft;
 use crate::raft::handle::{Lane, ProposeError};
 
-/// See the module.
-#[derive(Default)]
-pub struct Refused {
+/// Batches the reports of invalid submits and proposes them.
+pub struct Reporter {
+    raft: raft::Handle,
+    leaving: CancellationToken,
     next: Mutex<Batch>,
     came: Notify,
 }
@@ -57,7 +59,11 @@ pub fn among(results: &[SubmitResult]) -> bool {
     results.iter().any(|result| result.error.as_ref().is_some_and(cannot_be))
 }
 
-impl Core {
+impl Reporter {
+    pub fn new(raft: raft::Handle, leaving: CancellationToken) -> Self {
+        Self { raft, leaving, next: Mutex::default(), came: Notify::new() }
+    }
+
     /// Counts those of these that an alert minds, by queue, and waits until they are reported.
     async fn report<'a>(&self, refused: impl Iterator<Item = (&'a str, &'a pb::Status)>) -> Result<(), ProposeError> {
         let minded: Vec<_> =
@@ -66,11 +72,11 @@ impl Core {
             return Ok(());
         }
         let mut reported = {
-            let mut next = self.refused.next.lock();
+            let mut next = self.next.lock();
             minded.into_iter().for_each(|(queue, error)| next.add(queue, error));
             next.reported.subscribe()
         };
-        self.refused.came.notify_one();
+        self.came.notify_one();
         let result = tokio::select! {
             result = reported.wait_for(Option::is_some) => result.ok().and_then(|result| result.clone()),
             () = self.leaving.cancelled() => None,
@@ -83,7 +89,7 @@ impl Core {
     }
 
     /// Reports those of these results that say so. They may be told when this returns.
-    pub(crate) async fn report_refused(&self, results: &mut [SubmitResult]) {
+    pub async fn report_results(&self, results: &mut [SubmitResult]) {
         let refused = results.iter().filter_map(|result| Some((&*result.queue, result.error.as_ref()?)));
         let refused: Vec<_> = refused.filter(|(_, error)| cannot_be(error)).collect();
         if refused.is_empty() {
@@ -97,14 +103,14 @@ impl Core {
     }
 
     /// The same where one refusal answers for them all. Gives what to tell.
-    pub(crate) async fn report_refusal(&self, results: &[SubmitResult], refusal: Refusal) -> Refusal {
+    pub async fn report_request(&self, results: &[SubmitResult], refusal: Refusal) -> Refusal {
         let error = errors::message(refusal.clone());
         let refused = results.iter().map(|result| (&*result.queue, result.error.as_ref().unwrap_or(&error)));
         self.reported(refused, &error, refusal).await
     }
 
     /// The same of a publish: of the queue that cannot take it, or of any.
-    pub(crate) async fn report_unpublished(&self, refusal: Refusal) -> Refusal {
+    pub async fn report_publish(&self, refusal: Refusal) -> Refusal {
         let error = errors::message(refusal.clone());
         let queue = match &refusal {
             Refusal::Reject(Reject::NotPublished { queue, .. }) => queue.as_str().to_owned(),
@@ -129,10 +135,10 @@ impl Core {
     }
 
     /// Writes the reports, for as long as the node lives.
-    pub(crate) async fn write_reports(&self) {
+    pub async fn run(&self) {
         loop {
-            self.refused.came.notified().await;
-            let Batch { queues, reported } = std::mem::take(&mut *self.refused.next.lock());
+            self.came.notified().await;
+            let Batch { queues, reported } = std::mem::take(&mut *self.next.lock());
             let reports = queues.into_iter().map(|(queue, (count, detail))| {
                 let report = Report { event: Some(Event::SubmitsRefused(SubmitsRefused { queue, count, detail })) };
                 let command = Command { op: Some(Op::Report(report)) };

@@ -13,10 +13,10 @@ use wharf_base::types::{QueueName, Webhook};
 use wharf_machine::Machine;
 use wharf_machine::access::Referrer;
 
+use super::Core;
 use super::context::Call;
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::services::{access, alert, auth, quota, route, schedule};
-use crate::api::{Core, convert};
 use crate::auth::audit::Record;
 
 /// A call that changes more objects gets several records.
@@ -120,27 +120,27 @@ impl Kind {
                     0,
                 )
             }
-            Self::Route => (route::shown(machine.route(name).ok()?.route).encode_to_vec(), 0),
+            Self::Route => (convert::route(machine.route(name).ok()?.route).encode_to_vec(), 0),
             Self::Alert => {
                 let view = machine.alert_named(name).ok()?;
                 (
-                    v1::Alert { webhook: Webhook::redact(&view.alert.webhook), ..alert::shown(view.alert) }
+                    v1::Alert { webhook: Webhook::redact(&view.alert.webhook), ..convert::alert(view.alert) }
                         .encode_to_vec(),
                     view.revision.0,
                 )
             }
             Self::Schedule => {
                 let view = machine.schedule(name).ok()?;
-                let mut shown = v1::Schedule { paused: view.paused, ..schedule::shown((*view.stored).clone()) };
+                let mut shown = v1::Schedule { paused: view.paused, ..convert::schedule((*view.stored).clone()) };
                 shown.redacted =
                     shown.package.as_mut().is_some_and(|package| !std::mem::take(&mut package.payload).is_empty());
                 (shown.encode_to_vec(), view.revision.0)
             }
-            Self::Quota => (v1::Quota { usage: None, ..quota::find(machine, name)? }.encode_to_vec(), 0),
-            Self::Principal => (auth::shown(machine.access().principals.get(name)?).encode_to_vec(), 0),
+            Self::Quota => (v1::Quota { usage: None, ..convert::find_quota(machine, name)? }.encode_to_vec(), 0),
+            Self::Principal => (convert::principal(machine.access().principals.get(name)?).encode_to_vec(), 0),
             Self::Cluster => (convert::cluster(&machine.cluster_settings()).encode_to_vec(), 0),
             Self::Ownership(referrer) => {
-                (access::shown(machine, machine.reference(referrer, name)?, machine.wall()).encode_to_vec(), 0)
+                (convert::reference(machine, machine.reference(referrer, name)?, machine.wall()).encode_to_vec(), 0)
             }
         })
     }

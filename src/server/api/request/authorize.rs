@@ -16,10 +16,10 @@ use wharf_machine::{Reject, version};
 
 use super::audit::Entry;
 use super::context::Call;
-use super::forward::Rpc;
+use super::rpc::Exchange;
+use super::{BoxStream, Core};
 use crate::api::errors::{self, Refusal};
 use crate::api::text::cut;
-use crate::api::{BoxStream, Core};
 use crate::auth::Grant;
 
 pub type Verdict = Result<(), Reject>;
@@ -359,32 +359,36 @@ fn canonical(queue: &str) -> &str {
 }
 
 /// Runs a unary call on this node: checks its rule, audits it, and removes what the caller may not see.
-pub async fn execute<R: Rpc>(request: &R, core: &Core, call: &Call) -> Result<R::Response, Refusal> {
-    request.check(Check { core, call })?;
-    let is_audited = call.grant().is_enforced() || core.auth.audit.is_always_on() || R::PATH.contains(".AuthService/");
-    let target = (is_audited && !call.caller.abandoned).then(|| request.change()).flatten();
+pub(super) async fn execute(rpc: &mut dyn Exchange, core: &Core, call: &Call) -> Result<(), Refusal> {
+    rpc.check(Check { core, call })?;
+    let is_audited =
+        call.grant().is_enforced() || core.auth.audit.is_always_on() || rpc.path().contains(".AuthService/");
+    let target = (is_audited && !call.caller.abandoned).then(|| rpc.change()).flatten();
     let mut entry = match target {
         Some(target) => {
-            Some(Box::pin(Entry::begin(core, call, target, core.raft.view(|machine| request.objects(machine)))).await?)
+            let objects = core.raft.view(|machine| rpc.objects(machine));
+            Some(Box::pin(Entry::begin(core, call, target, objects)).await?)
         }
         None => None,
     };
-    let mut result = loop {
-        match request.run(core, call).await {
+    let result = loop {
+        match rpc.run(core, call).await {
             Err(Refusal::Reject(Reject::VersionTooLow { needs, .. })) if core.reaches_version(needs, call).await => {}
             result => break result,
         }
     };
-    if let (Some(entry), Some(created)) = (&mut entry, result.as_ref().ok().and_then(R::created)) {
-        entry.add_created(created);
-    }
     match (&mut entry, &result) {
-        (Some(entry), Ok(response)) => (entry.outcome, entry.revision) = ("ok".to_owned(), Some(R::revision(response))),
+        (Some(entry), Ok(())) => {
+            if let Some(created) = rpc.created() {
+                entry.add_created(created);
+            }
+            (entry.outcome, entry.revision) = ("ok".to_owned(), Some(rpc.revision()));
+        }
         (Some(entry), Err(refusal)) => entry.outcome = errors::reason(&refusal.clone().into()).unwrap_or_default(),
         (None, _) => {}
     }
-    if let (Ok(response), true) = (&mut result, call.grant().is_enforced()) {
-        R::redact(response, call.grant());
+    if result.is_ok() && call.grant().is_enforced() {
+        rpc.redact(call.grant());
     }
     result
 }

@@ -17,8 +17,8 @@ use tonic::service::Routes;
 use wharf_base::proto::{Unary, v1};
 use wharf_base::types::Wall;
 
+use super::{Api, Mode};
 use crate::api::errors::{self, Refusal};
-use crate::api::{Api, Mode};
 use crate::auth::audit::Record;
 use crate::auth::{Certificate, Credential, Failure, Grant, Proof, Remote};
 

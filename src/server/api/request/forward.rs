@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use http::uri::PathAndQuery;
 use parking_lot::Mutex;
 use prost::Message;
@@ -26,9 +27,10 @@ use super::authorize::{Check, execute, guarded, while_granted};
 use super::context::{Call, HOP};
 use super::freshness::{Visible, unverified};
 use super::oversize::unreadable;
-use super::rules::{Rule, UnaryRule};
+use super::rpc::{Exchange, Place};
+use super::rules::Rule;
+use super::{Api, BoxStream, Core};
 use crate::api::errors::{self, Refusal};
-use crate::api::{Api, BoxStream, Core};
 use crate::raft::handle::{ProposeError, Standing};
 
 /// While nothing is heard of a change, the leader is asked again after this.
@@ -38,75 +40,6 @@ const TRY_AGAIN: Duration = Duration::from_millis(100);
 const WAITED: Duration = Duration::from_millis(
     limits::PEER_CONNECT_MS + limits::PEER_KEEPALIVE_MS + limits::PEER_KEEPALIVE_TIMEOUT_MS + 1_000,
 );
-
-/// Where a call may be answered.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
-    /// By the leader; it changes something.
-    Leader,
-    /// By the leader; it changes nothing.
-    LeaderRead,
-    /// By the node that is asked, if it knows the caller's permissions. See `freshness`.
-    Anybody,
-    /// By the node that is asked, in any state. The response has no data of queues.
-    Node,
-}
-
-impl Place {
-    /// Where a read is served: by any node if a stale result is acceptable.
-    pub fn of_read(stale_ok: bool) -> Self {
-        if stale_ok { Self::Anybody } else { Self::LeaderRead }
-    }
-}
-
-/// A unary call: where it is answered, and how.
-pub trait Rpc: UnaryRule {
-    fn place(&self) -> Place {
-        Place::Leader
-    }
-
-    /// It ends only by the caller's deadline.
-    const WAITS: bool = false;
-
-    /// For the audit log: the object that it has created, if the server can choose its name.
-    fn created(_response: &Self::Response) -> Option<super::audit::Object> {
-        None
-    }
-
-    /// Answers it on this node.
-    fn run(&self, core: &Core, call: &Call) -> impl Future<Output = Result<Self::Response, Refusal>> + Send;
-}
-
-/// Implements a service all of whose rpcs are unary.
-macro_rules! unary_service {
-    ($service:ident {
-        $(async fn $name:ident($request:ident) -> $response:ident;)+
-        $(stream $stream:ident: async fn $told:ident($asked:ident) -> $item:ident by $serve:path;)*
-    }) => {
-        #[tonic::async_trait]
-        impl $service for $crate::api::Api {
-            $(
-                async fn $name(
-                    &self,
-                    request: tonic::Request<v1::$request>,
-                ) -> Result<tonic::Response<v1::$response>, tonic::Status> {
-                    self.unary(request).await
-                }
-            )+
-            $(
-                type $stream = $crate::api::BoxStream<v1::$item>;
-
-                async fn $told(
-                    &self,
-                    request: tonic::Request<v1::$asked>,
-                ) -> Result<tonic::Response<Self::$stream>, tonic::Status> {
-                    self.stream_here(request, $serve).await
-                }
-            )*
-        }
-    };
-}
-pub(crate) use unary_service;
 
 /// Where a stream goes.
 pub enum Route {
@@ -121,15 +54,13 @@ pub struct Way {
 }
 
 impl Api {
-    /// Answers a unary call, here or at the leader.
-    pub(crate) async fn unary<R: Rpc>(&self, request: Request<R>) -> Result<Response<R::Response>, Status> {
-        let call = Call::of(&request, self.mode)?;
-        let result = match R::WAITS {
-            true => while_granted(&call, self.route(&call, request.into_inner())).await,
+    /// Serves a unary call from a client. The future is boxed to keep it out of each RPC's generic code.
+    pub(super) fn serve<'a>(&'a self, call: &'a Call, rpc: &'a mut dyn Exchange) -> BoxFuture<'a, Result<(), Status>> {
+        match rpc.waits() {
+            true => Box::pin(while_granted(call, self.run_or_forward(call, rpc))),
             // A change is not interrupted, because its outcome would be unknown.
-            false => self.route(&call, request.into_inner()).await,
-        };
-        self.with_leader(result.map(Response::new))
+            false => Box::pin(self.run_or_forward(call, rpc)),
+        }
     }
 
     /// Serves a stream of what this node applies.
@@ -160,37 +91,38 @@ impl Api {
         self.with_leader(stream.map(|stream| Response::new(guarded(call, stream))))
     }
 
-    pub(crate) async fn route<R: Rpc>(&self, call: &Call, request: R) -> Result<R::Response, Status> {
-        match request.place() {
-            Place::Node => return Ok(execute(&request, &self.core, call).await?),
-            Place::Anybody => return Box::pin(self.read_here(call, &request)).await,
+    /// Runs a unary call where it belongs, and retries it while the leader changes.
+    pub(super) async fn run_or_forward(&self, call: &Call, rpc: &mut dyn Exchange) -> Result<(), Status> {
+        match rpc.place() {
+            Place::Node => return Ok(execute(rpc, &self.core, call).await?),
+            Place::Anybody => return Box::pin(self.read_here(call, rpc)).await,
             Place::Leader | Place::LeaderRead => {}
         }
         let mut standing = self.core.raft.standing();
-        let read = request.place() == Place::LeaderRead;
+        let read = rpc.place() == Place::LeaderRead;
         let mut until = call.leader_wait_ends();
         loop {
             let now = standing.borrow_and_update().clone();
             let tried = Instant::now();
-            let ends = if R::WAITS { call.waits_until() } else { Some(call.ends()) };
+            let ends = if rpc.waits() { call.waits_until() } else { Some(call.ends()) };
             match self.route_at(&now, call) {
-                Some(Route::Here) => match execute(&request, &self.core, call).await {
+                Some(Route::Here) => match execute(rpc, &self.core, call).await {
                     Err(Refusal::Propose(ProposeError::NotLeader { .. })) => {}
                     // A read that was not confirmed read nothing.
                     Err(Refusal::Propose(ProposeError::Unknown { .. })) if read => {}
                     done => return Ok(done?),
                 },
                 Some(Route::There(way)) => {
-                    match self.hop(way, call, R::PATH, request.encode_to_vec().into(), ends, read).await {
+                    match self.hop(way, call, rpc.path(), rpc.encode_request(), ends, read).await {
                         Err(Hop::Again) => {}
                         Err(Hop::Over(status)) => return Err(*status),
-                        Ok(answer) => return R::Response::decode(answer).map_err(|_| Refusal::HopLost.into()),
+                        Ok(answer) => return rpc.decode_response(answer).map_err(|_| Refusal::HopLost.into()),
                     }
                 }
                 None => {}
             }
             // It waited at a leader that is gone: looking for the next one takes its own time.
-            if R::WAITS && tried.elapsed() > WAITED {
+            if rpc.waits() && tried.elapsed() > WAITED {
                 until = call.anew().leader_wait_ends();
             }
             let mut over = call.forwarded || Instant::now() >= until || self.core.raft.stands_apart();
@@ -206,19 +138,18 @@ impl Api {
         }
     }
 
-    async fn read_here<R: Rpc>(&self, call: &Call, request: &R) -> Result<R::Response, Status> {
+    async fn read_here(&self, call: &Call, rpc: &mut dyn Exchange) -> Result<(), Status> {
         let core = &*self.core;
         let visible = core.visible_to(call).await?;
-        request.check(Check { core, call }).map_err(Refusal::from)?;
-        let response =
-            execute(request, core, &if visible == Visible::Metadata { call.metadata_only() } else { call.clone() })
-                .await;
+        rpc.check(Check { core, call }).map_err(Refusal::from)?;
+        let result =
+            execute(rpc, core, &if visible == Visible::Metadata { call.metadata_only() } else { call.clone() }).await;
         core.auth.recheck(call.grant()).map_err(Refusal::from)?;
-        match response {
+        match result {
             Err(Refusal::Reject(wharf_machine::Reject::Denied { .. })) if visible == Visible::Metadata => {
                 Err(unverified())
             }
-            response => Ok(response?),
+            result => Ok(result?),
         }
     }
 

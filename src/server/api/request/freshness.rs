@@ -14,8 +14,8 @@ use wharf_base::types::limits;
 
 use super::context::Call;
 use super::forward::onward;
+use super::{BoxStream, Core};
 use crate::api::errors::Refusal;
-use crate::api::{BoxStream, Core};
 use crate::auth::Failure;
 use crate::raft::handle::Freshness;
 

@@ -1,4 +1,10 @@
-//! What every RPC goes through before its service runs: context, authorization, size limits and forwarding to the leader.
+//! The path that every RPC takes before its service runs, and [`Core`], the handles that the services share.
+//!
+//! 1. Middleware checks the expected cluster (`cluster_id`) and authenticates the caller (`caller`).
+//! 2. `context` builds the [`Call`], with its deadline.
+//! 3. `rpc` erases the request's type, so that the remaining steps are compiled once.
+//! 4. `forward` sends the call to the leader if it must run there, and retries it if that is safe.
+//! 5. On the node that serves it, `authorize` checks the RPC's entry in `rules`, runs it, and writes the `audit` record.
 
 pub mod audit;
 pub mod authorize;
@@ -10,5 +16,202 @@ pub mod forward;
 pub mod freshness;
 pub mod oversize;
 pub mod paging;
+mod rpc;
 pub mod rules;
 mod shutdown;
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
+use tonic::metadata::MetadataMap;
+use tonic::{Response, Status};
+use wharf_base::env::Env;
+use wharf_base::types::{Revision, limits};
+use wharf_machine::command::{Command, OnBehalf, Op};
+use wharf_machine::{Machine, Outcome, Reject, Reply, version};
+
+pub use self::authorize::Check;
+pub use self::context::{Call, Mode};
+pub use self::paging::TextPage;
+pub(crate) use self::rpc::{Place, Rpc, unary_service};
+pub use self::rules::Rule;
+use crate::api::admission::payloads::Validator;
+use crate::api::admission::rejections::Reporter;
+use crate::api::convert;
+use crate::api::errors::Refusal;
+use crate::api::local::activity::Activity;
+use crate::api::local::listeners::Listeners;
+use crate::api::local::rates::Rates;
+use crate::api::local::refusals::Refusals;
+use crate::api::local::release_delay;
+use crate::auth::Authenticator;
+use crate::raft::handle::{Lane, ProposeError};
+use crate::{dispatch, history, raft};
+
+/// The response stream of a streaming RPC.
+pub type BoxStream<T> = Pin<Box<dyn futures::Stream<Item = Result<T, Status>> + Send>>;
+
+/// A node's gRPC services, for either its client listener or its peer listener. Cheap to clone.
+#[derive(Clone)]
+pub struct Api {
+    pub(super) core: Arc<Core>,
+    pub(super) mode: Mode,
+}
+
+impl Api {
+    /// Adds the leader's address and the cluster id to a response or error, so that the client can connect to the leader.
+    pub(super) fn with_leader<T>(&self, mut result: Result<Response<T>, Status>) -> Result<Response<T>, Status> {
+        self.add_leader(match &mut result {
+            Ok(response) => response.metadata_mut(),
+            Err(status) => status.metadata_mut(),
+        });
+        result
+    }
+
+    fn add_leader(&self, metadata: &mut MetadataMap) {
+        let standing = self.core.raft.standing();
+        let leader = standing.borrow().leader.as_ref().and_then(|leader| leader.member.client_addr.parse().ok());
+        let Some(leader) = leader else { return };
+        metadata.insert(context::LEADER, leader);
+        if let Ok(cluster) = self.core.raft.cluster_id_text().parse() {
+            metadata.insert(cluster_id::CLUSTER, cluster);
+        }
+    }
+}
+
+/// The handles and node-local state that all calls share.
+pub(crate) struct Core {
+    pub raft: raft::Handle,
+    pub dispatch: dispatch::Handle,
+    pub history: history::Handle,
+    pub auth: Arc<Authenticator>,
+    audit_locks: audit::Locks,
+    pub env: Env,
+    pub rates: Rates,
+    pub activity: Activity,
+    pub schemas: Validator,
+    pub rejections: Reporter,
+    pub releases: release_delay::ByPackage,
+    pub refusals: Arc<Refusals>,
+    /// Limits the concurrent reads of calls that wait for a package.
+    pub looks: Semaphore,
+    /// Held while a backup is streamed.
+    pub backing_up: Arc<Semaphore>,
+    pub listeners: Listeners,
+    pub health: tonic_health::server::HealthReporter,
+    /// Cancelled when the node shuts down, which ends its streams.
+    pub leaving: CancellationToken,
+    /// Notified while the node has no leader; see `shutdown`.
+    adrift: Notify,
+    pub began: Instant,
+}
+
+impl Core {
+    pub fn new(
+        raft: raft::Handle,
+        dispatch: dispatch::Handle,
+        history: history::Handle,
+        env: Env,
+        auth: Arc<Authenticator>,
+    ) -> Self {
+        let leaving = CancellationToken::new();
+        Self {
+            schemas: Validator::new(raft.clone()),
+            rejections: Reporter::new(raft.clone(), leaving.clone()),
+            auth,
+            raft,
+            dispatch,
+            history,
+            env,
+            rates: Rates::default(),
+            audit_locks: Default::default(),
+            activity: Activity::default(),
+            releases: release_delay::ByPackage::default(),
+            refusals: Arc::default(),
+            looks: Semaphore::new(limits::WAIT_LOOKS_AT_ONCE),
+            backing_up: Arc::new(Semaphore::new(1)),
+            listeners: Listeners::default(),
+            health: tonic_health::server::HealthReporter::new(),
+            leaving,
+            adrift: Notify::new(),
+            began: Instant::now(),
+        }
+    }
+
+    /// Proposes and gives what the machine answered, with the revision after it.
+    pub async fn propose(&self, lane: Lane, mut op: Op, call: &Call) -> Result<(Reply, Revision), Refusal> {
+        wharf_machine::check_expressions(&op)?;
+        if version::uses_scheduling(&op) {
+            self.require_version(version::SCHEDULING)?;
+        }
+        let is_frequent = matches!(op, Op::Submit(_) | Op::Complete(_));
+        if call.grant().is_enforced() && !is_frequent && self.raft.view(|machine| machine.needs_principal(&op)) {
+            let (principal, command) = (call.grant().name().to_owned(), Some(Command { op: Some(op) }.into()));
+            op = Op::OnBehalf(OnBehalf { principal, is_admin: call.grant().is_admin(), command }.into());
+        }
+        let Outcome { revision, result } = self.raft.propose(lane, Command { op: Some(op) }, call.left()).await?;
+        Ok((result?, revision))
+    }
+
+    /// Fails while some member could not apply a command of this machine version.
+    pub fn require_version(&self, needs: u32) -> Result<(), Refusal> {
+        match self.raft.view(Machine::version) {
+            in_force if in_force < needs => Err(Reject::VersionTooLow { needs, in_force }.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the machine version reaches `needs` shortly, as it does in a cluster that has just formed.
+    pub async fn reaches_version(&self, needs: u32, call: &Call) -> bool {
+        const WAIT: Duration = Duration::from_secs(1);
+        let until = call.ends().min(Instant::now() + WAIT);
+        while Instant::now() < until {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            if self.raft.view(Machine::version) >= needs {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether every member supports scheduling. Waits for that briefly if one of these packages needs it.
+    pub async fn knows_flow(&self, packages: &[wharf_base::proto::v1::NewPackage], call: &Call) -> bool {
+        self.raft.knows_scheduling()
+            || (packages.iter().any(convert::has_flow)
+                && Box::pin(self.reaches_version(version::SCHEDULING, call)).await)
+    }
+
+    /// Looks at the state: the latest that a quorum knows, or this node's own if stale will do.
+    pub async fn read<T>(
+        &self,
+        stale_ok: bool,
+        call: &Call,
+        look: impl FnOnce(&Machine) -> T,
+    ) -> Result<(T, Revision), Refusal> {
+        if !stale_ok {
+            self.raft.read_barrier(call.left()).await?;
+        }
+        Ok(self.raft.view(|machine| (look(machine), machine.summary().revision)))
+    }
+
+    /// Waits for a sweep's end: how many packages it changed.
+    pub async fn swept(&self, sweep: u64, call: &Call) -> Result<u64, Refusal> {
+        let mut waiter = self.dispatch.wait_sweep(sweep)?;
+        match tokio::time::timeout_at(call.ends(), waiter.woken()).await {
+            Ok(dispatch::Wake::Swept(changed)) => Ok(changed),
+            // It goes on under the next leader, or its end was among lost effects.
+            Ok(dispatch::Wake::LeaderLost | dispatch::Wake::Look) => {
+                Err(ProposeError::Unknown { why: "the operation continues, but this node cannot report its end" }
+                    .into())
+            }
+            Err(_) => Err(Refusal::Deadline),
+        }
+    }
+
+    pub fn revision(&self) -> u64 {
+        self.raft.view(|machine| machine.summary().revision.0)
+    }
+}

@@ -9,8 +9,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use prost::Message;
 use wharf_base::types::limits;
 
-use super::forward::Rpc;
-use crate::api::Core;
+use super::Core;
+use super::rpc::Rpc;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 

@@ -4,7 +4,7 @@
 use tokio::time::{Duration, timeout};
 use wharf_base::types::limits;
 
-use crate::api::Core;
+use super::Core;
 use crate::raft::handle::ProposeError;
 
 const LEADERLESS: Duration = Duration::from_millis(limits::LEADERLESS_MS);

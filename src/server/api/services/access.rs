@@ -4,7 +4,6 @@ use prost::Message;
 use wharf_base::proto::internal::{change_batch, change_schedule};
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::access_service_server::AccessService;
-use wharf_base::types::Wall;
 use wharf_base::types::permission::{ADMIN, ANONYMOUS, Action};
 use wharf_machine::access::{Reference, Referrer};
 use wharf_machine::command::{
@@ -13,12 +12,10 @@ use wharf_machine::command::{
 use wharf_machine::{Machine, Reply, version};
 
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::authorize::manages;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
-use crate::api::request::paging::TextPage;
-use crate::api::{Core, unary_service};
+use crate::api::request::{Call, Core, Place, Rpc, TextPage, unary_service};
 use crate::raft::handle::Lane;
 
 /// References that are examined while apply waits.
@@ -30,17 +27,6 @@ unary_service! {
         async fn remove_reference(RemoveReferenceRequest) -> RemoveReferenceResponse;
         async fn adopt_references(AdoptReferencesRequest) -> AdoptReferencesResponse;
         async fn get_certificate_policy(GetCertificatePolicyRequest) -> GetCertificatePolicyResponse;
-    }
-}
-
-pub fn shown(machine: &Machine, found: Reference<'_>, now: Wall) -> v1::Reference {
-    v1::Reference {
-        r#type: found.referrer as i32,
-        name: found.name.to_owned(),
-        queue: found.queue.to_owned(),
-        owner: found.owner.map(|owner| owner.principal.to_string()).unwrap_or_default(),
-        suspended: found.owner.is_some_and(|owner| owner.suspended),
-        owner_expired: found.owner.is_some_and(|owner| machine.has_expired(owner, now)),
     }
 }
 
@@ -78,7 +64,9 @@ impl Rpc for v1::ListReferencesRequest {
                     let slice: Vec<_> = machine.references(referrer, &after).take(SLICE).collect();
                     next = slice.get(SLICE - 1).map(|last| last.name.to_owned());
                     let wanted = slice.into_iter().filter(|found| is_wanted(machine, found));
-                    rows.extend(wanted.map(|found| (format!("{digit}{}", found.name), shown(machine, found, now))));
+                    rows.extend(
+                        wanted.map(|found| (format!("{digit}{}", found.name), convert::reference(machine, found, now))),
+                    );
                 });
                 tokio::task::yield_now().await;
             }

@@ -12,11 +12,10 @@ use wharf_machine::{Machine, Reply, version};
 
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::Rpc;
+use crate::api::request::{Call, Core, Rpc, unary_service};
 use crate::api::text::cut;
-use crate::api::{Core, convert, unary_service};
 use crate::raft::handle::Lane;
 
 unary_service! {
@@ -26,32 +25,6 @@ unary_service! {
         async fn list_alerts(ListAlertsRequest) -> ListAlertsResponse;
         async fn delete_alert(DeleteAlertRequest) -> DeleteAlertResponse;
         async fn test_alert(TestAlertRequest) -> TestAlertResponse;
-    }
-}
-
-/// An alert for a reader, without how it stands.
-pub fn shown(alert: Alert) -> v1::Alert {
-    let Alert { name, queue, webhook, mut webhook_headers, webhook_secret, when } = alert;
-    webhook_headers.values_mut().for_each(|value| *value = REDACTED.to_owned());
-    use public::When as To;
-    use stored::When as Of;
-    v1::Alert {
-        name,
-        when: when.map(|when| match when {
-            Of::PackageDied(when) => To::PackageDied(public::PackageDied { queue: when.queue, kinds: when.kinds }),
-            Of::QueueDepth(when) => To::QueueDepth(public::QueueDepth { queue: when.queue, above: when.above }),
-            Of::QueueAge(when) => {
-                To::QueueAge(public::QueueAge { queue: when.queue, above: Some(convert::duration(when.above_ms)) })
-            }
-            Of::WorkerLost(when) => To::WorkerLost(public::WorkerLost { queue: when.queue }),
-            Of::SubmitRefused(when) => To::SubmitRefused(public::SubmitRefused { queue: when.queue }),
-            Of::NodeAlarm(when) => To::NodeAlarm(public::NodeAlarm { names: when.names }),
-        }),
-        queue,
-        webhook,
-        webhook_headers,
-        webhook_secret: if webhook_secret.is_empty() { "" } else { REDACTED }.to_owned(),
-        ..v1::Alert::default()
     }
 }
 
@@ -203,7 +176,7 @@ impl Resource for AlertView {
     fn message(&self, _: &Core) -> v1::Alert {
         let AlertView { alert, revision, raised, fired, last, waiting } = self.clone();
         let last_fire_time = last.map(convert::timestamp);
-        v1::Alert { raised, fired, last_fire_time, waiting, revision: revision.0, ..shown(alert) }
+        v1::Alert { raised, fired, last_fire_time, waiting, revision: revision.0, ..convert::alert(alert) }
     }
 }
 

@@ -17,11 +17,9 @@ use wharf_machine::view::AttributeView;
 use wharf_machine::{AttributeChange, Machine, Reject, Reply};
 
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
-use crate::api::request::paging::TextPage;
-use crate::api::{BoxStream, Core, convert, unary_service};
+use crate::api::request::{BoxStream, Call, Core, Place, Rpc, TextPage, unary_service};
 use crate::raft::apply::ring::Reader;
 use crate::raft::handle::Lane;
 

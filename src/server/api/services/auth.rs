@@ -5,16 +5,15 @@ use wharf_base::proto::internal::change_access::{Change, Create, Disable, Enable
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::auth_service_server::AuthService;
 use wharf_base::tls::{check_token, new_token};
+use wharf_base::types::limits;
 use wharf_base::types::permission::{self, ADMIN, ANONYMOUS, Permissions};
-use wharf_base::types::{Wall, limits};
-use wharf_machine::command::{ChangeAccess, Op, Principal};
+use wharf_machine::command::{ChangeAccess, Op};
 use wharf_machine::{Reply, version};
 
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
-use crate::api::{Core, convert, unary_service};
+use crate::api::request::{Call, Core, Place, Rpc, unary_service};
 use crate::auth;
 use crate::raft::handle::Lane;
 
@@ -28,31 +27,6 @@ unary_service! {
         async fn rotate_token(RotateTokenRequest) -> RotateTokenResponse;
         async fn revoke_token(RevokeTokenRequest) -> RevokeTokenResponse;
         async fn set_permissions(SetPermissionsRequest) -> SetPermissionsResponse;
-    }
-}
-
-pub fn shown(principal: &Principal) -> v1::Principal {
-    let Principal {
-        name,
-        allow,
-        hash,
-        create,
-        expire,
-        lifetime_ms: _,
-        previous_hash: _,
-        previous_expire,
-        revision,
-        older,
-    } = principal.clone();
-    let time = |ms: u64| (ms > 0).then(|| convert::timestamp(Wall(ms)));
-    v1::Principal {
-        name,
-        allow,
-        has_token: !hash.is_empty(),
-        create_time: time(create),
-        expire_time: time(expire),
-        previous_expire_time: time(older.iter().map(|token| token.expire).fold(previous_expire, u64::max)),
-        revision,
     }
 }
 
@@ -90,7 +64,7 @@ async fn change(core: &Core, call: &Call, name: &str, change: Change) -> Result<
     let (reply, revision) = core.propose(Lane::Settle, op, call).await?;
     // The change stands, whether or not the others confirm it in time.
     let _ = tokio::time::timeout_at(call.ends(), core.auth.spread(revision.0)).await;
-    Ok((if let Reply::Principal(principal) = reply { Some(shown(&principal)) } else { None }, revision.0))
+    Ok((if let Reply::Principal(principal) = reply { Some(convert::principal(&principal)) } else { None }, revision.0))
 }
 
 impl Rpc for v1::GetAuthRequest {
@@ -149,7 +123,7 @@ impl Rpc for v1::ListTokensRequest {
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let (access, revision) = core.read(false, call, |machine| machine.access().clone()).await?;
-        let principals = access.principals.values().map(|principal| shown(principal)).collect();
+        let principals = access.principals.values().map(|principal| convert::principal(principal)).collect();
         Ok(v1::ListTokensResponse { principals, revision: revision.0 })
     }
 }

@@ -20,42 +20,30 @@ use wharf_storage::payloads::{PayloadFiles, Reader};
 
 use super::package::submit::placed;
 use crate::api::admission::validate::{At, Problems};
-use crate::api::answers::bounded;
+use crate::api::convert;
+use crate::api::convert::responses::bounded;
 use crate::api::errors::{self, Refusal};
-use crate::api::request::authorize::Check;
-use crate::api::request::context::Call;
-use crate::api::request::forward::Rpc;
-use crate::api::request::rules::Rule;
-use crate::api::{Api, BoxStream, Core, convert};
+use crate::api::request::{Api, BoxStream, Call, Check, Core, Rpc, Rule, unary_service};
 use crate::backup::rewrite::Inline;
 use crate::backup::{self, Header};
 use crate::raft::handle::{Lane, ProposeError};
 
-#[tonic::async_trait]
-impl BackupService for Api {
-    type CreateBackupStream = BoxStream<v1::CreateBackupResponse>;
+unary_service! {
+    BackupService {
+        async fn confirm_backup(ConfirmBackupRequest) -> ConfirmBackupResponse;
+        async fn restore_packages(RestorePackagesRequest) -> RestorePackagesResponse;
+        custom {
+            type CreateBackupStream = BoxStream<v1::CreateBackupResponse>;
 
-    async fn create_backup(
-        &self,
-        request: Request<v1::CreateBackupRequest>,
-    ) -> Result<Response<Self::CreateBackupStream>, Status> {
-        let call = Call::of(&request, self.mode)?;
-        request.get_ref().check(Check { core: &self.core, call: &call }).map_err(Refusal::from)?;
-        self.streamed(&call, self.back_up(&call).await)
-    }
-
-    async fn confirm_backup(
-        &self,
-        request: Request<v1::ConfirmBackupRequest>,
-    ) -> Result<Response<v1::ConfirmBackupResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn restore_packages(
-        &self,
-        request: Request<v1::RestorePackagesRequest>,
-    ) -> Result<Response<v1::RestorePackagesResponse>, Status> {
-        self.unary(request).await
+            async fn create_backup(
+                &self,
+                request: Request<v1::CreateBackupRequest>,
+            ) -> Result<Response<Self::CreateBackupStream>, Status> {
+                let call = Call::of(&request, self.mode)?;
+                request.get_ref().check(Check { core: &self.core, call: &call }).map_err(Refusal::from)?;
+                self.streamed(&call, self.back_up(&call).await)
+            }
+        }
     }
 }
 

@@ -12,11 +12,9 @@ use wharf_machine::{Machine, Reply};
 
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Check;
-use crate::api::request::context::Call;
-use crate::api::request::forward::Rpc;
-use crate::api::{Core, convert, unary_service};
+use crate::api::request::{Call, Check, Core, Rpc, unary_service};
 use crate::raft::handle::Lane;
 
 const DEFAULT_IDLE_MS: u64 = 24 * 3_600_000;
@@ -123,7 +121,7 @@ impl Rpc for v1::OpenBatchRequest {
             expire_after_idle.map_or(DEFAULT_IDLE_MS, |idle| problems.lifetime_ms(At::Top, "expire_after_idle", &idle));
         problems.check()?;
         Check { core, call }.stamp(&mut callback);
-        core.check_templates(&callback, &[], |_| "callback.payload".to_owned()).await?;
+        core.schemas.check_templates(&callback, &[], |_| "callback.payload".to_owned()).await?;
         let name = if name.is_empty() { convert::mint_id(&core.env) } else { name };
         let open = Open { callback: callback.into_iter().next(), idle_ms };
         let (batch, revision) = change(core, call, name, Change::Open(open)).await?;

@@ -10,6 +10,7 @@ pub mod cluster;
 mod failure;
 pub mod health;
 pub mod inspect;
+mod listening;
 pub mod package;
 pub mod queue;
 pub mod quota;

@@ -5,13 +5,12 @@ use wharf_base::proto::v1::quota_service_server::QuotaService;
 use wharf_base::types::permission::{Action, check_pattern};
 use wharf_machine::command::{ChangeQuota, Op, Quota};
 use wharf_machine::view::QuotaView;
-use wharf_machine::{Machine, Reply, version};
+use wharf_machine::{Reply, version};
 
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
-use crate::api::{Core, unary_service};
+use crate::api::request::{Call, Core, Place, Rpc, unary_service};
 use crate::raft::handle::Lane;
 
 unary_service! {
@@ -20,24 +19,6 @@ unary_service! {
         async fn delete_quota(DeleteQuotaRequest) -> DeleteQuotaResponse;
         async fn list_quotas(ListQuotasRequest) -> ListQuotasResponse;
     }
-}
-
-fn shown(view: QuotaView) -> v1::Quota {
-    let QuotaView { quota, packages, bytes, queues, finished_bytes, remembered_ids, exhausted, .. } = view;
-    let Quota { pattern, max_packages, max_bytes, max_queues, initial_packages: _, initial_bytes: _ } = quota;
-    let usage = v1::QuotaUsage {
-        packages,
-        bytes,
-        queues,
-        finished_bytes,
-        remembered_ids,
-        exhausted: exhausted.unwrap_or_default().to_owned(),
-    };
-    v1::Quota { pattern, max_packages, max_bytes, max_queues, usage: Some(usage) }
-}
-
-pub fn find(machine: &Machine, pattern: &str) -> Option<v1::Quota> {
-    machine.quotas().find(|view| view.quota.pattern == pattern).map(shown)
 }
 
 /// Returns whether the quota existed, and the revision.
@@ -58,7 +39,7 @@ impl Rpc for v1::SetQuotaRequest {
         let quota = Quota { pattern: pattern.clone(), max_packages, max_bytes, max_queues, ..Quota::default() };
         let (_, revision) = change(core, call, At::In("quota"), quota, false).await?;
         Ok(v1::SetQuotaResponse {
-            quota: core.raft.view(|machine| find(machine, &pattern)).or_else(|| self.quota.clone()),
+            quota: core.raft.view(|machine| convert::find_quota(machine, &pattern)).or_else(|| self.quota.clone()),
             revision,
         })
     }
@@ -79,8 +60,9 @@ impl Rpc for v1::ListQuotasRequest {
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let is_visible = |view: &QuotaView| call.grant().allows(Action::Read, &view.quota.pattern);
-        let (quotas, revision) =
-            core.read(self.stale_ok, call, |machine| machine.quotas().filter(is_visible).map(shown).collect()).await?;
+        let (quotas, revision) = core
+            .read(self.stale_ok, call, |machine| machine.quotas().filter(is_visible).map(convert::quota).collect())
+            .await?;
         Ok(v1::ListQuotasResponse { quotas, revision: revision.0 })
     }
 }

@@ -4,11 +4,9 @@ use wharf_base::types::Revision;
 use wharf_base::types::permission::Action;
 use wharf_machine::Machine;
 
-use crate::api::Core;
 use crate::api::errors::Refusal;
 use crate::api::request::authorize::manages;
-use crate::api::request::context::Call;
-use crate::api::request::paging::TextPage;
+use crate::api::request::{Call, Core, TextPage};
 
 /// Something that the state stores under a name, implemented on the state machine's view of it.
 pub trait Resource: Sized {
@@ -78,11 +76,8 @@ macro_rules! resource_rpcs {
         $(delete $delete:ident -> $deleted:ident by $op:ident,)?
     ) => {
         const _: () = {
-            use $crate::api::Core;
             use $crate::api::errors::Refusal;
-            use $crate::api::request::context::Call;
-            use $crate::api::request::forward::{Place, Rpc};
-            use $crate::api::request::paging::TextPage;
+            use $crate::api::request::{Call, Core, Place, Rpc, TextPage};
             use $crate::api::services::resource::{self, Resource};
 
             impl Rpc for v1::$get {

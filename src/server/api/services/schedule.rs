@@ -14,10 +14,9 @@ use wharf_machine::{Machine, Reply};
 
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::Rpc;
-use crate::api::{Core, convert, unary_service};
+use crate::api::request::{Call, Core, Rpc, unary_service};
 use crate::cron::calendar::{self, Calendar};
 use crate::raft::handle::Lane;
 
@@ -79,18 +78,6 @@ pub fn stored(core: &Core, schedule: v1::Schedule, (at, package_at): (At, At), p
     stored
 }
 
-/// A definition, without the output-only fields.
-pub fn shown(Schedule { name, cron, time_zone, every_ms, package, allow_overlap }: Schedule) -> v1::Schedule {
-    v1::Schedule {
-        name,
-        when: Some(if every_ms > 0 { When::Every(convert::duration(every_ms)) } else { When::Cron(cron) }),
-        time_zone,
-        package: package.map(convert::public_package),
-        overlap: if allow_overlap { Overlap::Allow } else { Overlap::Skip } as i32,
-        ..Default::default()
-    }
-}
-
 impl Resource for Arc<ScheduleView> {
     type Message = v1::Schedule;
 
@@ -144,7 +131,7 @@ impl Resource for Arc<ScheduleView> {
             failed,
             last_error,
             revision: revision.0,
-            ..shown(Schedule::clone(&stored))
+            ..convert::schedule(Schedule::clone(&stored))
         }
     }
 
@@ -181,7 +168,9 @@ impl Rpc for v1::CreateScheduleRequest {
         let at = (At::In("schedule"), At::In("schedule.package"));
         let schedule = stored(core, self.schedule.clone().unwrap_or_default(), at, &mut problems);
         problems.check()?;
-        core.check_templates(schedule.package.as_slice(), &[], |_| "schedule.package.payload".to_owned()).await?;
+        core.schemas
+            .check_templates(schedule.package.as_slice(), &[], |_| "schedule.package.payload".to_owned())
+            .await?;
         let (name, warnings) = (schedule.name.clone(), super::warnings::of_schedule(&schedule));
         let create = Change::Create(Create { schedule: Some(schedule), replace: self.replace });
         let (schedule, revision) = change(core, call, &name, None, create).await?;

@@ -15,12 +15,10 @@ use wharf_machine::{Reject, Reply, version};
 use super::worker::capacity::fits_step;
 use super::worker::settle::{child_id, held, refused_children};
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::{self, Refusal};
-use crate::api::request::authorize::Check;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
+use crate::api::request::{Call, Check, Core, Place, Rpc, unary_service};
 use crate::api::text::cut;
-use crate::api::{Core, convert, unary_service};
 use crate::raft::handle::{Lane, ProposeError};
 
 /// A progress report that follows the last one sooner than this is ignored.

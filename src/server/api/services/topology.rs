@@ -10,10 +10,9 @@ use wharf_machine::view::Difference;
 
 use super::{alert, route, schedule, warnings};
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
-use crate::api::{Core, convert, unary_service};
+use crate::api::request::{Call, Core, Place, Rpc, unary_service};
 use crate::raft::handle::Lane;
 
 /// The largest message that gRPC clients accept by default.
@@ -38,7 +37,7 @@ impl Rpc for v1::ApplyTopologyRequest {
             let name = problems.queue(At::Item("topology.queues", place), "name", &name);
             let at = At::Below("topology.queues", place, "settings");
             let settings = convert::new_settings(&settings.unwrap_or_default(), at, &mut problems);
-            core.check_schema(settings.payload_schema.as_ref(), at, &mut problems).await?;
+            core.schemas.check_schema(settings.payload_schema.as_ref(), at, &mut problems).await?;
             declared.push(CreateQueue { name, settings: Some(settings) });
         }
         let stored = |(place, of)| route::stored(of, At::Item("topology.routes", place), &mut problems);
@@ -53,7 +52,8 @@ impl Rpc for v1::ApplyTopologyRequest {
         }
         problems.check()?;
         let templates: Vec<_> = stored.iter().flat_map(|schedule| schedule.package.clone()).collect();
-        core.check_templates(&templates, &declared, |place| format!("topology.schedules[{place}].package.payload"))
+        core.schemas
+            .check_templates(&templates, &declared, |place| format!("topology.schedules[{place}].package.payload"))
             .await?;
         let (prune, only_first, prefix) = (self.prune, self.only_first, self.prefix.clone());
         let apply = ApplyTopology {
@@ -137,18 +137,18 @@ fn shown(difference: Difference) -> v1::Difference {
         }),
         Difference::Route { name, before, after } => Of::Route(v1::RouteDifference {
             name: name.to_string(),
-            before: before.map(route::shown),
-            after: after.map(route::shown),
+            before: before.map(convert::route),
+            after: after.map(convert::route),
         }),
         Difference::Alert { name, before, after } => Of::Alert(v1::AlertDifference {
             name: name.to_string(),
-            before: before.map(alert::shown),
-            after: after.map(alert::shown),
+            before: before.map(convert::alert),
+            after: after.map(convert::alert),
         }),
         Difference::Schedule { name, before, after } => Of::Schedule(v1::ScheduleDifference {
             name: name.to_string(),
-            before: before.map(schedule::shown),
-            after: after.map(schedule::shown),
+            before: before.map(convert::schedule),
+            after: after.map(convert::schedule),
         }),
     };
     v1::Difference { of: Some(of) }

@@ -14,17 +14,9 @@ use wharf_base::types::limits;
 
 use super::across::three;
 use super::*;
-use crate::api::errors::reason;
 use crate::notify::{Counts, Notifier};
 
 const WEBHOOKS: &str = wharf_machine::alerts::WEBHOOKS;
-
-#[track_caller]
-fn refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, named: &str) -> Status {
-    let status = result.expect_err("it must be refused");
-    assert_eq!((status.code(), reason(&status).as_deref()), (code, Some(named)), "{}", status.message());
-    status
-}
 
 fn alert(name: &str, when: When) -> v1::Alert {
     v1::Alert { name: name.into(), when: Some(when), queue: "ops".into(), ..Default::default() }

@@ -13,13 +13,6 @@ use super::*;
 use crate::api::errors::reason;
 use crate::raft::handle::{Lane, Responder};
 
-#[track_caller]
-fn refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, named: &str) -> Status {
-    let status = result.expect_err("it must be refused");
-    assert_eq!((status.code(), reason(&status).as_deref()), (code, Some(named)), "{}", status.message());
-    status
-}
-
 fn large(queue: &str, id: &str, bytes: usize) -> v1::NewPackage {
     v1::NewPackage { payload: vec![7; bytes].into(), ..package(queue, id) }
 }
@@ -150,8 +143,7 @@ fn filler(lane: Lane) -> Command {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_waits_for_a_log_that_hangs_is_bounded_and_refused_by_name() {
     const IN_FLIGHT: usize = limits::MAX_PROPOSALS_IN_FLIGHT;
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let raft = node.raft.clone();
     let metrics = || raft.status().metrics;
     let fill = |lane| raft.send(lane, filler(lane), Responder::None);
@@ -198,8 +190,7 @@ async fn what_waits_for_a_log_that_hangs_is_bounded_and_refused_by_name() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proposal_without_an_answer_is_unknown_and_the_same_again_finds_out() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     node.disk.hang(true);
     let began = Instant::now();
     let unknown = node.submit(vec![package("jobs", "a")]).await;
@@ -213,8 +204,7 @@ async fn a_proposal_without_an_answer_is_unknown_and_the_same_again_finds_out() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_refuses_submits_alone_and_recovers_by_itself() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut worker = node.worker(v1::Hello { max_in_flight: 1, ..hello("s", "jobs") }).await;
     worker.welcome().await;
     node.submit(vec![package("jobs", "a"), package("jobs", "b")]).await.unwrap();
@@ -273,15 +263,11 @@ async fn continuations_use_the_reserve_of_a_full_disk_but_do_not_exhaust_it() {
 /// prefetch, and somebody is idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_finished_and_finds_no_room_is_not_given_to_others() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut worker = node.worker(v1::Hello { concurrency: 1, ..hello("s", "jobs") }).await;
     worker.welcome().await;
     node.submit(vec![package("jobs", "a"), package("jobs", "b")]).await.unwrap();
-    let mut deliveries = worker.delivered().await;
-    while deliveries.len() < 2 {
-        deliveries.extend(worker.delivered().await);
-    }
+    let deliveries = worker.delivered_at_least(2).await;
     let completion = |delivery: &v1::Delivery| v1::Completion {
         queue: "jobs".into(),
         id: delivery.package.as_ref().unwrap().id.clone(),
@@ -323,8 +309,7 @@ async fn what_is_finished_and_finds_no_room_is_not_given_to_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_that_wait_are_bounded_and_refused_by_name() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     node.submit(vec![package("jobs", "a")]).await.unwrap();
     let queue = QueueName::parse("jobs").unwrap();
     let wait = |n: usize| node.dispatch.wait_package(queue.clone(), &format!("w{n}"));
@@ -345,8 +330,7 @@ async fn calls_that_wait_are_bounded_and_refused_by_name() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_past_the_streams_of_a_connection_waits_for_one_to_end() {
     const MOST: usize = limits::MAX_STREAMS_A_CONNECTION as usize;
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     node.submit(vec![package("jobs", "a"), package("jobs", "b")]).await.unwrap();
     let waits = |id: &'static str| {
         let mut packages = node.packages.clone();
@@ -372,8 +356,7 @@ async fn a_call_past_the_streams_of_a_connection_waits_for_one_to_end() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_whose_credit_gets_no_answer_is_sent_to_say_hello_again() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let node = with_queue().await;
     let mut worker = node.worker(hello("s", "jobs")).await;
     worker.welcome().await;
     node.disk.hang(true);

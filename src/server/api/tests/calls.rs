@@ -104,8 +104,7 @@ async fn packages_are_leased_and_settled_by_single_calls() {
 /// Or a client that only says how much it wants would work on a package twice at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_does_not_say_what_arrived_gets_only_what_is_new() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     node.submit((0..3).map(|n| package("jobs", &format!("p{n}"))).collect()).await.unwrap();
     let plain = || v1::LeasePackagesRequest { received_fence: None, ..lease("u", "jobs", 2, 0) };
     let first = node.lease(plain()).await.unwrap();
@@ -119,8 +118,7 @@ async fn who_does_not_say_what_arrived_gets_only_what_is_new() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_for_work_waits_and_its_fields_are_checked() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let call = waiting(lease("u", "jobs", 2, 0), 60);
     let mut workers = node.workers();
     let waits = tokio::spawn(async move { workers.lease_packages(call).await });
@@ -161,8 +159,7 @@ async fn a_call_for_work_waits_and_its_fields_are_checked() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newer_call_of_a_session_ends_the_older_and_nothing_is_stranded() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let call = waiting(lease("u", "jobs", 1, 0), 60);
     let mut workers = node.workers();
     let older = tokio::spawn(async move { workers.lease_packages(call).await });
@@ -193,8 +190,7 @@ async fn a_newer_call_of_a_session_ends_the_older_and_nothing_is_stranded() {
 /// A call that was held up on its way is the newest when it arrives, and ends the one that its caller has made since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_sdk_asks_again_when_an_earlier_call_for_work_comes_late() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let client = wharf_client::Client::new(&node.addr).unwrap();
     let mut worker = client.call_worker("worker of u", ["jobs"]).with_session("u");
     let waits = tokio::spawn(async move { worker.lease(1, WAIT).await });
@@ -208,8 +204,7 @@ async fn the_sdk_asks_again_when_an_earlier_call_for_work_comes_late() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_answer_of_leases_is_bounded() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let large = |n| v1::NewPackage { payload: vec![0; 1 << 20].into(), ..package("jobs", &format!("p{n}")) };
     for n in 0..8 {
         node.submit(vec![large(n)]).await.unwrap();
@@ -241,8 +236,7 @@ async fn an_answer_of_leases_is_bounded() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_for_work_leases_as_many_bytes_as_it_may_and_one_package_more() {
     const QUARTER: usize = limits::MAX_LEASE_ANSWER_BYTES as usize / 4 - 1024;
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let quarter = |n| v1::NewPackage { payload: vec![0; QUARTER].into(), ..package("jobs", &format!("p{n}")) };
     node.submit((0..12).map(quarter).collect()).await.unwrap();
     for round in ["new", "again"] {
@@ -290,8 +284,7 @@ async fn leases_by_calls_outlive_their_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_over_a_queue_brings_the_finished_package() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut packages = node.packages.clone();
     let request = v1::CallPackageRequest { package: Some(package("jobs", "a")), goes_on: false };
     let same = request.clone();
@@ -413,8 +406,7 @@ async fn a_result_that_is_not_kept_any_more_is_told() {
 /// that time keep it from looking once more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wait_outlasts_the_time_of_an_ordinary_call() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     node.submit(vec![package("jobs", "a")]).await.unwrap();
     let mut packages = node.packages.clone();
     let request = v1::WaitPackageRequest { queue: "jobs".into(), id: "a".into() };
@@ -431,8 +423,7 @@ async fn a_wait_outlasts_the_time_of_an_ordinary_call() {
 /// A look costs more than a wait, so many that come at once look in turns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_that_wait_look_in_turns() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     node.submit(vec![package("jobs", "a")]).await.unwrap();
     let cancel = v1::CancelPackageRequest { queue: "jobs".into(), id: "a".into(), ..Default::default() };
     node.packages.cancel_package(cancel).await.unwrap();
@@ -451,8 +442,7 @@ async fn calls_that_wait_look_in_turns() {
 /// end itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_over_a_queue_asks_no_quorum_for_its_end() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let node = with_queue().await;
     let core = node.api.core.clone();
     let turns = core.looks.acquire_many(limits::WAIT_LOOKS_AT_ONCE as u32).await.unwrap();
     let mut packages = node.packages.clone();

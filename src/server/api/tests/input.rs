@@ -25,12 +25,6 @@ fn assert_bad(status: Status, field: &str, problem: &str) {
     assert!(violations[0].description.contains(problem), "{}", violations[0].description);
 }
 
-async fn with_queue() -> Node {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
-    node
-}
-
 fn route(name: &str, pattern: Pattern) -> v1::Route {
     v1::Route { name: name.into(), queue: "jobs".into(), pattern: Some(pattern), ..Default::default() }
 }

@@ -58,8 +58,7 @@ fn bad_token(status: &Status) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_list_is_stable_while_packages_move() {
     const PACKAGES: usize = 900;
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     node.create("other", v1::QueueSettings::default()).await.unwrap();
     node.submit_many("jobs", PACKAGES).await;
     let mut worker = node.worker(v1::Hello { max_in_flight: 50, ..hello("s", "jobs") }).await;
@@ -99,8 +98,7 @@ async fn a_list_is_stable_while_packages_move() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_take_what_their_filters_say_and_look_at_a_bounded_number() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let count = limits::MAX_LIST_LOOKS + 10;
     node.submit_many("jobs", count).await;
     let rare = v1::NewPackage {
@@ -250,8 +248,7 @@ async fn a_page_closes_at_its_bytes_and_the_next_goes_on_behind() {
 async fn a_page_of_workers_closes_at_its_bytes_too() {
     const EACH: usize = limits::MAX_LABELS * limits::MAX_LABEL_VALUE_BYTES;
     const FIT: usize = limits::MAX_LIST_BYTES / EACH;
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let label = |n| (format!("label{n:02}"), "x".repeat(limits::MAX_LABEL_VALUE_BYTES));
     let labels: BTreeMap<_, _> = (0..limits::MAX_LABELS).map(label).collect();
     let mut workers = Vec::new();
@@ -274,8 +271,7 @@ async fn a_page_of_workers_closes_at_its_bytes_too() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn apply_waits_for_few_looks_of_a_list_at_a_time() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     node.submit_many("jobs", limits::LIST_LOOKS_AT_ONCE + 7).await;
     let rare = Wanted { kind: "rare".into(), ..Wanted::default() };
     let look = |from| {
@@ -352,10 +348,7 @@ async fn a_dry_purge_tells_what_the_purge_then_does() {
         let mut worker = node.worker(v1::Hello { max_in_flight: 10, ..hello(&format!("s{n}"), &queue) }).await;
         worker.welcome().await;
         node.submit((0..6).map(|p| package(&queue, &format!("w{p}"))).collect()).await.unwrap();
-        let mut deliveries = worker.delivered().await;
-        while deliveries.len() < 6 {
-            deliveries.extend(worker.delivered().await);
-        }
+        let deliveries = worker.delivered_at_least(6).await;
         for (p, delivery) in deliveries.iter().enumerate() {
             let id = format!("w{p}");
             if p < 2 {

@@ -235,6 +235,13 @@ async fn single() -> Node {
     node
 }
 
+/// A single node with the queue `jobs`.
+async fn with_queue() -> Node {
+    let mut node = single().await;
+    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    node
+}
+
 async fn leading(node: &Node) {
     let mut standing = node.raft.standing();
     let leads = standing.wait_for(|standing| standing.leading.is_some());
@@ -262,6 +269,13 @@ impl Node {
         worker.ask(Ask::Hello(hello)).await;
         worker
     }
+}
+
+#[track_caller]
+fn refused<T: std::fmt::Debug>(result: Result<T, Status>, code: tonic::Code, named: &str) -> Status {
+    let status = result.expect_err("it must be refused");
+    assert_eq!((status.code(), super::errors::reason(&status).as_deref()), (code, Some(named)), "{}", status.message());
+    status
 }
 
 fn package(queue: &str, id: &str) -> v1::NewPackage {
@@ -341,6 +355,14 @@ impl Worker {
         deliveries
     }
 
+    async fn delivered_at_least(&mut self, count: usize) -> Vec<v1::Delivery> {
+        let mut deliveries = Vec::new();
+        while deliveries.len() < count {
+            deliveries.extend(self.delivered().await);
+        }
+        deliveries
+    }
+
     async fn settled(&mut self) -> Vec<v1::Outcome> {
         self.until(|told| match told {
             Tell::Settled(settled) => Some(settled.outcomes.clone()),
@@ -390,33 +412,5 @@ async fn eventually(what: &str, mut look: impl AsyncFnMut() -> bool) {
     while !look().await {
         assert!(Instant::now() < until, "not within {WAIT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
-/// An empty queue with these lifetime counts.
-pub fn of_queue(name: &str, submitted: u64, completed: u64) -> wharf_machine::view::QueueView {
-    wharf_machine::view::QueueView {
-        name: wharf_base::types::QueueName::parse(name).unwrap(),
-        settings: Default::default(),
-        paused: false,
-        sealed: false,
-        ended: false,
-        revision: Default::default(),
-        scheduled: 0,
-        ready: 0,
-        leased: 0,
-        completed,
-        dead: 0,
-        cancelled: 0,
-        expired: 0,
-        submitted,
-        bytes: 0,
-        oldest_ready_age_ms: 0,
-        workers: 0,
-        lease_ends: [0; 7],
-        groups: 0,
-        throttled: false,
-        retrying: 0,
-        suspended: 0,
     }
 }

@@ -7,13 +7,6 @@ use wharf_base::types::limits;
 use super::*;
 use crate::api::errors::reason;
 
-#[track_caller]
-fn refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, named: &str) -> Status {
-    let status = result.expect_err("it must be refused");
-    assert_eq!((status.code(), reason(&status).as_deref()), (code, Some(named)), "{}", status.message());
-    status
-}
-
 /// What an answer says of one part.
 fn inside(error: Option<tonic_types::pb::Status>) -> Result<(), Status> {
     use prost::Message;
@@ -210,8 +203,7 @@ async fn members_are_refused_by_name() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn budgets_of_the_cluster_are_refused_by_name() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut set = node.cluster.clone();
     let mut limit = async |settings: v1::ClusterSettings| {
         set.set_cluster(v1::SetClusterRequest { settings: Some(settings) }).await.unwrap();
@@ -230,15 +222,11 @@ async fn budgets_of_the_cluster_are_refused_by_name() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settlements_are_refused_one_by_one() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut worker = node.worker(hello("s", "jobs")).await;
     worker.welcome().await;
     node.submit(vec![package("jobs", "a"), package("jobs", "b")]).await.unwrap();
-    let mut deliveries = worker.delivered().await;
-    while deliveries.len() < 2 {
-        deliveries.extend(worker.delivered().await);
-    }
+    let deliveries = worker.delivered_at_least(2).await;
     let completion =
         |id: &str, fence| v1::Completion { queue: "jobs".into(), id: id.into(), fence, ..Default::default() };
     let child = v1::Completion { children: vec![package("nowhere", "c")], ..completion("b", deliveries[1].fence) };
@@ -278,8 +266,7 @@ async fn settlements_are_refused_one_by_one() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_that_breaks_the_rules_ends_with_the_reason() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let node = with_queue().await;
     let bad = |status: Status| paths(&refused::<()>(Err(status), Code::InvalidArgument, "BAD_FIELD"));
 
     let mut rude = Worker::silent(node.channel.clone()).await;

@@ -19,8 +19,7 @@ fn large_settings() -> v1::QueueSettings {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_of_large_errors_keeps_every_reason() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut packages = vec![package(&"bad name/".repeat(300), &"i".repeat(3_000)); limits::MAX_PACKAGES_A_SUBMIT];
     packages[0] = package("jobs", "good");
 

@@ -56,8 +56,7 @@ async fn a_submit_stream_is_read_only_as_far_as_its_answers_are_taken_and_nothin
     // Each package has a place, however many come together.
     const MOST: usize = limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM / A_REQUEST;
     const ALL: usize = MOST + 5;
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let requests = (0..ALL as u64).map(|seq| {
         let packages = (0..A_REQUEST).map(|n| package("jobs", &format!("p{seq}-{n}"))).collect();
         v1::SubmitStreamRequest { seq, packages, atomic: false }
@@ -206,8 +205,7 @@ async fn opened(node: &Node, requests: Vec<Ask>) -> (Arc<Live>, Arc<AtomicUsize>
 async fn a_worker_is_read_only_as_far_as_it_takes_its_answers() {
     const MOST: usize = limits::MAX_SETTLES_IN_FLIGHT_A_STREAM;
     const ALL: usize = MOST + 50;
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let release = |n: usize| {
         let held = vec![v1::Held { queue: "jobs".into(), id: format!("p{n}"), fence: 1 }];
         Ask::Release(v1::Release { held })
@@ -231,8 +229,7 @@ async fn a_worker_is_read_only_as_far_as_it_takes_its_answers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_that_takes_nothing_is_cut_off_by_name_once_too_much_waits() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let node = with_queue().await;
     let (live, _) = opened(&node, vec![Ask::Hello(hello("s", "jobs"))]).await;
     assert!(live.stream.bound().await.is_some());
     // The welcome is the first.
@@ -246,8 +243,7 @@ async fn a_worker_that_takes_nothing_is_cut_off_by_name_once_too_much_waits() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sign_of_life_is_said_again_if_it_may_not_have_reached_the_state() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let node = with_queue().await;
     let (live, _) = opened(&node, vec![Ask::Hello(hello("s", "jobs"))]).await;
     live.stream.mind_signs_of_life();
     assert!(live.stream.sign_of_life_matters());
@@ -265,8 +261,7 @@ async fn a_sign_of_life_is_said_again_if_it_may_not_have_reached_the_state() {
 /// Such as a Hello that was held up on its way, and arrives when its worker has long said goodbye.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_session_whose_client_is_gone_before_its_welcome_is_not_waited_for() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let grace = Some(prost_types::Duration { seconds: 600, nanos: 0 });
     let settings = v1::ClusterSettings { session_grace: grace, ..Default::default() };
     node.cluster.set_cluster(v1::SetClusterRequest { settings: Some(settings) }).await.unwrap();
@@ -288,8 +283,7 @@ async fn a_new_session_whose_client_is_gone_before_its_welcome_is_not_waited_for
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watcher_that_takes_nothing_has_so_many_events_on_their_way_and_is_cut_off_once_far_behind() {
     const MOST: usize = limits::WATCH_QUEUE;
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     node.raft.changes().bound(Bounds { count: 2 * MOST, bytes: usize::MAX });
     let request = v1::WatchRequest { queue: "jobs".into(), ..Default::default() };
     let others = node.raft.changes().readers();
@@ -311,8 +305,7 @@ async fn a_watcher_that_takes_nothing_has_so_many_events_on_their_way_and_is_cut
 async fn a_watcher_that_takes_nothing_has_so_many_bytes_on_their_way() {
     const MOST: usize = 16;
     const RESULT: usize = limits::WATCH_QUEUE_BYTES / MOST - 1024;
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     node.raft.changes().bound(Bounds { count: usize::MAX, bytes: usize::MAX });
     let states = vec![v1::State::Completed as i32];
     let request = v1::WatchRequest { queue: "jobs".into(), states, ..Default::default() };
@@ -342,8 +335,7 @@ async fn a_watcher_that_takes_nothing_has_so_many_bytes_on_their_way() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watcher_that_hears_nothing_of_many_changes_is_told_how_far_it_is() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let request = v1::WatchRequest { queue: "jobs".into(), id_prefix: "none".into(), ..Default::default() };
     let Ok(mut events) = watch::serve(&node.api.core, &Call::unrestricted(), request) else { panic!("it may watch") };
     let begin = timeout(WAIT, events.next()).await.unwrap().unwrap().unwrap().revision;

@@ -169,8 +169,7 @@ async fn a_watcher_hears_only_what_it_asked_for() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_cannot_be_watched_is_refused_with_its_reason() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     node.raft.changes().bound(Bounds { count: 10, bytes: usize::MAX });
     node.submit((0..30).map(|n| package("jobs", &format!("p{n}"))).collect()).await.unwrap();
     node.submit((30..35).map(|n| package("jobs", &format!("p{n}"))).collect()).await.unwrap();
@@ -199,8 +198,7 @@ async fn what_cannot_be_watched_is_refused_with_its_reason() {
 async fn a_slow_watcher_is_cut_off_in_time_to_go_on_and_slows_nobody() {
     const CALLS: usize = 60;
     const A_CALL: usize = 20;
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     // All of it is kept, so that nothing is lost by being slow.
     node.raft.changes().bound(Bounds { count: 2 * CALLS * A_CALL, bytes: usize::MAX });
     let others = node.raft.changes().readers();

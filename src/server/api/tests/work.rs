@@ -9,8 +9,7 @@ use crate::raft::handle::EffectBatch;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_package_goes_all_the_way() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut worker = node.worker(hello("s", "jobs")).await;
     assert!(worker.welcome().await.epoch > 0);
 
@@ -20,10 +19,7 @@ async fn a_package_goes_all_the_way() {
     assert!(!results[1].id.is_empty(), "an id was minted");
     assert!(node.submit(vec![first]).await.unwrap()[0].duplicate);
 
-    let mut deliveries = worker.delivered().await;
-    while deliveries.len() < 2 {
-        deliveries.extend(worker.delivered().await);
-    }
+    let deliveries = worker.delivered_at_least(2).await;
     let delivery = &deliveries[0];
     let delivered = delivery.package.as_ref().unwrap();
     assert_eq!((delivered.id.as_str(), delivered.kind.as_str(), delivery.attempt), ("a", "mail", 1));
@@ -72,10 +68,7 @@ async fn a_delivery_tells_where_its_end_goes_and_how_many_attempts_there_are() {
     let own = v1::NewPackage { max_attempts: Some(2), ..package("jobs", "own") };
     node.submit(vec![asks, own]).await.unwrap();
     let mut worker = node.worker(hello("s", "jobs")).await;
-    let mut deliveries = worker.delivered().await;
-    while deliveries.len() < 2 {
-        deliveries.extend(worker.delivered().await);
-    }
+    let deliveries = worker.delivered_at_least(2).await;
     let told = deliveries.iter().filter_map(|delivery| delivery.package.as_ref());
     let told: Vec<_> = told.map(|told| (&*told.id, told.max_attempts, &*told.reply_to, &*told.forward_to)).collect();
     assert_eq!(told, [("asks", 7, "answers", "answers"), ("own", 2, "", "")]);
@@ -121,15 +114,11 @@ async fn failing_extending_releasing_and_pinging_are_each_answered() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_that_comes_again_keeps_what_it_holds_and_its_older_stream_goes() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut older = node.worker(hello("s", "jobs")).await;
     let first = older.welcome().await;
     node.submit(vec![package("jobs", "a"), package("jobs", "b")]).await.unwrap();
-    let mut deliveries = older.delivered().await;
-    while deliveries.len() < 2 {
-        deliveries.extend(older.delivered().await);
-    }
+    let deliveries = older.delivered_at_least(2).await;
     let held = |at: usize| v1::Held {
         queue: "jobs".into(),
         id: deliveries[at].package.as_ref().unwrap().id.clone(),
@@ -156,8 +145,7 @@ async fn a_session_that_comes_again_keeps_what_it_holds_and_its_older_stream_goe
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broken_stream_detaches_its_session_and_after_its_grace_the_work_moves_on() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let grace = Some(prost_types::Duration { seconds: 0, nanos: 100_000_000 });
     let settings = v1::ClusterSettings { session_grace: grace, ..Default::default() };
     node.cluster.set_cluster(v1::SetClusterRequest { settings: Some(settings) }).await.unwrap();
@@ -175,8 +163,7 @@ async fn a_broken_stream_detaches_its_session_and_after_its_grace_the_work_moves
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_that_pings_and_falls_silent_is_cut_off() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut quiet = node.worker(hello("quiet", "jobs")).await;
     quiet.welcome().await;
     let mut worker = node.worker(hello("s", "jobs")).await;
@@ -196,8 +183,7 @@ async fn a_worker_that_pings_and_falls_silent_is_cut_off() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prefetch_that_others_could_work_on_is_recalled_then_reclaimed() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut slow = node.worker(v1::Hello { concurrency: 1, ..hello("slow", "jobs") }).await;
     slow.welcome().await;
     node.submit((0..10).map(|n| package("jobs", &format!("p{n}"))).collect()).await.unwrap();
@@ -215,8 +201,7 @@ async fn prefetch_that_others_could_work_on_is_recalled_then_reclaimed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_submit_stream_is_pipelined_and_refuses_a_bad_package_alone() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let (requests, outbound) = mpsc::channel(1024);
     for seq in 0..500 {
         let bad = if seq == 250 { "no such queue" } else { "jobs" };
@@ -241,8 +226,7 @@ async fn a_submit_stream_is_pipelined_and_refuses_a_bad_package_alone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_effects_are_made_up_from_the_state() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut worker = node.worker(hello("s", "jobs")).await;
     worker.welcome().await;
     node.submit(vec![package("other", "z"), package("jobs", "a")]).await.unwrap();
@@ -277,8 +261,7 @@ async fn lost_effects_are_made_up_from_the_state() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_whose_newest_stream_came_and_went_among_lost_effects_is_detached() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let node = with_queue().await;
     let mut older = node.worker(hello("s", "jobs")).await;
     let first = older.welcome().await.epoch;
     node.lossy.send(true).unwrap();
@@ -296,8 +279,7 @@ async fn a_session_whose_newest_stream_came_and_went_among_lost_effects_is_detac
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_still_waits_behind_lost_effects_is_not_worked_again() {
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut worker = node.worker(hello("s", "jobs")).await;
     let epoch = Epoch(worker.welcome().await.epoch);
     node.submit(vec![package("jobs", "a")]).await.unwrap();
@@ -321,8 +303,7 @@ async fn what_still_waits_behind_lost_effects_is_not_worked_again() {
 async fn many_packages_through_few_streams_are_each_completed_once() {
     const PACKAGES: u64 = 4_000;
     const A_REQUEST: u64 = 20;
-    let mut node = single().await;
-    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut node = with_queue().await;
     let mut workers = Vec::new();
     for session in ["one", "two"] {
         let mut worker = node.worker(v1::Hello { max_in_flight: 200, ..hello(session, "jobs") }).await;

@@ -5,11 +5,9 @@ use std::collections::BTreeSet;
 use wharf_base::proto::v1;
 use wharf_base::types::{NodeId, limits};
 
-use crate::api::Core;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
+use crate::api::request::{Call, Core, Place, Rpc};
 use crate::raft::handle::Status;
 
 /// The members of a status, as messages.

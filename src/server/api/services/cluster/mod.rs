@@ -12,10 +12,9 @@ use wharf_machine::command::{Fingerprint, Op, SetCluster};
 
 use self::members::members;
 use crate::api::admission::validate::Problems;
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
-use crate::api::{Core, convert, unary_service};
+use crate::api::request::{Call, Core, Place, Rpc, unary_service};
 use crate::raft::handle::{FingerprintResult, Lane, MICROS_BUCKETS, ProposeError, TransferError};
 
 unary_service! {
@@ -133,10 +132,6 @@ impl Core {
             Ok(Err(_)) => Err(ProposeError::ShuttingDown.into()),
             Err(_) => Err(Refusal::Deadline),
         }
-    }
-
-    pub(crate) fn revision(&self) -> u64 {
-        self.raft.view(|machine| machine.summary().revision.0)
     }
 }
 

@@ -13,9 +13,7 @@ use super::selection::filter::Selection;
 use super::selection::groups;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
-use crate::api::{Core, unary_service};
+use crate::api::request::{Call, Core, Place, Rpc, unary_service};
 
 unary_service! {
     FailureService {

@@ -1,6 +1,5 @@
 //! InspectService: summaries and searches of this node's own state.
 
-pub mod activity;
 mod search;
 
 use std::time::Duration;
@@ -13,19 +12,20 @@ use wharf_base::proto::v1::inspect_service_server::InspectService;
 use wharf_base::types::permission::Action;
 use wharf_base::types::{NodeId, Wall, alarms, limits};
 use wharf_machine::Reject;
-use wharf_machine::view::PackageView;
+use wharf_machine::view::{PackageView, QueueView};
 
-use self::activity::Scope;
 use super::package::history;
 use super::queue::{is_visible, shown_worker};
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc, onward};
-use crate::api::{Core, convert, unary_service};
+use crate::api::local::activity::{self, Scope};
+use crate::api::local::rates;
+use crate::api::request::forward::onward;
+use crate::api::request::{Call, Core, Place, Rpc, unary_service};
 
 /// A node that applies entries older than this is catching up.
-pub const BEHIND_MS: u64 = 30_000;
+const BEHIND_MS: u64 = 30_000;
 /// How long `ListNodes` waits for a member.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -37,6 +37,42 @@ unary_service! {
         async fn find_packages(FindPackagesRequest) -> FindPackagesResponse;
         async fn list_attempts(ListAttemptsRequest) -> ListAttemptsResponse;
         async fn get_worker(GetWorkerRequest) -> GetWorkerResponse;
+    }
+}
+
+impl Core {
+    /// Samples queue rates and activity until the node stops.
+    pub async fn sample_rates(&self) {
+        let mut every = tokio::time::interval(rates::SAMPLE_EVERY);
+        every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut applied = 0;
+        loop {
+            every.tick().await;
+            let views = self.queue_views().await;
+            self.rates.sample(&views, Instant::now());
+            let now = self.env.clock.wall();
+            let (index, wall) = self.raft.view(|machine| (machine.summary().applied_index, machine.wall()));
+            // An idle cluster logs nothing, so an old entry shows a lag only while entries are being applied.
+            let is_old = std::mem::replace(&mut applied, index) != index && now.since(wall) > BEHIND_MS;
+            let behind = is_old || self.raft.standing().borrow().leader.is_none();
+            self.activity.sample(&views, Instant::now(), now, behind);
+        }
+    }
+
+    /// All queues in name order, read in slices so that apply never waits long.
+    async fn queue_views(&self) -> Vec<QueueView> {
+        const AT_ONCE: usize = 128;
+        let mut views: Vec<QueueView> = Vec::new();
+        loop {
+            let after = views.last().map(|view| view.name.as_str());
+            let slice = self.raft.view(|machine| machine.queues_after("", after, AT_ONCE));
+            let is_last = slice.len() < AT_ONCE;
+            views.extend(slice);
+            if is_last {
+                return views;
+            }
+            tokio::task::yield_now().await;
+        }
     }
 }
 

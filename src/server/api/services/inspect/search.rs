@@ -8,13 +8,10 @@ use wharf_base::types::permission::Action;
 use wharf_machine::view::QueueView;
 
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert::{self, Rate};
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
-use crate::api::request::paging;
-use crate::api::services::queue::rates::Rate;
+use crate::api::request::{Call, Core, Place, Rpc, paging};
 use crate::api::services::resource::Resource;
-use crate::api::{Core, convert};
 
 impl Core {
     /// The queues that the caller may read, in name order.

@@ -8,11 +8,10 @@ use wharf_machine::explain::Why;
 use wharf_machine::steps::{DurableStep, Kind, Run, Status};
 
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
+use crate::api::request::{Call, Core, Place, Rpc};
 use crate::api::text::shell_quote;
-use crate::api::{Core, convert};
 
 impl Rpc for v1::ExplainPackageRequest {
     fn place(&self) -> Place {

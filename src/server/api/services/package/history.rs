@@ -6,10 +6,9 @@ use wharf_base::proto::v1;
 use wharf_base::types::{Wall, limits};
 
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
-use crate::api::{Core, convert};
+use crate::api::request::{Call, Core, Place, Rpc};
 use crate::history::{self, Attempt, Failure, Finished, Gap, Query, Refused};
 
 impl Rpc for v1::ListHistoryRequest {

@@ -11,11 +11,10 @@ use wharf_base::types::{State, limits};
 use wharf_machine::{Listed, Machine, Reject, Wanted};
 
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
 use crate::api::request::paging::{self, Tokens};
-use crate::api::{Core, convert};
+use crate::api::request::{Call, Core, Place, Rpc};
 
 impl Rpc for v1::ListPackagesRequest {
     fn place(&self) -> Place {

@@ -18,114 +18,67 @@ use wharf_machine::command::{Cancel, NewPackage, Op, Purge, Retry};
 use wharf_machine::{Machine, Reject, Reply};
 
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::{self, Refusal};
-use crate::api::request::authorize::{Check, while_granted};
+use crate::api::request::authorize::while_granted;
 use crate::api::request::caller::Caller;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Route, Rpc};
-use crate::api::request::rules::{Rule, UnaryRule};
+use crate::api::request::forward::Route;
+use crate::api::request::rules::UnaryRule;
+use crate::api::request::{Api, BoxStream, Call, Check, Core, Place, Rpc, Rule, unary_service};
 use crate::api::text::cut;
-use crate::api::{Api, BoxStream, Core, convert};
 use crate::dispatch::{Waiter, Wake};
 use crate::raft::handle::{Lane, ProposeError};
 
 pub const SUBMIT_STREAM: &str = "/wharf.v1.PackageService/SubmitStream";
 
-#[tonic::async_trait]
-impl PackageService for Api {
-    type SubmitStreamStream = BoxStream<v1::SubmitStreamResponse>;
-    type WatchStream = BoxStream<v1::WatchResponse>;
+unary_service! {
+    PackageService {
+        async fn submit(SubmitRequest) -> SubmitResponse;
+        async fn get_package(GetPackageRequest) -> GetPackageResponse;
+        async fn list_packages(ListPackagesRequest) -> ListPackagesResponse;
+        async fn cancel_package(CancelPackageRequest) -> CancelPackageResponse;
+        async fn retry_package(RetryPackageRequest) -> RetryPackageResponse;
+        async fn purge_packages(PurgePackagesRequest) -> PurgePackagesResponse;
+        async fn list_history(ListHistoryRequest) -> ListHistoryResponse;
+        async fn explain_package(ExplainPackageRequest) -> ExplainPackageResponse;
+        stream WatchStream: async fn watch(WatchRequest) -> WatchResponse by watch::serve;
+        custom {
+            type SubmitStreamStream = BoxStream<v1::SubmitStreamResponse>;
 
-    async fn submit(&self, request: Request<v1::SubmitRequest>) -> Result<Response<v1::SubmitResponse>, Status> {
-        self.unary(request).await
-    }
+            async fn submit_stream(
+                &self,
+                request: Request<Streaming<v1::SubmitStreamRequest>>,
+            ) -> Result<Response<Self::SubmitStreamStream>, Status> {
+                let call = Call::of(&request, self.mode)?;
+                Check { core: &self.core, call: &call }.some(Action::Submit).map_err(Refusal::from)?;
+                let requests = Incoming::requests(request)?;
+                let stream = match self.place(&call).await {
+                    Ok(Route::Here) => Ok(submit::serve(self.core.clone(), call.clone(), requests)),
+                    Ok(Route::There(way)) => self.hop_stream(way, &call, requests, SUBMIT_STREAM).await,
+                    Err(refusal) => Err(refusal.into()),
+                };
+                self.streamed(&call, stream)
+            }
 
-    async fn submit_stream(
-        &self,
-        request: Request<Streaming<v1::SubmitStreamRequest>>,
-    ) -> Result<Response<Self::SubmitStreamStream>, Status> {
-        let call = Call::of(&request, self.mode)?;
-        Check { core: &self.core, call: &call }.some(Action::Submit).map_err(Refusal::from)?;
-        let requests = Incoming::requests(request)?;
-        let stream = match self.place(&call).await {
-            Ok(Route::Here) => Ok(submit::serve(self.core.clone(), call.clone(), requests)),
-            Ok(Route::There(way)) => self.hop_stream(way, &call, requests, SUBMIT_STREAM).await,
-            Err(refusal) => Err(refusal.into()),
-        };
-        self.streamed(&call, stream)
-    }
+            async fn wait_package(
+                &self,
+                request: Request<v1::WaitPackageRequest>,
+            ) -> Result<Response<v1::WaitPackageResponse>, Status> {
+                let call = self.authorized(&request)?;
+                let mut result = while_granted(&call, self.wait_here(&call, request.into_inner())).await;
+                result.iter_mut().for_each(|response| v1::WaitPackageRequest::redact(response, call.grant()));
+                self.with_leader(result.map(Response::new))
+            }
 
-    async fn get_package(
-        &self,
-        request: Request<v1::GetPackageRequest>,
-    ) -> Result<Response<v1::GetPackageResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn wait_package(
-        &self,
-        request: Request<v1::WaitPackageRequest>,
-    ) -> Result<Response<v1::WaitPackageResponse>, Status> {
-        let call = self.authorized(&request)?;
-        let mut result = while_granted(&call, self.wait_here(&call, request.into_inner())).await;
-        result.iter_mut().for_each(|response| v1::WaitPackageRequest::redact(response, call.grant()));
-        self.with_leader(result.map(Response::new))
-    }
-
-    async fn list_packages(
-        &self,
-        request: Request<v1::ListPackagesRequest>,
-    ) -> Result<Response<v1::ListPackagesResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn call_package(
-        &self,
-        request: Request<v1::CallPackageRequest>,
-    ) -> Result<Response<v1::CallPackageResponse>, Status> {
-        let call = self.authorized(&request)?;
-        self.with_leader(
-            while_granted(&call, self.submit_and_wait(&call, request.into_inner())).await.map(Response::new),
-        )
-    }
-
-    async fn cancel_package(
-        &self,
-        request: Request<v1::CancelPackageRequest>,
-    ) -> Result<Response<v1::CancelPackageResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn retry_package(
-        &self,
-        request: Request<v1::RetryPackageRequest>,
-    ) -> Result<Response<v1::RetryPackageResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn purge_packages(
-        &self,
-        request: Request<v1::PurgePackagesRequest>,
-    ) -> Result<Response<v1::PurgePackagesResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn list_history(
-        &self,
-        request: Request<v1::ListHistoryRequest>,
-    ) -> Result<Response<v1::ListHistoryResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn explain_package(
-        &self,
-        request: Request<v1::ExplainPackageRequest>,
-    ) -> Result<Response<v1::ExplainPackageResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        self.stream_here(request, watch::serve).await
+            async fn call_package(
+                &self,
+                request: Request<v1::CallPackageRequest>,
+            ) -> Result<Response<v1::CallPackageResponse>, Status> {
+                let call = self.authorized(&request)?;
+                let result = while_granted(&call, self.submit_and_wait(&call, request.into_inner())).await;
+                self.with_leader(result.map(Response::new))
+            }
+        }
     }
 }
 
@@ -307,7 +260,7 @@ impl Rpc for v1::CallPackageRequest {
         let queue =
             asked(self.package.clone().unwrap_or_default(), core.raft.knows_scheduling(), &mut problems, core).queue;
         let refusal = problems.check().err().unwrap_or(Refusal::Internal("a call was rejected without a reason"));
-        Err(core.report_refusal(&[v1::SubmitResult { queue, ..Default::default() }], refusal).await)
+        Err(core.rejections.report_request(&[v1::SubmitResult { queue, ..Default::default() }], refusal).await)
     }
 }
 

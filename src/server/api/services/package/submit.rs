@@ -4,6 +4,7 @@
 //! be taken is refused as a whole, with its problems. A stream has at most `MAX_SUBMITS_IN_FLIGHT_A_STREAM`
 //! packages whose answers its client has not taken; past that it is not read.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -23,45 +24,26 @@ use wharf_machine::{Outcome, Reject, Reply};
 
 use crate::api::admission::rejections;
 use crate::api::admission::validate::{At, Problems};
-use crate::api::answers::{Results, bounded};
+use crate::api::convert;
+use crate::api::convert::responses::{Results, bounded};
 use crate::api::errors::{self, Refusal};
-use crate::api::request::authorize::{Check, Verdict};
+use crate::api::request::authorize::Verdict;
 use crate::api::request::coalesce::{FEW, Inbound, Joinable, Share};
-use crate::api::request::context::Call;
-use crate::api::request::forward::Rpc;
 use crate::api::request::oversize::unreadable;
+use crate::api::request::{BoxStream, Call, Check, Core, Rpc};
 use crate::api::services::worker::capacity::lane_for;
-use crate::api::{BoxStream, Core, convert};
 use crate::raft::handle::{Lane, ProposeError, Responder, Sink};
 
 impl Rpc for v1::SubmitRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<v1::SubmitResponse, Refusal> {
-        let mut shape = Problems::default();
-        shape.items("packages", self.packages.len(), limits::MAX_PACKAGES_A_SUBMIT, true);
-        if let Err(refusal) = shape.check() {
-            return Err(core.report_refusal(&[v1::SubmitResult::default()], refusal).await);
-        }
-        let authorize = |package: &v1::NewPackage| Check { core, call }.package(package);
-        let knows_flow = core.knows_flow(&self.packages, call).await;
-        let Prepared { mut submit, mut results, refused, denied } =
-            prepare(self.packages.clone(), self.atomic, &core.env, knows_flow, authorize);
-        if let Some(denied) = denied.filter(|_| submit.packages.is_empty()) {
-            return Err(denied.into());
-        }
-        if submit.packages.is_empty()
-            && let Err(refusal) = refused.check()
-        {
-            // Nothing can be taken: what is wrong with several at once.
-            return Err(core.report_refusal(results.told(), refusal).await);
-        }
-        Check { core, call }.stamp(&mut submit.packages);
-        let screened = screen(core, &mut submit, &mut results).await;
+        let Admitted { submit, mut results, refusal } =
+            admit(core, call, Cow::Borrowed(&self.packages), self.atomic).await;
         let mut results = std::mem::take(results.told());
-        if let Err(refusal) = screened {
-            return Err(core.report_refusal(&results, refusal).await);
+        if let Some(refusal) = refusal {
+            return Err(core.rejections.report_request(&results, refusal).await);
         }
         if submit.packages.is_empty() {
-            core.report_refused(&mut results).await;
+            core.rejections.report_results(&mut results).await;
             let revision = core.raft.view(|machine| machine.revision().0);
             return Ok(v1::SubmitResponse { results: bounded(results), revision });
         }
@@ -71,13 +53,13 @@ impl Rpc for v1::SubmitRequest {
         let lane = lane_for(core, &submit.packages);
         let (reply, revision) = match core.propose(lane, Op::Submit(submit), call).await {
             Ok(taken) => taken,
-            Err(refusal) => return Err(core.report_refusal(&results, refusal).await),
+            Err(refusal) => return Err(core.rejections.report_request(&results, refusal).await),
         };
         let Reply::Submitted(each) = reply else {
             return Err(Refusal::Internal("unexpected state machine reply to a submit"));
         };
         fill(&mut results, &each);
-        core.report_refused(&mut results).await;
+        core.rejections.report_results(&mut results).await;
         Ok(v1::SubmitResponse { results: bounded(results), revision: revision.0 })
     }
 }
@@ -128,8 +110,8 @@ async fn screen(core: &Core, submit: &mut Submit, results: &mut Results) -> Resu
     let results = results.told();
     let open = results.iter().enumerate().filter(|(_, result)| result.error.is_none());
     let open: Vec<usize> = open.map(|(index, _)| index).collect();
-    let cases = core.cases(&submit.packages, |place| format!("packages[{}].payload", open[place]));
-    let refused = core.judge(cases).await?;
+    let cases = core.schemas.cases(&submit.packages, |place| format!("packages[{}].payload", open[place]));
+    let refused = core.schemas.judge(cases).await?;
     if submit.atomic
         && let Some((place, cause)) = refused.first()
     {
@@ -143,23 +125,54 @@ async fn screen(core: &Core, submit: &mut Submit, results: &mut Results) -> Resu
     Ok(())
 }
 
-/// One request: what goes to the machine, and what is answered already.
-struct Prepared {
+/// A submit request after admission.
+struct Admitted {
+    /// The packages to propose.
     submit: Submit,
+    /// A result for each package of the request. Those that were refused already have their error.
     results: Results,
-    /// What is wrong with the packages that do not go there.
-    refused: Problems,
-    /// The first denial.
-    denied: Option<Reject>,
+    /// Set if the whole request is refused. A unary call fails with it, while a stream only returns the results.
+    refusal: Option<Refusal>,
 }
 
+/// Checks a unary or streamed submit: its size, then each package's permissions and fields, then the payload schemas.
+async fn admit(core: &Core, call: &Call, packages: Cow<'_, [v1::NewPackage]>, atomic: bool) -> Admitted {
+    if let Some(refused) = refuse_count(packages.len()) {
+        return refused;
+    }
+    let check = Check { core, call };
+    let knows_flow = core.knows_flow(&packages, call).await;
+    let mut admitted = prepare(packages.into_owned(), atomic, &core.env, knows_flow, |package| check.package(package));
+    if admitted.refusal.is_some() {
+        return admitted;
+    }
+    check.stamp(&mut admitted.submit.packages);
+    if let Err(refusal) = screen(core, &mut admitted.submit, &mut admitted.results).await {
+        admitted.submit.packages.clear();
+        refuse_open(admitted.results.told(), refusal.clone());
+        admitted.refusal = Some(refusal);
+    }
+    admitted
+}
+
+/// Refuses a request that has no packages or too many. It gets a single result.
+fn refuse_count(count: usize) -> Option<Admitted> {
+    let mut problems = Problems::default();
+    problems.items("packages", count, limits::MAX_PACKAGES_A_SUBMIT, true);
+    let refusal = problems.check().err()?;
+    let mut results = Results::default();
+    results.told().push(v1::SubmitResult { error: Some(errors::message(refusal.clone())), ..Default::default() });
+    Some(Admitted { submit: Submit::default(), results, refusal: Some(refusal) })
+}
+
+/// Authorizes, validates and converts each package.
 fn prepare(
     packages: Vec<v1::NewPackage>,
     atomic: bool,
     env: &Env,
     knows_flow: bool,
     authorize: impl Fn(&v1::NewPackage) -> Verdict,
-) -> Prepared {
+) -> Admitted {
     let count = packages.len();
     let mut results = Results::with_capacity(count);
     let (mut refused, mut denied) = (Problems::default(), None);
@@ -189,7 +202,9 @@ fn prepare(
         good.clear();
         refuse_open(results.told(), Refusal::AtomicRefused);
     }
-    Prepared { submit: Submit { packages: good, atomic }, results, refused, denied }
+    // If no package is left, the first denial takes precedence over the invalid fields.
+    let refusal = if good.is_empty() { denied.map(Refusal::from).or_else(|| refused.check().err()) } else { None };
+    Admitted { submit: Submit { packages: good, atomic }, results, refusal }
 }
 
 impl Joinable for v1::SubmitStreamRequest {
@@ -260,12 +275,12 @@ async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStream
             |request: &v1::SubmitStreamRequest| request.packages.len().clamp(1, limits::MAX_PACKAGES_A_SUBMIT);
         let count = results(&request) + others.iter().map(results).sum::<usize>();
         let Ok(place) = places.clone().acquire_many_owned(count as u32).await else { return };
-        let (mut submit, first) = admit(&core, &call, request).await;
+        let (mut submit, first) = admit_streamed(&core, &call, request).await;
         submit.packages.reserve(count - submit.packages.len());
         let mut waiting = Waiting { requests: Vec::with_capacity(1 + others.len()), place };
         waiting.requests.push(first);
         for request in others {
-            let (more, asked) = admit(&core, &call, request).await;
+            let (more, asked) = admit_streamed(&core, &call, request).await;
             submit.packages.extend(more.packages);
             waiting.requests.push(asked);
         }
@@ -290,36 +305,11 @@ async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStream
 }
 
 /// What of a stream's request goes to the machine, and what waits for the answer.
-async fn admit(core: &Core, call: &Call, request: v1::SubmitStreamRequest) -> (Submit, Asked) {
-    let seq = request.seq;
-    let knows_flow = core.knows_flow(&request.packages, call).await;
-    let (mut submit, mut results) =
-        prepare_alone(request, &core.env, knows_flow, |package| Check { core, call }.package(package));
-    Check { core, call }.stamp(&mut submit.packages);
-    if let Err(refusal) = screen(core, &mut submit, &mut results).await {
-        submit.packages.clear();
-        refuse_open(results.told(), refusal);
-    }
+async fn admit_streamed(core: &Core, call: &Call, request: v1::SubmitStreamRequest) -> (Submit, Asked) {
+    let v1::SubmitStreamRequest { seq, packages, atomic } = request;
+    let Admitted { submit, results, refusal: _ } = admit(core, call, Cow::Owned(packages), atomic).await;
     let proposed = submit.packages.len();
     (submit, Asked { seq, results, proposed })
-}
-
-/// A stream's request. One that cannot be read at all gets one result that says so.
-fn prepare_alone(
-    request: v1::SubmitStreamRequest,
-    env: &Env,
-    knows_flow: bool,
-    authorize: impl Fn(&v1::NewPackage) -> Verdict,
-) -> (Submit, Results) {
-    let mut shape = Problems::default();
-    shape.items("packages", request.packages.len(), limits::MAX_PACKAGES_A_SUBMIT, true);
-    if let Err(refusal) = shape.check() {
-        let mut results = Results::default();
-        results.told().push(v1::SubmitResult { error: Some(errors::message(refusal)), ..Default::default() });
-        return (Submit::default(), results);
-    }
-    let Prepared { submit, results, .. } = prepare(request.packages, request.atomic, env, knows_flow, authorize);
-    (submit, results)
 }
 
 /// The requests of one stream that wait for the machine.
@@ -377,7 +367,7 @@ impl Pending {
             let (core, outbound) = (self.core.clone(), self.outbound.clone());
             tokio::spawn(async move {
                 let each = answers.each.as_mut_slice().iter_mut();
-                join_all(each.map(|answer| core.report_refused(&mut answer.results))).await;
+                join_all(each.map(|answer| core.rejections.report_results(&mut answer.results))).await;
                 let _ = outbound.try_send(Ok(answers));
             });
             return;
@@ -427,18 +417,14 @@ mod tests {
         let (bad, other) = (tonic::Code::InvalidArgument as i32, tonic::Code::FailedPrecondition as i32);
         assert_eq!(codes(&mut prepared.results), [other, bad, other]);
         assert!(prepared.submit.packages.is_empty());
-        assert!(prepared.refused.check().is_err());
+        assert!(matches!(prepared.refusal, Some(Refusal::BadFields(_))));
     }
 
     #[test]
     fn too_many_packages_and_none_get_one_answer_on_a_stream() {
         for count in [0, limits::MAX_PACKAGES_A_SUBMIT + 1] {
-            let packages = vec![package("q"); count];
-            let request = v1::SubmitStreamRequest { seq: 1, packages, atomic: false };
-            assert_eq!(
-                codes(&mut prepare_alone(request, &Env::real(), true, |_| Ok(())).1),
-                [tonic::Code::InvalidArgument as i32]
-            );
+            let mut refused = refuse_count(count).expect("the count is invalid");
+            assert_eq!(codes(&mut refused.results), [tonic::Code::InvalidArgument as i32]);
         }
     }
 }

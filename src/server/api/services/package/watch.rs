@@ -20,10 +20,9 @@ use wharf_base::types::{QueueName, Revision, State, limits};
 use wharf_machine::Change;
 
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::rules;
-use crate::api::{BoxStream, Core, convert};
+use crate::api::request::{BoxStream, Call, Core, rules};
 use crate::auth::Grant;
 use crate::raft::apply::changes::{Compacted, Reader};
 use crate::raft::handle::ProposeError;

@@ -15,12 +15,11 @@ use wharf_machine::{Machine, Reject, Reply};
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::content_hash;
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::{Check, knows};
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
+use crate::api::request::authorize::knows;
+use crate::api::request::{Call, Check, Core, Place, Rpc, unary_service};
 use crate::api::services::worker::capacity::lane_for_publish;
-use crate::api::{Core, convert, unary_service};
 use crate::raft::handle::{Lane, ProposeError};
 
 unary_service! {
@@ -31,26 +30,6 @@ unary_service! {
         async fn delete_route(DeleteRouteRequest) -> DeleteRouteResponse;
         async fn publish(PublishRequest) -> PublishResponse;
         stream SubscribeStream: async fn subscribe(SubscribeRequest) -> SubscribeResponse by subscribe::serve;
-    }
-}
-
-/// A route for a reader.
-pub fn shown(route: Route) -> v1::Route {
-    let Route { name, queue, kinds, labels, priority, ttl_ms, alternate, pattern } = route;
-    v1::Route {
-        name,
-        pattern: pattern.map(|pattern| match pattern {
-            Stored::Exact(text) => Pattern::Exact(text),
-            Stored::Glob(text) => Pattern::Glob(text),
-            Stored::Regex(text) => Pattern::Regex(text),
-        }),
-        queue,
-        kinds,
-        labels,
-        priority,
-        ttl: ttl_ms.map(convert::duration),
-        alternate,
-        revision: 0,
     }
 }
 
@@ -117,7 +96,7 @@ impl Resource for RouteView {
     }
 
     fn message(&self, _: &Core) -> v1::Route {
-        v1::Route { revision: self.revision.0, ..shown(self.route.clone()) }
+        v1::Route { revision: self.revision.0, ..convert::route(self.route.clone()) }
     }
 }
 
@@ -136,7 +115,7 @@ impl Rpc for v1::PublishRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let answer = publish(self, core, call).await;
         let refusal = match answer {
-            Err(refusal) if !self.validate_only => core.report_unpublished(refusal).await,
+            Err(refusal) if !self.validate_only => core.rejections.report_publish(refusal).await,
             Err(refusal) => refusal,
             answer => return answer,
         };
@@ -208,8 +187,8 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
     if core.raft.knows_schemas() {
         // By the routes of now. Whatever else is wrong the machine says.
         let copies = core.raft.view(|machine| machine.copies(&publish)).unwrap_or_default();
-        let cases = core.cases(&copies, |_| "package.payload".to_owned());
-        if let Some((place, cause)) = core.judge(cases).await?.into_iter().next() {
+        let cases = core.schemas.cases(&copies, |_| "package.payload".to_owned());
+        if let Some((place, cause)) = core.schemas.judge(cases).await?.into_iter().next() {
             let queue = copies[place].queue.clone();
             return Err(Reject::NotPublished { queue, cause: Box::new(cause) }.into());
         }

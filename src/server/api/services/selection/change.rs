@@ -11,13 +11,10 @@ use wharf_machine::{Reject, Reply, version};
 
 use super::filter::Selection;
 use super::{pack, page_end, unpack};
-use crate::api::Core;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::{self, Refusal};
-use crate::api::request::authorize::Check;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
 use crate::api::request::paging::Tokens;
+use crate::api::request::{Call, Check, Core, Place, Rpc};
 use crate::api::text::cut;
 use crate::raft::handle::Lane;
 

@@ -7,10 +7,9 @@ use wharf_base::types::{QueueName, State, Wall, limits};
 use wharf_machine::Wanted;
 use wharf_machine::select::{Condition, Filter, Scan, Selected};
 
-use crate::api::Core;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
+use crate::api::request::{Call, Core};
 use crate::api::services::failure::pattern::{PATTERN_BYTES, pattern};
 
 const AT: At = At::In("filter");

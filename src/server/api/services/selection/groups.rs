@@ -12,11 +12,10 @@ use wharf_machine::select::{Condition, Selected};
 
 use super::filter::Selection;
 use super::page_end;
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
+use crate::api::request::{Call, Core, Place, Rpc};
 use crate::api::services::failure::pattern::pattern;
-use crate::api::{Core, convert};
 
 const EXAMPLES: usize = 5;
 const MAX_ORIGINS: usize = 100;

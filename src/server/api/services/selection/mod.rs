@@ -12,8 +12,7 @@ use tokio::time::{Duration, Instant};
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::selection_service_server::SelectionService;
 
-use crate::api::request::context::Call;
-use crate::api::unary_service;
+use crate::api::request::{Call, unary_service};
 
 unary_service! {
     SelectionService {

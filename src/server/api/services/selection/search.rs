@@ -12,12 +12,11 @@ use wharf_machine::view::PackageBody;
 use super::filter::Selection;
 use super::{pack, page_end, unpack};
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
 use crate::api::request::paging::{self, Tokens};
+use crate::api::request::{Call, Core, Place, Rpc};
 use crate::api::services::failure::pattern::summary;
-use crate::api::{Core, convert};
 
 /// The payloads that a page reads from disk for its previews. A payload's checksum covers all of it.
 const PREVIEW_READ_BYTES: usize = 16 << 20;

@@ -1,21 +1,12 @@
-//! Admits completions while the disks are full, and remembers the refused ones for `ExplainPackage`.
+//! Decides whether completions, steps and continuations may use the reserve of a nearly full disk.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use parking_lot::Mutex;
 use prost::Message;
-use tokio::time::Instant;
-use wharf_base::proto::v1;
 use wharf_base::types::State;
 use wharf_base::types::permission::Action;
-use wharf_machine::Reject;
 use wharf_machine::command::{Completion, NewPackage, Publish};
 
-use crate::api::Core;
-use crate::api::errors::Refusal;
-use crate::api::request::authorize::Check;
-use crate::raft::handle::{Lane, ProposeError};
+use crate::api::request::{Check, Core};
+use crate::raft::handle::Lane;
 
 /// About what a package takes on disk besides its payload.
 const PACKAGE_BYTES: u64 = 64;
@@ -23,9 +14,6 @@ const PACKAGE_BYTES: u64 = 64;
 const TINY_RESULT_BYTES: usize = 256;
 /// A forwarded result up to this size may use the reserve although it frees less, so that replies keep flowing.
 const SMALL_RESULT_BYTES: usize = 4 << 10;
-const MAX_REFUSALS: usize = 4_096;
-/// A worker retries well within this time.
-const REFUSAL_KEPT: Duration = Duration::from_secs(60);
 
 /// Whether the packages that a completion creates fit on the disks. On full disks, they must take no more than it frees.
 pub fn fits(core: &Core, completion: &Completion) -> bool {
@@ -72,44 +60,4 @@ pub fn lane_for_publish(Check { core, call }: Check<'_>, publish: &Publish) -> L
         && Check { core, call }.some(Action::Work).is_ok()
         && core.raft.view(|machine| machine.destinations(publish)).unwrap_or_default().iter().all(works_on);
     if may_continue { lane_for(core, publish.package.as_slice()) } else { Lane::Submit }
-}
-
-/// The latest refusal for lack of capacity of each lease, by fence.
-#[derive(Default)]
-pub struct Refusals(Mutex<BTreeMap<u64, (Instant, &'static str, &'static str)>>);
-
-impl Refusals {
-    /// Ignores other refusals.
-    pub fn note(&self, fence: u64, refusal: &Refusal) {
-        let (cause, remedy) = match refusal {
-            Refusal::Propose(ProposeError::DiskFull) => (
-                "DISK_FULL: the disks are nearly full, and its result or children do not fit",
-                "drain or purge other packages, or add disk space; see: wharf cluster status",
-            ),
-            Refusal::Reject(Reject::MemoryBudget { .. }) => (
-                "MEMORY_BUDGET: it does not fit in the memory budget",
-                "drain or purge other packages, or raise the memory budget; see: wharf doctor",
-            ),
-            Refusal::Reject(Reject::DedupBudget { .. }) => (
-                "DEDUP_BUDGET: the cluster remembers too many ids to add its children",
-                "shorten the queues' `dedup_window`, or raise the cluster's `dedup_budget`",
-            ),
-            Refusal::Reject(Reject::QuotaExceeded { .. }) => (
-                "QUOTA_EXCEEDED: its children, reply or checkpoint would go to queues that are far above their quota",
-                "drain or purge those queues, or have the quota raised; see: wharf quota list",
-            ),
-            _ => return,
-        };
-        let mut all = self.0.lock();
-        if all.len() >= MAX_REFUSALS && !all.contains_key(&fence) {
-            all.pop_first();
-        }
-        all.insert(fence, (Instant::now(), cause, remedy));
-    }
-
-    pub fn explain(&self, fence: u64) -> Option<v1::Reason> {
-        let (_, cause, remedy) = self.0.lock().get(&fence).copied().filter(|(at, ..)| at.elapsed() < REFUSAL_KEPT)?;
-        let why = format!("the worker's completion, step or checkpoint was refused with {cause}");
-        Some(v1::Reason { code: v1::reason::Code::InHand.into(), why, remedy: remedy.to_owned() })
-    }
 }

@@ -16,11 +16,10 @@ use wharf_machine::view::SessionStatus;
 use wharf_machine::{Machine, Reject};
 
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::context::Call;
-use crate::api::request::forward::Rpc;
+use crate::api::request::{Call, Core, Rpc};
 use crate::api::services::worker;
-use crate::api::{Core, convert};
 use crate::dispatch::{Attachment, End, NotLeading, Taken};
 use crate::raft::handle::{Lane, ProposeError};
 

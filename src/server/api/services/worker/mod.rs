@@ -10,7 +10,6 @@ pub(crate) mod capacity;
 mod lease;
 mod presence;
 mod reader;
-pub(crate) mod release_delay;
 pub(super) mod settle;
 mod subscription;
 
@@ -42,14 +41,13 @@ use self::presence::Presence;
 use self::reader::Reader;
 use super::package::submit::placed;
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert::{self, deliver, responses};
 use crate::api::errors::{self, Refusal};
-use crate::api::request::authorize::Check;
+use crate::api::local::refusals::Refusals;
 use crate::api::request::coalesce::Inbound;
-use crate::api::request::context::Call;
 use crate::api::request::forward::Route;
 use crate::api::request::oversize::unreadable;
-use crate::api::request::rules::Rule;
-use crate::api::{Api, BoxStream, Core, answers, convert, deliver};
+use crate::api::request::{Api, BoxStream, Call, Check, Core, Rule, unary_service};
 use crate::auth::Remote;
 use crate::dispatch::{self, Attachment, End, Message, Settled, Stream, Taken};
 use crate::raft::handle::{Handle, Lane, ProposeError, Sink};
@@ -59,68 +57,45 @@ pub const WORK: &str = "/wharf.v1.WorkerService/Work";
 pub(crate) const HEARD: u64 = 0;
 const PLACES: u32 = limits::MAX_SETTLES_IN_FLIGHT_A_STREAM as u32;
 
-#[tonic::async_trait]
-impl WorkerService for Api {
-    type WorkStream = BoxStream<v1::WorkResponse>;
+unary_service! {
+    WorkerService {
+        async fn lease_packages(LeasePackagesRequest) -> LeasePackagesResponse;
+        async fn complete_package(CompletePackageRequest) -> CompletePackageResponse;
+        async fn fail_package(FailPackageRequest) -> FailPackageResponse;
+        async fn extend_package(ExtendPackageRequest) -> ExtendPackageResponse;
+        async fn release_package(ReleasePackageRequest) -> ReleasePackageResponse;
+        custom {
+            type WorkStream = BoxStream<v1::WorkResponse>;
 
-    async fn work(&self, request: Request<Streaming<v1::WorkRequest>>) -> Result<Response<Self::WorkStream>, Status> {
-        let call = Call::of(&request, self.mode)?;
-        Check { core: &self.core, call: &call }.some(Action::Work).map_err(Refusal::from)?;
-        let link = request.extensions().get::<Remote>().filter(|_| !call.forwarded).map(|remote| remote.link.clone());
-        let requests = Presence::new(Incoming::requests(request)?, link);
-        let stream = match self.place(&call).await {
-            Ok(Route::Here) => {
-                // The answer begins before the Hello is read: some clients wait for that.
-                let (opened, opening) = oneshot::channel();
-                tokio::spawn(serve(self.core.clone(), call.clone(), requests, opened));
-                let writer: Self::WorkStream = Box::pin(Writer::Opening(opening));
-                Ok(writer)
+            async fn work(
+                &self,
+                request: Request<Streaming<v1::WorkRequest>>,
+            ) -> Result<Response<Self::WorkStream>, Status> {
+                let call = Call::of(&request, self.mode)?;
+                Check { core: &self.core, call: &call }.some(Action::Work).map_err(Refusal::from)?;
+                let remote = request.extensions().get::<Remote>().filter(|_| !call.forwarded);
+                let link = remote.map(|remote| remote.link.clone());
+                let requests = Presence::new(Incoming::requests(request)?, link);
+                let stream = match self.place(&call).await {
+                    Ok(Route::Here) => {
+                        // The answer begins before the Hello is read: some clients wait for that.
+                        let (opened, opening) = oneshot::channel();
+                        tokio::spawn(serve(self.core.clone(), call.clone(), requests, opened));
+                        let writer: Self::WorkStream = Box::pin(Writer::Opening(opening));
+                        Ok(writer)
+                    }
+                    Ok(Route::There(way)) => self.hop_stream(way, &call, requests, WORK).await,
+                    Err(refusal) => Err(refusal.into()),
+                };
+                self.streamed(&call, stream)
             }
-            Ok(Route::There(way)) => self.hop_stream(way, &call, requests, WORK).await,
-            Err(refusal) => Err(refusal.into()),
-        };
-        self.streamed(&call, stream)
-    }
-
-    async fn lease_packages(
-        &self,
-        request: Request<v1::LeasePackagesRequest>,
-    ) -> Result<Response<v1::LeasePackagesResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn complete_package(
-        &self,
-        request: Request<v1::CompletePackageRequest>,
-    ) -> Result<Response<v1::CompletePackageResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn fail_package(
-        &self,
-        request: Request<v1::FailPackageRequest>,
-    ) -> Result<Response<v1::FailPackageResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn extend_package(
-        &self,
-        request: Request<v1::ExtendPackageRequest>,
-    ) -> Result<Response<v1::ExtendPackageResponse>, Status> {
-        self.unary(request).await
-    }
-
-    async fn release_package(
-        &self,
-        request: Request<v1::ReleasePackageRequest>,
-    ) -> Result<Response<v1::ReleasePackageResponse>, Status> {
-        self.unary(request).await
+        }
     }
 }
 
 /// A stream that said Hello, as reader, writer and proposer share it.
 pub(crate) struct Live {
-    refusals: Arc<capacity::Refusals>,
+    refusals: Arc<Refusals>,
     pub(crate) stream: Arc<Stream>,
     raft: Handle,
     dispatch: dispatch::Handle,
@@ -418,7 +393,7 @@ impl futures::Stream for Writer {
                 Ok(told(message, &live.dispatch))
             }
             Taken::Settled(settled) => {
-                Ok(Told::Settled(answers::outcomes(settled, |fence, refusal| live.refusals.note(fence, refusal))))
+                Ok(Told::Settled(responses::outcomes(settled, |fence, refusal| live.refusals.note(fence, refusal))))
             }
             Taken::End(end) => {
                 *self = Writer::Over;

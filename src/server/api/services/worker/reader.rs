@@ -13,13 +13,14 @@ use wharf_base::types::permission::Action;
 use wharf_machine::Reject;
 use wharf_machine::command::{Command, Complete, DrainSession, Extend, Fail, Heard, Op, Release, SetCredit};
 
-use super::release_delay::Rounds;
 use super::{HEARD, Live, Owed, PLACES, bad, settle};
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert::responses;
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::{Check, Verdict};
+use crate::api::local::release_delay::Rounds;
+use crate::api::request::authorize::Verdict;
 use crate::api::request::coalesce::{FEW, Joinable, Share};
-use crate::api::{Core, answers};
+use crate::api::request::{Check, Core};
 use crate::dispatch::{self, Message, Settled};
 use crate::raft::handle::{Lane, Responder};
 
@@ -270,7 +271,7 @@ impl<T> Batch<T> {
         problems.check()?;
         Ok(Self {
             items: Vec::with_capacity(len),
-            owed: Owed { settled: answers::with_capacity(len), indexes: Vec::with_capacity(len), ..Owed::default() },
+            owed: Owed { settled: responses::with_capacity(len), indexes: Vec::with_capacity(len), ..Owed::default() },
             refused: Settled::default(),
             last: 0,
             problems: Problems::default(),
@@ -281,7 +282,7 @@ impl<T> Batch<T> {
     fn name(&mut self, index: usize, queue: &str, id: &str, fence: u64) {
         self.owed.indexes.push(index);
         self.last = self.owed.settled.written.len();
-        answers::taken(queue, id, fence, &mut self.owed.settled);
+        responses::taken(queue, id, fence, &mut self.owed.settled);
     }
 
     /// Rejects the item that was named last, if it is denied.

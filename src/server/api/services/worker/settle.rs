@@ -8,12 +8,10 @@ use wharf_machine::{Reject, Reply};
 
 use super::capacity;
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::authorize::Check;
-use crate::api::request::context::Call;
-use crate::api::request::forward::Rpc;
+use crate::api::request::{Call, Check, Core, Rpc};
 use crate::api::text::cut;
-use crate::api::{Core, convert};
 use crate::raft::handle::{Lane, ProposeError};
 
 /// The lease that a settlement means, checked.
@@ -63,7 +61,7 @@ pub async fn refused_children(
 ) -> Result<Option<(usize, Reject)>, ProposeError> {
     check.stamp(children);
     check.core.vouch(children).await;
-    Ok(check.core.judge(check.core.cases(children, field)).await?.into_iter().next())
+    Ok(check.core.schemas.judge(check.core.schemas.cases(children, field)).await?.into_iter().next())
 }
 
 /// The same for a repeat, and nobody else's: a fence is given once.

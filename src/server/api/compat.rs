@@ -1,6 +1,9 @@
-//! Public types of earlier releases that the server no longer uses. See [`crate::auth`] instead.
+//! Paths and types of earlier releases that the server no longer uses. [`crate::auth`] replaces the types.
 
 use tonic::metadata::{MetadataMap, MetadataValue};
+
+/// The released name of [`errors`](crate::api::errors).
+pub use crate::api::errors as status;
 
 /// A caller that is not authenticated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

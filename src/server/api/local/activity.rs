@@ -11,8 +11,8 @@ use wharf_base::proto::v1;
 use wharf_base::types::{QueueName, Wall, limits};
 use wharf_machine::view::QueueView;
 
-use crate::api::convert;
-use crate::api::services::queue::rates::{Counters, Rate, SAMPLE_EVERY};
+use super::rates::{Counters, SAMPLE_EVERY};
+use crate::api::convert::{self, Rate};
 
 pub const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -127,7 +127,7 @@ impl Activity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::tests::of_queue;
+    use crate::api::local::of_queue;
 
     fn take(activity: &Activity, start: Instant, step: u32, views: &[QueueView], behind: bool) {
         let time = Wall(1_000_000_000 + u64::from(step) * 10_000);

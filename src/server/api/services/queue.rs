@@ -1,7 +1,5 @@
 //! QueueService.
 
-pub mod rates;
-
 use bytes::Bytes;
 use tokio::time::Instant;
 use wharf_base::proto::v1;
@@ -15,12 +13,10 @@ use wharf_machine::{Machine, Reply};
 use super::package::wait;
 use super::resource::{Resource, resource_rpcs};
 use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::audit::{Kind, Object};
-use crate::api::request::context::Call;
-use crate::api::request::forward::{Place, Rpc};
-use crate::api::request::paging::TextPage;
-use crate::api::{Core, convert, unary_service};
+use crate::api::request::{Call, Core, Place, Rpc, TextPage, unary_service};
 use crate::raft::handle::Lane;
 
 unary_service! {
@@ -94,7 +90,7 @@ impl Rpc for v1::CreateQueueRequest {
             name => problems.queue(At::Top, "name", name),
         };
         let settings = convert::new_settings(&settings, At::In("settings"), &mut problems);
-        core.check_schema(settings.payload_schema.as_ref(), At::In("settings"), &mut problems).await?;
+        core.schemas.check_schema(settings.payload_schema.as_ref(), At::In("settings"), &mut problems).await?;
         problems.check()?;
         let create = CreateQueue { name, settings: Some(settings) };
         let (queue, revision) = core.queue_changed(call, Op::CreateQueue(create)).await?;
@@ -150,7 +146,7 @@ impl Rpc for v1::UpdateQueueRequest {
         let settings = convert::new_settings(&settings, At::In("queue.settings"), &mut problems);
         let paths = self.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
         let settings = convert::masked_settings(settings, paths, &mut problems);
-        core.check_schema(settings.payload_schema.as_ref(), At::In("queue.settings"), &mut problems).await?;
+        core.schemas.check_schema(settings.payload_schema.as_ref(), At::In("queue.settings"), &mut problems).await?;
         problems.check()?;
         let update = UpdateQueue { name, settings: Some(settings), if_revision: self.if_revision };
         let (queue, revision) = core.queue_changed(call, Op::UpdateQueue(update)).await?;

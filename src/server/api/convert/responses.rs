@@ -7,7 +7,7 @@ use prost::Message;
 use wharf_base::proto::v1;
 use wharf_base::proto::write::{bytes, bytes_len, head, number, number_len};
 
-use super::errors::{self, BatchBudget, Refusal};
+use crate::api::errors::{self, BatchBudget, Refusal};
 use crate::dispatch::Settled;
 
 /// What an answer takes that names a package by a UUID, in a queue whose name is not long.

@@ -1,7 +1,7 @@
 //! Packages on their way to workers, encoded as they leave: a leader says nothing as often, so it makes no messages of them
 //! first.
 //!
-//! Invariant: the bytes are those of what [`convert::delivery`](super::convert::delivery) makes of each.
+//! Invariant: the bytes are those of what [`convert::delivery`](super::delivery) makes of each.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use wharf_base::proto::write::{COPIED_BYTES, Written, bytes, bytes_len, head, me
 use wharf_base::types::{QueueName, State, Wall};
 use wharf_machine::effect::Delivery;
 
-use super::convert::{duration, timestamp};
+use super::{duration, timestamp};
 
 /// The message for a worker's stream.
 pub fn encoded(deliveries: &[Delivery]) -> v1::Deliver {
@@ -25,7 +25,7 @@ pub fn encoded(deliveries: &[Delivery]) -> v1::Deliver {
         }
         match (&delivery.inputs, &delivery.run) {
             (None, None) => common.encode(delivery, &mut all),
-            _ => prost::encoding::message::encode(1, &super::convert::delivery(delivery.clone()), all.fields()),
+            _ => prost::encoding::message::encode(1, &super::delivery(delivery.clone()), all.fields()),
         }
     }
     v1::Deliver::written(all)
@@ -162,8 +162,8 @@ mod tests {
     use wharf_base::types::{Blob, Fence};
     use wharf_machine::view::{BodyOptions, Input, PackageBody, Profile, Relations};
 
-    use super::super::convert;
     use super::*;
+    use crate::api::convert;
 
     /// With those things set whose bits are.
     fn delivery(set: u32) -> Delivery {

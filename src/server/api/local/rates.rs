@@ -10,6 +10,8 @@ use tokio::time::{Duration, Instant};
 use wharf_base::types::{Cause, QueueName, limits};
 use wharf_machine::view::QueueView;
 
+use crate::api::convert::Rate;
+
 /// A sample a second, and the span over which a rate is told.
 pub const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 const SAMPLES: usize = 6;
@@ -30,14 +32,6 @@ struct Sample {
 #[derive(Clone, Copy, Default)]
 pub struct Counters([u64; 3]);
 
-/// Events per second.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Rate {
-    pub submit: f64,
-    pub complete: f64,
-    pub fail: f64,
-}
-
 impl Counters {
     pub fn of(view: &QueueView) -> Self {
         let failed = [Cause::Failed, Cause::TimedOut, Cause::WorkerLost].map(|cause| view.lease_ends[cause as usize]);
@@ -48,16 +42,6 @@ impl Counters {
         let [submit, complete, fail] =
             std::array::from_fn(|at| self.0[at].saturating_sub(before.0[at]) as f64 / seconds);
         Rate { submit, complete, fail }
-    }
-}
-
-impl Rate {
-    /// How long until no package is ready. None: the backlog is not shrinking.
-    pub fn time_to_drain(self, ready: u64) -> Option<Duration> {
-        match ready {
-            0 => Some(Duration::ZERO),
-            _ => Duration::try_from_secs_f64(ready as f64 / (self.complete - self.submit)).ok(),
-        }
     }
 }
 
@@ -93,7 +77,7 @@ impl Rates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::tests::of_queue;
+    use crate::api::local::of_queue;
 
     fn view(submitted: u64, completed: u64) -> QueueView {
         of_queue("q", submitted, completed)

@@ -4,7 +4,10 @@
 //! defaults, clocks and minted ids: the same call again has the same hash in every version. Payloads
 //! are shared, never copied here.
 
+pub mod deliver;
 mod flow;
+mod resources;
+pub mod responses;
 mod settings;
 mod steps;
 
@@ -17,11 +20,11 @@ use wharf_machine::view::{FailureView, PackageView, QueueView, SessionStatus, Se
 use wharf_machine::{command as stored, effect};
 
 pub use self::flow::{has_flow, public_package, restore_inputs, restored_inputs, template};
+pub use self::resources::{alert, find_quota, principal, quota, reference, route, schedule};
 pub use self::settings::{masked_settings, new_settings, settings};
 pub use self::steps::steps;
-use super::admission::content_hash;
-use super::admission::validate::{At, Problems};
-use super::services::queue::rates::Rate;
+use crate::api::admission::content_hash;
+use crate::api::admission::validate::{At, Problems};
 
 /// A package as its client wants it, with this id if it gave none. `knows_flow`: every member supports scheduling.
 pub fn new_package(
@@ -239,6 +242,24 @@ pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
         redeliveries,
         steps: steps(run.iter().flat_map(|run| run.for_handler()), true),
         run_id: run.filter(|run| !run.is_letter).map(|run| run.id.to_string()).unwrap_or_default(),
+    }
+}
+
+/// Events per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Rate {
+    pub submit: f64,
+    pub complete: f64,
+    pub fail: f64,
+}
+
+impl Rate {
+    /// How long until no package is ready. None: the backlog is not shrinking.
+    pub fn time_to_drain(self, ready: u64) -> Option<std::time::Duration> {
+        match ready {
+            0 => Some(std::time::Duration::ZERO),
+            _ => std::time::Duration::try_from_secs_f64(ready as f64 / (self.complete - self.submit)).ok(),
+        }
     }
 }
 

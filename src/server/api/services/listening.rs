@@ -14,7 +14,7 @@ use wharf_base::types::limits;
 use wharf_machine::command::{NewPackage, Publish};
 use wharf_machine::{result_of, under};
 
-use crate::api::{Api, Core};
+use crate::api::request::{Api, Core};
 
 impl Core {
     /// Somebody hears this, at this node or another.

@@ -1,0 +1,192 @@
+//! [`Rpc`], which each unary request implements, and the thin generic shell around the code that serves it.
+//!
+//! There are about a hundred unary RPCs. Forwarding, authorization, auditing and retries see them only as `dyn Exchange`, so
+//! that code is compiled once. Keep the generic functions here small. A call that is served locally is neither copied nor
+//! encoded.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use prost::{DecodeError, Message};
+use tonic::{Request, Response, Status};
+use wharf_machine::Machine;
+
+use super::audit::Object;
+use super::authorize::{Check, Verdict};
+use super::context::Call;
+use super::rules::UnaryRule;
+use super::{Api, Core};
+use crate::api::errors::Refusal;
+use crate::auth::Grant;
+
+/// Where a call may be answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// By the leader; it changes something.
+    Leader,
+    /// By the leader; it changes nothing.
+    LeaderRead,
+    /// By the node that is asked, if it knows the caller's permissions. See `freshness`.
+    Anybody,
+    /// By the node that is asked, in any state. The response has no data of queues.
+    Node,
+}
+
+impl Place {
+    /// Where a read is served: by any node if a stale result is acceptable.
+    pub fn of_read(stale_ok: bool) -> Self {
+        if stale_ok { Self::Anybody } else { Self::LeaderRead }
+    }
+}
+
+/// A unary call: where it is answered, and how.
+pub trait Rpc: UnaryRule {
+    fn place(&self) -> Place {
+        Place::Leader
+    }
+
+    /// It ends only by the caller's deadline.
+    const WAITS: bool = false;
+
+    /// For the audit log: the object that it has created, if the server can choose its name.
+    fn created(_response: &Self::Response) -> Option<Object> {
+        None
+    }
+
+    /// Answers it on this node.
+    fn run(&self, core: &Core, call: &Call) -> impl Future<Output = Result<Self::Response, Refusal>> + Send;
+}
+
+/// Implements a service all of whose rpcs are unary.
+macro_rules! unary_service {
+    ($service:ident {
+        $(async fn $name:ident($request:ident) -> $response:ident;)+
+        $(stream $stream:ident: async fn $told:ident($asked:ident) -> $item:ident by $serve:path;)*
+        $(custom { $($custom:tt)* })?
+    }) => {
+        #[tonic::async_trait]
+        impl $service for $crate::api::request::Api {
+            $(
+                async fn $name(
+                    &self,
+                    request: tonic::Request<v1::$request>,
+                ) -> Result<tonic::Response<v1::$response>, tonic::Status> {
+                    self.unary(request).await
+                }
+            )+
+            $(
+                type $stream = $crate::api::request::BoxStream<v1::$item>;
+
+                async fn $told(
+                    &self,
+                    request: tonic::Request<v1::$asked>,
+                ) -> Result<tonic::Response<Self::$stream>, tonic::Status> {
+                    self.stream_here(request, $serve).await
+                }
+            )*
+            $($($custom)*)?
+        }
+    };
+}
+pub(crate) use unary_service;
+
+impl Api {
+    /// Serves a unary call from a client, on this node or on the leader.
+    pub(crate) async fn unary<R: Rpc>(&self, request: Request<R>) -> Result<Response<R::Response>, Status> {
+        let call = Call::of(&request, self.mode)?;
+        let mut exchange = Typed::new(request.into_inner());
+        let result = self.serve(&call, &mut exchange).await;
+        self.with_leader(result.map(|()| Response::new(exchange.response)))
+    }
+
+    /// Serves a unary request that this node makes on behalf of `call`.
+    pub(crate) async fn route<R: Rpc>(&self, call: &Call, request: R) -> Result<R::Response, Status> {
+        let mut exchange = Typed::new(request);
+        Box::pin(self.run_or_forward(call, &mut exchange)).await?;
+        Ok(exchange.response)
+    }
+}
+
+/// A unary request and its response, without their types. The methods are those of [`Rpc`] and its supertraits.
+pub(super) trait Exchange: Send + Sync {
+    fn path(&self) -> &'static str;
+    fn place(&self) -> Place;
+    fn waits(&self) -> bool;
+    fn check(&self, check: Check<'_>) -> Verdict;
+    fn change(&self) -> Option<String>;
+    fn objects(&self, machine: &Machine) -> Vec<Object>;
+    fn encode_request(&self) -> Bytes;
+
+    // These two set the response.
+    fn run<'a>(&'a mut self, core: &'a Core, call: &'a Call) -> BoxFuture<'a, Result<(), Refusal>>;
+    fn decode_response(&mut self, encoded: Bytes) -> Result<(), DecodeError>;
+
+    // These need the response to be set.
+    fn created(&self) -> Option<Object>;
+    fn revision(&self) -> u64;
+    fn redact(&mut self, grant: &Grant);
+}
+
+struct Typed<R: Rpc> {
+    request: R,
+    response: R::Response,
+}
+
+impl<R: Rpc> Typed<R> {
+    fn new(request: R) -> Self {
+        Self { request, response: R::Response::default() }
+    }
+}
+
+impl<R: Rpc> Exchange for Typed<R> {
+    fn path(&self) -> &'static str {
+        R::PATH
+    }
+
+    fn place(&self) -> Place {
+        self.request.place()
+    }
+
+    fn waits(&self) -> bool {
+        R::WAITS
+    }
+
+    fn check(&self, check: Check<'_>) -> Verdict {
+        self.request.check(check)
+    }
+
+    fn change(&self) -> Option<String> {
+        self.request.change()
+    }
+
+    fn objects(&self, machine: &Machine) -> Vec<Object> {
+        self.request.objects(machine)
+    }
+
+    fn encode_request(&self) -> Bytes {
+        self.request.encode_to_vec().into()
+    }
+
+    fn run<'a>(&'a mut self, core: &'a Core, call: &'a Call) -> BoxFuture<'a, Result<(), Refusal>> {
+        Box::pin(async move {
+            self.response = self.request.run(core, call).await?;
+            Ok(())
+        })
+    }
+
+    fn decode_response(&mut self, encoded: Bytes) -> Result<(), DecodeError> {
+        self.response = R::Response::decode(encoded)?;
+        Ok(())
+    }
+
+    fn created(&self) -> Option<Object> {
+        R::created(&self.response)
+    }
+
+    fn revision(&self) -> u64 {
+        R::revision(&self.response)
+    }
+
+    fn redact(&mut self, grant: &Grant) {
+        R::redact(&mut self.response, grant);
+    }
+}
