@@ -96,8 +96,8 @@ impl Api {
         Self { core: Arc::new(Core::new(raft, dispatch, history, env, auth)), mode: Mode::Client }
     }
 
-    /// The services to mount on a listener of this kind: on the client listener with health and
-    /// reflection, on the peer listener (beside the peer service) for forwarded calls.
+    /// The services to mount on a listener. The client listener also gets health and reflection, and the peer listener
+    /// serves forwarded calls.
     pub fn routes(&self, mode: Mode) -> Routes {
         let api = Self { core: self.core.clone(), mode };
         let limit = match mode {
@@ -128,7 +128,7 @@ impl Api {
             .add_service(limited!(SelectionServiceServer))
             .add_service(limited!(StepServiceServer))
             .add_service(limited!(BackupServiceServer));
-        let routes = request::caller::authenticated(request::oversize::named(routes), api.clone());
+        let routes = request::caller::authenticated(request::oversize::with_reasons(routes), api.clone());
         match mode {
             Mode::Client => {
                 health::mount(request::cluster_id::checked(routes, self.core.raft.clone()), &self.core.health)
@@ -137,26 +137,25 @@ impl Api {
         }
     }
 
-    /// What goes on beside the calls: health follows this node's standing, rates are sampled, listeners are told,
-    /// refused submits reported. Run it
-    /// for as long as the node lives.
+    /// Runs the background tasks until the node stops: health reporting, credential checks, rate sampling, fan-out to
+    /// listeners, reports of invalid submits, and schedules.
     pub async fn run(&self, stop: CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
             () = health::follow(&self.core.health, &self.core.raft) => {}
-            () = self.core.mind_the_leader() => {}
+            () = self.core.watch_leader() => {}
             () = self.core.auth.run() => {}
             () = self.core.sample_rates() => {}
             () = self.core.listeners.run(&self.core.raft) => {}
             () = self.core.rejections.run() => {}
             () = crate::cron::run(&self.core.raft) => {}
         }
-        self.core.leaving.cancel();
+        self.core.stopping.cancel();
         health::not_serving(&self.core.health).await;
     }
 }
 
-/// A gRPC server with the limits of a listener; the composition root adds routes and connections.
+/// A gRPC server with the limits of a client listener. `node` adds the routes and connections.
 pub fn server() -> Server {
     const STREAM_WINDOW: u32 = 8 << 20;
     const CONNECTION_WINDOW: u32 = 16 << 20;

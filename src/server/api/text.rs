@@ -14,7 +14,7 @@ pub fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// At most `limit` bytes of a text, cut at a character. It keeps no room for the rest.
+/// Truncates to at most `limit` bytes at a character boundary, and frees the spare capacity.
 pub fn cut(mut text: String, limit: usize) -> String {
     if text.len() > limit {
         let end = (0..=limit).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_text_stays_text() {
+    fn truncation_keeps_whole_characters() {
         assert_eq!(cut("aä".into(), 2), "a");
         assert_eq!(cut("aä".into(), 3), "aä");
     }

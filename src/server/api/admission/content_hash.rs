@@ -1,6 +1,6 @@
-//! What makes two submits or two publishes of one id the same.
+//! The content hash, which tells a repeated submit or publish from a different one with the same id.
 //!
-//! Invariant: the form of these hashes is a promise, since they are stored.
+//! The hashes are stored, so their input format must never change.
 
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_machine::command::{Flow, NewPackage, PackageRef};
@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 /// W3C trace context. It differs between the retries of one submit, so it is not content.
 const TRACE_LABELS: [&str; 2] = wharf_base::proto::TraceContext::LABELS;
 
-/// For submits: over what the client set in a package, but for its queue, id and trace context.
+/// Hashes the fields that the client set, except the queue, the id and the trace context.
 pub fn content(package: &NewPackage) -> u64 {
     let NewPackage {
         kind,
@@ -30,79 +30,78 @@ pub fn content(package: &NewPackage) -> u64 {
         authority: _,
         content_hash: _,
     } = package;
-    let mut row = Row::new();
-    row.part(1, kind.as_bytes());
-    row.part(2, payload);
-    row.part(3, content_type.as_bytes());
-    // In the order of their keys.
+    let mut input = Hasher::new();
+    input.part(1, kind.as_bytes());
+    input.part(2, payload);
+    input.part(3, content_type.as_bytes());
+    // In key order.
     for (key, value) in labels.iter().filter(|(key, _)| !TRACE_LABELS.contains(&key.as_str())) {
-        row.part(4, key.as_bytes());
-        row.part(5, value.as_bytes());
+        input.part(4, key.as_bytes());
+        input.part(5, value.as_bytes());
     }
     if let Some(priority) = priority {
-        row.part(6, &priority.to_le_bytes());
+        input.part(6, &priority.to_le_bytes());
     }
     match schedule {
-        Some(Schedule::NotBeforeWall(wall)) => row.part(7, &wall.to_le_bytes()),
-        Some(Schedule::DelayMs(ms)) => row.part(8, &ms.to_le_bytes()),
+        Some(Schedule::NotBeforeWall(wall)) => input.part(7, &wall.to_le_bytes()),
+        Some(Schedule::DelayMs(ms)) => input.part(8, &ms.to_le_bytes()),
         None => {}
     }
     match expiry {
-        Some(Expiry::ExpireWall(wall)) => row.part(9, &wall.to_le_bytes()),
-        Some(Expiry::TtlMs(ms)) => row.part(10, &ms.to_le_bytes()),
+        Some(Expiry::ExpireWall(wall)) => input.part(9, &wall.to_le_bytes()),
+        Some(Expiry::TtlMs(ms)) => input.part(10, &ms.to_le_bytes()),
         None => {}
     }
     if let Some(attempts) = max_attempts {
-        row.part(11, &attempts.to_le_bytes());
+        input.part(11, &attempts.to_le_bytes());
     }
     for (tag, queue) in [(12, reply_to), (13, forward_to)] {
         if !queue.is_empty() {
-            row.part(tag, queue.as_bytes());
+            input.part(tag, queue.as_bytes());
         }
     }
     if let Some(flow) = flow {
         let Flow { group, unique, debounce_ms, debounce_max_ms, batch, detached, after } = &**flow;
-        row.part(14, group.as_bytes());
-        row.part(15, unique.as_bytes());
-        row.part(16, [*debounce_ms, *debounce_max_ms, u64::from(*detached)].map(u64::to_le_bytes).as_flattened());
-        row.part(17, batch.as_bytes());
+        input.part(14, group.as_bytes());
+        input.part(15, unique.as_bytes());
+        input.part(16, [*debounce_ms, *debounce_max_ms, u64::from(*detached)].map(u64::to_le_bytes).as_flattened());
+        input.part(17, batch.as_bytes());
         for PackageRef { queue, id, completed: _ } in after {
-            row.part(18, queue.as_bytes());
-            row.part(19, id.as_bytes());
+            input.part(18, queue.as_bytes());
+            input.part(19, id.as_bytes());
         }
     }
-    row.digest()
+    input.digest()
 }
 
-/// For publishes: over that, and the subject.
-pub fn under(subject: &str, content: u64) -> u64 {
-    let mut row = Row::new();
-    row.add(&content.to_le_bytes());
-    row.add(subject.as_bytes());
-    row.digest()
+/// Combines a content hash with the subject of a publish.
+pub fn with_subject(subject: &str, content: u64) -> u64 {
+    let mut input = Hasher::new();
+    input.add(&content.to_le_bytes());
+    input.add(subject.as_bytes());
+    input.digest()
 }
 
-/// What is hashed as if it stood in a row. Mostly it is little, and then it does: one hash of all costs less than one
-/// that goes on from part to part.
-struct Row {
-    little: [u8; LITTLE_BYTES],
-    /// So much of that is taken: all, once there was more.
+/// Hashes the concatenation of its inputs. Short input is buffered and hashed at once, which is faster than streaming.
+struct Hasher {
+    buffer: [u8; BUFFER_BYTES],
+    /// The bytes of `buffer` in use. It counts as full once `hash` is set.
     len: usize,
-    /// There was more.
+    /// The streaming hasher, once the buffer has overflowed.
     hash: Option<Xxh3Default>,
 }
 
-const LITTLE_BYTES: usize = 512;
+const BUFFER_BYTES: usize = 512;
 
-impl Row {
+impl Hasher {
     fn new() -> Self {
-        Self { little: [0; LITTLE_BYTES], len: 0, hash: None }
+        Self { buffer: [0; BUFFER_BYTES], len: 0, hash: None }
     }
 
-    /// Adds a part, behind its tag and its length.
+    /// Appends a tag, a length and the bytes.
     fn part(&mut self, tag: u8, bytes: &[u8]) {
         let len = (bytes.len() as u64).to_le_bytes();
-        if let Some([first, rest @ ..]) = self.little[self.len..].first_chunk_mut::<9>() {
+        if let Some([first, rest @ ..]) = self.buffer[self.len..].first_chunk_mut::<9>() {
             *first = tag;
             *rest = len;
             self.len += 9;
@@ -110,7 +109,7 @@ impl Row {
             self.add(&[tag]);
             self.add(&len);
         }
-        // Kinds and content types mostly are empty.
+        // Kinds and content types are usually empty.
         if !bytes.is_empty() {
             self.add(bytes);
         }
@@ -120,21 +119,21 @@ impl Row {
         if let Some(hash) = &mut self.hash {
             return hash.update(bytes);
         }
-        if let Some(place) = self.little.get_mut(self.len..self.len + bytes.len()) {
-            place.copy_from_slice(bytes);
+        if let Some(slot) = self.buffer.get_mut(self.len..self.len + bytes.len()) {
+            slot.copy_from_slice(bytes);
             self.len += bytes.len();
         } else {
             let hash = self.hash.insert(Xxh3Default::new());
-            hash.update(&self.little[..self.len]);
+            hash.update(&self.buffer[..self.len]);
             hash.update(bytes);
-            self.len = LITTLE_BYTES;
+            self.len = BUFFER_BYTES;
         }
     }
 
     fn digest(&self) -> u64 {
         match &self.hash {
             Some(hash) => hash.digest(),
-            None => xxh3_64(&self.little[..self.len]),
+            None => xxh3_64(&self.buffer[..self.len]),
         }
     }
 }
@@ -147,20 +146,20 @@ mod tests {
         [&[tag][..], &(bytes.len() as u64).to_le_bytes(), bytes].concat()
     }
 
-    /// However it comes to them, whatever their length.
+    /// Covers both the buffered and the streaming path.
     #[test]
-    fn the_content_hash_is_that_of_all_parts_in_a_row() {
+    fn the_content_hash_is_that_of_the_concatenated_parts() {
         for len in 0..1_000 {
-            let payload: Vec<u8> = (0..len).map(|place| place as u8).collect();
-            let row = [part(1, b"mail"), part(2, &payload), part(3, b"")].concat();
+            let payload: Vec<u8> = (0..len).map(|slot| slot as u8).collect();
+            let input = [part(1, b"mail"), part(2, &payload), part(3, b"")].concat();
             let package = NewPackage { kind: "mail".into(), payload: payload.into(), ..Default::default() };
-            assert_eq!(content(&package), xxh3_64(&row), "{len} bytes");
+            assert_eq!(content(&package), xxh3_64(&input), "{len} bytes");
         }
     }
 
-    /// Whichever of them is the first that no longer fits in the row.
+    /// The payload length varies, so that each field in turn overflows the buffer.
     #[test]
-    fn every_field_that_is_set_has_its_part() {
+    fn every_field_that_is_set_is_hashed() {
         let mut package = NewPackage {
             kind: "mail".into(),
             content_type: "text/plain".into(),
@@ -171,7 +170,7 @@ mod tests {
             max_attempts: Some(5),
             reply_to: "ends".into(),
             forward_to: "results".into(),
-            // These are no content.
+            // These are not hashed.
             queue: "jobs".into(),
             id: "a".into(),
             content_hash: 7,
@@ -184,9 +183,9 @@ mod tests {
         ];
         for (schedule, schedule_tag, expiry, expiry_tag) in times {
             (package.schedule, package.expiry) = (Some(schedule), Some(expiry));
-            for len in 0..=LITTLE_BYTES + 1 {
+            for len in 0..=BUFFER_BYTES + 1 {
                 package.payload = vec![b'x'; len].into();
-                let row = [
+                let input = [
                     part(1, b"mail"),
                     part(2, &package.payload),
                     part(3, b"text/plain"),
@@ -201,7 +200,7 @@ mod tests {
                     part(12, b"ends"),
                     part(13, b"results"),
                 ];
-                assert_eq!(content(&package), xxh3_64(&row.concat()), "{len} bytes, {schedule:?}");
+                assert_eq!(content(&package), xxh3_64(&input.concat()), "{len} bytes, {schedule:?}");
             }
         }
     }
@@ -210,8 +209,8 @@ mod tests {
     fn a_publish_adds_its_subject_to_the_content() {
         for len in 0..1_000 {
             let subject = "x".repeat(len);
-            let row = [&7_u64.to_le_bytes()[..], subject.as_bytes()].concat();
-            assert_eq!(under(&subject, 7), xxh3_64(&row), "{len} bytes");
+            let input = [&7_u64.to_le_bytes()[..], subject.as_bytes()].concat();
+            assert_eq!(with_subject(&subject, 7), xxh3_64(&input), "{len} bytes");
         }
     }
 

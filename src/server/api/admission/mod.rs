@@ -1,4 +1,5 @@
-//! Checks that a package passes before it is proposed: field validation, payload schemas and routing.
+//! Checks that a request passes before it is proposed: field validation and payload schemas. It also computes content
+//! hashes, and reports invalid submits to alerts.
 
 pub mod content_hash;
 pub mod payloads;

@@ -1,9 +1,9 @@
-//! The door: payloads are checked against the schemas of their queues before anything is proposed
-//! (docs/adr/0014-validation-before-proposal.md). The other rules of a queue are the machine's.
+//! Validates payloads against their queues' JSON schemas before they are proposed
+//! (docs/adr/0014-validation-before-proposal.md). The state machine checks a queue's other rules.
 //!
-//! Invariants: what a schema says is never part of the state; it holds for what comes to the leader after it was set.
-//! Where no queue has a schema, nothing is looked at. A schema is compiled once for as long as it stays what it is;
-//! at most `MAX_SCHEMAS_COMPILED` are kept. What may take long happens aside, for `SCHEMA_CHECKS_AT_ONCE` requests.
+//! A verdict is never replicated: a schema applies to requests that reach the leader after it was set. If no queue has
+//! a schema, no payload is read. Compiled schemas are cached until they change, up to `MAX_SCHEMAS_COMPILED`. Slow
+//! checks run on blocking threads, at most `SCHEMA_CHECKS_AT_ONCE` at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,14 +24,14 @@ use crate::raft::handle::ProposeError;
 /// Validates payloads against their queues' schemas.
 pub struct Validator {
     raft: raft::Handle,
-    shelf: Arc<Shelf>,
-    places: Arc<Semaphore>,
+    cache: Arc<SchemaCache>,
+    permits: Arc<Semaphore>,
 }
 
-/// A payload, and what it must satisfy.
+/// A payload and the schema that it must satisfy.
 pub struct Case {
-    /// Its place among the packages asked about.
-    place: usize,
+    /// The package's index in the caller's list.
+    index: usize,
     queue: String,
     field: String,
     payload: Bytes,
@@ -40,10 +40,10 @@ pub struct Case {
 
 impl Validator {
     pub fn new(raft: raft::Handle) -> Self {
-        Self { raft, shelf: Arc::default(), places: Arc::new(Semaphore::new(limits::SCHEMA_CHECKS_AT_ONCE)) }
+        Self { raft, cache: Arc::default(), permits: Arc::new(Semaphore::new(limits::SCHEMA_CHECKS_AT_ONCE)) }
     }
 
-    /// Which of these packages are to be checked; `field` is the path of a payload.
+    /// Selects the packages whose queues have a schema. `field` gives the path of a payload from its index.
     pub fn cases(&self, packages: &[NewPackage], field: impl Fn(usize) -> String) -> Vec<Case> {
         if !self.raft.knows_schemas() {
             return Vec::new();
@@ -51,9 +51,9 @@ impl Validator {
         let schemas: Vec<Option<Bytes>> =
             self.raft.view(|machine| packages.iter().map(|package| machine.schema_for(package)).collect());
         let each = packages.iter().zip(schemas).enumerate();
-        let cases = each.filter_map(|(place, (package, schema))| {
+        let cases = each.filter_map(|(index, (package, schema))| {
             let (queue, payload) = (package.queue.clone(), package.payload.clone());
-            Some(Case { place, queue, field: field(place), payload, schema: schema? })
+            Some(Case { index, queue, field: field(index), payload, schema: schema? })
         });
         cases.collect()
     }
@@ -67,36 +67,36 @@ impl Validator {
     ) -> Result<(), crate::api::errors::Refusal> {
         let declared: std::collections::BTreeMap<_, _> =
             declared.iter().map(|queue| (&queue.name, &queue.settings)).collect();
-        let cases = packages.iter().enumerate().filter_map(|(place, package)| {
+        let cases = packages.iter().enumerate().filter_map(|(index, package)| {
             let schema = match declared.get(&package.queue) {
                 Some(settings) => settings.as_ref()?.payload_schema.clone().filter(|schema| !schema.is_empty()),
                 None => self.raft.view(|machine| machine.schema_for(package)),
             };
             Some(Case {
-                place,
+                index,
                 queue: package.queue.clone(),
-                field: field(place),
+                field: field(index),
                 payload: package.payload.clone(),
                 schema: schema?,
             })
         });
-        self.judge(cases.collect()).await?.into_iter().next().map_or(Ok(()), |(_, reject)| Err(reject.into()))
+        self.validate(cases.collect()).await?.into_iter().next().map_or(Ok(()), |(_, reject)| Err(reject.into()))
     }
 
-    /// What the schemas have against them, in the order of their places.
-    pub async fn judge(&self, cases: Vec<Case>) -> Result<Vec<(usize, Reject)>, ProposeError> {
+    /// Returns the index and rejection of each invalid payload, in order.
+    pub async fn validate(&self, cases: Vec<Case>) -> Result<Vec<(usize, Reject)>, ProposeError> {
         if cases.is_empty() {
             return Ok(Vec::new());
         }
-        let shelf = self.shelf.clone();
-        let short = is_short(&cases) && cases.iter().all(|case| shelf.has(&case.queue, &case.schema));
-        let work = move || cases.iter().filter_map(|case| case.judge(&shelf)).collect::<Vec<_>>();
-        let refused = if short { work() } else { self.aside(work).await? };
+        let cache = self.cache.clone();
+        let inline = is_cheap(&cases) && cases.iter().all(|case| cache.has(&case.queue, &case.schema));
+        let work = move || cases.iter().filter_map(|case| case.validate(&cache)).collect::<Vec<_>>();
+        let refused = if inline { work() } else { self.run_blocking(work).await? };
         refused.iter().for_each(|(_, reject)| self.raft.count_refused(reject));
         Ok(refused)
     }
 
-    /// A schema must be one before it is set.
+    /// Checks that a schema compiles before it is set.
     pub async fn check_schema(
         &self,
         schema: Option<&Bytes>,
@@ -104,57 +104,59 @@ impl Validator {
         problems: &mut Problems,
     ) -> Result<(), ProposeError> {
         let Some(schema) = schema.filter(|schema| !schema.is_empty()).cloned() else { return Ok(()) };
-        if let Err(problem) = self.aside(move || Schema::compile(&schema).map(drop)).await? {
+        if let Err(problem) = self.run_blocking(move || Schema::compile(&schema).map(drop)).await? {
             problems.bad(at, "payload_schema", problem);
         }
         Ok(())
     }
 
-    /// Few at once. A caller that goes away does not make room for another before its work has ended.
-    async fn aside<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, ProposeError> {
-        let place = self.places.clone().acquire_owned().await.map_err(|_| ProposeError::ShuttingDown)?;
+    /// Runs `work` on a blocking thread. The permit is held until the work ends, even if the caller is cancelled.
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ProposeError> {
+        let permit = self.permits.clone().acquire_owned().await.map_err(|_| ProposeError::ShuttingDown)?;
         self.raft
             .aside(move || {
                 let done = work();
-                drop(place);
+                drop(permit);
                 done
             })
             .await
     }
 }
 
-/// Worth no other thread.
-fn is_short(cases: &[Case]) -> bool {
+/// Whether the checks are too cheap to move to another thread.
+fn is_cheap(cases: &[Case]) -> bool {
     let bytes: usize = cases.iter().map(|case| case.payload.len()).sum();
     cases.len() <= limits::SCHEMA_INLINE_PACKAGES && bytes <= limits::SCHEMA_INLINE_BYTES
 }
 
 impl Case {
-    fn judge(&self, shelf: &Shelf) -> Option<(usize, Reject)> {
+    fn validate(&self, cache: &SchemaCache) -> Option<(usize, Reject)> {
         let violation = |problem| Violation { rule: Rule::Schema, field: self.field.clone(), problem };
-        let violations: Vec<_> = match &*shelf.get(&self.queue, &self.schema) {
+        let violations: Vec<_> = match &*cache.get(&self.queue, &self.schema) {
             Ok(schema) => schema.check(&self.payload).iter().map(|broken| violation(broken.to_string())).collect(),
-            // Set by another version of this program.
+            // Another version of Wharf accepted this schema.
             Err(problem) => {
                 vec![violation(format!("cannot be validated because the queue's schema is invalid: {problem}"))]
             }
         };
         let queue = self.queue.clone();
-        (!violations.is_empty()).then_some((self.place, Reject::Invalid { queue, violations }))
+        (!violations.is_empty()).then_some((self.index, Reject::Invalid { queue, violations }))
     }
 }
 
-/// What a queue's schema became.
 type Compiled = Arc<Result<Schema, Problem>>;
 
-/// Compiled schemas by queue.
+/// A least-recently-used cache of compiled schemas, by queue.
 #[derive(Default)]
-struct Shelf {
-    kept: Mutex<Kept>,
+struct SchemaCache {
+    lru: Mutex<Lru>,
 }
 
 #[derive(Default)]
-struct Kept {
+struct Lru {
     by_queue: BTreeMap<String, Entry>,
     uses: u64,
 }
@@ -162,27 +164,27 @@ struct Kept {
 struct Entry {
     text: Bytes,
     compiled: Compiled,
-    /// The number of its last use.
+    /// The value of `uses` when it was last used.
     used: u64,
 }
 
-impl Shelf {
+impl SchemaCache {
     fn has(&self, queue: &str, text: &Bytes) -> bool {
-        self.kept.lock().by_queue.get(queue).is_some_and(|entry| same(&entry.text, text))
+        self.lru.lock().by_queue.get(queue).is_some_and(|entry| same(&entry.text, text))
     }
 
     fn get(&self, queue: &str, text: &Bytes) -> Compiled {
-        if let Some(compiled) = self.kept.lock().take(queue, text) {
+        if let Some(compiled) = self.lru.lock().take(queue, text) {
             return compiled;
         }
-        // Two may do it at once: the later stays.
+        // Two threads may compile at once. The later result is kept.
         let compiled: Compiled = Arc::new(Schema::compile(text));
-        self.kept.lock().put(queue, Entry { text: text.clone(), compiled: compiled.clone(), used: 0 });
+        self.lru.lock().put(queue, Entry { text: text.clone(), compiled: compiled.clone(), used: 0 });
         compiled
     }
 }
 
-impl Kept {
+impl Lru {
     fn take(&mut self, queue: &str, text: &Bytes) -> Option<Compiled> {
         let entry = self.by_queue.get_mut(queue).filter(|entry| same(&entry.text, text))?;
         self.uses += 1;
@@ -190,7 +192,7 @@ impl Kept {
         Some(entry.compiled.clone())
     }
 
-    /// In the place of the one that was not used for longest, if there is no room.
+    /// Inserts an entry, and evicts the least recently used one if the cache is full.
     fn put(&mut self, queue: &str, entry: Entry) {
         self.uses += 1;
         self.by_queue.insert(queue.to_owned(), Entry { used: self.uses, ..entry });
@@ -201,7 +203,7 @@ impl Kept {
     }
 }
 
-/// Mostly the same bytes, not only equal ones.
+/// Compares pointers first, because the two usually share a buffer.
 fn same(one: &Bytes, other: &Bytes) -> bool {
     (one.as_ptr() == other.as_ptr() && one.len() == other.len()) || one == other
 }
@@ -212,58 +214,59 @@ mod tests {
 
     #[test]
     fn a_schema_is_compiled_once_until_it_changes() {
-        let shelf = Shelf::default();
+        let cache = SchemaCache::default();
         let text = Bytes::from_static(br#"{"type": "object"}"#);
-        let first = shelf.get("q", &text);
-        assert!(Arc::ptr_eq(&first, &shelf.get("q", &Bytes::copy_from_slice(&text))));
+        let first = cache.get("q", &text);
+        assert!(Arc::ptr_eq(&first, &cache.get("q", &Bytes::copy_from_slice(&text))));
         let changed = Bytes::from_static(b"true");
-        assert!(!shelf.has("q", &changed));
-        assert!(!Arc::ptr_eq(&first, &shelf.get("q", &changed)));
-        assert!(shelf.has("q", &changed) && !shelf.has("q", &text));
+        assert!(!cache.has("q", &changed));
+        assert!(!Arc::ptr_eq(&first, &cache.get("q", &changed)));
+        assert!(cache.has("q", &changed) && !cache.has("q", &text));
     }
 
     #[test]
-    fn what_was_not_used_for_longest_goes_first() {
-        let shelf = Shelf::default();
+    fn the_least_recently_used_schema_is_evicted() {
+        let cache = SchemaCache::default();
         let text = Bytes::from_static(b"true");
         for number in 0..limits::MAX_SCHEMAS_COMPILED {
-            shelf.get(&format!("q{number}"), &text);
+            cache.get(&format!("q{number}"), &text);
         }
-        shelf.get("q0", &text);
-        shelf.get("new", &text);
-        assert!(shelf.has("q0", &text) && shelf.has("new", &text) && !shelf.has("q1", &text));
-        assert_eq!(shelf.kept.lock().by_queue.len(), limits::MAX_SCHEMAS_COMPILED);
+        cache.get("q0", &text);
+        cache.get("new", &text);
+        assert!(cache.has("q0", &text) && cache.has("new", &text) && !cache.has("q1", &text));
+        assert_eq!(cache.lru.lock().by_queue.len(), limits::MAX_SCHEMAS_COMPILED);
     }
 
     #[test]
-    fn only_few_small_payloads_are_checked_at_once() {
+    fn only_a_few_small_payloads_are_checked_inline() {
         let case = |len: usize| Case {
-            place: 0,
+            index: 0,
             queue: "q".into(),
             field: "f".into(),
             payload: vec![b' '; len].into(),
             schema: Bytes::from_static(b"true"),
         };
-        assert!(is_short(&[case(limits::SCHEMA_INLINE_BYTES)]));
-        assert!(!is_short(&[case(limits::SCHEMA_INLINE_BYTES), case(1)]));
+        assert!(is_cheap(&[case(limits::SCHEMA_INLINE_BYTES)]));
+        assert!(!is_cheap(&[case(limits::SCHEMA_INLINE_BYTES), case(1)]));
         let many = |count| (0..count).map(|_| case(1)).collect::<Vec<_>>();
-        assert!(is_short(&many(limits::SCHEMA_INLINE_PACKAGES)));
-        assert!(!is_short(&many(limits::SCHEMA_INLINE_PACKAGES + 1)));
+        assert!(is_cheap(&many(limits::SCHEMA_INLINE_PACKAGES)));
+        assert!(!is_cheap(&many(limits::SCHEMA_INLINE_PACKAGES + 1)));
     }
 
     #[test]
-    fn a_schema_that_cannot_be_read_lets_nothing_in() {
+    fn an_invalid_schema_rejects_every_payload() {
         let case = Case {
-            place: 3,
+            index: 3,
             queue: "q".into(),
             field: "packages[3].payload".into(),
             payload: Bytes::from_static(b"1"),
             schema: Bytes::from_static(b"{"),
         };
-        let (place, Reject::Invalid { violations, .. }) = case.judge(&Shelf::default()).expect("refused") else {
-            panic!("refused otherwise")
+        let (index, Reject::Invalid { violations, .. }) = case.validate(&SchemaCache::default()).expect("refused")
+        else {
+            panic!("an unexpected rejection")
         };
-        assert_eq!((place, violations[0].rule), (3, Rule::Schema));
+        assert_eq!((index, violations[0].rule), (3, Rule::Schema));
         assert!(violations[0].problem.starts_with("cannot be validated"), "{}", violations[0].problem);
     }
 }

@@ -1,9 +1,9 @@
-//! Submits that were refused because they cannot be, reported to the alerts that want to hear of them.
+//! Reports invalid submits to the `SubmitRefused` alerts that monitor their queues.
 //!
-//! Invariants: who submitted is told of the refusal once its report is in the log, so no leader's death loses an alert of
-//! what anybody knows. What no alert minds is told at once. However many are refused, one report is under way for each
-//! queue that an alert minds, and of `MAX_REFUSING_QUEUES` queues at most; what is refused in further ones is told as of
-//! any queue.
+//! The client gets its error only after the report is in the log, so a leader failure cannot lose the alert for an
+//! error that a client has seen. Errors that no alert monitors are returned at once. At most one report per queue is in
+//! flight, for at most `MAX_REFUSING_QUEUES` queues. Errors in further queues are reported together, without a queue
+//! name.
 
 use std::collections::BTreeMap;
 
@@ -27,15 +27,15 @@ use crate::raft::handle::{Lane, ProposeError};
 /// Batches the reports of invalid submits and proposes them.
 pub struct Reporter {
     raft: raft::Handle,
-    leaving: CancellationToken,
+    stopping: CancellationToken,
     next: Mutex<Batch>,
-    came: Notify,
+    added: Notify,
 }
 
-/// What the next reports tell.
+/// The errors for the next round of reports.
 #[derive(Default)]
 struct Batch {
-    /// By queue: how many, and why the latest.
+    /// The count and the latest message, by queue.
     queues: BTreeMap<String, (u64, String)>,
     reported: watch::Sender<Option<Result<(), ProposeError>>>,
 }
@@ -50,94 +50,94 @@ impl Batch {
     }
 }
 
-fn cannot_be(error: &pb::Status) -> bool {
+fn is_invalid(error: &pb::Status) -> bool {
     error.code == Code::InvalidArgument as i32
 }
 
-/// The results that say so.
-pub fn among(results: &[SubmitResult]) -> bool {
-    results.iter().any(|result| result.error.as_ref().is_some_and(cannot_be))
+/// Whether any result is an invalid-argument error.
+pub fn any_invalid(results: &[SubmitResult]) -> bool {
+    results.iter().any(|result| result.error.as_ref().is_some_and(is_invalid))
 }
 
 impl Reporter {
-    pub fn new(raft: raft::Handle, leaving: CancellationToken) -> Self {
-        Self { raft, leaving, next: Mutex::default(), came: Notify::new() }
+    pub fn new(raft: raft::Handle, stopping: CancellationToken) -> Self {
+        Self { raft, stopping, next: Mutex::default(), added: Notify::new() }
     }
 
-    /// Counts those of these that an alert minds, by queue, and waits until they are reported.
+    /// Adds the errors that an alert monitors to the next batch, and waits until that is committed.
     async fn report<'a>(&self, refused: impl Iterator<Item = (&'a str, &'a pb::Status)>) -> Result<(), ProposeError> {
-        let minded: Vec<_> =
+        let monitored: Vec<_> =
             self.raft.view(|machine| refused.filter(|(queue, _)| machine.minds_refusals(queue)).collect());
-        if minded.is_empty() {
+        if monitored.is_empty() {
             return Ok(());
         }
         let mut reported = {
             let mut next = self.next.lock();
-            minded.into_iter().for_each(|(queue, error)| next.add(queue, error));
+            monitored.into_iter().for_each(|(queue, error)| next.add(queue, error));
             next.reported.subscribe()
         };
-        self.came.notify_one();
+        self.added.notify_one();
         let result = tokio::select! {
             result = reported.wait_for(Option::is_some) => result.ok().and_then(|result| result.clone()),
-            () = self.leaving.cancelled() => None,
+            () = self.stopping.cancelled() => None,
         };
         match result {
-            // What was refused is certainly not there: its client may ask the next leader.
+            // The packages were certainly not accepted, so the client may retry on the next leader.
             Some(Err(ProposeError::Unknown { .. })) => Err(ProposeError::NotLeader { leader: None }),
             result => result.unwrap_or(Err(ProposeError::ShuttingDown)),
         }
     }
 
-    /// Reports those of these results that say so. They may be told when this returns.
+    /// Reports the invalid packages among `results`. If that fails, the failure replaces their errors.
     pub async fn report_results(&self, results: &mut [SubmitResult]) {
         let refused = results.iter().filter_map(|result| Some((&*result.queue, result.error.as_ref()?)));
-        let refused: Vec<_> = refused.filter(|(_, error)| cannot_be(error)).collect();
+        let refused: Vec<_> = refused.filter(|(_, error)| is_invalid(error)).collect();
         if refused.is_empty() {
             return;
         }
         if let Err(error) = self.report(refused.into_iter()).await {
             let error = errors::message(error.into());
             let refused = results.iter_mut().filter_map(|result| result.error.as_mut());
-            refused.filter(|error| cannot_be(error)).for_each(|told| *told = error.clone());
+            refused.filter(|error| is_invalid(error)).for_each(|status| *status = error.clone());
         }
     }
 
-    /// The same where one refusal answers for them all. Gives what to tell.
+    /// Reports a request that was refused as a whole. Returns the error for the client.
     pub async fn report_request(&self, results: &[SubmitResult], refusal: Refusal) -> Refusal {
         let error = errors::message(refusal.clone());
         let refused = results.iter().map(|result| (&*result.queue, result.error.as_ref().unwrap_or(&error)));
-        self.reported(refused, &error, refusal).await
+        self.report_if_invalid(refused, &error, refusal).await
     }
 
-    /// The same of a publish: of the queue that cannot take it, or of any.
+    /// Reports a refused publish, under the queue that refused it if there is one. Returns the error for the client.
     pub async fn report_publish(&self, refusal: Refusal) -> Refusal {
         let error = errors::message(refusal.clone());
         let queue = match &refusal {
             Refusal::Reject(Reject::NotPublished { queue, .. }) => queue.as_str().to_owned(),
             _ => String::new(),
         };
-        self.reported(std::iter::once((&*queue, &error)), &error, refusal).await
+        self.report_if_invalid(std::iter::once((&*queue, &error)), &error, refusal).await
     }
 
-    async fn reported<'a>(
+    async fn report_if_invalid<'a>(
         &self,
         refused: impl Iterator<Item = (&'a str, &'a pb::Status)>,
         error: &pb::Status,
         refusal: Refusal,
     ) -> Refusal {
-        if !cannot_be(error) {
+        if !is_invalid(error) {
             return refusal;
         }
-        match self.report(refused.filter(|(_, error)| cannot_be(error))).await {
+        match self.report(refused.filter(|(_, error)| is_invalid(error))).await {
             Ok(()) => refusal,
             Err(error) => error.into(),
         }
     }
 
-    /// Writes the reports, for as long as the node lives.
+    /// Proposes the reports until the node stops.
     pub async fn run(&self) {
         loop {
-            self.came.notified().await;
+            self.added.notified().await;
             let Batch { queues, reported } = std::mem::take(&mut *self.next.lock());
             let reports = queues.into_iter().map(|(queue, (count, detail))| {
                 let report = Report { event: Some(Event::SubmitsRefused(SubmitsRefused { queue, count, detail })) };
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_has_a_bound() {
+    fn a_batch_tracks_a_bounded_number_of_queues() {
         let error = pb::Status { code: Code::InvalidArgument as i32, message: "why".repeat(100), ..Default::default() };
         let mut batch = Batch::default();
         for n in 0..limits::MAX_REFUSING_QUEUES + 5 {
@@ -169,12 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn only_what_cannot_be_counts() {
+    fn only_invalid_arguments_are_reported() {
         let result = |code: Code| SubmitResult {
             error: (code != Code::Ok).then(|| pb::Status { code: code as i32, ..Default::default() }),
             ..Default::default()
         };
-        assert!(!among(&[result(Code::Ok), result(Code::NotFound)]));
-        assert!(among(&[result(Code::Ok), result(Code::InvalidArgument)]));
+        assert!(!any_invalid(&[result(Code::Ok), result(Code::NotFound)]));
+        assert!(any_invalid(&[result(Code::Ok), result(Code::InvalidArgument)]));
     }
 }

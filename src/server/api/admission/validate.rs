@@ -1,8 +1,8 @@
-//! What a field may hold, before anything is proposed. Problems are collected, so that one refusal
-//! names many, each with its path in the request.
+//! Validates request fields before anything is proposed. [`Problems`] collects the violations, so that one error names
+//! many, each with its path in the request.
 //!
-//! Invariants: paths are built only when something is wrong, and for `MAX_PROBLEMS` at most. What only the state can know (a
-//! queue's own limits, whether it exists) is checked by the machine.
+//! Paths are formatted only for violations, and for at most `MAX_PROBLEMS`. The state machine checks whatever depends
+//! on state, such as a queue's existence and its own limits.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -22,20 +22,20 @@ const LATEST_TIME: Wall = Wall(253_402_300_799_999);
 const MAX_DELAY_YEARS: u64 = 7_000;
 const MAX_DELAY_MS: u64 = MAX_DELAY_YEARS * 31_557_600_000;
 
-/// Where a field stands: `packages[3].` or nothing.
+/// The path prefix of a field, such as `packages[3].`.
 #[derive(Clone, Copy)]
 pub enum At {
     Top,
     Item(&'static str, usize),
     In(&'static str),
-    /// Below a field of what stands in a list.
+    /// A field of a list item.
     Below(&'static str, usize, &'static str),
-    /// A child of a completion that stands in a list, or alone.
+    /// A child of a completion, which may itself be a list item.
     ChildOf(&'static str, Option<usize>, usize),
 }
 
 impl At {
-    /// The place of a child of the completion that stands here.
+    /// The path of a child of the completion at this path.
     pub fn child(self, index: usize) -> Self {
         match self {
             At::Item(list, place) => At::ChildOf(list, Some(place), index),
@@ -63,9 +63,9 @@ impl Display for At {
 pub struct Problems {
     bad: Vec<(String, String)>,
     not_yet: Vec<(String, String)>,
-    /// Nothing is wrong with it, but no room for it either.
+    /// The request must be refused for lack of disk space.
     disk_full: bool,
-    /// The last queue that was given by its canonical name: mostly the next item gives it again. Empty: none was.
+    /// The last queue name that was already canonical, or empty. The next item usually repeats it.
     queue: String,
 }
 
@@ -74,7 +74,6 @@ impl Problems {
         self.bad.is_empty() && self.not_yet.is_empty() && !self.disk_full
     }
 
-    /// Takes those of another request in.
     pub fn extend(&mut self, others: &Problems) {
         self.bad.extend_from_slice(&others.bad);
         self.bad.truncate(limits::MAX_PROBLEMS);
@@ -82,9 +81,9 @@ impl Problems {
         self.disk_full |= others.disk_full;
     }
 
-    /// Refuses if there are any.
+    /// Fails if there are any problems.
     pub fn check(self) -> Result<(), Refusal> {
-        // What is malformed is told first: nothing of it could be honoured by any version.
+        // Malformed fields come first, because no version could accept them.
         if !self.bad.is_empty() {
             return Err(Refusal::BadFields(self.bad));
         }
@@ -94,7 +93,7 @@ impl Problems {
         if self.disk_full { Err(ProposeError::DiskFull.into()) } else { Ok(()) }
     }
 
-    /// The same, for the answer to one settlement.
+    /// Like [`Self::check`], for the outcome of one settlement.
     pub fn refusal(self) -> Option<dispatch::Refusal> {
         if !self.bad.is_empty() {
             return Some(dispatch::Refusal::Fields { fields: self.bad, not_yet: false });
@@ -105,7 +104,7 @@ impl Problems {
         self.disk_full.then_some(dispatch::Refusal::Propose(ProposeError::DiskFull))
     }
 
-    /// It may be sent again when disks have room.
+    /// Refuses the request with `DISK_FULL`, unless it has other problems.
     pub fn disk_full(&mut self) {
         self.disk_full = true;
     }
@@ -122,12 +121,12 @@ impl Problems {
         }
     }
 
-    /// A queue's canonical name; the text itself if it is none (and then a problem).
+    /// Returns a queue's canonical name. An invalid name is recorded as a problem and returned unchanged.
     pub fn queue(&mut self, at: At, field: &str, text: &str) -> String {
         self.own_queue(at, field, text.to_owned())
     }
 
-    /// The same of a text that its owner gives away: mostly it is the name.
+    /// Like [`Self::queue`], but reuses the string, which is usually canonical already.
     pub fn own_queue(&mut self, at: At, field: &str, mut text: String) -> String {
         if !text.is_empty() && text == self.queue {
             return text;
@@ -145,12 +144,12 @@ impl Problems {
         }
     }
 
-    /// The same, where none need be named.
+    /// Like [`Self::queue`], but the name may be empty.
     pub fn queue_or_none(&mut self, at: At, field: &str, text: &str) -> String {
         if text.is_empty() { String::new() } else { self.queue(at, field, text) }
     }
 
-    /// A queue's canonical name or a subject, where either may be named.
+    /// Returns a queue's canonical name or a subject. It may be empty.
     pub fn destination_or_none(&mut self, at: At, field: &str, text: &str) -> String {
         if text.is_empty() {
             return String::new();
@@ -161,7 +160,7 @@ impl Problems {
         })
     }
 
-    /// A package's id, which must be there.
+    /// Checks a required package id.
     pub fn id(&mut self, at: At, id: &str) {
         if id.is_empty() {
             self.bad(at, "id", "must not be empty");
@@ -169,22 +168,22 @@ impl Problems {
         self.id_or_none(at, id);
     }
 
-    /// A package's id, or none.
+    /// Checks an optional package id.
     pub fn id_or_none(&mut self, at: At, id: &str) {
         self.key(at, "id", id, limits::MAX_ID_BYTES);
     }
 
-    /// A text that identifies something, or none.
+    /// Checks an identifier, which may be empty.
     #[inline]
     pub fn key(&mut self, at: At, field: &str, key: &str, limit: usize) {
         self.at_most(at, field, key.len(), limit);
-        // Not `any`: where nothing ends the search, many bytes are looked at at once.
+        // Unlike `any`, `fold` has no early exit, so the compiler can vectorize it.
         if key.bytes().fold(false, |found, byte| found | byte.is_ascii_control()) {
             self.bad(at, field, "must not contain control characters");
         }
     }
 
-    /// What every new package has, but for its queue.
+    /// Checks the fields that every new package has, except its queue.
     #[inline]
     pub fn package(&mut self, at: At, id: &str, kind: &str, content_type: &str, payload_bytes: usize) {
         self.id_or_none(at, id);
@@ -193,14 +192,14 @@ impl Problems {
         self.at_most(at, "payload", payload_bytes, limits::MAX_PAYLOAD_CEILING_BYTES as usize);
     }
 
-    /// That of a completion.
+    /// Checks the result of a completion.
     #[inline]
     pub fn result(&mut self, at: At, bytes: usize, content_type: &str) {
         self.at_most(at, "result", bytes, limits::MAX_PAYLOAD_CEILING_BYTES as usize);
         self.word(at, "result_content_type", content_type);
     }
 
-    /// A kind, a worker's name, a session, a content type.
+    /// Checks the length of a kind, worker name, session id or content type.
     pub fn word(&mut self, at: At, field: &str, word: &str) {
         self.at_most(at, field, word.len(), limits::MAX_WORD_BYTES);
     }
@@ -263,7 +262,7 @@ impl Problems {
         self.within_range(at, field, ms)
     }
 
-    /// The same, but it must not be zero.
+    /// Like [`Self::duration_ms`], but must not be zero.
     pub fn ttl_ms(&mut self, at: At, field: &str, duration: &Duration) -> u64 {
         let ms = self.positive_ms(at, field, duration);
         self.within_range(at, field, ms)
@@ -296,7 +295,7 @@ impl Problems {
         wall
     }
 
-    /// Milliseconds, rounded up: what is not zero stays so. It may be long enough to mean "forever".
+    /// Milliseconds, rounded up so that a nonzero duration stays nonzero. It may be long enough to mean "forever".
     pub fn any_ms(&mut self, at: At, field: &str, duration: &Duration) -> u64 {
         let whole = u64::try_from(duration.seconds).ok().and_then(|seconds| seconds.checked_mul(1000));
         let part = u64::try_from(duration.nanos).ok().filter(|nanos| *nanos < 1_000_000_000);
@@ -313,7 +312,7 @@ impl Problems {
         }
     }
 
-    /// The same, but zero makes no sense here.
+    /// Like [`Self::any_ms`], but must not be zero.
     pub fn positive_ms(&mut self, at: At, field: &str, duration: &Duration) -> u64 {
         let problems = self.bad.len();
         let ms = self.any_ms(at, field, duration);
@@ -357,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_say_where_and_problems_say_what() {
+    fn problems_have_a_path_and_a_message() {
         assert_eq!(
             problems(|p| {
                 p.queue(At::Item("packages", 2), "queue", "");
@@ -373,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_is_named_again_is_checked_as_before() {
+    fn a_repeated_queue_name_gets_the_same_verdict() {
         let mut p = Problems::default();
         for text in ["jobs", "jobs", "default/jobs", "default/jobs", "jobs"] {
             assert_eq!(p.queue(At::Top, "queue", text), "jobs");
@@ -385,19 +384,19 @@ mod tests {
     }
 
     #[test]
-    fn each_bound_is_hit_one_past_it() {
+    fn each_limit_rejects_one_past_it() {
         let text = |len: usize| "x".repeat(len);
         assert!(problems(|p| p.id(At::Top, &text(limits::MAX_ID_BYTES))).is_empty());
         assert_eq!(problems(|p| p.id(At::Top, &text(limits::MAX_ID_BYTES + 1))).len(), 1);
         assert_eq!(problems(|p| p.word(At::Top, "kind", &text(limits::MAX_WORD_BYTES + 1))).len(), 1);
         assert_eq!(problems(|p| p.items("packages", 1001, limits::MAX_PACKAGES_A_SUBMIT, true)).len(), 1);
         assert_eq!(problems(|p| p.items("packages", 0, limits::MAX_PACKAGES_A_SUBMIT, true)).len(), 1);
-        let flood = |p: &mut Problems| (0..=limits::MAX_PROBLEMS).for_each(|n| p.bad(At::Top, n, "is no state"));
-        assert_eq!(problems(flood).len(), limits::MAX_PROBLEMS);
+        let overflow = |p: &mut Problems| (0..=limits::MAX_PROBLEMS).for_each(|n| p.bad(At::Top, n, "is no state"));
+        assert_eq!(problems(overflow).len(), limits::MAX_PROBLEMS);
         let two = |p: &mut Problems| {
             let mut others = Problems::default();
-            flood(&mut others);
-            flood(p);
+            overflow(&mut others);
+            overflow(p);
             p.extend(&others);
         };
         assert_eq!(problems(two).len(), limits::MAX_PROBLEMS);
@@ -422,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_later_is_refused_by_name() {
+    fn an_unsupported_field_is_named() {
         assert_eq!(
             problems(|p| p.not_yet(At::Item("packages", 0), "group_key", true)),
             ["packages[0].group_key: is not supported until all members are upgraded"]

@@ -1,7 +1,7 @@
-//! Packages on their way to workers, encoded as they leave: a leader says nothing as often, so it makes no messages of them
-//! first.
+//! Encodes deliveries for worker streams without building messages first, because they are the leader's most frequent
+//! output.
 //!
-//! Invariant: the bytes are those of what [`convert::delivery`](super::delivery) makes of each.
+//! The bytes are identical to prost's encoding of [`delivery`](super::delivery).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use super::{duration, timestamp};
 pub fn encoded(deliveries: &[Delivery]) -> v1::Deliver {
     let mut all = Written::with_capacity(deliveries.iter().map(copied_bytes).sum());
     let mut common = Common::default();
-    for (place, delivery) in deliveries.iter().enumerate() {
-        deliveries.get(place + 2).inspect(|later| later.body.fetch_payload());
-        if place == 0 || !is_alike(delivery, &deliveries[place - 1]) {
+    for (index, delivery) in deliveries.iter().enumerate() {
+        deliveries.get(index + 2).inspect(|later| later.body.fetch_payload());
+        if index == 0 || !is_alike(delivery, &deliveries[index - 1]) {
             common.write(delivery);
         }
         match (&delivery.inputs, &delivery.run) {
@@ -31,24 +31,24 @@ pub fn encoded(deliveries: &[Delivery]) -> v1::Deliver {
     v1::Deliver::written(all)
 }
 
-/// About what is copied of it at once.
+/// Roughly how many bytes of a delivery are copied into the buffer. Large payloads are shared instead.
 fn copied_bytes(delivery: &Delivery) -> usize {
     let payload = delivery.body.payload().len();
     delivery.weight() - if payload > COPIED_BYTES { payload } else { 0 }
 }
 
-/// The fields that a delivery mostly shares with the one before it, written once: by what they stand before or behind.
+/// Encoded fields that consecutive deliveries usually share, grouped by their position among the fields that vary.
 #[derive(Default)]
 struct Common {
     before_id: Vec<u8>,
     before_payload: Vec<u8>,
-    behind_payload: Vec<u8>,
-    behind_fence: Vec<u8>,
-    /// Of the `Delivery`; all others are of its `Package`.
-    behind_own_fence: Vec<u8>,
+    after_payload: Vec<u8>,
+    after_fence: Vec<u8>,
+    /// Fields of the `Delivery`. The others belong to its `Package`.
+    after_delivery_fence: Vec<u8>,
 }
 
-/// They have all in [`Common`].
+/// Whether two deliveries agree in every field of [`Common`].
 fn is_alike(one: &Delivery, other: &Delivery) -> bool {
     let numbers = |delivery: &Delivery| {
         let Delivery {
@@ -69,46 +69,46 @@ fn is_alike(one: &Delivery, other: &Delivery) -> bool {
 }
 
 impl Common {
-    /// In the order of their numbers.
+    /// Encodes the shared fields in field number order.
     fn write(&mut self, delivery: &Delivery) {
         let body = &delivery.body;
-        bytes(1, body.queue().as_str().as_bytes(), anew(&mut self.before_id));
-        bytes(3, body.kind().as_bytes(), anew(&mut self.before_payload));
-        let to = anew(&mut self.behind_payload);
+        bytes(1, body.queue().as_str().as_bytes(), cleared(&mut self.before_id));
+        bytes(3, body.kind().as_bytes(), cleared(&mut self.before_payload));
+        let to = cleared(&mut self.after_payload);
         bytes(5, body.content_type().as_bytes(), to);
         labels(body.labels(), to);
         number(7, delivery.priority.into(), to);
         let [group, unique, batch] = body.relations().map_or([""; 3], |relations| relations.keys()).map(str::as_bytes);
         bytes(8, group, to);
         if let Some(wall) = body.not_before() {
-            moment(9, wall, to);
+            wall_time(9, wall, to);
         }
         if let Some(wall) = body.expire() {
-            moment(10, wall, to);
+            wall_time(10, wall, to);
         }
         number(11, delivery.max_attempts.into(), to);
         bytes(12, body.reply_to().map_or("", QueueName::as_str).as_bytes(), to);
         bytes(13, body.forward_to().unwrap_or_default().as_bytes(), to);
         number(14, State::Leased as u64, to);
         number(15, delivery.attempt.saturating_sub(1).into(), to);
-        moment(20, body.create(), anew(&mut self.behind_fence));
-        bytes(31, unique, &mut self.behind_fence);
-        bytes(32, batch, &mut self.behind_fence);
-        let (lease, to) = (duration(delivery.lease_ms), anew(&mut self.behind_own_fence));
+        wall_time(20, body.create(), cleared(&mut self.after_fence));
+        bytes(31, unique, &mut self.after_fence);
+        bytes(32, batch, &mut self.after_fence);
+        let (lease, to) = (duration(delivery.lease_ms), cleared(&mut self.after_delivery_fence));
         time(3, lease.seconds, lease.nanos, to);
         number(4, delivery.attempt.into(), to);
     }
 
-    /// Adds one to `all` that has these fields.
+    /// Appends a delivery that has these shared fields.
     fn encode(&self, Delivery { body, fence, checkpoint, redeliveries, .. }: &Delivery, all: &mut Written) {
         let (id, payload) = (body.id().text(), body.payload());
         let id: &[u8] = id.as_ref();
-        let shared = [&self.before_id, &self.before_payload, &self.behind_payload, &self.behind_fence];
-        // The key of its fence takes a byte more than others.
+        let shared = [&self.before_id, &self.before_payload, &self.after_payload, &self.after_fence];
+        // The fence is field 16, whose key takes two bytes.
         let own = bytes_len(id) + bytes_len(payload) + number_len(fence.0) + usize::from(fence.0 != 0);
         let package = shared.iter().map(|fields| fields.len()).sum::<usize>() + own;
         let to = all.fields();
-        let rest = self.behind_own_fence.len() + bytes_len(checkpoint) + number_len((*redeliveries).into());
+        let rest = self.after_delivery_fence.len() + bytes_len(checkpoint) + number_len((*redeliveries).into());
         head(1, message_len(package) + number_len(fence.0) + rest, to);
         head(1, package, to);
         to.extend_from_slice(&self.before_id);
@@ -120,22 +120,22 @@ impl Common {
             bytes(4, payload, to);
         }
         let to = all.fields();
-        to.extend_from_slice(&self.behind_payload);
+        to.extend_from_slice(&self.after_payload);
         number(16, fence.0, to);
-        to.extend_from_slice(&self.behind_fence);
+        to.extend_from_slice(&self.after_fence);
         number(2, fence.0, to);
-        to.extend_from_slice(&self.behind_own_fence);
+        to.extend_from_slice(&self.after_delivery_fence);
         bytes(5, checkpoint, to);
         number(6, (*redeliveries).into(), to);
     }
 }
 
-fn anew(fields: &mut Vec<u8>) -> &mut Vec<u8> {
+fn cleared(fields: &mut Vec<u8>) -> &mut Vec<u8> {
     fields.clear();
     fields
 }
 
-/// As a map is written: each key once, in order. So they stand already, nearly always.
+/// Encodes labels as a map, with each key once and in order. They are almost always sorted already.
 fn labels(labels: &[(Box<str>, Box<str>)], to: &mut Vec<u8>) {
     if labels.is_sorted_by(|one, other| one.0 < other.0) {
         return labels.iter().for_each(|(key, value)| label(key, value, to));
@@ -151,7 +151,7 @@ fn label(key: &str, value: &str, to: &mut Vec<u8>) {
     bytes(2, value, to);
 }
 
-fn moment(tag: u32, wall: Wall, to: &mut Vec<u8>) {
+fn wall_time(tag: u32, wall: Wall, to: &mut Vec<u8>) {
     let Timestamp { seconds, nanos } = timestamp(wall);
     time(tag, seconds, nanos, to);
 }
@@ -165,14 +165,14 @@ mod tests {
     use super::*;
     use crate::api::convert;
 
-    /// With those things set whose bits are.
+    /// A delivery whose optional fields are chosen by the bits of `set`.
     fn delivery(set: u32) -> Delivery {
         let is = |bit: u32| set & (1 << bit) != 0;
         let label = |key: &str, value: &str| -> (Box<str>, Box<str>) { (key.into(), value.into()) };
         let mut labels = if is(0) { vec![label("b", "2"), label("a", ""), label("", "1")] } else { Vec::new() };
         match set % 3 {
             0 => labels.sort(),
-            // One key twice: the last counts.
+            // A duplicate key: the last value wins.
             1 if is(0) => labels.push(label("a", "3")),
             _ => {}
         }
@@ -224,14 +224,14 @@ mod tests {
     }
 
     #[test]
-    fn it_writes_what_the_messages_would() {
+    fn the_encoding_matches_prost() {
         for set in 0..1 << 11 {
             check(&[delivery(set), delivery(!set), delivery(!set)]);
         }
     }
 
     #[test]
-    fn neighbours_of_one_profile_may_differ_in_all_else() {
+    fn deliveries_with_one_profile_may_differ_in_every_other_field() {
         let usual = delivery(0x7f);
         let (profile, create) = (usual.body.profile(), usual.body.create());
         let body =

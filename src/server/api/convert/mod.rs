@@ -1,8 +1,7 @@
-//! Between the public messages and what the state stores and shows. Generated API types stop here.
+//! Converts between the public `wharf.v1` messages and the state machine's commands and views.
 //!
-//! Invariants: a package's content hash is over what its client set, in canonical form, before
-//! defaults, clocks and minted ids: the same call again has the same hash in every version. Payloads
-//! are shared, never copied here.
+//! A package's content hash covers what its client set, in canonical form, before defaults, clocks and generated ids
+//! are applied. A repeated request therefore has the same hash in every version. Payloads are shared, never copied.
 
 pub mod deliver;
 mod flow;
@@ -26,7 +25,8 @@ pub use self::steps::steps;
 use crate::api::admission::content_hash;
 use crate::api::admission::validate::{At, Problems};
 
-/// A package as its client wants it, with this id if it gave none. `knows_flow`: every member supports scheduling.
+/// Validates and converts a submitted package. `mint` generates a missing id. `knows_flow`: every member supports
+/// scheduling.
 pub fn new_package(
     package: v1::NewPackage,
     at: At,
@@ -111,7 +111,6 @@ pub fn mint_id(env: &Env) -> String {
     uuid::Builder::from_unix_timestamp_millis(env.clock.wall().0, &random).into_uuid().to_string()
 }
 
-/// A package for a reader.
 pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
     let PackageView {
         ref body,
@@ -149,7 +148,7 @@ pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
         ..Default::default()
     };
     let Some(body) = body else {
-        // All that is left of it is its end.
+        // Only a tombstone remains.
         package.result_evicted = state == State::Completed;
         return package;
     };
@@ -199,7 +198,7 @@ fn failure(view: &FailureView) -> v1::Failure {
     }
 }
 
-/// A package for its worker. `deliver` writes the same to streams.
+/// `deliver` encodes the same message directly for streams.
 pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
     let effect::Delivery {
         body,
@@ -263,7 +262,7 @@ impl Rate {
     }
 }
 
-/// A queue with its counters; the rates are the caller's.
+/// A queue with its statistics.
 pub fn queue(view: &QueueView, rate: Rate) -> v1::Queue {
     v1::Queue {
         name: view.name.as_str().to_owned(),
@@ -369,7 +368,6 @@ pub fn worker(view: &SessionView) -> v1::Worker {
     }
 }
 
-/// The cluster's settings, for a reader.
 pub fn cluster(settings: &stored::ClusterSettings) -> v1::ClusterSettings {
     let stored::ClusterSettings {
         session_grace_ms,
@@ -391,7 +389,7 @@ pub fn cluster(settings: &stored::ClusterSettings) -> v1::ClusterSettings {
     }
 }
 
-/// The cluster's settings as an operator wants them.
+/// Validates and converts cluster settings.
 pub fn new_cluster(settings: &v1::ClusterSettings, problems: &mut Problems) -> stored::ClusterSettings {
     let v1::ClusterSettings {
         session_grace,
@@ -417,7 +415,6 @@ pub fn new_cluster(settings: &v1::ClusterSettings, problems: &mut Problems) -> s
     }
 }
 
-/// A lease as messages name it.
 pub fn held(lease: &effect::LeaseRef) -> v1::Held {
     v1::Held { queue: lease.queue.as_str().to_owned(), id: lease.id.to_string(), fence: lease.fence.0 }
 }
@@ -455,16 +452,16 @@ mod tests {
     fn converted(package: v1::NewPackage) -> stored::NewPackage {
         let mut problems = Problems::default();
         let converted = new_package(package, At::Top, true, &mut problems, || mint_id(&Env::real()));
-        problems.check().expect("nothing is wrong with it");
+        problems.check().expect("a valid package");
         converted
     }
 
     #[test]
-    fn the_content_hash_is_a_promise() {
-        const PROMISED: u64 = 3_940_237_685_667_861_643;
+    fn the_content_hash_is_stable() {
+        const STORED: u64 = 3_940_237_685_667_861_643;
         let first = converted(public());
         assert_eq!(first.queue, "jobs");
-        assert_eq!(first.content_hash, PROMISED, "stored hashes would no longer match");
+        assert_eq!(first.content_hash, STORED, "stored hashes would no longer match");
         assert_eq!(converted(public()).content_hash, first.content_hash);
         let elsewhere = converted(v1::NewPackage { queue: "other".into(), id: String::new(), ..public() });
         assert_eq!(elsewhere.content_hash, first.content_hash, "queue and id are the key, not the content");
@@ -504,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mask_takes_what_it_names() {
+    fn an_update_mask_selects_settings() {
         let wanted = v1::QueueSettings {
             lease: Some(Duration { seconds: 5, nanos: 0 }),
             max_attempts: Some(3),
@@ -534,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_come_back_as_they_went_in() {
+    fn settings_round_trip() {
         let wanted = v1::QueueSettings {
             lease: Some(duration(1_500)),
             max_run: Some(duration(60_000)),

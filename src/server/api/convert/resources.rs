@@ -14,7 +14,6 @@ use wharf_machine::view::QuotaView;
 
 use super::{duration, public_package, timestamp};
 
-/// A route for a reader.
 pub fn route(route: Route) -> v1::Route {
     let Route { name, queue, kinds, labels, priority, ttl_ms, alternate, pattern } = route;
     v1::Route {
@@ -34,7 +33,7 @@ pub fn route(route: Route) -> v1::Route {
     }
 }
 
-/// An alert for a reader, without how it stands.
+/// An alert's definition, with its secret and header values redacted.
 pub fn alert(alert: Alert) -> v1::Alert {
     let Alert { name, queue, webhook, mut webhook_headers, webhook_secret, when } = alert;
     webhook_headers.values_mut().for_each(|value| *value = Webhook::REDACTED.to_owned());

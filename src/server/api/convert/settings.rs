@@ -1,4 +1,4 @@
-//! Queue settings, between the public and the stored form.
+//! Converts queue settings between their public and stored forms, and applies update masks.
 
 use bytes::Bytes;
 use prost_types::Duration;
@@ -53,8 +53,8 @@ pub fn settings(settings: &stored::QueueSettings) -> v1::QueueSettings {
             multiplier: backoff_multiplier_milli.map(|milli| f64::from(milli) / 1000.0),
         }),
         dead_letter_queue: dead_letter_queue.clone().unwrap_or_default(),
-        max_packages: max_packages.filter(limits_it),
-        max_bytes: max_bytes.filter(limits_it),
+        max_packages: max_packages.filter(is_limited),
+        max_bytes: max_bytes.filter(is_limited),
         max_payload,
         max_result,
         max_in_flight,
@@ -76,13 +76,13 @@ fn schema_text(schema: &Bytes) -> String {
     String::from_utf8_lossy(schema).into_owned()
 }
 
-/// No names are nothing to tell.
+/// An empty list is left unset.
 fn names(names: &Option<stored::Names>) -> Option<v1::Names> {
     let names = names.as_ref().map(|names| names.names.clone()).unwrap_or_default();
     (!names.is_empty()).then_some(v1::Names { names })
 }
 
-/// In one form, so that the same rules are the same settings.
+/// Sorts and deduplicates, so that equivalent rules compare equal.
 fn new_names(names: &Option<v1::Names>) -> Option<stored::Names> {
     let v1::Names { mut names } = names.clone()?;
     names.sort_unstable();
@@ -90,12 +90,12 @@ fn new_names(names: &Option<v1::Names>) -> Option<stored::Names> {
     Some(stored::Names { names })
 }
 
-/// The state's way to say "no limit" is the highest number; the API's is silence.
-fn limits_it(limit: &u64) -> bool {
+/// "No limit" is stored as `u64::MAX`, and is unset in the API.
+fn is_limited(limit: &u64) -> bool {
     *limit != u64::MAX
 }
 
-/// Settings as a client wants them; what it left out is absent.
+/// Validates and converts settings. Unset fields stay unset.
 pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problems) -> stored::QueueSettings {
     let v1::QueueSettings {
         lease,
@@ -196,8 +196,8 @@ pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problem
     }
 }
 
-/// Only the settings that the mask names; all that are set if it names none, or `settings` as a whole. A
-/// masked field that is not set goes back to "none" where there is such a thing; elsewhere a value must be given.
+/// Keeps only the settings that the mask names, or all of them if the mask is empty or names `settings`. A named field
+/// that is unset is cleared if it can be, and is an error otherwise.
 pub fn masked_settings(
     settings: stored::QueueSettings,
     paths: &[String],
@@ -265,7 +265,6 @@ pub fn masked_settings(
     masked
 }
 
-/// A session for a reader.
 fn rate_limit(limit: Option<stored::RateLimit>) -> Option<v1::RateLimit> {
     let stored::RateLimit { count, period_ms, burst } = limit.filter(|limit| limit.count > 0)?;
     Some(v1::RateLimit { count, period: Some(duration(period_ms)), burst })

@@ -1,4 +1,4 @@
-//! Why members, or who leads them, stay as they are, as a status.
+//! Statuses for failed membership changes and leadership transfers.
 
 use tonic::Code;
 
@@ -41,11 +41,11 @@ pub(super) fn of_change(error: &Error) -> Parts {
             ),
         )
         .meta("node", node),
-        Error::Misadvertised { node, told } => Parts::new(
+        Error::Misadvertised { node, told: addr } => Parts::new(
             FailedPrecondition,
             "ADDRESS_UNREACHABLE",
             format!(
-                "node {node} is not reachable at its advertised address {told}. Set its `advertise.peer` to an \
+                "node {node} is not reachable at its advertised address {addr}. Set its `advertise.peer` to an \
                  address that every member can reach, and restart it"
             ),
         )
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reason_has_its_name_and_says_what_to_do() {
+    fn every_error_has_a_code_a_reason_and_a_remedy() {
         let addr = || "n4:7412".to_owned();
         for (error, code, named) in [
             (Error::NotLeader { leader: None }, Code::Unavailable, "NO_LEADER"),

@@ -1,9 +1,9 @@
-//! The one place where a refusal becomes a gRPC status: code, reason (`ErrorInfo`, domain `wharf`),
-//! details, and a message that says what to do next.
+//! Converts a [`Refusal`] to a gRPC status: a code, a reason (`ErrorInfo` in the domain `wharf`), details, and a
+//! message that says what to do next.
 //!
-//! Invariants: UNAVAILABLE `NO_LEADER` means certainly not applied; whatever may have been applied is
-//! UNAVAILABLE `OUTCOME_UNKNOWN` or DEADLINE_EXCEEDED. A refusal inside an answer (one package of many,
-//! a settlement) has the same code, reason and details as the status of a call would have.
+//! Invariants: UNAVAILABLE `NO_LEADER` means that the request was certainly not applied. One that may have been applied
+//! gets UNAVAILABLE `OUTCOME_UNKNOWN` or DEADLINE_EXCEEDED. An error inside a response (for one package or settlement
+//! of many) has the same code, reason and details as it would have as the status of a call.
 
 mod membership;
 mod reject;
@@ -22,20 +22,20 @@ use crate::raft::handle::{ProposeError, TransferError, Unreadable};
 use crate::raft::membership::Error as MembershipError;
 use crate::{auth, dispatch, history};
 
-/// A change of leader is over in tens of milliseconds: whoever asks again should not be later.
+/// A failover takes tens of milliseconds, so clients should retry soon.
 const FAILOVER_RETRY_MS: u64 = 20;
 
 /// `ErrorInfo.domain` of every refusal.
 pub const DOMAIN: &str = "wharf";
 
-/// Why a call, or a part of it, was not done.
+/// Why a call, or one item of it, failed.
 #[derive(Clone, Debug)]
 pub enum Refusal {
     Reject(Reject),
     Propose(ProposeError),
-    /// Fields that cannot be: (path, problem).
+    /// Invalid fields, as (path, problem).
     BadFields(Vec<(String, String)>),
-    /// Fields whose meaning comes later: (path, problem).
+    /// Fields that need a later machine version, as (path, problem).
     NotYetSupported(Vec<(String, String)>),
     /// A [`Reject::RevisionMismatch`] that names its attribute.
     AttributeMismatch {
@@ -45,7 +45,7 @@ pub enum Refusal {
     },
     /// Another package of the same atomic request was refused.
     AtomicRefused,
-    /// The call's time ran out; a change may still happen.
+    /// The deadline has passed. The change may still be applied.
     Deadline,
     TooManyWaiters {
         limit: usize,
@@ -54,28 +54,28 @@ pub enum Refusal {
     BackupUnderWay,
     Payload(Unreadable),
     History(history::Refused),
-    /// A watch from so far back that this node no longer knows what happened since.
+    /// A watch starts at a revision older than the changes that this node keeps.
     RevisionCompacted {
         oldest: Revision,
     },
-    /// A watcher that would have been left behind.
+    /// A watcher was about to fall behind the changes that this node keeps.
     WatcherTooSlow {
         resume: Revision,
     },
     /// The worker's stream was silent for too long.
     Silent,
-    /// The reader of a stream is too slow.
+    /// The client reads its stream too slowly.
     Lagging,
-    /// A message is larger than a node takes.
+    /// A message exceeds the size limit.
     Oversize,
     /// The client expects another cluster than this one.
     WrongCluster {
         actual: String,
     },
-    /// The hop to the leader died while it had the call.
+    /// The connection to the leader failed during a forwarded call.
     HopLost,
     Transfer(TransferError),
-    /// The members stay as they are.
+    /// A membership change failed.
     Change(MembershipError),
     /// The caller is not, or no longer, authenticated.
     Unauthenticated(auth::Failure),
@@ -83,7 +83,7 @@ pub enum Refusal {
         who: String,
         action: &'static str,
     },
-    /// The answer of a command was not of its kind: a bug, reported, never a panic.
+    /// A bug, such as an unexpected reply from the state machine. It is reported instead of causing a panic.
     Internal(&'static str),
 }
 
@@ -108,7 +108,7 @@ impl From<ProposeError> for Refusal {
 impl From<MembershipError> for Refusal {
     fn from(error: MembershipError) -> Self {
         match error {
-            // What is not the leader's is passed on.
+            // In this form, the call is retried on the leader.
             MembershipError::NotLeader { leader } => Self::Propose(ProposeError::NotLeader { leader }),
             error => Self::Change(error),
         }
@@ -140,10 +140,10 @@ impl From<Refusal> for Status {
     }
 }
 
-/// The same as a message inside an answer.
+/// Converts a refusal to a status message for one item of a response.
 pub fn message(refusal: Refusal) -> pb::Status {
     let status = Status::from(refusal);
-    // The details of a status are this very message, encoded.
+    // A status's details are the encoding of this message.
     prost::Message::decode(status.details()).unwrap_or_else(|_| pb::Status {
         code: status.code() as i32,
         message: status.message().to_owned(),
@@ -151,19 +151,19 @@ pub fn message(refusal: Refusal) -> pb::Status {
     })
 }
 
-/// The status of a message that stood inside an answer.
+/// Converts the status message of an item back to a status.
 pub fn of_message(message: pb::Status) -> Status {
     let details = prost::Message::encode_to_vec(&message).into();
     Status::with_details(Code::from_i32(message.code), message.message, details)
 }
 
-/// The reason that a status of a Wharf node carries.
+/// The reason of a status that a Wharf node produced.
 pub fn reason(status: &Status) -> Option<String> {
     let info = status.get_details_error_info()?;
     (info.domain == DOMAIN).then_some(info.reason)
 }
 
-/// Certainly not applied, and worth another try at the leader.
+/// Whether the request was certainly not applied, and can be retried on the leader.
 pub fn is_no_leader(status: &Status) -> bool {
     status.code() == Code::Unavailable && reason(status).as_deref() == Some("NO_LEADER")
 }
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waiting_helps_tells_how_long_to_wait() {
+    fn transient_errors_have_a_retry_delay() {
         let retries = |refusal: Refusal| Status::from(refusal).get_details_retry_info().is_some();
         assert!(retries(Reject::QueueFull { queue: "q".into(), limit: 1, unit: "bytes" }.into()));
         assert!(retries(ProposeError::NotLeader { leader: None }.into()));

@@ -1,4 +1,4 @@
-//! What the machine refuses, as a status.
+//! Statuses for the state machine's rejections.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +52,7 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
                 .meta("queue", queue)
                 .meta("rules", rules.into_iter().collect::<Vec<_>>().join(","));
             let mut broken = truncate::fields(&fields);
-            broken.iter_mut().zip(violations).for_each(|(told, by)| told.reason = by.rule.as_str().to_uppercase());
+            broken.iter_mut().zip(violations).for_each(|(violation, by)| violation.reason = by.rule.as_str().to_uppercase());
             parts.details.set_bad_request(broken);
             parts
         }

@@ -1,4 +1,4 @@
-//! Truncates errors to fit a default gRPC client's limits: 8 KiB of metadata and 4 MiB a message.
+//! Truncates errors to fit a default gRPC client's limits: 8 KiB of metadata and 4 MiB per message.
 //!
 //! A client that receives larger metadata loses the error, or drops the connection with all its other calls.
 
@@ -89,14 +89,14 @@ mod tests {
     use super::super::Refusal;
     use super::*;
 
-    /// As clients count them: each header is 32 bytes more than it says.
+    /// Clients count 32 bytes of overhead for each header.
     fn header_bytes(status: Status) -> usize {
         let response: http::Response<()> = status.into_http();
         response.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()
     }
 
     #[test]
-    fn whatever_is_refused_fits_the_headers_of_the_answer() {
+    fn every_error_fits_the_response_headers() {
         const MOST: usize = 8 << 10;
         let long = || "a long name ".repeat(10_000);
         let field = |n: usize| (format!("packages[{n}].queue"), "a queue name must not be empty".to_owned());

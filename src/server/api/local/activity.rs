@@ -16,7 +16,6 @@ use crate::api::convert::{self, Rate};
 
 pub const INTERVAL: Duration = Duration::from_secs(10);
 
-/// See the module.
 #[derive(Default)]
 pub struct Activity {
     last: Mutex<Option<Reading>>,
@@ -57,7 +56,7 @@ impl Point {
     }
 }
 
-/// Whose figures are wanted.
+/// The queues to add up.
 pub enum Scope<'a> {
     All,
     One(&'a str),

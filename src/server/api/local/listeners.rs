@@ -20,7 +20,6 @@ use crate::api::errors::Refusal;
 use crate::raft;
 use crate::raft::apply::ring::Entry;
 
-/// Who listens at this node.
 #[derive(Default)]
 pub struct Listeners(Mutex<Table>);
 
@@ -28,9 +27,10 @@ pub struct Listeners(Mutex<Table>);
 struct Table {
     patterns: Patterns,
     listeners: BTreeMap<QueueName, (Stored, Listener)>,
-    /// Streams, with those of who was cut off: what waits for them is in memory until they are gone.
+    /// Open streams. Those of disconnected listeners count until they are dropped, because their queues still use
+    /// memory.
     open: usize,
-    /// Names the next one.
+    /// The counter from which listener names are made.
     next: u64,
 }
 
@@ -38,34 +38,34 @@ pub struct Listener {
     /// Empty: every kind.
     pub kinds: Vec<String>,
     pub labels: BTreeMap<String, String>,
-    pub heard: mpsc::Sender<Arc<Publication>>,
-    pub waiting: Arc<Waiting>,
+    pub sender: mpsc::Sender<Arc<Publication>>,
+    pub backlog: Arc<Backlog>,
 }
 
-/// What stands between a listener and its stream.
+/// State that a listener's table entry shares with its stream.
 #[derive(Default)]
-pub struct Waiting {
+pub struct Backlog {
     pub bytes: AtomicUsize,
-    /// Why it ends; set before it does.
-    pub last_word: Mutex<Option<Refusal>>,
+    /// Set before the channel closes.
+    pub final_error: Mutex<Option<Refusal>>,
 }
 
 impl Listener {
-    fn wants(&self, kind: &str, labels: &BTreeMap<String, String>) -> bool {
+    fn accepts(&self, kind: &str, labels: &BTreeMap<String, String>) -> bool {
         let kind = self.kinds.is_empty() || self.kinds.iter().any(|wanted| wanted == kind);
         kind && self.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
     }
 
-    /// False: it does not keep up.
-    fn tell(&self, publication: &Arc<Publication>) -> bool {
+    /// Queues a publication. Returns false if the listener's queue is full.
+    fn send(&self, publication: &Arc<Publication>) -> bool {
         let bytes = publication.bytes();
-        let waiting = self.waiting.bytes.fetch_add(bytes, Ordering::Relaxed);
-        // One alone may be larger.
-        if waiting > 0 && waiting + bytes > limits::SUBSCRIPTION_QUEUE_BYTES {
+        let backlog = self.backlog.bytes.fetch_add(bytes, Ordering::Relaxed);
+        // A single publication may exceed the limit.
+        if backlog > 0 && backlog + bytes > limits::SUBSCRIPTION_QUEUE_BYTES {
             return false;
         }
-        // Who is gone is forgotten when its stream is dropped.
-        !matches!(self.heard.try_send(publication.clone()), Err(TrySendError::Full(_)))
+        // A listener whose channel has closed is removed when its stream is dropped.
+        !matches!(self.sender.try_send(publication.clone()), Err(TrySendError::Full(_)))
     }
 }
 
@@ -77,12 +77,12 @@ impl Listeners {
         Ok(name)
     }
 
-    /// Whether somebody hears it, for each of these.
-    pub fn hear(&self, spoken: &[Spoken]) -> Vec<bool> {
+    /// Whether this node has a matching listener, for each item.
+    pub fn matches(&self, spoken: &[Spoken]) -> Vec<bool> {
         let table = self.0.lock();
         let wanted = |Spoken { subject, kind, labels }: &Spoken| {
             let mut found = table.patterns.matching(subject).into_iter().filter_map(|name| table.listeners.get(name));
-            found.any(|(_, listener)| listener.wants(kind, labels))
+            found.any(|(_, listener)| listener.accepts(kind, labels))
         };
         spoken.iter().map(wanted).collect()
     }
@@ -95,7 +95,7 @@ impl Listeners {
         }
     }
 
-    /// Tells listeners for as long as the node lives.
+    /// Fans out publications until the node stops.
     pub async fn run(&self, raft: &raft::Handle) {
         let Ok(mut reader) = raft.publications().read(Revision(0)) else { return };
         loop {
@@ -103,10 +103,10 @@ impl Listeners {
                 Ok(taken) if taken.is_empty() => reader.changed().await,
                 Ok(taken) => {
                     let mut table = self.0.lock();
-                    taken.iter().for_each(|publication| table.tell(publication));
+                    taken.iter().for_each(|publication| table.send(publication));
                 }
                 Err(compacted) => {
-                    self.0.lock().cut_off_all();
+                    self.0.lock().disconnect_all();
                     reader.go_on_at(compacted.oldest);
                 }
             }
@@ -124,14 +124,14 @@ impl Table {
             return full(limits::MAX_REGEX_ROUTES);
         }
         self.next += 1;
-        let name = QueueName::parse(&format!("s{}", self.next)).expect("a letter and digits are a name");
+        let name = QueueName::parse(&format!("s{}", self.next)).expect("a valid name");
         self.patterns.insert(&name, &pattern);
         self.listeners.insert(name.clone(), (pattern, listener));
         self.open += 1;
         Ok(name)
     }
 
-    /// Its stream is gone.
+    /// Called when the listener's stream is dropped.
     fn leave(&mut self, name: &QueueName) {
         self.forget(name);
         self.open -= 1;
@@ -143,31 +143,31 @@ impl Table {
         Some(listener)
     }
 
-    fn tell(&mut self, publication: &Arc<Publication>) {
+    fn send(&mut self, publication: &Arc<Publication>) {
         let names: Vec<QueueName> = self.patterns.matching(&publication.subject).into_iter().cloned().collect();
         for name in names {
             let NewPackage { kind, labels, .. } = &publication.package;
             let slow = match self.listeners.get(&name) {
-                Some((_, listener)) if listener.wants(kind, labels) => !listener.tell(publication),
+                Some((_, listener)) if listener.accepts(kind, labels) => !listener.send(publication),
                 _ => false,
             };
             if slow {
-                self.cut_off(&name);
+                self.disconnect(&name);
             }
         }
     }
 
-    /// Its stream ends after what waits for it.
-    fn cut_off(&mut self, name: &QueueName) {
+    /// Ends a listener's stream after the publications that are already queued.
+    fn disconnect(&mut self, name: &QueueName) {
         if let Some(listener) = self.forget(name) {
-            *listener.waiting.last_word.lock() = Some(Refusal::Lagging);
+            *listener.backlog.final_error.lock() = Some(Refusal::Lagging);
         }
     }
 
-    /// Something was missed by all.
-    fn cut_off_all(&mut self) {
+    /// Called when the ring has dropped publications before they were read.
+    fn disconnect_all(&mut self) {
         let names: Vec<QueueName> = self.listeners.keys().cloned().collect();
-        names.iter().for_each(|name| self.cut_off(name));
+        names.iter().for_each(|name| self.disconnect(name));
     }
 }
 
@@ -178,8 +178,8 @@ mod tests {
     use super::*;
 
     fn listener() -> (Listener, mpsc::Receiver<Arc<Publication>>) {
-        let (sender, heard) = mpsc::channel(limits::SUBSCRIPTION_QUEUE);
-        (Listener { kinds: Vec::new(), labels: BTreeMap::new(), heard: sender, waiting: Arc::default() }, heard)
+        let (sender, received) = mpsc::channel(limits::SUBSCRIPTION_QUEUE);
+        (Listener { kinds: Vec::new(), labels: BTreeMap::new(), sender, backlog: Arc::default() }, received)
     }
 
     fn publication(subject: &str, bytes: usize) -> Arc<Publication> {
@@ -197,55 +197,55 @@ mod tests {
     }
 
     #[test]
-    fn each_hears_what_it_asked_for() {
+    fn each_listener_receives_what_matches_its_filter() {
         let mut table = Table::default();
-        let (all, mut hears_all) = listener();
-        let (red, mut hears_red) = listener();
+        let (all, mut all_rx) = listener();
+        let (red, mut red_rx) = listener();
         let red = Listener { kinds: vec!["red".into()], labels: [("a".to_owned(), "b".to_owned())].into(), ..red };
         table.add(glob(">"), all).unwrap();
         table.add(glob("x.*"), red).unwrap();
-        table.tell(&publication("x.y", 1));
+        table.send(&publication("x.y", 1));
         let labels = [("a".to_owned(), "b".to_owned())].into();
         let package = NewPackage { kind: "red".into(), labels, ..NewPackage::default() };
-        table.tell(&Arc::new(Publication { package, ..Publication::clone(&publication("x.y", 1)) }));
-        table.tell(&publication("other", 1));
-        let count = |heard: &mut mpsc::Receiver<_>| std::iter::from_fn(|| heard.try_recv().ok()).count();
-        assert_eq!((count(&mut hears_all), count(&mut hears_red)), (3, 1));
+        table.send(&Arc::new(Publication { package, ..Publication::clone(&publication("x.y", 1)) }));
+        table.send(&publication("other", 1));
+        let count = |received: &mut mpsc::Receiver<_>| std::iter::from_fn(|| received.try_recv().ok()).count();
+        assert_eq!((count(&mut all_rx), count(&mut red_rx)), (3, 1));
     }
 
     #[test]
-    fn who_does_not_keep_up_is_cut_off_and_the_others_go_on() {
+    fn a_slow_listener_is_disconnected_and_others_continue() {
         for (count, bytes) in [(limits::SUBSCRIPTION_QUEUE, 0), (63, 1 << 20)] {
             assert!(count * bytes <= limits::SUBSCRIPTION_QUEUE_BYTES);
             let mut table = Table::default();
-            let ((slow, mut hears_late), (fast, mut hears)) = (listener(), listener());
-            let waiting = (slow.waiting.clone(), fast.waiting.clone());
+            let ((slow, mut slow_rx), (fast, mut fast_rx)) = (listener(), listener());
+            let backlog = (slow.backlog.clone(), fast.backlog.clone());
             table.add(glob(">"), slow).unwrap();
             table.add(glob(">"), fast).unwrap();
             for _ in 0..count {
-                table.tell(&publication("x", bytes));
-                let heard = hears.try_recv().expect("told at once");
-                waiting.1.bytes.fetch_sub(heard.bytes(), Ordering::Relaxed);
+                table.send(&publication("x", bytes));
+                let received = fast_rx.try_recv().expect("delivered at once");
+                backlog.1.bytes.fetch_sub(received.bytes(), Ordering::Relaxed);
             }
             assert_eq!(table.listeners.len(), 2);
-            table.tell(&publication("x", bytes.max(1)));
+            table.send(&publication("x", bytes.max(1)));
             assert_eq!(table.listeners.len(), 1);
-            let late = std::iter::from_fn(|| hears_late.try_recv().ok()).count();
-            assert_eq!(late, count, "what waited for it comes yet");
-            assert!(matches!(*waiting.0.last_word.lock(), Some(Refusal::Lagging)));
-            assert!(hears.try_recv().is_ok());
+            let late = std::iter::from_fn(|| slow_rx.try_recv().ok()).count();
+            assert_eq!(late, count, "queued publications are still delivered");
+            assert!(matches!(*backlog.0.final_error.lock(), Some(Refusal::Lagging)));
+            assert!(fast_rx.try_recv().is_ok());
         }
     }
 
     #[test]
-    fn so_many_may_listen() {
+    fn the_number_of_listeners_is_limited() {
         let mut table = Table::default();
         let mut add =
             |pattern: Stored| table.add(pattern, listener().0).map_err(|refusal| Status::from(refusal).code());
         for n in 0..limits::MAX_SUBSCRIPTIONS {
             let regex = n < limits::MAX_REGEX_ROUTES;
             let pattern = if regex { Stored::Regex(format!("^{n}$")) } else { Stored::Exact(format!("{n}")) };
-            add(pattern).expect("there is room");
+            add(pattern).expect("below the limit");
             if n == limits::MAX_REGEX_ROUTES {
                 assert!(add(Stored::Regex("a".into())).is_err());
             }
@@ -254,11 +254,11 @@ mod tests {
     }
 
     #[test]
-    fn who_was_cut_off_has_a_place_until_its_stream_is_gone() {
+    fn a_disconnected_listener_counts_until_its_stream_is_dropped() {
         let mut table = Table::default();
         let names: Vec<QueueName> =
             (0..limits::MAX_SUBSCRIPTIONS).map(|_| table.add(glob(">"), listener().0).unwrap()).collect();
-        table.cut_off(&names[0]);
+        table.disconnect(&names[0]);
         assert!(table.add(glob(">"), listener().0).is_err());
         table.leave(&names[0]);
         assert!(table.add(glob(">"), listener().0).is_ok());

@@ -1,7 +1,6 @@
-//! Packages a second by queue, as this node sees them: differences of the state's lifetime counters
-//! over the last seconds.
+//! Packages per second for each queue, from the change in its lifetime counters over the last few seconds.
 //!
-//! Invariants: at most `MAX_RATED_QUEUES` queues are tracked; past that rates read zero.
+//! At most `MAX_RATED_QUEUES` queues are tracked. The rates of further queues are zero.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,11 +11,10 @@ use wharf_machine::view::QueueView;
 
 use crate::api::convert::Rate;
 
-/// A sample a second, and the span over which a rate is told.
+/// A rate covers the last `SAMPLES` intervals of this length.
 pub const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 const SAMPLES: usize = 6;
 
-/// See the module.
 #[derive(Default)]
 pub struct Rates {
     queues: Mutex<BTreeMap<QueueName, VecDeque<Sample>>>,
@@ -46,7 +44,7 @@ impl Counters {
 }
 
 impl Rates {
-    /// Takes the counters of all queues, about once in [`SAMPLE_EVERY`]. Forgets queues that are gone.
+    /// Samples the counters of all queues, about once per [`SAMPLE_EVERY`]. Deleted queues are dropped.
     pub fn sample(&self, views: &[QueueView], now: Instant) {
         let mut queues = self.queues.lock();
         let mut before = std::mem::take(&mut *queues);
@@ -109,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_more_queues_are_tracked_than_may_be() {
+    async fn the_number_of_tracked_queues_is_limited() {
         const MOST: usize = limits::MAX_RATED_QUEUES;
         let rates = Rates::default();
         let views = |total| (0..=MOST).map(|n| of_queue(&format!("q{n}"), total, total)).collect::<Vec<_>>();

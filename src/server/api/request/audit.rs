@@ -154,7 +154,7 @@ pub fn to_json(message: &str, encoded: &[u8]) -> Value {
     json!(descriptor.and_then(|descriptor| DynamicMessage::decode(descriptor, encoded).ok()))
 }
 
-/// Audited calls on the same object take turns, so that no record has another call's change.
+/// Serializes audited calls on the same object, so that no record includes another call's change.
 #[derive(Default)]
 pub struct Locks(Mutex<BTreeMap<Object, Weak<tokio::sync::Mutex<()>>>>);
 
@@ -234,7 +234,7 @@ impl<'a> Entry<'a> {
                 (after != *before)
                     .then(|| json!({ "type": label, "name": name, "before": shown(before), "after": shown(&after) }))
             }
-            // It may still change.
+            // The change may still be applied.
             "unknown" | "OUTCOME_UNKNOWN" | "DEADLINE" => {
                 Some(json!({ "type": label, "name": name, "before": shown(before) }))
             }

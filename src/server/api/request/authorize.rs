@@ -66,7 +66,7 @@ impl<'a> Check<'a> {
         self.need(Action::Admin, "")
     }
 
-    /// The action on anything at all. The response is then filtered.
+    /// Requires the action on at least one name. The response is then filtered.
     pub fn some(self, action: Action) -> Verdict {
         if self.grant().permissions().allows_some(action) { Ok(()) } else { self.lacks(action, "PATTERN") }
     }
@@ -205,7 +205,7 @@ impl<'a> Check<'a> {
             .try_for_each(|package| self.deliver(&package.queue).and_then(|()| self.destinations(package)))
     }
 
-    /// Whatever else a new package refers to.
+    /// The batch, dependencies and result destinations of a new package.
     pub fn destinations(self, package: &v1::NewPackage) -> Verdict {
         if !package.batch.is_empty() {
             self.batch(Action::Submit, &package.batch)?;
@@ -393,7 +393,7 @@ pub(super) async fn execute(rpc: &mut dyn Exchange, core: &Core, call: &Call) ->
     result
 }
 
-/// Ends a call that waits once its grant has ended.
+/// Fails a waiting call when its grant ends.
 pub fn while_granted<T>(
     call: &Call,
     wait: impl Future<Output = Result<T, Status>>,

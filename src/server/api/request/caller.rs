@@ -1,7 +1,8 @@
-//! Authenticates every request from its headers, before its body is read, and passes its identity on when it is forwarded.
+//! Authenticates every request from its headers, before its body is read, and passes the identity on when it is
+//! forwarded.
 //!
-//! A token is forwarded as it is, and the leader verifies it again. Whatever the leader cannot verify (a client
-//! certificate, the caller's address) is believed only from a peer that has authenticated with a node certificate.
+//! A token is forwarded unchanged, and the leader verifies it again. What the leader cannot verify (a client
+//! certificate, the caller's address) is trusted only from a peer that has authenticated with a node certificate.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ const CERTIFICATE: &str = "wharf-certificate";
 const SOURCE: &str = "wharf-source";
 const ABANDONED: &str = "wharf-abandoned";
 
-/// Who makes a call. It is among the request's extensions.
+/// The authenticated caller, stored in the request's extensions.
 #[derive(Clone, Debug)]
 pub struct Caller {
     pub grant: Arc<Grant>,
@@ -53,7 +54,7 @@ impl Caller {
     }
 
     /// The metadata of a forwarded call.
-    pub fn onto_hop(&self) -> MetadataMap {
+    pub fn forwarding_metadata(&self) -> MetadataMap {
         let certificate = self.certificate.as_ref().map(|shown| format!("{} {}", shown.expires.0, shown.common_name));
         let texts = [
             (CERTIFICATE, certificate),
@@ -71,7 +72,7 @@ fn method(uri: &Uri) -> &str {
     uri.path().strip_prefix("/wharf.v1.").unwrap_or(uri.path())
 }
 
-/// The same services, which first authenticate.
+/// Adds authentication to the routes.
 pub fn authenticated(routes: Routes, api: Api) -> Routes {
     Routes::from(routes.into_axum_router().route_layer(from_fn_with_state(api, authenticate)))
 }

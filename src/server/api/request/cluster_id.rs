@@ -17,7 +17,7 @@ use crate::raft;
 /// In a response, the node's cluster id. In a request, the id that the client expects.
 pub const CLUSTER: &str = "wharf-cluster";
 
-/// The same services, which first check the cluster that a request expects.
+/// Adds the cluster id check to the routes.
 pub fn checked(routes: Routes, raft: raft::Handle) -> Routes {
     let check = move |request: Request| {
         let checked: Result<Request, Response> = match mismatch(request.headers(), &raft) {

@@ -1,43 +1,41 @@
-//! The requests of a stream, read so that those which arrived together can become one command.
+//! Coalesces the small requests that arrive together on a stream into one command.
 //!
-//! Most clients put one package into a message. A command for each would cost every node several times what the package does.
-//!
-//! Invariants: requests are given in their order, each once. Nothing is waited for to fill a command: it takes what is there.
+//! Most clients send one package per message. A command for each would cost every node several times as much as the
+//! package itself. Requests are returned once and in order, and only those that have already arrived are coalesced.
 
 use futures::{FutureExt, Stream, StreamExt};
 use tonic::Status;
 use wharf_base::proto::incoming::Incoming;
 use wharf_base::types::limits;
 
-/// A request with more packages gains little by joining others, and is not measured for that.
-pub const FEW: usize = 32;
+/// A request with more packages gains little from coalescing, so its size is not even computed.
+pub const SMALL_REQUEST_ITEMS: usize = 32;
 
-/// A request that may share a command with its neighbours.
-pub trait Joinable {
-    /// What it brings into one. None: it needs a command of its own.
-    fn share(&self) -> Option<Share>;
+/// A request that may share a command with adjacent requests.
+pub trait Coalesce {
+    /// Its size within a command, or `None` if it needs a command of its own.
+    fn size(&self) -> Option<Size>;
 }
 
-/// What a request takes of a command.
 #[derive(Clone, Copy)]
-pub struct Share {
+pub struct Size {
     pub packages: usize,
     pub bytes: usize,
 }
 
-/// See the module.
+/// A request stream with one item of lookahead.
 pub struct Inbound<R, S = Incoming<R>> {
     stream: S,
-    /// What was read and did not fit: a request, an error or the end.
+    /// An item that was read but did not fit: a request, an error or the end of the stream.
     ahead: Option<Result<Option<R>, Status>>,
 }
 
-impl<R: Joinable, S: Stream<Item = Result<R, Status>> + Unpin> Inbound<R, S> {
+impl<R: Coalesce, S: Stream<Item = Result<R, Status>> + Unpin> Inbound<R, S> {
     pub fn new(stream: S) -> Self {
         Self { stream, ahead: None }
     }
 
-    /// Waits for the next request. None: the client has said all. Cancel safe.
+    /// Waits for the next request. Returns `None` when the client has closed its side. Cancel safe.
     pub async fn next(&mut self) -> Result<Option<R>, Status> {
         match self.ahead.take() {
             Some(ahead) => ahead,
@@ -45,25 +43,26 @@ impl<R: Joinable, S: Stream<Item = Result<R, Status>> + Unpin> Inbound<R, S> {
         }
     }
 
-    /// The requests that have arrived behind `first` and fit into one command with it, of `most` packages.
-    pub fn joining(&mut self, first: &R, most: usize) -> Vec<R> {
-        let mut room = Share { packages: most.min(limits::MAX_JOINED_PACKAGES), bytes: limits::MAX_JOINED_BYTES };
+    /// Takes the requests that have already arrived after `first` and fit in one command with it, up to `most`
+    /// packages.
+    pub fn coalesce_with(&mut self, first: &R, most: usize) -> Vec<R> {
+        let mut left = Size { packages: most.min(limits::MAX_JOINED_PACKAGES), bytes: limits::MAX_JOINED_BYTES };
         let mut fits = |request: &R| {
-            let Share { packages, bytes } = request.share()?;
-            room =
-                Share { packages: room.packages.checked_sub(packages.max(1))?, bytes: room.bytes.checked_sub(bytes)? };
+            let Size { packages, bytes } = request.size()?;
+            left =
+                Size { packages: left.packages.checked_sub(packages.max(1))?, bytes: left.bytes.checked_sub(bytes)? };
             Some(())
         };
-        let mut joining = Vec::new();
+        let mut joined = Vec::new();
         if fits(first).is_none() {
-            return joining;
+            return joined;
         }
         loop {
             match self.next().now_or_never() {
-                Some(Ok(Some(request))) if fits(&request).is_some() => joining.push(request),
+                Some(Ok(Some(request))) if fits(&request).is_some() => joined.push(request),
                 other => {
                     self.ahead = other;
-                    return joining;
+                    return joined;
                 }
             }
         }
@@ -80,18 +79,18 @@ mod tests {
     type Request = Option<(usize, usize)>;
     const SMALL: Request = Some((1, 1));
 
-    impl Joinable for Request {
-        fn share(&self) -> Option<Share> {
-            self.map(|(packages, bytes)| Share { packages, bytes })
+    impl Coalesce for Request {
+        fn size(&self) -> Option<Size> {
+            self.map(|(packages, bytes)| Size { packages, bytes })
         }
     }
 
-    /// How many requests each command gets, of a stream that stays open.
+    /// The number of requests in each command, for a stream that stays open.
     fn commands(requests: &[Request], most: usize) -> Vec<usize> {
         let mut inbound = Inbound::new(stream::iter(requests.iter().copied().map(Ok)).chain(stream::pending()));
         let (mut read, mut sizes) = (Vec::new(), Vec::new());
         while let Some(Ok(Some(first))) = inbound.next().now_or_never() {
-            let others = inbound.joining(&first, most);
+            let others = inbound.coalesce_with(&first, most);
             sizes.push(1 + others.len());
             read.extend([first].into_iter().chain(others));
         }
@@ -100,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_arrived_joins_as_far_as_it_fits() {
+    fn buffered_requests_are_coalesced_up_to_the_limits() {
         let (packages, bytes) = (limits::MAX_JOINED_PACKAGES, limits::MAX_JOINED_BYTES);
         assert_eq!(commands(&[SMALL, SMALL, None, None, SMALL], usize::MAX), [2, 1, 1, 1]);
         assert_eq!(commands(&[SMALL; 5], 2), [2, 2, 1]);
@@ -110,9 +109,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_error_is_told_after_what_came_before_it() {
+    async fn an_error_is_returned_after_the_preceding_requests() {
         let mut inbound = Inbound::new(stream::iter([Ok(SMALL), Err(Status::out_of_range("too large"))]));
-        assert_eq!(inbound.joining(&SMALL, usize::MAX), [SMALL]);
+        assert_eq!(inbound.coalesce_with(&SMALL, usize::MAX), [SMALL]);
         assert!(inbound.next().await.is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! One call: who makes it, by which listener, and how long it may take.
+//! The context of a call: its caller, whether it was forwarded, and its deadline.
 
 use std::sync::Arc;
 
@@ -13,32 +13,31 @@ use crate::auth::Grant;
 
 /// Marks a call that a follower forwarded. Read on the peer listener only.
 pub const HOP: &str = "wharf-hop";
-/// The leader's client address, in the metadata of every answer.
+/// Response metadata with the leader's client address.
 pub const LEADER: &str = "wharf-leader";
 const GRPC_TIMEOUT: &str = "grpc-timeout";
 
-/// Where the services are mounted.
+/// The listener on which the services are mounted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// On the client listener: what this node cannot answer goes to the leader.
+    /// The client listener. Calls that need the leader are forwarded to it.
     Client,
-    /// On the peer listener: calls that another node forwarded. They go no further.
+    /// The peer listener, which serves forwarded calls and never forwards them again.
     Peer,
 }
 
-/// See the module.
 #[derive(Clone, Debug)]
 pub struct Call {
     pub caller: Arc<Caller>,
-    /// It came from another node already.
+    /// Another node forwarded the call.
     pub forwarded: bool,
     began: Instant,
-    /// A little before the caller's own: so it hears what became of the call, not only that time ran out.
+    /// Slightly before the client's deadline, so that the client receives a specific error instead of timing out.
     deadline: Option<Instant>,
 }
 
-/// What is kept of the caller's time for the answer's way back: a tenth, at most this.
-const WAY_BACK: Duration = Duration::from_millis(50);
+/// A tenth of the client's timeout, but no more than this, is reserved for sending the response.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(50);
 
 impl Call {
     pub fn of<T>(request: &Request<T>, mode: Mode) -> Result<Self, Refusal> {
@@ -63,43 +62,42 @@ impl Call {
             caller,
             forwarded,
             began,
-            deadline: timeout.and_then(|timeout| began.checked_add(timeout - WAY_BACK.min(timeout / 10))),
+            deadline: timeout.and_then(|timeout| began.checked_add(timeout - RESPONSE_MARGIN.min(timeout / 10))),
         }
     }
 
-    /// When an ordinary call ends: by the caller's deadline or the default one.
+    /// The deadline of an ordinary call: the client's, or else the default.
     pub fn ends(&self) -> Instant {
         self.deadline.unwrap_or(self.began + Duration::from_millis(limits::DEFAULT_CALL_DEADLINE_MS))
     }
 
-    /// What is left of an ordinary call.
+    /// The time until [`Self::ends`].
     pub fn left(&self) -> Duration {
         self.ends().saturating_duration_since(Instant::now())
     }
 
-    /// When a call ends that waits for what may take days: only by the caller's deadline.
+    /// The deadline of a call that may wait for days. It has no default.
     pub fn waits_until(&self) -> Option<Instant> {
         self.deadline
     }
 
-    /// Until when the call waits for a leader.
+    /// When the call stops waiting for a leader.
     pub fn leader_wait_ends(&self) -> Instant {
         self.ends().min(self.began + Duration::from_millis(limits::LEADER_WAIT_MS))
     }
 
-    /// What is to be done once it is over, with the time of an ordinary call.
-    pub fn afterwards(&self) -> Self {
-        Self { deadline: None, ..self.anew() }
+    /// A context with the default deadline, for cleanup after the call has ended.
+    pub fn for_cleanup(&self) -> Self {
+        Self { deadline: None, ..self.renewed() }
     }
 
-    /// The same call at a later time: what it does now may take as long as an ordinary call's may,
-    /// within its deadline.
-    pub fn anew(&self) -> Self {
+    /// The same call with its default deadline restarted. The client's deadline still applies.
+    pub fn renewed(&self) -> Self {
         Self { began: Instant::now(), ..self.clone() }
     }
 }
 
-/// The gRPC form: at most 8 digits and a unit.
+/// Parses a `grpc-timeout` header: at most 8 digits and a unit.
 fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -122,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_are_read_as_grpc_writes_them() {
+    fn grpc_timeouts_are_parsed() {
         assert_eq!(parse_timeout("5S"), Some(Duration::from_secs(5)));
         assert_eq!(parse_timeout("250m"), Some(Duration::from_millis(250)));
         assert_eq!(parse_timeout("99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
@@ -132,7 +130,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_without_a_deadline_has_one_unless_it_waits() {
+    async fn the_default_deadline_applies_unless_the_call_waits() {
         let call = Call::new(Caller::unrestricted().into(), &MetadataMap::new(), Mode::Client);
         assert_eq!(call.left(), Duration::from_millis(limits::DEFAULT_CALL_DEADLINE_MS));
         assert_eq!(call.waits_until(), None);
@@ -145,6 +143,6 @@ mod tests {
         metadata.insert(GRPC_TIMEOUT, "1H".parse().unwrap());
         let call = Call::new(Caller::unrestricted().into(), &metadata, Mode::Client);
         let wait = call.leader_wait_ends() - Instant::now();
-        assert_eq!(wait, Duration::from_millis(limits::LEADER_WAIT_MS), "a leader is not waited for as long");
+        assert_eq!(wait, Duration::from_millis(limits::LEADER_WAIT_MS), "the wait for a leader is shorter");
     }
 }

@@ -1,10 +1,10 @@
-//! Any node serves any call: what only the leader can do goes there, over the peer listener, one hop
-//! at most, with the caller's identity.
+//! Forwards calls to the leader, so that any node can serve any call. A call is forwarded at most once, to the leader's
+//! peer listener, with the caller's identity.
 //!
-//! Invariants: a call is tried again only when it was certainly not applied (NO_LEADER, or no
-//! connection ever took it) or when repeating it changes nothing (reads). A hop that died with the
-//! call is `OUTCOME_UNKNOWN`, and so is one to a leader that fell silent and was replaced. A forwarded call goes no
-//! further. While no leader is known, a call waits for one within its deadline, but not on a node that belongs to no cluster.
+//! A call is retried only if it was certainly not applied (`NO_LEADER`, or it was never sent) or if it is a read. If
+//! the connection fails during the call, or the leader stops responding and is replaced, the result is
+//! `OUTCOME_UNKNOWN`. While no leader is known, a call waits for one within its deadline, unless this node belongs to
+//! no cluster.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -27,28 +27,28 @@ use super::authorize::{Check, execute, guarded, while_granted};
 use super::context::{Call, HOP};
 use super::freshness::{Visible, unverified};
 use super::oversize::unreadable;
-use super::rpc::{Exchange, Place};
+use super::rpc::{Exchange, Placement};
 use super::rules::Rule;
 use super::{Api, BoxStream, Core};
 use crate::api::errors::{self, Refusal};
 use crate::raft::handle::{ProposeError, Standing};
 
-/// While nothing is heard of a change, the leader is asked again after this.
-const TRY_AGAIN: Duration = Duration::from_millis(100);
+/// The delay before a retry, unless the leader changes sooner.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A call that was away for longer than this waited at a leader: a connection that leads nowhere is given up sooner.
-const WAITED: Duration = Duration::from_millis(
+/// An attempt that took longer than this was waiting on a leader, because a dead connection is detected sooner.
+const LONG_WAIT: Duration = Duration::from_millis(
     limits::PEER_CONNECT_MS + limits::PEER_KEEPALIVE_MS + limits::PEER_KEEPALIVE_TIMEOUT_MS + 1_000,
 );
 
-/// Where a stream goes.
+/// Where a call or stream is served.
 pub enum Route {
-    Here,
-    There(Way),
+    Local,
+    Leader(LeaderChannel),
 }
 
-/// The way to a leader.
-pub struct Way {
+/// A connection to the leader.
+pub struct LeaderChannel {
     leader: NodeId,
     channel: Channel,
 }
@@ -63,8 +63,8 @@ impl Api {
         }
     }
 
-    /// Serves a stream of what this node applies.
-    pub(crate) async fn stream_here<Q: Rule, A: 'static>(
+    /// Serves a stream from this node's applied state.
+    pub(crate) async fn stream_locally<Q: Rule, A: 'static>(
         &self,
         request: Request<Q>,
         serve: impl FnOnce(&Arc<Core>, &Call, Q) -> Result<BoxStream<A>, Refusal>,
@@ -93,52 +93,53 @@ impl Api {
 
     /// Runs a unary call where it belongs, and retries it while the leader changes.
     pub(super) async fn run_or_forward(&self, call: &Call, rpc: &mut dyn Exchange) -> Result<(), Status> {
-        match rpc.place() {
-            Place::Node => return Ok(execute(rpc, &self.core, call).await?),
-            Place::Anybody => return Box::pin(self.read_here(call, rpc)).await,
-            Place::Leader | Place::LeaderRead => {}
+        match rpc.placement() {
+            Placement::Local => return Ok(execute(rpc, &self.core, call).await?),
+            Placement::AnyNode => return Box::pin(self.read_locally(call, rpc)).await,
+            Placement::Leader | Placement::LeaderRead => {}
         }
         let mut standing = self.core.raft.standing();
-        let read = rpc.place() == Place::LeaderRead;
+        let read = rpc.placement() == Placement::LeaderRead;
         let mut until = call.leader_wait_ends();
         loop {
             let now = standing.borrow_and_update().clone();
             let tried = Instant::now();
             let ends = if rpc.waits() { call.waits_until() } else { Some(call.ends()) };
             match self.route_at(&now, call) {
-                Some(Route::Here) => match execute(rpc, &self.core, call).await {
+                Some(Route::Local) => match execute(rpc, &self.core, call).await {
                     Err(Refusal::Propose(ProposeError::NotLeader { .. })) => {}
-                    // A read that was not confirmed read nothing.
+                    // An unconfirmed read has no effect.
                     Err(Refusal::Propose(ProposeError::Unknown { .. })) if read => {}
                     done => return Ok(done?),
                 },
-                Some(Route::There(way)) => {
-                    match self.hop(way, call, rpc.path(), rpc.encode_request(), ends, read).await {
-                        Err(Hop::Again) => {}
-                        Err(Hop::Over(status)) => return Err(*status),
-                        Ok(answer) => return rpc.decode_response(answer).map_err(|_| Refusal::HopLost.into()),
+                Some(Route::Leader(target)) => {
+                    match self.forward(target, call, rpc.path(), rpc.encode_request(), ends, read).await {
+                        Err(ForwardError::Retry) => {}
+                        Err(ForwardError::Fatal(status)) => return Err(*status),
+                        Ok(response) => return rpc.decode_response(response).map_err(|_| Refusal::HopLost.into()),
                     }
                 }
                 None => {}
             }
-            // It waited at a leader that is gone: looking for the next one takes its own time.
-            if rpc.waits() && tried.elapsed() > WAITED {
-                until = call.anew().leader_wait_ends();
+            // The call waited on a leader that is now gone, so it gets a new period in which to find the next.
+            if rpc.waits() && tried.elapsed() > LONG_WAIT {
+                until = call.renewed().leader_wait_ends();
             }
-            let mut over = call.forwarded || Instant::now() >= until || self.core.raft.stands_apart();
-            if !over {
-                // A change or the time: either way it is tried again, unless Raft has stopped and nothing changes any more.
-                let changed = tokio::time::timeout_at(until.min(Instant::now() + TRY_AGAIN), standing.changed()).await;
-                over = matches!(changed, Ok(Err(_)));
+            let mut is_over = call.forwarded || Instant::now() >= until || self.core.raft.stands_apart();
+            if !is_over {
+                // Retry after a change or the interval. The channel closes when Raft stops.
+                let changed =
+                    tokio::time::timeout_at(until.min(Instant::now() + RETRY_INTERVAL), standing.changed()).await;
+                is_over = matches!(changed, Ok(Err(_)));
             }
-            if over {
+            if is_over {
                 let leader = standing.borrow().leader.clone();
                 return Err(Refusal::from(ProposeError::NotLeader { leader }).into());
             }
         }
     }
 
-    async fn read_here(&self, call: &Call, rpc: &mut dyn Exchange) -> Result<(), Status> {
+    async fn read_locally(&self, call: &Call, rpc: &mut dyn Exchange) -> Result<(), Status> {
         let core = &*self.core;
         let visible = core.visible_to(call).await?;
         rpc.check(Check { core, call }).map_err(Refusal::from)?;
@@ -153,8 +154,8 @@ impl Api {
         }
     }
 
-    /// Where a stream goes, waiting for a leader if none is known.
-    pub(crate) async fn place(&self, call: &Call) -> Result<Route, Refusal> {
+    /// Decides where to serve a stream, waiting for a leader if none is known.
+    pub(crate) async fn route_stream(&self, call: &Call) -> Result<Route, Refusal> {
         let mut standing = self.core.raft.standing();
         loop {
             let now = standing.borrow_and_update().clone();
@@ -171,51 +172,57 @@ impl Api {
 
     fn route_at(&self, standing: &Standing, call: &Call) -> Option<Route> {
         if standing.leading.is_some() {
-            return Some(Route::Here);
+            return Some(Route::Local);
         }
         let leader = standing.leader.as_ref()?;
         if call.forwarded || leader.node == self.core.raft.node() {
             return None;
         }
-        self.core.raft.peer_channel(leader.node).map(|channel| Route::There(Way { leader: leader.node, channel }))
+        self.core
+            .raft
+            .peer_channel(leader.node)
+            .map(|channel| Route::Leader(LeaderChannel { leader: leader.node, channel }))
     }
 
-    /// Forwards an encoded request. `read`: repeating it changes nothing.
-    async fn hop(
+    /// Forwards an encoded request. If `read` is set, it is safe to repeat.
+    async fn forward(
         &self,
-        way: Way,
+        target: LeaderChannel,
         call: &Call,
         path: &'static str,
         request: Bytes,
         ends: Option<Instant>,
         read: bool,
-    ) -> Result<Bytes, Hop> {
-        // Whoever takes it first: the connection, or this when it gives up.
+    ) -> Result<Bytes, ForwardError> {
+        // The connection takes the request when it sends it. If it is still here after a failure, it was never sent.
         let unsent = Arc::new(Mutex::new(Some(request)));
         let taken = Arc::clone(&unsent);
-        let mut onward = onward(call, futures::stream::iter(std::iter::from_fn(move || taken.lock().take())));
+        let mut outgoing = peer_request(call, futures::stream::iter(std::iter::from_fn(move || taken.lock().take())));
         if let Some(ends) = ends {
-            onward.set_timeout(ends.saturating_duration_since(Instant::now()));
+            outgoing.set_timeout(ends.saturating_duration_since(Instant::now()));
         }
-        let answer =
-            async { client(way.channel).await?.client_streaming(onward, PathAndQuery::from_static(path), Raw).await };
-        let answer = unless(self.core.raft.clone().given_up(way.leader), answer);
-        let answer = match ends {
-            Some(ends) => tokio::time::timeout_at(ends, answer).await,
-            None => Ok(answer.await),
+        let response = async {
+            client(target.channel).await?.client_streaming(outgoing, PathAndQuery::from_static(path), Raw).await
         };
-        match answer {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) if lost(&status) && unsent.lock().take().is_some() => Err(Hop::Again),
-            Ok(Err(status)) => Err(Hop::judge(status, read)),
-            Err(_) => Err(Hop::over(Refusal::Deadline)),
+        let response = unless_given_up(self.core.raft.clone().given_up(target.leader), response);
+        let response = match ends {
+            Some(ends) => tokio::time::timeout_at(ends, response).await,
+            None => Ok(response.await),
+        };
+        match response {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) if is_transport_failure(&status) && unsent.lock().take().is_some() => {
+                Err(ForwardError::Retry)
+            }
+            Ok(Err(status)) => Err(ForwardError::classify(status, read)),
+            Err(_) => Err(ForwardError::fatal(Refusal::Deadline)),
         }
     }
 
-    /// Joins a client's stream with the leader's.
-    pub(crate) async fn hop_stream<Q, A>(
+    /// Proxies a bidirectional stream to the leader.
+    pub(crate) async fn forward_stream<Q, A>(
         &self,
-        way: Way,
+        target: LeaderChannel,
         call: &Call,
         inbound: impl futures::Stream<Item = Result<Q, Status>> + Send + 'static,
         path: &'static str,
@@ -224,8 +231,8 @@ impl Api {
         Q: Message + Default + Send + 'static,
         A: Message + Default + Send + 'static,
     {
-        let mut given_up = Box::pin(self.core.raft.clone().given_up(way.leader));
-        let grpc = unless(&mut given_up, client(way.channel)).await;
+        let mut given_up = Box::pin(self.core.raft.clone().given_up(target.leader));
+        let grpc = unless_given_up(&mut given_up, client(target.channel)).await;
         let mut grpc = grpc.map_err(|_| Refusal::from(ProposeError::NotLeader { leader: None }))?;
         // An error ends the leader's stream cleanly, so this node reports an unreadable request itself.
         let refusal = Arc::new(Mutex::new(None));
@@ -239,29 +246,32 @@ impl Api {
             })
             .filter_map(|item| futures::future::ready(item.ok()));
         let opened =
-            grpc.streaming(onward(call, inbound), PathAndQuery::from_static(path), ProstCodec::<Q, A>::default());
-        let answers = unless(&mut given_up, opened).await.map_err(stream_status)?.into_inner();
-        let answers = futures::stream::try_unfold(Box::new((answers, given_up)), async |mut hop| {
-            let (answers, given_up) = &mut *hop;
-            let answer = unless(given_up, answers.message()).await.map_err(stream_status)?;
-            Ok(answer.map(|answer| (answer, hop)))
+            grpc.streaming(peer_request(call, inbound), PathAndQuery::from_static(path), ProstCodec::<Q, A>::default());
+        let responses = unless_given_up(&mut given_up, opened).await.map_err(stream_status)?.into_inner();
+        let responses = futures::stream::try_unfold(Box::new((responses, given_up)), async |mut hop| {
+            let (responses, given_up) = &mut *hop;
+            let response = unless_given_up(given_up, responses.message()).await.map_err(stream_status)?;
+            Ok(response.map(|response| (response, hop)))
         });
         let last = async move { refusal.lock().take().map(|refusal| Err(refusal.into())) };
         let last = futures::stream::once(last).filter_map(futures::future::ready);
-        Ok(Box::pin(answers.chain(last)))
+        Ok(Box::pin(responses.chain(last)))
     }
 }
 
-/// A leader that is given up is like one whose connection broke, which that of a silent one does only after seconds.
-async fn unless<T>(given_up: impl Future, answer: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+/// Fails like a broken connection once `given_up` resolves. The connection to a silent leader takes seconds to break.
+async fn unless_given_up<T>(
+    given_up: impl Future,
+    response: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
     tokio::select! {
         biased;
-        answer = answer => answer,
+        response = response => response,
         _ = given_up => Err(Status::unavailable("the leader stopped responding")),
     }
 }
 
-/// With room for a call, which it waits for while many stand before a connection that is not made.
+/// Returns a client that is ready for a call. That can take a while if calls are queued behind a pending connection.
 async fn client(channel: Channel) -> Result<Grpc<Channel>, Status> {
     let mut grpc = Grpc::new(channel)
         .max_decoding_message_size(limits::MAX_PEER_MESSAGE_BYTES)
@@ -271,38 +281,38 @@ async fn client(channel: Channel) -> Result<Grpc<Channel>, Status> {
 }
 
 /// A request to another node, with the caller's identity.
-pub fn onward<T>(call: &Call, message: T) -> Request<T> {
-    let mut request = Request::from_parts(call.caller.onto_hop(), Default::default(), message);
+pub fn peer_request<T>(call: &Call, message: T) -> Request<T> {
+    let mut request = Request::from_parts(call.caller.forwarding_metadata(), Default::default(), message);
     request.metadata_mut().insert(HOP, tonic::metadata::MetadataValue::from_static("1"));
     request
 }
 
-/// A forwarded call that brought no answer.
-enum Hop {
-    /// It was certainly not applied, or repeating it changes nothing.
-    Again,
-    Over(Box<Status>),
+/// Why a forwarded call returned no response.
+enum ForwardError {
+    /// The call was certainly not applied, or is a read.
+    Retry,
+    Fatal(Box<Status>),
 }
 
-impl Hop {
-    fn over(refusal: Refusal) -> Self {
-        Self::Over(Box::new(refusal.into()))
+impl ForwardError {
+    fn fatal(refusal: Refusal) -> Self {
+        Self::Fatal(Box::new(refusal.into()))
     }
 
-    fn judge(status: Status, read: bool) -> Self {
+    fn classify(status: Status, read: bool) -> Self {
         if errors::is_no_leader(&status) || never_sent(&status) {
-            return Self::Again;
+            return Self::Retry;
         }
-        match lost(&status) {
-            true if read => Self::Again,
-            true => Self::over(Refusal::HopLost),
-            false => Self::Over(Box::new(bare(status))),
+        match is_transport_failure(&status) {
+            true if read => Self::Retry,
+            true => Self::fatal(Refusal::HopLost),
+            false => Self::Fatal(Box::new(without_metadata(status))),
         }
     }
 }
 
-/// The leader's own statuses carry a reason; what the transport says of a broken hop does not.
-fn lost(status: &Status) -> bool {
+/// Whether the status is a transport failure. Those carry no reason, unlike the leader's own errors.
+fn is_transport_failure(status: &Status) -> bool {
     // HTTP/2's ENHANCE_YOUR_CALM, which closes the connection, arrives as RESOURCE_EXHAUSTED.
     let transport = matches!(
         status.code(),
@@ -311,7 +321,7 @@ fn lost(status: &Status) -> bool {
     transport && errors::reason(status).is_none()
 }
 
-/// The connection could not be made.
+/// Whether the connection could not be established.
 fn never_sent(status: &Status) -> bool {
     let mut source = status.source();
     while let Some(error) = source {
@@ -323,19 +333,19 @@ fn never_sent(status: &Status) -> bool {
     false
 }
 
-/// What a stream's client is told of the hop's end.
+/// The error for the client when a forwarded stream fails.
 fn stream_status(status: Status) -> Status {
     if never_sent(&status) {
         Refusal::from(ProposeError::NotLeader { leader: None }).into()
-    } else if lost(&status) {
+    } else if is_transport_failure(&status) {
         Refusal::HopLost.into()
     } else {
-        bare(status)
+        without_metadata(status)
     }
 }
 
-/// Without the hop's own headers.
-pub(super) fn bare(status: Status) -> Status {
+/// Removes the headers of the connection to the leader.
+pub(super) fn without_metadata(status: Status) -> Status {
     Status::with_details(status.code(), status.message(), status.details().to_vec().into())
 }
 
@@ -346,12 +356,12 @@ mod tests {
     #[test]
     fn a_connection_that_the_leader_closed_leaves_the_outcome_unknown() {
         let closed = || Status::resource_exhausted("h2 protocol error");
-        let reason = |status| match Hop::judge(status, false) {
-            Hop::Over(status) => errors::reason(&status),
-            Hop::Again => None,
+        let reason = |status| match ForwardError::classify(status, false) {
+            ForwardError::Fatal(status) => errors::reason(&status),
+            ForwardError::Retry => None,
         };
         assert_eq!(reason(closed()).as_deref(), Some("OUTCOME_UNKNOWN"));
         assert_eq!(reason(Refusal::from(ProposeError::Overloaded).into()).as_deref(), Some("OVERLOADED"));
-        assert!(matches!(Hop::judge(closed(), true), Hop::Again));
+        assert!(matches!(ForwardError::classify(closed(), true), ForwardError::Retry));
     }
 }

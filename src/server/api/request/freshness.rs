@@ -65,12 +65,12 @@ impl Core {
         }
     }
 
-    /// Whether the leader gives the caller the same grant. None: it cannot be asked.
+    /// Whether the leader gives the caller the same grant, or `None` if it is unreachable.
     async fn leader_confirms(&self, call: &Call) -> Result<Option<bool>, Status> {
         let leader = self.raft.standing().borrow().leader.clone();
         let Some(channel) = leader.and_then(|leader| self.raft.peer_channel(leader.node)) else { return Ok(None) };
         let (mut leader, grant) = (AuthServiceClient::new(channel), call.grant());
-        match timeout(SYNC.min(call.left() / 2), leader.get_auth(onward(call, v1::GetAuthRequest {}))).await {
+        match timeout(SYNC.min(call.left() / 2), leader.get_auth(peer_request(call, v1::GetAuthRequest {}))).await {
             Ok(Ok(response)) => {
                 let v1::GetAuthResponse { enabled, principal, allow, .. } = response.into_inner();
                 Ok(Some(
@@ -80,7 +80,7 @@ impl Core {
             }
             // The first release has no authentication.
             Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(Some(true)),
-            Ok(Err(status)) if status.code() == Code::Unauthenticated => Err(super::forward::bare(status)),
+            Ok(Err(status)) if status.code() == Code::Unauthenticated => Err(super::forward::without_metadata(status)),
             _ => Ok(None),
         }
     }

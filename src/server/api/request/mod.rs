@@ -36,7 +36,7 @@ use wharf_machine::{Machine, Outcome, Reject, Reply, version};
 pub use self::authorize::Check;
 pub use self::context::{Call, Mode};
 pub use self::paging::TextPage;
-pub(crate) use self::rpc::{Place, Rpc, unary_service};
+pub(crate) use self::rpc::{Placement, Rpc, unary_service};
 pub use self::rules::Rule;
 use crate::api::admission::payloads::Validator;
 use crate::api::admission::rejections::Reporter;
@@ -97,15 +97,15 @@ pub(crate) struct Core {
     pub releases: release_delay::ByPackage,
     pub refusals: Arc<Refusals>,
     /// Limits the concurrent reads of calls that wait for a package.
-    pub looks: Semaphore,
+    pub wait_reads: Semaphore,
     /// Held while a backup is streamed.
     pub backing_up: Arc<Semaphore>,
     pub listeners: Listeners,
     pub health: tonic_health::server::HealthReporter,
     /// Cancelled when the node shuts down, which ends its streams.
-    pub leaving: CancellationToken,
+    pub stopping: CancellationToken,
     /// Notified while the node has no leader; see `shutdown`.
-    adrift: Notify,
+    leaderless: Notify,
     pub began: Instant,
 }
 
@@ -117,10 +117,10 @@ impl Core {
         env: Env,
         auth: Arc<Authenticator>,
     ) -> Self {
-        let leaving = CancellationToken::new();
+        let stopping = CancellationToken::new();
         Self {
             schemas: Validator::new(raft.clone()),
-            rejections: Reporter::new(raft.clone(), leaving.clone()),
+            rejections: Reporter::new(raft.clone(), stopping.clone()),
             auth,
             raft,
             dispatch,
@@ -131,17 +131,17 @@ impl Core {
             activity: Activity::default(),
             releases: release_delay::ByPackage::default(),
             refusals: Arc::default(),
-            looks: Semaphore::new(limits::WAIT_LOOKS_AT_ONCE),
+            wait_reads: Semaphore::new(limits::WAIT_LOOKS_AT_ONCE),
             backing_up: Arc::new(Semaphore::new(1)),
             listeners: Listeners::default(),
             health: tonic_health::server::HealthReporter::new(),
-            leaving,
-            adrift: Notify::new(),
+            stopping,
+            leaderless: Notify::new(),
             began: Instant::now(),
         }
     }
 
-    /// Proposes and gives what the machine answered, with the revision after it.
+    /// Proposes a command, and returns the state machine's reply and the resulting revision.
     pub async fn propose(&self, lane: Lane, mut op: Op, call: &Call) -> Result<(Reply, Revision), Refusal> {
         wharf_machine::check_expressions(&op)?;
         if version::uses_scheduling(&op) {
@@ -184,25 +184,25 @@ impl Core {
                 && Box::pin(self.reaches_version(version::SCHEDULING, call)).await)
     }
 
-    /// Looks at the state: the latest that a quorum knows, or this node's own if stale will do.
+    /// Reads the state. The read is linearizable unless `stale_ok` is set.
     pub async fn read<T>(
         &self,
         stale_ok: bool,
         call: &Call,
-        look: impl FnOnce(&Machine) -> T,
+        read_state: impl FnOnce(&Machine) -> T,
     ) -> Result<(T, Revision), Refusal> {
         if !stale_ok {
             self.raft.read_barrier(call.left()).await?;
         }
-        Ok(self.raft.view(|machine| (look(machine), machine.summary().revision)))
+        Ok(self.raft.view(|machine| (read_state(machine), machine.summary().revision)))
     }
 
-    /// Waits for a sweep's end: how many packages it changed.
+    /// Waits for a sweep to finish, and returns how many packages it changed.
     pub async fn swept(&self, sweep: u64, call: &Call) -> Result<u64, Refusal> {
         let mut waiter = self.dispatch.wait_sweep(sweep)?;
         match tokio::time::timeout_at(call.ends(), waiter.woken()).await {
             Ok(dispatch::Wake::Swept(changed)) => Ok(changed),
-            // It goes on under the next leader, or its end was among lost effects.
+            // The sweep continues under the next leader, or the effect that reported its end was lost.
             Ok(dispatch::Wake::LeaderLost | dispatch::Wake::Look) => {
                 Err(ProposeError::Unknown { why: "the operation continues, but this node cannot report its end" }
                     .into())

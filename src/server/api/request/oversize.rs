@@ -20,18 +20,18 @@ pub fn unreadable(status: &Status) -> Option<Refusal> {
     undecodable.then(|| Refusal::BadFields(vec![("request".to_owned(), status.message().to_owned())]))
 }
 
-/// Whether the transport refused what the client sent for its size.
+/// Whether the transport rejected a request for its size.
 fn is_oversize(status: &Status) -> bool {
-    let told = [codec::TOO_LONG, codec::TOO_MANY];
-    status.code() == Code::OutOfRange && told.iter().any(|told| status.message().contains(told))
+    let markers = [codec::TOO_LONG, codec::TOO_MANY];
+    status.code() == Code::OutOfRange && markers.iter().any(|marker| status.message().contains(marker))
 }
 
-/// The same services, whose unary calls name the reason.
-pub fn named(routes: Routes) -> Routes {
+/// Adds the error reason to the responses of unary calls.
+pub fn with_reasons(routes: Routes) -> Routes {
     Routes::from(routes.into_axum_router().layer(MapResponseLayer::new(name)))
 }
 
-fn name(response: Response) -> Response {
+fn add_reason(response: Response) -> Response {
     match Status::from_header_map(response.headers()) {
         Some(status) if is_oversize(&status) => Status::from(Refusal::Oversize).into_http(),
         Some(status) if status.message().starts_with(codec::MALFORMED) => {

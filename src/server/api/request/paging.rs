@@ -1,8 +1,7 @@
-//! Pages of lists: their size, and the tokens by which they go on.
+//! Page sizes and page tokens for list RPCs.
 //!
-//! Invariants: a token holds the place where its list goes on and a seal over it, the list's own
-//! request and the cluster's id. One of another list, cluster or hand is refused, never followed. It
-//! needs nothing kept at any node.
+//! A token holds the position at which the list continues, and a checksum over that position, the request and the
+//! cluster id. A damaged token, or one from another list or cluster, is rejected. Nodes keep no state for tokens.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,55 +13,54 @@ use super::rpc::Rpc;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 
-const SEAL: usize = 8;
+const CHECKSUM_BYTES: usize = 8;
 
-/// The tokens of one list.
+/// Encodes and decodes the page tokens of one list.
 pub struct Tokens {
-    /// What the seal covers besides the place.
+    /// What the checksum covers besides the position.
     list: Vec<u8>,
 }
 
 impl Tokens {
-    /// `request` is the list's, without its token and size.
+    /// `request` must have its page token and page size cleared.
     pub fn of<R: Message>(core: &Core, name: &str, request: &R) -> Self {
         let mut list = core.raft.cluster_id().to_vec();
         list.extend_from_slice(name.as_bytes());
-        request.encode(&mut list).unwrap_or_else(|_| unreachable!("a vector grows"));
+        request.encode(&mut list).unwrap_or_else(|_| unreachable!("a Vec has no size limit"));
         Self { list }
     }
 
-    pub fn seal(&self, place: &[u8]) -> String {
-        let token = [place, &self.seal_of(place)].concat();
+    pub fn encode(&self, position: &[u8]) -> String {
+        let token = [position, &self.checksum(position)].concat();
         URL_SAFE_NO_PAD.encode(token)
     }
 
-    /// The place where the list goes on; `None`: it begins. A token that is none of this list is a
-    /// problem.
-    pub fn open(&self, token: &str, problems: &mut Problems) -> Option<Vec<u8>> {
+    /// Returns the position in a token, or `None` to start at the beginning. An invalid token is added to `problems`.
+    pub fn decode(&self, token: &str, problems: &mut Problems) -> Option<Vec<u8>> {
         if token.is_empty() {
             return None;
         }
-        let opened = URL_SAFE_NO_PAD.decode(token).ok().and_then(|mut bytes| {
-            let seal = bytes.split_off(bytes.len().checked_sub(SEAL)?);
-            (seal == self.seal_of(&bytes)).then_some(bytes)
+        let decoded = URL_SAFE_NO_PAD.decode(token).ok().and_then(|mut bytes| {
+            let checksum = bytes.split_off(bytes.len().checked_sub(CHECKSUM_BYTES)?);
+            (checksum == self.checksum(&bytes)).then_some(bytes)
         });
-        if opened.is_none() {
+        if decoded.is_none() {
             problems.bad(At::Top, "page_token", "is not valid for this request. Use the `next_page_token` of the previous response, or omit it to start \
              again");
         }
-        opened
+        decoded
     }
 
-    fn seal_of(&self, place: &[u8]) -> [u8; SEAL] {
+    fn checksum(&self, position: &[u8]) -> [u8; CHECKSUM_BYTES] {
         let mut hash = xxhash_rust::xxh3::Xxh3::new();
         hash.update(&self.list);
-        hash.update(place);
+        hash.update(position);
         hash.digest().to_le_bytes()
     }
 }
 
-/// A page of a list that goes by texts: it goes on after the last one, whether that is still there or
-/// not.
+/// A page of a list that is sorted by name. The next page starts after the last name, even if that item has been
+/// deleted.
 pub struct TextPage {
     tokens: Tokens,
     pub size: usize,
@@ -74,7 +72,7 @@ impl TextPage {
         let mut problems = Problems::default();
         let size = size(page_size, limits::MAX_LIST_PAGE, &mut problems);
         let tokens = Tokens::of(core, R::PATH, request);
-        let after = tokens.open(page_token, &mut problems).and_then(|place| String::from_utf8(place).ok());
+        let after = tokens.decode(page_token, &mut problems).and_then(|position| String::from_utf8(position).ok());
         problems.check()?;
         Ok(Self { tokens, size, after })
     }
@@ -99,7 +97,8 @@ impl TextPage {
         }
     }
 
-    /// Cuts what was looked for beyond the page, which says that there is more; gives the next token.
+    /// Truncates `found` to one page by count and bytes. Returns the next page token, which is empty if nothing was
+    /// removed.
     pub fn cut<T>(&self, found: &mut Vec<T>, text: impl Fn(&T) -> &str, weight: impl Fn(&T) -> usize) -> String {
         let mut bytes = 0;
         let fits = found.iter().take(self.size).take_while(|item| {
@@ -111,14 +110,14 @@ impl TextPage {
             return String::new();
         }
         found.truncate(fits);
-        found.last().map(|last| self.tokens.seal(text(last).as_bytes())).unwrap_or_default()
+        found.last().map(|last| self.tokens.encode(text(last).as_bytes())).unwrap_or_default()
     }
 }
 
-/// How many go into one page.
-pub fn size(asked: u32, default: usize, problems: &mut Problems) -> usize {
+/// Validates a requested page size. Zero means `default`.
+pub fn size(requested: u32, default: usize, problems: &mut Problems) -> usize {
     let limit = limits::MAX_LIST_PAGE;
-    match asked as usize {
+    match requested as usize {
         0 => default,
         size => {
             if size > limit {

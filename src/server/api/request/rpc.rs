@@ -18,33 +18,33 @@ use super::{Api, Core};
 use crate::api::errors::Refusal;
 use crate::auth::Grant;
 
-/// Where a call may be answered.
+/// Which node serves a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
-    /// By the leader; it changes something.
+pub enum Placement {
+    /// The leader. The call changes state.
     Leader,
-    /// By the leader; it changes nothing.
+    /// The leader. The call is read-only, so it is safe to retry.
     LeaderRead,
-    /// By the node that is asked, if it knows the caller's permissions. See `freshness`.
-    Anybody,
-    /// By the node that is asked, in any state. The response has no data of queues.
-    Node,
+    /// The receiving node, if it knows the caller's current permissions. See `freshness`.
+    AnyNode,
+    /// The receiving node, in any state. The response contains no queue data.
+    Local,
 }
 
-impl Place {
+impl Placement {
     /// Where a read is served: by any node if a stale result is acceptable.
     pub fn of_read(stale_ok: bool) -> Self {
-        if stale_ok { Self::Anybody } else { Self::LeaderRead }
+        if stale_ok { Self::AnyNode } else { Self::LeaderRead }
     }
 }
 
-/// A unary call: where it is answered, and how.
+/// A unary RPC, implemented on its request message.
 pub trait Rpc: UnaryRule {
-    fn place(&self) -> Place {
-        Place::Leader
+    fn placement(&self) -> Placement {
+        Placement::Leader
     }
 
-    /// It ends only by the caller's deadline.
+    /// The call may wait indefinitely, so the default deadline does not apply.
     const WAITS: bool = false;
 
     /// For the audit log: the object that it has created, if the server can choose its name.
@@ -52,15 +52,16 @@ pub trait Rpc: UnaryRule {
         None
     }
 
-    /// Answers it on this node.
+    /// Serves the call on this node.
     fn run(&self, core: &Core, call: &Call) -> impl Future<Output = Result<Self::Response, Refusal>> + Send;
 }
 
-/// Implements a service all of whose rpcs are unary.
+/// Implements a gRPC service from a list of its unary RPCs, and of the server streams that any node serves locally.
+/// `custom` holds the methods that are written out.
 macro_rules! unary_service {
     ($service:ident {
         $(async fn $name:ident($request:ident) -> $response:ident;)+
-        $(stream $stream:ident: async fn $told:ident($asked:ident) -> $item:ident by $serve:path;)*
+        $(stream $stream:ident: async fn $method:ident($input:ident) -> $item:ident by $serve:path;)*
         $(custom { $($custom:tt)* })?
     }) => {
         #[tonic::async_trait]
@@ -76,11 +77,11 @@ macro_rules! unary_service {
             $(
                 type $stream = $crate::api::request::BoxStream<v1::$item>;
 
-                async fn $told(
+                async fn $method(
                     &self,
-                    request: tonic::Request<v1::$asked>,
+                    request: tonic::Request<v1::$input>,
                 ) -> Result<tonic::Response<Self::$stream>, tonic::Status> {
-                    self.stream_here(request, $serve).await
+                    self.stream_locally(request, $serve).await
                 }
             )*
             $($($custom)*)?
@@ -109,7 +110,7 @@ impl Api {
 /// A unary request and its response, without their types. The methods are those of [`Rpc`] and its supertraits.
 pub(super) trait Exchange: Send + Sync {
     fn path(&self) -> &'static str;
-    fn place(&self) -> Place;
+    fn placement(&self) -> Placement;
     fn waits(&self) -> bool;
     fn check(&self, check: Check<'_>) -> Verdict;
     fn change(&self) -> Option<String>;
@@ -142,8 +143,8 @@ impl<R: Rpc> Exchange for Typed<R> {
         R::PATH
     }
 
-    fn place(&self) -> Place {
-        self.request.place()
+    fn placement(&self) -> Placement {
+        self.request.placement()
     }
 
     fn waits(&self) -> bool {

@@ -1,4 +1,4 @@
-//! AccessService.
+//! `AccessService`: lists, removes and adopts the objects that refer to a queue, and reports the certificate policy.
 
 use prost::Message;
 use wharf_base::proto::internal::{change_batch, change_schedule};
@@ -15,10 +15,10 @@ use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::authorize::manages;
-use crate::api::request::{Call, Core, Place, Rpc, TextPage, unary_service};
+use crate::api::request::{Call, Core, Placement, Rpc, TextPage, unary_service};
 use crate::raft::handle::Lane;
 
-/// References that are examined while apply waits.
+/// How many references are examined each time the state is locked.
 const SLICE: usize = 1_000;
 
 unary_service! {
@@ -31,8 +31,8 @@ unary_service! {
 }
 
 impl Rpc for v1::ListReferencesRequest {
-    fn place(&self) -> Place {
-        Place::of_read(self.stale_ok)
+    fn placement(&self) -> Placement {
+        Placement::of_read(self.stale_ok)
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -135,8 +135,8 @@ impl Rpc for v1::AdoptReferencesRequest {
 }
 
 impl Rpc for v1::GetCertificatePolicyRequest {
-    fn place(&self) -> Place {
-        Place::Anybody
+    fn placement(&self) -> Placement {
+        Placement::AnyNode
     }
 
     async fn run(&self, core: &Core, _: &Call) -> Result<Self::Response, Refusal> {

@@ -1,4 +1,4 @@
-//! AlertService.
+//! `AlertService`: creates, reads, deletes and tests alerts, and validates their webhooks.
 
 use wharf_base::proto::internal::alert as stored;
 use wharf_base::proto::internal::report::Event;
@@ -28,7 +28,7 @@ unary_service! {
     }
 }
 
-/// An alert as a client wants it; the machine checks the rest.
+/// Validates and converts an alert. The state machine checks the rest.
 pub fn stored(core: &Core, alert: v1::Alert, at: At, problems: &mut Problems) -> Result<Alert, Refusal> {
     let v1::Alert {
         name,
@@ -169,8 +169,8 @@ impl Resource for AlertView {
     }
 
     fn size_bytes(&self) -> usize {
-        const BESIDE: usize = 96;
-        BESIDE + prost::Message::encoded_len(&self.alert)
+        const OVERHEAD_BYTES: usize = 96;
+        OVERHEAD_BYTES + prost::Message::encoded_len(&self.alert)
     }
 
     fn message(&self, _: &Core) -> v1::Alert {

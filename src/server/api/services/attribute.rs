@@ -1,4 +1,4 @@
-//! AttributeService.
+//! `AttributeService`: a small key-value store with conditional writes and watches.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use wharf_machine::{AttributeChange, Machine, Reject, Reply};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::{BoxStream, Call, Core, Place, Rpc, TextPage, unary_service};
+use crate::api::request::{BoxStream, Call, Core, Placement, Rpc, TextPage, unary_service};
 use crate::raft::apply::ring::Reader;
 use crate::raft::handle::Lane;
 
@@ -61,8 +61,8 @@ fn named(refusal: Refusal, name: &str) -> Refusal {
     }
 }
 
-/// It has all of these labels.
-fn has(view: &AttributeView, labels: &BTreeMap<String, String>) -> bool {
+/// Whether the attribute has all of these labels.
+fn has_labels(view: &AttributeView, labels: &BTreeMap<String, String>) -> bool {
     labels.iter().all(|(key, value)| view.attribute.labels.get(key) == Some(value))
 }
 
@@ -85,8 +85,8 @@ impl Rpc for v1::SetAttributeRequest {
 }
 
 impl Rpc for v1::GetAttributeRequest {
-    fn place(&self) -> Place {
-        Place::of_read(self.stale_ok)
+    fn placement(&self) -> Placement {
+        Placement::of_read(self.stale_ok)
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -96,23 +96,23 @@ impl Rpc for v1::GetAttributeRequest {
 }
 
 impl Rpc for v1::ListAttributesRequest {
-    fn place(&self) -> Place {
-        Place::of_read(self.stale_ok)
+    fn placement(&self) -> Placement {
+        Placement::of_read(self.stale_ok)
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let plain = Self { page_size: 0, page_token: String::new(), stale_ok: false, ..self.clone() };
-        let page = TextPage::of(core, self.page_size, &self.page_token, &plain)?;
-        let look = |machine: &Machine| {
-            // All that there may be is not too many to look at.
+        let filter = Self { page_size: 0, page_token: String::new(), stale_ok: false, ..self.clone() };
+        let page = TextPage::of(core, self.page_size, &self.page_token, &filter)?;
+        let read = |machine: &Machine| {
+            // `MAX_ATTRIBUTES` is small enough to scan at once.
             let mut views = machine.attributes_after(&self.prefix, page.after.as_deref(), limits::MAX_ATTRIBUTES);
             views.retain(|view| {
-                has(view, &self.labels) && call.grant().allows(Action::ReadAttribute, &view.attribute.name)
+                has_labels(view, &self.labels) && call.grant().allows(Action::ReadAttribute, &view.attribute.name)
             });
             views.truncate(page.size + 1);
             views
         };
-        let (mut views, revision) = core.read(self.stale_ok, call, look).await?;
+        let (mut views, revision) = core.read(self.stale_ok, call, read).await?;
         let next_page_token = page.cut(&mut views, |view| &view.attribute.name, |view| view.bytes());
         let attributes = views.iter().map(|view| shown(view)).collect();
         Ok(v1::ListAttributesResponse { attributes, next_page_token, revision: revision.0 })
@@ -129,7 +129,7 @@ impl Rpc for v1::DeleteAttributeRequest {
     }
 }
 
-/// Serves a watch, wherever it is asked for.
+/// Starts a watch on this node.
 fn watch(
     core: &Arc<Core>,
     call: &Call,
@@ -142,16 +142,16 @@ fn watch(
     let ring = core.raft.attribute_changes();
     let mut reader = ring.read(Revision(start)).map_err(|full| Refusal::TooManyWatchers(full.limit))?;
     let found = reader.take()?.into();
-    let told = start - 1;
+    let sent_revision = start - 1;
     let watch = Watch {
         core: core.clone(),
         call: call.clone(),
         request,
         reader,
         found,
-        told,
+        sent_revision,
         next_bookmark: Instant::now(),
-        over: false,
+        ended: false,
     };
     Ok(Box::pin(stream::unfold(watch, Watch::next)))
 }
@@ -161,21 +161,21 @@ struct Watch {
     call: Call,
     request: v1::WatchAttributesRequest,
     reader: Reader<AttributeChange>,
-    /// Read and not told yet.
+    /// Changes that were read from the ring but not sent yet.
     found: VecDeque<Arc<AttributeChange>>,
-    /// The revision up to which the client knows all.
-    told: u64,
+    /// The revision up to which all events have been sent.
+    sent_revision: u64,
     next_bookmark: Instant,
-    over: bool,
+    ended: bool,
 }
 
 impl Watch {
     async fn next(mut self) -> Option<(Result<v1::WatchAttributesResponse, Status>, Self)> {
-        if self.over {
+        if self.ended {
             return None;
         }
         let next = self.find().await;
-        self.over = next.is_err();
+        self.ended = next.is_err();
         Some((next.map_err(Into::into), self))
     }
 
@@ -183,14 +183,14 @@ impl Watch {
         loop {
             while let Some(change) = self.found.pop_front() {
                 if change.attribute.attribute.name.starts_with(&self.request.prefix)
-                    && has(&change.attribute, &self.request.labels)
+                    && has_labels(&change.attribute, &self.request.labels)
                     && self.call.grant().allows(Action::ReadAttribute, &change.attribute.attribute.name)
                 {
-                    self.told = change.revision.0;
+                    self.sent_revision = change.revision.0;
                     return Ok(event(&change));
                 }
             }
-            // Before the ring: what is not in it then is not later than this.
+            // Read this before the ring: if the ring is then empty, no change up to this revision is missing.
             let latest = self.core.raft.changes().latest().0;
             self.found = self.reader.take()?.into();
             if !self.found.is_empty() {
@@ -198,12 +198,12 @@ impl Watch {
             }
             if self.next_bookmark <= Instant::now() {
                 self.next_bookmark = Instant::now() + BOOKMARK_EVERY;
-                self.told = self.told.max(latest);
-                let bookmark = Update::Bookmark(v1::Bookmark { revision: self.told });
-                return Ok(v1::WatchAttributesResponse { update: Some(bookmark), revision: self.told });
+                self.sent_revision = self.sent_revision.max(latest);
+                let bookmark = Update::Bookmark(v1::Bookmark { revision: self.sent_revision });
+                return Ok(v1::WatchAttributesResponse { update: Some(bookmark), revision: self.sent_revision });
             }
             tokio::select! {
-                why = self.core.parting() => return Err(why.into()),
+                why = self.core.stream_shutdown() => return Err(why.into()),
                 () = self.reader.changed() => {}
                 () = sleep_until(self.next_bookmark) => {}
             }

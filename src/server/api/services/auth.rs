@@ -1,4 +1,4 @@
-//! AuthService.
+//! `AuthService`: enables authentication, and manages principals, their tokens and their permissions.
 
 use bytes::Bytes;
 use wharf_base::proto::internal::change_access::{Change, Create, Disable, Enable, Permit, Revoke, Rotate};
@@ -13,7 +13,7 @@ use wharf_machine::{Reply, version};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::{Call, Core, Place, Rpc, unary_service};
+use crate::api::request::{Call, Core, Placement, Rpc, unary_service};
 use crate::auth;
 use crate::raft::handle::Lane;
 
@@ -68,8 +68,8 @@ async fn change(core: &Core, call: &Call, name: &str, change: Change) -> Result<
 }
 
 impl Rpc for v1::GetAuthRequest {
-    fn place(&self) -> Place {
-        Place::Node
+    fn placement(&self) -> Placement {
+        Placement::Local
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -117,8 +117,8 @@ impl Rpc for v1::CreateTokenRequest {
 }
 
 impl Rpc for v1::ListTokensRequest {
-    fn place(&self) -> Place {
-        Place::LeaderRead
+    fn placement(&self) -> Placement {
+        Placement::LeaderRead
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

@@ -1,4 +1,4 @@
-//! BackupService.
+//! `BackupService`: streams a backup of this node's state, and restores packages from one.
 
 use std::cell::Cell;
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ use wharf_machine::command::{NewPackage, NoteBackup, Op, Restore};
 use wharf_machine::{Machine, Reply, Restorable, version};
 use wharf_storage::payloads::{PayloadFiles, Reader};
 
-use super::package::submit::placed;
+use super::package::submit::reindex;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::convert::responses::bounded;
@@ -185,7 +185,7 @@ impl Rpc for v1::RestorePackagesRequest {
         if details.iter().any(|details| details.run.as_ref().is_some_and(|run| !run.steps.is_empty())) {
             core.require_version(version::STEPS)?;
         }
-        core.vouch(&mut packages).await;
+        core.check_forward_listeners(&mut packages).await;
         let names: Vec<_> = packages.iter().map(|new| (new.queue.clone(), new.id.clone())).collect();
         tokio::time::timeout_at(call.ends(), core.raft.ready(Lane::Submit))
             .await
@@ -201,7 +201,7 @@ impl Rpc for v1::RestorePackagesRequest {
             queue,
             id,
             duplicate: result.as_ref().is_ok_and(Option::is_some),
-            error: result.err().map(|reject| errors::message(placed(reject, index).into())),
+            error: result.err().map(|reject| errors::message(reindex(reject, index).into())),
         });
         Ok(v1::RestorePackagesResponse { results: bounded(results.collect()), skip_reasons, revision: revision.0 })
     }

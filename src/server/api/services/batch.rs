@@ -1,4 +1,4 @@
-//! BatchService.
+//! `BatchService`: opens, seals, reads and deletes batches, which submit a callback when their packages have finished.
 
 use std::sync::Arc;
 

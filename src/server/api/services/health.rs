@@ -44,7 +44,7 @@ pub fn mount(routes: Routes, reporter: &HealthReporter) -> Routes {
             .register_encoded_file_descriptor_set(DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    // The descriptors are made by the build; if they cannot be read, calls still can be served.
+    // Calls can still be served without reflection.
     match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => {
             routes = routes

@@ -1,7 +1,9 @@
-//! Whether anybody listens: asked of every node before something is refused because no queue wants it.
+//! The internal `Listening` service, through which the leader asks every node for a matching listener before it refuses
+//! a subject that no route matches.
 //!
-//! Invariants: nothing is remembered, so nothing can be out of date when a listener or its node is gone, or another node leads. Nobody
-//! is asked about what a queue wants. A node that does not answer in time has no listeners: it cannot tell them anything either.
+//! Replies are not cached, so they cannot go stale when a listener, a node or the leader changes. Nodes are not asked
+//! about subjects that reach a queue. A node that does not reply in time counts as having no listeners, since it could
+//! not serve them either.
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Duration, timeout};
@@ -17,50 +19,50 @@ use wharf_machine::{result_of, under};
 use crate::api::request::{Api, Core};
 
 impl Core {
-    /// Somebody hears this, at this node or another.
-    pub(crate) async fn is_heard(&self, publish: &Publish) -> bool {
+    /// Whether any node has a listener for this publish.
+    pub(crate) async fn has_listener(&self, publish: &Publish) -> bool {
         let package = publish.package.clone().unwrap_or_default();
-        self.heard(vec![spoken(&publish.subject, package)]).await.contains(&true)
+        self.find_listeners(vec![filter_fields(&publish.subject, package)]).await.contains(&true)
     }
 
-    /// Results may go to subjects that no route takes, if somebody listens.
-    pub(crate) async fn vouch(&self, packages: &mut [NewPackage]) {
-        let mut asked: Vec<_> = packages.iter_mut().filter(|package| !package.forward_to.is_empty()).collect();
-        if asked.is_empty() {
+    /// Sets `forward_heard` on packages whose `forward_to` reaches no queue but has a listener, which makes it valid.
+    pub(crate) async fn check_forward_listeners(&self, packages: &mut [NewPackage]) {
+        let mut unrouted: Vec<_> = packages.iter_mut().filter(|package| !package.forward_to.is_empty()).collect();
+        if unrouted.is_empty() {
             return;
         }
-        self.raft.view(|machine| asked.retain(|package| !machine.leads(&package.forward_to, package)));
-        if asked.is_empty() {
+        self.raft.view(|machine| unrouted.retain(|package| !machine.leads(&package.forward_to, package)));
+        if unrouted.is_empty() {
             return;
         }
-        let results = asked.iter().map(|package| spoken(&package.forward_to, result_of(package)));
-        let heard = self.heard(results.collect()).await;
-        asked.iter_mut().zip(heard).for_each(|(package, heard)| package.forward_heard = heard);
+        let results = unrouted.iter().map(|package| filter_fields(&package.forward_to, result_of(package)));
+        let heard = self.find_listeners(results.collect()).await;
+        unrouted.iter_mut().zip(heard).for_each(|(package, heard)| package.forward_heard = heard);
     }
 
-    /// One answer for each.
-    async fn heard(&self, spoken: Vec<Spoken>) -> Vec<bool> {
-        let mut heard = self.listeners.hear(&spoken);
+    /// Whether any node has a listener, for each item.
+    async fn find_listeners(&self, spoken: Vec<Spoken>) -> Vec<bool> {
+        let mut heard = self.listeners.matches(&spoken);
         let request = HeardRequest { spoken };
         let others = self.raft.peer_channels().into_iter().map(|(node, answered)| ask(node, answered, request.clone()));
         let mut others: FuturesUnordered<_> = others.collect();
         while heard.contains(&false)
-            && let Some(there) = others.next().await
+            && let Some(remote) = others.next().await
         {
-            heard.iter_mut().zip(there).for_each(|(heard, there)| *heard |= there);
+            heard.iter_mut().zip(remote).for_each(|(heard, remote)| *heard |= remote);
         }
         heard
     }
 }
 
-/// What listeners choose by, as they would be told of the package.
-fn spoken(subject: &str, package: NewPackage) -> Spoken {
+/// The subject, kind and labels on which listeners filter, as they would receive them.
+fn filter_fields(subject: &str, package: NewPackage) -> Spoken {
     let NewPackage { kind, labels, .. } = under(subject, package);
     Spoken { subject: subject.to_owned(), kind, labels }
 }
 
-/// Who hears it there; nothing is no answer in time. A node that has not `answered` lately may be back just now, but may as well
-/// stay away for days: it is not waited for long.
+/// Asks one node, and returns an empty list if it does not reply in time. A node that has not `answered` recently gets
+/// a short timeout: it may just have returned, but it may also be down for days.
 async fn ask(channel: Channel, answered: bool, request: HeardRequest) -> Vec<bool> {
     let within = if answered { limits::PROBE_MS } else { limits::ASK_THE_SILENT_MS };
     let mut node = ListeningClient::new(channel);
@@ -68,11 +70,11 @@ async fn ask(channel: Channel, answered: bool, request: HeardRequest) -> Vec<boo
     answer.ok().and_then(Result::ok).map(|answer| answer.into_inner().heard).unwrap_or_default()
 }
 
-/// Only nodes ask: it is served on the peer listener.
+/// Served only on the peer listener.
 #[tonic::async_trait]
 impl Listening for Api {
     async fn heard(&self, request: Request<HeardRequest>) -> Result<Response<HeardResponse>, Status> {
-        let heard = self.core.listeners.hear(&request.into_inner().spoken);
+        let heard = self.core.listeners.matches(&request.into_inner().spoken);
         Ok(Response::new(HeardResponse { heard }))
     }
 

@@ -1,4 +1,4 @@
-//! QueueService.
+//! `QueueService`: manages queues, and lists and drains their workers.
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -16,7 +16,7 @@ use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::audit::{Kind, Object};
-use crate::api::request::{Call, Core, Place, Rpc, TextPage, unary_service};
+use crate::api::request::{Call, Core, Placement, Rpc, TextPage, unary_service};
 use crate::raft::handle::Lane;
 
 unary_service! {
@@ -37,7 +37,7 @@ unary_service! {
     }
 }
 
-/// About what a session takes in a message.
+/// The approximate encoded size of a session.
 fn session_bytes(view: &SessionView) -> usize {
     const FIELDS: usize = 128;
     let labels: usize = view.labels.iter().map(|(key, value)| key.len() + value.len() + 8).sum();
@@ -64,7 +64,7 @@ fn named(text: &str) -> Result<QueueName, Refusal> {
 }
 
 impl Core {
-    /// A queue command, whose answer is the queue.
+    /// Proposes a command that replies with the changed queue.
     async fn queue_changed(&self, call: &Call, op: Op) -> Result<(Option<v1::Queue>, u64), Refusal> {
         match self.propose(Lane::Settle, op, call).await? {
             (Reply::Queue(view), revision) => Ok((Some(view.message(self)), revision.0)),
@@ -114,12 +114,12 @@ impl Resource for QueueView {
     }
 
     fn size_bytes(&self) -> usize {
-        /// At most, without the rules at its door.
-        const BESIDE: usize = 1024;
+        /// An upper bound, excluding the validation rules.
+        const OVERHEAD_BYTES: usize = 1024;
         let rules = &self.settings;
         let lists = [&rules.allowed_kinds, &rules.allowed_content_types, &rules.required_labels];
         let names = lists.into_iter().flatten().flat_map(|list| &list.names).map(|name| name.len() + 2);
-        BESIDE + rules.payload_schema.as_ref().map_or(0, Bytes::len) + names.sum::<usize>()
+        OVERHEAD_BYTES + rules.payload_schema.as_ref().map_or(0, Bytes::len) + names.sum::<usize>()
     }
 
     fn message(&self, core: &Core) -> v1::Queue {
@@ -186,16 +186,16 @@ switch!(UnsealQueueRequest, UnsealQueueResponse, SealQueue { sealed: false });
 impl Rpc for v1::WaitQueueRequest {
     const WAITS: bool = true;
 
-    fn place(&self) -> Place {
-        Place::LeaderRead
+    fn placement(&self) -> Placement {
+        Placement::LeaderRead
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let name = named(&self.name)?;
         loop {
-            // Register, then look: an end in between wakes the waiter.
+            // Register before reading, so that an end in between wakes the waiter.
             let waiter = core.dispatch.wait_queue(name.clone())?;
-            let (view, revision) = core.read(false, &call.anew(), |machine| machine.queue(name.as_str())).await?;
+            let (view, revision) = core.read(false, &call.renewed(), |machine| machine.queue(name.as_str())).await?;
             let view = view?;
             if view.ended {
                 return Ok(v1::WaitQueueResponse { queue: Some(view.message(core)), revision: revision.0 });
@@ -222,8 +222,8 @@ impl Rpc for v1::RedriveQueueRequest {
 }
 
 impl Rpc for v1::ListWorkersRequest {
-    fn place(&self) -> Place {
-        Place::of_read(self.stale_ok)
+    fn placement(&self) -> Placement {
+        Placement::of_read(self.stale_ok)
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -257,7 +257,7 @@ impl Rpc for v1::DrainWorkerRequest {
             problems.bad(At::Top, "session", "must not be empty");
         }
         problems.check()?;
-        // Epoch 0: an operator's wish, whatever stream the session is on.
+        // Epoch 0 marks an operator's request, which applies to whichever stream has the session.
         let drain = DrainSession { session: self.session.clone(), epoch: 0 };
         match core.propose(Lane::Settle, Op::DrainSession(drain), call).await? {
             (Reply::Session(view), revision) => {

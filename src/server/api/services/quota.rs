@@ -1,4 +1,4 @@
-//! QuotaService.
+//! `QuotaService`: sets, deletes and lists the limits on groups of queues.
 
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::quota_service_server::QuotaService;
@@ -10,7 +10,7 @@ use wharf_machine::{Reply, version};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::{Call, Core, Place, Rpc, unary_service};
+use crate::api::request::{Call, Core, Placement, Rpc, unary_service};
 use crate::raft::handle::Lane;
 
 unary_service! {
@@ -54,8 +54,8 @@ impl Rpc for v1::DeleteQuotaRequest {
 }
 
 impl Rpc for v1::ListQuotasRequest {
-    fn place(&self) -> Place {
-        Place::of_read(self.stale_ok)
+    fn placement(&self) -> Placement {
+        Placement::of_read(self.stale_ok)
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

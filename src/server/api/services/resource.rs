@@ -55,13 +55,13 @@ pub async fn list<R: Resource>(
     stale_ok: bool,
 ) -> Result<(Vec<R::Message>, String, Revision), Refusal> {
     let prefix = R::stored_prefix(prefix);
-    let look = |machine: &Machine| {
+    let read_state = |machine: &Machine| {
         let list = |after: Option<&str>, count| R::list(machine, prefix, after, count);
         page.fill(list, R::name, |view| {
             call.grant().allows(Action::Read, view.scope()) || manages(call.grant(), view.destination())
         })
     };
-    let (mut views, revision) = core.read(stale_ok, call, look).await?;
+    let (mut views, revision) = core.read(stale_ok, call, read_state).await?;
     let next_page_token = page.cut(&mut views, R::name, R::size_bytes);
     Ok((views.iter().map(|view| view.message(core)).collect(), next_page_token, revision))
 }
@@ -77,12 +77,12 @@ macro_rules! resource_rpcs {
     ) => {
         const _: () = {
             use $crate::api::errors::Refusal;
-            use $crate::api::request::{Call, Core, Place, Rpc, TextPage};
+            use $crate::api::request::{Call, Core, Placement, Rpc, TextPage};
             use $crate::api::services::resource::{self, Resource};
 
             impl Rpc for v1::$get {
-                fn place(&self) -> Place {
-                    Place::of_read(self.stale_ok)
+                fn placement(&self) -> Placement {
+                    Placement::of_read(self.stale_ok)
                 }
 
                 async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -94,8 +94,8 @@ macro_rules! resource_rpcs {
             }
 
             impl Rpc for v1::$list {
-                fn place(&self) -> Place {
-                    Place::of_read(self.stale_ok)
+                fn placement(&self) -> Placement {
+                    Placement::of_read(self.stale_ok)
                 }
 
                 async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

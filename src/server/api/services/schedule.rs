@@ -1,4 +1,4 @@
-//! ScheduleService.
+//! `ScheduleService`: manages schedules, which submit a package at cron times or at an interval.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ unary_service! {
     }
 }
 
-/// A definition in canonical form. The places are those of the schedule and of its package.
+/// Validates a schedule and converts it to canonical form. The paths are those of the schedule and of its package.
 pub fn stored(core: &Core, schedule: v1::Schedule, (at, package_at): (At, At), problems: &mut Problems) -> Schedule {
     let mut stored = Schedule {
         name: problems.queue(at, "name", &schedule.name),

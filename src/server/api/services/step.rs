@@ -1,4 +1,4 @@
-//! StepService.
+//! `StepService`: records durable steps, suspends and signals packages, and reports progress.
 
 use wharf_base::proto::internal::record_steps::Record;
 use wharf_base::proto::internal::suspend::Wait;
@@ -17,7 +17,7 @@ use super::worker::settle::{child_id, held, refused_children};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::{self, Refusal};
-use crate::api::request::{Call, Check, Core, Place, Rpc, unary_service};
+use crate::api::request::{Call, Check, Core, Placement, Rpc, unary_service};
 use crate::api::text::cut;
 use crate::raft::handle::{Lane, ProposeError};
 
@@ -171,8 +171,8 @@ impl Rpc for v1::SignalPackageRequest {
 }
 
 impl Rpc for v1::ListStepsRequest {
-    fn place(&self) -> Place {
-        Place::of_read(self.stale_ok)
+    fn placement(&self) -> Placement {
+        Placement::of_read(self.stale_ok)
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

@@ -1,4 +1,4 @@
-//! TopologyService.
+//! `TopologyService`: applies or previews a declared set of queues, routes, alerts and schedules as one change.
 
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::difference::Of;
@@ -12,7 +12,7 @@ use super::{alert, route, schedule, warnings};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::{Call, Core, Place, Rpc, unary_service};
+use crate::api::request::{Call, Core, Placement, Rpc, unary_service};
 use crate::raft::handle::Lane;
 
 /// The largest message that gRPC clients accept by default.
@@ -25,35 +25,35 @@ unary_service! {
 }
 
 impl Rpc for v1::ApplyTopologyRequest {
-    fn place(&self) -> Place {
-        if self.validate_only { Place::LeaderRead } else { Place::Leader }
+    fn placement(&self) -> Placement {
+        if self.validate_only { Placement::LeaderRead } else { Placement::Leader }
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let v1::Topology { queues, routes, alerts, schedules } = self.topology.clone().unwrap_or_default();
         let mut problems = Problems::default();
         let mut declared = Vec::with_capacity(queues.len());
-        for (place, v1::DeclaredQueue { name, settings }) in queues.into_iter().enumerate() {
-            let name = problems.queue(At::Item("topology.queues", place), "name", &name);
-            let at = At::Below("topology.queues", place, "settings");
+        for (index, v1::DeclaredQueue { name, settings }) in queues.into_iter().enumerate() {
+            let name = problems.queue(At::Item("topology.queues", index), "name", &name);
+            let at = At::Below("topology.queues", index, "settings");
             let settings = convert::new_settings(&settings.unwrap_or_default(), at, &mut problems);
             core.schemas.check_schema(settings.payload_schema.as_ref(), at, &mut problems).await?;
             declared.push(CreateQueue { name, settings: Some(settings) });
         }
-        let stored = |(place, of)| route::stored(of, At::Item("topology.routes", place), &mut problems);
+        let stored = |(index, of)| route::stored(of, At::Item("topology.routes", index), &mut problems);
         let routes = routes.into_iter().enumerate().map(stored).collect();
-        let stored = |(place, of)| alert::stored(core, of, At::Item("topology.alerts", place), &mut problems);
+        let stored = |(index, of)| alert::stored(core, of, At::Item("topology.alerts", index), &mut problems);
         let alerts = alerts.into_iter().enumerate().map(stored).collect::<Result<_, _>>()?;
         let mut stored = Vec::with_capacity(schedules.len());
-        for (place, of) in schedules.into_iter().take(limits::MAX_DECLARED + 1).enumerate() {
-            let at = (At::Item("topology.schedules", place), At::Below("topology.schedules", place, "package"));
+        for (index, of) in schedules.into_iter().take(limits::MAX_DECLARED + 1).enumerate() {
+            let at = (At::Item("topology.schedules", index), At::Below("topology.schedules", index, "package"));
             stored.push(schedule::stored(core, of, at, &mut problems));
             tokio::task::coop::consume_budget().await;
         }
         problems.check()?;
         let templates: Vec<_> = stored.iter().flat_map(|schedule| schedule.package.clone()).collect();
         core.schemas
-            .check_templates(&templates, &declared, |place| format!("topology.schedules[{place}].package.payload"))
+            .check_templates(&templates, &declared, |index| format!("topology.schedules[{index}].package.payload"))
             .await?;
         let (prune, only_first, prefix) = (self.prune, self.only_first, self.prefix.clone());
         let apply = ApplyTopology {

@@ -77,10 +77,10 @@ impl Secured {
     pub(super) async fn worker(&self, token: &str, hello: v1::Hello) -> Worker {
         let (requests, outbound) = mpsc::channel(64);
         let mut client = WorkerServiceClient::new(self.follower().channel.clone());
-        let answers =
+        let responses =
             client.work(authorized(ReceiverStream::new(outbound), token)).await.expect("a stream").into_inner();
-        let mut worker = Worker { requests, answers, received: 0, passed: Vec::new() };
-        worker.ask(Ask::Hello(hello)).await;
+        let mut worker = Worker { requests, responses, received: 0, passed: Vec::new() };
+        worker.send(WorkerRequest::Hello(hello)).await;
         worker
     }
 
@@ -126,7 +126,7 @@ async fn packages_reach_only_permitted_destinations() {
     let fence = worker.delivered().await[0].fence;
     let children = vec![package("secret", "child")];
     let completion = v1::Completion { queue: "a/in".into(), id: "1".into(), fence, children, ..Default::default() };
-    worker.ask(Ask::Done(v1::Done { completions: vec![completion.clone()] })).await;
+    worker.send(WorkerRequest::Done(v1::Done { completions: vec![completion.clone()] })).await;
     assert!(worker.settled().await[0].status.as_ref().unwrap().message.contains("submit:secret"));
     assert_denied(
         cluster.call(token, v1::CompletePackageRequest { completion: Some(completion) }).await,
@@ -302,7 +302,7 @@ async fn streams_end_when_their_credential_does() {
     let wait = cluster.call(token, v1::WaitQueueRequest { name: "q".into() });
     let (waited, revoked) = tokio::join!(wait, cluster.call(ADMIN, v1::RevokeTokenRequest { name: "w".into() }));
     assert_eq!((waited.unwrap_err().code(), revoked.is_ok()), (Code::Unauthenticated, true));
-    assert_eq!([end_of(watch).await, end_of(worker.answers).await], ["UNAUTHENTICATED"; 2]);
+    assert_eq!([end_of(watch).await, end_of(worker.responses).await], ["UNAUTHENTICATED"; 2]);
 
     let permit = |allow: &[&str]| v1::SetPermissionsRequest {
         name: "anonymous".into(),

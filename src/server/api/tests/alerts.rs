@@ -1,4 +1,4 @@
-//! Alerts over gRPC, with the notifier beside, and webhooks that answer as a test wants.
+//! Alerts over gRPC, with a running notifier and mock webhooks.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ use wharf_base::proto::v1::alert::{NodeAlarm, PackageDied, QueueDepth, SubmitRef
 use wharf_base::proto::v1::alert_service_client::AlertServiceClient;
 use wharf_base::types::limits;
 
-use super::across::three;
+use super::forwarding::three;
 use super::*;
 use crate::notify::{Counts, Notifier};
 
@@ -31,14 +31,14 @@ impl Node {
         AlertServiceClient::new(self.channel.clone())
     }
 
-    async fn make(&self, alert: v1::Alert) -> Result<v1::Alert, Status> {
+    async fn create_alert(&self, alert: v1::Alert) -> Result<v1::Alert, Status> {
         let request = v1::CreateAlertRequest { alert: Some(alert) };
         Ok(self.alerts().create_alert(request).await?.into_inner().alert.expect("an alert"))
     }
 
     async fn alert(&self, name: &str) -> v1::Alert {
         let request = v1::GetAlertRequest { name: name.into(), stale_ok: false };
-        self.alerts().get_alert(request).await.expect("it is there").into_inner().alert.expect("an alert")
+        self.alerts().get_alert(request).await.expect("the alert exists").into_inner().alert.expect("an alert")
     }
 
     async fn test(&self, name: &str) -> Result<v1::Alert, Status> {
@@ -53,22 +53,23 @@ impl Node {
         counts
     }
 
-    async fn told(&self, queue: &str, id: &str) -> serde_json::Value {
+    async fn payload_of(&self, queue: &str, id: &str) -> serde_json::Value {
         let request =
             v1::GetPackageRequest { queue: queue.into(), id: id.into(), with_payload: true, ..Default::default() };
-        let package = self.packages.clone().get_package(request).await.expect("it is there").into_inner().package;
+        let package =
+            self.packages.clone().get_package(request).await.expect("the package exists").into_inner().package;
         serde_json::from_slice(&package.expect("a package").payload).expect("a payload is JSON")
     }
 
-    /// Waits until the alert has told so many events in all, in `ops`; by how many firings.
-    async fn tells(&self, name: &str, wanted: u64) -> u64 {
+    /// Waits until the alert's firings in `ops` add up to `wanted` events. Returns the number of firings.
+    async fn await_events(&self, name: &str, wanted: u64) -> u64 {
         let mut fired = 0;
         let mut count = 0;
-        eventually("all are told", async || {
+        eventually("all events are reported", async || {
             let now = self.alert(name).await.fired;
             while fired < now {
                 fired += 1;
-                count += self.told("ops", &format!("{name}#{fired}")).await["count"].as_u64().unwrap();
+                count += self.payload_of("ops", &format!("{name}#{fired}")).await["count"].as_u64().unwrap();
             }
             count == wanted
         })
@@ -78,34 +79,34 @@ impl Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn alerts_come_show_themselves_and_go() {
+async fn alerts_are_created_fired_listed_and_deleted() {
     let mut node = single().await;
     node.create("ops", v1::QueueSettings::default()).await.unwrap();
     node.create("jobs", v1::QueueSettings::default()).await.unwrap();
     let depth = When::QueueDepth(QueueDepth { queue: "jobs".into(), above: 1 });
-    let backlog = node.make(alert("backlog", depth.clone())).await.unwrap();
+    let backlog = node.create_alert(alert("backlog", depth.clone())).await.unwrap();
     assert_eq!((backlog.raised, backlog.fired, backlog.when), (false, 0, Some(depth.clone())));
-    assert_eq!(node.make(alert("backlog", depth)).await.unwrap().revision, backlog.revision);
-    refused(node.make(alert("backlog", died())).await, Code::AlreadyExists, "ALERT_EXISTS");
+    assert_eq!(node.create_alert(alert("backlog", depth)).await.unwrap().revision, backlog.revision);
+    refused(node.create_alert(alert("backlog", died())).await, Code::AlreadyExists, "ALERT_EXISTS");
     let secure = v1::Alert { webhook: "https://host/hook".into(), ..alert("secure", died()) };
-    // The nodes of these tests know version 1 alone.
-    let told = refused(node.make(secure).await, Code::Unavailable, "VERSION_TOO_LOW");
-    assert!(told.message().contains("machine version 2"), "{told}");
-    refused(node.make(v1::Alert::default()).await, Code::InvalidArgument, "BAD_FIELD");
+    // These nodes support only machine version 1.
+    let got = refused(node.create_alert(secure).await, Code::Unavailable, "VERSION_TOO_LOW");
+    assert!(got.message().contains("machine version 2"), "{got}");
+    refused(node.create_alert(v1::Alert::default()).await, Code::InvalidArgument, "BAD_FIELD");
 
     node.submit(vec![package("jobs", "a"), package("jobs", "b")]).await.unwrap();
     let raised = node.alert("backlog").await;
     assert!(raised.raised && raised.fired == 1 && raised.last_fire_time.is_some(), "{raised:?}");
-    let told = node.told("ops", "backlog#1").await;
-    assert_eq!((&told["state"], &told["value"], &told["threshold"]), (&"raised".into(), &2.into(), &1.into()));
+    let got = node.payload_of("ops", "backlog#1").await;
+    assert_eq!((&got["state"], &got["value"], &got["threshold"]), (&"raised".into(), &2.into(), &1.into()));
     assert_eq!(node.test("backlog").await.unwrap().fired, 2);
-    assert_eq!(node.told("ops", "backlog#2").await["event"], "test");
+    assert_eq!(node.payload_of("ops", "backlog#2").await["event"], "test");
     refused(node.test("nobody").await, Code::NotFound, "ALERT_NOT_FOUND");
 
     let deleted = node.queues.delete_queue(v1::DeleteQueueRequest { name: "ops".into(), force: true }).await;
     refused(deleted, Code::FailedPrecondition, "QUEUE_ALERTED");
     for n in 0..3 {
-        node.make(alert(&format!("more-{n}"), died())).await.unwrap();
+        node.create_alert(alert(&format!("more-{n}"), died())).await.unwrap();
     }
     let mut request = v1::ListAlertsRequest { prefix: "more".into(), page_size: 2, ..Default::default() };
     let first = node.alerts().list_alerts(request.clone()).await.unwrap().into_inner();
@@ -119,76 +120,75 @@ async fn alerts_come_show_themselves_and_go() {
     refused(node.alerts().delete_alert(delete).await, Code::NotFound, "ALERT_NOT_FOUND");
 }
 
-/// Whatever the number of submits that cannot be, their alert fires once a second.
+/// The alert fires once per second, however many submits are invalid.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_of_refused_submits_is_counted() {
-    const FLOOD: usize = 500;
+async fn many_refused_submits_are_counted_in_few_firings() {
+    const SUBMITS: usize = 500;
     let mut node = single().await;
     for queue in ["ops", "jobs", "other"] {
         node.create(queue, v1::QueueSettings::default()).await.unwrap();
     }
-    node.make(alert("refused", When::SubmitRefused(SubmitRefused { queue: "jobs".into() }))).await.unwrap();
+    node.create_alert(alert("refused", When::SubmitRefused(SubmitRefused { queue: "jobs".into() }))).await.unwrap();
     let bad = |queue: &str| v1::NewPackage { priority: Some(10), ..package(queue, "bad") };
     let began = Instant::now();
-    for _ in 0..FLOOD {
+    for _ in 0..SUBMITS {
         node.submit(vec![bad("jobs"), bad("other"), package("jobs", "good")]).await.unwrap();
     }
-    // What the machine refuses counts, too.
+    // The state machine's rejections count too.
     let large = v1::NewPackage { payload: vec![7; (1 << 20) + 1].into(), ..package("jobs", "large") };
     node.submit(vec![large.clone()]).await.unwrap();
     let atomic = v1::SubmitRequest { packages: vec![large], atomic: true };
     assert_eq!(node.packages.submit(atomic).await.unwrap_err().code(), Code::InvalidArgument);
-    // And so does what a schema refuses.
+    // So do schema violations.
     let never = v1::QueueSettings { payload_schema: Some("false".into()), ..Default::default() };
     let queue = Some(v1::Queue { name: "jobs".into(), settings: Some(never), ..Default::default() });
     node.queues.update_queue(v1::UpdateQueueRequest { queue, ..Default::default() }).await.unwrap();
     assert!(node.submit(vec![package("jobs", "new")]).await.unwrap()[0].error.is_some());
     let atomic = v1::SubmitRequest { packages: vec![package("jobs", "new")], atomic: true };
     assert_eq!(node.packages.submit(atomic).await.unwrap_err().code(), Code::InvalidArgument);
-    let fired = node.tells("refused", FLOOD as u64 + 4).await;
+    let fired = node.await_events("refused", SUBMITS as u64 + 4).await;
     let seconds = began.elapsed().as_secs();
     assert!(fired <= seconds + 5, "{fired} firings in {seconds} s");
 }
 
-/// Who submits where no alert minds does not wait for the reports of others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_that_no_alert_minds_waits_for_no_report() {
+async fn an_unmonitored_refusal_does_not_wait_for_other_reports() {
     let mut node = single().await;
     for queue in ["ops", "jobs", "other"] {
         node.create(queue, v1::QueueSettings::default()).await.unwrap();
     }
-    node.make(alert("refused", When::SubmitRefused(SubmitRefused { queue: "jobs".into() }))).await.unwrap();
+    node.create_alert(alert("refused", When::SubmitRefused(SubmitRefused { queue: "jobs".into() }))).await.unwrap();
     let bad = |queue: &str| v1::NewPackage { priority: Some(10), ..package(queue, "bad") };
     node.disk.hang(true);
     let (mut packages, request) =
         (node.packages.clone(), v1::SubmitRequest { packages: vec![bad("jobs")], atomic: false });
-    let minded = tokio::spawn(async move { packages.submit(request).await });
-    eventually("its report is under way", async || node.raft.status().metrics.proposals_in_flight > 0).await;
+    let monitored = tokio::spawn(async move { packages.submit(request).await });
+    eventually("its report is in flight", async || node.raft.status().metrics.proposals_in_flight > 0).await;
     let soon = Duration::from_millis(limits::PROPOSAL_DEADLINE_MS) / 2;
-    let other = timeout(soon, node.submit(vec![bad("other")])).await.expect("it waits for nobody");
+    let other = timeout(soon, node.submit(vec![bad("other")])).await.expect("it does not wait");
     refused(other, Code::InvalidArgument, "BAD_FIELD");
-    assert!(!minded.is_finished(), "nobody knows of it before the log does");
+    assert!(!monitored.is_finished(), "the error waits until its report is committed");
     node.disk.hang(false);
-    refused(timeout(WAIT, minded).await.unwrap().unwrap(), Code::InvalidArgument, "BAD_FIELD");
+    refused(timeout(WAIT, monitored).await.unwrap().unwrap(), Code::InvalidArgument, "BAD_FIELD");
 }
 
-/// Alone, in an atomic request, by a call or published: what a schema refuses is told.
+/// Covers a plain submit, an atomic one, a call and a publish.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_schema_refuses_is_told_however_it_came() {
+async fn schema_violations_are_reported_on_every_path() {
     let mut node = single().await;
     node.create("ops", v1::QueueSettings::default()).await.unwrap();
     let strict = v1::QueueSettings { payload_schema: Some(r#"{"type": "object"}"#.into()), ..Default::default() };
     node.create("strict", strict).await.unwrap();
-    node.make(alert("refused", When::SubmitRefused(SubmitRefused { queue: "strict".into() }))).await.unwrap();
+    node.create_alert(alert("refused", When::SubmitRefused(SubmitRefused { queue: "strict".into() }))).await.unwrap();
     let bad = package("strict", "bad");
     assert!(node.submit(vec![bad.clone()]).await.unwrap()[0].error.is_some());
-    node.tells("refused", 1).await;
+    node.await_events("refused", 1).await;
     let atomic = v1::SubmitRequest { packages: vec![bad.clone()], atomic: true };
     refused(node.packages.submit(atomic).await, Code::InvalidArgument, "VALIDATION_FAILED");
-    node.tells("refused", 2).await;
+    node.await_events("refused", 2).await;
     let call = v1::CallPackageRequest { package: Some(bad), goes_on: false };
     refused(node.packages.call_package(call).await, Code::InvalidArgument, "VALIDATION_FAILED");
-    node.tells("refused", 3).await;
+    node.await_events("refused", 3).await;
     let publish = v1::PublishRequest {
         subject: "news.today".into(),
         package: Some(package("", "bad")),
@@ -196,27 +196,27 @@ async fn what_a_schema_refuses_is_told_however_it_came() {
         ..Default::default()
     };
     refused(node.routes.publish(publish).await, Code::InvalidArgument, "VALIDATION_FAILED");
-    node.tells("refused", 4).await;
+    node.await_events("refused", 4).await;
 }
 
-/// As a submit does, whatever node it came to. So does a request of which nobody can tell the queue.
+/// An empty submit, which names no queue, is reported too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_that_cannot_be_is_told_wherever_it_came() {
+async fn an_invalid_call_is_reported_from_any_node() {
     let (mut leader, mut follower, _other) = three().await;
     leader.create("ops", v1::QueueSettings::default()).await.unwrap();
-    leader.make(alert("refused", When::SubmitRefused(SubmitRefused::default()))).await.unwrap();
+    leader.create_alert(alert("refused", When::SubmitRefused(SubmitRefused::default()))).await.unwrap();
     let bad = v1::NewPackage { priority: Some(10), ..package("jobs", "bad") };
     let call = v1::CallPackageRequest { package: Some(bad), goes_on: false };
-    let told = refused(follower.packages.call_package(call.clone()).await, Code::InvalidArgument, "BAD_FIELD");
-    assert!(told.message().contains("`package.priority`"), "{told}");
-    leader.tells("refused", 1).await;
+    let got = refused(follower.packages.call_package(call.clone()).await, Code::InvalidArgument, "BAD_FIELD");
+    assert!(got.message().contains("`package.priority`"), "{got}");
+    leader.await_events("refused", 1).await;
     refused(leader.packages.call_package(call).await, Code::InvalidArgument, "BAD_FIELD");
-    leader.tells("refused", 2).await;
+    leader.await_events("refused", 2).await;
     refused(leader.submit(Vec::new()).await, Code::InvalidArgument, "BAD_FIELD");
-    leader.tells("refused", 3).await;
+    leader.await_events("refused", 3).await;
 }
 
-/// A webhook that a test controls.
+/// A mock webhook server.
 #[derive(Clone)]
 struct Hook {
     url: String,
@@ -224,24 +224,24 @@ struct Hook {
 }
 
 struct Shared {
-    /// Answers 2xx; else 500.
-    well: std::sync::atomic::AtomicBool,
-    /// Answers take one each.
-    answers: Semaphore,
-    /// Calls that wait for their answer, now and at most.
+    /// Whether to respond with 204 instead of 500.
+    succeeds: std::sync::atomic::AtomicBool,
+    /// Each response takes one permit.
+    responses: Semaphore,
+    /// The current and the peak number of requests that wait for a response.
     waiting: AtomicUsize,
     most: AtomicUsize,
-    /// By firing: how often it was called.
+    /// The number of requests for each firing.
     calls: Mutex<BTreeMap<String, usize>>,
 }
 
 impl Hook {
-    async fn new(answers: usize) -> Self {
+    async fn new(responses: usize) -> Self {
         let mut listener = Env::real().net.bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/hook", listener.local_addr().unwrap());
         let shared = Arc::new(Shared {
-            well: true.into(),
-            answers: Semaphore::new(answers),
+            succeeds: true.into(),
+            responses: Semaphore::new(responses),
             waiting: AtomicUsize::new(0),
             most: AtomicUsize::new(0),
             calls: Mutex::default(),
@@ -250,7 +250,7 @@ impl Hook {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let shared = serving.clone();
-                tokio::spawn(async move { shared.answer(stream).await });
+                tokio::spawn(async move { shared.respond(stream).await });
             }
         });
         Self { url, shared }
@@ -258,38 +258,40 @@ impl Hook {
 }
 
 impl Shared {
-    async fn answer(&self, mut stream: wharf_base::env::BoxStream) {
-        let mut asked = Vec::new();
-        // A payload ends with its object, and holds no other.
-        while !asked.ends_with(b"}") {
-            if stream.read_buf(&mut asked).await.unwrap_or(0) == 0 {
+    async fn respond(&self, mut stream: wharf_base::env::BoxStream) {
+        let mut request = Vec::new();
+        // The body is a JSON object without nested objects.
+        while !request.ends_with(b"}") {
+            if stream.read_buf(&mut request).await.unwrap_or(0) == 0 {
                 return;
             }
         }
-        let text = String::from_utf8_lossy(&asked).into_owned();
+        let text = String::from_utf8_lossy(&request).into_owned();
         let firing =
-            text.lines().find_map(|line| line.strip_prefix("wharf-firing: ")).expect("it says which").to_owned();
+            text.lines().find_map(|line| line.strip_prefix("wharf-firing: ")).expect("the firing header").to_owned();
         *self.calls.lock().entry(firing).or_default() += 1;
         let waiting = self.waiting.fetch_add(1, Ordering::SeqCst) + 1;
         self.most.fetch_max(waiting, Ordering::SeqCst);
-        self.answers.acquire().await.expect("open").forget();
+        self.responses.acquire().await.expect("open").forget();
         self.waiting.fetch_sub(1, Ordering::SeqCst);
-        let code = if self.well.load(Ordering::SeqCst) { "204 No Content" } else { "500 Oh" };
+        let code = if self.succeeds.load(Ordering::SeqCst) { "204 No Content" } else { "500 Oh" };
         // The caller may be gone.
         let _ = stream.write_all(format!("HTTP/1.1 {code}\r\ncontent-length: 0\r\n\r\n").as_bytes()).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_webhook_is_called_until_it_answers_well() {
+async fn a_webhook_is_retried_until_it_succeeds() {
     let mut node = single().await;
     let counts = node.notify();
     let hook = Hook::new(1_000).await;
-    hook.shared.well.store(false, Ordering::SeqCst);
-    node.make(v1::Alert { queue: String::new(), webhook: hook.url.clone(), ..alert("dead", died()) }).await.unwrap();
+    hook.shared.succeeds.store(false, Ordering::SeqCst);
+    node.create_alert(v1::Alert { queue: String::new(), webhook: hook.url.clone(), ..alert("dead", died()) })
+        .await
+        .unwrap();
     node.test("dead").await.unwrap();
     eventually("a call that fails", async || counts.failed() > 0).await;
-    // Counted when it fails, noted when the cluster has it.
+    // The counter is updated before the failure is committed.
     eventually("its reason", async || {
         let package = node.get(WEBHOOKS, "dead#1").await.unwrap();
         assert_eq!(package.kind, "wharf.alert");
@@ -297,45 +299,47 @@ async fn a_webhook_is_called_until_it_answers_well() {
     })
     .await;
     assert_eq!(counts.delivered(), 0);
-    hook.shared.well.store(true, Ordering::SeqCst);
-    eventually("a call that counts", async || counts.delivered() == 1).await;
+    hook.shared.succeeds.store(true, Ordering::SeqCst);
+    eventually("a successful call", async || counts.delivered() == 1).await;
     eventually("the end", async || node.get(WEBHOOKS, "dead#1").await.unwrap().state() == v1::State::Completed).await;
-    // Each time under one name, with its time: an alert that is made anew counts from 1 again.
+    // Every retry has the same firing id. It includes a time, because a recreated alert counts from 1 again.
     let calls = hook.shared.calls.lock().clone();
-    let named_well = |(firing, times): (&String, &usize)| firing.starts_with("dead#1@") && *times > 1;
-    assert!(calls.len() == 1 && calls.iter().all(named_well), "{calls:?}");
+    let is_retried = |(firing, times): (&String, &usize)| firing.starts_with("dead#1@") && *times > 1;
+    assert!(calls.len() == 1 && calls.iter().all(is_retried), "{calls:?}");
 
-    // What waits for a webhook that nobody answers at goes to the next one of that name.
+    // A firing for an unreachable webhook goes to the next alert with the same name.
     let delete = v1::DeleteAlertRequest { name: "dead".into(), if_revision: None };
     let nowhere = |url: &str| v1::Alert { queue: String::new(), webhook: url.into(), ..alert("dead", died()) };
     node.alerts().delete_alert(delete.clone()).await.unwrap();
-    node.make(nowhere("http://127.0.0.1:1/?key=secret")).await.unwrap();
+    node.create_alert(nowhere("http://127.0.0.1:1/?key=secret")).await.unwrap();
     let failed = counts.failed();
     node.test("dead").await.unwrap();
-    eventually("nobody answers", async || counts.failed() > failed).await;
+    eventually("the call fails", async || counts.failed() > failed).await;
     node.alerts().delete_alert(delete.clone()).await.unwrap();
-    node.make(nowhere(&hook.url)).await.unwrap();
-    eventually("the other is called", async || counts.delivered() == 2).await;
-    // Without alerts and packages there is no session either.
+    node.create_alert(nowhere(&hook.url)).await.unwrap();
+    eventually("the new webhook is called", async || counts.delivered() == 2).await;
+    // The notifier closes its session when no alerts or packages remain.
     node.alerts().delete_alert(delete).await.unwrap();
-    eventually("it leaves", async || node.raft.view(|machine| machine.summary().sessions) == 0).await;
+    eventually("the session closes", async || node.raft.view(|machine| machine.summary().sessions) == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_so_many_webhooks_are_called_at_once() {
-    const MOST: usize = limits::NOTIFY_IN_FLIGHT as usize;
+async fn concurrent_webhook_calls_are_limited() {
+    const LIMIT: usize = limits::NOTIFY_IN_FLIGHT as usize;
     let node = single().await;
     let counts = node.notify();
     let hook = Hook::new(0).await;
-    node.make(v1::Alert { queue: String::new(), webhook: hook.url.clone(), ..alert("dead", died()) }).await.unwrap();
-    for _ in 0..2 * MOST {
+    node.create_alert(v1::Alert { queue: String::new(), webhook: hook.url.clone(), ..alert("dead", died()) })
+        .await
+        .unwrap();
+    for _ in 0..2 * LIMIT {
         node.test("dead").await.unwrap();
     }
-    eventually("all hands are full", async || hook.shared.waiting.load(Ordering::SeqCst) == MOST).await;
-    hook.shared.answers.add_permits(1_000);
-    eventually("all are delivered", async || counts.delivered() == 2 * MOST as u64).await;
-    assert_eq!(hook.shared.most.load(Ordering::SeqCst), MOST);
-    assert_eq!(hook.shared.calls.lock().len(), 2 * MOST);
+    eventually("the limit is reached", async || hook.shared.waiting.load(Ordering::SeqCst) == LIMIT).await;
+    hook.shared.responses.add_permits(1_000);
+    eventually("all are delivered", async || counts.delivered() == 2 * LIMIT as u64).await;
+    assert_eq!(hook.shared.most.load(Ordering::SeqCst), LIMIT);
+    assert_eq!(hook.shared.calls.lock().len(), 2 * LIMIT);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -343,12 +347,14 @@ async fn a_webhook_that_is_called_while_effects_are_lost_is_called_once() {
     let node = single().await;
     let counts = node.notify();
     let hook = Hook::new(0).await;
-    node.make(v1::Alert { queue: String::new(), webhook: hook.url.clone(), ..alert("dead", died()) }).await.unwrap();
+    node.create_alert(v1::Alert { queue: String::new(), webhook: hook.url.clone(), ..alert("dead", died()) })
+        .await
+        .unwrap();
     node.test("dead").await.unwrap();
     eventually("it is called", async || hook.shared.waiting.load(Ordering::SeqCst) == 1).await;
     node.feed.send(Feed::Gap).await.unwrap();
-    eventually("dispatch knows", async || node.feed.capacity() == node.feed.max_capacity()).await;
-    hook.shared.answers.add_permits(1_000);
+    eventually("dispatch has seen the gap", async || node.feed.capacity() == node.feed.max_capacity()).await;
+    hook.shared.responses.add_permits(1_000);
     eventually("it is delivered", async || counts.delivered() == 1).await;
     node.test("dead").await.unwrap();
     eventually("so is the next", async || counts.delivered() == 2).await;
@@ -357,20 +363,20 @@ async fn a_webhook_that_is_called_while_effects_are_lost_is_called_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_alarm_is_told_when_it_is_raised_and_when_it_is_over() {
+async fn a_node_alarm_fires_when_raised_and_when_cleared() {
     let mut node = single().await;
     node.create("ops", v1::QueueSettings::default()).await.unwrap();
     node.notify();
     let names = vec!["DISK_FULL".to_owned()];
-    node.make(alert("disks", When::NodeAlarm(NodeAlarm { names }))).await.unwrap();
+    node.create_alert(alert("disks", When::NodeAlarm(NodeAlarm { names }))).await.unwrap();
     let used = (1 << 40) - node.raft.status().disk.free_bytes;
     node.disk.set_capacity(Some(used + limits::DISK_RESERVE_BYTES - 1));
     eventually("it is raised", async || node.alert("disks").await.fired == 1).await;
-    let told = node.told("ops", "disks#1").await;
-    assert_eq!((&told["state"], &told["id"]), (&"raised".into(), &"DISK_FULL".into()), "{told}");
-    assert!(told["detail"].as_str().unwrap().contains("node 1"), "{told}");
+    let got = node.payload_of("ops", "disks#1").await;
+    assert_eq!((&got["state"], &got["id"]), (&"raised".into(), &"DISK_FULL".into()), "{got}");
+    assert!(got["detail"].as_str().unwrap().contains("node 1"), "{got}");
     assert!(node.alert("disks").await.raised);
     node.disk.set_capacity(None);
-    eventually("it is over", async || node.alert("disks").await.fired == 2).await;
-    assert_eq!(node.told("ops", "disks#2").await["state"], "cleared");
+    eventually("it is cleared", async || node.alert("disks").await.fired == 2).await;
+    assert_eq!(node.payload_of("ops", "disks#2").await["state"], "cleared");
 }

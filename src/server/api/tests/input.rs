@@ -103,14 +103,14 @@ async fn a_package_cannot_be_due_after_the_year_9999() {
 
         let (queue, id) = ("jobs".into(), "parent".into());
         let completion = v1::Completion { queue, id, fence, children: vec![late], ..Default::default() };
-        worker.ask(Ask::Done(v1::Done { completions: vec![completion] })).await;
+        worker.send(WorkerRequest::Done(v1::Done { completions: vec![completion] })).await;
         let status = errors::of_message(worker.settled().await.remove(0).status.expect("an error"));
         assert_bad(status, &format!("done.completions[0].children[0].{field}"), OUT_OF_RANGE);
     }
 
     let (queue, id) = ("jobs".into(), "parent".into());
     let failed = v1::Failed { queue, id, fence, retry_delay: Some(FOREVER), ..Default::default() };
-    worker.ask(Ask::Fail(v1::Fail { failed: vec![failed] })).await;
+    worker.send(WorkerRequest::Fail(v1::Fail { failed: vec![failed] })).await;
     let status = errors::of_message(worker.settled().await.remove(0).status.expect("an error"));
     assert_bad(status, "fail.failed[0].retry_delay", OUT_OF_RANGE);
 }

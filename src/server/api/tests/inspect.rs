@@ -5,7 +5,7 @@ use v1::search_queues_request::Order;
 use super::access::{ADMIN, Secured};
 use super::*;
 
-/// Submits a package for each error, and fails it for good.
+/// Submits a package for each error, and fails it permanently.
 pub async fn kill(cluster: &Secured, queue: &str, prefix: &str, errors: &[&str]) {
     for (n, error) in errors.iter().enumerate() {
         let id = format!("{prefix}{n}");

@@ -1,4 +1,4 @@
-//! Lists, page by page, while packages move.
+//! List RPCs: paging, filters and page tokens.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use wharf_machine::Wanted;
 
 use super::*;
 use crate::api::errors::reason;
-use crate::api::services::package::list::piece;
+use crate::api::services::package::list::scan_slice;
 
 fn list(queue: &str, page_size: u32) -> v1::ListPackagesRequest {
     v1::ListPackagesRequest { queue: queue.into(), page_size, ..Default::default() }
@@ -24,7 +24,7 @@ impl Node {
         self.packages.list_packages(request.clone()).await.expect("a page").into_inner()
     }
 
-    /// All pages, and how many there were.
+    /// Returns the ids on all pages, and the number of pages.
     async fn pages(&mut self, mut request: v1::ListPackagesRequest) -> (Vec<String>, usize) {
         let (mut all, mut pages) = (Vec::new(), 0);
         loop {
@@ -42,7 +42,7 @@ impl Node {
         for from in (0..count).step_by(limits::MAX_PACKAGES_A_SUBMIT) {
             let to = count.min(from + limits::MAX_PACKAGES_A_SUBMIT);
             let packages = (from..to).map(|n| package(queue, &format!("p{n:06}"))).collect();
-            let results = self.submit(packages).await.expect("taken");
+            let results = self.submit(packages).await.expect("accepted");
             assert!(results.iter().all(|result| result.error.is_none()));
         }
     }
@@ -53,10 +53,10 @@ fn bad_token(status: &Status) {
     assert!(status.message().contains("page_token"), "{}", status.message());
 }
 
-/// Packages are submitted, worked, cancelled and purged while the list goes on: what was there all the
-/// time comes once, nothing comes twice.
+/// Packages are submitted, completed, cancelled and purged between pages. One that exists throughout is listed once,
+/// and none is listed twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_list_is_stable_while_packages_move() {
+async fn a_list_is_stable_while_packages_change() {
     const PACKAGES: usize = 900;
     let mut node = with_queue().await;
     node.create("other", v1::QueueSettings::default()).await.unwrap();
@@ -74,7 +74,7 @@ async fn a_list_is_stable_while_packages_move() {
             break;
         }
         request.page_token = page.next_page_token;
-        // Some finish, some are taken away, some new ones come, before and behind the list's place.
+        // Complete, purge and add packages on both sides of the list's position.
         for delivery in worker.delivered().await.into_iter().take(3) {
             let id = delivery.package.expect("a package").id;
             worker.done("jobs", &id, delivery.fence).await;
@@ -88,16 +88,16 @@ async fn a_list_is_stable_while_packages_move() {
         removed.push(gone);
         node.submit(vec![package("jobs", &format!("new{round}")), package("other", "x")]).await.unwrap();
     }
-    assert!(removed.len() > 10, "the list was over too soon");
+    assert!(removed.len() > 10, "the list ended too soon");
     assert!(seen.values().all(|times| *times == 1), "{seen:?}");
     let stayed = (0..PACKAGES).map(|n| format!("p{n:06}")).filter(|id| !removed.contains(id));
     let missed: Vec<_> = stayed.filter(|id| !seen.contains_key(id)).collect();
     assert!(missed.is_empty(), "{missed:?}");
-    assert!(!seen.keys().any(|id| id.starts_with("new")), "what came later is another list's");
+    assert!(!seen.keys().any(|id| id.starts_with("new")), "later packages are not listed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lists_take_what_their_filters_say_and_look_at_a_bounded_number() {
+async fn lists_apply_filters_and_examine_a_bounded_number() {
     let mut node = with_queue().await;
     let count = limits::MAX_LIST_LOOKS + 10;
     node.submit_many("jobs", count).await;
@@ -118,7 +118,7 @@ async fn lists_take_what_their_filters_say_and_look_at_a_bounded_number() {
         ..list("jobs", 10)
     };
     let by_kind = v1::ListPackagesRequest { kind: "rare".into(), ..list("jobs", 10) };
-    // It stands behind more packages than one call looks at.
+    // More packages precede it than one call examines.
     let first = node.page(&by_kind).await;
     assert!(first.packages.is_empty() && !first.next_page_token.is_empty());
     assert_eq!(node.pages(by_kind).await, (vec!["needle".to_owned()], 2));
@@ -127,7 +127,7 @@ async fn lists_take_what_their_filters_say_and_look_at_a_bounded_number() {
     let scheduled = v1::State::Scheduled as i32;
     let by_state = v1::ListPackagesRequest { states: vec![scheduled], ..list("jobs", 10) };
     assert_eq!(node.pages(by_state).await.0, Vec::<String>::new());
-    // Apply waits for one look at a few of them.
+    // One slice examines only a few of them.
     let none = wharf_machine::Wanted { kind: "none".into(), ..Default::default() };
     let most = limits::LIST_LOOKS_AT_ONCE;
     let looked = node.raft.view(|machine| machine.list("jobs", &none, 0, u64::MAX, most, most)).unwrap();
@@ -151,7 +151,7 @@ async fn tokens_belong_to_their_list() {
         page_token: token.to_owned(),
         ..request
     };
-    // Another size is the same list.
+    // The page size may change between pages.
     assert_eq!(node.page(&with(list("jobs", 5), &token)).await.packages.len(), 5);
     let ready = vec![v1::State::Ready as i32];
     let mut damaged = token.clone().into_bytes();
@@ -181,7 +181,7 @@ async fn tokens_belong_to_their_list() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_results_close_a_page() {
+async fn large_results_end_a_page() {
     let mut node = single().await;
     let settings = v1::QueueSettings { max_result: Some(4 << 20), ..Default::default() };
     node.create("jobs", settings).await.unwrap();
@@ -194,21 +194,21 @@ async fn large_results_close_a_page() {
             let v1::Package { queue, id, .. } = *delivery.package.expect("a package");
             let result = vec![b'r'; 3 << 20].into();
             let completion = v1::Completion { queue, id, fence: delivery.fence, result, ..Default::default() };
-            worker.ask(Ask::Done(v1::Done { completions: vec![completion] })).await;
+            worker.send(WorkerRequest::Done(v1::Done { completions: vec![completion] })).await;
             worker.settled().await;
             done += 1;
         }
     }
     let page = node.page(&list("jobs", 10)).await;
     let bytes: usize = page.packages.iter().skip(1).map(|package| package.result.len()).sum();
-    assert!(bytes <= limits::MAX_LIST_BYTES, "{bytes} behind the first");
+    assert!(bytes <= limits::MAX_LIST_BYTES, "{bytes} after the first");
     assert!(page.packages.len() < 4 && !page.next_page_token.is_empty(), "{} in one page", page.packages.len());
     assert_eq!(node.pages(list("jobs", 10)).await.0.len(), 4);
 }
 
-/// Two results fill a page, so the third closes it; one that fills more than a page comes alone.
+/// Two results fill a page, and one that is larger than a page is returned alone.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_page_closes_at_its_bytes_and_the_next_goes_on_behind() {
+async fn a_page_ends_at_its_byte_limit_and_the_next_continues() {
     const HALF: usize = limits::MAX_LIST_BYTES / 2 - 1024;
     let mut node = single().await;
     let max_result = Some(limits::MAX_PAYLOAD_CEILING_BYTES);
@@ -223,7 +223,7 @@ async fn a_page_closes_at_its_bytes_and_the_next_goes_on_behind() {
             let bytes = if id == "p000005" { limits::MAX_LIST_BYTES + 1 } else { HALF };
             let result = vec![b'r'; bytes].into();
             let completion = v1::Completion { queue, id, fence: delivery.fence, result, ..Default::default() };
-            worker.ask(Ask::Done(v1::Done { completions: vec![completion] })).await;
+            worker.send(WorkerRequest::Done(v1::Done { completions: vec![completion] })).await;
             assert!(worker.settled().await[0].status.is_none());
             done += 1;
         }
@@ -245,7 +245,7 @@ async fn a_page_closes_at_its_bytes_and_the_next_goes_on_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_page_of_workers_closes_at_its_bytes_too() {
+async fn a_page_of_workers_ends_at_its_byte_limit() {
     const EACH: usize = limits::MAX_LABELS * limits::MAX_LABEL_VALUE_BYTES;
     const FIT: usize = limits::MAX_LIST_BYTES / EACH;
     let mut node = with_queue().await;
@@ -270,25 +270,25 @@ async fn a_page_of_workers_closes_at_its_bytes_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn apply_waits_for_few_looks_of_a_list_at_a_time() {
+async fn a_list_scans_in_bounded_slices() {
     let mut node = with_queue().await;
     node.submit_many("jobs", limits::LIST_LOOKS_AT_ONCE + 7).await;
     let rare = Wanted { kind: "rare".into(), ..Wanted::default() };
     let look = |from| {
         node.raft.view(|machine| {
             let end = machine.list_end();
-            let listed = piece(machine, "jobs", &rare, from..end, usize::MAX).expect("the queue is there");
+            let listed = scan_slice(machine, "jobs", &rare, from..end, usize::MAX).expect("the queue exists");
             assert!(listed.packages.is_empty());
             (listed.next, end)
         })
     };
     let (next, end) = look(0);
-    assert_eq!(next, Some(end - 7), "all but the last seven were looked at");
+    assert_eq!(next, Some(end - 7), "all but the last seven were examined");
     assert_eq!(look(end - 7), (None, end));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queues_and_workers_come_in_pages_too() {
+async fn queues_and_workers_are_paged() {
     let mut node = single().await;
     for n in 0..7 {
         node.create(&format!("team/q{n}"), v1::QueueSettings::default()).await.unwrap();
@@ -304,7 +304,7 @@ async fn queues_and_workers_come_in_pages_too() {
             break;
         }
         request.page_token = page.next_page_token;
-        // Where the list stands goes away, and it goes on behind.
+        // The list continues although its last item is deleted.
         let last = names.last().expect("a page is not empty").clone();
         node.queues.delete_queue(v1::DeleteQueueRequest { name: last, force: true }).await.unwrap();
     }
@@ -329,9 +329,9 @@ async fn queues_and_workers_come_in_pages_too() {
     assert_eq!(reason(&node.queues.list_workers(large).await.unwrap_err()).as_deref(), Some("BAD_FIELD"));
 }
 
-/// What a purge says beforehand, it does: for each state alone and for all, while old ones are kept.
+/// Covers each state alone and in combination, with finished packages retained.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dry_purge_tells_what_the_purge_then_does() {
+async fn a_dry_run_counts_what_the_purge_removes() {
     let mut node = single().await;
     node.create("dead", v1::QueueSettings::default()).await.unwrap();
     let all: Vec<i32> = (1..=7).filter(|state| *state != v1::State::Leased as i32).collect();
@@ -361,7 +361,7 @@ async fn a_dry_purge_tells_what_the_purge_then_does() {
                     permanent: true,
                     ..Default::default()
                 };
-                worker.ask(Ask::Fail(v1::Fail { failed: vec![failed] })).await;
+                worker.send(WorkerRequest::Fail(v1::Fail { failed: vec![failed] })).await;
             } else if p < 5 {
                 let cancel = v1::CancelPackageRequest { queue: queue.clone(), id, ..Default::default() };
                 node.packages.cancel_package(cancel).await.unwrap();
@@ -371,7 +371,7 @@ async fn a_dry_purge_tells_what_the_purge_then_does() {
             }
             worker.settled().await;
         }
-        worker.ask(Ask::SetCredit(v1::SetCredit { max_in_flight: 0 })).await;
+        worker.send(WorkerRequest::SetCredit(v1::SetCredit { max_in_flight: 0 })).await;
         eventually("no credit", async || node.raft.view(|m| m.session(&format!("s{n}")).unwrap().max_in_flight == 0))
             .await;
         let delay = v1::new_package::Schedule::Delay(prost_types::Duration { seconds: 3600, nanos: 0 });
@@ -381,14 +381,14 @@ async fn a_dry_purge_tells_what_the_purge_then_does() {
         node.submit(vec![later, expired, package(&queue, "r1"), package(&queue, "r2")]).await.unwrap();
 
         let purge = v1::PurgePackagesRequest { queue: queue.clone(), states: states.clone(), validate_only: true };
-        let told = node.packages.purge_packages(purge.clone()).await.unwrap().into_inner().purged;
+        let got = node.packages.purge_packages(purge.clone()).await.unwrap().into_inner().purged;
         let before = node.pages(list(&queue, 100)).await.0;
         let purge = v1::PurgePackagesRequest { validate_only: false, ..purge };
         let purged = node.packages.purge_packages(purge).await.unwrap().into_inner().purged;
         let after = node.pages(list(&queue, 100)).await.0;
-        assert_eq!(told, purged, "{states:?} of {before:?}");
+        assert_eq!(got, purged, "{states:?} of {before:?}");
         assert_eq!(before.len() - after.len(), purged as usize, "{states:?}: {before:?} became {after:?}");
-        assert!(told > 0, "{states:?} of {before:?}");
+        assert!(got > 0, "{states:?} of {before:?}");
         drop(worker);
     }
 }

@@ -1,25 +1,26 @@
-//! The API over real gRPC, on nodes within this process: logs in memory, sockets on loopback.
+//! Tests of the API over real gRPC, on in-process nodes with simulated disks and loopback sockets. This file is the
+//! harness.
 
 mod access;
-mod across;
 mod alerts;
-mod bounds;
-mod calls;
-mod doors;
+mod capacity;
+mod forwarding;
+mod history;
 mod input;
 mod inspect;
+mod isolation;
 mod lists;
 mod muted;
-mod past;
-mod refusals;
+mod pubsub;
 mod rules;
 mod selection;
 mod sizes;
+mod statuses;
 mod steps;
 mod streams;
-mod teams;
-mod telling;
-mod watching;
+mod unary;
+mod validation;
+mod watches;
 mod work;
 
 use std::io;
@@ -41,8 +42,8 @@ use wharf_base::proto::v1::package_service_client::PackageServiceClient;
 use wharf_base::proto::v1::queue_service_client::QueueServiceClient;
 use wharf_base::proto::v1::route_service_client::RouteServiceClient;
 use wharf_base::proto::v1::topology_service_client::TopologyServiceClient;
-use wharf_base::proto::v1::work_request::Request as Ask;
-use wharf_base::proto::v1::work_response::Response as Tell;
+use wharf_base::proto::v1::work_request::Request as WorkerRequest;
+use wharf_base::proto::v1::work_response::Response as WorkerResponse;
 use wharf_base::proto::v1::worker_service_client::WorkerServiceClient;
 use wharf_base::types::limits;
 use wharf_storage::disk::SimDisk;
@@ -56,16 +57,16 @@ use crate::raft::store::snapshots::Blocking;
 use crate::raft::types::Member;
 use crate::{dispatch, raft};
 
-/// Nothing here takes longer unless it is broken.
+/// The timeout for anything that should happen promptly.
 const WAIT: Duration = Duration::from_secs(20);
 
-/// A data directory on a disk in memory.
+/// A data directory on a simulated disk.
 fn claim(disk: &SimDisk, node: u64) -> Claim {
     let options = wal::Options { flusher: wal::Flusher::Thread, ..wal::Options::default() };
     Claim::take(Arc::new(disk.clone()), Path::new("/data"), node, 100 + node, options).expect("a new disk")
 }
 
-/// A node, and clients that talk to it.
+/// A node and clients that are connected to it.
 struct Node {
     disk: SimDisk,
     api: Api,
@@ -81,11 +82,11 @@ struct Node {
     routes: RouteServiceClient<Channel>,
     attributes: AttributeServiceClient<Channel>,
     topology: TopologyServiceClient<Channel>,
-    /// While true, what it says on connections of its own is lost.
+    /// While true, writes on the node's outgoing connections are dropped.
     mute: watch::Sender<bool>,
-    /// While true, effects are lost between the state and dispatch.
+    /// While true, effects are dropped before they reach dispatch.
     lossy: watch::Sender<bool>,
-    /// Where dispatch gets its effects from.
+    /// The channel from which dispatch receives effects.
     feed: mpsc::Sender<Feed>,
     stop: CancellationToken,
 }
@@ -97,7 +98,7 @@ impl Drop for Node {
     }
 }
 
-/// `running` of `size` nodes that form a cluster.
+/// Starts `running` nodes of a cluster of `size`.
 async fn nodes(size: usize, running: usize) -> Vec<Node> {
     nodes_of_version(size, running, 1).await
 }
@@ -161,7 +162,7 @@ async fn start(
     let history =
         crate::history::Handle::start(&started.handle, crate::history::Home::Memory, keep, &env, stop.clone());
     let api = Api::new(started.handle.clone(), dispatch.clone(), history.clone(), env);
-    let effects = started.handle.take_effects().expect("nobody took them");
+    let effects = started.handle.take_effects().expect("the effects are unclaimed");
     let (lossy, losing) = watch::channel(false);
     let (feed, fed) = mpsc::channel(64);
     tokio::spawn(lose(effects, losing, feed.clone()));
@@ -177,7 +178,7 @@ async fn start(
         .serve_with_incoming_shutdown(incoming(client), stop.clone().cancelled_owned());
     tokio::spawn(peers);
     tokio::spawn(clients);
-    // As the SDK's: with a small window, many short answers at once end the connection.
+    // The SDK's window size. With a small window, a burst of short responses closes the connection.
     let channel = Channel::from_shared(format!("http://{addr}")).unwrap();
     let channel = channel.initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES).connect_lazy();
     Node {
@@ -202,7 +203,7 @@ async fn start(
     }
 }
 
-/// Passes effects on, or loses them for a while and then says so.
+/// Forwards effects, or drops them while `losing` is set and then reports a gap.
 async fn lose(mut effects: mpsc::Receiver<Feed>, mut losing: watch::Receiver<bool>, onward: mpsc::Sender<Feed>) {
     loop {
         let next = tokio::select! {
@@ -228,7 +229,7 @@ fn incoming(listener: TcpListener) -> impl futures::Stream<Item = io::Result<Tcp
     })
 }
 
-/// One node that leads.
+/// A single-node cluster that has elected its leader.
 async fn single() -> Node {
     let node = nodes(1, 1).await.remove(0);
     leading(&node).await;
@@ -245,7 +246,7 @@ async fn with_queue() -> Node {
 async fn leading(node: &Node) {
     let mut standing = node.raft.standing();
     let leads = standing.wait_for(|standing| standing.leading.is_some());
-    timeout(WAIT, leads).await.expect("a leader in time").expect("the node lives");
+    timeout(WAIT, leads).await.expect("a leader in time").expect("the node is running");
 }
 
 impl Node {
@@ -266,7 +267,7 @@ impl Node {
 
     async fn worker(&self, hello: v1::Hello) -> Worker {
         let mut worker = Worker::silent(self.channel.clone()).await;
-        worker.ask(Ask::Hello(hello)).await;
+        worker.send(WorkerRequest::Hello(hello)).await;
         worker
     }
 }
@@ -292,53 +293,53 @@ fn hello(session: &str, queue: &str) -> v1::Hello {
     }
 }
 
-/// A worker's stream, by hand.
+/// A raw `Work` stream.
 struct Worker {
     requests: mpsc::Sender<v1::WorkRequest>,
-    answers: Streaming<v1::WorkResponse>,
+    responses: Streaming<v1::WorkResponse>,
     received: u64,
-    passed: Vec<Tell>,
+    passed: Vec<WorkerResponse>,
 }
 
 impl Worker {
-    /// Has not said Hello.
+    /// Opens a stream without sending a Hello.
     async fn silent(channel: Channel) -> Self {
         let (requests, outbound) = mpsc::channel(64);
         let mut client = WorkerServiceClient::new(channel);
-        let answers = client.work(Request::new(ReceiverStream::new(outbound))).await.expect("a stream").into_inner();
-        Self { requests, answers, received: 0, passed: Vec::new() }
+        let responses = client.work(Request::new(ReceiverStream::new(outbound))).await.expect("a stream").into_inner();
+        Self { requests, responses, received: 0, passed: Vec::new() }
     }
 
-    async fn ask(&mut self, request: Ask) {
+    async fn send(&mut self, request: WorkerRequest) {
         let request = v1::WorkRequest { received_fence: self.received, request: Some(request) };
-        // A server that has ended the stream tells why by its answers.
+        // If the server has ended the stream, the responses give the reason.
         let _ = self.requests.send(request).await;
     }
 
-    async fn next(&mut self) -> Result<Option<Tell>, Status> {
-        let answer = timeout(WAIT, self.answers.message()).await.expect("an answer in time")?;
-        Ok(answer.and_then(|answer| answer.response))
+    async fn next(&mut self) -> Result<Option<WorkerResponse>, Status> {
+        let response = timeout(WAIT, self.responses.message()).await.expect("a response in time")?;
+        Ok(response.and_then(|response| response.response))
     }
 
-    /// The first answer that `wanted` takes. Settlements and deliveries overtake each other, so what
-    /// is passed over is kept for those who ask later.
-    async fn until<T>(&mut self, wanted: impl Fn(&Tell) -> Option<T>) -> T {
-        if let Some((at, found)) = self.passed.iter().enumerate().find_map(|(at, told)| Some((at, wanted(told)?))) {
+    /// Returns the first response that `wanted` accepts. Outcomes and deliveries arrive in any order, so skipped
+    /// responses are kept for later calls.
+    async fn until<T>(&mut self, wanted: impl Fn(&WorkerResponse) -> Option<T>) -> T {
+        if let Some((at, found)) = self.passed.iter().enumerate().find_map(|(at, got)| Some((at, wanted(got)?))) {
             self.passed.remove(at);
             return found;
         }
         loop {
-            let told = self.next().await.expect("no refusal").expect("the stream goes on");
-            match wanted(&told) {
+            let got = self.next().await.expect("no refusal").expect("an open stream");
+            match wanted(&got) {
                 Some(found) => return found,
-                None => self.passed.push(told),
+                None => self.passed.push(got),
             }
         }
     }
 
     async fn welcome(&mut self) -> v1::Welcome {
-        self.until(|told| match told {
-            Tell::Welcome(welcome) => Some(welcome.clone()),
+        self.until(|got| match got {
+            WorkerResponse::Welcome(welcome) => Some(welcome.clone()),
             _ => None,
         })
         .await
@@ -346,8 +347,8 @@ impl Worker {
 
     async fn delivered(&mut self) -> Vec<v1::Delivery> {
         let deliveries = self
-            .until(|told| match told {
-                Tell::Deliver(deliver) => Some(deliver.deliveries.clone()),
+            .until(|got| match got {
+                WorkerResponse::Deliver(deliver) => Some(deliver.deliveries.clone()),
                 _ => None,
             })
             .await;
@@ -364,8 +365,8 @@ impl Worker {
     }
 
     async fn settled(&mut self) -> Vec<v1::Outcome> {
-        self.until(|told| match told {
-            Tell::Settled(settled) => Some(settled.outcomes.clone()),
+        self.until(|got| match got {
+            WorkerResponse::Settled(settled) => Some(settled.outcomes.clone()),
             _ => None,
         })
         .await
@@ -390,23 +391,23 @@ impl Worker {
             result: Bytes::from_static(b"result"),
             ..Default::default()
         };
-        self.ask(Ask::Done(v1::Done { completions: vec![completion] })).await;
+        self.send(WorkerRequest::Done(v1::Done { completions: vec![completion] })).await;
     }
 }
 
-/// The refusal of a call whose time runs out, with its name. An answer that is later than its caller waits for it has none, on a
-/// busy machine: then the caller asks again.
-async fn refused_late<T>(mut ask: impl AsyncFnMut() -> Result<T, Status>) -> Status {
+/// Returns the server's error for a call whose deadline passes. On a busy machine the client may time out first, with
+/// no reason, and then the call is repeated.
+async fn refused_late<T>(mut send: impl AsyncFnMut() -> Result<T, Status>) -> Status {
     let until = Instant::now() + WAIT;
     loop {
-        let Err(status) = ask().await else { panic!("it must be refused") };
+        let Err(status) = send().await else { panic!("it must be refused") };
         if super::errors::reason(&status).is_some() || Instant::now() > until {
             return status;
         }
     }
 }
 
-/// Looks until it is so.
+/// Polls until the condition holds.
 async fn eventually(what: &str, mut look: impl AsyncFnMut() -> bool) {
     let until = Instant::now() + WAIT;
     while !look().await {

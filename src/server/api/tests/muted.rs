@@ -1,5 +1,4 @@
-//! A node that hears the others and is not heard: what it says on connections that it made itself gets lost, as where a
-//! firewall drops its packets to their ports.
+//! A network that drops a node's writes on its outgoing connections while it still receives, like a one-way firewall.
 
 use std::io;
 use std::pin::Pin;
@@ -12,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use wharf_base::env::{BoxStream, Env, Listener, Net};
 
-/// The node is muted while this is true.
+/// The node is muted while the returned sender holds true.
 pub fn env() -> (Env, watch::Sender<bool>) {
     let real = Env::real();
     let (mute, muted) = watch::channel(false);

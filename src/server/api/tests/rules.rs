@@ -58,7 +58,7 @@ fn cases() -> Vec<Case> {
         }};
     }
     let new = || of!(NewPackage, queue: q());
-    let hello = WorkRequest { received_fence: 0, request: Some(Ask::Hello(hello("s", "q"))) };
+    let hello = WorkRequest { received_fence: 0, request: Some(WorkerRequest::Hello(hello("s", "q"))) };
     let route = of!(Route, name: q(), queue: q(), pattern: Some(route::Pattern::Exact(q())));
     let topology = of!(Topology, queues: vec![of!(DeclaredQueue, name: q())]);
     let subscribe = of!(SubscribeRequest, pattern: Some(subscribe_request::Pattern::Exact(q())));
@@ -183,7 +183,7 @@ async fn verdict(channel: &Channel, case: &Case, token: Option<&str>) -> Code {
         Some(token) => authorized(messages, token),
         None => Request::new(messages),
     };
-    // A node would send these. From anyone else they must count for nothing.
+    // Only a node may send these. From anyone else they must be ignored.
     request.metadata_mut().insert("wharf-certificate", "99999999999999 admin".parse().unwrap());
     request.metadata_mut().insert("wharf-abandoned", "1".parse().unwrap());
     let first = async { grpc.streaming(request, case.path.parse().unwrap(), Raw).await?.into_inner().message().await };

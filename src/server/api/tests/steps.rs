@@ -20,7 +20,7 @@ async fn start() -> (Secured, String) {
 }
 
 #[tokio::test]
-async fn values_reach_only_those_who_may_read_them() {
+async fn step_values_require_read_payload() {
     let (cluster, token) = start().await;
     let (held, _) = leased(&cluster, &token).await;
     let suspend = |target| v1::SuspendPackageRequest {

@@ -1,4 +1,4 @@
-//! The way of a package from submit to its result, and of a worker's stream from Hello to goodbye.
+//! The life cycles of a package, from submit to result, and of a worker's stream, from Hello to close.
 
 use wharf_base::types::{Epoch, Revision};
 use wharf_machine::Effect;
@@ -8,7 +8,7 @@ use super::*;
 use crate::raft::handle::EffectBatch;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_package_goes_all_the_way() {
+async fn a_package_is_submitted_delivered_and_completed() {
     let mut node = with_queue().await;
     let mut worker = node.worker(hello("s", "jobs")).await;
     assert!(worker.welcome().await.epoch > 0);
@@ -28,7 +28,7 @@ async fn a_package_goes_all_the_way() {
     let mut packages = node.packages.clone();
     let waiting = tokio::spawn(async move {
         let request = v1::WaitPackageRequest { queue: "jobs".into(), id: "a".into() };
-        packages.wait_package(request).await.map(|answer| answer.into_inner().package.unwrap())
+        packages.wait_package(request).await.map(|response| response.into_inner().package.unwrap())
     });
     eventually("a waiter", async || node.dispatch.waiters() == 1).await;
     worker.done("jobs", "a", delivery.fence).await;
@@ -39,7 +39,7 @@ async fn a_package_goes_all_the_way() {
     assert_eq!(finished.result, &b"result"[..]);
     assert_eq!(node.dispatch.waiters(), 0);
 
-    // The answer was lost, and the worker says it again.
+    // The worker repeats the completion, as if the outcome had been lost.
     worker.done("jobs", "a", delivery.fence).await;
     assert!(worker.settled().await[0].status.is_none());
 
@@ -48,19 +48,19 @@ async fn a_package_goes_all_the_way() {
     node.queues.seal_queue(v1::SealQueueRequest { name: "jobs".into(), if_revision: None }).await.unwrap();
     let other = deliveries[1].package.as_ref().unwrap().id.clone();
     worker.done("jobs", &other, deliveries[1].fence).await;
-    let end = |told: &Tell| matches!(told, Tell::EndOfWork(end) if end.queue == "jobs").then_some(());
+    let end = |got: &WorkerResponse| matches!(got, WorkerResponse::EndOfWork(end) if end.queue == "jobs").then_some(());
     worker.until(end).await;
     let counts = timeout(WAIT, ended).await.unwrap().unwrap().unwrap().into_inner().queue.unwrap();
     assert!(counts.ended);
     assert_eq!(counts.stats.unwrap().completed, 2);
 
-    worker.ask(Ask::Drain(v1::Drain {})).await;
+    worker.send(WorkerRequest::Drain(v1::Drain {})).await;
     while worker.next().await.expect("a clean end").is_some() {}
     eventually("the stream is gone", async || node.dispatch.streams() == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_delivery_tells_where_its_end_goes_and_how_many_attempts_there_are() {
+async fn a_delivery_carries_reply_to_forward_to_and_max_attempts() {
     let mut node = single().await;
     node.create("answers", v1::QueueSettings::default()).await.unwrap();
     node.create("jobs", v1::QueueSettings { max_attempts: Some(7), ..Default::default() }).await.unwrap();
@@ -69,13 +69,13 @@ async fn a_delivery_tells_where_its_end_goes_and_how_many_attempts_there_are() {
     node.submit(vec![asks, own]).await.unwrap();
     let mut worker = node.worker(hello("s", "jobs")).await;
     let deliveries = worker.delivered_at_least(2).await;
-    let told = deliveries.iter().filter_map(|delivery| delivery.package.as_ref());
-    let told: Vec<_> = told.map(|told| (&*told.id, told.max_attempts, &*told.reply_to, &*told.forward_to)).collect();
-    assert_eq!(told, [("asks", 7, "answers", "answers"), ("own", 2, "", "")]);
+    let got = deliveries.iter().filter_map(|delivery| delivery.package.as_ref());
+    let got: Vec<_> = got.map(|got| (&*got.id, got.max_attempts, &*got.reply_to, &*got.forward_to)).collect();
+    assert_eq!(got, [("asks", 7, "answers", "answers"), ("own", 2, "", "")]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failing_extending_releasing_and_pinging_are_each_answered() {
+async fn fail_extend_release_and_ping_each_get_a_response() {
     let mut node = single().await;
     let backoff = Some(v1::Backoff { initial: Some(Default::default()), ..Default::default() });
     node.create("jobs", v1::QueueSettings { backoff, ..Default::default() }).await.unwrap();
@@ -87,33 +87,33 @@ async fn failing_extending_releasing_and_pinging_are_each_answered() {
     let first = worker.delivered().await.remove(0);
     let v1::Held { queue, id, fence } = key(&first);
     let extension = v1::Extension { queue, id, fence, by: None, checkpoint: Bytes::from_static(b"half") };
-    worker.ask(Ask::Extend(v1::Extend { extensions: vec![extension] })).await;
+    worker.send(WorkerRequest::Extend(v1::Extend { extensions: vec![extension] })).await;
     assert!(worker.settled().await[0].status.is_none());
 
     let v1::Held { queue, id, fence } = key(&first);
     let failed = v1::Failed { queue, id, fence, message: "no luck".into(), ..Default::default() };
-    worker.ask(Ask::Fail(v1::Fail { failed: vec![failed] })).await;
+    worker.send(WorkerRequest::Fail(v1::Fail { failed: vec![failed] })).await;
     assert!(worker.settled().await[0].status.is_none());
 
     let second = worker.delivered().await.remove(0);
     assert!(second.fence > first.fence);
     assert_eq!((second.attempt, &second.checkpoint[..]), (2, &b"half"[..]));
-    worker.ask(Ask::Release(v1::Release { held: vec![key(&second)] })).await;
+    worker.send(WorkerRequest::Release(v1::Release { held: vec![key(&second)] })).await;
     assert!(worker.settled().await[0].status.is_none());
     let failure = node.get("jobs", "a").await.unwrap().last_failure.expect("a failure");
     assert_eq!((failure.message.as_str(), failure.worker.as_str()), ("no luck", "worker of s"));
 
-    worker.ask(Ask::Ping(v1::Ping {})).await;
-    worker.until(|told| matches!(told, Tell::Pong(_)).then_some(())).await;
-    // Released credit comes back with the next sign of will.
-    worker.ask(Ask::SetCredit(v1::SetCredit { max_in_flight: 1 })).await;
+    worker.send(WorkerRequest::Ping(v1::Ping {})).await;
+    worker.until(|got| matches!(got, WorkerResponse::Pong(_)).then_some(())).await;
+    // After a release, the worker must ask for its credit again.
+    worker.send(WorkerRequest::SetCredit(v1::SetCredit { max_in_flight: 1 })).await;
     let third = worker.delivered().await.remove(0);
     worker.done("jobs", "a", third.fence).await;
     assert!(worker.settled().await[0].status.is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_that_comes_again_keeps_what_it_holds_and_its_older_stream_goes() {
+async fn a_resumed_session_keeps_its_leases_and_closes_its_old_stream() {
     let mut node = with_queue().await;
     let mut older = node.worker(hello("s", "jobs")).await;
     let first = older.welcome().await;
@@ -135,16 +135,16 @@ async fn a_session_that_comes_again_keeps_what_it_holds_and_its_older_stream_goe
     let kinds: Vec<_> = second.verdicts.iter().map(|verdict| verdict.kind()).collect();
     use v1::verdict::Kind::{Gone, Keep, Settled};
     assert_eq!(kinds, [Settled, Keep, Gone]);
-    older.until(|told| matches!(told, Tell::Goaway(_)).then_some(())).await;
+    older.until(|got| matches!(got, WorkerResponse::Goaway(_)).then_some(())).await;
     assert!(older.next().await.unwrap().is_none());
 
     newer.done("jobs", &held(1).id, held(1).fence).await;
     assert!(newer.settled().await[0].status.is_none());
-    assert_eq!(node.get("jobs", &held(1).id).await.unwrap().attempts, 1, "no more than the one that completed it");
+    assert_eq!(node.get("jobs", &held(1).id).await.unwrap().attempts, 1, "only the successful attempt counts");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_stream_detaches_its_session_and_after_its_grace_the_work_moves_on() {
+async fn a_broken_stream_loses_its_leases_after_the_grace_period() {
     let mut node = with_queue().await;
     let grace = Some(prost_types::Duration { seconds: 0, nanos: 100_000_000 });
     let settings = v1::ClusterSettings { session_grace: grace, ..Default::default() };
@@ -158,17 +158,17 @@ async fn a_broken_stream_detaches_its_session_and_after_its_grace_the_work_moves
     drop(lost);
     let second = other.delivered().await.remove(0);
     assert!(second.fence > first.fence);
-    assert_eq!(second.attempt, 1, "a lost worker alone costs nothing");
+    assert_eq!(second.attempt, 1, "losing a worker costs no attempt");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_that_pings_and_falls_silent_is_cut_off() {
+async fn a_worker_that_stops_pinging_is_disconnected() {
     let mut node = with_queue().await;
     let mut quiet = node.worker(hello("quiet", "jobs")).await;
     quiet.welcome().await;
     let mut worker = node.worker(hello("s", "jobs")).await;
     worker.welcome().await;
-    worker.ask(Ask::Ping(v1::Ping {})).await;
+    worker.send(WorkerRequest::Ping(v1::Ping {})).await;
     let status = worker.refused().await;
     assert_eq!(crate::api::errors::reason(&status).as_deref(), Some("WORKER_SILENT"), "{status:?}");
     eventually("detached", async || {
@@ -176,7 +176,7 @@ async fn a_worker_that_pings_and_falls_silent_is_cut_off() {
             == Ok(wharf_machine::view::SessionStatus::Detached)
     })
     .await;
-    // One that never pinged has been as silent, for longer: it is only quiet.
+    // A worker that has never pinged stays connected, although it has been silent for longer.
     node.submit(vec![package("jobs", "a")]).await.unwrap();
     assert_eq!(quiet.delivered().await.len(), 1);
 }
@@ -193,9 +193,9 @@ async fn prefetch_that_others_could_work_on_is_recalled_then_reclaimed() {
     }
     let mut idle = node.worker(v1::Hello { concurrency: 1, ..hello("idle", "jobs") }).await;
     idle.welcome().await;
-    slow.until(|told| matches!(told, Tell::Recall(recall) if recall.count > 0).then_some(())).await;
-    // It does not answer.
-    slow.until(|told| matches!(told, Tell::Revoke(revoke) if !revoke.held.is_empty()).then_some(())).await;
+    slow.until(|got| matches!(got, WorkerResponse::Recall(recall) if recall.count > 0).then_some(())).await;
+    // The worker ignores the recall.
+    slow.until(|got| matches!(got, WorkerResponse::Revoke(revoke) if !revoke.held.is_empty()).then_some(())).await;
     assert!(!idle.delivered().await.is_empty());
 }
 
@@ -210,12 +210,12 @@ async fn a_submit_stream_is_pipelined_and_refuses_a_bad_package_alone() {
     }
     drop(requests);
     let stream = node.packages.submit_stream(ReceiverStream::new(outbound)).await.unwrap();
-    let mut answers = stream.into_inner();
+    let mut responses = stream.into_inner();
     let mut seen = std::collections::BTreeSet::new();
     let mut refused = Vec::new();
-    while let Some(answer) = timeout(WAIT, answers.message()).await.unwrap().unwrap() {
-        seen.insert(answer.seq);
-        refused.extend(answer.results.into_iter().filter(|result| result.error.is_some()));
+    while let Some(response) = timeout(WAIT, responses.message()).await.unwrap().unwrap() {
+        seen.insert(response.seq);
+        refused.extend(response.results.into_iter().filter(|result| result.error.is_some()));
     }
     assert_eq!(seen.len(), 500);
     assert_eq!(refused.len(), 1, "{refused:?}");
@@ -225,7 +225,7 @@ async fn a_submit_stream_is_pipelined_and_refuses_a_bad_package_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_effects_are_made_up_from_the_state() {
+async fn lost_effects_are_recovered_from_the_state() {
     let mut node = with_queue().await;
     let mut worker = node.worker(hello("s", "jobs")).await;
     worker.welcome().await;
@@ -248,7 +248,7 @@ async fn lost_effects_are_made_up_from_the_state() {
     node.lossy.send(false).unwrap();
     assert!(timeout(WAIT, waiting).await.unwrap().unwrap().is_ok());
     for stream in [&mut worker, &mut unlucky] {
-        stream.until(|told| matches!(told, Tell::Goaway(_)).then_some(())).await;
+        stream.until(|got| matches!(got, WorkerResponse::Goaway(_)).then_some(())).await;
     }
     let mut worker = node.worker(hello("s", "jobs")).await;
     let second = worker.delivered().await.remove(0);
@@ -272,13 +272,13 @@ async fn a_session_whose_newest_stream_came_and_went_among_lost_effects_is_detac
     eventually("its stream is gone", async || node.dispatch.streams() == 1).await;
 
     node.lossy.send(false).unwrap();
-    older.until(|told| matches!(told, Tell::Goaway(_)).then_some(())).await;
+    older.until(|got| matches!(got, WorkerResponse::Goaway(_)).then_some(())).await;
     let is_detached = || session().is_ok_and(|(_, status)| status == SessionStatus::Detached);
     eventually("detached", async || is_detached()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_still_waits_behind_lost_effects_is_not_worked_again() {
+async fn a_stale_delivery_after_lost_effects_is_not_sent() {
     let mut node = with_queue().await;
     let mut worker = node.worker(hello("s", "jobs")).await;
     let epoch = Epoch(worker.welcome().await.epoch);
@@ -289,20 +289,20 @@ async fn what_still_waits_behind_lost_effects_is_not_worked_again() {
     worker.done("jobs", "a", first.fence).await;
     assert!(worker.settled().await[0].status.is_none());
 
-    // The batch that granted it, as if dispatch came to it only now.
+    // The effect that granted the lease, as if dispatch received it only now.
     let late = Effect::Deliver { session: "s".into(), epoch, deliveries };
     let late = EffectBatch { index: 0, term: 0, revision: Revision(0), effects: vec![late] };
     node.feed.send(Feed::Gap).await.unwrap();
     node.feed.send(Feed::Batch(late)).await.unwrap();
-    while let Some(told) = worker.next().await.expect("no refusal") {
-        assert!(!matches!(told, Tell::Deliver(_)), "it is done: {told:?}");
+    while let Some(got) = worker.next().await.expect("no refusal") {
+        assert!(!matches!(got, WorkerResponse::Deliver(_)), "it is already completed: {got:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_packages_through_few_streams_are_each_completed_once() {
     const PACKAGES: u64 = 4_000;
-    const A_REQUEST: u64 = 20;
+    const PER_REQUEST: u64 = 20;
     let mut node = with_queue().await;
     let mut workers = Vec::new();
     for session in ["one", "two"] {
@@ -311,22 +311,22 @@ async fn many_packages_through_few_streams_are_each_completed_once() {
         workers.push(tokio::spawn(async move {
             let (mut done, mut settled) = (Vec::new(), 0);
             loop {
-                match worker.next().await.expect("no refusal").expect("the stream goes on") {
-                    Tell::Deliver(deliver) => {
+                match worker.next().await.expect("no refusal").expect("an open stream") {
+                    WorkerResponse::Deliver(deliver) => {
                         let mut completions = Vec::new();
                         for v1::Delivery { package, fence, .. } in deliver.deliveries {
                             let v1::Package { queue, id, .. } = *package.unwrap();
                             done.push(id.clone());
                             completions.push(v1::Completion { queue, id, fence, ..Default::default() });
                         }
-                        worker.ask(Ask::Done(v1::Done { completions })).await;
+                        worker.send(WorkerRequest::Done(v1::Done { completions })).await;
                     }
-                    Tell::Settled(outcomes) => {
+                    WorkerResponse::Settled(outcomes) => {
                         assert!(outcomes.outcomes.iter().all(|outcome| outcome.status.is_none()));
                         settled += outcomes.outcomes.len();
                     }
-                    // The last answers may still be on their way.
-                    Tell::EndOfWork(_) => {
+                    // The last outcomes may still be in flight.
+                    WorkerResponse::EndOfWork(_) => {
                         while settled < done.len() {
                             settled += worker.settled().await.len();
                         }
@@ -338,17 +338,17 @@ async fn many_packages_through_few_streams_are_each_completed_once() {
         }));
     }
     let (requests, outbound) = mpsc::channel(64);
-    let mut answers = node.packages.submit_stream(ReceiverStream::new(outbound)).await.unwrap().into_inner();
+    let mut responses = node.packages.submit_stream(ReceiverStream::new(outbound)).await.unwrap().into_inner();
     let submitting = tokio::spawn(async move {
-        for seq in 0..PACKAGES / A_REQUEST {
-            let packages = (0..A_REQUEST).map(|n| package("jobs", &format!("p{}", seq * A_REQUEST + n))).collect();
+        for seq in 0..PACKAGES / PER_REQUEST {
+            let packages = (0..PER_REQUEST).map(|n| package("jobs", &format!("p{}", seq * PER_REQUEST + n))).collect();
             requests.send(v1::SubmitStreamRequest { seq, packages, atomic: false }).await.unwrap();
         }
     });
     let mut answered = 0;
-    while let Some(answer) = timeout(WAIT, answers.message()).await.unwrap().unwrap() {
-        assert!(answer.results.iter().all(|result| result.error.is_none()));
-        answered += answer.results.len() as u64;
+    while let Some(response) = timeout(WAIT, responses.message()).await.unwrap().unwrap() {
+        assert!(response.results.iter().all(|result| result.error.is_none()));
+        answered += response.results.len() as u64;
     }
     submitting.await.unwrap();
     assert_eq!(answered, PACKAGES);

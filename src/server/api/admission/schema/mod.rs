@@ -1,12 +1,12 @@
-//! JSON Schema: what a queue asks of its payloads, made ready to be checked.
+//! A JSON Schema validator for payloads. This file compiles schemas, and `run` evaluates them.
 //!
-//! Drafts 6, 7, 2019-09 and 2020-12, as one document: references stay within it. `format` and the keywords of content
-//! are notes, as the standard has them. What would change a verdict and is not understood (`$dynamicRef`, an `$id`
-//! below the top) is refused when the schema is set, so that nothing is silently let through.
+//! It supports drafts 6, 7, 2019-09 and 2020-12, with references only within the document. `format` and the content
+//! keywords are annotations, as the standard specifies. Unsupported features that would change a verdict
+//! (`$dynamicRef`, a nested `$id`) are rejected when the schema is set, so that no payload is accepted by mistake.
 //!
-//! Invariants: what a payload costs is bounded by its length (`SCHEMA_STEPS`), whatever the schema: a node's life
-//! may not hang on how one is written. Patterns are searched in linear time. Nothing is fetched. Compiling visits
-//! each place of the document once and does not recurse.
+//! The cost of validation is bounded by the payload's length (`SCHEMA_STEPS`) for any schema, so a schema cannot stall
+//! a node. Patterns match in linear time, and nothing is fetched. Compilation visits each subschema once, without
+//! recursion.
 
 mod pattern;
 mod run;
@@ -21,25 +21,25 @@ use wharf_base::types::limits;
 
 use crate::api::text::cut;
 
-/// Why a text is no schema; for people.
+/// A message that says why a schema is invalid.
 pub type Problem = String;
 
-/// A schema, ready to check payloads.
+/// A compiled schema.
 pub struct Schema {
-    /// The first is the whole.
+    /// The first is the root.
     nodes: Vec<Node>,
-    /// Something in it asks what the rest looked at.
+    /// The schema uses `unevaluatedItems` or `unevaluatedProperties`, so validation must track what was evaluated.
     tracks: bool,
 }
 
-/// Place of a [`Node`].
+/// The index of a [`Node`].
 type Id = usize;
 
 #[derive(Default)]
 struct Node {
-    /// Where it stands in the document, as a JSON pointer.
+    /// Its location in the document, as a JSON pointer.
     path: String,
-    /// With their keywords.
+    /// Each rule with its keyword.
     rules: Vec<(&'static str, Rule)>,
 }
 
@@ -50,11 +50,11 @@ enum Rule {
     Enum(Vec<Value>, BTreeSet<String>),
     Const(Value),
     MultipleOf(Number),
-    Least {
+    Minimum {
         bound: Number,
         exclusive: bool,
     },
-    Most {
+    Maximum {
         bound: Number,
         exclusive: bool,
     },
@@ -70,8 +70,8 @@ enum Rule {
     },
     Contains {
         id: Id,
-        least: u64,
-        most: u64,
+        min: u64,
+        max: u64,
     },
     MinProperties(u64),
     MaxProperties(u64),
@@ -98,7 +98,7 @@ enum Rule {
     UnevaluatedProperties(Id),
 }
 
-/// What `type` tells apart.
+/// A value of the `type` keyword.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Null,
@@ -144,7 +144,7 @@ impl Schema {
         }
         let document: Value = serde_json::from_slice(text).map_err(|error| format!("is not valid JSON: {error}"))?;
         let mut compiler = Compiler::new(&document)?;
-        compiler.want(&document, String::new());
+        compiler.node_for(&document, String::new());
         while let Some((id, value, path)) = compiler.todo.pop() {
             let rules = compiler.rules(value, &path)?;
             compiler.nodes[id] = Node { path: cut(path, PATH_BYTES), rules };
@@ -153,19 +153,19 @@ impl Schema {
     }
 }
 
-/// Paths are for people: so much of one is shown.
+/// Paths appear only in messages, and are truncated to this length.
 const PATH_BYTES: usize = 128;
 
 struct Compiler<'d> {
     document: &'d Value,
-    /// The document's own name, which references may begin with.
+    /// The document's `$id`, which references may start with.
     name: &'d str,
     anchors: BTreeMap<&'d str, &'d Value>,
-    /// Before 2019-09: nothing counts beside a `$ref`.
+    /// Before 2019-09, keywords beside a `$ref` are ignored.
     lone_ref: bool,
     /// Before 2020-12: `items` may be a list.
     listed_items: bool,
-    /// By their places in the document, which does not move.
+    /// Node ids by the address of their value in the document, which does not move.
     known: BTreeMap<*const Value, Id>,
     todo: Vec<(Id, &'d Value, String)>,
     nodes: Vec<Node>,
@@ -204,9 +204,9 @@ impl<'d> Compiler<'d> {
         })
     }
 
-    /// The node of the schema that stands there; compiled later, and once. Very many may wait, so none keeps more of a long
-    /// path than tells that it is too long to be shown.
-    fn want(&mut self, value: &'d Value, path: String) -> Id {
+    /// Returns the node of a subschema, and queues it for compilation the first time. Very many may be queued, so each
+    /// keeps only enough of its path to show that it is too long.
+    fn node_for(&mut self, value: &'d Value, path: String) -> Id {
         let next = self.nodes.len();
         let id = *self.known.entry(std::ptr::from_ref(value)).or_insert(next);
         if id == next {
@@ -231,10 +231,10 @@ impl<'d> Compiler<'d> {
             }
         }
         for (key, value) in object {
-            let at = below(path, key);
-            let rule = match self.plain(key, value, &at)? {
+            let at = pointer_to(path, key);
+            let rule = match self.assertion(key, value, &at)? {
                 Some(rule) => Some(rule),
-                None => self.applied(key, value, &at)?,
+                None => self.applicator(key, value, &at)?,
             };
             rules.extend(rule);
         }
@@ -243,25 +243,28 @@ impl<'d> Compiler<'d> {
         rules.extend(self.contains(object, path)?);
         rules.extend(self.properties(object, path)?);
         if let Some(condition) = object.get("if") {
-            let condition = self.want(condition, below(path, "if"));
-            let mut branch = |key| object.get(key).map(|value| self.want(value, below(path, key)));
+            let condition = self.node_for(condition, pointer_to(path, "if"));
+            let mut branch = |key| object.get(key).map(|value| self.node_for(value, pointer_to(path, key)));
             rules.push(("if", Rule::If { condition, then: branch("then"), otherwise: branch("else") }));
         }
-        // Last: they ask what all others looked at.
+        // These come last, because they depend on what the other rules evaluated.
         if let Some(value) = object.get("unevaluatedItems") {
             self.tracks = true;
-            rules.push(("unevaluatedItems", Rule::UnevaluatedItems(self.want(value, below(path, "unevaluatedItems")))));
+            rules.push((
+                "unevaluatedItems",
+                Rule::UnevaluatedItems(self.node_for(value, pointer_to(path, "unevaluatedItems"))),
+            ));
         }
         if let Some(value) = object.get("unevaluatedProperties") {
             self.tracks = true;
-            let id = self.want(value, below(path, "unevaluatedProperties"));
+            let id = self.node_for(value, pointer_to(path, "unevaluatedProperties"));
             rules.push(("unevaluatedProperties", Rule::UnevaluatedProperties(id)));
         }
         Ok(rules)
     }
 
-    /// Keywords that look at the value itself.
-    fn plain(&mut self, key: &str, value: &Value, at: &str) -> Result<Option<(&'static str, Rule)>, Problem> {
+    /// Compiles a keyword that tests the value itself.
+    fn assertion(&mut self, key: &str, value: &Value, at: &str) -> Result<Option<(&'static str, Rule)>, Problem> {
         Ok(Some(match key {
             "type" => ("type", Rule::Type(kinds(value, at)?)),
             "enum" => {
@@ -273,10 +276,10 @@ impl<'d> Compiler<'d> {
                 by if by.as_f64().is_some_and(|by| by > 0.0) => ("multipleOf", Rule::MultipleOf(by)),
                 _ => return Err(bad(at, "must be greater than 0")),
             },
-            "minimum" => ("minimum", Rule::Least { bound: number(value, at)?, exclusive: false }),
-            "maximum" => ("maximum", Rule::Most { bound: number(value, at)?, exclusive: false }),
-            "exclusiveMinimum" => ("exclusiveMinimum", Rule::Least { bound: number(value, at)?, exclusive: true }),
-            "exclusiveMaximum" => ("exclusiveMaximum", Rule::Most { bound: number(value, at)?, exclusive: true }),
+            "minimum" => ("minimum", Rule::Minimum { bound: number(value, at)?, exclusive: false }),
+            "maximum" => ("maximum", Rule::Maximum { bound: number(value, at)?, exclusive: false }),
+            "exclusiveMinimum" => ("exclusiveMinimum", Rule::Minimum { bound: number(value, at)?, exclusive: true }),
+            "exclusiveMaximum" => ("exclusiveMaximum", Rule::Maximum { bound: number(value, at)?, exclusive: true }),
             "minLength" => ("minLength", Rule::MinLength(count(value, at)?)),
             "maxLength" => ("maxLength", Rule::MaxLength(count(value, at)?)),
             "pattern" => ("pattern", Rule::Pattern(self.pattern(text(value, at)?, at)?)),
@@ -289,9 +292,10 @@ impl<'d> Compiler<'d> {
             },
             "minProperties" => ("minProperties", Rule::MinProperties(count(value, at)?)),
             "maxProperties" => ("maxProperties", Rule::MaxProperties(count(value, at)?)),
-            "required" => ("required", Rule::Required(words(value, at)?)),
+            "required" => ("required", Rule::Required(strings(value, at)?)),
             "dependentRequired" => {
-                let each = map(value, at)?.iter().map(|(key, value)| Ok((key.clone(), words(value, &below(at, key))?)));
+                let each =
+                    map(value, at)?.iter().map(|(key, value)| Ok((key.clone(), strings(value, &pointer_to(at, key))?)));
                 ("dependentRequired", Rule::DependentRequired(each.collect::<Result<_, Problem>>()?))
             }
             "$dynamicRef" | "$recursiveRef" => return Err(bad(at, "is not supported: use `$ref`")),
@@ -299,16 +303,16 @@ impl<'d> Compiler<'d> {
         }))
     }
 
-    /// Keywords that apply other schemas, each by itself.
-    fn applied(&mut self, key: &str, value: &'d Value, at: &str) -> Result<Option<(&'static str, Rule)>, Problem> {
+    /// Compiles a keyword that applies subschemas independently of other keywords.
+    fn applicator(&mut self, key: &str, value: &'d Value, at: &str) -> Result<Option<(&'static str, Rule)>, Problem> {
         Ok(Some(match key {
-            "allOf" => ("allOf", Rule::AllOf(self.several(value, at)?)),
-            "anyOf" => ("anyOf", Rule::AnyOf(self.several(value, at)?)),
-            "oneOf" => ("oneOf", Rule::OneOf(self.several(value, at)?)),
-            "not" => ("not", Rule::Not(self.want(value, at.to_owned()))),
-            "propertyNames" => ("propertyNames", Rule::PropertyNames(self.want(value, at.to_owned()))),
+            "allOf" => ("allOf", Rule::AllOf(self.subschemas(value, at)?)),
+            "anyOf" => ("anyOf", Rule::AnyOf(self.subschemas(value, at)?)),
+            "oneOf" => ("oneOf", Rule::OneOf(self.subschemas(value, at)?)),
+            "not" => ("not", Rule::Not(self.node_for(value, at.to_owned()))),
+            "propertyNames" => ("propertyNames", Rule::PropertyNames(self.node_for(value, at.to_owned()))),
             "dependentSchemas" => ("dependentSchemas", Rule::DependentSchemas(self.by_name(value, at)?)),
-            // Checked, though perhaps nothing refers to them.
+            // Definitions are checked even if nothing refers to them.
             "$defs" | "definitions" => {
                 self.by_name(value, at)?;
                 return Ok(None);
@@ -324,29 +328,29 @@ impl<'d> Compiler<'d> {
         path: &str,
     ) -> Result<Vec<(&'static str, Rule)>, Problem> {
         let Some(value) = object.get("dependencies") else { return Ok(Vec::new()) };
-        let at = below(path, "dependencies");
+        let at = pointer_to(path, "dependencies");
         let (mut names, mut schemas) = (BTreeMap::new(), BTreeMap::new());
         for (key, value) in map(value, &at)? {
-            let at = below(&at, key);
+            let at = pointer_to(&at, key);
             match value {
-                Value::Array(_) => drop(names.insert(key.clone(), words(value, &at)?)),
-                _ => drop(schemas.insert(key.clone(), self.want(value, at))),
+                Value::Array(_) => drop(names.insert(key.clone(), strings(value, &at)?)),
+                _ => drop(schemas.insert(key.clone(), self.node_for(value, at))),
             }
         }
         Ok(vec![("dependencies", Rule::DependentRequired(names)), ("dependencies", Rule::DependentSchemas(schemas))])
     }
 
-    fn several(&mut self, value: &'d Value, at: &str) -> Result<Vec<Id>, Problem> {
+    fn subschemas(&mut self, value: &'d Value, at: &str) -> Result<Vec<Id>, Problem> {
         let each = list(value, at)?;
         if each.is_empty() {
             return Err(bad(at, "must not be empty"));
         }
-        Ok(each.iter().enumerate().map(|(index, value)| self.want(value, format!("{at}/{index}"))).collect())
+        Ok(each.iter().enumerate().map(|(index, value)| self.node_for(value, format!("{at}/{index}"))).collect())
     }
 
     fn by_name(&mut self, value: &'d Value, at: &str) -> Result<BTreeMap<String, Id>, Problem> {
         let each = map(value, at)?.iter();
-        Ok(each.map(|(key, value)| (key.clone(), self.want(value, below(at, key)))).collect())
+        Ok(each.map(|(key, value)| (key.clone(), self.node_for(value, pointer_to(at, key)))).collect())
     }
 
     fn items(&mut self, object: &'d Map<String, Value>, path: &str) -> Result<Option<(&'static str, Rule)>, Problem> {
@@ -358,10 +362,10 @@ impl<'d> Compiler<'d> {
         };
         let first = match listed {
             Some((_, Value::Array(none))) if none.is_empty() => Vec::new(),
-            Some((key, value)) => self.several(value, &below(path, key))?,
+            Some((key, value)) => self.subschemas(value, &pointer_to(path, key))?,
             None => Vec::new(),
         };
-        let rest = rest.map(|(key, value)| self.want(value, below(path, key)));
+        let rest = rest.map(|(key, value)| self.node_for(value, pointer_to(path, key)));
         Ok((!first.is_empty() || rest.is_some()).then_some(("items", Rule::Items { first, rest })))
     }
 
@@ -371,10 +375,10 @@ impl<'d> Compiler<'d> {
         path: &str,
     ) -> Result<Option<(&'static str, Rule)>, Problem> {
         let Some(value) = object.get("contains") else { return Ok(None) };
-        let id = self.want(value, below(path, "contains"));
-        let bound = |key: &str| object.get(key).map(|value| count(value, &below(path, key))).transpose();
-        let (least, most) = (bound("minContains")?.unwrap_or(1), bound("maxContains")?.unwrap_or(u64::MAX));
-        Ok(Some(("contains", Rule::Contains { id, least, most })))
+        let id = self.node_for(value, pointer_to(path, "contains"));
+        let bound = |key: &str| object.get(key).map(|value| count(value, &pointer_to(path, key))).transpose();
+        let (min, max) = (bound("minContains")?.unwrap_or(1), bound("maxContains")?.unwrap_or(u64::MAX));
+        Ok(Some(("contains", Rule::Contains { id, min, max })))
     }
 
     fn properties(
@@ -383,19 +387,19 @@ impl<'d> Compiler<'d> {
         path: &str,
     ) -> Result<Option<(&'static str, Rule)>, Problem> {
         let named = match object.get("properties") {
-            Some(value) => self.by_name(value, &below(path, "properties"))?,
+            Some(value) => self.by_name(value, &pointer_to(path, "properties"))?,
             None => BTreeMap::new(),
         };
         let mut patterns = Vec::new();
         if let Some(value) = object.get("patternProperties") {
-            let at = below(path, "patternProperties");
+            let at = pointer_to(path, "patternProperties");
             for (key, value) in map(value, &at)? {
-                let at = below(&at, key);
-                patterns.push((self.pattern(key, &at)?, self.want(value, at)));
+                let at = pointer_to(&at, key);
+                patterns.push((self.pattern(key, &at)?, self.node_for(value, at)));
             }
         }
         let rest = object.get("additionalProperties");
-        let rest = rest.map(|value| self.want(value, below(path, "additionalProperties")));
+        let rest = rest.map(|value| self.node_for(value, pointer_to(path, "additionalProperties")));
         let nothing = named.is_empty() && patterns.is_empty() && rest.is_none();
         Ok((!nothing).then_some(("properties", Rule::Properties { named, patterns, rest })))
     }
@@ -412,7 +416,7 @@ impl<'d> Compiler<'d> {
     }
 
     fn reference(&mut self, value: &Value, path: &str) -> Result<Id, Problem> {
-        let at = below(path, "$ref");
+        let at = pointer_to(path, "$ref");
         let reference = text(value, &at)?;
         let within = match self.name {
             "" => reference,
@@ -429,11 +433,11 @@ impl<'d> Compiler<'d> {
         };
         let target = target.ok_or_else(|| bad(&at, "refers to a location that does not exist in the schema"))?;
         let path = if fragment.is_empty() || fragment.starts_with('/') { fragment } else { format!("#{fragment}") };
-        Ok(self.want(target, path))
+        Ok(self.node_for(target, path))
     }
 }
 
-/// Names within the document. An `$id` below its top would change what references mean.
+/// Collects the document's anchors. A nested `$id` is rejected, because it would change how references resolve.
 fn find_anchors<'d>(value: &'d Value, top: bool, found: &mut BTreeMap<&'d str, &'d Value>) -> Result<(), Problem> {
     match value {
         Value::Object(object) => {
@@ -460,15 +464,15 @@ fn bad(at: &str, problem: impl std::fmt::Display) -> Problem {
     format!("`{}`: {problem}", cut(if at.is_empty() { "/".to_owned() } else { at.to_owned() }, PATH_BYTES))
 }
 
-/// A JSON pointer to what stands there under this key. Where it is too long to be shown it does not grow.
-fn below(path: &str, key: &str) -> String {
+/// Appends a key to a JSON pointer, unless the pointer is already too long to display.
+fn pointer_to(path: &str, key: &str) -> String {
     if path.len() > PATH_BYTES {
         return path.to_owned();
     }
     format!("{path}/{}", key.replace('~', "~0").replace('/', "~1"))
 }
 
-/// Without percent signs, as fragments write pointers.
+/// Percent-decodes a URI fragment.
 fn decoded(fragment: &str) -> String {
     let mut bytes = Vec::with_capacity(fragment.len());
     let mut rest = fragment.as_bytes();
@@ -492,7 +496,7 @@ fn number(value: &Value, at: &str) -> Result<Number, Problem> {
     value.as_number().cloned().ok_or_else(|| bad(at, "must be a number"))
 }
 
-/// Also as `2.0`.
+/// A non-negative integer, which may be written as `2.0`.
 fn count(value: &Value, at: &str) -> Result<u64, Problem> {
     let whole = value.as_f64().filter(|number| *number >= 0.0 && number.fract() == 0.0).map(|number| number as u64);
     value.as_u64().or(whole).ok_or_else(|| bad(at, "must be a non-negative integer"))
@@ -510,7 +514,7 @@ fn map<'v>(value: &'v Value, at: &str) -> Result<&'v Map<String, Value>, Problem
     value.as_object().ok_or_else(|| bad(at, "must be an object"))
 }
 
-fn words(value: &Value, at: &str) -> Result<Vec<String>, Problem> {
+fn strings(value: &Value, at: &str) -> Result<Vec<String>, Problem> {
     let each = list(value, at)?.iter().map(|value| text(value, at).map(str::to_owned));
     each.collect::<Result<_, _>>().map_err(|_| bad(at, "must be an array of strings"))
 }

@@ -1,7 +1,7 @@
-//! Patterns of schemas: expressions as ECMA-262 writes them, searched in linear time.
+//! Translates the ECMA-262 regular expressions of schemas for the `regex` crate, which matches in linear time.
 //!
-//! `\d`, `\w`, `\s` and `\b` mean there what they mean here, so that no table of Unicode is needed for them. What has
-//! no linear search (looking around, referring back) is refused, and so are classes of Unicode (`\p`).
+//! `\d`, `\w`, `\s` and `\b` keep their ECMA-262 meanings, which need no Unicode tables. Lookaround and backreferences
+//! cannot be matched in linear time and are rejected, as are Unicode classes (`\p`).
 
 use regex::bytes::{Regex, RegexBuilder};
 use wharf_base::types::limits;
@@ -13,7 +13,7 @@ pub(super) struct Pattern {
     regex: Regex,
     /// The regex searches text that was [`folded`].
     folds: bool,
-    /// What its program may take at most, in KiB: what each byte that is searched costs.
+    /// An upper bound of the compiled size in KiB, which determines the cost per byte searched.
     kib: u64,
 }
 
@@ -60,17 +60,19 @@ impl Pattern {
     }
 
     fn build(text: &str, translated: &str, folds: bool) -> Result<Self, Problem> {
-        // The library does not tell how large a program is: the smallest room that it fits in does.
-        let mut room = 1 << 10;
+        // The library does not expose the compiled size, so find the smallest limit under which the pattern compiles.
+        let mut size_limit = 1 << 10;
         loop {
             let built = RegexBuilder::new(translated)
                 .unicode(!folds)
-                .size_limit(room)
+                .size_limit(size_limit)
                 .dfa_size_limit(limits::MAX_SCHEMA_PATTERN_BYTES)
                 .build();
             match built {
-                Ok(regex) => return Ok(Self { text: text.to_owned(), regex, folds, kib: (room >> 10) as u64 }),
-                Err(regex::Error::CompiledTooBig(_)) if room < limits::MAX_SCHEMA_PATTERN_BYTES => room *= 2,
+                Ok(regex) => return Ok(Self { text: text.to_owned(), regex, folds, kib: (size_limit >> 10) as u64 }),
+                Err(regex::Error::CompiledTooBig(_)) if size_limit < limits::MAX_SCHEMA_PATTERN_BYTES => {
+                    size_limit *= 2
+                }
                 Err(regex::Error::CompiledTooBig(_)) => return Err("is too large when compiled".to_owned()),
                 Err(error) => {
                     let text = error.to_string();
@@ -163,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_what_ecma_says() {
+    fn patterns_follow_ecma_262() {
         for (pattern, yes, no) in [
             (r"^\d+$", "12", "१२"),
             (r"^\w\S+\s$", "a- ", "ä- "),
@@ -190,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_searched_here_is_refused() {
+    fn unsupported_syntax_is_rejected() {
         for pattern in [r"(?=a)b", r"(?!a)b", r"(a)\1", r"a\Bb", r"\p{L}", "[]", "(", r"a\"] {
             assert!(Pattern::new(pattern).is_err(), "{pattern}");
         }

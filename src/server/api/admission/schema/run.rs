@@ -1,4 +1,4 @@
-//! One payload against one schema, within a bounded number of steps.
+//! Validates one payload against a compiled schema, within a bounded number of steps.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -10,20 +10,20 @@ use wharf_base::types::limits;
 use super::{Id, Kind, Node, PATH_BYTES, Rule, Schema};
 use crate::api::text::cut;
 
-/// A rule that a payload breaks. None of it is longer than a line.
+/// A rule that a payload violates. Each field is truncated to about a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
-    /// Where in the payload, as a JSON pointer.
-    pub place: String,
+pub struct Violation {
+    /// The location in the payload, as a JSON pointer.
+    pub location: String,
     pub problem: String,
-    /// Where in the schema; empty if it is no rule of its own.
+    /// The location in the schema, or empty if no single rule is responsible.
     pub rule: String,
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.place.is_empty() {
-            write!(f, "`{}`: ", self.place)?;
+        if !self.location.is_empty() {
+            write!(f, "`{}`: ", self.location)?;
         }
         f.write_str(&self.problem)?;
         if self.rule.is_empty() { Ok(()) } else { write!(f, " (schema rule `{}`)", self.rule) }
@@ -31,9 +31,9 @@ impl fmt::Display for Broken {
 }
 
 impl Schema {
-    /// What the payload breaks, the first of it; empty: nothing.
-    pub fn check(&self, payload: &[u8]) -> Vec<Broken> {
-        let whole = |problem: String| vec![Broken { place: String::new(), problem, rule: String::new() }];
+    /// Returns the payload's first violations, or none if it is valid.
+    pub fn check(&self, payload: &[u8]) -> Vec<Violation> {
+        let whole = |problem: String| vec![Violation { location: String::new(), problem, rule: String::new() }];
         if payload.len() > limits::MAX_SCHEMA_PAYLOAD_BYTES {
             let limit = limits::MAX_SCHEMA_PAYLOAD_BYTES;
             return whole(format!("is {} bytes; the limit for a queue with a schema is {limit}", payload.len()));
@@ -43,9 +43,9 @@ impl Schema {
             Err(error) => return whole(format!("must be JSON: {error}")),
         };
         let steps = limits::SCHEMA_STEPS + limits::SCHEMA_STEPS_A_BYTE * payload.len() as u64;
-        let mut run = Run { schema: self, steps, depth: 0, quiet: 0, place: Vec::new(), broken: Vec::new() };
+        let mut run = Run { schema: self, steps, depth: 0, quiet: 0, location: Vec::new(), violations: Vec::new() };
         match run.check(0, &value, &mut Seen::default()) {
-            Ok(_) | Err(Stop::Enough) => run.broken,
+            Ok(_) | Err(Stop::Enough) => run.violations,
             Err(Stop::Steps) => {
                 whole("takes too many steps to validate; simplify the payload or the schema".to_owned())
             }
@@ -54,26 +54,26 @@ impl Schema {
     }
 }
 
-/// The check is over before its end.
+/// Why validation stopped early.
 enum Stop {
-    /// As much is broken as is told.
+    /// `MAX_VIOLATIONS` have been collected.
     Enough,
     Steps,
     Deep,
 }
 
-/// Did it hold?
-type Held = Result<bool, Stop>;
+/// Whether the value is valid.
+type Verdict = Result<bool, Stop>;
 
 struct Run<'s, 'v> {
     schema: &'s Schema,
-    /// How many are left.
+    /// The remaining budget.
     steps: u64,
     depth: usize,
-    /// Above zero: what is broken is no fault yet.
+    /// Nonzero inside `anyOf`, `not` and similar keywords, where violations are not recorded.
     quiet: usize,
-    place: Vec<Step<'v>>,
-    broken: Vec<Broken>,
+    location: Vec<Step<'v>>,
+    violations: Vec<Violation>,
 }
 
 #[derive(Clone, Copy)]
@@ -82,7 +82,7 @@ enum Step<'v> {
     Index(usize),
 }
 
-/// The places of the items or properties of one value that rules looked at. Kept only for schemas that ask.
+/// The indexes of a value's items or properties that were evaluated. Filled only if [`Schema::tracks`] is set.
 type Seen = BTreeSet<usize>;
 
 impl<'s, 'v> Run<'s, 'v> {
@@ -91,7 +91,7 @@ impl<'s, 'v> Run<'s, 'v> {
         Ok(())
     }
 
-    fn check(&mut self, id: Id, value: &'v Value, seen: &mut Seen) -> Held {
+    fn check(&mut self, id: Id, value: &'v Value, seen: &mut Seen) -> Verdict {
         self.spend(1)?;
         if self.depth >= limits::MAX_SCHEMA_DEPTH {
             return Err(Stop::Deep);
@@ -100,79 +100,83 @@ impl<'s, 'v> Run<'s, 'v> {
         let schema = self.schema;
         let node = &schema.nodes[id];
         let mut own = Seen::default();
-        let mut held = true;
+        let mut valid = true;
         for (keyword, rule) in &node.rules {
-            // What else is broken of a value whose rules failed, nobody looked at: that is no news.
+            // After a failure, the `unevaluated` keywords would only report its consequences.
             let rest = matches!(rule, Rule::UnevaluatedItems(_) | Rule::UnevaluatedProperties(_));
-            if !held && (rest || self.quiet > 0) {
+            if !valid && (rest || self.quiet > 0) {
                 break;
             }
             self.spend(1)?;
-            held &= match self.plain(rule, value)? {
+            valid &= match self.assertion(rule, value)? {
                 Some(problem) => self.fail(node, keyword, problem)?,
-                None => self.applied(node, keyword, rule, value, &mut own)?,
+                None => self.applicator(node, keyword, rule, value, &mut own)?,
             };
         }
-        if held && schema.tracks {
+        if valid && schema.tracks {
             self.spend(own.len() as u64)?;
-            // To append them would take as long as there are others.
+            // `append` would take time proportional to the size of `seen`.
             seen.extend(own);
         }
         self.depth -= 1;
-        Ok(held)
+        Ok(valid)
     }
 
-    /// The same where failing is no fault.
-    fn try_check(&mut self, id: Id, value: &'v Value, seen: &mut Seen) -> Held {
+    /// Like [`Self::check`], but records no violations.
+    fn try_check(&mut self, id: Id, value: &'v Value, seen: &mut Seen) -> Verdict {
         self.quiet += 1;
-        let held = self.check(id, value, seen)?;
+        let valid = self.check(id, value, seen)?;
         self.quiet -= 1;
-        Ok(held)
+        Ok(valid)
     }
 
-    /// What is wrong, if anybody hears of it.
-    fn say(&self, problem: impl FnOnce() -> String) -> String {
+    /// Builds a message only if it will be recorded.
+    fn message(&self, problem: impl FnOnce() -> String) -> String {
         if self.quiet > 0 { String::new() } else { problem() }
     }
 
-    /// A value within this one.
-    fn check_inner(&mut self, step: Step<'v>, id: Id, value: &'v Value) -> Held {
-        self.place.push(step);
-        let held = self.check(id, value, &mut Seen::default())?;
-        self.place.pop();
-        Ok(held)
+    /// Checks an item or a property.
+    fn check_inner(&mut self, step: Step<'v>, id: Id, value: &'v Value) -> Verdict {
+        self.location.push(step);
+        let valid = self.check(id, value, &mut Seen::default())?;
+        self.location.pop();
+        Ok(valid)
     }
 
     #[inline(never)]
-    fn fail(&mut self, node: &Node, keyword: &str, problem: String) -> Held {
+    fn fail(&mut self, node: &Node, keyword: &str, problem: String) -> Verdict {
         if self.quiet > 0 {
             return Ok(false);
         }
-        let mut place = String::new();
-        for step in &self.place {
+        let mut location = String::new();
+        for step in &self.location {
             // Writing to a string cannot fail.
             let _ = match step {
-                Step::Key(key) => write!(place, "/{}", key.replace('~', "~0").replace('/', "~1")),
-                Step::Index(index) => write!(place, "/{index}"),
+                Step::Key(key) => write!(location, "/{}", key.replace('~', "~0").replace('/', "~1")),
+                Step::Index(index) => write!(location, "/{index}"),
             };
-            if place.len() > PATH_BYTES {
+            if location.len() > PATH_BYTES {
                 break;
             }
         }
         let rule = if keyword.is_empty() { node.path.clone() } else { format!("{}/{keyword}", node.path) };
-        self.broken.push(Broken { place: cut(place, PATH_BYTES), problem: cut(problem, PATH_BYTES), rule });
-        if self.broken.len() < limits::MAX_VIOLATIONS { Ok(false) } else { Err(Stop::Enough) }
+        self.violations.push(Violation {
+            location: cut(location, PATH_BYTES),
+            problem: cut(problem, PATH_BYTES),
+            rule,
+        });
+        if self.violations.len() < limits::MAX_VIOLATIONS { Ok(false) } else { Err(Stop::Enough) }
     }
 
-    /// Rules that look at the value itself: what is wrong with it.
+    /// Evaluates a rule that tests the value itself, and returns the problem if there is one.
     #[inline(never)]
-    fn plain(&mut self, rule: &Rule, value: &Value) -> Result<Option<String>, Stop> {
+    fn assertion(&mut self, rule: &Rule, value: &Value) -> Result<Option<String>, Stop> {
         Ok(match (rule, value) {
             (Rule::Never, _) => Some("is not allowed".to_owned()),
             (Rule::Type(kinds), _) => {
                 let is = kind_of(value);
-                let held = kinds.iter().any(|kind| *kind == is || (*kind == Kind::Number && is == Kind::Integer));
-                (!held).then(|| {
+                let valid = kinds.iter().any(|kind| *kind == is || (*kind == Kind::Number && is == Kind::Integer));
+                (!valid).then(|| {
                     let wanted: Vec<_> = kinds.iter().map(|kind| kind.as_str()).collect();
                     format!("expected {}, got {}", wanted.join(" or "), is.as_str())
                 })
@@ -190,54 +194,54 @@ impl<'s, 'v> Run<'s, 'v> {
                         }
                     }
                 }
-                Some(self.say(|| format!("must be one of {}", shown(all))))
+                Some(self.message(|| format!("must be one of {}", display(all))))
             }
             (Rule::Const(one), _) => {
-                let held = self.same(one, value)?;
-                (!held).then(|| self.say(|| format!("must be {}", shown(std::slice::from_ref(one)))))
+                let valid = self.same(one, value)?;
+                (!valid).then(|| self.message(|| format!("must be {}", display(std::slice::from_ref(one)))))
             }
             (Rule::MultipleOf(by), Value::Number(number)) => {
                 (!is_multiple(number, by)).then(|| format!("must be a multiple of {by}"))
             }
-            (Rule::Least { bound, exclusive }, Value::Number(number)) => match (order(number, bound), exclusive) {
+            (Rule::Minimum { bound, exclusive }, Value::Number(number)) => match (order(number, bound), exclusive) {
                 (Ordering::Greater, _) | (Ordering::Equal, false) => None,
                 (_, false) => Some(format!("must be at least {bound}")),
                 (_, true) => Some(format!("must be greater than {bound}")),
             },
-            (Rule::Most { bound, exclusive }, Value::Number(number)) => match (order(number, bound), exclusive) {
+            (Rule::Maximum { bound, exclusive }, Value::Number(number)) => match (order(number, bound), exclusive) {
                 (Ordering::Less, _) | (Ordering::Equal, false) => None,
                 (_, false) => Some(format!("must be at most {bound}")),
                 (_, true) => Some(format!("must be less than {bound}")),
             },
-            (Rule::MinLength(least), Value::String(text)) => {
+            (Rule::MinLength(min), Value::String(text)) => {
                 let len = self.chars(text)?;
-                (len < *least).then(|| format!("must have at least {least} characters, has {len}"))
+                (len < *min).then(|| format!("must have at least {min} characters, has {len}"))
             }
-            (Rule::MaxLength(most), Value::String(text)) => {
+            (Rule::MaxLength(max), Value::String(text)) => {
                 let len = self.chars(text)?;
-                (len > *most).then(|| format!("must have at most {most} characters, has {len}"))
+                (len > *max).then(|| format!("must have at most {max} characters, has {len}"))
             }
             (Rule::Pattern(pattern), Value::String(text)) => {
                 self.spend(pattern.cost(text))?;
-                (!pattern.is_match(text)).then(|| self.say(|| format!("must match `{}`", pattern.text())))
+                (!pattern.is_match(text)).then(|| self.message(|| format!("must match `{}`", pattern.text())))
             }
-            (Rule::MinItems(least), Value::Array(items)) if (items.len() as u64) < *least => {
-                Some(format!("must have at least {least} items, has {}", items.len()))
+            (Rule::MinItems(min), Value::Array(items)) if (items.len() as u64) < *min => {
+                Some(format!("must have at least {min} items, has {}", items.len()))
             }
-            (Rule::MaxItems(most), Value::Array(items)) if items.len() as u64 > *most => {
-                Some(format!("must have at most {most} items, has {}", items.len()))
+            (Rule::MaxItems(max), Value::Array(items)) if items.len() as u64 > *max => {
+                Some(format!("must have at most {max} items, has {}", items.len()))
             }
             (Rule::UniqueItems, Value::Array(items)) => self.repeated(items)?,
-            (Rule::MinProperties(least), Value::Object(object)) if (object.len() as u64) < *least => {
-                Some(format!("must have at least {least} properties, has {}", object.len()))
+            (Rule::MinProperties(min), Value::Object(object)) if (object.len() as u64) < *min => {
+                Some(format!("must have at least {min} properties, has {}", object.len()))
             }
-            (Rule::MaxProperties(most), Value::Object(object)) if object.len() as u64 > *most => {
-                Some(format!("must have at most {most} properties, has {}", object.len()))
+            (Rule::MaxProperties(max), Value::Object(object)) if object.len() as u64 > *max => {
+                Some(format!("must have at most {max} properties, has {}", object.len()))
             }
             (Rule::Required(names), Value::Object(object)) => {
                 self.spend(names.iter().map(|name| cost(name)).sum())?;
                 let missing = names.iter().find(|name| !object.contains_key(*name));
-                missing.map(|name| self.say(|| format!("missing required property `{name}`")))
+                missing.map(|name| self.message(|| format!("missing required property `{name}`")))
             }
             (Rule::DependentRequired(all), Value::Object(object)) => {
                 let names = all.iter().flat_map(|(name, needs)| std::iter::once(name).chain(needs));
@@ -245,14 +249,15 @@ impl<'s, 'v> Run<'s, 'v> {
                 let present = all.iter().filter(|(name, _)| object.contains_key(*name));
                 let mut wanted = present.flat_map(|(name, needs)| needs.iter().map(move |need| (name, need)));
                 let missing = wanted.find(|(_, need)| !object.contains_key(*need));
-                missing.map(|(name, need)| self.say(|| format!("missing property `{need}`, which `{name}` requires")))
+                missing
+                    .map(|(name, need)| self.message(|| format!("missing property `{need}`, which `{name}` requires")))
             }
             _ => None,
         })
     }
 
-    /// 1 is 1.0. Comparing costs what is compared.
-    fn same(&mut self, one: &Value, other: &Value) -> Held {
+    /// JSON equality, in which 1 equals 1.0. It spends steps in proportion to what it compares.
+    fn same(&mut self, one: &Value, other: &Value) -> Verdict {
         self.spend(1)?;
         match (one, other) {
             (Value::Number(one), Value::Number(other)) => Ok(order(one, other) == Ordering::Equal),
@@ -278,7 +283,7 @@ impl<'s, 'v> Run<'s, 'v> {
                 }
                 Ok(true)
             }
-            // Of different lengths, or plain.
+            // Scalars, or values of different types or lengths.
             _ => Ok(one == other),
         }
     }
@@ -301,18 +306,18 @@ impl<'s, 'v> Run<'s, 'v> {
         Ok(None)
     }
 
-    /// Rules that apply other schemas.
-    fn applied(&mut self, node: &Node, keyword: &str, rule: &'s Rule, value: &'v Value, own: &mut Seen) -> Held {
+    /// Evaluates a rule that applies subschemas.
+    fn applicator(&mut self, node: &Node, keyword: &str, rule: &'s Rule, value: &'v Value, own: &mut Seen) -> Verdict {
         match rule {
             Rule::Ref(id) => self.check(*id, value, own),
             Rule::AllOf(all) => {
-                let mut held = true;
+                let mut valid = true;
                 for id in all {
-                    held &= self.check(*id, value, own)?;
+                    valid &= self.check(*id, value, own)?;
                 }
-                Ok(held)
+                Ok(valid)
             }
-            Rule::AnyOf(_) | Rule::OneOf(_) => self.some(node, keyword, rule, value, own),
+            Rule::AnyOf(_) | Rule::OneOf(_) => self.alternatives(node, keyword, rule, value, own),
             Rule::Not(id) => match self.try_check(*id, value, &mut Seen::default())? {
                 true => self.fail(node, keyword, "must not match the `not` schema".to_owned()),
                 false => Ok(true),
@@ -324,11 +329,11 @@ impl<'s, 'v> Run<'s, 'v> {
             Rule::DependentSchemas(all) => {
                 let Value::Object(object) = value else { return Ok(true) };
                 self.spend(all.keys().map(|name| cost(name)).sum())?;
-                let mut held = true;
+                let mut valid = true;
                 for (_, id) in all.iter().filter(|(name, _)| object.contains_key(*name)) {
-                    held &= self.check(*id, value, own)?;
+                    valid &= self.check(*id, value, own)?;
                 }
-                Ok(held)
+                Ok(valid)
             }
             Rule::Items { .. } | Rule::Contains { .. } | Rule::UnevaluatedItems(_) => {
                 self.items(node, keyword, rule, value, own)
@@ -341,7 +346,7 @@ impl<'s, 'v> Run<'s, 'v> {
     }
 
     #[inline(never)]
-    fn some(&mut self, node: &Node, keyword: &str, rule: &Rule, value: &'v Value, own: &mut Seen) -> Held {
+    fn alternatives(&mut self, node: &Node, keyword: &str, rule: &Rule, value: &'v Value, own: &mut Seen) -> Verdict {
         let (all, one) = match rule {
             Rule::AnyOf(all) => (all, false),
             Rule::OneOf(all) => (all, true),
@@ -350,7 +355,7 @@ impl<'s, 'v> Run<'s, 'v> {
         let mut matching = 0;
         for id in all {
             matching += usize::from(self.try_check(*id, value, own)?);
-            // The others are only looked at for what they look at.
+            // The remaining alternatives matter only for tracking what was evaluated.
             if matching > usize::from(one) && !self.schema.tracks {
                 break;
             }
@@ -363,22 +368,22 @@ impl<'s, 'v> Run<'s, 'v> {
     }
 
     #[inline(never)]
-    fn items(&mut self, node: &Node, keyword: &str, rule: &Rule, value: &'v Value, own: &mut Seen) -> Held {
+    fn items(&mut self, node: &Node, keyword: &str, rule: &Rule, value: &'v Value, own: &mut Seen) -> Verdict {
         let Value::Array(items) = value else { return Ok(true) };
         let tracks = self.schema.tracks;
         match rule {
             Rule::Items { first, rest } => {
-                let mut held = true;
+                let mut valid = true;
                 for (index, item) in items.iter().enumerate() {
                     let Some(id) = first.get(index).copied().or(*rest) else { break };
-                    held &= self.check_inner(Step::Index(index), id, item)?;
+                    valid &= self.check_inner(Step::Index(index), id, item)?;
                     if tracks {
                         own.insert(index);
                     }
                 }
-                Ok(held)
+                Ok(valid)
             }
-            Rule::Contains { id, least, most } => {
+            Rule::Contains { id, min, max } => {
                 let mut matching = 0;
                 for (index, item) in items.iter().enumerate() {
                     if self.try_check(*id, item, &mut Seen::default())? {
@@ -388,92 +393,92 @@ impl<'s, 'v> Run<'s, 'v> {
                         }
                     }
                 }
-                match (matching < *least, matching > *most) {
+                match (matching < *min, matching > *max) {
                     (true, _) => self.fail(
                         node,
                         keyword,
-                        format!("has {matching} items that match `contains`; at least {least} are required"),
+                        format!("has {matching} items that match `contains`; at least {min} are required"),
                     ),
                     (_, true) => self.fail(
                         node,
                         keyword,
-                        format!("has {matching} items that match `contains`; at most {most} are allowed"),
+                        format!("has {matching} items that match `contains`; at most {max} are allowed"),
                     ),
                     _ => Ok(true),
                 }
             }
             Rule::UnevaluatedItems(id) => {
-                let mut held = true;
+                let mut valid = true;
                 for (index, item) in items.iter().enumerate() {
                     self.spend(1)?;
                     if own.insert(index) {
-                        held &= self.check_inner(Step::Index(index), *id, item)?;
+                        valid &= self.check_inner(Step::Index(index), *id, item)?;
                     }
                 }
-                Ok(held)
+                Ok(valid)
             }
             _ => Ok(true),
         }
     }
 
     #[inline(never)]
-    fn properties(&mut self, node: &Node, keyword: &str, rule: &Rule, value: &'v Value, own: &mut Seen) -> Held {
+    fn properties(&mut self, node: &Node, keyword: &str, rule: &Rule, value: &'v Value, own: &mut Seen) -> Verdict {
         let Value::Object(object) = value else { return Ok(true) };
         let tracks = self.schema.tracks;
-        let mut held = true;
+        let mut valid = true;
         match rule {
             Rule::Properties { named, patterns, rest } => {
-                for (place, (key, value)) in object.iter().enumerate() {
+                for (index, (key, value)) in object.iter().enumerate() {
                     self.spend(cost(key))?;
-                    let mut looked = false;
+                    let mut evaluated = false;
                     if let Some(id) = named.get(key) {
-                        looked = true;
-                        held &= self.check_inner(Step::Key(key), *id, value)?;
+                        evaluated = true;
+                        valid &= self.check_inner(Step::Key(key), *id, value)?;
                     }
                     for (pattern, id) in patterns {
                         self.spend(pattern.cost(key))?;
                         if pattern.is_match(key) {
-                            looked = true;
-                            held &= self.check_inner(Step::Key(key), *id, value)?;
+                            evaluated = true;
+                            valid &= self.check_inner(Step::Key(key), *id, value)?;
                         }
                     }
-                    if let Some(id) = rest.filter(|_| !looked) {
-                        looked = true;
-                        held &= self.check_inner(Step::Key(key), id, value)?;
+                    if let Some(id) = rest.filter(|_| !evaluated) {
+                        evaluated = true;
+                        valid &= self.check_inner(Step::Key(key), id, value)?;
                     }
-                    if looked && tracks {
-                        own.insert(place);
+                    if evaluated && tracks {
+                        own.insert(index);
                     }
                 }
             }
             Rule::PropertyNames(id) => {
                 for key in object.keys() {
                     self.spend(cost(key))?;
-                    held &= self.name_holds(*id, key)?
+                    valid &= self.check_name(*id, key)?
                         || self.fail(node, keyword, format!("`{key}` is not an allowed property name"))?;
                 }
             }
             Rule::UnevaluatedProperties(id) => {
-                for (place, (key, value)) in object.iter().enumerate() {
+                for (index, (key, value)) in object.iter().enumerate() {
                     self.spend(1)?;
-                    if own.insert(place) {
-                        held &= self.check_inner(Step::Key(key), *id, value)?;
+                    if own.insert(index) {
+                        valid &= self.check_inner(Step::Key(key), *id, value)?;
                     }
                 }
             }
             _ => {}
         }
-        Ok(held)
+        Ok(valid)
     }
 
-    /// A name is a value of its own, which does not live as long as the payload's.
-    fn name_holds(&mut self, id: Id, name: &str) -> Held {
+    /// Checks a property name. It needs its own `Run`, because the value does not live as long as the payload.
+    fn check_name(&mut self, id: Id, name: &str) -> Verdict {
         let name = Value::String(name.to_owned());
         let (steps, depth) = (self.steps, self.depth);
-        let mut run = Run { schema: self.schema, steps, depth, quiet: 1, place: Vec::new(), broken: Vec::new() };
-        let held = run.check(id, &name, &mut Seen::default())?;
+        let mut run = Run { schema: self.schema, steps, depth, quiet: 1, location: Vec::new(), violations: Vec::new() };
+        let valid = run.check(id, &name, &mut Seen::default())?;
         self.steps = run.steps;
-        Ok(held)
+        Ok(valid)
     }
 }
 
@@ -481,7 +486,7 @@ fn kind_of(value: &Value) -> Kind {
     match value {
         Value::Null => Kind::Null,
         Value::Bool(_) => Kind::Boolean,
-        Value::Number(number) if whole(number).is_some() => Kind::Integer,
+        Value::Number(number) if as_integer(number).is_some() => Kind::Integer,
         Value::Number(number) if number.as_f64().is_some_and(|number| number.fract() == 0.0) => Kind::Integer,
         Value::Number(_) => Kind::Number,
         Value::String(_) => Kind::String,
@@ -490,13 +495,13 @@ fn kind_of(value: &Value) -> Kind {
     }
 }
 
-/// As far as it was written as a whole number.
-fn whole(number: &Number) -> Option<i128> {
+/// The value of a number that was written as an integer.
+fn as_integer(number: &Number) -> Option<i128> {
     number.as_i64().map(i128::from).or(number.as_u64().map(i128::from))
 }
 
 fn order(one: &Number, other: &Number) -> Ordering {
-    match (whole(one), whole(other)) {
+    match (as_integer(one), as_integer(other)) {
         (Some(one), Some(other)) => one.cmp(&other),
         // Both are finite.
         _ => one.as_f64().partial_cmp(&other.as_f64()).unwrap_or(Ordering::Equal),
@@ -504,7 +509,7 @@ fn order(one: &Number, other: &Number) -> Ordering {
 }
 
 fn is_multiple(number: &Number, by: &Number) -> bool {
-    if let (Some(number), Some(by)) = (whole(number), whole(by)) {
+    if let (Some(number), Some(by)) = (as_integer(number), as_integer(by)) {
         return number % by == 0;
     }
     let (Some(number), Some(by)) = (number.as_f64(), by.as_f64()) else { return false };
@@ -513,7 +518,7 @@ fn is_multiple(number: &Number, by: &Number) -> bool {
     times.is_finite() && (times - times.round()).abs() <= times.abs().max(1.0) * 4.0 * f64::EPSILON
 }
 
-/// The steps of looking for a name, or comparing a text.
+/// The steps charged for looking up a name or comparing a string.
 fn cost(text: &str) -> u64 {
     1 + text.len() as u64 / 64
 }
@@ -528,11 +533,11 @@ pub(super) fn enum_key(value: &Value) -> Option<String> {
     })
 }
 
-/// The same text for what is the same.
+/// Writes a form in which equal values have equal text.
 fn canonical(value: &Value, out: &mut String) {
     // Writing to a string cannot fail.
     let _ = match value {
-        Value::Number(number) => match (whole(number), number.as_f64()) {
+        Value::Number(number) => match (as_integer(number), number.as_f64()) {
             (Some(whole), _) => write!(out, "{whole}"),
             (None, Some(float)) if float.fract() == 0.0 && float.abs() < 1e18 => write!(out, "{}", float as i64),
             (None, float) => write!(out, "{float:?}"),
@@ -562,8 +567,8 @@ fn canonical(value: &Value, out: &mut String) {
     };
 }
 
-/// Values of the schema, for people.
-fn shown(values: &[Value]) -> String {
+/// Formats schema values for a message.
+fn display(values: &[Value]) -> String {
     let mut text = String::new();
     for value in values {
         let _ = write!(text, "{}`{}`", if text.is_empty() { "" } else { ", " }, cut(value.to_string(), PATH_BYTES));

@@ -17,7 +17,7 @@ fn problem(schema: &str) -> Problem {
     Schema::compile(schema.as_bytes()).map(drop).expect_err(schema)
 }
 
-fn told(schema: &str, payload: &str) -> Vec<String> {
+fn violations(schema: &str, payload: &str) -> Vec<String> {
     compiled(schema).check(payload.as_bytes()).iter().map(ToString::to_string).collect()
 }
 
@@ -73,15 +73,16 @@ const KEYWORDS: &[(&str, &[&str], &[&str])] = &[
 fn each_keyword_accepts_and_rejects() {
     for (schema, accepted, rejected) in KEYWORDS {
         for payload in *accepted {
-            assert_eq!(told(schema, payload), [""; 0], "{schema} on {payload}");
+            assert_eq!(violations(schema, payload), [""; 0], "{schema} on {payload}");
         }
         for payload in *rejected {
-            assert!(!told(schema, payload).is_empty(), "{schema} accepts {payload}");
+            assert!(!violations(schema, payload).is_empty(), "{schema} accepts {payload}");
         }
     }
 }
 
-/// What is known not to be supported is refused by name, when the schema is set; all else must agree with the suite.
+/// Unsupported features must be rejected with a specific message when the schema is set. Everything else must agree
+/// with the suite.
 #[test]
 fn the_official_suite_agrees() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/suites/json-schema/draft2020-12");
@@ -121,7 +122,7 @@ fn the_official_suite_agrees() {
 }
 
 #[test]
-fn what_is_broken_is_told_with_its_place_and_its_rule() {
+fn a_violation_names_its_location_and_rule() {
     let schema = r##"{
         "$defs": {"price": {"type": "number", "minimum": 0}},
         "type": "object",
@@ -131,9 +132,9 @@ fn what_is_broken_is_told_with_its_place_and_its_rule() {
             "a/b": {"enum": ["x", 1]}
         }
     }"##;
-    assert!(told(schema, r#"{"user": 1, "items": [{"price": 2.5}]}"#).is_empty());
+    assert!(violations(schema, r#"{"user": 1, "items": [{"price": 2.5}]}"#).is_empty());
     assert_eq!(
-        told(schema, r#"{"items": [{"price": "2"}, {"price": -1, "size": 3}], "a/b": 2}"#),
+        violations(schema, r#"{"items": [{"price": "2"}, {"price": -1, "size": 3}], "a/b": 2}"#),
         [
             "missing required property `user` (schema rule `/required`)",
             "`/a~1b`: must be one of `\"x\"`, `1` (schema rule `/properties/a~1b/enum`)",
@@ -143,44 +144,44 @@ fn what_is_broken_is_told_with_its_place_and_its_rule() {
         ]
     );
     assert_eq!(
-        told(r#"{"type": ["null", "array"]}"#, "1"),
+        violations(r#"{"type": ["null", "array"]}"#, "1"),
         ["expected null or array, got integer (schema rule `/type`)"]
     );
-    assert!(told("true", "{,").remove(0).starts_with("must be JSON: "));
-    assert!(told("true", "").remove(0).starts_with("must be JSON: "));
+    assert!(violations("true", "{,").remove(0).starts_with("must be JSON: "));
+    assert!(violations("true", "").remove(0).starts_with("must be JSON: "));
 }
 
 #[test]
-fn a_refusal_tells_so_much_and_no_more() {
+fn violations_are_bounded_in_number_and_length() {
     let many = format!("[{}]", vec!["1"; 100].join(","));
-    assert_eq!(told(r#"{"items": {"type": "string"}}"#, &many).len(), limits::MAX_VIOLATIONS);
+    assert_eq!(violations(r#"{"items": {"type": "string"}}"#, &many).len(), limits::MAX_VIOLATIONS);
     let long = "x".repeat(10_000);
     let schema = format!(r#"{{"properties": {{"{long}": {{"const": "{long}"}}}}}}"#);
-    let told = told(&schema, &format!(r#"{{"{long}": "{}"}}"#, long.to_uppercase()));
-    assert!(told[0].len() < 4 * PATH_BYTES, "{} bytes", told[0].len());
+    let violations = violations(&schema, &format!(r#"{{"{long}": "{}"}}"#, long.to_uppercase()));
+    assert!(violations[0].len() < 4 * PATH_BYTES, "{} bytes", violations[0].len());
 }
 
 #[test]
-fn older_drafts_are_read_as_they_mean() {
+fn older_drafts_keep_their_semantics() {
     let of = |draft: &str, rest: &str| format!(r#"{{"$schema": "http://json-schema.org/{draft}", {rest}}}"#);
     let listed = of("draft-07/schema#", r#""items": [{"type": "string"}], "additionalItems": false"#);
-    assert!(told(&listed, r#"["a"]"#).is_empty());
-    assert_eq!(told(&listed, r#"[1, 2]"#).len(), 2);
+    assert!(violations(&listed, r#"["a"]"#).is_empty());
+    assert_eq!(violations(&listed, r#"[1, 2]"#).len(), 2);
     let lone = of(
         "draft-06/schema",
         r##""properties": {"a": {"$ref": "#/definitions/x", "type": "null"}}, "definitions": {"x": {"$id": "#x"}}"##,
     );
-    assert!(told(&lone, r#"{"a": 1}"#).is_empty(), "nothing counts beside a reference");
+    assert!(violations(&lone, r#"{"a": 1}"#).is_empty(), "keywords beside a reference are ignored");
     let depends = of("draft-07/schema", r#""dependencies": {"a": ["b"]}"#);
     assert_eq!(
-        told(&depends, r#"{"a": 1}"#),
+        violations(&depends, r#"{"a": 1}"#),
         ["missing property `b`, which `a` requires (schema rule `/dependencies`)"]
     );
     assert!(problem(&of("draft-04/schema#", r#""type": "null""#)).contains("is not a supported JSON Schema dialect"));
 }
 
 #[test]
-fn what_is_not_understood_is_refused_when_it_is_set() {
+fn invalid_and_unsupported_schemas_do_not_compile() {
     for (schema, named) in [
         ("", "is not valid JSON"),
         ("[]", "`/`: must be an object"),
@@ -204,7 +205,7 @@ fn what_is_not_understood_is_refused_when_it_is_set() {
 }
 
 #[test]
-fn a_schema_has_its_bounds() {
+fn schema_size_and_pattern_count_are_limited() {
     let padded = |len: usize| "true".to_owned() + &" ".repeat(len - 4);
     compiled(&padded(limits::MAX_SCHEMA_BYTES));
     assert!(problem(&padded(limits::MAX_SCHEMA_BYTES + 1)).contains("the limit is 65536"));
@@ -213,9 +214,9 @@ fn a_schema_has_its_bounds() {
     assert!(problem(&patterns(limits::MAX_SCHEMA_PATTERNS + 1)).contains("limit of 64 patterns"));
 }
 
-/// What happened: each place below a long name kept that name, so 64 KiB became hundreds of megabytes.
+/// If each subschema kept its full path, these 64 KiB would take hundreds of megabytes.
 #[test]
-fn long_names_make_no_large_schema() {
+fn long_names_do_not_inflate_a_compiled_schema() {
     let (name, each) = ("x".repeat(30_000), vec!["{}"; 10_000].join(","));
     let schema = compiled(&format!(r#"{{"properties": {{"{name}": {{"allOf": [{each}]}}}}}}"#));
     let kept: usize = schema.nodes.iter().map(|node| node.path.capacity()).sum();
@@ -223,18 +224,18 @@ fn long_names_make_no_large_schema() {
 }
 
 #[test]
-fn a_payload_has_its_bounds() {
+fn payload_size_and_depth_are_limited() {
     let text = |len: usize| format!("\"{}\"", "x".repeat(len - 2));
-    assert!(told("true", &text(limits::MAX_SCHEMA_PAYLOAD_BYTES)).is_empty());
-    assert!(told("true", &text(limits::MAX_SCHEMA_PAYLOAD_BYTES + 1))[0].contains("schema is 1048576"));
-    // Deeper than the reader of JSON goes.
+    assert!(violations("true", &text(limits::MAX_SCHEMA_PAYLOAD_BYTES)).is_empty());
+    assert!(violations("true", &text(limits::MAX_SCHEMA_PAYLOAD_BYTES + 1))[0].contains("schema is 1048576"));
+    // Deeper than the JSON parser allows.
     let nested = format!("{}{}", "[".repeat(500), "]".repeat(500));
-    assert!(told("true", &nested)[0].contains("recursion limit"));
+    assert!(violations("true", &nested)[0].contains("recursion limit"));
 }
 
-/// Rings, doubling chains and deep ones end by their bounds, soon, and compile in no time.
+/// Cycles, exponential chains and deep nesting all compile quickly and stop at a limit.
 #[test]
-fn no_schema_takes_longer_than_its_payload_may() {
+fn validation_cost_is_bounded_by_payload_length() {
     let ring =
         compiled(r##"{"$ref": "#/$defs/a", "$defs": {"a": {"$ref": "#/$defs/b"}, "b": {"$ref": "#/$defs/a"}}}"##);
     assert!(ring.check(b"1")[0].problem.contains(&format!("{} nested schemas", limits::MAX_SCHEMA_DEPTH)));
@@ -246,20 +247,20 @@ fn no_schema_takes_longer_than_its_payload_may() {
     let doubling = compiled(&format!(r##"{{"$ref": "#/$defs/d0", "$defs": {{{}, "d60": true}}}}"##, chain.join(",")));
     assert!(doubling.check(b"1")[0].problem.contains("too many steps"));
 
-    // Each level asks for what is below twice: of a payload that is deep, not even a bounded depth helps.
+    // Each level validates its children twice, so the depth limit alone does not bound the work.
     let tree = compiled(r##"{"allOf": [{"items": {"$ref": "#"}}, {"items": {"$ref": "#"}}]}"##);
     let deep = format!("{}{}", "[".repeat(40), "]".repeat(40));
     assert!(tree.check(deep.as_bytes())[0].problem.contains("too many steps"));
     assert!(tree.check(b"[[],[[]]]").is_empty());
 
-    // A payload pays by its length: the same schema, the same work for each byte.
+    // The budget grows with the payload's length.
     let paid = |steps: u64| (limits::SCHEMA_STEPS + limits::SCHEMA_STEPS_A_BYTE * steps) as usize;
     let wide = compiled(&format!(r#"{{"items": {{"allOf": [{}]}}}}"#, vec!["{}"; 100].join(",")));
     let items = |count: usize| format!("[{}]", vec!["1"; count].join(","));
     assert!(wide.check(items(10).as_bytes()).is_empty(), "100 rules for 2 bytes, of {} steps", paid(20));
     assert!(wide.check(items(1_000).as_bytes())[0].problem.contains("too many steps"));
 
-    // Comparing costs what is compared, and a name what it is long.
+    // Comparisons and names are charged by their size.
     let long = items(2_000);
     let same = vec![r##"{"$ref": "#/$defs/c"}"##; 100].join(",");
     let same = compiled(&format!(r##"{{"allOf": [{same}], "$defs": {{"c": {{"const": {long}}}}}}}"##));
@@ -269,7 +270,7 @@ fn no_schema_takes_longer_than_its_payload_may() {
     let name = |len: usize| format!(r#"{{"{}": 1}}"#, "x".repeat(len));
     assert!(named.check(name(500).as_bytes())[0].problem.contains("too many steps"));
 
-    // Searches cost what they read.
+    // Pattern searches are charged by the bytes that they read.
     let search = compiled(r#"{"pattern": "(abc|def){100}$"}"#);
     assert!(search.check(format!("\"{}\"", "x".repeat(100_000)).as_bytes())[0].problem.contains("must match"));
     let searches = vec![r#"{"pattern": "(abc|def){100}$"}"#; 64].join(",");
@@ -290,7 +291,7 @@ fn ordinary_payloads_are_far_from_the_bounds() {
     let payload = format!(r#"{{"items": [{}]}}"#, vec![item; 10_000].join(","));
     let broken = schema.check(payload.as_bytes());
     assert!(broken.is_empty(), "{broken:?}");
-    // A tree of any shape, as its schema says it.
+    // A recursive schema.
     let tree = compiled(
         r##"{"properties": {"children": {"type": "array", "items": {"$ref": "#"}}}, "required": ["children"]}"##,
     );

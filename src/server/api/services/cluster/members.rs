@@ -1,4 +1,4 @@
-//! ClusterService: who takes part. The leader decides and carries out; see `raft::membership`.
+//! The membership RPCs of `ClusterService`. The leader carries them out in `raft::membership`.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,9 @@ use wharf_base::types::{NodeId, limits};
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::{Call, Core, Place, Rpc};
+use crate::api::request::{Call, Core, Placement, Rpc};
 use crate::raft::handle::Status;
 
-/// The members of a status, as messages.
 pub(crate) fn members(core: &Core, status: &Status) -> Vec<v1::Member> {
     let leader = status.leader.as_ref().map_or(0, |leader| leader.node);
     let leads = leader == status.node;
@@ -64,12 +63,12 @@ impl Rpc for v1::RemoveMemberRequest {
 }
 
 impl Rpc for v1::SafeToStopRequest {
-    fn place(&self) -> Place {
-        Place::LeaderRead
+    fn placement(&self) -> Placement {
+        Placement::LeaderRead
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        // A leader that is cut off sees a quorum that is none any more.
+        // A partitioned leader may still believe that it has a quorum.
         core.raft.read_barrier(call.left()).await?;
         let (safe, reason) = core.raft.safe_to_stop(self.node).await?;
         Ok(v1::SafeToStopResponse { safe, reason, revision: core.revision() })

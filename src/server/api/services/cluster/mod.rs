@@ -1,4 +1,4 @@
-//! ClusterService.
+//! `ClusterService`: status, leadership, snapshots, state fingerprints, settings and upgrades.
 
 mod members;
 
@@ -14,7 +14,7 @@ use self::members::members;
 use crate::api::admission::validate::Problems;
 use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::{Call, Core, Place, Rpc, unary_service};
+use crate::api::request::{Call, Core, Placement, Rpc, unary_service};
 use crate::raft::handle::{FingerprintResult, Lane, MICROS_BUCKETS, ProposeError, TransferError};
 
 unary_service! {
@@ -33,8 +33,8 @@ unary_service! {
 }
 
 impl Rpc for v1::GetStatusRequest {
-    fn place(&self) -> Place {
-        Place::Node
+    fn placement(&self) -> Placement {
+        Placement::Local
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -154,12 +154,12 @@ impl Rpc for v1::TransferLeadershipRequest {
 }
 
 impl Rpc for v1::TakeSnapshotRequest {
-    fn place(&self) -> Place {
-        Place::Node
+    fn placement(&self) -> Placement {
+        Placement::Local
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        // A large state takes longer than an ordinary call may.
+        // A snapshot of a large state takes longer than the default deadline.
         let within = call.waits_until().map_or(Duration::from_millis(limits::SNAPSHOT_TRANSFER_MS), |_| call.left());
         let snapshot_index = core.raft.take_snapshot(within).await?;
         Ok(v1::TakeSnapshotResponse { snapshot_index, revision: core.revision() })
@@ -170,7 +170,7 @@ impl Rpc for v1::FingerprintRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let before = core.raft.fingerprint().borrow().as_ref().map_or(0, |found| found.index);
         let (_, revision) = core.propose(Lane::Settle, Op::Fingerprint(Fingerprint {}), call).await?;
-        // This one or a later one: every node computes each, and the latest is what they show.
+        // A later fingerprint will do: every node computes each one, and reports its latest.
         let found = core.fingerprinted(call, |found| found.index > before).await?;
         Ok(v1::FingerprintResponse { index: found.index, revision: revision.0 })
     }

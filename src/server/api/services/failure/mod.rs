@@ -13,7 +13,7 @@ use super::selection::filter::Selection;
 use super::selection::groups;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::{Call, Core, Place, Rpc, unary_service};
+use crate::api::request::{Call, Core, Placement, Rpc, unary_service};
 
 unary_service! {
     FailureService {
@@ -33,8 +33,8 @@ fn dead_in(queue: String) -> v1::PackageFilter {
 }
 
 impl Rpc for v1::ListFailuresRequest {
-    fn place(&self) -> Place {
-        Place::Anybody
+    fn placement(&self) -> Placement {
+        Placement::AnyNode
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

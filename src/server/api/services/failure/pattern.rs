@@ -47,16 +47,16 @@ const FILE_TYPES: &[&str] = &["csv", "docx", "gif", "gz", "jpeg", "jpg", "mp4", 
 
 static ERROR_WORDS: LazyLock<Regex> = LazyLock::new(|| {
     let words = "error|fatal|failed|cannot|could not|unable|denied|refused|invalid|not found|no such|timed out";
-    Regex::new(&format!(r"(?i-u)\b(?:{words}|(?:http|returned) [45]\d\d)\b|^curl: ")).expect("it is valid")
+    Regex::new(&format!(r"(?i-u)\b(?:{words}|(?:http|returned) [45]\d\d)\b|^curl: ")).expect("a valid regex")
 });
 static NO_ERROR: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r#"(?i-u)\b(?:0 failed|no error|(?:error|failed)"?[:=] ?(?:null|<?nil|none|false|0)\b|error"?[:=] ?"")"#)
-        .expect("it is valid")
+        .expect("a valid regex")
 });
 static NOISE: LazyLock<Regex> = LazyLock::new(|| {
     let levels = r#"\b(?:DEBUG|INFO|WARN|WARNING)\b|\blevel"?[:=] ?"?(?:trace|debug|info|warn|[1-4]0\b)"#;
     Regex::new(&format!(r"(?-u){levels}|[Ww]arning:|^(?:\++ |exit status |Node\.js v|\(Use `node)"))
-        .expect("it is valid")
+        .expect("a valid regex")
 });
 
 /// The line that names the error. If that is only a heading, its details follow.

@@ -22,7 +22,7 @@ use crate::api::errors::Refusal;
 use crate::api::local::activity::{self, Scope};
 use crate::api::local::rates;
 use crate::api::request::forward::onward;
-use crate::api::request::{Call, Core, Place, Rpc, unary_service};
+use crate::api::request::{Call, Core, Placement, Rpc, unary_service};
 
 /// A node that applies entries older than this is catching up.
 const BEHIND_MS: u64 = 30_000;
@@ -77,8 +77,8 @@ impl Core {
 }
 
 impl Rpc for v1::ListNodesRequest {
-    fn place(&self) -> Place {
-        Place::Node
+    fn placement(&self) -> Placement {
+        Placement::Local
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -98,7 +98,7 @@ impl Rpc for v1::ListNodesRequest {
 
 async fn status_of(core: &Core, call: &Call, node: NodeId) -> Result<v1::GetStatusResponse, String> {
     let mut client = ClusterServiceClient::new(core.raft.peer_channel(node).ok_or("its address is unknown")?);
-    let request = client.get_status(onward(call, v1::GetStatusRequest::default()));
+    let request = client.get_status(peer_request(call, v1::GetStatusRequest::default()));
     let mut status = match timeout_at(call.ends().min(Instant::now() + STATUS_TIMEOUT), request).await {
         Ok(Ok(response)) => response.into_inner(),
         Ok(Err(error)) if crate::api::errors::reason(&error).is_some() => return Err(error.message().to_owned()),
@@ -113,8 +113,8 @@ async fn status_of(core: &Core, call: &Call, node: NodeId) -> Result<v1::GetStat
 }
 
 impl Rpc for v1::GetActivityRequest {
-    fn place(&self) -> Place {
-        Place::Anybody
+    fn placement(&self) -> Placement {
+        Placement::AnyNode
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -139,8 +139,8 @@ impl Rpc for v1::GetActivityRequest {
 }
 
 impl Rpc for v1::FindPackagesRequest {
-    fn place(&self) -> Place {
-        Place::Anybody
+    fn placement(&self) -> Placement {
+        Placement::AnyNode
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -162,8 +162,8 @@ fn outline(view: &PackageView) -> v1::Package {
 }
 
 impl Rpc for v1::ListAttemptsRequest {
-    fn place(&self) -> Place {
-        Place::Anybody
+    fn placement(&self) -> Placement {
+        Placement::AnyNode
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -179,8 +179,8 @@ impl Rpc for v1::ListAttemptsRequest {
 }
 
 impl Rpc for v1::GetWorkerRequest {
-    fn place(&self) -> Place {
-        Place::Anybody
+    fn placement(&self) -> Placement {
+        Placement::AnyNode
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

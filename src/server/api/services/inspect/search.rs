@@ -10,7 +10,7 @@ use wharf_machine::view::QueueView;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert::{self, Rate};
 use crate::api::errors::Refusal;
-use crate::api::request::{Call, Core, Place, Rpc, paging};
+use crate::api::request::{Call, Core, Placement, Rpc, paging};
 use crate::api::services::resource::Resource;
 
 impl Core {
@@ -23,8 +23,8 @@ impl Core {
 }
 
 impl Rpc for v1::SearchQueuesRequest {
-    fn place(&self) -> Place {
-        Place::Anybody
+    fn placement(&self) -> Placement {
+        Placement::AnyNode
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

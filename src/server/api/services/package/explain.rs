@@ -1,4 +1,4 @@
-//! Why a package is not being worked on, in plain words, and what would change it.
+//! `ExplainPackage`: says in plain words why a package is not running, and what would change that.
 
 use wharf_base::proto::text::escape;
 use wharf_base::proto::v1::reason::Code;
@@ -10,12 +10,12 @@ use wharf_machine::steps::{DurableStep, Kind, Run, Status};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::{Call, Core, Place, Rpc};
+use crate::api::request::{Call, Core, Placement, Rpc};
 use crate::api::text::shell_quote;
 
 impl Rpc for v1::ExplainPackageRequest {
-    fn place(&self) -> Place {
-        Place::LeaderRead
+    fn placement(&self) -> Placement {
+        Placement::LeaderRead
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_ended_says_how_to_begin_anew() {
+    fn a_finished_package_explains_how_to_run_it_again() {
         let remedy = |state, why| in_words("jobs", "a", state, &why).remedy;
         for state in [State::Completed, State::Cancelled, State::Expired, State::Dead] {
             assert!(remedy(state, Why::Finished).contains("another id"), "{state:?}");

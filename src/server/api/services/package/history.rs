@@ -1,4 +1,4 @@
-//! `ListHistory`: what this node remembers of finished packages.
+//! `ListHistory`: reads this node's record of finished packages.
 
 use prost::Message;
 use prost_types::Timestamp;
@@ -8,12 +8,12 @@ use wharf_base::types::{Wall, limits};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::{Call, Core, Place, Rpc};
+use crate::api::request::{Call, Core, Placement, Rpc};
 use crate::history::{self, Attempt, Failure, Finished, Gap, Query, Refused};
 
 impl Rpc for v1::ListHistoryRequest {
-    fn place(&self) -> Place {
-        Place::Anybody
+    fn placement(&self) -> Placement {
+        Placement::AnyNode
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -31,7 +31,7 @@ impl Rpc for v1::ListHistoryRequest {
     }
 }
 
-/// Converts the rows that fit one response, and returns the place at which the next page starts.
+/// Converts the rows that fit in one response, and returns the position at which the next page starts.
 fn bounded(
     rows: Vec<(Finished, Vec<Attempt>)>,
     next: Option<history::Place>,
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_read_back_and_others_are_refused() {
+    fn page_tokens_round_trip_and_malformed_ones_are_rejected() {
         let place_of = history::Place { finish: Wall(1_767_225_600_123), revision: 4711 };
         assert_eq!(place(&token(&place_of)), Some(place_of));
         for bad in ["", "-", "1", "x-1", "1-", "1-2-3", "-1-2"] {

@@ -1,7 +1,7 @@
-//! ListPackages: page by page while packages move.
+//! `ListPackages`: pages through a queue while its packages change.
 //!
-//! Invariants: apply waits for at most `LIST_LOOKS_AT_ONCE` looks at a time, and a call makes at most
-//! `MAX_LIST_LOOKS`: a filter that takes little of a long queue gets short pages, not a stalled node.
+//! A call examines `LIST_LOOKS_AT_ONCE` packages each time it locks the state, and at most `MAX_LIST_LOOKS` in total. A
+//! selective filter on a long queue therefore returns short pages instead of stalling the node.
 
 use std::ops::Range;
 
@@ -14,11 +14,11 @@ use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::paging::{self, Tokens};
-use crate::api::request::{Call, Core, Place, Rpc};
+use crate::api::request::{Call, Core, Placement, Rpc};
 
 impl Rpc for v1::ListPackagesRequest {
-    fn place(&self) -> Place {
-        Place::of_read(self.stale_ok)
+    fn placement(&self) -> Placement {
+        Placement::of_read(self.stale_ok)
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -32,19 +32,19 @@ impl Rpc for v1::ListPackagesRequest {
             }
         }
         let size = paging::size(self.page_size, limits::DEFAULT_LIST_PAGE, &mut problems);
-        let plain = Self { page_size: 0, page_token: String::new(), stale_ok: false, ..self.clone() };
-        let tokens = Tokens::of(core, Self::PATH, &plain);
-        let place = tokens.open(&self.page_token, &mut problems);
+        let filter = Self { page_size: 0, page_token: String::new(), stale_ok: false, ..self.clone() };
+        let tokens = Tokens::of(core, Self::PATH, &filter);
+        let position = tokens.decode(&self.page_token, &mut problems);
         problems.check()?;
         let (end, revision) = core.read(self.stale_ok, call, |machine| machine.list_end()).await?;
-        let (mut from, end) = place.as_deref().and_then(of_bytes).unwrap_or((0, end));
+        let (mut from, end) = position.as_deref().and_then(of_bytes).unwrap_or((0, end));
 
         let mut packages: Vec<v1::Package> = Vec::new();
         let mut bytes = 0;
         let mut next = None;
         for _ in 0..limits::MAX_LIST_LOOKS / limits::LIST_LOOKS_AT_ONCE {
-            let room = size - packages.len();
-            let listed = core.raft.view(|machine| piece(machine, &queue, &wanted, from..end, room))?;
+            let remaining = size - packages.len();
+            let listed = core.raft.view(|machine| scan_slice(machine, &queue, &wanted, from..end, remaining))?;
             next = listed.next;
             for view in listed.packages {
                 let package = convert::package(&view, false);
@@ -55,39 +55,39 @@ impl Rpc for v1::ListPackagesRequest {
                 }
                 packages.push(package);
             }
-            let Some(place) = next else { break };
-            // A node that lags stands still here.
-            if packages.len() >= size || bytes > limits::MAX_LIST_BYTES || place == from {
+            let Some(position) = next else { break };
+            // A lagging node makes no progress from a position that it has not applied yet.
+            if packages.len() >= size || bytes > limits::MAX_LIST_BYTES || position == from {
                 break;
             }
-            from = place;
+            from = position;
             tokio::task::yield_now().await;
         }
-        let next_page_token = next.map(|next| tokens.seal(&to_bytes(next, end))).unwrap_or_default();
+        let next_page_token = next.map(|next| tokens.encode(&to_bytes(next, end))).unwrap_or_default();
         Ok(v1::ListPackagesResponse { packages, next_page_token, revision: revision.0 })
     }
 }
 
-/// What is found while apply waits.
-pub(crate) fn piece(
+/// Scans one slice. Apply is blocked meanwhile.
+pub(crate) fn scan_slice(
     machine: &Machine,
     queue: &str,
     wanted: &Wanted,
     range: Range<u64>,
-    room: usize,
+    remaining: usize,
 ) -> Result<Listed, Reject> {
-    machine.list(queue, wanted, range.start, range.end, limits::LIST_LOOKS_AT_ONCE, room)
+    machine.list(queue, wanted, range.start, range.end, limits::LIST_LOOKS_AT_ONCE, remaining)
 }
 
-/// A list's place: where it goes on, and where it ends.
+/// Encodes the position at which a list continues, and the one at which it ends.
 fn to_bytes(next: u64, end: u64) -> [u8; 16] {
-    let mut place = [0; 16];
-    place[..8].copy_from_slice(&next.to_le_bytes());
-    place[8..].copy_from_slice(&end.to_le_bytes());
-    place
+    let mut position = [0; 16];
+    position[..8].copy_from_slice(&next.to_le_bytes());
+    position[8..].copy_from_slice(&end.to_le_bytes());
+    position
 }
 
-fn of_bytes(place: &[u8]) -> Option<(u64, u64)> {
-    let (next, end) = place.split_first_chunk::<8>()?;
+fn of_bytes(position: &[u8]) -> Option<(u64, u64)> {
+    let (next, end) = position.split_first_chunk::<8>()?;
     Some((u64::from_le_bytes(*next), u64::from_le_bytes(end.try_into().ok()?)))
 }

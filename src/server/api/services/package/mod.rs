@@ -1,4 +1,4 @@
-//! PackageService, but for submits.
+//! `PackageService`. This file has the RPCs that get, wait for, call, cancel, retry and purge packages.
 
 mod explain;
 pub mod history;
@@ -24,7 +24,7 @@ use crate::api::request::authorize::while_granted;
 use crate::api::request::caller::Caller;
 use crate::api::request::forward::Route;
 use crate::api::request::rules::UnaryRule;
-use crate::api::request::{Api, BoxStream, Call, Check, Core, Place, Rpc, Rule, unary_service};
+use crate::api::request::{Api, BoxStream, Call, Check, Core, Placement, Rpc, Rule, unary_service};
 use crate::api::text::cut;
 use crate::dispatch::{Waiter, Wake};
 use crate::raft::handle::{Lane, ProposeError};
@@ -52,9 +52,9 @@ unary_service! {
                 let call = Call::of(&request, self.mode)?;
                 Check { core: &self.core, call: &call }.some(Action::Submit).map_err(Refusal::from)?;
                 let requests = Incoming::requests(request)?;
-                let stream = match self.place(&call).await {
-                    Ok(Route::Here) => Ok(submit::serve(self.core.clone(), call.clone(), requests)),
-                    Ok(Route::There(way)) => self.hop_stream(way, &call, requests, SUBMIT_STREAM).await,
+                let stream = match self.route_stream(&call).await {
+                    Ok(Route::Local) => Ok(submit::serve(self.core.clone(), call.clone(), requests)),
+                    Ok(Route::Leader(target)) => self.forward_stream(target, &call, requests, SUBMIT_STREAM).await,
                     Err(refusal) => Err(refusal.into()),
                 };
                 self.streamed(&call, stream)
@@ -65,7 +65,7 @@ unary_service! {
                 request: Request<v1::WaitPackageRequest>,
             ) -> Result<Response<v1::WaitPackageResponse>, Status> {
                 let call = self.authorized(&request)?;
-                let mut result = while_granted(&call, self.wait_here(&call, request.into_inner())).await;
+                let mut result = while_granted(&call, self.wait_locally(&call, request.into_inner())).await;
                 result.iter_mut().for_each(|response| v1::WaitPackageRequest::redact(response, call.grant()));
                 self.with_leader(result.map(Response::new))
             }
@@ -83,29 +83,34 @@ unary_service! {
 }
 
 impl Api {
-    /// The call of a request that this node serves itself.
+    /// Authorizes a request that this node serves itself, and returns its context.
     fn authorized(&self, request: &Request<impl Rule>) -> Result<Call, Refusal> {
         let call = Call::of(request, self.mode)?;
         request.get_ref().check(Check { core: &self.core, call: &call })?;
         Ok(call)
     }
 
-    /// Waits on this node, whether it leads or not; only looks go to the leader. While it waits it keeps
-    /// little: there may be many.
-    async fn wait_here(&self, call: &Call, request: v1::WaitPackageRequest) -> Result<v1::WaitPackageResponse, Status> {
+    /// Waits on this node, and sends only reads to the leader. The future must stay small, because many calls may be
+    /// waiting.
+    async fn wait_locally(
+        &self,
+        call: &Call,
+        request: v1::WaitPackageRequest,
+    ) -> Result<v1::WaitPackageResponse, Status> {
         let v1::WaitPackageRequest { queue, id } = request;
         let name = key(&queue, &id)?;
         let waiter = self.register(call, &name, &id).await?;
         self.wait_on(call, &name, &id, waiter, None).await
     }
 
-    /// Once this is there, no end that this node applies is missed.
+    /// Registers a waiter, which is woken if this node applies the package's final state from now on.
     async fn register(&self, call: &Call, name: &QueueName, id: &str) -> Result<Waiter, Refusal> {
-        let waiter = tokio::time::timeout_at(call.anew().ends(), self.core.dispatch.follow_package(name, id));
+        let waiter = tokio::time::timeout_at(call.renewed().ends(), self.core.dispatch.follow_package(name, id));
         Ok(waiter.await.map_err(|_| Refusal::Deadline)??)
     }
 
-    /// Goes on with a waiter. `open`: a revision at which a quorum knew the package, and it was not finished.
+    /// Waits until the package has finished. `open` is a committed revision at which it was unfinished, if one is
+    /// known.
     async fn wait_on(
         &self,
         call: &Call,
@@ -118,7 +123,8 @@ impl Api {
             let since = match open.take() {
                 Some(revision) => revision,
                 None => {
-                    let v1::GetPackageResponse { package, revision } = Box::pin(self.look(call, name, id)).await?;
+                    let v1::GetPackageResponse { package, revision } =
+                        Box::pin(self.read_package(call, name, id)).await?;
                     let state = package.as_ref().map(|package| package.state as u32).and_then(State::from_number);
                     if state.is_some_and(State::is_finished) {
                         return Ok(v1::WaitPackageResponse { package, revision });
@@ -128,42 +134,42 @@ impl Api {
             };
             match wait(waiter, call.waits_until()).await {
                 Ok(()) => {
-                    if let Some(end) = self.end_here(name, id, since) {
+                    if let Some(end) = self.finished_locally(name, id, since) {
                         self.core.auth.recheck(call.grant()).map_err(Refusal::from)?;
                         return Ok(end);
                     }
                 }
-                // The next look finds who leads now.
+                // The next read finds the new leader.
                 Err(Refusal::Propose(ProposeError::NotLeader { .. })) => {}
                 Err(refusal) => return Err(refusal.into()),
             }
-            // Register, then look: an end in between wakes the waiter.
+            // Register before reading, so that a finish in between wakes the waiter.
             waiter = self.register(call, name, id).await?;
         }
     }
 
-    async fn look(&self, call: &Call, name: &QueueName, id: &str) -> Result<v1::GetPackageResponse, Status> {
-        let now = call.anew();
-        // Many may come, or wake, at once: what their looks take, they take in turns.
-        let turn = tokio::time::timeout_at(now.ends(), self.core.looks.acquire());
-        let _turn = turn.await.map_err(|_| Refusal::Deadline)?;
+    async fn read_package(&self, call: &Call, name: &QueueName, id: &str) -> Result<v1::GetPackageResponse, Status> {
+        let now = call.renewed();
+        // Many calls may arrive or wake at once, so their reads are limited.
+        let permit = tokio::time::timeout_at(now.ends(), self.core.wait_reads.acquire());
+        let _permit = permit.await.map_err(|_| Refusal::Deadline)?;
         let (queue, id) = (name.to_string(), id.to_owned());
         self.route(&now, v1::GetPackageRequest { queue, id, ..Default::default() }).await
     }
 
-    /// The package's end, if this node has applied it since.
+    /// Returns the finished package if this node has applied its final state after revision `since`.
     ///
-    /// No quorum is asked, and none need be: what a node applies is committed, and an end of a later revision than one at which
-    /// the package was open came while its caller waited, so it is a true answer, whatever follows it. An end of an earlier
-    /// revision is none: on a node that lags it may be that of a package which was retried since, or of another with this id.
-    pub(crate) fn end_here(&self, name: &QueueName, id: &str, since: u64) -> Option<v1::WaitPackageResponse> {
-        let look = |machine: &Machine| (machine.package(name.as_str(), id), machine.revision());
-        let (package, revision) = self.core.raft.view(look);
+    /// This needs no quorum. Applied entries are committed, and a final state later than a revision at which the
+    /// package was unfinished occurred while the caller waited. An earlier one does not count: on a lagging node, the
+    /// package may have been retried since, or its id reused.
+    pub(crate) fn finished_locally(&self, name: &QueueName, id: &str, since: u64) -> Option<v1::WaitPackageResponse> {
+        let read = |machine: &Machine| (machine.package(name.as_str(), id), machine.revision());
+        let (package, revision) = self.core.raft.view(read);
         let end = package.ok().filter(|package| package.state.is_finished() && package.revision.0 > since)?;
         Some(v1::WaitPackageResponse { package: Some(convert::package(&end, false)), revision: revision.0 })
     }
 
-    /// A submit and then a wait, which follows a change of the leader.
+    /// Serves `CallPackage`: submits, and then waits across leader changes.
     async fn submit_and_wait(
         &self,
         call: &Call,
@@ -173,28 +179,28 @@ impl Api {
         let mut package = package.unwrap_or_default();
         let mut problems = Problems::default();
         let knows_flow = self.core.knows_flow(std::slice::from_ref(&package), call).await;
-        let checked = asked(package.clone(), knows_flow, &mut problems, &self.core);
+        let checked = validated(package.clone(), knows_flow, &mut problems, &self.core);
         if !problems.is_empty() {
             let request = v1::CallPackageRequest { package: Some(package), goes_on };
             return Box::pin(self.route(call, request)).await;
         }
         package.id.clone_from(&checked.id);
-        let mut awaited = Awaited::new(self, call, &checked.queue, &checked.id, goes_on);
-        let answer = self.take_and_wait(call, package, checked.queue, &mut awaited.may_cancel).await;
-        // Its time may have been over before anybody knew whether the package was taken.
+        let mut guard = CancelOnDrop::new(self, call, &checked.queue, &checked.id, goes_on);
+        let result = self.submit_then_wait(call, package, checked.queue, &mut guard.may_cancel).await;
+        // The deadline may have passed before the outcome of the submit was known.
         let is_over = call.waits_until().is_some_and(|until| until <= Instant::now());
-        let answer = answer.map_err(|status| match status.code() {
+        let result = result.map_err(|status| match status.code() {
             Code::Unavailable if is_over => Refusal::Deadline.into(),
             _ => status,
         });
-        // After any other answer its caller may come back.
-        if !matches!(&answer, Err(status) if status.code() == Code::DeadlineExceeded) {
-            awaited.keep();
+        // After any other result, the caller may retry, so the package is not cancelled.
+        if !matches!(&result, Err(status) if status.code() == Code::DeadlineExceeded) {
+            guard.keep();
         }
-        answer
+        result
     }
 
-    async fn take_and_wait(
+    async fn submit_then_wait(
         &self,
         call: &Call,
         package: v1::NewPackage,
@@ -202,25 +208,25 @@ impl Api {
         may_cancel: &mut bool,
     ) -> Result<v1::CallPackageResponse, Status> {
         let (name, mut id) = (key(&queue, &package.id)?, package.id.clone());
-        // Before the package is there, so that its end needs no look beforehand.
+        // Registering before the submit saves the initial read.
         let mut waiter = self.register(call, &name, &id).await?;
         let submit = v1::SubmitRequest { packages: vec![package], atomic: false };
         let v1::SubmitResponse { mut results, revision } = Box::pin(self.route(call, submit)).await?;
-        let taken = results.pop().unwrap_or_default();
-        if let Some(error) = taken.error {
-            return Err(of_call(error));
+        let submitted = results.pop().unwrap_or_default();
+        if let Some(error) = submitted.error {
+            return Err(call_error(error));
         }
-        *may_cancel |= !taken.duplicate;
-        if taken.id != id {
+        *may_cancel |= !submitted.duplicate;
+        if submitted.id != id {
             // Another package holds its unique key. The caller waits for that one, but never cancels it.
-            (*may_cancel, id) = (false, taken.id);
+            (*may_cancel, id) = (false, submitted.id);
             waiter = self.register(call, &name, &id).await?;
         }
-        // One that was there before may have ended before.
-        let open = (!taken.duplicate).then_some(revision);
+        // A duplicate may already have finished.
+        let open = (!submitted.duplicate).then_some(revision);
         match self.wait_on(call, &name, &id, waiter, open).await {
             Ok(v1::WaitPackageResponse { package, revision }) => Ok(v1::CallPackageResponse { package, revision }),
-            // The package was taken, so nothing may say that nothing was done.
+            // The package was accepted, so the error must not claim that nothing was applied.
             Err(lost) if errors::is_no_leader(&lost) => {
                 let why = "the package was accepted, but the leader was lost while waiting for it to finish";
                 Err(Refusal::from(ProposeError::Unknown { why }).into())
@@ -230,13 +236,13 @@ impl Api {
     }
 }
 
-/// A call's package, checked.
-fn asked(package: v1::NewPackage, knows_flow: bool, problems: &mut Problems, core: &Core) -> NewPackage {
+/// Validates and converts the package of a `CallPackage`.
+fn validated(package: v1::NewPackage, knows_flow: bool, problems: &mut Problems, core: &Core) -> NewPackage {
     convert::new_package(package, At::In("package"), knows_flow, problems, || convert::mint_id(&core.env))
 }
 
-/// Why a call's package was not taken: with its fields as they are in the call, not in the submit that was made of it.
-fn of_call(error: pb::Status) -> Status {
+/// Converts the error of the internal submit, and rewrites its field paths to those of the `CallPackageRequest`.
+fn call_error(error: pb::Status) -> Status {
     const SUBMITTED: &str = "packages[0].";
     const CALLED: &str = "package.";
     let status = errors::of_message(error);
@@ -250,22 +256,23 @@ fn of_call(error: pb::Status) -> Status {
     Status::with_error_details(status.code(), status.message().replace(SUBMITTED, CALLED), details)
 }
 
-/// Only for calls that cannot be: the leader refuses them, and counts them as it does submits. All others wait at the
-/// node that was asked.
+/// Only invalid calls get here. The leader rejects them, and reports them to alerts like invalid submits. Valid calls
+/// wait on the node that received them.
 impl Rpc for v1::CallPackageRequest {
     const WAITS: bool = true;
 
     async fn run(&self, core: &Core, _: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let queue =
-            asked(self.package.clone().unwrap_or_default(), core.raft.knows_scheduling(), &mut problems, core).queue;
+            validated(self.package.clone().unwrap_or_default(), core.raft.knows_scheduling(), &mut problems, core)
+                .queue;
         let refusal = problems.check().err().unwrap_or(Refusal::Internal("a call was rejected without a reason"));
         Err(core.rejections.report_request(&[v1::SubmitResult { queue, ..Default::default() }], refusal).await)
     }
 }
 
-/// The package of a call, which is cancelled when the call ends before it does, unless it goes on.
-struct Awaited {
+/// Cancels the package of a `CallPackage` if the call ends first, unless `goes_on` is set.
+struct CancelOnDrop {
     api: Api,
     call: Call,
     cancel: Option<v1::CancelPackageRequest>,
@@ -273,7 +280,7 @@ struct Awaited {
     may_cancel: bool,
 }
 
-impl Awaited {
+impl CancelOnDrop {
     fn new(api: &Api, call: &Call, queue: &str, id: &str, goes_on: bool) -> Self {
         let may_cancel = call.grant().allows(Action::Manage, queue);
         let (queue, id) = (queue.to_owned(), id.to_owned());
@@ -287,24 +294,24 @@ impl Awaited {
     }
 }
 
-/// The caller is gone, or its time is over.
-impl Drop for Awaited {
+/// Runs when the caller has disconnected or its deadline has passed.
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         let Some(cancel) = self.cancel.take().filter(|_| self.may_cancel) else { return };
         // The caller repeats a call that ended because the node stops or its credentials changed.
-        if self.api.core.leaving.is_cancelled() || self.call.grant().check().is_err() {
+        if self.api.core.stopping.is_cancelled() || self.call.grant().check().is_err() {
             return;
         }
-        let (api, mut call) = (self.api.clone(), self.call.afterwards());
+        let (api, mut call) = (self.api.clone(), self.call.for_cleanup());
         std::sync::Arc::<Caller>::make_mut(&mut call.caller).abandoned = true;
         tokio::spawn(async move {
-            let mut answer = api.route(&call, cancel.clone()).await;
-            if matches!(&answer, Err(status) if status.code() == Code::NotFound) {
-                // Its submit may be under way still; by then it has come, or never will.
+            let mut result = api.route(&call, cancel.clone()).await;
+            if matches!(&result, Err(status) if status.code() == Code::NotFound) {
+                // The submit may still be in flight. After this delay it has been applied, or never will be.
                 sleep(Duration::from_millis(limits::PROPOSAL_DEADLINE_MS)).await;
-                answer = api.route(&call.anew(), cancel.clone()).await;
+                result = api.route(&call.renewed(), cancel.clone()).await;
             }
-            if let Err(status) = answer {
+            if let Err(status) = result {
                 let v1::CancelPackageRequest { queue, id, .. } = cancel;
                 tracing::debug!(queue, id, why = status.message(), "failed to cancel the package of an abandoned call");
             }
@@ -312,7 +319,7 @@ impl Drop for Awaited {
     }
 }
 
-/// A package's key, checked.
+/// Validates a queue name and a package id.
 pub(super) fn key(queue: &str, id: &str) -> Result<QueueName, Refusal> {
     let mut problems = Problems::default();
     let name = QueueName::parse(queue);
@@ -325,8 +332,8 @@ pub(super) fn key(queue: &str, id: &str) -> Result<QueueName, Refusal> {
 }
 
 impl Rpc for v1::GetPackageRequest {
-    fn place(&self) -> Place {
-        Place::of_read(self.stale_ok)
+    fn placement(&self) -> Placement {
+        Placement::of_read(self.stale_ok)
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -342,7 +349,7 @@ impl Rpc for v1::GetPackageRequest {
     }
 }
 
-/// Waits for the wake-up; says that it is time to look again.
+/// Waits for a wake-up, after which the caller must read the state again.
 pub(crate) async fn wait(mut waiter: Waiter, until: Option<Instant>) -> Result<(), Refusal> {
     let wake = match until {
         Some(until) => tokio::time::timeout_at(until, waiter.woken()).await.map_err(|_| Refusal::Deadline)?,
@@ -364,13 +371,13 @@ impl Rpc for v1::CancelPackageRequest {
             if_revision: self.if_revision,
         };
         let (package, revision) = match changed(core, call, Op::Cancel(cancel)).await {
-            // A repeat, after which only its end is left.
+            // A repeated cancel, after the package has become a tombstone.
             Err(Refusal::Reject(Reject::AlreadyFinished { state: State::Cancelled })) if self.if_revision.is_none() => {
-                let look = |machine: &Machine| machine.package(queue.as_str(), &self.id);
-                let (view, revision) = core.read(true, call, look).await?;
+                let read = |machine: &Machine| machine.package(queue.as_str(), &self.id);
+                let (view, revision) = core.read(true, call, read).await?;
                 (Some(convert::package(&view?, false)), revision.0)
             }
-            answer => answer?,
+            result => result?,
         };
         Ok(v1::CancelPackageResponse { package, revision })
     }
@@ -393,8 +400,8 @@ async fn changed(core: &Core, call: &Call, op: Op) -> Result<(Option<v1::Package
 }
 
 impl Rpc for v1::PurgePackagesRequest {
-    fn place(&self) -> Place {
-        if self.validate_only { Place::LeaderRead } else { Place::Leader }
+    fn placement(&self) -> Placement {
+        if self.validate_only { Placement::LeaderRead } else { Placement::Leader }
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

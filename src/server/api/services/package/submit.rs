@@ -1,8 +1,8 @@
-//! Submitting: single calls and the pipelined stream.
+//! `Submit` and the pipelined `SubmitStream`. Both pass each request through [`admit`], and propose what remains.
 //!
-//! Invariants: a bad package is refused alone, unless its request is atomic. A call of which nothing can
-//! be taken is refused as a whole, with its problems. A stream has at most `MAX_SUBMITS_IN_FLIGHT_A_STREAM`
-//! packages whose answers its client has not taken; past that it is not read.
+//! An invalid package is refused on its own, unless its request is atomic. A unary call in which no package is valid
+//! fails as a whole. A stream is not read while its client has `MAX_SUBMITS_IN_FLIGHT_A_STREAM` results left to
+//! receive.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ use crate::api::convert;
 use crate::api::convert::responses::{Results, bounded};
 use crate::api::errors::{self, Refusal};
 use crate::api::request::authorize::Verdict;
-use crate::api::request::coalesce::{FEW, Inbound, Joinable, Share};
+use crate::api::request::coalesce::{Coalesce, Inbound, SMALL_REQUEST_ITEMS, Size};
 use crate::api::request::oversize::unreadable;
 use crate::api::request::{BoxStream, Call, Check, Core, Rpc};
 use crate::api::services::worker::capacity::lane_for;
@@ -38,7 +38,7 @@ impl Rpc for v1::SubmitRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<v1::SubmitResponse, Refusal> {
         let Admitted { submit, mut results, refusal } =
             admit(core, call, Cow::Borrowed(&self.packages), self.atomic).await;
-        let mut results = std::mem::take(results.told());
+        let mut results = std::mem::take(results.decoded());
         if let Some(refusal) = refusal {
             return Err(core.rejections.report_request(&results, refusal).await);
         }
@@ -47,9 +47,9 @@ impl Rpc for v1::SubmitRequest {
             let revision = core.raft.view(|machine| machine.revision().0);
             return Ok(v1::SubmitResponse { results: bounded(results), revision });
         }
-        // A full queue of submits holds its callers back, as long as their time lasts.
-        let room = core.raft.ready(Lane::Submit);
-        tokio::time::timeout_at(call.ends(), room).await.map_err(|_| ProposeError::Overloaded)?;
+        // Backpressure: wait for space in the submit lane until the deadline.
+        let ready = core.raft.ready(Lane::Submit);
+        tokio::time::timeout_at(call.ends(), ready).await.map_err(|_| ProposeError::Overloaded)?;
         let lane = lane_for(core, &submit.packages);
         let (reply, revision) = match core.propose(lane, Op::Submit(submit), call).await {
             Ok(taken) => taken,
@@ -64,7 +64,7 @@ impl Rpc for v1::SubmitRequest {
     }
 }
 
-/// Gives each package that went to the machine its answer.
+/// Copies the state machine's replies into the results of the proposed packages.
 fn fill(results: &mut [v1::SubmitResult], each: &[Result<Submitted, Reject>]) {
     let open = results.iter_mut().enumerate().filter(|(_, result)| result.error.is_none());
     for ((index, result), submitted) in open.zip(each) {
@@ -73,51 +73,53 @@ fn fill(results: &mut [v1::SubmitResult], each: &[Result<Submitted, Reject>]) {
                 result.duplicate = *duplicate;
                 holder.as_ref().inspect(|holder| result.id = holder.to_string());
             }
-            Err(reject) => result.error = Some(errors::message(placed(reject.clone(), index).into())),
+            Err(reject) => result.error = Some(errors::message(reindex(reject.clone(), index).into())),
         }
     }
 }
 
-/// All that have no answer yet get this one.
+/// Sets this error on every result that has none.
 fn refuse_open(results: &mut [v1::SubmitResult], refusal: Refusal) {
     let error = errors::message(refusal);
     let open = results.iter_mut().filter(|result| result.error.is_none());
     open.for_each(|result| result.error = Some(error.clone()));
 }
 
-/// The machine may have got fewer packages, or those of several requests: its places are not the client's.
-pub fn placed(reject: Reject, index: usize) -> Reject {
-    let placed = |field: String| match (field.split_once('['), field.split_once(']')) {
+/// Rewrites the index in a rejection's field paths to the client's. The command may have had fewer packages, or those
+/// of several requests.
+pub fn reindex(reject: Reject, index: usize) -> Reject {
+    let reindex = |field: String| match (field.split_once('['), field.split_once(']')) {
         (Some((list, _)), Some((_, rest))) => format!("{list}[{index}]{rest}"),
         _ => field,
     };
     match reject {
-        Reject::BadField { field, problem } => Reject::BadField { field: placed(field), problem },
+        Reject::BadField { field, problem } => Reject::BadField { field: reindex(field), problem },
         Reject::Invalid { queue, mut violations } => {
-            violations.iter_mut().for_each(|broken| broken.field = placed(std::mem::take(&mut broken.field)));
+            violations.iter_mut().for_each(|broken| broken.field = reindex(std::mem::take(&mut broken.field)));
             Reject::Invalid { queue, violations }
         }
         reject => reject,
     }
 }
 
-/// Takes out what the schemas of queues refuse, and says so in its place. In an atomic request one refuses all.
-async fn screen(core: &Core, submit: &mut Submit, results: &mut Results) -> Result<(), Refusal> {
-    core.vouch(&mut submit.packages).await;
+/// Resolves `forward_to` listeners, and moves packages that violate a schema from `submit` to errors in `results`. One
+/// violation fails an atomic request.
+async fn check_schemas(core: &Core, submit: &mut Submit, results: &mut Results) -> Result<(), Refusal> {
+    core.check_forward_listeners(&mut submit.packages).await;
     if !core.raft.knows_schemas() {
         return Ok(());
     }
-    let results = results.told();
+    let results = results.decoded();
     let open = results.iter().enumerate().filter(|(_, result)| result.error.is_none());
     let open: Vec<usize> = open.map(|(index, _)| index).collect();
     let cases = core.schemas.cases(&submit.packages, |place| format!("packages[{}].payload", open[place]));
-    let refused = core.schemas.judge(cases).await?;
+    let refused = core.schemas.validate(cases).await?;
     if submit.atomic
         && let Some((place, cause)) = refused.first()
     {
         return Err(Reject::AtomicRefused { index: *place as u32, cause: Box::new(cause.clone()) }.into());
     }
-    // From the end, so that the places before stay what they are.
+    // In reverse, so that the earlier indexes stay valid.
     for (place, reject) in refused.into_iter().rev() {
         submit.packages.remove(place);
         results[open[place]].error = Some(errors::message(reject.into()));
@@ -147,9 +149,9 @@ async fn admit(core: &Core, call: &Call, packages: Cow<'_, [v1::NewPackage]>, at
         return admitted;
     }
     check.stamp(&mut admitted.submit.packages);
-    if let Err(refusal) = screen(core, &mut admitted.submit, &mut admitted.results).await {
+    if let Err(refusal) = check_schemas(core, &mut admitted.submit, &mut admitted.results).await {
         admitted.submit.packages.clear();
-        refuse_open(admitted.results.told(), refusal.clone());
+        refuse_open(admitted.results.decoded(), refusal.clone());
         admitted.refusal = Some(refusal);
     }
     admitted
@@ -161,7 +163,7 @@ fn refuse_count(count: usize) -> Option<Admitted> {
     problems.items("packages", count, limits::MAX_PACKAGES_A_SUBMIT, true);
     let refusal = problems.check().err()?;
     let mut results = Results::default();
-    results.told().push(v1::SubmitResult { error: Some(errors::message(refusal.clone())), ..Default::default() });
+    results.decoded().push(v1::SubmitResult { error: Some(errors::message(refusal.clone())), ..Default::default() });
     Some(Admitted { submit: Submit::default(), results, refusal: Some(refusal) })
 }
 
@@ -176,58 +178,59 @@ fn prepare(
     let count = packages.len();
     let mut results = Results::with_capacity(count);
     let (mut refused, mut denied) = (Problems::default(), None);
-    // Of one package after the other; nearly all have none.
+    // Reused for each package, and almost always empty.
     let mut problems = Problems::default();
-    // `collect` puts them where the packages stood that they are made of.
+    // `collect` reuses the allocation of `packages`.
     let good = packages.into_iter().enumerate().filter_map(|(index, package)| {
         if let Err(reject) = authorize(&package) {
             let error = Some(errors::message(reject.clone().into()));
             denied.get_or_insert(reject);
-            results.told().push(v1::SubmitResult { queue: package.queue, id: package.id, duplicate: false, error });
+            results.decoded().push(v1::SubmitResult { queue: package.queue, id: package.id, duplicate: false, error });
             return None;
         }
         let at = At::Item("packages", index);
         let package = convert::new_package(package, at, knows_flow, &mut problems, || convert::mint_id(env));
         if problems.is_empty() {
-            results.taken(&package.queue, &package.id);
+            results.push_ok(&package.queue, &package.id);
             return Some(package);
         }
         refused.extend(&problems);
         let error = std::mem::take(&mut problems).check().err().map(errors::message);
-        results.told().push(v1::SubmitResult { queue: package.queue, id: package.id, duplicate: false, error });
+        results.decoded().push(v1::SubmitResult { queue: package.queue, id: package.id, duplicate: false, error });
         None
     });
     let mut good: Vec<_> = good.collect();
     if atomic && good.len() < count {
         good.clear();
-        refuse_open(results.told(), Refusal::AtomicRefused);
+        refuse_open(results.decoded(), Refusal::AtomicRefused);
     }
     // If no package is left, the first denial takes precedence over the invalid fields.
     let refusal = if good.is_empty() { denied.map(Refusal::from).or_else(|| refused.check().err()) } else { None };
     Admitted { submit: Submit { packages: good, atomic }, results, refusal }
 }
 
-impl Joinable for v1::SubmitStreamRequest {
-    fn share(&self) -> Option<Share> {
-        // Where a result is to go, other nodes may have to be asked: no neighbour waits for that.
-        let joins =
-            !self.atomic && self.packages.len() <= FEW && self.packages.iter().all(|new| new.forward_to.is_empty());
-        joins.then(|| Share { packages: self.packages.len(), bytes: self.encoded_len() })
+impl Coalesce for v1::SubmitStreamRequest {
+    fn size(&self) -> Option<Size> {
+        // `forward_to` may need a query to other nodes, which must not delay adjacent requests.
+        let joins = !self.atomic
+            && self.packages.len() <= SMALL_REQUEST_ITEMS
+            && self.packages.iter().all(|new| new.forward_to.is_empty());
+        joins.then(|| Size { packages: self.packages.len(), bytes: self.encoded_len() })
     }
 }
 
-/// The answers to the requests of one command on their way, with their places in the stream's bound.
-struct Answers {
+/// The responses to the requests of one command. Their in-flight permits are released with the last one.
+struct Responses {
     each: std::vec::IntoIter<v1::SubmitStreamResponse>,
-    places: Option<OwnedSemaphorePermit>,
+    permits: Option<OwnedSemaphorePermit>,
 }
 
-impl Iterator for Answers {
+impl Iterator for Responses {
     type Item = v1::SubmitStreamResponse;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.each.len() == 1 {
-            self.places = None;
+            self.permits = None;
         }
         self.each.next()
     }
@@ -240,16 +243,16 @@ pub fn serve(
     inbound: Incoming<v1::SubmitStreamRequest>,
 ) -> BoxStream<v1::SubmitStreamResponse> {
     const BOUND: usize = limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM;
-    // Each answer has a place or more; one more for the last word.
-    let (outbound, answers) = mpsc::channel::<Result<Answers, Status>>(BOUND + 1);
+    // Each item holds at least one permit. The extra slot is for the final error.
+    let (outbound, responses) = mpsc::channel::<Result<Responses, Status>>(BOUND + 1);
     let pending = Arc::new(Pending { core: core.clone(), outbound, waiting: Mutex::default() });
     tokio::spawn(read(core, call, Inbound::new(inbound), pending));
-    let answers = ReceiverStream::new(answers).map_ok(|answers| stream::iter(answers.map(Ok))).try_flatten();
-    Box::pin(answers)
+    let responses = ReceiverStream::new(responses).map_ok(|responses| stream::iter(responses.map(Ok))).try_flatten();
+    Box::pin(responses)
 }
 
 async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStreamRequest>, pending: Arc<Pending>) {
-    let places = Arc::new(Semaphore::new(limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM));
+    let permits = Arc::new(Semaphore::new(limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM));
     let mut token = 0;
     let mut standing = core.raft.standing();
     let ending = loop {
@@ -269,111 +272,111 @@ async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStream
         if let Err(why) = call.grant().check() {
             break Some(why.into());
         }
-        let others = inbound.joining(&request, places.available_permits());
-        // A place for each result.
+        let others = inbound.coalesce_with(&request, permits.available_permits());
+        // One permit per result.
         let results =
             |request: &v1::SubmitStreamRequest| request.packages.len().clamp(1, limits::MAX_PACKAGES_A_SUBMIT);
         let count = results(&request) + others.iter().map(results).sum::<usize>();
-        let Ok(place) = places.clone().acquire_many_owned(count as u32).await else { return };
+        let Ok(permit) = permits.clone().acquire_many_owned(count as u32).await else { return };
         let (mut submit, first) = admit_streamed(&core, &call, request).await;
         submit.packages.reserve(count - submit.packages.len());
-        let mut waiting = Waiting { requests: Vec::with_capacity(1 + others.len()), place };
+        let mut waiting = Waiting { requests: Vec::with_capacity(1 + others.len()), permit };
         waiting.requests.push(first);
         for request in others {
-            let (more, asked) = admit_streamed(&core, &call, request).await;
+            let (more, pending_request) = admit_streamed(&core, &call, request).await;
             submit.packages.extend(more.packages);
-            waiting.requests.push(asked);
+            waiting.requests.push(pending_request);
         }
         if submit.packages.is_empty() {
-            pending.tell(waiting, core.raft.view(|machine| machine.revision().0));
+            pending.respond(waiting, core.raft.view(|machine| machine.revision().0));
             continue;
         }
         core.raft.ready_for_stream().await;
         let lane = lane_for(&core, &submit.packages);
         core.raft.send(lane, Command { op: Some(Op::Submit(submit)) }, pending.responder(&mut token, waiting));
     };
-    // Every request that was read gets its answer before the stream ends.
-    let everything = places.acquire_many(limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM as u32);
+    // Every request that was read gets its response before the stream ends.
+    let everything = permits.acquire_many(limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM as u32);
     tokio::select! {
         _ = everything => {}
         () = pending.outbound.closed() => return,
     }
     if let Some(refusal) = ending {
-        // The client may be gone: then nobody needs to know.
+        // This fails only if the client is gone.
         let _ = pending.outbound.try_send(Err(refusal.into()));
     }
 }
 
-/// What of a stream's request goes to the machine, and what waits for the answer.
-async fn admit_streamed(core: &Core, call: &Call, request: v1::SubmitStreamRequest) -> (Submit, Asked) {
+/// Returns the packages to propose, and the request's pending response.
+async fn admit_streamed(core: &Core, call: &Call, request: v1::SubmitStreamRequest) -> (Submit, PendingRequest) {
     let v1::SubmitStreamRequest { seq, packages, atomic } = request;
     let Admitted { submit, results, refusal: _ } = admit(core, call, Cow::Owned(packages), atomic).await;
     let proposed = submit.packages.len();
-    (submit, Asked { seq, results, proposed })
+    (submit, PendingRequest { seq, results, proposed })
 }
 
-/// The requests of one stream that wait for the machine.
+/// The requests of one stream that wait for their commands to be applied.
 struct Pending {
     core: Arc<Core>,
-    outbound: mpsc::Sender<Result<Answers, Status>>,
+    outbound: mpsc::Sender<Result<Responses, Status>>,
     /// By token.
     waiting: Mutex<BTreeMap<u64, Waiting>>,
 }
 
 /// The requests of one command.
 struct Waiting {
-    requests: Vec<Asked>,
-    place: OwnedSemaphorePermit,
+    requests: Vec<PendingRequest>,
+    permit: OwnedSemaphorePermit,
 }
 
-struct Asked {
+struct PendingRequest {
     seq: u64,
     results: Results,
-    /// So many of the command's packages are its own.
+    /// How many of the command's packages belong to this request.
     proposed: usize,
 }
 
 impl Waiting {
-    /// Gives each request its part of what the machine said.
+    /// Distributes the state machine's replies among the requests.
     fn fill(&mut self, mut each: &[Result<Submitted, Reject>]) {
-        for Asked { results, proposed, .. } in &mut self.requests {
-            let own = each.split_off(..*proposed).expect("the machine answers each package");
-            // Mostly they are all new, and there is nothing to add.
+        for PendingRequest { results, proposed, .. } in &mut self.requests {
+            let own = each.split_off(..*proposed).expect("the state machine replies for each package");
+            // Usually all packages are new, and the encoded results are already correct.
             if !own.iter().all(|submitted| matches!(submitted, Ok(Submitted { duplicate: false, .. }))) {
-                fill(results.told(), own);
+                fill(results.decoded(), own);
             }
         }
     }
 
     fn refuse(&mut self, refusal: &Refusal) {
-        for asked in &mut self.requests {
-            refuse_open(asked.results.told(), refusal.clone());
+        for pending_request in &mut self.requests {
+            refuse_open(pending_request.results.decoded(), refusal.clone());
         }
     }
 }
 
 impl Pending {
-    /// For the command of these requests, under the token after the `last`.
+    /// Registers the requests of a command under the next token.
     fn responder(self: &Arc<Self>, last: &mut u64, waiting: Waiting) -> Responder {
         *last += 1;
         self.waiting.lock().insert(*last, waiting);
         Responder::Sink(self.clone(), *last)
     }
 
-    fn tell(&self, Waiting { requests, place }: Waiting, revision: u64) {
-        let each: Vec<_> = requests.into_iter().map(|asked| asked.results.answer(asked.seq, revision)).collect();
-        let mut answers = Answers { each: each.into_iter(), places: Some(place) };
-        if answers.each.as_slice().iter().any(|answer| rejections::among(&answer.results)) {
+    fn respond(&self, Waiting { requests, permit }: Waiting, revision: u64) {
+        let each: Vec<_> = requests.into_iter().map(|one| one.results.into_response(one.seq, revision)).collect();
+        let mut responses = Responses { each: each.into_iter(), permits: Some(permit) };
+        if responses.each.as_slice().iter().any(|response| rejections::any_invalid(&response.results)) {
             let (core, outbound) = (self.core.clone(), self.outbound.clone());
             tokio::spawn(async move {
-                let each = answers.each.as_mut_slice().iter_mut();
-                join_all(each.map(|answer| core.rejections.report_results(&mut answer.results))).await;
-                let _ = outbound.try_send(Ok(answers));
+                let each = responses.each.as_mut_slice().iter_mut();
+                join_all(each.map(|response| core.rejections.report_results(&mut response.results))).await;
+                let _ = outbound.try_send(Ok(responses));
             });
             return;
         }
-        // There is room: the channel has one for each place. It may be closed, and then nobody listens.
-        let _ = self.outbound.try_send(Ok(answers));
+        // The channel has a slot for each permit, so this fails only if the client is gone.
+        let _ = self.outbound.try_send(Ok(responses));
     }
 }
 
@@ -390,7 +393,7 @@ impl Sink for Pending {
             Ok(Err(reject)) => waiting.refuse(&reject.into()),
             Err(error) => waiting.refuse(&error.into()),
         }
-        self.tell(waiting, revision);
+        self.respond(waiting, revision);
     }
 }
 
@@ -403,7 +406,7 @@ mod tests {
     }
 
     fn codes(results: &mut Results) -> Vec<i32> {
-        results.told().iter().map(|result| result.error.as_ref().map_or(0, |error| error.code)).collect()
+        results.decoded().iter().map(|result| result.error.as_ref().map_or(0, |error| error.code)).collect()
     }
 
     #[test]
@@ -421,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_packages_and_none_get_one_answer_on_a_stream() {
+    fn an_empty_or_oversized_request_gets_one_result() {
         for count in [0, limits::MAX_PACKAGES_A_SUBMIT + 1] {
             let mut refused = refuse_count(count).expect("the count is invalid");
             assert_eq!(codes(&mut refused.results), [tonic::Code::InvalidArgument as i32]);

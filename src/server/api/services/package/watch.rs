@@ -1,10 +1,9 @@
-//! `Watch`: what happens to packages, told by whichever node is asked, from what it applied itself.
+//! `Watch`: streams package events from the changes that the receiving node has applied. It is never forwarded.
 //!
-//! Invariants: a watcher gets every event of its queue, states and ids from its first revision on, in
-//! order, once, or its stream ends with the reason and the revision at which to go on. Bookmarks never
-//! go back, and no event at or below one follows it. A slow watcher slows nobody: it reads the node's
-//! ring at its own pace, and is cut off before the ring leaves it behind. An idle one costs nothing but
-//! a bookmark now and then. A watch never goes to another node.
+//! A watcher receives every matching event from its start revision on, once and in order, or its stream ends with the
+//! reason and the revision at which to resume. Bookmarks never decrease, and no event at or below a bookmark follows
+//! it. Each watcher reads the node's ring buffer at its own pace, so a slow one delays no other; it is disconnected
+//! before the ring overtakes it. An idle watcher costs only an occasional bookmark.
 
 use std::sync::Arc;
 
@@ -30,11 +29,10 @@ use crate::raft::handle::ProposeError;
 const STALL: Duration = Duration::from_millis(limits::WATCH_STALL_MS);
 const BOOKMARK_EVERY: Duration = Duration::from_millis(limits::WATCH_BOOKMARK_MS);
 
-/// What a watcher wants to hear.
 struct Filter {
-    /// None: all.
+    /// `None` matches all queues.
     queue: Option<QueueName>,
-    /// By number. Empty: all.
+    /// State numbers. An empty list matches all.
     states: Vec<i32>,
     id_prefix: String,
 }
@@ -57,14 +55,14 @@ impl Filter {
         Ok(Self { queue, states: request.states, id_prefix: request.id_prefix })
     }
 
-    fn takes(&self, change: &Change<'_>) -> bool {
+    fn matches(&self, change: &Change<'_>) -> bool {
         self.queue.as_ref().is_none_or(|queue| queue == change.queue())
             && (self.states.is_empty() || self.states.contains(&(change.to as i32)))
             && change.id.text().starts_with(&self.id_prefix)
     }
 }
 
-/// Begins a watch on this node.
+/// Starts a watch on this node.
 pub fn serve(
     core: &Arc<Core>,
     call: &Call,
@@ -76,15 +74,23 @@ pub fn serve(
     let reader = changes.read(filter.queue.clone(), start).map_err(|full| Refusal::TooManyWatchers(full.limit))?;
     reader.check()?;
     let (events, outbound) = mpsc::channel(limits::WATCH_QUEUE);
-    let room = Arc::new(Semaphore::new(limits::WATCH_QUEUE_BYTES));
-    let last_word = Arc::new(Mutex::new(None));
-    let told = reader.next().0 - 1;
-    let watcher = Watcher { core: core.clone(), grant: call.caller.grant.clone(), filter, reader, events, room, told };
-    tokio::spawn(watcher.run(last_word.clone()));
-    // The reason for the end comes after all that was on its way.
-    let end = futures::stream::once(async move { last_word.lock().take().map(Err) });
+    let byte_budget = Arc::new(Semaphore::new(limits::WATCH_QUEUE_BYTES));
+    let final_error = Arc::new(Mutex::new(None));
+    let sent_revision = reader.next().0 - 1;
+    let watcher = Watcher {
+        core: core.clone(),
+        grant: call.caller.grant.clone(),
+        filter,
+        reader,
+        events,
+        byte_budget,
+        sent_revision,
+    };
+    tokio::spawn(watcher.run(final_error.clone()));
+    // The final error follows all queued events.
+    let end = futures::stream::once(async move { final_error.lock().take().map(Err) });
     let stream = ReceiverStream::new(outbound)
-        .map(|(response, _room)| Ok(response))
+        .map(|(response, _permit)| Ok(response))
         .chain(end.filter_map(futures::future::ready));
     Ok(Box::pin(stream))
 }
@@ -97,8 +103,8 @@ impl From<Compacted> for Refusal {
 
 /// Why a watch ends.
 enum End {
-    /// Nobody listens any more.
-    Left,
+    /// The client has disconnected.
+    Disconnected,
     Refused(Refusal),
 }
 
@@ -113,45 +119,45 @@ struct Watcher {
     grant: Arc<Grant>,
     filter: Filter,
     reader: Reader,
-    /// Each with its part of the room.
+    /// Each event holds its permits from `byte_budget`.
     events: mpsc::Sender<(v1::WatchResponse, OwnedSemaphorePermit)>,
-    /// For bytes on their way.
-    room: Arc<Semaphore>,
-    /// The revision up to which the client knows all.
-    told: u64,
+    /// Limits the bytes of queued events.
+    byte_budget: Arc<Semaphore>,
+    /// The revision up to which all events have been sent.
+    sent_revision: u64,
 }
 
 impl Watcher {
-    /// `last_word` is there when the events end: it is set before their channel closes.
-    async fn run(mut self, last_word: Arc<Mutex<Option<Status>>>) {
+    /// Sets `final_error` before the event channel closes.
+    async fn run(mut self, final_error: Arc<Mutex<Option<Status>>>) {
         let Err(end) = self.follow().await;
         if let End::Refused(refusal) = end {
-            *last_word.lock() = Some(refusal.into());
+            *final_error.lock() = Some(refusal.into());
         }
     }
 
-    /// Until the watch ends.
+    /// Sends events and bookmarks until the watch ends.
     async fn follow(&mut self) -> Result<std::convert::Infallible, End> {
-        self.bookmark(self.told).await?;
+        self.bookmark(self.sent_revision).await?;
         let mut bookmark_at = Instant::now() + BOOKMARK_EVERY;
         loop {
             let taken = self.reader.take()?;
             for change in taken.iter() {
-                if !self.filter.takes(&change) || !self.grant.allows(Action::Read, change.queue().as_str()) {
+                if !self.filter.matches(&change) || !self.grant.allows(Action::Read, change.queue().as_str()) {
                     continue;
                 }
                 self.send(event(&change, &self.grant), change.bytes()).await?;
-                self.told = change.revision.0;
+                self.sent_revision = change.revision.0;
             }
-            if taken.upto().0 >= self.told.saturating_add(limits::WATCH_BOOKMARK_AFTER) {
+            if taken.upto().0 >= self.sent_revision.saturating_add(limits::WATCH_BOOKMARK_AFTER) {
                 self.bookmark(taken.upto().0).await?;
             }
             if !taken.is_empty() {
                 continue;
             }
             tokio::select! {
-                () = self.events.closed() => return Err(End::Left),
-                why = self.core.parting() => return Err(why.into()),
+                () = self.events.closed() => return Err(End::Disconnected),
+                why = self.core.stream_shutdown() => return Err(why.into()),
                 () = self.reader.changed() => {}
                 () = sleep_until(bookmark_at) => {
                     self.reader.skip_quiet();
@@ -163,29 +169,30 @@ impl Watcher {
     }
 
     async fn bookmark(&mut self, revision: u64) -> Result<(), End> {
-        self.told = revision;
+        self.sent_revision = revision;
         let bookmark = v1::watch_response::Update::Bookmark(v1::Bookmark { revision });
         self.send(v1::WatchResponse { update: Some(bookmark), revision }, 0).await
     }
 
     async fn send(&self, response: v1::WatchResponse, bytes: usize) -> Result<(), End> {
-        // One alone may be larger.
+        // A single event may exceed the budget.
         let bytes = bytes.min(limits::WATCH_QUEUE_BYTES) as u32;
         loop {
-            // Whoever leaves makes room, too, and then there is no place.
-            let room = async { (self.room.clone().acquire_many_owned(bytes).await, self.events.reserve().await) };
-            let room = tokio::select! {
-                () = self.core.leaving.cancelled() => return Err(ProposeError::ShuttingDown.into()),
-                room = timeout(STALL, room) => room,
+            // A disconnect frees the byte permits too, and `reserve` then fails.
+            let permit =
+                async { (self.byte_budget.clone().acquire_many_owned(bytes).await, self.events.reserve().await) };
+            let permit = tokio::select! {
+                () = self.core.stopping.cancelled() => return Err(ProposeError::ShuttingDown.into()),
+                permit = timeout(STALL, permit) => permit,
             };
-            match room {
-                Ok((Ok(room), Ok(place))) => {
-                    place.send((response, room));
+            match permit {
+                Ok((Ok(permit), Ok(slot))) => {
+                    slot.send((response, permit));
                     return Ok(());
                 }
-                Ok(_) => return Err(End::Left),
-                Err(_) if self.reader.is_far_behind(Revision(self.told)) => {
-                    return Err(Refusal::WatcherTooSlow { resume: Revision(self.told + 1) }.into());
+                Ok(_) => return Err(End::Disconnected),
+                Err(_) if self.reader.is_far_behind(Revision(self.sent_revision)) => {
+                    return Err(Refusal::WatcherTooSlow { resume: Revision(self.sent_revision + 1) }.into());
                 }
                 Err(_) => {}
             }

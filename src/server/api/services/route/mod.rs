@@ -1,4 +1,4 @@
-//! RouteService.
+//! `RouteService`: manages routes, and publishes packages to the queues and listeners that match a subject.
 
 pub mod subscribe;
 
@@ -18,7 +18,7 @@ use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::authorize::knows;
-use crate::api::request::{Call, Check, Core, Place, Rpc, unary_service};
+use crate::api::request::{Call, Check, Core, Placement, Rpc, unary_service};
 use crate::api::services::worker::capacity::lane_for_publish;
 use crate::raft::handle::{Lane, ProposeError};
 
@@ -33,7 +33,7 @@ unary_service! {
     }
 }
 
-/// A route as a client wants it.
+/// Validates and converts a route.
 pub fn stored(route: v1::Route, at: At, problems: &mut Problems) -> Route {
     let v1::Route { name, pattern, queue, kinds, labels, priority, ttl, alternate, revision: _ } = route;
     if let Some(Pattern::Glob(glob)) = &pattern {
@@ -91,8 +91,8 @@ impl Resource for RouteView {
     }
 
     fn size_bytes(&self) -> usize {
-        const BESIDE: usize = 64;
-        BESIDE + prost::Message::encoded_len(&self.route)
+        const OVERHEAD_BYTES: usize = 64;
+        OVERHEAD_BYTES + prost::Message::encoded_len(&self.route)
     }
 
     fn message(&self, _: &Core) -> v1::Route {
@@ -108,16 +108,16 @@ resource_rpcs! {
 }
 
 impl Rpc for v1::PublishRequest {
-    fn place(&self) -> Place {
-        if self.validate_only { Place::LeaderRead } else { Place::Leader }
+    fn placement(&self) -> Placement {
+        if self.validate_only { Placement::LeaderRead } else { Placement::Leader }
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let answer = publish(self, core, call).await;
-        let refusal = match answer {
+        let outcome = publish(self, core, call).await;
+        let refusal = match outcome {
             Err(refusal) if !self.validate_only => core.rejections.report_publish(refusal).await,
             Err(refusal) => refusal,
-            answer => return answer,
+            outcome => return outcome,
         };
         Err(match refusal {
             Refusal::Reject(Reject::NotPublished { queue, cause }) if !knows(call.grant(), &queue) => {
@@ -144,14 +144,14 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
         problems.bad(At::In("package"), field, "cannot be set on a package that is published");
     }
     let mint = || convert::mint_id(&core.env);
-    // It stands for the queues that it will go to.
+    // A placeholder for the destination queues.
     let package = v1::NewPackage { queue: "any".to_owned(), ..package };
     let knows_flow = core.knows_flow(std::slice::from_ref(&package), call).await;
     let mut package = convert::new_package(package, At::In("package"), knows_flow, &mut problems, mint);
     problems.check()?;
-    // The same under another subject is another.
-    package.content_hash = content_hash::under(&request.subject, package.content_hash);
-    core.vouch(std::slice::from_mut(&mut package)).await;
+    // The same content under another subject is a different publish.
+    package.content_hash = content_hash::with_subject(&request.subject, package.content_hash);
+    core.check_forward_listeners(std::slice::from_mut(&mut package)).await;
     // Its queues are not known yet, and permissions on the placeholder must not count.
     let placeholder = std::mem::take(&mut package.queue);
     Check { core, call }.stamp(std::slice::from_mut(&mut package));
@@ -177,7 +177,7 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
     if request.validate_only {
         let (queues, revision) = core.read(false, call, |machine| machine.destinations(&publish)).await?;
         let queues = match queues {
-            Err(Reject::Unroutable { .. }) if core.is_heard(&publish).await => Vec::new(),
+            Err(Reject::Unroutable { .. }) if core.has_listener(&publish).await => Vec::new(),
             queues => queues?,
         };
         let results =
@@ -185,25 +185,25 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
         return Ok(v1::PublishResponse { results, revision: revision.0 });
     }
     if core.raft.knows_schemas() {
-        // By the routes of now. Whatever else is wrong the machine says.
+        // Uses the current routes. The state machine reports any other error.
         let copies = core.raft.view(|machine| machine.copies(&publish)).unwrap_or_default();
         let cases = core.schemas.cases(&copies, |_| "package.payload".to_owned());
-        if let Some((place, cause)) = core.schemas.judge(cases).await?.into_iter().next() {
-            let queue = copies[place].queue.clone();
+        if let Some((index, cause)) = core.schemas.validate(cases).await?.into_iter().next() {
+            let queue = copies[index].queue.clone();
             return Err(Reject::NotPublished { queue, cause: Box::new(cause) }.into());
         }
     }
-    // As with submits: a full queue of them holds callers back.
-    let room = core.raft.ready(Lane::Submit);
-    tokio::time::timeout_at(call.ends(), room).await.map_err(|_| ProposeError::Overloaded)?;
+    // Backpressure, as for submits.
+    let ready = core.raft.ready(Lane::Submit);
+    tokio::time::timeout_at(call.ends(), ready).await.map_err(|_| ProposeError::Overloaded)?;
     let lane = lane_for_publish(Check { core, call }, &publish);
-    let mut answer = core.propose(lane, Op::Publish(publish.clone()), call).await;
-    // By the routes of that moment; who listens is no part of the state.
-    if matches!(&answer, Err(Refusal::Reject(Reject::Unroutable { .. }))) && core.is_heard(&publish).await {
+    let mut outcome = core.propose(lane, Op::Publish(publish.clone()), call).await;
+    // Listeners are not replicated, so the state machine considered only the routes.
+    if matches!(&outcome, Err(Refusal::Reject(Reject::Unroutable { .. }))) && core.has_listener(&publish).await {
         publish.unrouted_ok = true;
-        answer = core.propose(lane, Op::Publish(publish), call).await;
+        outcome = core.propose(lane, Op::Publish(publish), call).await;
     }
-    match answer? {
+    match outcome? {
         (Reply::Published(each), revision) => {
             Ok(v1::PublishResponse { results: each.into_iter().map(result).collect(), revision: revision.0 })
         }

@@ -1,8 +1,7 @@
-//! `Subscribe`: what is published, told to whoever listens, by whichever node is asked, from what it applied itself.
+//! `Subscribe`: streams published packages to a listener, from the entries that the receiving node has applied.
 //!
-//! Invariants: a listener hears everything that is published under its pattern after the revision at which it was told that it
-//! listens, once, in order, or its stream ends with the reason. Nothing is kept for those who are away. A slow one slows nobody:
-//! what waits for it is bounded, and then it is cut off. Publishing costs nothing here while nobody listens.
+//! After its first heartbeat, a listener receives every matching publication once and in order, or its stream ends with
+//! the reason. Nothing is kept for disconnected listeners. Publishing costs nothing here while there are no listeners.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +20,7 @@ use wharf_machine::pattern;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::local::listeners::{Listener, Waiting};
+use crate::api::local::listeners::{Backlog, Listener};
 use crate::api::request::{BoxStream, Call, Core};
 use crate::api::services::warnings;
 use crate::raft::apply::ring::Entry;
@@ -29,7 +28,7 @@ use crate::raft::handle::ProposeError;
 
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(limits::WATCH_BOOKMARK_MS);
 
-/// Serves a subscription, wherever it is asked for.
+/// Starts a subscription on this node.
 pub fn serve(
     core: &Arc<Core>,
     _: &Call,
@@ -54,67 +53,68 @@ pub fn serve(
     problems.labels(At::Top, &request.labels);
     problems.check()?;
     let Some(pattern) = pattern else { return Err(Refusal::Internal("a missing pattern passed validation")) };
-    let (sender, heard) = mpsc::channel(limits::SUBSCRIPTION_QUEUE);
-    let waiting = Arc::new(Waiting::default());
-    let listener = Listener { kinds: request.kinds, labels: request.labels, heard: sender, waiting: waiting.clone() };
+    let (sender, receiver) = mpsc::channel(limits::SUBSCRIPTION_QUEUE);
+    let backlog = Arc::new(Backlog::default());
+    let listener = Listener { kinds: request.kinds, labels: request.labels, sender, backlog: backlog.clone() };
     let warnings = Vec::from_iter(warnings::of_pattern(&pattern));
     let name = core.listeners.add(&core.raft, pattern, listener)?;
-    let place = Place { core: core.clone(), name };
-    let subscription = Subscription { place, heard, waiting, warnings, next_heartbeat: Instant::now(), over: false };
+    let registration = Registration { core: core.clone(), name };
+    let subscription =
+        Subscription { registration, receiver, backlog, warnings, next_heartbeat: Instant::now(), ended: false };
     Ok(Box::pin(stream::unfold(subscription, Subscription::next)))
 }
 
-/// Among the listeners, for as long as it lives.
-struct Place {
+/// Removes the listener when it is dropped.
+struct Registration {
     core: Arc<Core>,
     name: QueueName,
 }
 
-impl Drop for Place {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.core.listeners.remove(&self.core.raft, &self.name);
     }
 }
 
 struct Subscription {
-    place: Place,
-    heard: mpsc::Receiver<Arc<Publication>>,
-    waiting: Arc<Waiting>,
+    registration: Registration,
+    receiver: mpsc::Receiver<Arc<Publication>>,
+    backlog: Arc<Backlog>,
     /// For the first heartbeat.
     warnings: Vec<String>,
     next_heartbeat: Instant,
-    over: bool,
+    ended: bool,
 }
 
 impl Subscription {
     async fn next(mut self) -> Option<(Result<v1::SubscribeResponse, Status>, Self)> {
-        if self.over {
+        if self.ended {
             return None;
         }
-        let core = self.place.core.clone();
-        // The first comes before all else.
+        let core = self.registration.core.clone();
+        // The first heartbeat precedes all publications.
         let due = self.next_heartbeat <= Instant::now();
         let next = tokio::select! {
             biased;
-            why = core.parting() => Err(why.into()),
+            why = core.stream_shutdown() => Err(why.into()),
             () = sleep_until(self.next_heartbeat), if !due => self.heartbeat(),
             () = std::future::ready(()), if due => self.heartbeat(),
-            heard = self.heard.recv() => match heard {
+            next = self.receiver.recv() => match next {
                 Some(publication) => {
-                    self.waiting.bytes.fetch_sub(publication.bytes(), Ordering::Relaxed);
-                    Ok(told(&publication))
+                    self.backlog.bytes.fetch_sub(publication.bytes(), Ordering::Relaxed);
+                    Ok(to_response(&publication))
                 }
-                None => Err(self.waiting.last_word.lock().take().unwrap_or(Refusal::Lagging)),
+                None => Err(self.backlog.final_error.lock().take().unwrap_or(Refusal::Lagging)),
             },
         };
-        self.over = next.is_err();
+        self.ended = next.is_err();
         Some((next.map_err(Into::into), self))
     }
 
-    /// How far this node is; unless it has lost the others, when its listeners are better off elsewhere.
+    /// Reports this node's revision. Fails if there is no leader, so that the client moves to another node.
     fn heartbeat(&mut self) -> Result<v1::SubscribeResponse, Refusal> {
         self.next_heartbeat = Instant::now() + HEARTBEAT_EVERY;
-        let core = &self.place.core;
+        let core = &self.registration.core;
         if core.raft.standing().borrow().leader.is_none() {
             return Err(ProposeError::NotLeader { leader: None }.into());
         }
@@ -123,9 +123,9 @@ impl Subscription {
     }
 }
 
-fn told(publication: &Publication) -> v1::SubscribeResponse {
+fn to_response(publication: &Publication) -> v1::SubscribeResponse {
     let Publication { revision, subject, package, time } = publication;
-    let told = v1::Package {
+    let message = v1::Package {
         id: package.id.clone(),
         kind: package.kind.clone(),
         payload: package.payload.clone(),
@@ -137,5 +137,10 @@ fn told(publication: &Publication) -> v1::SubscribeResponse {
         create_time: Some(convert::timestamp(*time)),
         ..v1::Package::default()
     };
-    v1::SubscribeResponse { revision: revision.0, subject: subject.clone(), package: Some(told), warnings: Vec::new() }
+    v1::SubscribeResponse {
+        revision: revision.0,
+        subject: subject.clone(),
+        package: Some(message),
+        warnings: Vec::new(),
+    }
 }

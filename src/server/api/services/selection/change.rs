@@ -1,4 +1,4 @@
-//! `ChangePackages`.
+//! `ChangePackages`: retries, runs, cancels or purges the packages that match a filter, in bounded steps.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::{pack, page_end, unpack};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::{self, Refusal};
 use crate::api::request::paging::Tokens;
-use crate::api::request::{Call, Check, Core, Place, Rpc};
+use crate::api::request::{Call, Check, Core, Placement, Rpc};
 use crate::api::text::cut;
 use crate::raft::handle::Lane;
 
@@ -181,8 +181,8 @@ impl Change<'_> {
 }
 
 impl Rpc for v1::ChangePackagesRequest {
-    fn place(&self) -> Place {
-        if self.validate_only { Place::LeaderRead } else { Place::Leader }
+    fn placement(&self) -> Placement {
+        if self.validate_only { Placement::LeaderRead } else { Placement::Leader }
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -192,7 +192,7 @@ impl Rpc for v1::ChangePackagesRequest {
             problems.bad(At::Top, "action", "must be RETRY, RUN_NOW, CANCEL or PURGE");
         }
         let tokens = Tokens::of(core, Self::PATH, &Self { page_token: String::new(), ..self.clone() });
-        let resume = match unpack(tokens.open(&self.page_token, &mut problems))[..] {
+        let resume = match unpack(tokens.decode(&self.page_token, &mut problems))[..] {
             [position, max_revision, ref groups @ ..] => {
                 Resume { position, max_revision: Some(max_revision), stopped_groups: groups.to_vec() }
             }
@@ -210,7 +210,7 @@ impl Rpc for v1::ChangePackagesRequest {
             (_, Some(_)) if validate_only => Err(Refusal::Deadline),
             (response, Some(Resume { position, max_revision, stopped_groups })) => {
                 let next_page_token =
-                    tokens.seal(&pack([position].into_iter().chain(max_revision).chain(stopped_groups)));
+                    tokens.encode(&pack([position].into_iter().chain(max_revision).chain(stopped_groups)));
                 Ok(v1::ChangePackagesResponse { next_page_token, ..response })
             }
         }

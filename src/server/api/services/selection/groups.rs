@@ -1,4 +1,4 @@
-//! `GroupFailures`.
+//! `GroupFailures`: groups dead and retrying packages by queue and error pattern.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use super::filter::Selection;
 use super::page_end;
 use crate::api::convert;
 use crate::api::errors::Refusal;
-use crate::api::request::{Call, Core, Place, Rpc};
+use crate::api::request::{Call, Core, Placement, Rpc};
 use crate::api::services::failure::pattern::pattern;
 
 const EXAMPLES: usize = 5;
@@ -141,8 +141,8 @@ pub async fn find(
 }
 
 impl Rpc for v1::GroupFailuresRequest {
-    fn place(&self) -> Place {
-        Place::Anybody
+    fn placement(&self) -> Placement {
+        Placement::AnyNode
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

@@ -23,7 +23,7 @@ unary_service! {
     }
 }
 
-/// When a call returns what it has so far.
+/// The time at which a call returns a partial page.
 fn page_end(call: &Call) -> Instant {
     const PAGE_TIME: Duration = Duration::from_secs(2);
     Instant::now() + PAGE_TIME.min(call.left() / 2)

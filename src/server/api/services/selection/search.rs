@@ -1,4 +1,4 @@
-//! `SearchPackages` and `CountPackages`.
+//! `SearchPackages` and `CountPackages`: list and count the packages that match a filter.
 
 use bytes::Bytes;
 use prost::Message;
@@ -15,7 +15,7 @@ use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::paging::{self, Tokens};
-use crate::api::request::{Call, Core, Place, Rpc};
+use crate::api::request::{Call, Core, Placement, Rpc};
 use crate::api::services::failure::pattern::summary;
 
 /// The payloads that a page reads from disk for its previews. A payload's checksum covers all of it.
@@ -50,8 +50,8 @@ async fn add_previews(core: &Core, call: &Call, page: &mut [(v1::FoundPackage, O
 }
 
 impl Rpc for v1::SearchPackagesRequest {
-    fn place(&self) -> Place {
-        Place::of_read(self.stale_ok)
+    fn placement(&self) -> Placement {
+        Placement::of_read(self.stale_ok)
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
@@ -64,7 +64,7 @@ impl Rpc for v1::SearchPackagesRequest {
             Self::PATH,
             &Self { filter: self.filter.clone(), newest_first: self.newest_first, ..Self::default() },
         );
-        let token = unpack(tokens.open(&self.page_token, &mut problems));
+        let token = unpack(tokens.decode(&self.page_token, &mut problems));
         problems.check()?;
         let (all, revision) = core.read(self.stale_ok, call, |machine| machine.positions(self.newest_first)).await?;
         let (first, last) = if let [first, last] = token[..] { (first, last) } else { all.into_inner() };
@@ -89,15 +89,15 @@ impl Rpc for v1::SearchPackagesRequest {
         }
         Ok(v1::SearchPackagesResponse {
             packages: page.into_iter().map(|(found, _)| found).collect(),
-            next_page_token: scan.position().map(|next| tokens.seal(&pack([next, last]))).unwrap_or_default(),
+            next_page_token: scan.position().map(|next| tokens.encode(&pack([next, last]))).unwrap_or_default(),
             revision: revision.0,
         })
     }
 }
 
 impl Rpc for v1::CountPackagesRequest {
-    fn place(&self) -> Place {
-        Place::of_read(self.stale_ok)
+    fn placement(&self) -> Placement {
+        Placement::of_read(self.stale_ok)
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

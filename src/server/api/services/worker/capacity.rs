@@ -8,7 +8,7 @@ use wharf_machine::command::{Completion, NewPackage, Publish};
 use crate::api::request::{Check, Core};
 use crate::raft::handle::Lane;
 
-/// About what a package takes on disk besides its payload.
+/// The approximate size of a package on disk, without its payload.
 const PACKAGE_BYTES: u64 = 64;
 /// A result up to this size is always accepted. It takes about as much log as its completion.
 const TINY_RESULT_BYTES: usize = 256;
@@ -22,7 +22,7 @@ pub fn fits(core: &Core, completion: &Completion) -> bool {
         return true;
     }
     let package = core.raft.view(|machine| machine.package(queue, id)).ok();
-    // The state machine answers a repeat or a stale fence, and creates nothing.
+    // A repeat or a stale fence creates nothing, and gets its result from the state machine.
     let leased = package.filter(|package| package.state == State::Leased && package.fence.0 == *fence);
     let Some(body) = leased.and_then(|package| package.body) else { return true };
     let results = usize::from(body.reply_to().is_some()) + usize::from(body.forward_to().is_some());
@@ -43,8 +43,9 @@ pub fn fits_step(core: &Core, bytes: usize) -> bool {
     }
 }
 
-/// The lane for new packages. That of submits is closed while the disks are full, but a running job cannot finish without
-/// its continuations, so they may use the reserve. Packages with keys or dependencies must not overtake earlier submits.
+/// The lane for new packages. The submit lane is closed while the disks are full, but a running job cannot finish
+/// without its continuations, so they may use the reserve. Packages with keys or dependencies must not overtake earlier
+/// submits.
 pub fn lane_for(core: &Core, packages: &[NewPackage]) -> Lane {
     let continues =
         |new: &NewPackage| new.flow.is_none() && new.authority.is_some_and(|authority| authority.continuation);

@@ -1,11 +1,10 @@
-//! LeasePackages: a session's stream for the length of one call. The call opens the session with credit
-//! for what it wants, waits for grants, closes the credit, and answers with what the state says it was
-//! granted.
+//! `LeasePackages`: acts as a session's stream for the duration of one call. It opens the session with the requested
+//! credit, waits for leases, withdraws the credit, and returns the leases that the state shows.
 //!
-//! Invariants: nothing is granted to a session whose call is over: the call's last command takes the
-//! credit and gives back whatever is not in its answer; where it cannot come through (the caller is
-//! gone, the leader changes), dispatch or the new leader's start do the same. What was answered stays
-//! leased, and an answer that was lost is asked for again by `received_fence`.
+//! Nothing is leased to a session after its call has ended. The call's last command withdraws the credit and releases
+//! any lease that is not in the response. If that command is not applied (the caller disconnects, or the leader
+//! changes), dispatch or the next leader does the same. Returned packages stay leased, and a client recovers a lost
+//! response through `received_fence`.
 
 use tokio::time::{Duration, Instant, timeout_at};
 use wharf_base::proto::v1;
@@ -32,7 +31,7 @@ impl Rpc for v1::LeasePackagesRequest {
         let until = call.waits_until().map_or(until, |ends| ends.min(until));
         let attached = core.dispatch.attach(&self.session);
         let attachment = attached.map_err(|NotLeading { leader }| ProposeError::NotLeader { leader })?;
-        // Who does not say what arrived got all that it was answered.
+        // Without `received_fence`, assume that the client received all earlier responses.
         let received =
             self.received_fence.unwrap_or_else(|| core.raft.view(|machine| machine.received(&self.session).0));
         attachment.stream().received(received);
@@ -42,15 +41,16 @@ impl Rpc for v1::LeasePackagesRequest {
             OpenSession { received_fence: received, owner: call.grant().owner().to_owned(), ..hello },
         )
         .await?;
-        let wanted = Asked { session: &self.session, epoch, received, max: self.max as usize };
+        let wanted = LeaseCall { session: &self.session, epoch, received, max: self.max as usize };
         let found = wanted.wait(core, &attachment, until).await?;
         if !found.gone {
             wanted.close(core, &found).await?;
         }
         attachment.let_go();
-        // What is there now is there by the state, and leased to this caller.
+        // Read again, so that only packages that are still leased to this caller are returned.
         let top = found.deliveries.last().map_or(0, |delivery| delivery.fence.0);
-        let (mut deliveries, revision) = core.raft.view(|machine| (wanted.beyond(machine), machine.summary().revision));
+        let (mut deliveries, revision) =
+            core.raft.view(|machine| (wanted.unreceived(machine), machine.summary().revision));
         deliveries.retain(|delivery| delivery.fence.0 <= top);
         let deliveries = core.raft.load_deliveries(deliveries).await;
         Ok(v1::LeasePackagesResponse {
@@ -89,7 +89,7 @@ fn checked(request: &v1::LeasePackagesRequest) -> Result<(OpenSession, Duration)
     Ok((OpenSession { unary: true, ..hello }, Duration::from_millis(wait)))
 }
 
-fn settle_time() -> Duration {
+fn commit_timeout() -> Duration {
     Duration::from_millis(limits::COMMIT_DEADLINE_MS)
 }
 
@@ -97,41 +97,41 @@ fn settle_time() -> Duration {
 async fn open(core: &Core, attachment: &Attachment, hello: OpenSession) -> Result<Epoch, Refusal> {
     let stream = attachment.stream();
     let op = Op::OpenSession(OpenSession { attach: stream.attach, ..hello });
-    core.raft.propose(Lane::Settle, Command { op: Some(op) }, settle_time()).await?.result?;
+    core.raft.propose(Lane::Settle, Command { op: Some(op) }, commit_timeout()).await?.result?;
     // The effect that binds the call to the session comes from the same apply.
-    let bound = timeout_at(Instant::now() + settle_time(), stream.bound()).await;
+    let bound = timeout_at(Instant::now() + commit_timeout(), stream.bound()).await;
     let lost = ProposeError::Unknown { why: "the session was opened, but the confirmation was lost" };
     bound.ok().flatten().ok_or(lost.into())
 }
 
-/// What a call asks of its session.
-struct Asked<'a> {
+/// The session and parameters of one call.
+struct LeaseCall<'a> {
     session: &'a str,
     epoch: Epoch,
     received: u64,
     max: usize,
 }
 
-/// What a look at the state finds for a call.
+/// What the state has for a call.
 #[derive(Default)]
 struct Found {
     deliveries: Vec<Delivery>,
     ended: Vec<String>,
     draining: bool,
-    /// The session is no more.
+    /// The session has closed.
     gone: bool,
 }
 
-impl Asked<'_> {
-    /// Looks until there is something to answer, or the time is over.
+impl LeaseCall<'_> {
+    /// Polls the state until there is something to return, or until the time is up.
     async fn wait(&self, core: &Core, attachment: &Attachment, until: Instant) -> Result<Found, Refusal> {
         loop {
-            let (found, all_ended) = core.raft.view(|machine| self.look(machine))?;
+            let (found, all_ended) = core.raft.view(|machine| self.poll(machine))?;
             let over = found.gone || found.draining || all_ended || Instant::now() >= until;
             if over || !found.deliveries.is_empty() {
                 return Ok(found);
             }
-            // Effects are hints: whatever comes, the state tells.
+            // Effects are only hints, so any of them just causes another read.
             match timeout_at(until, attachment.stream().outbox.taken()).await {
                 Ok(Taken::End(End::Clean)) | Err(_) => {}
                 Ok(Taken::End(_)) => {
@@ -143,20 +143,20 @@ impl Asked<'_> {
         }
     }
 
-    /// What there is now, and whether all its queues have ended.
-    fn look(&self, machine: &Machine) -> Result<(Found, bool), Refusal> {
+    /// Reads the session's new leases, and whether all its queues have ended.
+    fn poll(&self, machine: &Machine) -> Result<(Found, bool), Refusal> {
         let Some(view) = self.current(machine)? else {
-            // Drained, with nothing left.
+            // The session was drained and held nothing, so it has closed.
             return Ok((Found { draining: true, gone: true, ..Found::default() }, false));
         };
         let ended = view.queues.iter().filter(|name| machine.queue(name.as_str()).is_ok_and(|queue| queue.ended));
         let ended: Vec<_> = ended.map(|name| name.as_str().to_owned()).collect();
         let all_ended = ended.len() == view.queues.len();
         let draining = view.status == SessionStatus::Draining;
-        Ok((Found { deliveries: self.beyond(machine), ended, draining, gone: false }, all_ended))
+        Ok((Found { deliveries: self.unreceived(machine), ended, draining, gone: false }, all_ended))
     }
 
-    /// The session, while this call is its latest.
+    /// The session, if it exists. Fails if a newer call has taken it over.
     fn current(&self, machine: &Machine) -> Result<Option<wharf_machine::view::SessionView>, Refusal> {
         match machine.session(self.session) {
             Ok(view) if view.epoch == self.epoch => Ok(Some(view)),
@@ -165,8 +165,8 @@ impl Asked<'_> {
         }
     }
 
-    /// What the session holds beyond what its client has, as much as one answer takes.
-    fn beyond(&self, machine: &Machine) -> Vec<Delivery> {
+    /// The session's leases that the client has not received, as many as fit in one response.
+    fn unreceived(&self, machine: &Machine) -> Vec<Delivery> {
         let mut bytes = 0;
         let mut deliveries = machine.held(self.session);
         deliveries.retain(|delivery| delivery.fence.0 > self.received);
@@ -181,12 +181,12 @@ impl Asked<'_> {
         deliveries
     }
 
-    /// Takes the credit, and gives back what is not in the answer.
+    /// Withdraws the credit, and releases the leases that are not in the response.
     async fn close(&self, core: &Core, found: &Found) -> Result<(), Refusal> {
         let top = found.deliveries.last().map_or(self.received, |delivery| delivery.fence.0);
         let speaker = Speaker { session: self.session.to_owned(), epoch: self.epoch.0, received_fence: top };
         let op = Op::DetachSession(DetachSession { speaker: Some(speaker) });
-        match core.raft.propose(Lane::Settle, Command { op: Some(op) }, settle_time()).await?.result {
+        match core.raft.propose(Lane::Settle, Command { op: Some(op) }, commit_timeout()).await?.result {
             Ok(_) | Err(Reject::SessionNotFound { .. }) => Ok(()),
             Err(reject) => Err(reject.into()),
         }

@@ -1,10 +1,11 @@
-//! WorkerService: a session's stream (single calls are in `lease` and `settle`). A reader task turns requests into commands; the answers and the
-//! machine's effects meet in the stream's outbox; the writer takes all that waits in few messages.
+//! `WorkerService`. This file serves the `Work` stream, and `lease` and `settle` have the unary RPCs.
 //!
-//! Invariants: the first request is the Hello, and there is no second. Every completion, failure,
-//! extension and release is answered by one outcome, unless the stream ends first. At most
-//! `MAX_SETTLES_IN_FLIGHT_A_STREAM` requests have answers that the client has not taken; past that the
-//! stream is not read, and a client that takes nothing is cut off by dispatch.
+//! A reader task turns a worker's requests into commands. Their outcomes and the state machine's effects are queued in
+//! the stream's outbox, which the writer drains into few messages.
+//!
+//! The first request must be the only `Hello`. Every completion, failure, extension and release gets one outcome,
+//! unless the stream ends first. The stream is not read while `MAX_SETTLES_IN_FLIGHT_A_STREAM` requests have outcomes
+//! that the client has not received, and dispatch disconnects a client that stops reading.
 
 pub(crate) mod capacity;
 mod lease;
@@ -27,8 +28,8 @@ use tokio::time::{Duration, Instant, sleep_until, timeout_at};
 use tonic::{Request, Response, Status, Streaming};
 use wharf_base::proto::incoming::Incoming;
 use wharf_base::proto::v1;
-use wharf_base::proto::v1::work_request::Request as Asked;
-use wharf_base::proto::v1::work_response::Response as Told;
+use wharf_base::proto::v1::work_request::Request as WorkerRequest;
+use wharf_base::proto::v1::work_response::Response as WorkerResponse;
 use wharf_base::proto::v1::worker_service_server::WorkerService;
 use wharf_base::types::limits;
 use wharf_base::types::permission::Action;
@@ -39,7 +40,7 @@ use wharf_machine::{Outcome, Reject, Reply};
 
 use self::presence::Presence;
 use self::reader::Reader;
-use super::package::submit::placed;
+use super::package::submit::reindex;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert::{self, deliver, responses};
 use crate::api::errors::{self, Refusal};
@@ -53,9 +54,9 @@ use crate::dispatch::{self, Attachment, End, Message, Settled, Stream, Taken};
 use crate::raft::handle::{Handle, Lane, ProposeError, Sink};
 
 pub const WORK: &str = "/wharf.v1.WorkerService/Work";
-/// The token of a sign of life; settlements count from 1.
+/// The responder token of a `Heard` command. Settlements count from 1.
 pub(crate) const HEARD: u64 = 0;
-const PLACES: u32 = limits::MAX_SETTLES_IN_FLIGHT_A_STREAM as u32;
+const PERMITS: u32 = limits::MAX_SETTLES_IN_FLIGHT_A_STREAM as u32;
 
 unary_service! {
     WorkerService {
@@ -76,15 +77,15 @@ unary_service! {
                 let remote = request.extensions().get::<Remote>().filter(|_| !call.forwarded);
                 let link = remote.map(|remote| remote.link.clone());
                 let requests = Presence::new(Incoming::requests(request)?, link);
-                let stream = match self.place(&call).await {
-                    Ok(Route::Here) => {
-                        // The answer begins before the Hello is read: some clients wait for that.
+                let stream = match self.route_stream(&call).await {
+                    Ok(Route::Local) => {
+                        // Send the response headers before reading the Hello, because some clients wait for them.
                         let (opened, opening) = oneshot::channel();
                         tokio::spawn(serve(self.core.clone(), call.clone(), requests, opened));
                         let writer: Self::WorkStream = Box::pin(Writer::Opening(opening));
                         Ok(writer)
                     }
-                    Ok(Route::There(way)) => self.hop_stream(way, &call, requests, WORK).await,
+                    Ok(Route::Leader(target)) => self.forward_stream(target, &call, requests, WORK).await,
                     Err(refusal) => Err(refusal.into()),
                 };
                 self.streamed(&call, stream)
@@ -93,8 +94,8 @@ unary_service! {
     }
 }
 
-/// A stream that said Hello, as reader, writer and proposer share it.
-pub(crate) struct Live {
+/// The state of a stream after its Hello, shared by its reader, its writer and the proposer.
+pub(crate) struct LiveStream {
     refusals: Arc<Refusals>,
     pub(crate) stream: Arc<Stream>,
     raft: Handle,
@@ -103,13 +104,13 @@ pub(crate) struct Live {
     loading: Mutex<Option<BoxFuture<'static, Vec<Delivery>>>>,
     /// An extension found its lease lost. If another client released it, its credit is withheld, and the worker does not know.
     needs_credit: AtomicBool,
-    /// Why the reader gave up, for the writer to say.
+    /// The reader's error, which the writer returns.
     refusal: Mutex<Option<Status>>,
-    /// Settlements that wait for the machine, by token.
-    waiting: Mutex<BTreeMap<u64, (Owed, OwnedSemaphorePermit)>>,
+    /// Settlements whose commands have not been applied yet, by token.
+    waiting: Mutex<BTreeMap<u64, (PendingOutcomes, OwnedSemaphorePermit)>>,
 }
 
-impl Live {
+impl LiveStream {
     /// Takes from the outbox, with the payloads of deliveries in memory.
     fn poll_take(&self, cx: &mut Context<'_>) -> Poll<Taken> {
         let mut loading = self.loading.lock();
@@ -132,13 +133,13 @@ impl Live {
     }
 }
 
-/// The answers to come of one command.
+/// The outcomes that one command will produce.
 #[derive(Default)]
-struct Owed {
+struct PendingOutcomes {
     settled: Settled,
-    /// Where each settlement stood in its request.
+    /// The index of each settlement in its request.
     indexes: Vec<usize>,
-    /// So many requests joined the first.
+    /// How many further requests were coalesced with the first.
     joined: u32,
     is_extension: bool,
 }
@@ -152,13 +153,13 @@ pub(crate) async fn serve(
     core: Arc<Core>,
     call: Call,
     mut inbound: impl Requests,
-    opened: oneshot::Sender<Result<Arc<Live>, Status>>,
+    opened: oneshot::Sender<Result<Arc<LiveStream>, Status>>,
 ) {
     let check = Check { core: &core, call: &call };
-    let (hello, max_silence) = match first(&mut inbound, check).await {
+    let (hello, max_silence) = match read_hello(&mut inbound, check).await {
         Ok(hello) => hello,
         Err(refusal) => {
-            // The client may be gone; then nobody waits for the reason.
+            // This fails only if the client is gone.
             let _ = opened.send(Err(refusal.into()));
             return;
         }
@@ -171,7 +172,7 @@ pub(crate) async fn serve(
         }
     };
     attachment.stream().allow_silence(max_silence);
-    let live = Arc::new(Live {
+    let live = Arc::new(LiveStream {
         refusals: Arc::clone(&core.refusals),
         stream: attachment.stream().clone(),
         raft: core.raft.clone(),
@@ -189,12 +190,12 @@ pub(crate) async fn serve(
         *live.refusal.lock() = Some(refusal.into());
         live.stream.end(End::Refused);
     }
-    // Whatever the reason, the reader is done; an end that came before stays.
+    // This has no effect if the stream has already ended.
     live.stream.end(End::Clean);
 }
 
-/// The Hello, which must come first and soon, and how long its worker may be silent.
-async fn first(inbound: &mut impl Requests, check: Check<'_>) -> Result<(OpenSession, Duration), Refusal> {
+/// Reads the Hello, which must arrive first and in time. Also returns how long the worker may be silent.
+async fn read_hello(inbound: &mut impl Requests, check: Check<'_>) -> Result<(OpenSession, Duration), Refusal> {
     let until = Instant::now() + Duration::from_millis(limits::WORKER_SILENCE_MS);
     let request = match timeout_at(until, inbound.try_next()).await {
         Err(_) => return Err(Refusal::Silent),
@@ -208,7 +209,7 @@ async fn first(inbound: &mut impl Requests, check: Check<'_>) -> Result<(OpenSes
     };
     let received = request.received_fence;
     match request.request {
-        Some(Asked::Hello(hello)) => {
+        Some(WorkerRequest::Hello(hello)) => {
             hello.check(check)?;
             if !hello.subscriptions.is_empty()
                 && !check.core.raft.has_version(QUEUE_KINDS)
@@ -249,7 +250,7 @@ fn open_session(hello: v1::Hello, received_fence: u64) -> Result<OpenSession, Re
 /// Opens the session and reads until the client or the stream ends.
 async fn work(
     check: Check<'_>,
-    live: &Arc<Live>,
+    live: &Arc<LiveStream>,
     attachment: &Attachment,
     hello: OpenSession,
     inbound: &mut Inbound<v1::WorkRequest, impl Requests>,
@@ -283,7 +284,7 @@ async fn work(
         stream.heard();
         match next {
             Ok(Some(request)) => {
-                let others = inbound.joining(&request, reader.room());
+                let others = inbound.coalesce_with(&request, reader.max_coalesced());
                 reader.take(request, others).await?;
             }
             Ok(None) => break,
@@ -291,8 +292,8 @@ async fn work(
             Err(status) => return unreadable(&status).map_or(Ok(()), Err),
         }
     }
-    // The client has said all: it may still want to hear the answers.
-    let answered = reader.places.acquire_many(PLACES);
+    // The client has closed its side, but may still be waiting for outcomes.
+    let answered = reader.permits.acquire_many(PERMITS);
     tokio::select! {
         _ = timeout_at(Instant::now() + wait, answered) => {}
         () = stream.ended() => {}
@@ -300,17 +301,19 @@ async fn work(
     Ok(())
 }
 
-/// Answers of settlements and signs of life.
-impl Sink for Live {
+/// Receives the results of settlements and `Heard` commands.
+impl Sink for LiveStream {
     fn answer(&self, token: u64, result: Result<Outcome, ProposeError>) {
         if token == HEARD {
             if result.is_err() {
-                // It may not have reached the state: the next request says it again.
+                // The command may not have been applied, so the next request repeats it.
                 self.stream.mind_signs_of_life();
             }
             return;
         }
-        let Some((Owed { mut settled, indexes, is_extension, .. }, place)) = self.waiting.lock().remove(&token) else {
+        let Some((PendingOutcomes { mut settled, indexes, is_extension, .. }, permit)) =
+            self.waiting.lock().remove(&token)
+        else {
             return;
         };
         let refusal = match result {
@@ -330,18 +333,18 @@ impl Sink for Live {
                             self.needs_credit.store(true, Ordering::Relaxed);
                         }
                         let refused = (0..settled.count).zip(each).filter_map(|(nth, result)| {
-                            let reject = placed(result.err()?, indexes[nth]);
+                            let reject = reindex(result.err()?, indexes[nth]);
                             Some((nth, Arc::new(dispatch::Refusal::Reject(reject))))
                         });
                         settled.refused = refused.collect();
                         None
                     }
-                    // Credit and drain have no outcomes to tell.
+                    // `SetCredit` and `Drain` have no outcomes.
                     Ok(_) => None,
                     Err(reject) => Some(dispatch::Refusal::Reject(reject)),
                 }
             }
-            // No outcome could tell the worker of that.
+            // There is no outcome in which to report this error.
             Err(_) if settled.count == 0 => {
                 let reason = "SetCredit or Drain may not have been applied; reconnect";
                 self.stream.end(End::Goaway { leader: String::new(), reason });
@@ -352,16 +355,16 @@ impl Sink for Live {
         if let Some(refusal) = refusal {
             settled.refuse(refusal);
         }
-        self.stream.settled(settled, Some(place));
+        self.stream.settled(settled, Some(permit));
         self.stream.outbox.pay();
     }
 }
 
-/// What the client reads. Dropping it says that the client is gone.
+/// The response stream. It is dropped when the client disconnects.
 pub(crate) enum Writer {
-    Opening(oneshot::Receiver<Result<Arc<Live>, Status>>),
-    Open(Arc<Live>),
-    Over,
+    Opening(oneshot::Receiver<Result<Arc<LiveStream>, Status>>),
+    Open(Arc<LiveStream>),
+    Closed,
 }
 
 impl futures::Stream for Writer {
@@ -372,8 +375,8 @@ impl futures::Stream for Writer {
             match ready!(Pin::new(opening).poll(cx)) {
                 Ok(Ok(live)) => *self = Writer::Open(live),
                 refused => {
-                    *self = Writer::Over;
-                    // Without a word from the reader its runtime is going down.
+                    *self = Writer::Closed;
+                    // The reader drops the channel without a result only when the runtime shuts down.
                     let status = match refused {
                         Ok(refused) => refused.err(),
                         Err(_) => Some(Refusal::from(ProposeError::ShuttingDown).into()),
@@ -385,22 +388,22 @@ impl futures::Stream for Writer {
         let Writer::Open(live) = &*self else { return Poll::Ready(None) };
         let live = live.clone();
         let taken = ready!(live.poll_take(cx));
-        let told = match taken {
+        let response = match taken {
             Taken::Message(message) => {
                 if let Message::Deliver(deliveries) = &message {
                     live.stream.sent(deliveries);
                 }
-                Ok(told(message, &live.dispatch))
+                Ok(to_response(message, &live.dispatch))
             }
-            Taken::Settled(settled) => {
-                Ok(Told::Settled(responses::outcomes(settled, |fence, refusal| live.refusals.note(fence, refusal))))
-            }
+            Taken::Settled(settled) => Ok(WorkerResponse::Settled(responses::outcomes(settled, |fence, refusal| {
+                live.refusals.note(fence, refusal)
+            }))),
             Taken::End(end) => {
-                *self = Writer::Over;
+                *self = Writer::Closed;
                 match end {
                     End::Clean => return Poll::Ready(None),
                     End::Goaway { leader, reason } => {
-                        Ok(Told::Goaway(v1::Goaway { leader, reason: reason.to_owned() }))
+                        Ok(WorkerResponse::Goaway(v1::Goaway { leader, reason: reason.to_owned() }))
                     }
                     End::Lagging => Err(Refusal::Lagging.into()),
                     End::Silent => Err(Refusal::Silent.into()),
@@ -412,7 +415,7 @@ impl futures::Stream for Writer {
             }
         };
         let revision = live.stream.revision();
-        Poll::Ready(Some(told.map(|told| v1::WorkResponse { revision, response: Some(told) })))
+        Poll::Ready(Some(response.map(|response| v1::WorkResponse { revision, response: Some(response) })))
     }
 }
 
@@ -421,33 +424,34 @@ impl Drop for Writer {
         match self {
             Writer::Open(live) => live.stream.end(End::Clean),
             Writer::Opening(opening) => {
-                // The reader may have gone on just now.
+                // The reader may just have opened the stream.
                 opening.close();
                 if let Ok(Ok(live)) = opening.try_recv() {
                     live.stream.end(End::Clean);
                 }
             }
-            Writer::Over => {}
+            Writer::Closed => {}
         }
     }
 }
 
-fn told(message: Message, dispatch: &dispatch::Handle) -> Told {
+fn to_response(message: Message, dispatch: &dispatch::Handle) -> WorkerResponse {
     match message {
-        Message::Welcome { session, epoch, term, verdicts, session_grace_ms } => Told::Welcome(v1::Welcome {
+        Message::Welcome { session, epoch, term, verdicts, session_grace_ms } => WorkerResponse::Welcome(v1::Welcome {
             session: session.to_string(),
             epoch: epoch.0,
             term,
             verdicts: verdicts.into_iter().map(verdict).collect(),
             session_grace: Some(convert::duration(session_grace_ms)),
         }),
-        Message::Deliver(deliveries) => Told::Deliver(deliver::encoded(&deliveries)),
-        Message::Recall { count } => Told::Recall(v1::Recall { count }),
-        Message::Revoke { leases, reason } => {
-            Told::Revoke(v1::Revoke { held: leases.iter().map(convert::held).collect(), reason: reason.to_owned() })
-        }
-        Message::EndOfWork { queue } => Told::EndOfWork(v1::EndOfWork { queue: queue.as_str().to_owned() }),
-        Message::Pong => Told::Pong(v1::Pong { workers: dispatch.streams() as u32 }),
+        Message::Deliver(deliveries) => WorkerResponse::Deliver(deliver::encoded(&deliveries)),
+        Message::Recall { count } => WorkerResponse::Recall(v1::Recall { count }),
+        Message::Revoke { leases, reason } => WorkerResponse::Revoke(v1::Revoke {
+            held: leases.iter().map(convert::held).collect(),
+            reason: reason.to_owned(),
+        }),
+        Message::EndOfWork { queue } => WorkerResponse::EndOfWork(v1::EndOfWork { queue: queue.as_str().to_owned() }),
+        Message::Pong => WorkerResponse::Pong(v1::Pong { workers: dispatch.streams() as u32 }),
     }
 }
 

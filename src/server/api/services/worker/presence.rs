@@ -28,7 +28,7 @@ pub fn max_silence(hello: &Hello) -> Duration {
 /// A worker's requests, with the inserted pings.
 pub struct Presence {
     requests: Incoming<WorkRequest>,
-    /// None: the connection is not the worker's own.
+    /// `None` on a forwarded stream.
     link: Option<Link>,
     /// Set by the worker's first ping. Before that, one would switch on a check that it has not asked for.
     checks: Option<Interval>,

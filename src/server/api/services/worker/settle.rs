@@ -1,5 +1,5 @@
-//! Settlements: how a worker ends or keeps a lease. What the stream and the single calls share, and the
-//! single calls themselves, which stand on the fence alone.
+//! Validates settlements (complete, fail, extend and release) for the `Work` stream and the unary RPCs, and serves the
+//! latter. A unary settlement names no session, so its fence alone identifies the lease.
 
 use wharf_base::proto::v1;
 use wharf_base::types::limits;
@@ -14,7 +14,7 @@ use crate::api::request::{Call, Check, Core, Rpc};
 use crate::api::text::cut;
 use crate::raft::handle::{Lane, ProposeError};
 
-/// The lease that a settlement means, checked.
+/// Validates the lease that a settlement names.
 fn lease(queue: String, id: String, fence: u64, at: At, problems: &mut Problems) -> Lease {
     let queue = problems.own_queue(at, "queue", queue);
     problems.id(at, &id);
@@ -29,7 +29,7 @@ pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &
         problems.bad(at, "children", format_args!("has {len} items, at most {limit} are allowed"));
     }
     let mut children = Vec::new();
-    // Few have any.
+    // Few completions have children.
     if !item.children.is_empty() {
         let each = item.children.into_iter().take(limits::MAX_PACKAGES_A_SUBMIT).enumerate();
         children.extend(each.map(|(index, child)| {
@@ -47,7 +47,8 @@ pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &
     completion
 }
 
-/// Payloads of children must satisfy the schemas of their queues, or the completion is refused as the machine does.
+/// Validates a completion's children against their schemas. A violation is reported like the state machine's own
+/// rejection of a child.
 pub async fn refused_child(check: Check<'_>, item: &mut Completion, at: At) -> Result<Option<Reject>, ProposeError> {
     let first = refused_children(check, &mut item.children, |index| format!("{}payload", at.child(index))).await?;
     Ok(first.map(|(index, cause)| Reject::ChildRejected { index: index as u32, cause: Box::new(cause) }))
@@ -60,11 +61,11 @@ pub async fn refused_children(
     field: impl Fn(usize) -> String,
 ) -> Result<Option<(usize, Reject)>, ProposeError> {
     check.stamp(children);
-    check.core.vouch(children).await;
-    Ok(check.core.schemas.judge(check.core.schemas.cases(children, field)).await?.into_iter().next())
+    check.core.check_forward_listeners(children).await;
+    Ok(check.core.schemas.validate(check.core.schemas.cases(children, field)).await?.into_iter().next())
 }
 
-/// The same for a repeat, and nobody else's: a fence is given once.
+/// The default id of a child. It is the same on a retry and unique otherwise, because a fence is issued only once.
 pub fn child_id(parent: &str, fence: u64, index: usize) -> String {
     let tail = format!("#{fence}.{index}");
     let stem = cut(parent.to_owned(), limits::MAX_ID_BYTES - tail.len());
@@ -97,9 +98,9 @@ pub fn held(item: v1::Held, at: At, problems: &mut Problems) -> Lease {
     lease(item.queue, item.id, item.fence, at, problems)
 }
 
-/// One settlement by a call of its own: its field in the request, and the command that it becomes.
+/// Implements a unary settlement RPC from its request field, its validation and its command.
 macro_rules! settle_by_call {
-    ($request:ident, $response:ident, $field:ident, $check:expr, $($judge:ident,)? |$item:ident| $op:expr) => {
+    ($request:ident, $response:ident, $field:ident, $check:expr, $($check_children:ident,)? |$item:ident| $op:expr) => {
         impl Rpc for v1::$request {
             async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
                 let mut problems = Problems::default();
@@ -108,7 +109,7 @@ macro_rules! settle_by_call {
                 let $item = check(item, At::In(stringify!($field)), &mut problems, core);
                 problems.check()?;
                 $(let mut $item = $item;
-                if let Some(reject) = $judge(Check { core, call }, &mut $item, At::In(stringify!($field))).await? {
+                if let Some(reject) = $check_children(Check { core, call }, &mut $item, At::In(stringify!($field))).await? {
                     return Err(reject.into());
                 })?
                 Ok(v1::$response { revision: settled(core, $op, call).await? })

@@ -1,10 +1,10 @@
-//! What nodes tell besides packages: attributes and what is published, from any node.
+//! Attributes, publishing and listeners on any node, private queues, and topologies.
 
 use tonic::Code;
 use wharf_base::proto::v1::subscribe_request::Pattern;
 use wharf_base::proto::v1::watch_attributes_response::Update;
 
-use super::across::three;
+use super::forwarding::three;
 use super::*;
 use crate::api::errors::reason;
 
@@ -15,9 +15,9 @@ impl Node {
         Ok(self.attributes.clone().set_attribute(request).await?.into_inner().revision)
     }
 
-    async fn tell_attributes(&self, prefix: &str, start_revision: u64) -> Result<Told, Status> {
+    async fn watch_attributes(&self, prefix: &str, start_revision: u64) -> Result<AttributeWatch, Status> {
         let request = v1::WatchAttributesRequest { prefix: prefix.into(), start_revision, ..Default::default() };
-        Ok(Told(self.attributes.clone().watch_attributes(request).await?.into_inner()))
+        Ok(AttributeWatch(self.attributes.clone().watch_attributes(request).await?.into_inner()))
     }
 
     async fn subscribe(&self, glob: &str) -> Result<Streaming<v1::SubscribeResponse>, Status> {
@@ -32,13 +32,13 @@ impl Node {
     }
 }
 
-struct Told(Streaming<v1::WatchAttributesResponse>);
+struct AttributeWatch(Streaming<v1::WatchAttributesResponse>);
 
-impl Told {
-    /// `name=value`, `-name`; `@` at a bookmark.
+impl AttributeWatch {
+    /// Formats the next update as `name=value`, as `-name` for a deletion, or as `@` for a bookmark.
     async fn next(&mut self) -> String {
-        let told = timeout(WAIT, self.0.message()).await.expect("in time").expect("no refusal").expect("it goes on");
-        match told.update.expect("an update") {
+        let got = timeout(WAIT, self.0.message()).await.expect("in time").expect("no refusal").expect("an open stream");
+        match got.update.expect("an update") {
             Update::Bookmark(_) => "@".to_owned(),
             Update::Event(event) => {
                 let attribute = event.attribute.expect("an attribute");
@@ -51,19 +51,19 @@ impl Told {
     async fn events(&mut self, count: usize) -> Vec<String> {
         let mut events = Vec::new();
         while events.len() < count {
-            events.extend(Some(self.next().await).filter(|told| told != "@"));
+            events.extend(Some(self.next().await).filter(|got| got != "@"));
         }
         events
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attributes_are_set_read_and_told_at_any_node() {
+async fn attributes_are_set_read_and_watched_on_any_node() {
     let (first, second, third) = three().await;
     let nodes = [first, second, third];
     let (one, other) = (&nodes[0], &nodes[1]);
-    let mut told = other.tell_attributes("a/", 0).await.unwrap();
-    assert_eq!(told.next().await, "@");
+    let mut got = other.watch_attributes("a/", 0).await.unwrap();
+    assert_eq!(got.next().await, "@");
     let first = one.set("a/x", "1", Some(0)).await.unwrap();
     one.set("b", "2", None).await.unwrap();
     let refused = other.set("a/x", "3", Some(0)).await.unwrap_err();
@@ -73,9 +73,9 @@ async fn attributes_are_set_read_and_told_at_any_node() {
     one.attributes.clone().delete_attribute(delete.clone()).await.unwrap();
     let gone = one.attributes.clone().delete_attribute(delete).await.unwrap_err();
     assert_eq!((gone.code(), reason(&gone).as_deref().unwrap_or_default()), (Code::NotFound, "ATTRIBUTE_NOT_FOUND"));
-    assert_eq!(told.events(3).await, ["a/x=1", "a/x=3", "-a/x"]);
-    // Later, at another node, from there on.
-    let mut again = nodes[2].tell_attributes("", first + 1).await.unwrap();
+    assert_eq!(got.events(3).await, ["a/x=1", "a/x=3", "-a/x"]);
+    // Resume on another node.
+    let mut again = nodes[2].watch_attributes("", first + 1).await.unwrap();
     assert_eq!(again.events(3).await, ["b=2", "a/x=3", "-a/x"]);
 
     for n in 0..5 {
@@ -94,7 +94,7 @@ async fn attributes_are_set_read_and_told_at_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_no_node_remembers_is_compacted() {
+async fn an_attribute_watch_from_a_compacted_revision_fails() {
     let node = &nodes(1, 1).await.remove(0);
     let begin = node.set("a", "1", None).await.unwrap();
     for _ in 0..wharf_base::types::limits::ATTRIBUTE_CHANGES_KEPT_BYTES / (64 << 10) + 1 {
@@ -102,7 +102,7 @@ async fn what_no_node_remembers_is_compacted() {
         let request = v1::SetAttributeRequest { name: "a".into(), value, ..Default::default() };
         node.attributes.clone().set_attribute(request).await.unwrap();
     }
-    let Err(refused) = node.tell_attributes("", begin).await else { panic!("too far back") };
+    let Err(refused) = node.watch_attributes("", begin).await else { panic!("the revision is compacted") };
     assert_eq!(
         (refused.code(), reason(&refused).as_deref().unwrap_or_default()),
         (Code::OutOfRange, "REVISION_COMPACTED")
@@ -110,7 +110,7 @@ async fn what_no_node_remembers_is_compacted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_listens_at_any_node_hears_what_is_published() {
+async fn listeners_on_any_node_receive_publications() {
     let (first, second, third) = three().await;
     let nodes = [first, second, third];
     let unroutable = async |node: &Node| {
@@ -118,13 +118,14 @@ async fn who_listens_at_any_node_hears_what_is_published() {
         refused.and_then(|refused| reason(&refused)).as_deref() == Some("UNROUTABLE")
     };
     assert!(unroutable(&nodes[0]).await);
-    // Of another subject: a node that is behind may tell its listeners what was published just before they came.
+    // Use another subject, because a lagging node may give new listeners what was published just before they
+    // subscribed.
     assert_eq!(nodes[0].publish("olds.eu", "n0", true).await.unwrap(), 0);
     let mut listeners = Vec::new();
     for node in &nodes {
         let mut listener = node.subscribe("news.*").await.unwrap();
         let begin = timeout(WAIT, listener.message()).await.unwrap().unwrap().unwrap();
-        assert!(begin.package.is_none(), "first it is told that it listens");
+        assert!(begin.package.is_none(), "the first response is a heartbeat");
         listeners.push(listener);
     }
     nodes[1].publish("weather.eu", "w1", true).await.unwrap();
@@ -132,19 +133,22 @@ async fn who_listens_at_any_node_hears_what_is_published() {
     nodes[2].publish("news.us", "n2", false).await.unwrap();
     for listener in &mut listeners {
         for (subject, id) in [("news.eu", "n1"), ("news.us", "n2")] {
-            let heard = loop {
-                let told = timeout(WAIT, listener.message()).await.unwrap().unwrap().unwrap();
-                if let Some(package) = told.package {
-                    break (told.subject, package);
+            let received = loop {
+                let got = timeout(WAIT, listener.message()).await.unwrap().unwrap().unwrap();
+                if let Some(package) = got.package {
+                    break (got.subject, package);
                 }
             };
-            assert_eq!((heard.0.as_str(), heard.1.id.as_str(), heard.1.payload.as_ref()), (subject, id, &b"x"[..]));
-            assert_eq!(heard.1.labels["wharf.subject"], subject);
+            assert_eq!(
+                (received.0.as_str(), received.1.id.as_str(), received.1.payload.as_ref()),
+                (subject, id, &b"x"[..])
+            );
+            assert_eq!(received.1.labels["wharf.subject"], subject);
         }
     }
-    let Err(refused) = nodes[0].subscribe("a.>.b").await else { panic!("no pattern") };
+    let Err(refused) = nodes[0].subscribe("a.>.b").await else { panic!("the pattern is invalid") };
     assert_eq!((refused.code(), reason(&refused).as_deref().unwrap_or_default()), (Code::InvalidArgument, "BAD_FIELD"));
-    // Where they listen does not matter, nor who asks.
+    // A listener on any node makes the subject routable from every node.
     while !listeners.is_empty() {
         for node in &nodes {
             assert_eq!(node.publish("news.eu", "n3", false).await.unwrap(), 0);
@@ -152,27 +156,27 @@ async fn who_listens_at_any_node_hears_what_is_published() {
         listeners.remove(0);
     }
     for node in &nodes {
-        eventually("nobody listens any more", async || unroutable(node).await).await;
+        eventually("no listener remains", async || unroutable(node).await).await;
     }
 }
 
-/// Only a follower has a listener; another follower is asked; then one of them leads.
+/// One follower has the listener. The other receives the requests, and later becomes the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_only_a_listener_wants_is_wanted_wherever_it_listens() {
+async fn a_listener_on_a_follower_makes_a_subject_routable() {
     let (leader, one, mut other) = three().await;
     let mut listener = one.subscribe("data.*").await.unwrap();
-    let mut heard = async || loop {
-        let told = timeout(WAIT, listener.message()).await.unwrap().unwrap().unwrap();
-        if let Some(package) = told.package {
-            return (told.subject, package.id, String::from_utf8_lossy(&package.payload).into_owned());
+    let mut received = async || loop {
+        let got = timeout(WAIT, listener.message()).await.unwrap().unwrap().unwrap();
+        if let Some(package) = got.package {
+            return (got.subject, package.id, String::from_utf8_lossy(&package.payload).into_owned());
         }
     };
-    let told = |subject: &str, id: &str, payload: &str| (subject.to_owned(), id.to_owned(), payload.to_owned());
+    let got = |subject: &str, id: &str, payload: &str| (subject.to_owned(), id.to_owned(), payload.to_owned());
     other.publish("data.eu", "p1", false).await.unwrap();
-    assert_eq!(heard().await, told("data.eu", "p1", "x"));
+    assert_eq!(received().await, got("data.eu", "p1", "x"));
     assert!(other.publish("weather", "w1", false).await.is_err());
 
-    // So it is with results, also of children.
+    // The same holds for forwarded results, including those of children.
     other.create("fetch", v1::QueueSettings::default()).await.unwrap();
     let fetch = |id: &str, to: &str| v1::NewPackage { forward_to: to.into(), ..package("fetch", id) };
     let taken = other.submit(vec![fetch("f1", "data.us"), fetch("f2", "nowhere")]).await.unwrap();
@@ -183,18 +187,18 @@ async fn what_only_a_listener_wants_is_wanted_wherever_it_listens() {
     let fence = worker.delivered().await[0].fence;
     let children = vec![fetch("f3", "data.us")];
     let parent = v1::Completion { queue: "fetch".into(), id: "f1".into(), fence, children, ..Default::default() };
-    worker.ask(Ask::Done(v1::Done { completions: vec![parent] })).await;
+    worker.send(WorkerRequest::Done(v1::Done { completions: vec![parent] })).await;
     assert!(worker.settled().await[0].status.is_none());
     let fence = worker.delivered().await[0].fence;
     worker.done("fetch", "f3", fence).await;
-    assert_eq!(heard().await, told("data.us", "f1", ""));
-    assert_eq!(heard().await, told("data.us", "f3", "result"));
+    assert_eq!(received().await, got("data.us", "f1", ""));
+    assert_eq!(received().await, got("data.us", "f3", "result"));
 
     let to = other.raft.node();
     other.cluster.transfer_leadership(v1::TransferLeadershipRequest { to }).await.unwrap();
     leading(&other).await;
     leader.publish("data.eu", "p2", false).await.unwrap();
-    assert_eq!(heard().await, told("data.eu", "p2", "x"));
+    assert_eq!(received().await, got("data.eu", "p2", "x"));
 }
 
 /// The `silent-node` scenario of `benches/timing.rs` measures how long the publish waits.
@@ -205,24 +209,24 @@ async fn a_publish_does_not_depend_on_a_silent_node() {
     let addr = leader.raft.status().members.into_iter().find(|member| member.node == silent).unwrap().member.peer_addr;
     one.raft.halt().await;
     drop(one);
-    // Takes connections and says nothing, as the system of a frozen process does.
+    // Accepts connections but never responds, like the kernel of a frozen process.
     let frozen = std::sync::OnceLock::new();
     eventually("its port", async || std::net::TcpListener::bind(&addr).is_ok_and(|port| frozen.set(port).is_ok()))
         .await;
     let is_missed = || leader.raft.status().members.iter().any(|member| member.node == silent && !member.reachable);
-    eventually("it is missed", async || is_missed()).await;
+    eventually("it is unreachable", async || is_missed()).await;
     let began = Instant::now();
     assert_eq!(reason(&leader.publish("news.eu", "n1", false).await.unwrap_err()).as_deref(), Some("UNROUTABLE"));
     assert!(began.elapsed() >= Duration::from_millis(limits::ASK_THE_SILENT_MS), "the silent node is still asked");
 }
 
-/// What happened: they heard nothing until their next bookmark was due, while the others had long had another leader.
+/// The streams must end promptly, not at their next bookmark, because the other nodes may already have a new leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_has_lost_the_others_sends_watchers_and_listeners_away() {
+async fn a_leader_without_a_quorum_ends_watches_and_subscriptions() {
     async fn end<T>(mut stream: Streaming<T>) -> Option<String> {
         loop {
             match timeout(WAIT, stream.message()).await.expect("in time") {
-                Ok(told) => assert!(told.is_some(), "it ends with a reason"),
+                Ok(got) => assert!(got.is_some(), "it ends with a reason"),
                 Err(status) => return reason(&status),
             }
         }
@@ -230,7 +234,8 @@ async fn a_leader_that_has_lost_the_others_sends_watchers_and_listeners_away() {
     let (mut leader, one, other) = three().await;
     let began = Instant::now();
     let packages = leader.packages.watch(v1::WatchRequest::default()).await.unwrap().into_inner();
-    let (attributes, listener) = (leader.tell_attributes("", 0).await.unwrap().0, leader.subscribe(">").await.unwrap());
+    let (attributes, listener) =
+        (leader.watch_attributes("", 0).await.unwrap().0, leader.subscribe(">").await.unwrap());
     for follower in [one, other] {
         follower.raft.halt().await;
     }
@@ -240,9 +245,8 @@ async fn a_leader_that_has_lost_the_others_sends_watchers_and_listeners_away() {
     assert!(took >= limits::LEADERLESS_MS, "{took} ms");
 }
 
-/// Also by labels that the cluster sets.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn listeners_are_found_by_all_that_they_would_be_told() {
+async fn listeners_match_on_labels_that_the_cluster_adds() {
     let mut node = single().await;
     let listen = async |glob: &str, label: &str, value: &str| {
         let labels = [(label.to_owned(), value.to_owned())].into();
@@ -260,7 +264,7 @@ async fn listeners_are_found_by_all_that_they_would_be_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_listener_chooses_by_is_no_longer_than_what_packages_have() {
+async fn listener_filters_have_the_limits_of_package_fields() {
     let node = single().await;
     let long = |bytes: usize| "x".repeat(bytes + 1);
     let all = || v1::SubscribeRequest { pattern: Some(Pattern::Glob(">".into())), ..Default::default() };
@@ -278,7 +282,7 @@ async fn what_a_listener_chooses_by_is_no_longer_than_what_packages_have() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_queue_without_a_name_gets_one_and_goes_by_itself() {
+async fn an_unnamed_queue_gets_a_private_name_and_expires() {
     let node = &nodes(1, 1).await.remove(0);
     let create = |name: &str, idle: Option<i64>| v1::CreateQueueRequest {
         name: name.into(),
@@ -358,6 +362,6 @@ async fn a_topology_is_compared_and_applied_as_a_whole() {
     assert_eq!(
         names.iter().map(|queue| queue.name.as_str()).collect::<Vec<_>>(),
         ["a", "b"],
-        "nothing of what was refused"
+        "the refused topologies created nothing"
     );
 }

@@ -1,9 +1,9 @@
-//! Work by single calls, and requests over a queue.
+//! Unary workers (`LeasePackages` and the settlement RPCs), `CallPackage` and `WaitPackage`.
 
 use tonic::Code;
 use wharf_base::types::{QueueName, limits};
 
-use super::across::three;
+use super::forwarding::three;
 use super::*;
 use crate::api::errors::reason;
 
@@ -22,8 +22,8 @@ fn waiting(request: v1::LeasePackagesRequest, seconds: i64) -> v1::LeasePackages
     v1::LeasePackagesRequest { wait: Some(prost_types::Duration { seconds, nanos: 0 }), ..request }
 }
 
-fn fences(answer: &v1::LeasePackagesResponse) -> Vec<u64> {
-    answer.deliveries.iter().map(|delivery| delivery.fence).collect()
+fn fences(response: &v1::LeasePackagesResponse) -> Vec<u64> {
+    response.deliveries.iter().map(|delivery| delivery.fence).collect()
 }
 
 fn held(delivery: &v1::Delivery) -> v1::Held {
@@ -49,7 +49,7 @@ impl Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn packages_are_leased_and_settled_by_single_calls() {
+async fn packages_are_leased_and_settled_by_unary_calls() {
     let mut node = single().await;
     let backoff = Some(v1::Backoff { initial: Some(Default::default()), ..Default::default() });
     node.create("jobs", v1::QueueSettings { backoff, ..Default::default() }).await.unwrap();
@@ -58,12 +58,12 @@ async fn packages_are_leased_and_settled_by_single_calls() {
     let first = node.lease(lease("u", "jobs", 3, 0)).await.unwrap();
     assert_eq!(first.deliveries.len(), 3);
     assert_eq!(&first.deliveries[0].package.as_ref().unwrap().payload[..], b"payload");
-    // No stream, no credit, no prefetch: what comes later stays in the queue.
+    // The session has no credit between calls, so a later package stays in the queue.
     assert_eq!(node.dispatch.streams(), 0);
     node.submit(vec![package("jobs", "late")]).await.unwrap();
     assert_eq!(node.get("jobs", "late").await.unwrap().state, v1::State::Ready as i32);
 
-    // The answer was lost: the same call brings the same again.
+    // After a lost response, the same call returns the same leases.
     let again = node.lease(lease("u", "jobs", 3, 0)).await.unwrap();
     assert_eq!(fences(&again), fences(&first));
     let top = *fences(&first).last().unwrap();
@@ -101,9 +101,9 @@ async fn packages_are_leased_and_settled_by_single_calls() {
     assert!(status.message().contains("completion.queue"), "{}", status.message());
 }
 
-/// Or a client that only says how much it wants would work on a package twice at once.
+/// Otherwise a client that sets only `max` would run a package twice at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_does_not_say_what_arrived_gets_only_what_is_new() {
+async fn without_received_fence_only_new_leases_are_returned() {
     let mut node = with_queue().await;
     node.submit((0..3).map(|n| package("jobs", &format!("p{n}"))).collect()).await.unwrap();
     let plain = || v1::LeasePackagesRequest { received_fence: None, ..lease("u", "jobs", 2, 0) };
@@ -113,32 +113,32 @@ async fn who_does_not_say_what_arrived_gets_only_what_is_new() {
     assert!(fences(&second)[0] > fences(&first)[1]);
     assert!(node.lease(plain()).await.unwrap().deliveries.is_empty(), "all are leased");
     let all = node.lease(lease("u", "jobs", 5, 0)).await.unwrap();
-    assert_eq!(fences(&all), [fences(&first), fences(&second)].concat(), "who remembers nothing gets them again");
+    assert_eq!(fences(&all), [fences(&first), fences(&second)].concat(), "fence 0 returns them all again");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_for_work_waits_and_its_fields_are_checked() {
+async fn a_lease_call_waits_and_validates_its_fields() {
     let mut node = with_queue().await;
     let call = waiting(lease("u", "jobs", 2, 0), 60);
     let mut workers = node.workers();
     let waits = tokio::spawn(async move { workers.lease_packages(call).await });
     eventually("the call waits", async || node.dispatch.streams() == 1).await;
     node.submit(vec![package("jobs", "a")]).await.unwrap();
-    let answer = timeout(WAIT, waits).await.unwrap().unwrap().unwrap().into_inner();
-    assert_eq!(answer.deliveries.len(), 1);
+    let response = timeout(WAIT, waits).await.unwrap().unwrap().unwrap().into_inner();
+    assert_eq!(response.deliveries.len(), 1);
 
-    // Nothing comes: the answer is empty, and no error.
+    // A timeout returns an empty response, not an error.
     let began = Instant::now();
-    let empty = node.lease(waiting(lease("u", "jobs", 2, answer.deliveries[0].fence), 1)).await.unwrap();
+    let empty = node.lease(waiting(lease("u", "jobs", 2, response.deliveries[0].fence), 1)).await.unwrap();
     assert!(empty.deliveries.is_empty() && began.elapsed() >= Duration::from_millis(900));
 
-    // The end of the work is told, at once.
-    node.complete(held(&answer.deliveries[0])).await.unwrap();
+    // An ended queue is reported at once.
+    node.complete(held(&response.deliveries[0])).await.unwrap();
     node.queues.seal_queue(v1::SealQueueRequest { name: "jobs".into(), if_revision: None }).await.unwrap();
     let ended = node.lease(waiting(lease("u", "jobs", 2, 0), 60)).await.unwrap();
     assert_eq!((ended.ended_queues, ended.draining), (vec!["jobs".to_owned()], false));
 
-    // An operator drains it, and it hears of that by its next call.
+    // The next call reports a drain.
     node.queues.drain_worker(v1::DrainWorkerRequest { session: "u".into() }).await.unwrap();
     assert!(node.lease(waiting(lease("u", "jobs", 2, 0), 60)).await.unwrap().draining);
 
@@ -170,12 +170,12 @@ async fn a_newer_call_of_a_session_ends_the_older_and_nothing_is_stranded() {
     let status = timeout(WAIT, older).await.unwrap().unwrap().unwrap_err();
     assert_eq!((status.code(), reason(&status).as_deref()), (Code::FailedPrecondition, Some("EPOCH_OVER")));
     node.submit(vec![package("jobs", "a")]).await.unwrap();
-    let answer = timeout(WAIT, newer).await.unwrap().unwrap().unwrap().into_inner();
-    assert_eq!(answer.deliveries.len(), 1);
-    node.complete(held(&answer.deliveries[0])).await.unwrap();
+    let response = timeout(WAIT, newer).await.unwrap().unwrap().unwrap().into_inner();
+    assert_eq!(response.deliveries.len(), 1);
+    node.complete(held(&response.deliveries[0])).await.unwrap();
 
-    // A caller goes away while it waits: its credit goes with it.
-    let call = waiting(lease("u", "jobs", 5, answer.deliveries[0].fence), 60);
+    // A caller that disconnects while it waits loses its credit.
+    let call = waiting(lease("u", "jobs", 5, response.deliveries[0].fence), 60);
     let mut workers = node.workers();
     let gone = tokio::spawn(async move { workers.lease_packages(call).await });
     eventually("the call waits", async || node.dispatch.streams() == 1).await;
@@ -187,23 +187,23 @@ async fn a_newer_call_of_a_session_ends_the_older_and_nothing_is_stranded() {
     assert_eq!(node.get("jobs", "b").await.unwrap().state, v1::State::Ready as i32);
 }
 
-/// A call that was held up on its way is the newest when it arrives, and ends the one that its caller has made since.
+/// A delayed call counts as the newest when it arrives, and ends the one that its caller has made since.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_sdk_asks_again_when_an_earlier_call_for_work_comes_late() {
+async fn the_sdk_retries_when_a_delayed_lease_call_takes_over() {
     let mut node = with_queue().await;
     let client = wharf_client::Client::new(&node.addr).unwrap();
     let mut worker = client.call_worker("worker of u", ["jobs"]).with_session("u");
     let waits = tokio::spawn(async move { worker.lease(1, WAIT).await });
     eventually("the call waits", async || node.raft.view(|machine| machine.session("u").is_ok())).await;
-    // It finds nothing, or is ended in its turn.
+    // This call finds nothing, or is superseded in turn.
     let _ = node.lease(lease("u", "jobs", 1, 0)).await;
     node.submit(vec![package("jobs", "a")]).await.unwrap();
-    let answer = timeout(WAIT, waits).await.unwrap().unwrap().unwrap();
-    assert_eq!(answer.leases[0].package.id, "a");
+    let response = timeout(WAIT, waits).await.unwrap().unwrap().unwrap();
+    assert_eq!(response.leases[0].package.id, "a");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_of_leases_is_bounded() {
+async fn a_lease_response_is_bounded() {
     let mut node = with_queue().await;
     let large = |n| v1::NewPackage { payload: vec![0; 1 << 20].into(), ..package("jobs", &format!("p{n}")) };
     for n in 0..8 {
@@ -216,25 +216,25 @@ async fn an_answer_of_leases_is_bounded() {
     assert!((1..=2).contains(&first.deliveries.len()), "{}", first.deliveries.len());
     let (mut received, mut all) = (*fences(&first).last().unwrap(), first.deliveries.len());
     while all < 8 {
-        let answer = node.lease(lease("u", "jobs", 100, received)).await.unwrap();
-        all += answer.deliveries.len();
-        received = *fences(&answer).last().expect("there is more");
+        let response = node.lease(lease("u", "jobs", 100, received)).await.unwrap();
+        all += response.deliveries.len();
+        received = *fences(&response).last().expect("there is more");
     }
     let last = received;
-    // A client that remembers nothing gets all of it, an answer at a time.
+    // A client that starts from fence 0 gets them all again, one response at a time.
     let (mut received, mut again) = (0, 0);
     while again < 8 {
-        let answer = node.lease(lease("u", "jobs", 100, received)).await.unwrap();
-        assert!(!answer.deliveries.is_empty());
-        again += answer.deliveries.len();
-        received = *fences(&answer).last().unwrap();
+        let response = node.lease(lease("u", "jobs", 100, received)).await.unwrap();
+        assert!(!response.deliveries.is_empty());
+        again += response.deliveries.len();
+        received = *fences(&response).last().unwrap();
     }
     assert_eq!(received, last);
 }
 
-/// As many as fit, and one more: what comes first after a call, and what a caller that forgot asks again.
+/// Applies both to new leases and to those that are requested again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_for_work_leases_as_many_bytes_as_it_may_and_one_package_more() {
+async fn a_lease_response_exceeds_its_byte_limit_by_one_package() {
     const QUARTER: usize = limits::MAX_LEASE_ANSWER_BYTES as usize / 4 - 1024;
     let mut node = with_queue().await;
     let quarter = |n| v1::NewPackage { payload: vec![0; QUARTER].into(), ..package("jobs", &format!("p{n}")) };
@@ -242,18 +242,18 @@ async fn a_call_for_work_leases_as_many_bytes_as_it_may_and_one_package_more() {
     for round in ["new", "again"] {
         let (mut received, mut counts) = (0, Vec::new());
         while counts.iter().sum::<usize>() < 12 {
-            let answer = node.lease(lease("u", "jobs", 100, received)).await.unwrap();
-            counts.push(answer.deliveries.len());
-            received = *fences(&answer).last().expect("there is more");
+            let response = node.lease(lease("u", "jobs", 100, received)).await.unwrap();
+            counts.push(response.deliveries.len());
+            received = *fences(&response).last().expect("there is more");
         }
         assert_eq!(counts, [5, 5, 2], "{round}");
     }
 }
 
-/// Through followers, and over a change of leader: the same leases with the same fences, charged to
-/// nobody; a call that waits meanwhile goes on.
+/// Through followers and across a leader change, leases keep their fences and cost no attempt, and a waiting call
+/// continues.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_by_calls_outlive_their_leader() {
+async fn unary_leases_survive_a_leader_change() {
     let (mut leader, mut one, other) = three().await;
     one.create("jobs", v1::QueueSettings::default()).await.unwrap();
     one.submit(vec![package("jobs", "a"), package("jobs", "b")]).await.unwrap();
@@ -278,12 +278,12 @@ async fn leases_by_calls_outlive_their_leader() {
     for delivery in first.deliveries.iter().chain(&next.deliveries) {
         other.complete(held(delivery)).await.unwrap();
         let id = delivery.package.as_ref().unwrap().id.clone();
-        assert_eq!(one.get("jobs", &id).await.unwrap().attempts, 1, "no more than the one that completed it");
+        assert_eq!(one.get("jobs", &id).await.unwrap().attempts, 1, "only the successful attempt counts");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_over_a_queue_brings_the_finished_package() {
+async fn call_package_returns_the_finished_package() {
     let mut node = with_queue().await;
     let mut packages = node.packages.clone();
     let request = v1::CallPackageRequest { package: Some(package("jobs", "a")), goes_on: false };
@@ -294,11 +294,11 @@ async fn a_call_over_a_queue_brings_the_finished_package() {
     node.complete(held(&leased.deliveries[0])).await.unwrap();
     let finished = timeout(WAIT, call).await.unwrap().unwrap().unwrap().into_inner().package.unwrap();
     assert_eq!((finished.state, &finished.result[..]), (v1::State::Completed as i32, &b"done"[..]));
-    // Repeated with the same id it is the same call.
+    // A repeat with the same id returns the same result.
     let again = node.packages.call_package(same).await.unwrap().into_inner().package.unwrap();
     assert_eq!(again.result, finished.result);
 
-    // A failure is an answer too.
+    // A dead package is returned too.
     let mut packages = node.packages.clone();
     let request = v1::CallPackageRequest { package: Some(package("jobs", "")), goes_on: false };
     let call = tokio::spawn(async move { packages.call_package(request).await });
@@ -311,7 +311,7 @@ async fn a_call_over_a_queue_brings_the_finished_package() {
     assert_eq!(dead.state, v1::State::Dead as i32);
     assert_eq!(dead.last_failure.unwrap().message, "no luck");
 
-    // Its deadline bounds it, and cancels the package, unless that is to go on.
+    // The deadline cancels the package, unless `goes_on` is set.
     let mut last = Vec::new();
     for (id, goes_on) in [("slow", false), ("goes-on", true)] {
         let mut tries = 0;
@@ -324,13 +324,13 @@ async fn a_call_over_a_queue_brings_the_finished_package() {
         })
         .await;
         assert_eq!((status.code(), reason(&status).as_deref()), (Code::DeadlineExceeded, Some("DEADLINE")));
-        // Those before it were answered too late, or came too late to be taken.
+        // Earlier tries timed out at the client, possibly before they were accepted.
         last.push(format!("{id}-{tries}"));
     }
     cancelled(&mut node, &last[0]).await;
     assert_eq!(node.get("jobs", &last[1]).await.unwrap().state, v1::State::Ready as i32);
 
-    // Who hangs up cancels it, too.
+    // A disconnect cancels it too.
     let mut packages = node.packages.clone();
     let request = v1::CallPackageRequest { package: Some(package("jobs", "dropped")), goes_on: false };
     let call = tokio::spawn(async move { packages.call_package(request).await });
@@ -351,7 +351,7 @@ async fn a_call_over_a_queue_brings_the_finished_package() {
     }
 }
 
-/// Waits until nobody waits for the package any more and it is cancelled.
+/// Waits until the package is cancelled.
 async fn cancelled(node: &mut Node, id: &str) {
     let packages = node.packages.clone();
     let look = async || {
@@ -362,15 +362,14 @@ async fn cancelled(node: &mut Node, id: &str) {
     eventually("the package is cancelled", look).await;
 }
 
-/// The leader changes while a caller waits: it is answered all the same, by the node it asked.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_over_a_queue_follows_the_leader() {
+async fn call_package_survives_a_leader_change() {
     let (mut leader, one, other) = three().await;
     leader.create("jobs", v1::QueueSettings::default()).await.unwrap();
     let mut packages = other.packages.clone();
     let request = v1::CallPackageRequest { package: Some(package("jobs", "a")), goes_on: false };
     let call = tokio::spawn(async move { packages.call_package(request).await });
-    eventually("the caller waits where it asked", async || other.dispatch.waiters() == 1).await;
+    eventually("the call waits on the receiving node", async || other.dispatch.waiters() == 1).await;
     let to = one.raft.node();
     leader.cluster.transfer_leadership(v1::TransferLeadershipRequest { to }).await.unwrap();
     leading(&one).await;
@@ -380,20 +379,20 @@ async fn a_call_over_a_queue_follows_the_leader() {
     assert_eq!((finished.state, &finished.result[..]), (v1::State::Completed as i32, &b"done"[..]));
 }
 
-/// Who asks late must not take it for an empty one.
+/// A late reader must not mistake it for an empty result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_result_that_is_not_kept_any_more_is_told() {
+async fn an_evicted_result_is_flagged() {
     let mut node = single().await;
     let settings = v1::QueueSettings { keep_finished_count: Some(0), ..Default::default() };
     node.create("jobs", settings).await.unwrap();
     node.submit(vec![package("jobs", "a")]).await.unwrap();
     let leased = node.lease(lease("u", "jobs", 1, 0)).await.unwrap();
     node.complete(held(&leased.deliveries[0])).await.unwrap();
-    eventually("only its end is left", async || node.get("jobs", "a").await.unwrap().create_time.is_none()).await;
+    eventually("only a tombstone remains", async || node.get("jobs", "a").await.unwrap().create_time.is_none()).await;
     let left = node.get("jobs", "a").await.unwrap();
     assert_eq!((left.state(), left.result_evicted), (v1::State::Completed, true));
 
-    // So a repeated cancel is answered as the first, which may not have been heard.
+    // A repeated cancel succeeds like the first, whose response may have been lost.
     node.submit(vec![package("jobs", "b")]).await.unwrap();
     for _ in 0..2 {
         let cancel = v1::CancelPackageRequest { queue: "jobs".into(), id: "b".into(), ..Default::default() };
@@ -402,10 +401,9 @@ async fn a_result_that_is_not_kept_any_more_is_told() {
     }
 }
 
-/// A wait without a deadline is not an ordinary call: it ends neither by the ordinary time, nor does
-/// that time keep it from looking once more.
+/// The default deadline must neither end the wait nor fail its final read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wait_outlasts_the_time_of_an_ordinary_call() {
+async fn a_wait_outlasts_the_default_deadline() {
     let mut node = with_queue().await;
     node.submit(vec![package("jobs", "a")]).await.unwrap();
     let mut packages = node.packages.clone();
@@ -420,44 +418,43 @@ async fn a_wait_outlasts_the_time_of_an_ordinary_call() {
     assert_eq!(finished.state, v1::State::Completed as i32);
 }
 
-/// A look costs more than a wait, so many that come at once look in turns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_that_wait_look_in_turns() {
+async fn the_reads_of_waiting_calls_are_limited() {
     let mut node = with_queue().await;
     node.submit(vec![package("jobs", "a")]).await.unwrap();
     let cancel = v1::CancelPackageRequest { queue: "jobs".into(), id: "a".into(), ..Default::default() };
     node.packages.cancel_package(cancel).await.unwrap();
     let core = node.api.core.clone();
-    let turns = core.looks.acquire_many(limits::WAIT_LOOKS_AT_ONCE as u32).await.unwrap();
+    let turns = core.wait_reads.acquire_many(limits::WAIT_LOOKS_AT_ONCE as u32).await.unwrap();
     let mut packages = node.packages.clone();
     let request = v1::WaitPackageRequest { queue: "jobs".into(), id: "a".into() };
     let mut wait = tokio::spawn(async move { packages.wait_package(request).await });
-    assert!(timeout(Duration::from_millis(200), &mut wait).await.is_err(), "every turn is taken");
+    assert!(timeout(Duration::from_millis(200), &mut wait).await.is_err(), "no permit is free");
     drop(turns);
-    let answer = timeout(WAIT, wait).await.unwrap().unwrap().unwrap().into_inner();
-    assert_eq!(answer.package.unwrap().state(), v1::State::Cancelled);
+    let response = timeout(WAIT, wait).await.unwrap().unwrap().unwrap().into_inner();
+    assert_eq!(response.package.unwrap().state(), v1::State::Cancelled);
 }
 
-/// Two rounds, one for the submit and one for the completion, are all that a call takes: the node that was asked has applied the
-/// end itself.
+/// A call takes only two Raft rounds, for the submit and the completion, because the receiving node applies the result
+/// itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_over_a_queue_asks_no_quorum_for_its_end() {
+async fn call_package_needs_no_quorum_read() {
     let node = with_queue().await;
     let core = node.api.core.clone();
-    let turns = core.looks.acquire_many(limits::WAIT_LOOKS_AT_ONCE as u32).await.unwrap();
+    let turns = core.wait_reads.acquire_many(limits::WAIT_LOOKS_AT_ONCE as u32).await.unwrap();
     let mut packages = node.packages.clone();
     let request = v1::CallPackageRequest { package: Some(package("jobs", "a")), goes_on: false };
     let call = tokio::spawn(async move { packages.call_package(request).await });
     let leased = node.lease(waiting(lease("u", "jobs", 1, 0), 60)).await.unwrap();
     node.complete(held(&leased.deliveries[0])).await.unwrap();
-    let finished = timeout(WAIT, call).await.expect("it has no turn to look").unwrap().unwrap().into_inner();
+    let finished = timeout(WAIT, call).await.expect("it needs no read permit").unwrap().unwrap().into_inner();
     let package = finished.package.unwrap();
     assert_eq!((package.state(), &package.result[..]), (v1::State::Completed, &b"done"[..]));
     drop(turns);
 
-    // An end from before the package was seen open is that of a node which lags.
+    // A final state from before the package was seen unfinished would come from a lagging node.
     let jobs = QueueName::parse("jobs").unwrap();
-    let end = |since| node.api.end_here(&jobs, "a", since).and_then(|end| end.package);
+    let end = |since| node.api.finished_locally(&jobs, "a", since).and_then(|end| end.package);
     assert_eq!(end(package.revision - 1), Some(package.clone()));
-    assert_eq!((end(package.revision), node.api.end_here(&jobs, "b", 0)), (None, None));
+    assert_eq!((end(package.revision), node.api.finished_locally(&jobs, "b", 0)), (None, None));
 }

@@ -1,4 +1,4 @@
-//! Every refusal, read back over gRPC: its code, its reason, its details.
+//! The code, reason and details of errors, as a gRPC client receives them.
 
 use tonic::Code;
 use tonic_types::StatusExt;
@@ -7,7 +7,7 @@ use wharf_base::types::limits;
 use super::*;
 use crate::api::errors::reason;
 
-/// What an answer says of one part.
+/// Converts the status of one item of a response.
 fn inside(error: Option<tonic_types::pb::Status>) -> Result<(), Status> {
     use prost::Message;
     match error {
@@ -38,7 +38,7 @@ async fn bad_fields_are_named_with_their_paths() {
     let status = refused(node.submit(bad.clone()).await, Code::InvalidArgument, "BAD_FIELD");
     assert_eq!(paths(&status), ["packages[0].queue", "packages[0].priority", "packages[1].id"]);
 
-    // Beside a good one each is refused alone, unless the request is atomic.
+    // With a valid package present, each invalid one is refused on its own, unless the request is atomic.
     node.create("good", v1::QueueSettings::default()).await.unwrap();
     let mut mixed = bad.clone();
     mixed.insert(1, package("good", "fine"));
@@ -72,14 +72,14 @@ async fn bad_fields_are_named_with_their_paths() {
     assert_eq!(paths(&status), ["states"]);
 }
 
-/// A client that gets more in headers than it takes hears no reason, and may end the connection with all its calls.
+/// A client that receives oversized headers loses the reason, and may close the connection with all its calls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_with_much_to_tell_fits_its_headers() {
+async fn a_long_error_fits_its_headers() {
     let mut node = single().await;
     let bad = vec![package("no queue", "a"); limits::MAX_PACKAGES_A_SUBMIT];
     let status = refused(node.submit(bad).await, Code::InvalidArgument, "BAD_FIELD");
-    let told = paths(&status);
-    assert!(told.len() >= 10 && told[0] == "packages[0].queue", "{told:?}");
+    let got = paths(&status);
+    assert!(got.len() >= 10 && got[0] == "packages[0].queue", "{got:?}");
 
     let get = v1::GetAttributeRequest { name: "ä".repeat(100_000), ..Default::default() };
     let status = refused(node.attributes.get_attribute(get).await, Code::NotFound, "ATTRIBUTE_NOT_FOUND");
@@ -87,7 +87,7 @@ async fn a_refusal_with_much_to_tell_fits_its_headers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn packages_are_refused_for_what_the_state_knows() {
+async fn package_rejections_have_their_reasons() {
     let mut node = single().await;
     let lost = submit_one(&mut node, package("jobs", "a")).await;
     refused(lost, Code::NotFound, "QUEUE_NOT_FOUND");
@@ -124,7 +124,7 @@ async fn packages_are_refused_for_what_the_state_knows() {
     };
     refused(node.packages.cancel_package(cancel(Some(1))).await, Code::Aborted, "REVISION_MISMATCH");
     node.packages.cancel_package(cancel(None)).await.unwrap();
-    node.packages.cancel_package(cancel(None)).await.expect("a repeat is answered as the first time");
+    node.packages.cancel_package(cancel(None)).await.expect("a repeated cancel succeeds");
     let mut worker = node.worker(hello("s", "jobs")).await;
     worker.welcome().await;
     let delivery = worker.delivered().await.remove(0);
@@ -135,12 +135,12 @@ async fn packages_are_refused_for_what_the_state_knows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queues_are_refused_for_what_the_state_knows() {
+async fn queue_rejections_have_their_reasons() {
     let mut node = single().await;
     let dead = |name: &str| v1::QueueSettings { dead_letter_queue: name.into(), ..Default::default() };
     node.create("b", v1::QueueSettings::default()).await.unwrap();
     node.create("a", dead("b")).await.unwrap();
-    node.create("a", dead("b")).await.expect("the same again is the same");
+    node.create("a", dead("b")).await.expect("an identical create succeeds");
     refused(node.create("a", v1::QueueSettings::default()).await, Code::AlreadyExists, "QUEUE_EXISTS");
     let delete = |name: &str, force| v1::DeleteQueueRequest { name: name.into(), force };
     let referred = node.queues.delete_queue(delete("b", true)).await;
@@ -176,7 +176,7 @@ async fn queues_are_refused_for_what_the_state_knows() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_are_refused_by_name() {
+async fn membership_errors_have_their_reasons() {
     let mut node = single().await;
     let long = format!("{}:7412", "x".repeat(limits::MAX_ADDR_BYTES));
     for peer_addr in [long.as_str(), "nowhere", ":1", "a:0", "http://a:1"] {
@@ -202,7 +202,7 @@ async fn members_are_refused_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn budgets_of_the_cluster_are_refused_by_name() {
+async fn cluster_budget_errors_have_their_reasons() {
     let mut node = with_queue().await;
     let mut set = node.cluster.clone();
     let mut limit = async |settings: v1::ClusterSettings| {
@@ -240,7 +240,7 @@ async fn settlements_are_refused_one_by_one() {
         nameless,
         completion("a", deliveries[0].fence),
     ];
-    worker.ask(Ask::Done(v1::Done { completions })).await;
+    worker.send(WorkerRequest::Done(v1::Done { completions })).await;
     let mut outcomes = Vec::new();
     while outcomes.len() < 6 {
         outcomes.extend(worker.settled().await);
@@ -265,12 +265,12 @@ async fn settlements_are_refused_one_by_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_that_breaks_the_rules_ends_with_the_reason() {
+async fn a_protocol_violation_ends_the_stream_with_a_reason() {
     let node = with_queue().await;
     let bad = |status: Status| paths(&refused::<()>(Err(status), Code::InvalidArgument, "BAD_FIELD"));
 
     let mut rude = Worker::silent(node.channel.clone()).await;
-    rude.ask(Ask::Ping(v1::Ping {})).await;
+    rude.send(WorkerRequest::Ping(v1::Ping {})).await;
     assert_eq!(bad(rude.refused().await), ["hello"]);
 
     let nobody = v1::Hello { session: String::new(), queues: vec![], ..hello("", "jobs") };
@@ -293,19 +293,19 @@ async fn a_stream_that_breaks_the_rules_ends_with_the_reason() {
 
     let mut twice = node.worker(hello("s", "jobs")).await;
     twice.welcome().await;
-    twice.ask(Ask::Hello(hello("s", "jobs"))).await;
+    twice.send(WorkerRequest::Hello(hello("s", "jobs"))).await;
     assert_eq!(bad(twice.refused().await), ["hello"]);
 
     let mut much = node.worker(hello("s", "jobs")).await;
     much.welcome().await;
     let held = v1::Held { queue: "jobs".into(), id: "a".into(), fence: 1 };
-    much.ask(Ask::Release(v1::Release { held: vec![held; limits::MAX_SETTLEMENTS_A_MESSAGE + 1] })).await;
+    much.send(WorkerRequest::Release(v1::Release { held: vec![held; limits::MAX_SETTLEMENTS_A_MESSAGE + 1] })).await;
     assert_eq!(bad(much.refused().await), ["release.held"]);
     eventually("every stream is gone", async || node.dispatch.streams() == 0).await;
 }
 
 #[test]
-fn who_retries_a_package_that_moved_is_told_where_it_is() {
+fn retrying_a_moved_package_points_to_moved_to() {
     let moved = wharf_machine::Reject::NotDead { state: wharf_base::types::State::Dead };
     let status = Status::from(crate::api::errors::Refusal::from(moved));
     assert!(status.message().contains("moved_to"), "{}", status.message());

@@ -1,5 +1,5 @@
-//! The bounds of a node, read back over gRPC: what is past one is refused by name or waits, and the node
-//! goes on.
+//! A node's limits, over gRPC: a request that exceeds one waits or fails with a specific reason, and the node keeps
+//! serving.
 
 use prost::Message as _;
 use tonic::Code;
@@ -8,7 +8,7 @@ use wharf_base::proto::codec::Raw;
 use wharf_base::types::{QueueName, limits};
 use wharf_machine::command::{Command, Op, Submit, Tick};
 
-use super::across::three;
+use super::forwarding::three;
 use super::*;
 use crate::api::errors::reason;
 use crate::raft::handle::{Lane, Responder};
@@ -18,53 +18,53 @@ fn large(queue: &str, id: &str, bytes: usize) -> v1::NewPackage {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_that_is_too_large_is_refused_by_name_and_the_connection_lives_on() {
-    const MOST: usize = limits::MAX_CLIENT_MESSAGE_BYTES;
+async fn an_oversized_message_is_refused_and_the_connection_survives() {
+    const LIMIT: usize = limits::MAX_CLIENT_MESSAGE_BYTES;
     let mut node = single().await;
     let max_payload = Some(limits::MAX_PAYLOAD_CEILING_BYTES);
     node.create("jobs", v1::QueueSettings { max_payload, ..Default::default() }).await.unwrap();
-    // Two that fill a message to the last byte are taken.
+    // Two packages that fill a message exactly are accepted.
     let half = |id: &str, bytes| large("jobs", id, bytes);
-    let two = |bytes| v1::SubmitRequest { packages: vec![half("a", MOST / 2), half("b", bytes)], atomic: false };
-    let exact = MOST / 2 - (two(MOST / 2).encoded_len() - MOST);
-    assert_eq!(two(exact).encoded_len(), MOST);
+    let two = |bytes| v1::SubmitRequest { packages: vec![half("a", LIMIT / 2), half("b", bytes)], atomic: false };
+    let exact = LIMIT / 2 - (two(LIMIT / 2).encoded_len() - LIMIT);
+    assert_eq!(two(exact).encoded_len(), LIMIT);
     let taken = node.packages.submit(two(exact)).await.unwrap().into_inner();
     assert!(taken.results.iter().all(|result| result.error.is_none()), "{taken:?}");
     let status = refused(node.packages.submit(two(exact + 1)).await, Code::InvalidArgument, "MESSAGE_TOO_LARGE");
     let info = status.get_details_error_info().expect("a reason");
-    assert_eq!(info.metadata["limit_bytes"], MOST.to_string());
+    assert_eq!(info.metadata["limit_bytes"], LIMIT.to_string());
     assert_eq!(node.get("jobs", "a").await.unwrap().state, v1::State::Ready as i32, "on the same connection");
-    // So is one that is short and holds very many: they are not even read.
+    // A short message with too many items is refused before they are decoded.
     let empty = |count| vec![v1::NewPackage::default(); count];
     let status = node.submit(empty(limits::MAX_ITEMS_A_MESSAGE + 1)).await;
     refused(status, Code::InvalidArgument, "MESSAGE_TOO_LARGE");
     refused(node.submit(empty(limits::MAX_ITEMS_A_MESSAGE)).await, Code::InvalidArgument, "BAD_FIELD");
 
     let (requests, outbound) = mpsc::channel(8);
-    let mut answers = node.packages.submit_stream(ReceiverStream::new(outbound)).await.unwrap().into_inner();
-    for (seq, bytes) in [(1, 1), (2, MOST)] {
+    let mut responses = node.packages.submit_stream(ReceiverStream::new(outbound)).await.unwrap().into_inner();
+    for (seq, bytes) in [(1, 1), (2, LIMIT)] {
         let packages = vec![large("jobs", "c", bytes)];
         requests.send(v1::SubmitStreamRequest { seq, packages, atomic: false }).await.unwrap();
     }
     assert_eq!(
-        timeout(WAIT, answers.message()).await.unwrap().unwrap().unwrap().seq,
+        timeout(WAIT, responses.message()).await.unwrap().unwrap().unwrap().seq,
         1,
-        "what came before is answered"
+        "earlier requests get their responses"
     );
-    let ended = timeout(WAIT, answers.message()).await.unwrap();
+    let ended = timeout(WAIT, responses.message()).await.unwrap();
     refused(ended, Code::InvalidArgument, "MESSAGE_TOO_LARGE");
 
     node.create("empty", v1::QueueSettings::default()).await.unwrap();
     let mut worker = node.worker(hello("s", "empty")).await;
     worker.welcome().await;
-    let completion = v1::Completion { result: vec![7; MOST].into(), ..Default::default() };
-    worker.ask(Ask::Done(v1::Done { completions: vec![completion] })).await;
-    let told = worker.refused().await;
-    assert_eq!(reason(&told).as_deref(), Some("MESSAGE_TOO_LARGE"), "{told:?}");
+    let completion = v1::Completion { result: vec![7; LIMIT].into(), ..Default::default() };
+    worker.send(WorkerRequest::Done(v1::Done { completions: vec![completion] })).await;
+    let got = worker.refused().await;
+    assert_eq!(reason(&got).as_deref(), Some("MESSAGE_TOO_LARGE"), "{got:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn followers_refuse_what_is_too_large_themselves_and_nodes_take_more_from_each_other() {
+async fn followers_refuse_oversized_messages_and_the_peer_limit_is_higher() {
     let (mut leader, mut one, _other) = three().await;
     leader.create("jobs", v1::QueueSettings::default()).await.unwrap();
     let too_large = || vec![large("jobs", "a", limits::MAX_CLIENT_MESSAGE_BYTES)];
@@ -72,9 +72,9 @@ async fn followers_refuse_what_is_too_large_themselves_and_nodes_take_more_from_
     let mut worker = one.worker(hello("s", "jobs")).await;
     worker.welcome().await;
     let completion = v1::Completion { result: vec![7; limits::MAX_CLIENT_MESSAGE_BYTES].into(), ..Default::default() };
-    worker.ask(Ask::Done(v1::Done { completions: vec![completion] })).await;
-    let told = worker.refused().await;
-    assert_eq!(reason(&told).as_deref(), Some("MESSAGE_TOO_LARGE"), "{told:?}");
+    worker.send(WorkerRequest::Done(v1::Done { completions: vec![completion] })).await;
+    let got = worker.refused().await;
+    assert_eq!(reason(&got).as_deref(), Some("MESSAGE_TOO_LARGE"), "{got:?}");
 
     let members = leader.raft.status().members;
     let peer_addr = members.iter().find(|member| member.node == leader.raft.node()).unwrap().member.peer_addr.clone();
@@ -83,7 +83,7 @@ async fn followers_refuse_what_is_too_large_themselves_and_nodes_take_more_from_
     let mut submit = async |bytes| {
         packages.submit(v1::SubmitRequest { packages: vec![large("jobs", "a", bytes)], atomic: false }).await
     };
-    // It is read here; the package in it is too large for any queue.
+    // The peer listener decodes this message, but its package is too large for any queue.
     refused(submit(limits::MAX_CLIENT_MESSAGE_BYTES).await, Code::InvalidArgument, "BAD_FIELD");
     refused(submit(limits::MAX_PEER_MESSAGE_BYTES).await, Code::InvalidArgument, "MESSAGE_TOO_LARGE");
 }
@@ -97,7 +97,7 @@ async fn an_undecodable_request_ends_its_stream_with_an_error() {
         let addr = &members.iter().find(|member| member.node == node).unwrap().member.client_addr;
         let channel = Channel::from_shared(format!("http://{addr}")).unwrap().connect().await.unwrap();
         let submit = v1::SubmitStreamRequest { seq: 1, packages: vec![package("jobs", "a")], atomic: false };
-        let work = v1::WorkRequest { request: Some(Ask::Hello(hello("s", "jobs"))), ..Default::default() };
+        let work = v1::WorkRequest { request: Some(WorkerRequest::Hello(hello("s", "jobs"))), ..Default::default() };
         for (path, first) in [
             ("/wharf.v1.PackageService/SubmitStream", submit.encode_to_vec()),
             ("/wharf.v1.WorkerService/Work", work.encode_to_vec()),
@@ -116,10 +116,9 @@ async fn an_undecodable_request_ends_its_stream_with_an_error() {
     }
 }
 
-/// What happened: the answer had more headers than a node takes, which broke its connection to the leader, and with it the streams
-/// of all workers there.
+/// Oversized error headers would break the follower's connection to the leader, and every worker stream on it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_of_many_packages_reaches_who_sent_them_and_harms_nobody() {
+async fn a_large_forwarded_error_does_not_break_other_streams() {
     let (mut leader, mut one, _other) = three().await;
     leader.create("jobs", v1::QueueSettings::default()).await.unwrap();
     let mut worker = one.worker(hello("s", "jobs")).await;
@@ -131,7 +130,7 @@ async fn a_refusal_of_many_packages_reaches_who_sent_them_and_harms_nobody() {
     assert_eq!(worker.delivered().await.len(), 1, "on the same stream");
 }
 
-/// Nobody's command, in this lane.
+/// A command without effect for this lane.
 fn filler(lane: Lane) -> Command {
     let op = match lane {
         Lane::Settle => Op::Tick(Tick {}),
@@ -141,7 +140,7 @@ fn filler(lane: Lane) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_waits_for_a_log_that_hangs_is_bounded_and_refused_by_name() {
+async fn commands_waiting_for_a_stalled_log_are_bounded() {
     const IN_FLIGHT: usize = limits::MAX_PROPOSALS_IN_FLIGHT;
     let mut node = with_queue().await;
     let raft = node.raft.clone();
@@ -159,7 +158,7 @@ async fn what_waits_for_a_log_that_hangs_is_bounded_and_refused_by_name() {
     eventually("a wait for a slot", async || metrics().commands_waiting == 1).await;
     assert_eq!(metrics().proposals_in_flight, IN_FLIGHT as u64);
 
-    // A submit is held back first, as long as its caller has time.
+    // A submit first waits, until its deadline.
     (1..limits::SUBMITS_WAITING_BEFORE_HOLD).for_each(|_| fill(Lane::Submit));
     let held = |id: &str, ms| {
         let mut request = Request::new(v1::SubmitRequest { packages: vec![package("jobs", id)], atomic: false });
@@ -169,11 +168,11 @@ async fn what_waits_for_a_log_that_hangs_is_bounded_and_refused_by_name() {
     let late = refused_late(async || node.packages.submit(held("late", 300)).await).await;
     let status = refused(Err::<(), _>(late), Code::ResourceExhausted, "OVERLOADED");
     assert!(status.get_details_quota_failure().is_some() && status.get_details_retry_info().is_some());
-    assert_eq!(metrics().commands_waiting, limits::SUBMITS_WAITING_BEFORE_HOLD as u64, "it was not taken");
+    assert_eq!(metrics().commands_waiting, limits::SUBMITS_WAITING_BEFORE_HOLD as u64, "it was not queued");
     let mut packages = node.packages.clone();
     let patient = tokio::spawn(async move { packages.submit(held("patient", 20_000)).await });
 
-    // Everything else is refused once all is full.
+    // Other commands are refused once the queue is full.
     (limits::SUBMITS_WAITING_BEFORE_HOLD..limits::MAX_COMMANDS_WAITING).for_each(|_| fill(Lane::Settle));
     assert_eq!(metrics().commands_waiting, limits::MAX_COMMANDS_WAITING as u64);
     let other = node.create("other", v1::QueueSettings::default()).await;
@@ -182,14 +181,14 @@ async fn what_waits_for_a_log_that_hangs_is_bounded_and_refused_by_name() {
 
     node.disk.hang(false);
     let taken = timeout(WAIT, patient).await.unwrap().unwrap().unwrap().into_inner();
-    assert!(taken.results[0].error.is_none(), "who waited is taken: {taken:?}");
-    node.create("other", v1::QueueSettings::default()).await.expect("and so is everybody else");
+    assert!(taken.results[0].error.is_none(), "the waiting submit is accepted: {taken:?}");
+    node.create("other", v1::QueueSettings::default()).await.expect("other commands work again");
     let late = node.get("jobs", "late").await;
     refused(late, Code::NotFound, "PACKAGE_NOT_FOUND");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proposal_without_an_answer_is_unknown_and_the_same_again_finds_out() {
+async fn a_timed_out_proposal_is_unknown_and_a_retry_resolves_it() {
     let mut node = with_queue().await;
     node.disk.hang(true);
     let began = Instant::now();
@@ -199,11 +198,11 @@ async fn a_proposal_without_an_answer_is_unknown_and_the_same_again_finds_out() 
     assert!(began.elapsed() >= deadline, "{:?}", began.elapsed());
     node.disk.hang(false);
     let again = node.submit(vec![package("jobs", "a")]).await.unwrap().remove(0);
-    assert!(again.error.is_none() && again.duplicate, "it was carried out: {again:?}");
+    assert!(again.error.is_none() && again.duplicate, "it was applied: {again:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_submits_alone_and_recovers_by_itself() {
+async fn a_full_disk_refuses_only_submits_and_recovers() {
     let mut node = with_queue().await;
     let mut worker = node.worker(v1::Hello { max_in_flight: 1, ..hello("s", "jobs") }).await;
     worker.welcome().await;
@@ -213,7 +212,7 @@ async fn a_full_disk_refuses_submits_alone_and_recovers_by_itself() {
 
     let used = (1 << 40) - node.raft.status().disk.free_bytes;
     node.disk.set_capacity(Some(used + limits::DISK_RESERVE_BYTES - 1));
-    eventually("it is noticed", async || node.raft.status().disk.status == "RESERVE").await;
+    eventually("the full disk is detected", async || node.raft.status().disk.status == "RESERVE").await;
     let mut last = None;
     eventually("a refusal", async || {
         last = node.submit(vec![package("jobs", "c")]).await.err();
@@ -224,15 +223,18 @@ async fn a_full_disk_refuses_submits_alone_and_recovers_by_itself() {
     assert!(status.get_details_retry_info().is_some());
     let request = v1::SubmitStreamRequest { seq: 1, packages: vec![package("jobs", "c")], atomic: false };
     let stream = node.packages.submit_stream(tokio_stream::iter([request])).await.unwrap();
-    let answer = timeout(WAIT, stream.into_inner().message()).await.unwrap().unwrap().unwrap();
-    assert!(answer.results[0].error.is_some() && answer.revision > 0, "each answer tells the revision: {answer:?}");
+    let response = timeout(WAIT, stream.into_inner().message()).await.unwrap().unwrap().unwrap();
+    assert!(
+        response.results[0].error.is_some() && response.revision > 0,
+        "every response has a revision: {response:?}"
+    );
     worker.done("jobs", &id, delivery.fence).await;
-    assert!(worker.settled().await[0].status.is_none(), "completions go on");
-    assert_eq!(worker.delivered().await.len(), 1, "and so do deliveries");
-    assert_eq!(node.get("jobs", &id).await.unwrap().state, v1::State::Completed as i32, "and reads");
+    assert!(worker.settled().await[0].status.is_none(), "completions continue");
+    assert_eq!(worker.delivered().await.len(), 1, "deliveries continue");
+    assert_eq!(node.get("jobs", &id).await.unwrap().state, v1::State::Completed as i32, "reads continue");
 
     node.disk.set_capacity(None);
-    eventually("submits are taken again", async || node.submit(vec![package("jobs", "d")]).await.is_ok()).await;
+    eventually("submits are accepted again", async || node.submit(vec![package("jobs", "d")]).await.is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -259,10 +261,10 @@ async fn continuations_use_the_reserve_of_a_full_disk_but_do_not_exhaust_it() {
     refused(node.submit(vec![next("late")]).await, Code::ResourceExhausted, "DISK_FULL");
 }
 
-/// Children find no room, so their parents wait at the worker that finished them. The state takes one of the two for
-/// prefetch, and somebody is idle.
+/// The children do not fit on the disk, so the worker keeps retrying both completions. The state machine considers one
+/// of the two packages prefetched, and another worker is idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_finished_and_finds_no_room_is_not_given_to_others() {
+async fn a_package_whose_completion_does_not_fit_is_not_reassigned() {
     let mut node = with_queue().await;
     let mut worker = node.worker(v1::Hello { concurrency: 1, ..hello("s", "jobs") }).await;
     worker.welcome().await;
@@ -276,24 +278,24 @@ async fn what_is_finished_and_finds_no_room_is_not_given_to_others() {
         children: vec![package("jobs", ""); 2],
         ..Default::default()
     };
-    let done = || Ask::Done(v1::Done { completions: deliveries.iter().map(completion).collect() });
+    let done = || WorkerRequest::Done(v1::Done { completions: deliveries.iter().map(completion).collect() });
 
     let used = (1 << 40) - node.raft.status().disk.free_bytes;
     node.disk.set_capacity(Some(used + limits::DISK_RESERVE_BYTES - 1));
-    eventually("it is noticed", async || node.raft.is_disk_full()).await;
+    eventually("the full disk is detected", async || node.raft.is_disk_full()).await;
     let full =
         |outcome: &v1::Outcome| outcome.status.as_ref().is_some_and(|s| s.code == Code::ResourceExhausted as i32);
     let mut idle = node.worker(hello("idle", "jobs")).await;
     idle.welcome().await;
     for _ in 0..2 {
-        worker.ask(done()).await;
+        worker.send(done()).await;
         assert!(worker.settled().await.iter().all(full));
-        let asked = |told: &Tell| match told {
-            Tell::Recall(_) => Some(true),
-            Tell::Revoke(_) => Some(false),
+        let asked = |got: &WorkerResponse| match got {
+            WorkerResponse::Recall(_) => Some(true),
+            WorkerResponse::Revoke(_) => Some(false),
             _ => None,
         };
-        assert!(worker.until(asked).await, "it is asked for what it has not begun, and nothing is taken");
+        assert!(worker.until(asked).await, "the worker gets a recall, not a revocation");
     }
 
     let explained =
@@ -301,19 +303,19 @@ async fn what_is_finished_and_finds_no_room_is_not_given_to_others() {
     assert!(explained.unwrap().into_inner().reasons[0].why.contains("DISK_FULL"));
 
     node.disk.set_capacity(None);
-    eventually("there is room", async || !node.raft.is_disk_full()).await;
-    worker.ask(done()).await;
+    eventually("the disk has space", async || !node.raft.is_disk_full()).await;
+    worker.send(done()).await;
     let settled = worker.settled().await;
     assert!(settled.len() == 2 && settled.iter().all(|outcome| outcome.status.is_none()), "{settled:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_that_wait_are_bounded_and_refused_by_name() {
+async fn the_number_of_waiting_calls_is_limited() {
     let mut node = with_queue().await;
     node.submit(vec![package("jobs", "a")]).await.unwrap();
     let queue = QueueName::parse("jobs").unwrap();
     let wait = |n: usize| node.dispatch.wait_package(queue.clone(), &format!("w{n}"));
-    let mut waiters: Vec<_> = (0..limits::MAX_WAITERS).map(|n| wait(n).expect("room for all of them")).collect();
+    let mut waiters: Vec<_> = (0..limits::MAX_WAITERS).map(|n| wait(n).expect("below the limit")).collect();
     let request = || v1::WaitPackageRequest { queue: "jobs".into(), id: "a".into() };
     let late = timeout(WAIT, node.packages.wait_package(request())).await.expect("refused at once");
     let status = refused(late, Code::ResourceExhausted, "TOO_MANY_WAITERS");
@@ -321,15 +323,15 @@ async fn calls_that_wait_are_bounded_and_refused_by_name() {
     waiters.pop();
     let mut packages = node.packages.clone();
     let waiting = tokio::spawn(async move { packages.wait_package(request()).await });
-    eventually("a place", async || node.dispatch.waiters() == limits::MAX_WAITERS).await;
+    eventually("the call takes the free slot", async || node.dispatch.waiters() == limits::MAX_WAITERS).await;
     let cancel = v1::CancelPackageRequest { queue: "jobs".into(), id: "a".into(), ..Default::default() };
     node.packages.cancel_package(cancel).await.unwrap();
     assert!(timeout(WAIT, waiting).await.unwrap().unwrap().is_ok());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_past_the_streams_of_a_connection_waits_for_one_to_end() {
-    const MOST: usize = limits::MAX_STREAMS_A_CONNECTION as usize;
+async fn a_call_beyond_the_stream_limit_waits_for_a_free_stream() {
+    const LIMIT: usize = limits::MAX_STREAMS_A_CONNECTION as usize;
     let mut node = with_queue().await;
     node.submit(vec![package("jobs", "a"), package("jobs", "b")]).await.unwrap();
     let waits = |id: &'static str| {
@@ -338,8 +340,8 @@ async fn a_call_past_the_streams_of_a_connection_waits_for_one_to_end() {
         tokio::spawn(async move { packages.wait_package(request).await })
     };
     let one = waits("a");
-    let others: Vec<_> = (1..MOST).map(|_| waits("b")).collect();
-    eventually("a connection full of calls", async || node.dispatch.waiters() == MOST).await;
+    let others: Vec<_> = (1..LIMIT).map(|_| waits("b")).collect();
+    eventually("a connection full of calls", async || node.dispatch.waiters() == LIMIT).await;
     let mut packages = node.packages.clone();
     let get = v1::GetPackageRequest { queue: "jobs".into(), id: "b".into(), ..Default::default() };
     let mut late = tokio::spawn(async move { packages.get_package(get).await });
@@ -348,20 +350,20 @@ async fn a_call_past_the_streams_of_a_connection_waits_for_one_to_end() {
     let elsewhere = Channel::from_shared(format!("http://{}", node.addr)).unwrap().connect_lazy();
     let mut elsewhere = PackageServiceClient::new(elsewhere);
     let cancel = v1::CancelPackageRequest { queue: "jobs".into(), id: "a".into(), ..Default::default() };
-    elsewhere.cancel_package(cancel).await.expect("another connection has room");
+    elsewhere.cancel_package(cancel).await.expect("another connection is not affected");
     assert!(timeout(WAIT, one).await.unwrap().unwrap().is_ok());
     assert!(timeout(WAIT, late).await.unwrap().unwrap().is_ok(), "a stream ended, so the next begins");
     others.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_whose_credit_gets_no_answer_is_sent_to_say_hello_again() {
+async fn a_worker_must_reconnect_if_set_credit_times_out() {
     let node = with_queue().await;
     let mut worker = node.worker(hello("s", "jobs")).await;
     worker.welcome().await;
     node.disk.hang(true);
-    worker.ask(Ask::SetCredit(v1::SetCredit { max_in_flight: 1 })).await;
+    worker.send(WorkerRequest::SetCredit(v1::SetCredit { max_in_flight: 1 })).await;
     let reason =
-        worker.until(|told| if let Tell::Goaway(away) = told { Some(away.reason.clone()) } else { None }).await;
+        worker.until(|got| if let WorkerResponse::Goaway(away) = got { Some(away.reason.clone()) } else { None }).await;
     assert!(reason.contains("SetCredit"), "{reason}");
 }

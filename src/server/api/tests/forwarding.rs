@@ -1,4 +1,4 @@
-//! Any node serves any call; leadership moves and nobody loses anything by it.
+//! Forwarding from followers, leadership changes, health and reflection.
 
 use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
@@ -8,7 +8,7 @@ use tonic_health::pb::health_client::HealthClient;
 use super::*;
 use crate::api::errors::reason;
 
-/// Three nodes: the leader and two that follow.
+/// A leader and two followers.
 pub(super) async fn three() -> (Node, Node, Node) {
     let mut nodes = nodes(3, 3).await;
     let leader = loop {
@@ -21,19 +21,19 @@ pub(super) async fn three() -> (Node, Node, Node) {
         let mut standing = node.raft.standing();
         let knows =
             standing.wait_for(|standing| standing.leader.as_ref().is_some_and(|l| l.node == leader.raft.node()));
-        timeout(WAIT, knows).await.expect("the leader is known in time").expect("the node lives");
+        timeout(WAIT, knows).await.expect("the leader is known in time").expect("the node is running");
     }
     let (one, other) = (nodes.remove(0), nodes.remove(0));
     (leader, one, other)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn followers_serve_calls_and_streams_and_say_who_leads() {
+async fn followers_forward_calls_and_streams_and_name_the_leader() {
     let (leader, mut one, mut other) = three().await;
     one.create("jobs", v1::QueueSettings::default()).await.unwrap();
     let request = v1::SubmitRequest { packages: vec![package("jobs", "a")], atomic: false };
-    let answer = one.packages.submit(request).await.unwrap();
-    assert_eq!(answer.metadata().get(crate::api::request::context::LEADER).unwrap(), leader.addr.as_str());
+    let response = one.packages.submit(request).await.unwrap();
+    assert_eq!(response.metadata().get(crate::api::request::context::LEADER).unwrap(), leader.addr.as_str());
     // Linearizable through any node.
     assert_eq!(other.get("jobs", "a").await.unwrap().state, v1::State::Ready as i32);
     let status = other.get("jobs", "b").await.unwrap_err();
@@ -48,27 +48,27 @@ async fn followers_serve_calls_and_streams_and_say_who_leads() {
     let waiting = tokio::spawn(async move {
         packages.wait_package(v1::WaitPackageRequest { queue: "jobs".into(), id: "a".into() }).await
     });
-    eventually("a waiter where it was asked", async || one.dispatch.waiters() == 1).await;
+    eventually("a waiter on the receiving node", async || one.dispatch.waiters() == 1).await;
     worker.done("jobs", "a", delivery.fence).await;
     assert!(worker.settled().await[0].status.is_none());
     assert!(timeout(WAIT, waiting).await.unwrap().unwrap().is_ok());
 
     let (requests, outbound) = mpsc::channel(8);
-    let answers = one.packages.submit_stream(ReceiverStream::new(outbound)).await.unwrap();
-    assert_eq!(answers.metadata().get(crate::api::request::context::LEADER).unwrap(), leader.addr.as_str());
-    let mut answers = answers.into_inner();
+    let responses = one.packages.submit_stream(ReceiverStream::new(outbound)).await.unwrap();
+    assert_eq!(responses.metadata().get(crate::api::request::context::LEADER).unwrap(), leader.addr.as_str());
+    let mut responses = responses.into_inner();
     let stream = v1::SubmitStreamRequest { seq: 5, packages: vec![package("jobs", "b")], atomic: false };
     requests.send(stream).await.unwrap();
-    assert_eq!(timeout(WAIT, answers.message()).await.unwrap().unwrap().unwrap().seq, 5);
+    assert_eq!(timeout(WAIT, responses.message()).await.unwrap().unwrap().unwrap().seq, 5);
 
     drop(worker);
-    eventually("the hop's end reaches the leader", async || leader.dispatch.streams() == 0).await;
+    eventually("the leader sees the forwarded stream end", async || leader.dispatch.streams() == 0).await;
     let stale = v1::GetPackageRequest { queue: "jobs".into(), id: "a".into(), stale_ok: true, ..Default::default() };
     eventually("the follower's own state", async || one.packages.get_package(stale.clone()).await.is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_leadership_moves_streams_are_sent_to_the_new_leader_and_waiting_calls_follow() {
+async fn a_leadership_transfer_ends_streams_and_waiting_calls_follow() {
     let (mut leader, mut one, _other) = three().await;
     leader.create("jobs", v1::QueueSettings::default()).await.unwrap();
     leader.submit(vec![package("jobs", "a")]).await.unwrap();
@@ -86,7 +86,7 @@ async fn when_leadership_moves_streams_are_sent_to_the_new_leader_and_waiting_ca
     let to = one.raft.node();
     let moved = one.cluster.transfer_leadership(v1::TransferLeadershipRequest { to }).await.unwrap();
     assert_eq!(moved.into_inner().leader, to);
-    worker.until(|told| matches!(told, Tell::Goaway(_)).then_some(())).await;
+    worker.until(|got| matches!(got, WorkerResponse::Goaway(_)).then_some(())).await;
     assert!(worker.next().await.unwrap().is_none());
     let status = timeout(WAIT, submits.message()).await.unwrap().unwrap_err();
     assert_eq!((status.code(), reason(&status).as_deref()), (Code::Unavailable, Some("NO_LEADER")));
@@ -102,15 +102,15 @@ async fn when_leadership_moves_streams_are_sent_to_the_new_leader_and_waiting_ca
     let finished = timeout(WAIT, waiting).await.unwrap().unwrap();
     match finished {
         Ok(finished) => {
-            assert_eq!(finished.into_inner().package.unwrap().attempts, 1, "no more than the one that completed it")
+            assert_eq!(finished.into_inner().package.unwrap().attempts, 1, "only the successful attempt counts")
         }
-        // It may have been caught between the leaders for too long.
+        // The transfer may have outlasted the wait for a leader.
         Err(status) => assert_eq!(reason(&status).as_deref(), Some("NO_LEADER"), "{status:?}"),
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_leader_a_call_waits_and_then_says_that_nothing_was_done() {
+async fn without_a_leader_a_call_waits_and_then_fails_with_no_leader() {
     let mut alone = nodes(3, 1).await.remove(0);
     let mut health = HealthClient::new(alone.channel.clone());
     let mut serving = async || health.check(HealthCheckRequest::default()).await.unwrap().into_inner().status();
@@ -124,15 +124,14 @@ async fn without_a_leader_a_call_waits_and_then_says_that_nothing_was_done() {
     .await;
     assert_eq!((status.code(), reason(&status).as_deref()), (Code::Unavailable, Some("NO_LEADER")), "{status:?}");
     assert!(began.elapsed() >= Duration::from_millis(800));
-    // What needs no leader is answered.
+    // Calls that need no leader still work.
     let own = alone.cluster.get_status(v1::GetStatusRequest::default()).await.unwrap().into_inner();
     assert_eq!((own.node, own.leader), (1, 0));
 }
 
-/// What happened: a connect that came to nothing counted as a wait at a leader, after which another one is looked for, and
-/// so on for ever.
+/// A connection attempt that times out must not count as a wait on the leader, or the call would retry forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_that_wait_end_where_the_leader_does_not_hear_their_node() {
+async fn waiting_calls_end_when_their_node_cannot_reach_the_leader() {
     const CALLS: usize = 30;
     let (mut leader, one, _other) = three().await;
     leader.create("jobs", v1::QueueSettings::default()).await.unwrap();
@@ -152,23 +151,25 @@ async fn calls_that_wait_end_where_the_leader_does_not_hear_their_node() {
     };
     let mut workers = WorkerServiceClient::new(one.channel.clone());
     let lease = tokio::spawn(async move { workers.lease_packages(request).await });
-    eventually("all at the leader", async || (leader.dispatch.waiters(), leader.dispatch.streams()) == (CALLS, 1))
-        .await;
+    eventually("all calls wait on the leader", async || {
+        (leader.dispatch.waiters(), leader.dispatch.streams()) == (CALLS, 1)
+    })
+    .await;
 
     one.mute.send_replace(true);
     let reason_of = |status: Status| reason(&status).unwrap_or_default();
     let lost = timeout(WAIT, lease).await.expect("it ends").unwrap().unwrap_err();
-    assert_eq!(reason_of(lost), "OUTCOME_UNKNOWN", "it may have been done, so it is not made again");
+    assert_eq!(reason_of(lost), "OUTCOME_UNKNOWN", "it may have been applied, so it is not retried");
     for wait in waits {
         let status = timeout(WAIT, wait).await.expect("all end together").unwrap().unwrap_err();
-        assert_eq!(reason_of(status), "NO_LEADER", "another node may hear one");
+        assert_eq!(reason_of(status), "NO_LEADER", "another node may reach the leader");
     }
-    assert!(one.raft.standing().borrow().leader.is_some(), "it hears the leader all the while");
+    assert!(one.raft.standing().borrow().leader.is_some(), "the node still receives from the leader");
 }
 
-/// What happened: such a call tried again and again without a pause until its deadline.
+/// The call must not retry in a busy loop until its deadline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_raft_has_stopped_says_so_at_once() {
+async fn a_call_fails_at_once_when_raft_has_stopped() {
     let mut node = single().await;
     node.raft.halt().await;
     eventually("the end of its term", async || node.raft.standing().borrow().leading.is_none()).await;
@@ -178,13 +179,13 @@ async fn a_node_whose_raft_has_stopped_says_so_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_reflection_and_status_tell_what_there_is() {
+async fn health_reflection_and_status_describe_the_node() {
     let mut node = single().await;
     let mut health = HealthClient::new(node.channel.clone());
     for service in ["", "wharf.v1.PackageService"] {
         eventually("serving", async || {
             let request = HealthCheckRequest { service: service.into() };
-            health.check(request).await.is_ok_and(|answer| answer.into_inner().status() == ServingStatus::Serving)
+            health.check(request).await.is_ok_and(|response| response.into_inner().status() == ServingStatus::Serving)
         })
         .await;
     }
@@ -196,8 +197,9 @@ async fn health_reflection_and_status_tell_what_there_is() {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
-    let mut answers = reflection.server_reflection_info(tokio_stream::iter([list])).await.unwrap().into_inner();
-    let Some(MessageResponse::ListServicesResponse(list)) = answers.message().await.unwrap().unwrap().message_response
+    let mut responses = reflection.server_reflection_info(tokio_stream::iter([list])).await.unwrap().into_inner();
+    let Some(MessageResponse::ListServicesResponse(list)) =
+        responses.message().await.unwrap().unwrap().message_response
     else {
         panic!("no list of services");
     };
@@ -208,7 +210,7 @@ async fn health_reflection_and_status_tell_what_there_is() {
     for service in names.into_iter().filter(|name| name.starts_with("wharf.")) {
         eventually("each of them serving", async || {
             let request = HealthCheckRequest { service: service.clone() };
-            health.check(request).await.is_ok_and(|answer| answer.into_inner().status() == ServingStatus::Serving)
+            health.check(request).await.is_ok_and(|response| response.into_inner().status() == ServingStatus::Serving)
         })
         .await;
     }

@@ -1,4 +1,4 @@
-//! What watchers hear, from any node.
+//! `Watch`, on any node.
 
 use tonic::Code;
 use tonic_types::StatusExt;
@@ -6,7 +6,7 @@ use wharf_base::proto::v1::watch_response::Update;
 use wharf_base::proto::v1::{Cause, State};
 use wharf_base::types::limits;
 
-use super::across::three;
+use super::forwarding::three;
 use super::*;
 use crate::api::errors::reason;
 use crate::raft::apply::changes::Bounds;
@@ -25,13 +25,13 @@ fn from(queue: &str, start_revision: u64) -> v1::WatchRequest {
 
 impl Watcher {
     async fn next(&mut self) -> Result<Option<Update>, Status> {
-        let told = timeout(WAIT, self.0.message()).await.expect("an update in time")?;
-        Ok(told.map(|told| told.update.expect("an event or a bookmark")))
+        let got = timeout(WAIT, self.0.message()).await.expect("an update in time")?;
+        Ok(got.map(|got| got.update.expect("an event or a bookmark")))
     }
 
     async fn event(&mut self) -> v1::Event {
         loop {
-            if let Update::Event(event) = self.next().await.expect("no refusal").expect("it goes on") {
+            if let Update::Event(event) = self.next().await.expect("no refusal").expect("an open stream") {
                 return event;
             }
         }
@@ -46,7 +46,7 @@ impl Watcher {
     }
 
     async fn bookmark(&mut self) -> u64 {
-        match self.next().await.expect("no refusal").expect("it goes on") {
+        match self.next().await.expect("no refusal").expect("an open stream") {
             Update::Bookmark(bookmark) => bookmark.revision,
             Update::Event(event) => panic!("a bookmark comes first, not {event:?}"),
         }
@@ -66,7 +66,7 @@ impl Watcher {
 }
 
 /// `id: from > to (cause)`.
-fn story(events: &[v1::Event]) -> Vec<String> {
+fn transitions(events: &[v1::Event]) -> Vec<String> {
     let line = |event: &v1::Event| {
         let package = event.package.as_ref().expect("a package");
         assert!(event.revision == package.revision && package.payload.is_empty(), "{event:?}");
@@ -78,7 +78,7 @@ fn story(events: &[v1::Event]) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_package_s_life_is_told_once_by_every_node_from_any_revision() {
+async fn every_node_streams_each_event_once_from_any_revision() {
     let (mut leader, one, other) = three().await;
     let backoff = Some(v1::Backoff { initial: Some(Default::default()), ..Default::default() });
     leader.create("jobs", v1::QueueSettings { backoff, ..Default::default() }).await.unwrap();
@@ -102,7 +102,7 @@ async fn a_package_s_life_is_told_once_by_every_node_from_any_revision() {
         message: "no".into(),
         ..Default::default()
     };
-    worker.ask(Ask::Fail(v1::Fail { failed: vec![failed] })).await;
+    worker.send(WorkerRequest::Fail(v1::Fail { failed: vec![failed] })).await;
     worker.settled().await;
     let second = worker.delivered().await.remove(0);
     worker.done("jobs", "a", second.fence).await;
@@ -112,7 +112,7 @@ async fn a_package_s_life_is_told_once_by_every_node_from_any_revision() {
     let cancel = v1::CancelPackageRequest { queue: "jobs".into(), id: "b".into(), ..Default::default() };
     leader.packages.cancel_package(cancel).await.unwrap();
 
-    let told = [
+    let got = [
         "a: - > READY",
         "a: READY > LEASED",
         "a: LEASED > READY FAILED",
@@ -122,8 +122,8 @@ async fn a_package_s_life_is_told_once_by_every_node_from_any_revision() {
         "b: READY > LEASED",
         "b: LEASED > CANCELLED",
     ];
-    let events = live.events(told.len()).await;
-    assert_eq!(story(&events), told);
+    let events = live.events(got.len()).await;
+    assert_eq!(transitions(&events), got);
     let of = |at: usize| events[at].package.as_ref().unwrap();
     assert_eq!((of(1).fence, of(1).revision, of(1).worker.as_str()), (first.fence, first.fence, "worker of s"));
     assert!(of(1).lease_expire_time.is_some() && of(1).session == "s");
@@ -141,7 +141,7 @@ async fn a_package_s_life_is_told_once_by_every_node_from_any_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watcher_hears_only_what_it_asked_for() {
+async fn a_watcher_receives_only_matching_events() {
     let mut node = single().await;
     for queue in ["jobs", "other"] {
         node.create(queue, v1::QueueSettings::default()).await.unwrap();
@@ -160,15 +160,15 @@ async fn a_watcher_hears_only_what_it_asked_for() {
     node.submit(packages.iter().map(|(queue, id)| package(queue, id)).collect()).await.unwrap();
     let cancel = v1::CancelPackageRequest { queue: "jobs".into(), id: "a1".into(), ..Default::default() };
     node.packages.cancel_package(cancel).await.unwrap();
-    assert_eq!(story(&all.events(5).await).len(), 5);
-    assert_eq!(story(&ends.events(1).await), ["a1: READY > CANCELLED"]);
-    assert_eq!(story(&some.events(1).await), ["b2: - > READY"]);
-    assert_eq!(story(&later.events(2).await), ["a2: - > READY", "a1: READY > CANCELLED"], "from its revision on");
+    assert_eq!(transitions(&all.events(5).await).len(), 5);
+    assert_eq!(transitions(&ends.events(1).await), ["a1: READY > CANCELLED"]);
+    assert_eq!(transitions(&some.events(1).await), ["b2: - > READY"]);
+    assert_eq!(transitions(&later.events(2).await), ["a2: - > READY", "a1: READY > CANCELLED"], "from its revision on");
     assert!(futures::FutureExt::now_or_never(never.0.message()).is_none(), "it waits");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_watched_is_refused_with_its_reason() {
+async fn invalid_watches_are_refused_with_a_reason() {
     let mut node = with_queue().await;
     node.raft.changes().bound(Bounds { count: 10, bytes: usize::MAX });
     node.submit((0..30).map(|n| package("jobs", &format!("p{n}"))).collect()).await.unwrap();
@@ -179,7 +179,7 @@ async fn what_cannot_be_watched_is_refused_with_its_reason() {
     let oldest = status.get_details_error_info().unwrap().metadata["oldest_revision"].clone();
     assert!(status.message().contains(&format!("from revision {oldest} on")), "{}", status.message());
     let mut edge = node.watch(from("jobs", oldest.parse().unwrap())).await.unwrap();
-    assert_eq!(story(&edge.events(5).await)[0], "p30: - > READY");
+    assert_eq!(transitions(&edge.events(5).await)[0], "p30: - > READY");
 
     let bad = v1::WatchRequest { states: vec![9], id_prefix: "x".repeat(300), ..from("a b", 0) };
     let status = node.watch(bad).await.err().expect("fields are bad");
@@ -195,39 +195,39 @@ async fn what_cannot_be_watched_is_refused_with_its_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_watcher_is_cut_off_in_time_to_go_on_and_slows_nobody() {
+async fn a_slow_watcher_is_disconnected_in_time_to_resume_and_delays_nobody() {
     const CALLS: usize = 60;
-    const A_CALL: usize = 20;
+    const PER_CALL: usize = 20;
     let mut node = with_queue().await;
-    // All of it is kept, so that nothing is lost by being slow.
-    node.raft.changes().bound(Bounds { count: 2 * CALLS * A_CALL, bytes: usize::MAX });
+    // The ring keeps every change, so the slow watcher can resume.
+    node.raft.changes().bound(Bounds { count: 2 * CALLS * PER_CALL, bytes: usize::MAX });
     let others = node.raft.changes().readers();
     let mut slow = node.watch(from("jobs", 0)).await.unwrap();
     let mut fast = node.watch(from("jobs", 0)).await.unwrap();
     let begin = slow.bookmark().await + 1;
-    let reads = tokio::spawn(async move { fast.events(CALLS * A_CALL).await });
-    // Large enough to fill what lies between the node and the reader.
+    let reads = tokio::spawn(async move { fast.events(CALLS * PER_CALL).await });
+    // Large enough to fill the buffers between the node and the client.
     let labels: Vec<_> = (0..60).map(|n| (format!("label-{n}"), "x".repeat(1000))).collect();
     for call in 0..CALLS {
         let new =
             |n| v1::NewPackage { labels: labels.iter().cloned().collect(), ..package("jobs", &format!("{call}-{n}")) };
-        node.submit((0..A_CALL).map(new).collect()).await.unwrap();
+        node.submit((0..PER_CALL).map(new).collect()).await.unwrap();
     }
     let all = timeout(WAIT, reads).await.expect("the fast one is not held up").unwrap();
-    eventually("the slow one is cut off", async || node.raft.changes().readers() == others).await;
+    eventually("the slow one is disconnected", async || node.raft.changes().readers() == others).await;
 
-    let (heard, status) = slow.refused().await;
+    let (received, status) = slow.refused().await;
     assert_eq!((status.code(), reason(&status).as_deref()), (Code::ResourceExhausted, Some("READER_TOO_SLOW")));
     let resume: u64 = status.get_details_error_info().unwrap().metadata["resume_revision"].parse().unwrap();
-    assert_eq!(resume, heard.last().map_or(begin, |event| event.revision + 1));
-    assert!(heard.len() < all.len());
-    let rest = node.watch(from("jobs", resume)).await.unwrap().events(all.len() - heard.len()).await;
-    let heard: Vec<_> = heard.into_iter().chain(rest).collect();
-    assert!(heard == all, "the slow one missed something");
+    assert_eq!(resume, received.last().map_or(begin, |event| event.revision + 1));
+    assert!(received.len() < all.len());
+    let rest = node.watch(from("jobs", resume)).await.unwrap().events(all.len() - received.len()).await;
+    let received: Vec<_> = received.into_iter().chain(rest).collect();
+    assert!(received == all, "the slow one missed something");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stops_sends_its_watchers_away() {
+async fn a_stopping_node_ends_its_watches() {
     let node = single().await;
     let mut watcher = node.watch(from("", 0)).await.unwrap();
     watcher.bookmark().await;
@@ -235,5 +235,5 @@ async fn a_node_that_stops_sends_its_watchers_away() {
     let (_, status) = watcher.refused().await;
     assert_eq!(status.code(), Code::Unavailable, "{status:?}");
     // The status goes out before the task that sent it is dropped.
-    eventually("its place is given up", async || node.raft.changes().readers() == 0).await;
+    eventually("the reader is released", async || node.raft.changes().readers() == 0).await;
 }

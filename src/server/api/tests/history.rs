@@ -1,4 +1,4 @@
-//! What a node remembers of finished packages.
+//! `ListHistory`.
 
 use tonic::Code;
 use wharf_base::proto::v1::{Cause, History, State};
@@ -9,7 +9,7 @@ use crate::api::errors::reason;
 
 impl Node {
     async fn history(&self, request: v1::ListHistoryRequest) -> Result<v1::ListHistoryResponse, Status> {
-        self.history.flushed().await.expect("it works");
+        self.history.flushed().await.expect("history is running");
         Ok(self.packages.clone().list_history(request).await?.into_inner())
     }
 }
@@ -18,7 +18,7 @@ fn of(queue: &str) -> v1::ListHistoryRequest {
     v1::ListHistoryRequest { queue: queue.into(), ..Default::default() }
 }
 
-/// A package's id, its state in the end, and the fences of its attempts with why they ended.
+/// A package's id, its final state, and the fence and cause of each attempt.
 type End = (String, State, Vec<(u64, Cause)>);
 
 fn ends(page: &v1::ListHistoryResponse) -> Vec<End> {
@@ -30,9 +30,9 @@ fn ends(page: &v1::ListHistoryResponse) -> Vec<End> {
     page.entries.iter().map(end).collect()
 }
 
-/// Packages that end well at once, well at the second try, and not at all, in a queue of each kind.
+/// Under each setting, one package succeeds at once, one succeeds on its second attempt, and one dies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queues_say_what_is_remembered() {
+async fn the_history_setting_selects_what_is_recorded() {
     let mut node = single().await;
     let backoff = Some(v1::Backoff { initial: Some(Default::default()), ..Default::default() });
     for (queue, history) in [("none", History::None), ("failures", History::Failures), ("all", History::All)] {
@@ -52,7 +52,7 @@ async fn queues_say_what_is_remembered() {
                 permanent,
                 ..Default::default()
             };
-            worker.ask(Ask::Fail(v1::Fail { failed: vec![failed] })).await;
+            worker.send(WorkerRequest::Fail(v1::Fail { failed: vec![failed] })).await;
             worker.settled().await;
             delivery.fence
         };
@@ -63,7 +63,7 @@ async fn queues_say_what_is_remembered() {
             delivery.fence
         };
         node.submit(vec![package(queue, "well")]).await.unwrap();
-        let well = done(&mut worker, "well").await;
+        let succeeded = done(&mut worker, "well").await;
         node.submit(vec![package(queue, "late")]).await.unwrap();
         let first = fail(&mut worker, false).await;
         let second = done(&mut worker, "late").await;
@@ -74,15 +74,17 @@ async fn queues_say_what_is_remembered() {
         let mut expected = vec![
             ("dead".to_owned(), State::Dead, vec![(last, Cause::Failed)]),
             ("late".to_owned(), State::Completed, vec![(first, Cause::Failed), (second, unspecified)]),
-            ("well".to_owned(), State::Completed, vec![(well, unspecified)]),
+            ("well".to_owned(), State::Completed, vec![(succeeded, unspecified)]),
         ];
         expected.truncate(match history {
             History::All => 3,
             History::Failures => 2,
             _ => 0,
         });
-        eventually("it is remembered", async || node.history(of(queue)).await.unwrap().entries.len() == expected.len())
-            .await;
+        eventually("history is recorded", async || {
+            node.history(of(queue)).await.unwrap().entries.len() == expected.len()
+        })
+        .await;
         let page = node.history(of(queue)).await.unwrap();
         assert_eq!((ends(&page), page.node), (expected, 1), "{queue}");
         if history == History::All {
@@ -101,7 +103,7 @@ async fn queues_say_what_is_remembered() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_comes_in_pages_by_id_and_by_time() {
+async fn history_is_paged_and_filtered_by_id_and_time() {
     let mut node = single().await;
     node.create("jobs", v1::QueueSettings { history: History::All as i32, ..Default::default() }).await.unwrap();
     for n in 0..25 {
@@ -133,7 +135,7 @@ async fn history_comes_in_pages_by_id_and_by_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_asked_of_history_is_refused() {
+async fn invalid_history_requests_are_refused() {
     let node = single().await;
     let bad = v1::ListHistoryRequest {
         page_size: limits::HISTORY_PAGE as u32 + 1,

@@ -1,4 +1,4 @@
-//! Rules at the door over gRPC: whoever submits, by whatever call, is told the field and the rule.
+//! Queue validation rules over gRPC: every way of submitting reports the field and the rule that was violated.
 
 use tonic::Code;
 use tonic_types::StatusExt;
@@ -40,8 +40,8 @@ fn status_of(error: Option<tonic_types::pb::Status>) -> Status {
 
 #[track_caller]
 fn invalid(status: &Status, wanted: &[(&str, &str)]) {
-    let told = (status.code(), reason(status));
-    assert_eq!(told, (Code::InvalidArgument, Some("VALIDATION_FAILED".into())), "{}", status.message());
+    let got = (status.code(), reason(status));
+    assert_eq!(got, (Code::InvalidArgument, Some("VALIDATION_FAILED".into())), "{}", status.message());
     broken(status, wanted);
 }
 
@@ -82,11 +82,11 @@ async fn a_refused_submit_names_field_and_rule() {
     assert_eq!(node.get("strict", "b").await.unwrap_err().code(), Code::NotFound);
     assert_eq!(refused(&node), [("strict".to_owned(), "schema", 2)]);
 
-    // Alone, when nothing of a call can be taken.
+    // A request with only this package.
     let results = node.submit(vec![with("strict", "e", "{}")]).await.unwrap();
     invalid(&status_of(results[0].error.clone()), &[("packages[0].payload", "missing required property `price`")]);
 
-    // In an atomic request one refuses all.
+    // One violation fails an atomic request.
     let atomic = v1::SubmitRequest { packages: vec![with("free", "x", "x"), with("strict", "y", "[]")], atomic: true };
     let status = node.packages.submit(atomic).await.unwrap_err();
     invalid(&status, &[("packages[1].payload", "expected object, got array")]);
@@ -95,7 +95,7 @@ async fn a_refused_submit_names_field_and_rule() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kinds_content_types_and_labels_are_told_in_the_places_of_the_call() {
+async fn kind_content_type_and_label_errors_use_the_request_index() {
     let mut node = single().await;
     let settings = v1::QueueSettings {
         allowed_content_types: Some(v1::Names { names: vec!["application/json".into()] }),
@@ -105,7 +105,7 @@ async fn kinds_content_types_and_labels_are_told_in_the_places_of_the_call() {
     let shown = queue.settings.unwrap();
     assert_eq!((shown.payload_schema, shown.allowed_kinds), (None, settings.allowed_kinds.clone()));
 
-    // The first never reaches the machine, whose places are then not the client's.
+    // The first package is not proposed, so the command's indexes differ from the request's.
     let packages = vec![package("no queue", "x"), package("strict", "a")];
     let results = node.submit(packages).await.unwrap();
     let status = status_of(results[1].error.clone());
@@ -126,7 +126,7 @@ async fn kinds_content_types_and_labels_are_told_in_the_places_of_the_call() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeat_is_answered_as_the_first_time_whatever_the_schema_is_by_then() {
+async fn a_duplicate_is_accepted_after_the_schema_has_changed() {
     let mut node = strict().await;
     assert!(node.submit(vec![with("strict", "a", GOOD)]).await.unwrap()[0].error.is_none());
     let update = |settings, paths: &[&str]| v1::UpdateQueueRequest {
@@ -139,14 +139,14 @@ async fn a_repeat_is_answered_as_the_first_time_whatever_the_schema_is_by_then()
     let results = node.submit(vec![with("strict", "a", GOOD), with("strict", "b", GOOD)]).await.unwrap();
     assert!(results[0].duplicate && results[0].error.is_none());
     invalid(&status_of(results[1].error.clone()), &[("packages[1].payload", "is not allowed")]);
-    // Named and not given: none any more.
+    // A masked field without a value clears the schema.
     node.queues.update_queue(update(v1::QueueSettings::default(), &["settings.payload_schema"])).await.unwrap();
     assert!(node.submit(vec![with("strict", "b", "no JSON")]).await.unwrap()[0].error.is_none());
     assert!(!node.raft.knows_schemas());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_schema_that_is_none_is_refused_when_it_is_set() {
+async fn an_invalid_schema_is_refused_when_it_is_set() {
     let mut node = strict().await;
     let outside = r#"{"$ref": "https://example.org/order.json"}"#;
     let status = node.create("bad", rules(outside, &[], &[])).await.unwrap_err();
@@ -164,13 +164,13 @@ async fn a_schema_that_is_none_is_refused_when_it_is_set() {
     };
     let status = node.queues.update_queue(update).await.unwrap_err();
     broken(&status, &[("queue.settings.payload_schema", "`/type`: must be")]);
-    // The one before stays.
+    // The previous schema still applies.
     let results = node.submit(vec![with("strict", "a", "{}")]).await.unwrap();
     invalid(&status_of(results[0].error.clone()), &[("packages[0].payload", "missing required property `price`")]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_and_calls_pass_the_same_door() {
+async fn streams_and_calls_are_validated_alike() {
     let mut node = strict().await;
     let asked = |seq, packages, atomic| v1::SubmitStreamRequest { seq, packages, atomic };
     let requests = vec![
@@ -178,10 +178,10 @@ async fn streams_and_calls_pass_the_same_door() {
         asked(2, vec![with("strict", "c", GOOD), with("strict", "d", "{}")], true),
         asked(3, vec![with("strict", "e", "{}")], false),
     ];
-    let mut answers = node.packages.submit_stream(tokio_stream::iter(requests)).await.unwrap().into_inner();
+    let mut responses = node.packages.submit_stream(tokio_stream::iter(requests)).await.unwrap().into_inner();
     let mut by_seq = std::collections::BTreeMap::new();
-    while let Some(answer) = timeout(WAIT, answers.message()).await.expect("in time").unwrap() {
-        by_seq.insert(answer.seq, answer.results);
+    while let Some(response) = timeout(WAIT, responses.message()).await.expect("in time").unwrap() {
+        by_seq.insert(response.seq, response.results);
     }
     invalid(&status_of(by_seq[&1][0].error.clone()), &[("packages[0].payload", "missing required property `price`")]);
     assert!(by_seq[&1][1].error.is_none());
@@ -200,7 +200,7 @@ async fn streams_and_calls_pass_the_same_door() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_publish_passes_every_door_or_none() {
+async fn a_publish_must_satisfy_every_destination_schema() {
     let mut node = strict().await;
     let mut routes = RouteServiceClient::new(node.channel.clone());
     for queue in ["free", "strict"] {
@@ -235,12 +235,12 @@ async fn a_child_that_breaks_the_schema_refuses_its_completion() {
         children: vec![with("strict", "x", GOOD), with("strict", "y", payload)],
         ..Default::default()
     };
-    worker.ask(Ask::Done(v1::Done { completions: vec![completion("{}")] })).await;
+    worker.send(WorkerRequest::Done(v1::Done { completions: vec![completion("{}")] })).await;
     let status = status_of(worker.settled().await.remove(0).status);
     assert_eq!((status.code(), reason(&status).as_deref()), (Code::FailedPrecondition, Some("CHILD_REJECTED")));
     broken(&status, &[("done.completions[0].children[1].payload", "missing required property `price`")]);
 
-    // By a call of its own, too. The lease stays, so that it can be completed with better ones.
+    // The unary RPC behaves the same. The lease remains, so the worker can retry with valid children.
     let mut client = WorkerServiceClient::new(node.channel.clone());
     let by_call = |payload| v1::CompletePackageRequest { completion: Some(completion(payload)) };
     let status = client.complete_package(by_call("[]")).await.unwrap_err();
@@ -251,9 +251,9 @@ async fn a_child_that_breaks_the_schema_refuses_its_completion() {
     assert_eq!(node.get("strict", "y").await.unwrap().state(), v1::State::Ready);
 }
 
-/// Payloads too many or too large to be checked in passing are, aside; more requests than fit there wait.
+/// Requests beyond `SCHEMA_CHECKS_AT_ONCE` wait for their turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_and_large_payloads_are_checked_aside() {
+async fn many_or_large_payloads_are_checked_on_blocking_threads() {
     let mut node = strict().await;
     let large = format!(r#"{{"price": 1, "note": "{}"}}"#, "x".repeat(limits::SCHEMA_INLINE_BYTES));
     let bad = large.replace("1,", "true,");

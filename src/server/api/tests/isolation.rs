@@ -1,4 +1,4 @@
-//! What one principal cannot do to another, and sessions with kinds per queue.
+//! Isolation between principals, and sessions with kinds per queue.
 
 use tonic::Code;
 use wharf_base::proto::Unary;
