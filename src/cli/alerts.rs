@@ -1,4 +1,4 @@
-//! `wharf alert …`.
+//! `wharf alert`: creates, lists, tests and deletes alerts.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -96,7 +96,6 @@ impl Create {
     }
 }
 
-/// An alert as it is printed.
 #[derive(Serialize)]
 struct Alert {
     name: String,
@@ -126,7 +125,7 @@ struct Alert {
     revision: u64,
 }
 
-/// Both kinds are strings in JSON.
+/// Both variants are strings in JSON.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Threshold {
@@ -189,7 +188,7 @@ impl Row for Alert {
     }
 }
 
-/// A rule's error names the keys of a topology file.
+/// Rewrites the topology file keys in a rule's error as flags.
 fn as_flags(problem: &str) -> String {
     let keys = [("on", "on"), ("of", "of"), ("above", "above"), ("kinds", "kind"), ("alarms", "alarm")];
     keys.iter().fold(problem.to_owned(), |text, (key, flag)| text.replace(&format!("`{key}`"), &format!("--{flag}")))

@@ -1,4 +1,4 @@
-//! What several verbs take, and how its text is read.
+//! Arguments that several commands share, and the value parsers for flags.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::security;
 
 const HTTPS: &str = "https://";
 
-/// Where the cluster is.
+/// The global flags that say which cluster to connect to, and how.
 #[derive(Args, Clone, Debug)]
 pub struct Target {
     /// Client addresses of one or more nodes, separated by commas. The default port is 7411.
@@ -45,7 +45,6 @@ pub(crate) fn for_sweep(client: &Client, packages: u64) -> Client {
 }
 
 impl Target {
-    /// A client of it.
     pub fn client(&self) -> Result<Client, Error> {
         self.builder().build()
     }
@@ -68,7 +67,7 @@ impl Target {
     }
 }
 
-/// How data is printed.
+/// The `--output` flag.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Output {
     /// Output format.
@@ -76,7 +75,7 @@ pub struct Output {
     pub output: Format,
 }
 
-/// A state of a package, in either case.
+/// A package state as a flag value.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum AnyState {
     Scheduled,
@@ -159,22 +158,23 @@ pub fn label(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// An id, or what ids begin with. An unset variable is none: the same command twice would make two packages.
+/// Parses an id or an id prefix. Rejects an empty value, as from an unset shell variable, because a repeated command would
+/// then create a second package.
 pub fn id(text: &str) -> Result<String, String> {
     if text.is_empty() { Err("must not be empty; omit the flag to generate an id".into()) } else { Ok(text.to_owned()) }
 }
 
-/// A key, or the name of something that exists. An unset variable must not silently turn a feature off.
+/// Parses a key or a name. Rejects an empty value, so that an unset shell variable does not silently turn a feature off.
 pub fn key(text: &str) -> Result<String, String> {
     if text.is_empty() { Err("must not be empty".into()) } else { Ok(text.to_owned()) }
 }
 
-/// A command line for sh. An unset variable is none: a shell does nothing, and does it well.
+/// Parses a shell command. Rejects an empty one, which would succeed and complete every package without doing any work.
 pub fn program(text: &str) -> Result<String, String> {
     if text.trim().is_empty() { Err("the command must not be empty".into()) } else { Ok(text.to_owned()) }
 }
 
-/// A queue's name, canonical.
+/// Parses a queue name into its canonical form.
 pub fn queue(text: &str) -> Result<String, String> {
     QueueName::parse(text).map(|name| name.as_str().to_owned()).map_err(|error| error.to_string())
 }
@@ -187,7 +187,6 @@ pub fn permission(text: &str) -> Result<String, String> {
     Permissions::parse(&[text]).map(|_| text.to_owned())
 }
 
-/// 0 to 9.
 pub fn priority(text: &str) -> Result<u32, String> {
     match text.parse() {
         Ok(priority) if priority <= limits::MAX_PRIORITY => Ok(priority),
@@ -195,7 +194,7 @@ pub fn priority(text: &str) -> Result<u32, String> {
     }
 }
 
-/// RFC 3339, as in `2030-01-31T08:00:00Z`.
+/// Parses an RFC 3339 time, such as `2030-01-31T08:00:00Z`.
 pub fn timestamp(text: &str) -> Result<prost_types::Timestamp, String> {
     let at = for_flag(text, input::timestamp(text))?;
     Ok(prost_types::Timestamp { seconds: at.as_second(), nanos: at.subsec_nanosecond() })
@@ -214,7 +213,6 @@ pub fn time_or_ago(text: &str) -> Result<prost_types::Timestamp, String> {
     Ok((std::time::UNIX_EPOCH + Duration::from_millis(Env::real().clock.wall().0).saturating_sub(ago)).into())
 }
 
-/// A duration as the API takes it.
 pub fn proto_duration(duration: Duration) -> prost_types::Duration {
     prost_types::Duration {
         seconds: i64::try_from(duration.as_secs()).unwrap_or(i64::MAX),
@@ -223,7 +221,7 @@ pub fn proto_duration(duration: Duration) -> prost_types::Duration {
     }
 }
 
-/// A duration of the API; negative ones count as none.
+/// A negative duration becomes zero.
 pub fn from_proto(duration: prost_types::Duration) -> Duration {
     let (Ok(seconds), Ok(nanos)) = (u64::try_from(duration.seconds), u32::try_from(duration.nanos)) else {
         return Duration::ZERO;
@@ -231,7 +229,7 @@ pub fn from_proto(duration: prost_types::Duration) -> Duration {
     Duration::new(seconds, nanos.min(999_999_999))
 }
 
-/// Reads a file whole, at most what a payload may have; `-` is standard input.
+/// Reads a file of at most the maximum payload size. `-` is standard input.
 pub fn read_payload(path: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(input::read_bytes(path, limits::MAX_PAYLOAD_CEILING_BYTES)?)
 }
@@ -260,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_people_write_is_understood() {
+    fn flag_values_are_parsed() {
         assert_eq!(duration("-5s"), Err("it must not be negative".into()));
         assert_eq!(label("a=b=c"), Ok(("a".into(), "b=c".into())));
         assert!(label("a").is_err() && label("=b").is_err());
@@ -296,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_pass_through_the_api() {
+    fn durations_round_trip_through_protobuf() {
         let duration = Duration::new(3, 250);
         assert_eq!(from_proto(proto_duration(duration)), duration);
         assert_eq!(from_proto(prost_types::Duration { seconds: -1, nanos: 0 }), Duration::ZERO);

@@ -1,4 +1,4 @@
-//! `wharf attr …`.
+//! `wharf attr`: sets, reads, deletes and watches attributes.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -123,7 +123,6 @@ struct Watch {
     output: Output,
 }
 
-/// An attribute as it is printed.
 #[derive(Serialize)]
 struct Attribute {
     name: String,
@@ -172,7 +171,7 @@ impl Row for Attribute {
     }
 }
 
-/// Text as text, other bytes as base64.
+/// UTF-8 is printed as text, and anything else as base64.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Value {
@@ -189,7 +188,7 @@ impl Value {
     }
 }
 
-/// What happened to one.
+/// A change that `wharf attr watch` prints.
 #[derive(Serialize)]
 struct Event {
     deleted: bool,
@@ -254,7 +253,7 @@ impl Watch {
     async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let watch = client.watch_attributes(&self.prefix).from_revision(self.from);
         let mut watch = self.labels.into_iter().fold(watch, |watch, (key, value)| watch.with_label(key, value));
-        // One for all turns: it hears what comes while an event is printed.
+        // Created outside the loop, so that a signal is not lost while an event is printed.
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut left = self.count;
         while left != Some(0) {

@@ -1,4 +1,4 @@
-//! `wharf batch …`.
+//! `wharf batch`: opens, seals, shows and deletes batches.
 
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ use wharf_server::config::{Config, Face, TlsMode};
 use super::exit::{self, Exit};
 use super::manifest::Manifest;
 
-/// Connects to one address, whichever is asked for.
+/// A network that sends every connection to one address.
 struct Pinned {
     net: Arc<dyn Net>,
     addr: String,
@@ -91,7 +91,7 @@ pub async fn apply(client: Client, manifest: Manifest) {
     }
 }
 
-/// It may work in a while.
+/// Whether a retry may succeed.
 fn is_passing(error: &client::Error) -> bool {
     let is_temporary = matches!(exit::of_client(error), Exit::Unreachable | Exit::TryAgain | Exit::NotReady);
     error.is_unknown() || (is_temporary && error.reason() != exit::TLS_FAILED)

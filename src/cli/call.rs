@@ -60,7 +60,7 @@ impl Call {
         if error.is_none() {
             output::note("cancelling the package; press Ctrl-C again to exit immediately");
         }
-        // The client cancels it by itself, too, but that may end with this process.
+        // The client also cancels the package, but in a background task that may not finish before this process exits.
         let cancelled = tokio::select! {
             cancelled = client.cancel_package(&self.queue, &id, "the caller stopped waiting", None) => cancelled,
             _ = interrupt.recv() => return Err(self.leave(&id)),
@@ -72,7 +72,7 @@ impl Call {
                 let message = format!("{}/{id} {why} and was cancelled", self.queue);
                 Err(Failure::new(Exit::Failed, message).into())
             }
-            // It ended just now.
+            // It finished just before the cancellation.
             Err(late) if late.reason() == "ALREADY_FINISHED" => {
                 packages::answer(client.get_package(&self.queue, &id).await?, self.output)
             }
@@ -80,14 +80,14 @@ impl Call {
         }
     }
 
-    /// Ends at once, though nobody knows yet whether it is cancelled.
+    /// The error after a second signal, when the outcome of the cancellation is still unknown.
     fn leave(&self, id: &str) -> anyhow::Error {
         let failure = Failure::new(Exit::TryAgain, format!("{}/{id} may not have been cancelled", self.queue));
         failure.next(output::package_command("cancel", &self.queue, id, &[])).into()
     }
 }
 
-/// The package may have been taken.
+/// Whether the cluster may have accepted the package despite this error.
 fn may_be_there(error: &client::Error) -> bool {
     error.is_unknown() || error.is_timeout() || error.is_unavailable()
 }

@@ -1,4 +1,4 @@
-//! `wharf cluster …`, `wharf worker …` and `wharf check`.
+//! `wharf cluster`: shows the status of the nodes, and changes membership, leadership and settings.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -138,7 +138,7 @@ impl WorkerVerb {
     }
 }
 
-/// Who is listed, for programs.
+/// An entry of the JSON list.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Listed<'a> {
@@ -146,7 +146,7 @@ enum Listed<'a> {
     Component(&'a work::Component),
 }
 
-/// Two tables for people, one list for programs.
+/// Prints two tables, or one JSON list.
 fn list(format: Format, workers: &[rows::Worker], components: &[work::Component]) -> std::io::Result<()> {
     if format != Format::Table {
         let sessions = workers.iter().map(Listed::Session);
@@ -161,7 +161,7 @@ fn list(format: Format, workers: &[rows::Worker], components: &[work::Component]
     Ok(())
 }
 
-/// A queue's name, or none.
+/// Parses a queue name that may be empty.
 fn optional_queue(text: &str) -> Result<String, String> {
     if text.is_empty() { Ok(String::new()) } else { super::args::queue(text) }
 }
@@ -311,7 +311,7 @@ async fn status(client: &Client, target: &Target, output: Output) -> anyhow::Res
     }
 }
 
-/// What is wrong with a cluster of which these nodes answered.
+/// Finds a problem in the statuses of the nodes that responded.
 fn trouble(statuses: &[&NodeStatus]) -> Option<String> {
     let leaders = statuses.iter().filter(|status| status.leader == status.node && status.leader != 0).count();
     if leaders == 0 {
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_fails_for_each_of_its_reasons() {
+    fn each_kind_of_disagreement_fails_the_check() {
         let good = [node(1, Some("a"), &[]), node(2, Some("a"), &[])];
         assert_eq!(verdict(&good), Ok(()));
         assert!(verdict(&[]).is_err());
@@ -354,14 +354,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_concurrent_check_is_no_difference() {
+    async fn a_concurrent_check_does_not_cause_a_mismatch() {
         let at = |id, index: u64| Checked { index, ..node(id, Some(&index.to_string()), &[]) };
         let ask = async |index: u64| vec![at(1, index.max(9)), at(2, index)];
         assert_eq!(verdict(&at_one_index(7, Duration::from_secs(1), ask).await), Ok(()));
     }
 
     #[test]
-    fn a_missing_member_is_trouble() {
+    fn a_missing_member_or_leader_is_reported() {
         let member = |node| client::Member { node, ..Default::default() };
         let status =
             |node, leader| NodeStatus { node, leader, members: vec![member(1), member(2)], ..Default::default() };

@@ -1,5 +1,4 @@
-//! Asking before something is destroyed: on a terminal a question, elsewhere a refusal that says what to
-//! add. `--yes` answers beforehand.
+//! Confirmation of destructive commands. It prompts on a terminal, and otherwise fails unless `--yes` is given.
 
 use std::io::{self, BufRead, IsTerminal};
 
@@ -7,7 +6,7 @@ use clap::Args;
 
 use super::exit::{Exit, Failure};
 
-/// What a destructive verb takes.
+/// The flags of a destructive command.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Consent {
     /// Do not ask for confirmation.
@@ -19,7 +18,7 @@ pub struct Consent {
 }
 
 impl Consent {
-    /// Asks whether to do this, as in `purge 12 packages of jobs`.
+    /// Asks the user to confirm an action, such as `purge 12 packages of jobs`.
     pub fn ask(self, what: &str) -> anyhow::Result<()> {
         if self.yes {
             return Ok(());
@@ -52,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_yes_is_a_yes() {
+    fn only_y_and_yes_confirm() {
         for yes in ["y\n", "Y", " yes \n", "YES"] {
             assert!(agrees(yes), "{yes:?}");
         }

@@ -1,4 +1,4 @@
-//! What a package is, by flags or as a line of JSON.
+//! Builds a new package from flags, or from a line of JSON.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use wharf_client::{Debounce, NewPackage, PackageRef, TraceContext};
 
 use super::args;
 
-/// What `submit` and `publish` say of a package, beside its payload.
+/// The flags that describe a new package, apart from its payload.
 #[derive(Args, Debug)]
 pub struct Content {
     /// Job type. Workers and routes can filter by kind.
@@ -84,7 +84,7 @@ impl Content {
         package
     }
 
-    /// Without the trace context of this process, for a package that the cluster submits again and again.
+    /// Omits this process's trace context, for a package that a schedule submits repeatedly.
     pub fn untraced(&self, queue: &str, id: String, payload: Vec<u8>) -> NewPackage {
         let max_wait = self.debounce_max_wait.map(args::proto_duration);
         NewPackage {
@@ -128,7 +128,7 @@ static TRACE_CONTEXT: LazyLock<Option<TraceContext>> = LazyLock::new(|| {
     })
 });
 
-/// Where the payload of one package comes from.
+/// The source of a package's payload.
 #[derive(Args, Debug)]
 pub struct Payload {
     /// Payload, as text.
@@ -197,7 +197,7 @@ struct Line {
     after: Vec<String>,
 }
 
-/// The package that a line describes, or what is wrong with it.
+/// Parses a line of JSON into a package.
 pub fn of_json(line: &str) -> Result<NewPackage, String> {
     if !line.trim_start().starts_with('{') {
         return Err(format!("expected one JSON object per line, got {}", input::quote(line)));
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_a_package() {
+    fn a_json_line_becomes_a_package() {
         let line =
             r#"{"queue": "pages", "payload": "a\nb", "labels": {"k": "v"}, "delay": "5s", "forward_to": "news.eu"}"#;
         let package = of_json(line).unwrap();
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_package_says_why() {
+    fn an_invalid_line_reports_its_problem() {
         for (line, why) in [
             ("pages", "expected"),
             (r#"{"queu": "pages"}"#, "queu"),

@@ -1,4 +1,4 @@
-//! Exit codes, and the one place that maps errors to them.
+//! Exit codes, and the mapping from errors to exit codes and suggested commands.
 
 use std::process::ExitCode;
 
@@ -11,7 +11,7 @@ const UNREACHABLE: &str = "UNREACHABLE";
 /// The SDK's reason when the TLS handshake failed with every address.
 pub(crate) const TLS_FAILED: &str = "TLS_FAILED";
 
-/// What the process tells whoever started it. Part of the interface: scripts rely on the numbers.
+/// The exit code of the process. Scripts rely on these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
@@ -26,7 +26,7 @@ pub enum Exit {
     TryAgain = 75,
     Denied = 77,
     BadConfig = 78,
-    /// Nobody reads its output any more: as a shell tells of a program that SIGPIPE ended.
+    /// Standard output was closed. A shell reports the same code for a process that SIGPIPE killed.
     Unread = 141,
 }
 
@@ -50,19 +50,19 @@ impl Failure {
         Self { exit, message: message.into(), next: None }
     }
 
-    /// Names the next command, printed after `try:`.
+    /// Suggests a command, which is printed after `try:`.
     pub fn next(mut self, command: impl Into<String>) -> Self {
         self.next = Some(command.into());
         self
     }
 }
 
-/// The exit code of an error: that of the first cause which has one.
+/// The exit code of the first cause in the error's chain that has one.
 pub fn of(error: &anyhow::Error) -> Exit {
     error.chain().find_map(of_cause).unwrap_or(Exit::Failed)
 }
 
-/// The next command that an error names, or that its kind suggests.
+/// The command to suggest after an error: the error's own, or the default for its kind.
 pub fn next(error: &anyhow::Error) -> Option<String> {
     let told = error.chain().find_map(|cause| cause.downcast_ref::<Failure>()?.next.clone());
     let cause: Option<&client::Error> = error.chain().find_map(|cause| cause.downcast_ref());
@@ -86,7 +86,7 @@ pub fn next(error: &anyhow::Error) -> Option<String> {
             Some("start a cluster with `wharf dev`, or set --addr or WHARF_ADDR to a running one".into())
         }
         Exit::TryAgain => Some("run `wharf cluster status`, then retry the command".into()),
-        // A manifest can be wrong, too.
+        // An invalid topology file has the same exit code, but `config check` does not apply to it.
         Exit::BadConfig if error.chain().any(|cause| cause.is::<wharf_server::config::Error>()) => {
             Some("wharf config check --config FILE".into())
         }
@@ -112,7 +112,7 @@ fn of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
     (io.kind() == std::io::ErrorKind::BrokenPipe).then_some(Exit::Unread)
 }
 
-/// The exit code of a call's error.
+/// The exit code for an error from the SDK.
 pub fn of_client(error: &client::Error) -> Exit {
     of_answer(error.code(), error.reason(), error.is_unknown())
 }
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_follow_the_answer() {
+    fn grpc_codes_map_to_exit_codes() {
         let exit_of = |code, reason, unknown| of_answer(code, reason, unknown) as u8;
         assert_eq!(exit_of(Code::NotFound, "QUEUE_NOT_FOUND", false), 4);
         assert_eq!(exit_of(Code::InvalidArgument, "", false), 2);
@@ -143,9 +143,9 @@ mod tests {
         assert_eq!(exit_of(Code::Unavailable, "TLS_FAILED", false), 69);
         assert_eq!(exit_of(Code::Unavailable, "NO_LEADER", false), 75);
         assert_eq!(exit_of(Code::Unavailable, "OUTCOME_UNKNOWN", true), 75);
-        assert_eq!(exit_of(Code::Unavailable, "UNREACHABLE", true), 75, "an earlier try may have been carried out");
+        assert_eq!(exit_of(Code::Unavailable, "UNREACHABLE", true), 75, "an earlier attempt may have succeeded");
         assert_eq!(exit_of(Code::DeadlineExceeded, "DEADLINE", true), 75);
-        assert_eq!(exit_of(Code::Aborted, "REVISION_MISMATCH", false), 1, "the same again never succeeds");
+        assert_eq!(exit_of(Code::Aborted, "REVISION_MISMATCH", false), 1, "a retry cannot succeed");
         assert_eq!(exit_of(Code::PermissionDenied, "", false), 77);
         assert_eq!(exit_of(Code::Unauthenticated, "", false), 77);
         assert_eq!(exit_of(Code::ResourceExhausted, "QUEUE_FULL", false), 1);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn who_checks_configurations_is_named_for_configurations_alone() {
+    fn config_check_is_suggested_only_for_node_configuration() {
         let config = wharf_server::config::Error { problems: vec![] };
         assert!(next(&config.into()).is_some_and(|next| next.contains("config check")));
         let manifest = Failure::new(Exit::BadConfig, "exchange.toml: unknown field");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_reader_is_told_from_a_full_disk() {
+    fn a_broken_pipe_and_a_full_disk_have_different_codes() {
         let of_kind = |kind| of(&std::io::Error::from(kind).into());
         assert_eq!(of_kind(std::io::ErrorKind::BrokenPipe), Exit::Unread);
         assert_eq!(of_kind(std::io::ErrorKind::StorageFull), Exit::Failed);

@@ -1,4 +1,4 @@
-//! `wharf explain`: why a package is not being worked on.
+//! `wharf explain`: shows why a package is not running.
 
 use clap::Args;
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! `wharf health`: asks one node how it is, for scripts, containers and whoever restarts nodes.
+//! `wharf health`: checks one node's liveness or readiness through its admin port.
 
 use std::time::Duration;
 
@@ -13,9 +13,7 @@ use super::args::{admin_addr, duration, without_https};
 use super::exit::{Exit, Failure};
 use super::output;
 
-/// How long an answer may take.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// How often `--wait` asks.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// Check whether a node is ready: the leader, or a follower that is caught up.
@@ -45,7 +43,7 @@ pub struct Health {
 #[derive(Clone, Debug)]
 struct Admin {
     addr: String,
-    /// What its scheme says, if it has one.
+    /// Whether the address's scheme asks for TLS. `None` if it has no scheme.
     tls: Option<bool>,
 }
 
@@ -100,7 +98,7 @@ impl Health {
     }
 }
 
-/// One request by hand: an HTTP client would be the only use of one.
+/// Sends an HTTP GET and returns the raw response, truncated to `max_bytes`.
 pub(super) async fn get(addr: &str, security: &Security, path: &str, most_bytes: u64) -> std::io::Result<String> {
     let mut stream = security.secure(addr, Env::real().net.connect(addr).await?).await?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n\r\n");
@@ -116,7 +114,7 @@ mod tests {
     use super::*;
     use crate::exit;
 
-    /// What the verb makes of an answer.
+    /// Runs the command against a server that always sends `response`.
     async fn of(answer: Vec<u8>, wait: Duration) -> Result<Exit, Exit> {
         let mut listener = Env::real().net.bind("127.0.0.1:0").await.unwrap();
         let admin = admin(&listener.local_addr().unwrap().to_string()).unwrap();
@@ -134,7 +132,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn its_exit_code_tells_how_the_node_is() {
+    async fn the_exit_code_follows_the_http_status() {
         let answer = |text: &str| text.as_bytes().to_vec();
         assert_eq!(of(answer("HTTP/1.1 200 OK\r\n\r\nok\n"), Duration::ZERO).await, Ok(Exit::Ok));
         let waits = Duration::from_millis(500);
@@ -145,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_without_an_end_is_cut_off() {
+    async fn an_oversized_response_is_truncated() {
         let mut endless = b"HTTP/1.1 503 Service Unavailable\r\n\r\n".to_vec();
         endless.resize(64 * MAX_HEALTH_ANSWER_BYTES as usize, b'x');
         assert_eq!(of(endless, Duration::ZERO).await, Err(Exit::NotReady));

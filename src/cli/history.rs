@@ -1,4 +1,4 @@
-//! `wharf history`.
+//! `wharf history`: lists finished packages from a node's history store.
 
 use clap::Args;
 use wharf_client::{Client, History, HistoryGap, HistoryQuery};
@@ -42,7 +42,7 @@ pub struct HistoryVerb {
 }
 
 impl HistoryVerb {
-    /// Whom it asks.
+    /// The node to read from: `--at` if it is given, and otherwise `--addr`.
     pub fn target(&self, target: &Target) -> Target {
         target.at(if self.at.is_some() { self.at.as_slice() } else { &target.addr })
     }
@@ -84,7 +84,7 @@ impl HistoryVerb {
         Ok(Exit::Ok)
     }
 
-    /// Nothing was found: perhaps the queue does not want it, or there is none.
+    /// Explains an empty result: the queue may not record these packages, or may not exist.
     async fn explain_nothing(&self, client: &Client) {
         let queue = &self.queue;
         match client.get_queue(queue).await {
@@ -98,7 +98,7 @@ impl HistoryVerb {
                 )),
             },
             Err(error) if error.is_not_found() => output::note(format_args!("queue `{queue}` does not exist")),
-            // What was asked for was answered.
+            // The command itself has succeeded.
             Err(_) => {}
         }
     }

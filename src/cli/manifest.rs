@@ -1,4 +1,5 @@
-//! A topology as a file: TOML, a line or a few for each queue, route, alert and schedule.
+//! Topology files, which declare queues, routes, alerts, schedules and quotas in TOML. `wharf apply` and `wharf serve
+//! --bootstrap` read them, and `wharf export` writes them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,11 +20,11 @@ use super::rule::{Rule, SecretFiles};
 use super::schedules::Declared;
 use super::{args, exit, fields, output};
 
-/// A manifest as it stands in its file.
+/// A parsed topology file.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// Every name begins so, and only what begins so is pruned.
+    /// Every name must start with this prefix, and only such names are pruned.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub prefix: String,
     #[serde(default, rename = "queue", skip_serializing_if = "BTreeMap::is_empty")]
@@ -36,15 +37,15 @@ pub struct Manifest {
     pub schedules: BTreeMap<String, Declared>,
     #[serde(default, rename = "quota", skip_serializing_if = "BTreeMap::is_empty")]
     pub quotas: BTreeMap<String, Limits>,
-    /// The programs may stand in the same file: `wharf work --manifest` reads them.
+    /// The same file can list workers, which `wharf work --manifest` reads.
     #[serde(default, rename = "worker", skip_serializing)]
     pub _workers: IgnoredAny,
-    /// The file that it was read from, for the lines of errors.
+    /// The source text, for line numbers in errors.
     #[serde(skip)]
     pub file: Option<TextFile>,
 }
 
-/// What is said of a queue; what is not has its default.
+/// The settings of a queue. Omitted settings have their defaults.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Queue {
@@ -86,10 +87,10 @@ pub struct Queue {
     pub default_priority: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expire_after_idle: Option<Span>,
-    /// The JSON Schema itself.
+    /// An inline JSON Schema.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload_schema: Option<String>,
-    /// Or the file that has it, beside the manifest.
+    /// A file with the JSON Schema, relative to the topology file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload_schema_file: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,7 +113,7 @@ pub struct Queue {
     pub group_rate_burst: Option<u32>,
 }
 
-/// Where what is published under matching subjects goes.
+/// A route, which copies packages with matching subjects to a queue.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
@@ -135,7 +136,7 @@ pub struct Route {
     pub alternate: bool,
 }
 
-/// What is told when something happens, and where.
+/// An alert, with the files that hold its webhook's secrets.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(try_from = "Rule", into = "Rule")]
 pub struct Alert(ClientAlert, SecretFiles);
@@ -161,7 +162,7 @@ impl From<ClientAlert> for Alert {
     }
 }
 
-/// `30s`, `1h 30m`.
+/// A duration that is written as `30s` or `1h 30m`.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(into = "String")]
 pub struct Span(#[serde(deserialize_with = "de::duration")] pub Duration);
@@ -194,7 +195,7 @@ impl<'de> Deserialize<'de> for Size {
     }
 }
 
-/// Finished packages that the history keeps.
+/// Which finished packages the history records.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kept {
@@ -204,7 +205,7 @@ pub enum Kept {
 }
 
 impl Manifest {
-    /// What is wrong names its line.
+    /// Reads and validates a topology file. Errors include the line number.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let invalid = |error: input::Error| {
             Failure::new(if error.io.is_some() { Exit::Failed } else { Exit::BadConfig }, error.to_string())
@@ -274,7 +275,7 @@ impl Manifest {
         Some(self.file.as_ref()?.error_in(&[table, name, &key], message).to_string())
     }
 
-    /// It declares nothing, and not even where.
+    /// Whether the file has no prefix, queue, route, alert or schedule.
     pub fn says_nothing(&self) -> bool {
         self.prefix.is_empty()
             && self.queues.is_empty()
@@ -294,7 +295,7 @@ impl Manifest {
         Ok(all.filter(|(_, before, after)| *before != Some(*after)).collect())
     }
 
-    /// As the API takes it.
+    /// Converts it to the API's message.
     pub fn topology(&self) -> Topology {
         let queues = self
             .queues
@@ -454,7 +455,7 @@ exec = "cat"
 "#;
 
     #[test]
-    fn what_is_written_is_read_as_it_was_meant() {
+    fn a_topology_round_trips() {
         let manifest: Manifest = toml::from_str(EXCHANGE).unwrap();
         let topology = manifest.topology();
         let names: Vec<_> = topology.queues.iter().map(|queue| queue.name.as_str()).collect();
@@ -470,13 +471,13 @@ exec = "cat"
         assert_eq!((&topology.alerts[0].name[..], &topology.alerts[0].when), ("late", &Some(late)));
         let again: Manifest = toml::from_str(&toml::to_string(&manifest).unwrap()).unwrap();
         assert_eq!(again.topology(), topology);
-        // What the API tells is what was declared.
+        // Converting from the API's types and back loses nothing.
         assert_eq!(QueueSettings::from(Queue::from(fetch.clone())), fetch);
         assert_eq!(ClientRoute::from(Route::from(topology.routes[0].clone())).ttl, topology.routes[0].ttl);
     }
 
     #[test]
-    fn a_file_that_nobody_wrote_says_nothing() {
+    fn a_file_without_declarations_is_empty() {
         let says_nothing = |text: &str| toml::from_str::<Manifest>(text).unwrap().says_nothing();
         assert!(says_nothing("") && says_nothing("# later\n"));
         assert!(!says_nothing("prefix = \"team-a/\"") && !says_nothing("[queue.a]"));
@@ -494,7 +495,7 @@ exec = "cat"
     }
 
     #[test]
-    fn what_is_wrong_names_its_line() {
+    fn errors_name_the_line_or_the_key() {
         for (text, says) in [
             ("[queue.a]\nlaese = \"5s\"", "line 2"),
             ("[queue.a]\nlease = \"5\"", "the unit is missing"),

@@ -1,7 +1,6 @@
-//! `wharf cluster add-node | promote | remove | replace | safe-to-stop | snapshot`: nodes that come
-//! and go.
+//! `wharf cluster add-node`, `promote`, `remove`, `replace`, `safe-to-stop` and `snapshot`.
 //!
-//! Invariants: every verb may be given again after it was interrupted, and does what is left.
+//! Each command can be run again after an interruption, and then performs the remaining steps.
 
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
@@ -17,9 +16,9 @@ use super::consent;
 use super::exit::{Exit, Failure};
 use super::output::{self, Row};
 
-/// How often a learner's progress is looked at.
+/// How often a learner's progress is polled.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How often it is told where there is no bar.
+/// How often progress is printed when there is no progress bar.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
 /// Add a node that was started with `wharf serve --join`, as a learner.
@@ -171,7 +170,7 @@ impl Remove {
         }
         let removed = steadily(client, || client.remove_members(&self.nodes, self.force)).await;
         if let Err(error) = removed {
-            // It may have been done: who is no member any more was removed.
+            // The removal may have succeeded. It has if the nodes are no longer members.
             let gone = error.is_unknown() && self.are_gone(client).await;
             if !gone {
                 return Err(hint(error, "wharf cluster status"));
@@ -302,21 +301,21 @@ impl Row for Member {
     }
 }
 
-/// The members, last of all.
+/// Prints the members.
 async fn show(client: &Client, output: Output) -> anyhow::Result<Exit> {
     let rows: Vec<Member> = leader_status(client).await?.members.into_iter().map(Member::from).collect();
     output::list(output.output, &rows)?;
     Ok(Exit::Ok)
 }
 
-/// What the leader sees; it alone knows how far the others are.
+/// The leader's status, because only the leader knows the lag of the other members.
 async fn leader_status(client: &Client) -> Result<client::NodeStatus, Error> {
     let status = client.status().await?;
     if status.leader == status.node || status.leader_client_addr.is_empty() {
         return Ok(status);
     }
     let leads = client.status_of(&status.leader_client_addr, client.timeout()).await;
-    // It may have moved meanwhile: what any node sees is better than nothing.
+    // Leadership may have moved in the meantime. Fall back to the first response.
     Ok(leads.unwrap_or(status))
 }
 
@@ -324,7 +323,7 @@ async fn member(client: &Client, node: u64) -> Result<Option<client::Member>, Er
     Ok(leader_status(client).await?.members.into_iter().find(|member| member.node == node))
 }
 
-/// Repeats what another change of members, or a former leader's unfinished one, held up.
+/// Retries while another membership change is in progress, or the node to replace still seems to be alive.
 async fn steadily<T, F>(client: &Client, attempt: impl Fn() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
@@ -340,7 +339,7 @@ where
     }
 }
 
-/// A learner becomes a voter as soon as it can: one that falls behind again is waited for again.
+/// Promotes a learner once it has caught up. Waits again if it falls behind before the promotion.
 async fn grow_up(client: &Client, node: u64, within: Duration, again: &str) -> anyhow::Result<()> {
     let until = Instant::now() + within;
     loop {
@@ -361,7 +360,7 @@ async fn grow_up(client: &Client, node: u64, within: Duration, again: &str) -> a
     }
 }
 
-/// Waits until the leader sees it answer and hardly behind.
+/// Waits until the leader reports that the node has caught up.
 async fn catch_up(client: &Client, node: u64, until: Instant, again: &str) -> anyhow::Result<()> {
     let bar = output::bar(Some(0), "catching up");
     let outcome = watch_lag(client, node, until, &bar).await;
@@ -409,7 +408,7 @@ fn tell_voters(nodes: &[u64], changed: bool) {
     output::note(format_args!("{} {verb} {} {role}", names(nodes), if changed { "now" } else { "already" }));
 }
 
-/// An error with the command to give next, unless its own kind says another.
+/// Adds a suggested command to an error: `next`, unless the error's reason calls for another.
 fn hint(error: Error, next: &str) -> anyhow::Error {
     if !error.violations().is_empty() {
         return error.into();
@@ -428,7 +427,7 @@ fn names(nodes: &[u64]) -> String {
     format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, numbers.join(", "))
 }
 
-/// Asks on a terminal; elsewhere the flag must say it.
+/// Prompts on a terminal. Without one, fails and names the flag to pass.
 fn confirm(question: &str, flag: &str) -> anyhow::Result<()> {
     if !std::io::stdin().is_terminal() {
         let why = format!("{question} Pass {flag} to confirm, because standard input is not a terminal");

@@ -1,5 +1,7 @@
-//! What goes to standard output: tables for people, JSON for programs. The format never changes
-//! because the output is a pipe. Verbs print through here alone: whatever is lost is an error.
+//! Prints tables and JSON on standard output, and messages and progress bars on standard error.
+//!
+//! Commands print only through this module, which returns an error if data cannot be written. The format does not change
+//! when standard output is a pipe.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal, Write};
@@ -12,7 +14,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 use wharf_base::input::escape;
 
-/// How data is printed.
+/// The format of standard output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
     /// Human-readable text.
@@ -30,7 +32,7 @@ pub trait Row: Serialize {
 
     fn cells(&self) -> Vec<String>;
 
-    /// More than fits a row, for when it is shown alone: (name, value), empty values left out.
+    /// The names and values to print when the item is shown alone. Empty values are omitted.
     fn details(&self) -> Vec<(&'static str, String)> {
         Self::HEAD.iter().copied().zip(self.cells()).collect()
     }
@@ -50,7 +52,7 @@ pub fn list<R: Row>(format: Format, rows: &[R]) -> io::Result<()> {
     printed(print_table(&mut anstream::stdout().lock(), &table))
 }
 
-/// Prints a list for programs, whose items need not be of one kind: as JSON even where a table was asked for.
+/// Prints a list whose items may differ in type. The table format also prints JSON.
 pub fn values<V: Serialize>(format: Format, values: &[V]) -> io::Result<()> {
     let mut out = anstream::stdout().lock();
     printed(match format {
@@ -59,7 +61,7 @@ pub fn values<V: Serialize>(format: Format, values: &[V]) -> io::Result<()> {
     })
 }
 
-/// Prints one thing: as a table of names and values, or as an object.
+/// Prints one item, as a table of names and values or as a JSON object.
 pub fn one<R: Row>(format: Format, row: &R) -> io::Result<()> {
     let mut out = anstream::stdout().lock();
     printed(match format {
@@ -84,12 +86,12 @@ pub fn line(text: impl std::fmt::Display) -> io::Result<()> {
     printed(writeln!(anstream::stdout().lock(), "{}", escape(&text.to_string())))
 }
 
-/// Prints bytes as they are.
+/// Prints bytes unmodified.
 pub fn raw(bytes: &[u8]) -> io::Result<()> {
     printed(io::stdout().write_all(bytes))
 }
 
-/// Nothing is held back: at the end of the program nobody would hear that it is lost.
+/// Flushes after a write, because the error of a flush at exit would go unreported.
 fn printed(written: io::Result<()>) -> io::Result<()> {
     let written = written.and_then(|()| io::stdout().flush());
     written.map_err(|error| io::Error::new(error.kind(), format!("cannot write to standard output: {error}")))
@@ -97,7 +99,7 @@ fn printed(written: io::Result<()>) -> io::Result<()> {
 
 /// Prints a one-line message on standard error. Line breaks and terminal controls in it are escaped.
 pub fn note(text: impl std::fmt::Display) {
-    // Standard error may be closed; there is nobody left to tell.
+    // If standard error is closed, the failure cannot be reported anywhere.
     let _ = writeln!(anstream::stderr().lock(), "{}", escape(&text.to_string()));
 }
 
@@ -109,7 +111,7 @@ pub fn warning(text: &str) {
     }
 }
 
-/// Prints a message whose line breaks are ours, not a user's.
+/// Prints a multi-line message. Its line breaks must not come from user input.
 pub fn note_lines(text: impl std::fmt::Display) {
     text.to_string().lines().for_each(note);
 }
@@ -128,7 +130,7 @@ pub fn package_command(subcommand: &str, queue: &str, id: &str, flags: &[&str]) 
     }
 }
 
-/// A bar on standard error, drawn only on a terminal.
+/// A progress bar on standard error, drawn only on a terminal.
 pub fn bar(total: Option<u64>, what: &'static str) -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
@@ -143,7 +145,7 @@ pub fn bar(total: Option<u64>, what: &'static str) -> ProgressBar {
     bar
 }
 
-/// Tells a story above a bar, on standard error.
+/// Prints timestamped messages above a progress bar, on standard error.
 pub struct Narrator {
     bar: ProgressBar,
     started: tokio::time::Instant,
@@ -154,31 +156,30 @@ impl Narrator {
         Self { bar: bar(Some(total), what), started: tokio::time::Instant::now() }
     }
 
-    /// One sentence, with the time since the beginning.
+    /// Prints a message with the time since the start.
     pub fn tell(&self, what: impl std::fmt::Display) {
         let at = self.started.elapsed().as_secs_f64();
         self.bar.suspend(|| note(format_args!("{at:5.1}s  {what}")));
     }
 
-    /// To be advanced by whoever makes progress.
     pub fn bar(&self) -> ProgressBar {
         self.bar.clone()
     }
 
-    /// The bar begins anew.
+    /// Restarts the bar with a new total and label.
     pub fn phase(&self, total: u64, what: &'static str) {
         self.bar.set_length(total);
         self.bar.set_message(what);
         self.bar.reset();
     }
 
-    /// Takes the bar away.
+    /// Removes the bar.
     pub fn end(&self) {
         self.bar.finish_and_clear();
     }
 }
 
-/// As in proto3 JSON: `60s`, `1.500s`.
+/// Formats a duration as ProtoJSON does: `60s`, `1.500s`.
 pub fn duration_json(duration: Duration) -> String {
     match duration.subsec_millis() {
         0 => format!("{}s", duration.as_secs()),
@@ -186,7 +187,7 @@ pub fn duration_json(duration: Duration) -> String {
     }
 }
 
-/// For people: `30d`, `1m 30s`, `250ms`.
+/// Formats a duration as `30d`, `1m 30s` or `250ms`.
 pub fn duration_text(duration: Duration) -> String {
     const DAY_SECONDS: u64 = 86_400;
     let rest = Duration::new(duration.as_secs() % DAY_SECONDS, duration.subsec_nanos());
@@ -226,12 +227,12 @@ impl std::fmt::Display for Period {
     }
 }
 
-/// For people: `512 B`, `64 MiB`, `1.5 GiB`.
+/// Formats a size as `512 B`, `64 MiB` or `1.5 GiB`.
 pub fn size_text(bytes: u64) -> String {
     bytesize::ByteSize::b(bytes).display().iec().to_string().replace(".0 ", " ")
 }
 
-/// RFC 3339, UTC, milliseconds.
+/// Formats a time as RFC 3339, in UTC with milliseconds.
 pub fn time(at: prost_types::Timestamp) -> Option<String> {
     let at = jiff::Timestamp::new(at.seconds, at.nanos).ok()?;
     Some(format!("{at:.3}"))
@@ -243,7 +244,7 @@ fn table() -> Table {
     table
 }
 
-/// Numbers stand to the right, so that they compare at a glance.
+/// Right-aligns the columns that contain only numbers.
 fn align_numbers(table: &mut Table, columns: usize) {
     for index in 0..columns {
         let cells: Vec<String> =
@@ -296,14 +297,14 @@ mod tests {
     }
 
     #[test]
-    fn names_and_values_leave_out_what_is_empty() {
+    fn empty_values_are_omitted() {
         let mut out = Vec::new();
         print_pairs(&mut out, &[("queue", "jobs".into()), ("worker", String::new())]).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), " queue  jobs\n");
     }
 
     #[test]
-    fn a_name_steers_no_terminal() {
+    fn terminal_controls_are_escaped() {
         let mut out = Vec::new();
         print_pairs(&mut out, &[("worker", "a\x1b[2Jb\n\u{202e}".into())]).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), " worker  a\\u{1b}[2Jb\\n\\u{202e}\n");
@@ -328,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_read_well() {
+    fn durations_and_sizes_are_formatted() {
         assert_eq!(duration_json(Duration::from_millis(1500)), "1.500s");
         assert_eq!(duration_json(Duration::from_secs(60)), "60s");
         assert_eq!(duration_text(Duration::from_secs(90)), "1m 30s");

@@ -1,4 +1,4 @@
-//! `wharf queue references` and `wharf token objects`, and the notices about objects that have lost their owner.
+//! Prints the owners of routes, alerts, schedules and dead-letter settings, and warns about objects that have lost theirs.
 
 use clap::Args;
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! `wharf get | wait`.
+//! `wharf get` and `wharf wait`: show one package, now or once it has finished.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::{output, rows};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
-/// Names one package.
+/// The queue and id of one package.
 #[derive(Args, Debug)]
 pub struct Named {
     /// Queue name, as `name` or `namespace/name`.
@@ -38,7 +38,7 @@ pub struct Get {
     output: Output,
 }
 
-/// Bytes as they are, for pipes.
+/// The flags that print raw bytes.
 #[derive(Args, Debug)]
 #[group(multiple = false)]
 struct Raw {
@@ -121,7 +121,7 @@ pub async fn wait(client: &Client, queue: &str, id: &str, within: Duration) -> R
     }
 }
 
-/// A wait that took all its time says nothing against the cluster.
+/// Suggests a longer `--within` after a timeout, which does not mean that the cluster has a problem.
 pub fn not_yet(error: client::Error) -> anyhow::Error {
     if !error.is_timeout() {
         return error.into();
@@ -130,13 +130,13 @@ pub fn not_yet(error: client::Error) -> anyhow::Error {
     failure.next("repeat the command with a longer --within").into()
 }
 
-/// What there is to say of a finished package that has no result: how it ended, and why.
+/// The error for a finished package that did not complete, with its final state and the cause.
 fn not_completed(package: &client::Package) -> Option<Failure> {
     let why = client::NotCompleted::of(package)?;
     Some(Failure::new(Exit::Failed, why.to_string()).next(output::package_command("get", &why.queue, &why.id, &[])))
 }
 
-/// Writes the result of a finished package, or fails with what there is to say instead.
+/// Prints the result of a finished package, or fails if it did not complete.
 pub fn answer(package: client::Package, output: Output) -> anyhow::Result<Exit> {
     if let Some(failure) = not_completed(&package) {
         return Err(failure.into());
@@ -155,7 +155,7 @@ fn readable(package: &client::Package, what: &str) -> Result<(), Failure> {
     if package.redacted { Err(Failure::new(Exit::Denied, message())) } else { Ok(()) }
 }
 
-/// The payload of a package, unless it is gone: an empty one would be a lie.
+/// The payload of a package. Fails if it is no longer stored, because empty output would look like an empty payload.
 fn payload(package: &client::Package) -> Result<&[u8], Failure> {
     readable(package, "payload")?;
     let state = package.state();
@@ -167,7 +167,7 @@ fn payload(package: &client::Package) -> Result<&[u8], Failure> {
     Ok(&package.payload)
 }
 
-/// The same for its result.
+/// The result of a package. Fails if it has none, or if it is no longer stored.
 fn result(package: &client::Package) -> Result<&[u8], Failure> {
     readable(package, "result")?;
     let failure = match package.state() {
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_there_is_told_from_what_is_empty() {
+    fn a_missing_payload_or_result_differs_from_an_empty_one() {
         let package = |state: State| client::Package { state: state as i32, ..Default::default() };
         assert_eq!(result(&package(State::Completed)).unwrap(), b"");
         let evicted = client::Package { result_evicted: true, ..package(State::Completed) };

@@ -1,4 +1,4 @@
-//! `wharf queue …`.
+//! `wharf queue`: creates, inspects, changes and deletes queues.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -159,7 +159,7 @@ struct Redrive {
     max: u64,
 }
 
-/// What a queue can be set to. What is not given has the default, or stays as it is.
+/// The settings of a queue. An omitted flag means the default in `create`, and the current value in `update`.
 #[derive(Args, Debug)]
 struct Settings {
     /// How long a worker can hold a package without extending its lease [default: 60s]
@@ -229,7 +229,7 @@ struct Settings {
     /// How often packages can start, over all workers, such as 100/s or 500/1h. `none` removes the limit.
     #[arg(long, value_name = "RATE")]
     rate_limit: Option<Rate>,
-    /// How many packages can start at once after a pause [default: 1, plus those of 25ms]
+    /// How many packages can start at once after a pause [default: 1, plus what the rate allows in 25ms]
     #[arg(long, value_name = "N")]
     rate_burst: Option<u32>,
     /// The same as --rate-limit, for each group separately.
@@ -242,7 +242,7 @@ struct Settings {
     rules: Rules,
 }
 
-/// What packages must be to be taken. Lists are set whole.
+/// The rules that new packages must satisfy. A list replaces the previous one.
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Validation rules")]
 struct Rules {
@@ -330,7 +330,7 @@ impl Update {
             let failure = Failure::new(Exit::Usage, "no settings given; nothing to change");
             return Err(failure.next("wharf queue update --help").into());
         }
-        // A backoff is set whole: what is not given of it is kept by reading it first.
+        // The API replaces the backoff as a whole, so fill in the omitted parts from the current one.
         let mut settings = self.settings.build()?;
         if let Some(backoff) = &mut settings.backoff {
             let current = client.get_queue(&self.name).await?.settings.and_then(|s| s.backoff).unwrap_or_default();
@@ -438,7 +438,7 @@ impl Settings {
         })
     }
 
-    /// The paths of what is given, as an update names them.
+    /// The update mask: the names of the settings that were given.
     fn paths(&self) -> Vec<&'static str> {
         let given = [
             ("lease", self.lease.is_some()),
@@ -482,7 +482,7 @@ impl Rules {
     }
 }
 
-/// A list as it was given, an empty one for none, or nothing to say.
+/// The list to set: `given`, or an empty list if `clear` is set. `None` leaves the setting unchanged.
 fn listed(given: &[String], none: bool) -> Option<Names> {
     (none || !given.is_empty()).then(|| Names { names: given.to_vec() })
 }

@@ -1,4 +1,4 @@
-//! `wharf quota`, and quotas in topology files.
+//! `wharf quota`: sets, shows and deletes quotas.
 
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Deserializer, Serialize};

@@ -10,7 +10,7 @@ use wharf_client::RateLimit;
 
 use super::{args, output};
 
-/// A count and its period. None: no limit.
+/// A count and its period. `None` means no limit.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Rate(Option<(u32, Duration)>);
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_update_keeps_what_it_does_not_give() {
+    fn an_update_keeps_the_omitted_part() {
         let limit = |rate: Option<&str>, burst| Rate::limit(rate.map(|rate| rate.parse().unwrap()), burst);
         let updated = |rate, burst| Rate::updated(limit(Some("10/m"), Some(5)), limit(rate, burst).unwrap(), burst);
         assert_eq!(Some(updated(Some("20/s"), None)), limit(Some("20/s"), Some(5)));
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_read_as_people_write_them() {
+    fn rates_are_parsed() {
         for (text, read) in [
             ("100/s", "100/1s"),
             (" 10 / min ", "10/1m"),

@@ -1,4 +1,4 @@
-//! `wharf route …` and `wharf publish`.
+//! `wharf route` and `wharf publish`: manage routes, and publish packages through them.
 
 use std::time::Duration;
 
@@ -125,7 +125,6 @@ pub struct Publish {
     output: Output,
 }
 
-/// A route as it is printed.
 #[derive(Serialize)]
 struct Route {
     name: String,
@@ -193,7 +192,7 @@ impl Row for Route {
     }
 }
 
-/// What a queue got.
+/// The outcome of a publish for one queue.
 #[derive(Serialize)]
 struct Published {
     queue: String,

@@ -1,4 +1,4 @@
-//! The API's data as it is printed: one row of a table, or one JSON object with the API's names.
+//! The printed forms of the API's messages: a row of a table, or a JSON object with the API's field names.
 
 mod history;
 mod queue;
@@ -18,7 +18,6 @@ use super::output::{self, Period, Row};
 /// Characters of a payload, result or message that a table shows.
 const SHOWN_CHARS: usize = 100;
 
-/// A package.
 #[derive(Serialize)]
 pub struct Package {
     queue: String,
@@ -131,7 +130,7 @@ impl From<client::Input> for Input {
     }
 }
 
-/// Text as text, other bytes as base64.
+/// UTF-8 is printed as text, and anything else as base64.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Payload {
@@ -140,12 +139,12 @@ pub enum Payload {
 }
 
 impl Payload {
-    /// None: there is none.
+    /// Returns `None` for an empty payload.
     pub fn of(bytes: &[u8]) -> Option<Self> {
         text_or_base64(bytes).map(|either| either.map_or_else(Self::PayloadBase64, Self::Payload))
     }
 
-    /// For a line of a table.
+    /// A short form for a table cell.
     pub fn line(&self) -> String {
         match self {
             Self::Payload(text) => one_line(text),
@@ -331,7 +330,7 @@ impl Row for Package {
     }
 }
 
-/// What became of a submitted package.
+/// The outcome of a submit.
 #[derive(Serialize)]
 pub struct Submitted {
     pub queue: String,
@@ -419,7 +418,7 @@ impl Row for Worker {
     }
 }
 
-/// A node, as it sees itself, or why it does not answer.
+/// The status that a node reported, or the error if it did not respond.
 #[derive(Serialize)]
 pub struct Node {
     pub node: Option<u64>,
@@ -432,7 +431,7 @@ pub struct Node {
     pub committed_index: Option<u64>,
     pub applied_index: Option<u64>,
     pub snapshot_index: Option<u64>,
-    /// Entries behind the leader, as the leader knows.
+    /// Log entries behind the leader, as reported by the leader.
     pub lag: Option<u64>,
     pub queues: Option<u64>,
     pub packages: Option<u64>,
@@ -440,11 +439,11 @@ pub struct Node {
     pub disk: Option<String>,
     pub disk_free_bytes: Option<u64>,
     pub version: Option<String>,
-    /// Of the rules in force.
+    /// The machine version in force.
     pub machine_version: Option<u32>,
     pub uptime: Option<Period>,
     pub alarms: Vec<String>,
-    /// Why it takes no part yet.
+    /// Why the node is not yet participating in a cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -518,11 +517,11 @@ impl Row for Node {
     }
 }
 
-/// What happened to a package.
+/// A change of a package's state.
 #[derive(Serialize)]
 pub struct Event {
     revision: u64,
-    /// Absent: it is new.
+    /// Absent for a new package.
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -540,7 +539,7 @@ impl From<client::Event> for Event {
 }
 
 impl Event {
-    /// Above lines that come one by one, so of fixed widths.
+    /// The columns have fixed widths, because events are printed as they arrive.
     pub const HEAD: &'static str = "  REVISION  FROM       STATE      CAUSE        ATTEMPTS  PACKAGE";
 
     pub fn line(&self) -> String {
@@ -557,7 +556,7 @@ impl Event {
     }
 }
 
-/// As in the API.
+/// The API's name for a state.
 pub fn state(state: State) -> &'static str {
     match state {
         State::Unspecified => "UNKNOWN",
@@ -565,7 +564,7 @@ pub fn state(state: State) -> &'static str {
     }
 }
 
-/// As in the API.
+/// The API's name for a cause.
 pub fn cause(cause: Cause) -> &'static str {
     match cause {
         Cause::Unspecified => "UNKNOWN",
@@ -573,7 +572,7 @@ pub fn cause(cause: Cause) -> &'static str {
     }
 }
 
-/// None: no bytes. Err: base64, because they are no text.
+/// Returns `Ok` with the text for UTF-8, `Err` with base64 for other bytes, and `None` if there are no bytes.
 pub fn text_or_base64(bytes: &[u8]) -> Option<Result<String, String>> {
     if bytes.is_empty() {
         return None;
@@ -584,7 +583,7 @@ pub fn text_or_base64(bytes: &[u8]) -> Option<Result<String, String>> {
     })
 }
 
-/// The first characters of a text, without anything that would break a table or a terminal.
+/// Truncates a text, and escapes anything that would break a table or a terminal.
 pub fn one_line(text: &str) -> String {
     let start: String = text.chars().take(SHOWN_CHARS + 1).collect();
     let escaped = input::escape(&start);
@@ -600,7 +599,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_that_are_no_text_become_base64() {
+    fn binary_data_becomes_base64() {
         let package = client::Package {
             queue: "jobs".into(),
             id: "a".into(),
@@ -617,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_get_what_the_api_tells() {
+    fn json_includes_fields_that_tables_omit() {
         let package = client::Package {
             result_content_type: "text/plain".into(),
             checkpoint: b"page 7".to_vec().into(),
@@ -638,7 +637,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_is_safe_from_payloads() {
+    fn payloads_are_escaped_and_truncated() {
         assert_eq!(one_line("a\x1b[2Jb\n"), r"a\u{1b}[2Jb\n");
         assert_eq!(one_line(&"x".repeat(200)).chars().count(), 101);
     }

@@ -1,4 +1,4 @@
-//! The rule of an alert as people write it: by flags, or as an entry of a manifest.
+//! The definition of an alert, from flags or from a topology file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,12 +12,12 @@ use wharf_client::alert::{NodeAlarm, PackageDied, QueueAge, QueueDepth, SubmitRe
 use super::args;
 use super::manifest::Span;
 
-/// What an alert waits for, and where it tells it.
+/// The event that triggers an alert, and where its notifications go.
 #[derive(Args, Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rule {
     /// Event that triggers the alert.
-    // None is an event that this program does not know.
+    // `None` stands for an event that this release does not know.
     #[arg(long, value_name = "EVENT", required = true)]
     #[serde(default, deserialize_with = "de::some_any_case", skip_serializing_if = "Option::is_none")]
     pub on: Option<On>,
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_rule_reads_back_as_it_was_written() {
+    fn every_rule_round_trips() {
         for text in [
             "on = \"package-died\"\nof = \"jobs\"\nkinds = [\"a\"]\nto = \"ops\"\n",
             "on = \"queue-depth\"\nof = \"jobs\"\nabove = 10000\nwebhook = \"http://host\"\n",
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_go_together_says_so() {
+    fn incompatible_keys_are_rejected() {
         for (text, says) in [
             ("to = \"ops\"", "`on`"),
             ("webhook_secret = \"a\"\nwebhook_secret_file = \"b\"", "not both"),

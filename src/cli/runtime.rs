@@ -1,4 +1,4 @@
-//! The threads that a verb runs on. `docs/adr/performance.md#batching` has the reasons.
+//! Builds the tokio runtime for a command. See `docs/adr/performance.md#batching` for the design.
 
 use std::io;
 use std::num::NonZero;
@@ -7,25 +7,26 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::allocator::{purge, stock};
 
-/// So many tasks run, if as many are ready, before sockets and timers are looked at again and those that yielded go on. It
-/// takes a few for each connection that has something to say.
+/// How many ready tasks are polled before the runtime checks sockets and timers and resumes tasks that yielded. Each active
+/// connection needs a few polls.
 const POLLS_A_TURN: u32 = 2_048;
 
-/// For verbs that may block while their tasks go on.
+/// A multi-threaded runtime, so that a command can block while its tasks continue.
 pub fn ordinary() -> io::Result<Runtime> {
     threaded().build()
 }
 
-/// For a node, and for what loads one. Where they have a single thread, tasks run in the order in which they were woken: all
-/// that has arrived is read before any of it is passed on. The other scheduler follows each request to its end first.
+/// The runtime for a node or the load generator.
 ///
-/// The threads that run tasks keep a stock of small blocks; the caller's does for as long as the process lives. Another gives
-/// free memory back.
+/// With one thread it uses the current-thread scheduler, which runs tasks in wake order: all requests that have arrived are
+/// read before any is processed, so they form batches. The work-stealing scheduler would finish each request first.
+///
+/// The worker threads and the calling thread get allocator caches, and a background thread returns free memory to the OS.
 pub fn for_load() -> io::Result<Runtime> {
     purge::start()?;
     stock::open();
     if threads() > 1 {
-        // Only those that run tasks ever park, not those that block.
+        // Only worker threads park, so the threads of the blocking pool get no cache.
         return threaded().on_thread_park(stock::open).on_thread_stop(stock::close).build();
     }
     Builder::new_current_thread().event_interval(POLLS_A_TURN).enable_all().build()
@@ -37,8 +38,8 @@ fn threaded() -> Builder {
     builder
 }
 
-/// Half of the processors, for the other half has the log's thread and the kernel's network to carry.
-/// `TOKIO_WORKER_THREADS` sets another number.
+/// Half of the CPUs, which leaves the rest for the log's thread and the kernel's networking. `TOKIO_WORKER_THREADS`
+/// overrides it.
 fn threads() -> usize {
     let told = std::env::var("TOKIO_WORKER_THREADS").ok().and_then(|threads| threads.parse().ok());
     told.or_else(|| std::thread::available_parallelism().ok().and_then(|all| NonZero::new(all.get().div_ceil(2))))

@@ -1,4 +1,4 @@
-//! `wharf serve`: one node, until SIGTERM or SIGINT. `wharf config`: its configuration.
+//! `wharf serve` runs a node until SIGTERM or SIGINT. `wharf config` validates or prints its configuration.
 
 use std::path::{Path, PathBuf};
 
@@ -142,7 +142,7 @@ impl Serve {
                 node::check_files(&config)?;
                 tokio::spawn(bootstrap::apply(bootstrap::client(&config)?, manifest));
             }
-            // The file is for a new cluster: what became of it since keeps no node from coming back.
+            // The file applies only to a new cluster, so a later mistake in it must not keep a member from restarting.
             Err(error) if is_member(&config) => {
                 tracing::error!(
                     error = format!("{error:#}"),
@@ -157,14 +157,14 @@ impl Serve {
     }
 }
 
-/// Names the flag that helps where a first start often ends.
+/// Suggests a flag for the errors that are common at a first start.
 fn explain(error: node::Error, data_dir: &Path) -> anyhow::Error {
     let next = match &error {
         node::Error::Config(invalid) => return invalid.clone().into(),
         node::Error::Bind { key, .. } => {
             format!("wharf serve --{} HOST:PORT, with a free address", key.replace('.', "-"))
         }
-        // It could not even be made.
+        // The directory could not be created.
         node::Error::Storage(_) if !data_dir.exists() => {
             "wharf serve --data-dir DIR, with a writable directory".to_owned()
         }
@@ -173,7 +173,7 @@ fn explain(error: node::Error, data_dir: &Path) -> anyhow::Error {
     Failure::new(Exit::Failed, error.to_string()).next(next).into()
 }
 
-/// Whether the node belongs to a cluster. A damaged directory is told when it is opened.
+/// Whether the node belongs to a cluster. A damaged directory is reported later, when the node opens it.
 fn is_member(config: &Config) -> bool {
     let identity = Identity::read(&RealDisk, &config.data_dir).ok().flatten();
     identity.is_some_and(|identity| identity.cluster.is_some())
@@ -203,7 +203,7 @@ impl NodeFlags {
         Config::load(self.config.as_deref(), self.clone().flags())
     }
 
-    /// The same for who looks at it already, and needs not be told to.
+    /// Like `load`, but its error does not suggest running `wharf config check`.
     fn check(&self) -> Result<Config, Failure> {
         self.load().map_err(|error| Failure::new(Exit::BadConfig, error.to_string()))
     }

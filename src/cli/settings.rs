@@ -1,4 +1,4 @@
-//! `wharf cluster set`: what the whole cluster goes by, whichever node leads.
+//! `wharf cluster set`: shows or changes the replicated settings that apply to the whole cluster.
 
 use std::time::Duration;
 
@@ -43,7 +43,6 @@ pub struct Set {
     output: Output,
 }
 
-/// Settings as they are printed.
 #[derive(Serialize)]
 struct Settings {
     session_grace: Period,

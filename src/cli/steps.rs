@@ -1,4 +1,4 @@
-//! `wharf signal` and `wharf steps`.
+//! `wharf signal` and `wharf steps`: send a signal to a package, and list its durable steps.
 
 use std::path::PathBuf;
 

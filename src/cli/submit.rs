@@ -1,4 +1,4 @@
-//! `wharf submit`: one package from a flag or a file, or one for each line, in a pipeline.
+//! `wharf submit`: submits one package, or with `--lines` one for each line of input, over a pipelined stream.
 
 use std::collections::VecDeque;
 use std::io::{BufReader, Read};
@@ -23,9 +23,9 @@ use super::exit::{self, Exit, Failure};
 use super::output::Format;
 use super::{fields, output, packages, rows, work};
 
-/// How many refusals of a pipeline are told one by one.
+/// How many failed lines are reported individually.
 const REFUSALS_TOLD: u64 = 5;
-/// Lines that were read and not submitted.
+/// How many lines are read ahead.
 const LINES_WAITING: usize = 64;
 
 /// Submit packages (jobs) to a queue.
@@ -89,7 +89,7 @@ impl Submit {
             return self.lines(client).await;
         }
         let payload = self.payload.read()?;
-        // An id from here makes the call safe to repeat, and names the package if nobody answers.
+        // Generating the id here makes retries idempotent, and lets the error name the package if the outcome is unknown.
         let id = self.id.clone().unwrap_or_else(|| client.mint_id());
         let package = self.content.package(&self.queue, id.clone(), payload);
         let payload = package.payload.clone();
@@ -111,7 +111,7 @@ impl Submit {
     async fn await_result(&self, client: &Client, id: &str) -> anyhow::Result<Exit> {
         output::note(format_args!("submitted {id}"));
         let package = packages::wait(client, &self.queue, id, self.within).await.map_err(|error| {
-            // The same command again would submit another package.
+            // Suggest `wharf wait`, because repeating this command would submit another package.
             let failure = Failure::new(exit::of_client(&error), error.to_string());
             failure.next(output::package_command("wait", &self.queue, id, &["--result"]))
         })?;
@@ -161,7 +161,7 @@ impl Submit {
     }
 }
 
-/// Says that nothing was enqueued, and returns the state of the existing package if it can still be read.
+/// Reports that nothing was enqueued, and returns the state of the existing package if it can still be read.
 pub async fn report_duplicate(client: &Client, queue: &str, id: &str) -> Option<&'static str> {
     let existing =
         client.get_package(queue, id).await.map(|package| (rows::state(package.state()), package.unique_key));
@@ -175,7 +175,7 @@ pub async fn report_duplicate(client: &Client, queue: &str, id: &str) -> Option<
     existing.ok().map(|(state, _)| state)
 }
 
-/// Names the next command for what often goes wrong with a new package.
+/// Adds a suggested command to the common errors of a submit.
 pub fn explain(error: client::Error, queue: &str, id: &str) -> anyhow::Error {
     match remedy(&error, queue, id).or_else(|| error.is_unknown().then(|| retry_with_id(id))) {
         Some(next) => Failure::new(exit::of_client(&error), error.to_string()).next(next).into(),
@@ -184,7 +184,7 @@ pub fn explain(error: client::Error, queue: &str, id: &str) -> anyhow::Error {
 }
 
 fn remedy(error: &client::Error, queue: &str, id: &str) -> Option<String> {
-    // Perhaps that of its reply.
+    // The error may concern another queue, such as the reply queue.
     let queue = error.metadata().get("queue").map_or(queue, String::as_str);
     Some(match error.reason() {
         "QUEUE_NOT_FOUND" => format!("wharf queue create {queue}"),
@@ -221,7 +221,7 @@ async fn answer(number: usize, id: String, ticket: Result<Ticket, String>) -> (u
 
 type ReadLine = Result<Line, input::Error>;
 
-/// Reads lines on a thread of their own, so that a blocked read delays neither answers nor signals.
+/// Reads lines on a separate thread, so that a blocked read delays neither confirmations nor signals.
 fn read_lines(file: Option<&Path>, raw: bool) -> anyhow::Result<mpsc::Receiver<ReadLine>> {
     let (name, source): (_, Box<dyn Read + Send>) = match file.filter(|file| *file != Path::new("-")) {
         Some(path) => {
@@ -261,7 +261,7 @@ async fn next_line(lines: &mut mpsc::Receiver<ReadLine>, waiting: &mut VecDeque<
     waiting.pop_front()
 }
 
-/// What became of the lines so far.
+/// The outcomes of the lines so far.
 #[derive(Default)]
 struct Tally {
     format: Format,
@@ -275,10 +275,9 @@ struct Tally {
     exit: Option<Exit>,
     /// The next command for the first rejection that has one.
     remedy: Option<String>,
-    /// By a signal: the rest of the lines is left out.
+    /// A signal arrived, so the remaining lines are not submitted.
     interrupted: bool,
-    /// Why nothing more is printed: who reads the ids may leave, as `head` does, and a disk may be full. The other lines
-    /// are submitted all the same.
+    /// The error that stopped the output, such as a closed pipe or a full disk. The remaining lines are still submitted.
     unprinted: Option<std::io::Error>,
 }
 
@@ -301,7 +300,7 @@ impl Tally {
                     Problem::Cluster(error) => (error.is_unknown(), exit::of_client(&error), describe_line(&error)),
                 };
                 *(if is_unknown { &mut self.unknown } else { &mut self.refused }) += 1;
-                // The command was good, a line was not.
+                // An invalid line is not a usage error.
                 self.exit.get_or_insert(if exit == Exit::Usage { Exit::Failed } else { exit });
                 if self.refused + self.unknown <= REFUSALS_TOLD {
                     bar.suspend(|| output::note(format_args!("line {number}: {message}")));

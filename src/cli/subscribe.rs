@@ -1,4 +1,4 @@
-//! `wharf subscribe`.
+//! `wharf subscribe`: prints published packages whose subjects match a pattern.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ impl Subscribe {
         let subscription = self.kinds.into_iter().fold(subscription, |s, kind| s.with_kind(kind));
         let mut subscription = self.labels.into_iter().fold(subscription, |s, (key, value)| s.with_label(key, value));
         let mut began = false;
-        // One for all turns: it hears what comes while a package is printed.
+        // Created outside the loop, so that a signal is not lost while a package is printed.
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut left = self.count;
         while left != Some(0) {
@@ -85,7 +85,6 @@ impl Subscribe {
     }
 }
 
-/// A package as it is printed.
 #[derive(Serialize)]
 struct Published {
     subject: String,

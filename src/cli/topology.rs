@@ -1,4 +1,4 @@
-//! `wharf apply` and `wharf export`.
+//! `wharf apply` makes a cluster match a topology file, and `wharf export` prints a cluster's topology as such a file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -80,13 +80,13 @@ pub struct Export {
     prefix: String,
 }
 
-/// A difference as it is printed.
+/// One change that `wharf apply` reports.
 #[derive(Serialize)]
 struct Row {
     action: Action,
     kind: &'static str,
     name: String,
-    /// What it says before and after, where they differ.
+    /// The old and new values of the fields that differ.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     fields: BTreeMap<String, Changed>,
 }
@@ -109,7 +109,7 @@ impl Apply {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let manifest = Manifest::read(&self.file)?;
         if self.prune && !self.dry_run && manifest.says_nothing() {
-            // Whatever was to write it has failed.
+            // Most likely the program that generates the file has failed.
             let message =
                 format!("{} declares nothing, so --prune would delete everything; check the file", self.file.display());
             return Err(Failure::new(Exit::Usage, message).into());
@@ -275,7 +275,7 @@ impl Export {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let mut manifest = Manifest { prefix: self.prefix.clone(), ..Manifest::default() };
         let usual = defaults(client).await?;
-        // What `apply --prune` leaves alone, though it is not declared.
+        // `apply --prune` keeps private queues even though they are not declared.
         let mut private = BTreeSet::new();
         for queue in client.list_queues("").await? {
             let (name, settings) = (QueueName::parse(&queue.name)?, queue.settings.unwrap_or_default());
@@ -326,7 +326,7 @@ fn supported<T: Default>(result: Result<T, wharf_client::Error>) -> Result<T, wh
     result.or_else(|error| if error.code() == tonic::Code::Unimplemented { Ok(T::default()) } else { Err(error) })
 }
 
-/// What a queue has of which nothing is declared, as the cluster says.
+/// The cluster's default queue settings, from a dry run that creates a queue without any.
 async fn defaults(client: &Client) -> anyhow::Result<manifest::Queue> {
     let queue = DeclaredQueue { name: QueueName::private(&client.mint_id()), settings: None };
     let topology = Topology { queues: vec![queue], ..Topology::default() };
@@ -343,7 +343,7 @@ async fn defaults(client: &Client) -> anyhow::Result<manifest::Queue> {
     Ok(settings.unwrap_or_default().into())
 }
 
-/// Only what differs from what is usual.
+/// Removes the settings that have their default values.
 fn without(queue: manifest::Queue, usual: &manifest::Queue) -> anyhow::Result<manifest::Queue> {
     let usual = fields(usual);
     let kept = fields(&queue).into_iter().filter(|(field, value)| usual.get(field) != Some(value)).collect();

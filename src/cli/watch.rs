@@ -1,4 +1,4 @@
-//! `wharf watch`.
+//! `wharf watch`: prints changes of package states as they happen.
 
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
@@ -43,7 +43,7 @@ pub struct WatchVerb {
 impl WatchVerb {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         if let Some(queue) = &self.queue {
-            // A watch waits for what may come; a wrong name would wait for ever.
+            // A watch on a misspelled queue would wait forever.
             client.get_queue(queue).await?;
         }
         let states: Vec<State> = self.states.iter().copied().map(AnyState::state).collect();
@@ -53,7 +53,7 @@ impl WatchVerb {
         if self.output.output == Format::Table {
             output::line(rows::Event::HEAD)?;
         }
-        // One for all turns: it hears what comes while an event is printed.
+        // Created outside the loop, so that a signal is not lost while an event is printed.
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut left = self.count;
         while left != Some(0) {
@@ -75,7 +75,7 @@ impl WatchVerb {
     }
 }
 
-/// What goes on at this revision, and hears the same.
+/// The advice for resuming the watch at a revision.
 fn again(revision: u64) -> String {
     format!("repeat the command with --from {revision}")
 }

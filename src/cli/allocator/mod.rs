@@ -1,10 +1,10 @@
-//! The program's allocator: mimalloc, behind a [`stock`] of small blocks for each thread that carries load.
+//! The binary's allocator: mimalloc, behind a thread-local cache of small blocks ([`cache`]) on threads that handle load.
 //!
-//! A block of mimalloc's begins at a multiple of 16, if it holds as much. Asked for that alignment by name, as Rust does each
-//! time, it makes sure by looking for a larger block: one of 320 bytes takes 384, by a slower way. So it is not asked.
+//! mimalloc aligns every block of 16 bytes or more to 16. When it is asked for an alignment explicitly, as Rust always
+//! does, it takes a slower path and a larger block (384 bytes for 320). So alignments of up to 16 are not passed on.
 //!
-//! Invariants: every block is mimalloc's. A small one has the whole of its `Size`, whichever thread made it and however: any
-//! thread may keep it.
+//! Invariants: every block comes from mimalloc. A small block has the full capacity of its size class, however it was
+//! allocated, so any thread can cache it.
 
 #[cfg(target_os = "linux")]
 mod arenas;
@@ -19,7 +19,7 @@ use self::stock::Size;
 
 const GIVEN: usize = 16;
 
-/// See the module. The program and its benches have it.
+/// The global allocator of the binary and the benchmarks.
 pub struct Allocator;
 
 #[inline]
@@ -27,7 +27,7 @@ fn small(layout: Layout) -> Option<Size> {
     Size::of(layout.size(), layout.align())
 }
 
-/// What mimalloc is asked for.
+/// The layout to request from mimalloc.
 #[inline]
 fn asked(layout: Layout) -> Layout {
     match small(layout) {
@@ -37,7 +37,7 @@ fn asked(layout: Layout) -> Layout {
     }
 }
 
-#[expect(unsafe_code, reason = "the trait is; each block is mimalloc's, for a layout that it satisfies")]
+#[expect(unsafe_code, reason = "the trait is unsafe; each block comes from mimalloc and satisfies its layout")]
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -78,8 +78,8 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(unsafe_code, reason = "blocks are used as they were asked for, and given back once")]
-    fn blocks_are_aligned_as_they_were_asked_for() {
+    #[expect(unsafe_code, reason = "each block is used within its layout and freed once")]
+    fn blocks_have_the_requested_alignment() {
         let sizes = (1..=2_000).chain([4_097, 10_248, 84_000, 131_080, (4 << 20) + 8]);
         for (size, shift) in sizes.flat_map(|size| (0..=7).map(move |shift| (size, shift))) {
             let align = 1 << shift;
@@ -106,10 +106,10 @@ mod tests {
         }
     }
 
-    /// Blocks come, change their size and go, also from one thread to the next. Each is full of its own number.
+    /// Allocates, resizes and frees blocks at random, also across threads. Each block is filled with its own number.
     #[test]
-    #[expect(unsafe_code, reason = "blocks are used as they were asked for, and given back once")]
-    fn no_block_is_in_two_hands_or_smaller_than_it_was_asked_for() {
+    #[expect(unsafe_code, reason = "each block is used within its layout and freed once")]
+    fn blocks_do_not_overlap_and_have_the_requested_size() {
         let mut held: Vec<Option<(usize, Layout)>> = vec![None; 250];
         for (turn, has_stock) in [true, false, true, true].into_iter().enumerate() {
             let work = || {

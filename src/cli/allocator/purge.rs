@@ -1,7 +1,7 @@
-//! Free memory goes back to the system, from a thread of its own.
+//! Returns free memory to the operating system from a background thread.
 //!
-//! mimalloc leaves that to whoever asks it for a block. Under load that is the thread that carries it, each second; at rest it may
-//! be nobody. Here memory goes back at rest, and under load now and then. `docs/adr/performance.md#releasing-free-memory` has the reasons.
+//! mimalloc normally does this while allocating: every second under load, and perhaps never in an idle process. This thread
+//! does it promptly when idle, and rarely under load. See `docs/adr/performance.md#releasing-free-memory`.
 
 use std::ffi::c_long;
 use std::time::Duration;
@@ -12,27 +12,27 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// `mi_option_purge_delay` of mimalloc.h, which the crate does not name.
 const PURGE_DELAY: mi_option_t = 15;
-/// What mimalloc is told to wait before it purges by itself: longer than this thread does.
+/// The delay after which mimalloc purges by itself. It is longer than this thread's interval.
 const OWN_DELAY_MS: c_long = 60_000;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A process is at rest that took no more of a processor between two looks.
+/// The process is idle if it used at most this much CPU time between two checks.
 const REST: Duration = Duration::from_millis(100);
-/// Under load, memory goes back after so many looks: as long as jemalloc keeps it.
+/// Under load, memory is returned after this many checks, which matches jemalloc's decay time.
 const LOOKS_UNDER_LOAD: u32 = 10;
 
-/// For as long as the process lives. `MIMALLOC_PURGE_DELAY` still counts: -1 keeps all memory.
+/// Starts the thread, which runs until the process exits. `MIMALLOC_PURGE_DELAY` still applies: -1 keeps all memory.
 ///
 /// Call it before starting other threads. Otherwise mimalloc keeps its own, shorter delay as well.
 #[expect(unsafe_code, reason = "they take plain values; the option is set only while there is no other thread")]
-#[expect(clippy::disallowed_methods, reason = "nothing tells that a process has come to rest")]
+#[expect(clippy::disallowed_methods, reason = "there is no notification that a process has become idle")]
 pub fn start() -> io::Result<()> {
     if is_only_thread() {
         // SAFETY: mimalloc's options are not synchronized. No other thread exists, and only this one could start one.
         unsafe { mi_option_set_default(PURGE_DELAY, OWN_DELAY_MS) };
     }
     let purge = || {
-        // A thread that mimalloc does not know collects nothing.
+        // `mi_collect` does nothing on a thread that mimalloc has not initialized.
         unsafe { mi_thread_init() };
         let mut watch = Watch::default();
         loop {
@@ -52,12 +52,12 @@ fn is_only_thread() -> bool {
 #[derive(Default)]
 struct Watch {
     worked: Duration,
-    /// Since the last purge.
+    /// Checks since the last purge.
     looks: u32,
 }
 
 impl Watch {
-    /// At each look. `worked`: all the processor time that the process has taken.
+    /// Called at each check, with the total CPU time of the process.
     fn is_due(&mut self, worked: Duration) -> bool {
         let rests = worked.saturating_sub(std::mem::replace(&mut self.worked, worked)) <= REST;
         self.looks = if rests { 0 } else { (self.looks + 1) % LOOKS_UNDER_LOAD };
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_goes_back_at_rest_and_now_and_then_under_load() {
+    fn purges_when_idle_and_periodically_under_load() {
         let (mut watch, mut worked) = (Watch::default(), Duration::ZERO);
         let loads = [[2 * REST; 3].as_slice(), &[REST; 2], &[2 * REST; 21], &[Duration::ZERO]].concat();
         let due = (1..).zip(loads).filter(|(_, load)| {
@@ -82,15 +82,15 @@ mod tests {
 
     #[test]
     #[expect(unsafe_code, reason = "it takes a plain value")]
-    fn the_option_is_left_alone_beside_other_threads() {
+    fn the_option_is_not_set_while_other_threads_exist() {
         std::thread::spawn(start).join().expect("no panic").expect("the thread starts");
         assert_ne!(unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) }, OWN_DELAY_MS);
     }
 
-    /// Its neighbours have other values, so another mimalloc that numbers them anew shows here.
+    /// The neighbouring options have other defaults, so this fails if a new mimalloc renumbers them.
     #[test]
     #[expect(unsafe_code, reason = "it takes a plain value")]
-    fn the_option_is_the_delay() {
+    fn the_option_number_is_that_of_the_purge_delay() {
         assert_eq!(unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) }, 1_000);
     }
 }

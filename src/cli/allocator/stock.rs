@@ -1,10 +1,10 @@
-//! Small blocks that a thread has freed, kept for its next requests.
+//! A thread-local cache of small freed blocks. See `docs/adr/performance.md#allocator-cache`.
 //!
-//! Blocks come and go by the hundred, a round of Raft apart, and have left the caches by then. mimalloc notes each free block in the
-//! one before it: to hand one out is to wait for memory, and then to wait again for each of its lines. Here their addresses stand
-//! side by side, so a block is asked for before its turn, and is not touched when it is freed. `docs/adr/performance.md#allocator-cache` has the reasons.
+//! Blocks are freed in hundreds and reused one Raft round later, when they have left the CPU caches. mimalloc's free lists
+//! are linked through the blocks, so each allocation is a cache miss. This cache keeps the addresses in arrays, so it can
+//! prefetch a block before it is needed, and does not touch a block when it is freed.
 //!
-//! Invariants: a block on a shelf is mimalloc's, of that shelf's size, and nobody uses it. A stock is seen by one thread only.
+//! Invariants: a block in a bin comes from mimalloc, has that bin's size, and is unused. Only one thread accesses a cache.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -15,62 +15,62 @@ use wharf_base::types::fetch::fetch_bytes;
 
 use super::GIVEN;
 
-/// Larger blocks are not kept.
+/// Larger blocks are not cached.
 const LARGEST_BYTES: usize = 512;
 const SHELVES: usize = LARGEST_BYTES / GIVEN;
-/// Blocks of each size: as many as are under way in a flood. 17 MB if all shelves are full; a flood fills few of them.
+/// Blocks per bin: about as many as are in use under saturating load. Full bins would hold 17 MB, but few of them fill.
 const DEPTH: usize = 2_048;
-/// A block is asked for when so many stand before it.
+/// How many positions ahead a block is prefetched.
 const AHEAD: usize = 2;
 
 thread_local! {
-    /// It has nothing to drop, so an allocator may use it at any time.
+    /// It has no destructor, so the allocator can use it at any point in a thread's life.
     static STOCK: Cell<Option<NonNull<Stock>>> = const { Cell::new(None) };
 }
 
 type Stock = [Shelf; SHELVES];
 
-/// Blocks of one size; the last to come is the first to go.
+/// A stack of blocks of one size.
 struct Shelf {
     len: Cell<usize>,
     blocks: [Cell<*mut u8>; DEPTH],
 }
 
-/// The size of a small block: a multiple of [`GIVEN`].
+/// The size class of a small block: a multiple of [`NATURAL_ALIGN`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Size(usize);
 
 impl Size {
-    /// None: such a block is not kept.
+    /// Returns `None` for a block that cannot be cached.
     #[inline]
     pub fn of(bytes: usize, align: usize) -> Option<Self> {
         ((1..=LARGEST_BYTES).contains(&bytes) && align <= GIVEN).then(|| Self(bytes.next_multiple_of(GIVEN)))
     }
 
-    /// What mimalloc is asked for.
+    /// The layout to request from mimalloc.
     #[inline]
     pub fn layout(self) -> Layout {
         Layout::from_size_align(self.0, 1).expect("it is small")
     }
 }
 
-/// From now on this thread keeps blocks. Before it ends it must [`close`], or they are lost.
+/// Enables the cache for this thread. The thread must call [`close`] before it exits, or the blocks leak.
 pub fn open() {
     if STOCK.get().is_none() {
         STOCK.set(Some(Box::leak(empty()).into()));
     }
 }
 
-/// Apart: each shelf is made on the stack first, and a function that holds room for it there touches all of that at each call.
+/// Not inlined: each bin is built on the stack, and a caller with such a large frame would probe all of it on every call.
 #[cold]
 #[inline(never)]
 fn empty() -> Box<Stock> {
     let shelf = |_| Shelf { len: Cell::new(0), blocks: [const { Cell::new(std::ptr::null_mut()) }; DEPTH] };
-    (0..SHELVES).map(shelf).collect::<Box<[_]>>().try_into().unwrap_or_else(|_| unreachable!("there are so many"))
+    (0..SHELVES).map(shelf).collect::<Box<[_]>>().try_into().unwrap_or_else(|_| unreachable!("the length is BINS"))
 }
 
-/// Gives back what this thread has kept; it keeps no more.
-#[expect(unsafe_code, reason = "`open` leaked it, and it is found no more; its blocks are mimalloc's and unused")]
+/// Frees this thread's cached blocks, and disables its cache.
+#[expect(unsafe_code, reason = "`open` leaked the box, and this is its only pointer; its blocks are unused")]
 pub fn close() {
     let Some(stock) = STOCK.take() else { return };
     let stock = unsafe { Box::from_raw(stock.as_ptr()) };
@@ -81,14 +81,14 @@ pub fn close() {
     }
 }
 
-#[expect(unsafe_code, reason = "it lives until this thread closes it, which no `look` does")]
+#[expect(unsafe_code, reason = "the cache lives until this thread closes it, which no `f` does")]
 #[inline]
 fn with_shelf<R>(size: Size, look: impl FnOnce(&Shelf) -> Option<R>) -> Option<R> {
     let stock = unsafe { STOCK.get()?.as_ref() };
     look(stock.get(size.0 / GIVEN - 1)?)
 }
 
-/// A block that was kept, if there is one.
+/// Takes a block from the cache, if there is one.
 #[inline]
 pub(super) fn take(size: Size) -> Option<*mut u8> {
     with_shelf(size, |shelf| {
@@ -102,11 +102,11 @@ pub(super) fn take(size: Size) -> Option<*mut u8> {
     })
 }
 
-/// Keeps a block. False: there is no room for it.
+/// Caches a block. Returns false if the bin is full or the thread has no cache.
 ///
 /// # Safety
 ///
-/// It is mimalloc's, of this size, and its owner gives it up.
+/// The block must come from mimalloc and have this size, and the caller must not use it afterwards.
 #[expect(unsafe_code, reason = "the block is handed out again")]
 #[inline]
 pub(super) unsafe fn keep(size: Size, block: *mut u8) -> bool {
@@ -123,11 +123,11 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(unsafe_code, reason = "each block is kept or given back, once")]
-    fn a_thread_keeps_so_many_of_each_size_while_it_has_a_stock() {
+    #[expect(unsafe_code, reason = "each block is cached or freed, once")]
+    fn an_open_cache_holds_a_limited_number_of_blocks_per_size() {
         let [size, other] = [40, 49].map(|bytes| Size::of(bytes, 8).expect("small"));
         let blocks: Vec<_> = (0..=DEPTH).map(|_| unsafe { MiMalloc.alloc(size.layout()) }).collect();
-        assert!(!unsafe { keep(size, blocks[0]) }, "it has none yet");
+        assert!(!unsafe { keep(size, blocks[0]) }, "the cache is not open yet");
         open();
         assert_eq!(blocks.iter().position(|block| !unsafe { keep(size, *block) }), Some(DEPTH));
         assert_eq!([other, size].map(take), [None, Some(blocks[DEPTH - 1])]);

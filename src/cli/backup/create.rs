@@ -1,4 +1,4 @@
-//! `wharf backup create`.
+//! `wharf backup create`: downloads a backup from a running cluster.
 
 use std::io::{self, BufReader, IsTerminal, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -52,7 +52,7 @@ impl Create {
             }
             return download(client, |data| Ok(output::raw(data)?)).await;
         }
-        // Through a link, the file that it names is replaced.
+        // If the path is a symbolic link, replace its target.
         let path = self.file.canonicalize().unwrap_or_else(|_| self.file.clone());
         if path.exists() && !path.is_file() {
             return Err(Failure::new(

@@ -1,4 +1,4 @@
-//! `wharf backup …`, `wharf cluster recover` and `wharf verify`.
+//! `wharf backup`: creates, verifies and restores backups.
 
 mod create;
 mod queue;
@@ -148,7 +148,7 @@ fn time(ms: u64) -> String {
     jiff::Timestamp::from_millisecond(ms as i64).map(|time| time.to_string()).unwrap_or_default()
 }
 
-/// What a backup holds.
+/// What a backup contains.
 #[derive(Serialize)]
 struct Contents {
     create_time: String,

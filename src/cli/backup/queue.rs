@@ -1,4 +1,4 @@
-//! `wharf backup restore --queue`.
+//! `wharf backup restore --queue`: submits the packages of one queue in a backup to a running cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::output;
 
 /// Packages and payload bytes per request. One package may be larger.
 const BATCH: (usize, usize) = (limits::MAX_PACKAGES_A_SUBMIT / 2, 1 << 20);
-/// The packages that are named for each reason.
+/// How many ids are shown for each reason to skip a package.
 const EXAMPLES: usize = 3;
 
 pub async fn restore(

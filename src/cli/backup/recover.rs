@@ -1,4 +1,4 @@
-//! `wharf cluster recover` and `wharf cluster finalize`.
+//! `wharf cluster recover` forms a new cluster from a surviving node, and `wharf cluster finalize` completes an upgrade.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use crate::consent::Consent;
 use crate::exit::{Exit, Failure};
 use crate::output;
 
-/// Make a stopped node the only voter of a new cluster, after a majority of nodes is lost for good.
+/// Make a stopped node the only voter of a new cluster, after a majority of nodes is permanently lost.
 ///
 /// If several nodes survive, run this with --dry-run on each, and recover the one whose last entry has the highest term, and
 /// then the highest index. The new cluster has a new id and higher fences, and leased packages become ready again. The

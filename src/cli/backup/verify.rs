@@ -1,4 +1,4 @@
-//! `wharf verify`.
+//! `wharf verify`: checks the data directory of a stopped node for damage.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::args::Output;
 use crate::exit::{Exit, Failure};
 use crate::output::{self, Format, Row};
 
-/// Damaged files and packages that are shown, except in JSON.
+/// How many damaged files and packages are shown, except in JSON.
 pub const MAX_LINES: usize = 20;
 
 /// Verify a stopped node's log, snapshots and payload files. Exits with 3 if any is damaged.
@@ -103,7 +103,7 @@ impl Verify {
     }
 }
 
-/// Also returns what its damage means, if it has any.
+/// Returns the report, and the consequence of any damage.
 fn examine(survivor: &Survivor) -> (Report, String) {
     let damage = read_payloads(survivor);
     let verdict = match lost_payloads(&damage) {

@@ -1,4 +1,4 @@
-//! Listeners that stand beside a run, and what they hear: a package a second, announced to all of them.
+//! `wharf bench --listeners`: subscribers that receive one published package per second during a run.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -14,20 +14,19 @@ use wharf_client::{Client, Heard, NewPackage, Pattern};
 const NEWS_EVERY: Duration = Duration::from_secs(1);
 const NEWS: &[u8] = &[b'x'; 256];
 
-/// See the module.
 pub struct Audience {
     crew: JoinSet<anyhow::Result<()>>,
     heard: Arc<AtomicU64>,
 }
 
 impl Audience {
-    /// So many, at all nodes in turn; returns when each has heard something.
+    /// Starts the listeners, spread over the nodes. Returns once each has received a package.
     pub async fn gather(cluster: &Client, listeners: u64, subject: &str) -> anyhow::Result<Self> {
         let mut audience = Self { crew: JoinSet::new(), heard: Arc::default() };
         if listeners == 0 {
             return Ok(audience);
         }
-        // By itself a client would take all of them to the leader.
+        // By default, a client would connect all of them to the leader.
         let only = |addr: String| Client::builder(&addr).security(cluster.security().clone()).follow_leader(false);
         let nodes = cluster.addresses().into_iter().map(|addr| only(addr).build());
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
@@ -44,7 +43,7 @@ impl Audience {
         Ok(audience)
     }
 
-    /// How many packages all of them heard. Who was told to leave before fails the run.
+    /// Returns how many packages they received in total. Fails if one of them ended early.
     pub fn leave(mut self) -> anyhow::Result<u64> {
         if let Some(ended) = self.crew.try_join_next() {
             ended?.context("a listener ended")?;

@@ -1,4 +1,4 @@
-//! What a cluster does now and then beside its work, forced again and again while a run lasts.
+//! `wharf bench --chores`: forces purges, history writes, metrics scrapes and snapshots at an interval during a run.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -12,12 +12,12 @@ use wharf_client::{Client, History, Member, NewPackage, QueueSettings, State};
 use super::workload::Crew;
 use crate::health;
 
-/// So many packages are purged in each round, and become history on every node.
+/// How many packages each round purges. Every node records them in its history.
 const PURGED: usize = 100;
 const METRICS_BYTES: u64 = 16 << 20;
 const SNAPSHOT_WITHIN: Duration = Duration::from_secs(600);
 
-/// See the module. By default there are none.
+/// The default value runs no chores.
 #[derive(Default)]
 pub struct Chores {
     crew: Crew,
@@ -25,7 +25,7 @@ pub struct Chores {
 }
 
 impl Chores {
-    /// The first round begins now. `queue` is made for what is purged.
+    /// Creates `queue` for the packages to purge, and starts the first round immediately.
     pub async fn begin(client: &Client, queue: &str, every: Duration) -> anyhow::Result<Self> {
         client.create_queue(queue, QueueSettings { history: History::All.into(), ..QueueSettings::default() }).await?;
         let members = client.status().await?.members;
@@ -44,7 +44,7 @@ impl Chores {
         Ok(chores)
     }
 
-    /// How many rounds were finished. One that failed fails the run.
+    /// Returns the number of finished rounds, or the error of a failed one.
     pub fn end(mut self) -> anyhow::Result<u64> {
         if let Some(ended) = self.crew.try_join_next() {
             ended?.context("a --chores task failed")?;
@@ -53,7 +53,7 @@ impl Chores {
     }
 }
 
-/// A purge with its history; then, node by node, a scrape of the metrics and a snapshot.
+/// Purges some packages, and then scrapes the metrics and takes a snapshot on each node.
 async fn round(client: &Client, queue: &str, members: &[Member]) -> anyhow::Result<()> {
     client.submit_atomic(vec![NewPackage::new(queue, "chore"); PURGED]).await?;
     client.purge_packages(queue, &[State::Ready], false).await?;

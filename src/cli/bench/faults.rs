@@ -1,4 +1,4 @@
-//! What the bench does to nodes: the leader is lost, a follower starts again.
+//! The faults that `wharf bench` injects: it kills or freezes the leader, and restarts a follower.
 
 use std::time::Duration;
 
@@ -11,11 +11,10 @@ use wharf_base::types::NodeId;
 use super::READY_WITHIN;
 use crate::local::Cluster;
 
-/// How often a node that starts is asked how far it is, and how long it may take.
 const ASK_EVERY: Duration = Duration::from_millis(10);
 const RESTART_WITHIN: Duration = Duration::from_secs(600);
 
-/// What the leader gets.
+/// The signal to send to the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum KillSignal {
     /// SIGKILL: the leader's connections close immediately.
@@ -25,8 +24,8 @@ pub enum KillSignal {
     Stop,
 }
 
-/// Takes the leader away, and tells what was done. With a `lag` a follower lies frozen for so long
-/// before, and wakes with a shorter log than the others.
+/// Kills or freezes the leader, and returns a description. With `lag`, a follower is first frozen for that long, so that
+/// its log is shorter than the others'.
 pub async fn lose_leader(cluster: &mut Cluster, signal: KillSignal, lag: Option<Duration>) -> anyhow::Result<String> {
     let leader = cluster.leader(READY_WITHIN).await?;
     let follower = follower(cluster, leader)?;
@@ -44,7 +43,7 @@ pub async fn lose_leader(cluster: &mut Cluster, signal: KillSignal, lag: Option<
     Ok(format!("{told}, with node {follower} {lag:?} behind"))
 }
 
-/// The same by the user's own command. What that prints stays out of the report.
+/// Disables the leader with the `--kill-by` command. Its output goes to standard error, to stay out of the report.
 pub async fn lose_by(command: &str, leader: NodeId) -> anyhow::Result<String> {
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).env("WHARF_LEADER", leader.to_string()).stdout(std::io::stderr()).kill_on_drop(true);
@@ -53,7 +52,7 @@ pub async fn lose_by(command: &str, leader: NodeId) -> anyhow::Result<String> {
     Ok(format!("node {leader}, the leader, was disabled by --kill-by"))
 }
 
-/// Kills a follower, or the only node, and starts it again: how long until it knows a leader and has applied all there was.
+/// Kills and restarts a follower, or the only node. Returns the time until it knows a leader and has caught up.
 pub async fn restart(cluster: &mut Cluster) -> anyhow::Result<Duration> {
     let (client, leader) = (cluster.client()?, cluster.leader(READY_WITHIN).await?);
     let applied = client.status_of(&cluster.node(leader)?.client_addr, READY_WITHIN).await?.applied_index;

@@ -1,11 +1,10 @@
 //! `wharf bench`: measures a cluster under a fixed workload.
 //!
-//! Producers submit over pipelined streams and consumers complete each package, all in this process,
-//! over the SDK as any program would. Latency counts from when a package was due, so a cluster that
-//! stalls cannot hide it by holding the producers back.
+//! Producers submit over pipelined streams and consumers complete each package. All run in this process and use the SDK.
+//! Latency is measured from each package's scheduled send time, which avoids coordinated omission.
 //!
-//! Invariants: nothing is measured by asking the servers: confirms, deliveries and completions are counted as they
-//! arrive here. A run in which a confirmed package went missing fails.
+//! Invariants: confirmations, deliveries and completions are counted here, not read from the servers. A run fails if a
+//! confirmed package is never delivered.
 
 mod audience;
 mod chores;
@@ -46,31 +45,31 @@ use super::local::{Cluster, Options};
 use super::output;
 
 const READY_WITHIN: Duration = Duration::from_secs(30);
-/// New nodes still prepare their files for a moment.
+/// A pause after the start, during which new nodes preallocate their files.
 const SETTLE: Duration = Duration::from_secs(1);
-/// A run without any progress for so long is over.
+/// A run fails after this long without progress.
 const STALL: Duration = Duration::from_secs(60);
-/// Without progress for so long the reason is told.
+/// A warning is printed after this long without progress.
 const STALL_TOLD: Duration = Duration::from_secs(5);
-/// How often the bar is drawn, and progress looked for.
+/// How often progress is checked and the bar is updated.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// What a queue takes unless its settings say otherwise.
+/// A queue's default payload limit.
 const DEFAULT_MAX_PAYLOAD: u64 = 1 << 20;
 const DEFAULT_COUNT: u64 = 200_000;
-/// More than any cluster does: what a run that ends by the clock has cells for, a second.
+/// Packages per second that no cluster reaches. It bounds the package count of a run with `--duration`.
 const MOST_A_SECOND: f64 = 1e6;
-/// What the queue is called in which packages wait all the time.
+/// The suffix of the queue that holds the `--waiting` backlog.
 const WAITING: &str = "waiting";
-/// The same of what chores purge.
+/// The suffix of the queue that `--chores` purges.
 const CHORES: &str = "chores";
-/// What listeners listen to, and nothing else is published under.
+/// The suffix of the subject that only `--listeners` uses.
 const NEWS: &str = "news";
-/// The most packages that one run holds in mind, a byte each.
+/// The maximum number of packages in a run. Tracking takes one byte for each.
 const MAX_COUNT: u64 = 1_000_000_000;
 const MAX_QUEUES: u64 = 1_000;
 const MAX_CONSUMERS: u64 = 10_000;
 const MAX_CALLERS: u64 = 512;
-/// A run in which the leader is lost, unless told otherwise: its rate and length, and when at the latest.
+/// The default rate and duration with `--kill-leader`, and the latest time of the kill.
 const KILL_RATE: u64 = 1_000;
 const KILL_FOR: Duration = Duration::from_secs(14);
 const KILL_AT: Duration = Duration::from_secs(4);
@@ -202,7 +201,8 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// Only a cluster that the command line itself names is measured: a variable that somebody forgot must not flood one.
+    /// Uses an existing cluster only if `--addr` is on the command line, so that a forgotten `WHARF_ADDR` cannot overload
+    /// one.
     pub async fn run(self, target: &Target, named_by: Option<ValueSource>) -> anyhow::Result<Exit> {
         let named = named_by == Some(ValueSource::CommandLine);
         let plan = Arc::new(self.plan(named)?);
@@ -229,7 +229,7 @@ impl Bench {
         let all_queues: Vec<String> = queues.into_iter().chain(beside).collect();
         let outcome = match stage.close(&all_queues, played.is_err()).await {
             Ok(()) => played,
-            // What went wrong with the cluster is the cause of whatever failed.
+            // A failure of the cluster is the cause of any other error.
             Err(cause) => played.and_then(|_| Err(cause)),
         };
         outcome?.map_or(Ok(Exit::Ok), |report| self.conclude(&report))
@@ -285,7 +285,7 @@ impl Bench {
         let &Self { producers, consumers, prefetch, single, typical, waiting, .. } = self;
         Ok(Plan {
             mode,
-            // Every queue gets its copy of the last one, too.
+            // With fan-out, the last publish also reaches every queue.
             count: count.next_multiple_of(self.fanout.unwrap_or(1)),
             payload_bytes,
             queues,
@@ -312,7 +312,7 @@ impl Bench {
         let mut options =
             Options { nodes: self.nodes, temporary_below: self.dir.clone(), secure: self.secure, ..Options::default() };
         if self.chores.is_some() {
-            // Or a short run would never purge its log.
+            // Otherwise a short run would never purge its log.
             options.configure = Arc::new(|config| config.raft.log_keep = ByteSize::mib(1));
         }
         Ok(Stage::Own(Box::new(Cluster::start(options).await?)))
@@ -415,7 +415,7 @@ impl Bench {
             let us = tally.last_settle_us().saturating_sub(since_us);
             measured.then(|| per_s(tally.settled_count(), us)).flatten()
         };
-        // Who calls hears of nothing but the end.
+        // With `--calls`, the only response is the result.
         let answers = Latency::of(&confirms.latency_us);
         let (confirm_ms, call_ms) = if self.calls.is_some() { (None, answers) } else { (answers, None) };
         let missing = |count: u64| (count < plan.count).then(|| tally.now_us());
@@ -451,7 +451,7 @@ impl Bench {
         })
     }
 
-    /// Takes the leader away when its time has come.
+    /// With `--kill-leader`, waits for the planned time and disables the leader.
     async fn lose_leader(
         &self,
         plan: &Plan,
@@ -491,7 +491,7 @@ impl Bench {
     }
 }
 
-/// Looks after a run while it lasts.
+/// Monitors the progress of a run.
 struct Watch<'a> {
     plan: &'a Plan,
     tally: &'a Tally,
@@ -499,7 +499,7 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    /// Does `part` of a run, unless a package is refused for good or nothing happens any more.
+    /// Runs one part of the benchmark. Fails if a package is permanently rejected or progress stalls.
     async fn guard(&self, part: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
         tokio::select! {
             done = part => match self.tally.has_failed() {
@@ -511,7 +511,7 @@ impl Watch<'_> {
         }
     }
 
-    /// Moves the bar. Ends only when nothing moves.
+    /// Updates the progress bar. Returns only if the run has stalled.
     async fn look(&self) -> anyhow::Error {
         let bar = self.say.bar();
         let (mut last, mut since, mut told) = (0, Instant::now(), false);
@@ -538,19 +538,19 @@ impl Watch<'_> {
         }
     }
 
-    /// What was heard last of packages that are sent again.
+    /// The latest errors that caused packages to be resent.
     fn why(&self) -> String {
         let texts: Vec<String> = self.tally.retries().iter().map(|(_, _, error)| format!("; {error}")).collect();
         texts.concat()
     }
 }
 
-/// What the names of its queues begin with, and no other run's: in containers many have the same process's number.
+/// A unique prefix for this run's queues. It is random, because process ids repeat across containers.
 fn run_name() -> String {
     format!("bench-{:016x}", Env::real().random.next())
 }
 
-/// Publishes what waits while the rest is measured.
+/// Submits the `--waiting` backlog.
 async fn publish_waiting(plan: &Plan, queue: &str, client: &Client, say: &output::Narrator) -> anyhow::Result<()> {
     let (plan, queues) = (Arc::new(plan.of_waiting()), vec![queue.to_owned()]);
     prepare(client, &queues, &plan).await.context("cannot prepare the backlog queue")?;
@@ -575,7 +575,7 @@ async fn prepare(client: &Client, queues: &[String], plan: &Plan) -> anyhow::Res
     Ok(())
 }
 
-/// What a queue may take.
+/// Parses a payload size.
 fn payload(text: &str) -> Result<u64, String> {
     match args::size(text)? {
         bytes if bytes <= limits::MAX_PAYLOAD_CEILING_BYTES => Ok(bytes),

@@ -1,6 +1,6 @@
-//! Waiting until a package is due, to some microseconds.
+//! A timer with microsecond precision, for sending packages at a fixed rate.
 //!
-//! The runtime's own timers count whole milliseconds, which would be half of the latency measured.
+//! Tokio's timers have millisecond resolution, which would account for half of the measured latency.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -23,7 +23,7 @@ impl Pacer {
         Ok(Self(None))
     }
 
-    /// Returns no earlier than at `due`, and at once if that is past.
+    /// Waits until `due`. Returns immediately if it has passed.
     pub async fn until(&mut self, due: Instant) -> io::Result<()> {
         loop {
             let left = due.saturating_duration_since(Instant::now());
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn nothing_is_sent_before_it_is_due_and_the_late_at_once() {
+    async fn never_returns_early_and_does_not_wait_when_late() {
         let mut pacer = Pacer::new().expect("the kernel has timers");
         let began = Instant::now();
         for step in 1..=20 {

@@ -1,28 +1,27 @@
-//! What a run does: how many packages, in which order, and when each is due. Pure.
+//! The plan of a benchmark run: how many packages it sends, to which queues and when. This module does no I/O.
 
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use wharf_client::{NewPackage, Package};
 
-/// A package's number and due time, at the beginning of its payload.
+/// The size of a package's number and due time, at the start of its payload.
 const STAMP_BYTES: usize = 16;
 
-/// At a rate the first package is due after this, so that all are connected by then.
+/// At a fixed rate, the first package is due after this delay, so that all clients have connected.
 const LEAD_US: u64 = 300_000;
 
-/// What is published, consumed or both, and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Publish and consume at the same time.
     Cycle,
     /// Publish everything, then consume it.
     Backlog,
-    /// Publish and leave it.
+    /// Publish without consuming.
     Publish,
-    /// So many callers at once submit one package a call.
+    /// Concurrent callers submit one package per request.
     Unary { callers: u64 },
-    /// So many callers at once each wait until their package is worked; it is consumed meanwhile.
+    /// Concurrent callers each wait for their package's result, while consumers run.
     Call { callers: u64 },
 }
 
@@ -33,25 +32,25 @@ pub struct Plan {
     pub count: u64,
     pub payload_bytes: usize,
     pub queues: u64,
-    /// What is published goes to every queue: so many packages with numbers that follow each other.
+    /// Each publish goes to every queue. Its copies count as packages, with consecutive numbers.
     pub fanout: bool,
     pub producers: u64,
     pub consumers: u64,
-    /// Unconfirmed packages a producer.
+    /// Unconfirmed packages per producer.
     pub window: usize,
     /// Packages that a consumer may hold.
     pub prefetch: u32,
-    /// Packages a second of all producers together. None: as fast as the window lets them.
+    /// Packages per second over all producers. `None` means as fast as the window allows.
     pub rate: Option<u64>,
-    /// None: `count` packages. Else nothing is published any more after this, and `count` is only a bound.
+    /// If set, publishing stops after this long, and `count` is only an upper bound.
     pub until: Option<Duration>,
-    /// Packages that wait elsewhere all the time.
+    /// The size of the backlog in a separate queue.
     pub waiting: u64,
-    /// One package a message.
+    /// One package per message.
     pub single: bool,
     /// JSON payloads, with a kind and labels.
     pub typical: bool,
-    /// Packages go to so many groups in turn.
+    /// Packages are assigned to this many groups, round-robin.
     pub groups: Option<u64>,
 }
 
@@ -62,23 +61,23 @@ impl Plan {
         Some(LEAD_US.saturating_add(u64::try_from(us).unwrap_or(u64::MAX)))
     }
 
-    /// It is time to publish no more.
+    /// Whether publishing should stop.
     pub fn is_over(&self, now_us: u64) -> bool {
         self.until.is_some_and(|until| u128::from(now_us) >= until.as_micros())
     }
 
-    /// How far a run is that did so much in that time, in steps of [`Self::steps`].
+    /// The position of the progress bar, in the unit of [`Self::steps`].
     pub fn step(&self, packages: u64, now_us: u64) -> u64 {
         self.until.map_or(packages, |until| (now_us / 1000).min(until.as_millis() as u64))
     }
 
-    /// The steps of a run, and what each is.
+    /// The length of the progress bar, and its label.
     pub fn steps(&self) -> (u64, &'static str) {
         self.until
             .map_or((self.count, "packages confirmed"), |until| (until.as_millis() as u64, "milliseconds of load"))
     }
 
-    /// The plan by which packages are published that wait all the time.
+    /// The plan for submitting the `--waiting` backlog.
     pub fn of_waiting(&self) -> Self {
         Self {
             mode: Mode::Publish,
@@ -93,12 +92,12 @@ impl Plan {
         }
     }
 
-    /// How many packages one submit or publish makes.
+    /// How many packages one submit or publish creates.
     pub fn copies(&self) -> u64 {
         if self.fanout { self.queues } else { 1 }
     }
 
-    /// How many call at once, if packages are sent by single calls.
+    /// The number of concurrent callers, if packages are sent by unary calls.
     pub fn callers(&self) -> Option<u64> {
         match self.mode {
             Mode::Unary { callers } | Mode::Call { callers } => Some(callers),
@@ -108,18 +107,18 @@ impl Plan {
         }
     }
 
-    /// The numbers of the packages that one of `parts` producers sends; of copies, the first.
+    /// The numbers of the packages that one of `parts` producers sends. With fan-out, each is that of the first copy.
     pub fn share(&self, part: u64, parts: u64) -> impl Iterator<Item = u64> + use<> {
         let copies = self.copies();
         (part * copies..self.count).step_by(usize::try_from(parts * copies).unwrap_or(usize::MAX))
     }
 
-    /// Which queue a package goes to: each producer takes all queues in turn.
+    /// The queue of a package. Each producer cycles through all queues.
     pub fn queue_of(&self, number: u64) -> usize {
         ((number / self.producers + number % self.producers) % self.queues) as usize
     }
 
-    /// Which queues a consumer works: together they work all of them.
+    /// The queues of a consumer. Together, the consumers cover all queues.
     pub fn queues_of(&self, consumer: u64) -> Vec<usize> {
         let mine = |queue: &u64| match self.consumers < self.queues {
             true => queue % self.consumers == consumer,
@@ -128,7 +127,7 @@ impl Plan {
         (0..self.queues).filter(mine).map(|queue| queue as usize).collect()
     }
 
-    /// The time that a run at a rate takes from its first package on.
+    /// The duration of a run at a fixed rate, from its first package.
     pub fn lasts(&self) -> Option<Duration> {
         self.due_us(self.count).map(|us| Duration::from_micros(us - LEAD_US))
     }
@@ -137,7 +136,7 @@ impl Plan {
 /// No binary stamp starts like this, because its number would be too large.
 const JSON_START: &str = r#"{"stamp":""#;
 
-/// What a package carries, so that whoever gets it can tell which one it is and when it was due.
+/// The number and due time that a package carries, so that its consumer can identify it and compute its latency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     pub number: u64,
@@ -145,7 +144,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// A package that carries it in its payload, or in its id if the payload is too small.
+    /// A package with this stamp in its payload, or in its id if the payload is too small.
     pub fn package(self, queue: &str, filler: &Bytes) -> NewPackage {
         if filler.len() < STAMP_BYTES {
             let id = format!("bench-{:016x}-{:016x}", self.number, self.due_us);
@@ -157,7 +156,7 @@ impl Stamp {
         NewPackage::new(queue, payload)
     }
 
-    /// The same as a JSON object of at least `bytes`. One label is constant, one has 100 values and one is unique.
+    /// A stamped JSON package of at least `bytes`. One label is constant, one has 100 values and one is unique.
     pub fn typical_package(self, queue: &str, bytes: usize) -> NewPackage {
         let mut payload = format!(r#"{JSON_START}{:016x}{:016x}","data":""#, self.number, self.due_us).into_bytes();
         payload.resize(payload.len().max(bytes.saturating_sub(2)), b'x');
@@ -169,7 +168,7 @@ impl Stamp {
             .with_label("request", format!("{:016x}", self.number))
     }
 
-    /// What a package carries. None: it is none of this run.
+    /// Reads the stamp of a package, if it has one.
     pub fn of(package: &Package) -> Option<Self> {
         let hex = |text| u64::from_str_radix(text, 16).ok();
         if let Some(json) = package.payload.strip_prefix(JSON_START.as_bytes()) {
@@ -211,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn packages_are_due_at_even_distances_whoever_sends_them() {
+    fn due_times_are_evenly_spaced_across_producers() {
         let plan = Plan { rate: Some(1000), ..plan(10, 4, 1, 4) };
         let mut due: Vec<u64> = (0..4).flat_map(|part| plan.share(part, 4)).filter_map(|k| plan.due_us(k)).collect();
         due.sort_unstable();
@@ -226,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_of_a_given_length_ends_by_the_clock() {
+    fn a_run_with_a_duration_ends_on_time() {
         let plan = Plan { until: Some(Duration::from_secs(2)), ..plan(1000, 4, 1, 4) };
         assert_eq!([0, 1_999_999, 2_000_000].map(|us| plan.is_over(us)), [false, false, true]);
         assert_eq!(plan.steps().0, 2000);
@@ -236,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn every_producer_fills_every_queue_and_consumers_work_them_all() {
+    fn every_producer_and_the_consumers_cover_all_queues() {
         for (producers, queues, consumers) in [(4, 1, 4), (4, 4, 4), (4, 4, 2), (1, 5, 3), (3, 2, 8)] {
             let plan = plan(120, producers, queues, consumers);
             for part in 0..producers {
@@ -254,12 +253,12 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_to_every_queue_has_a_number_for_each() {
+    fn fanout_gives_each_copy_a_number() {
         let plan = Plan { fanout: true, rate: Some(1000), ..plan(60, 2, 5, 4) };
         let shares = [0, 1].map(|part| plan.share(part, 2).collect::<Vec<_>>());
         assert_eq!(shares, [vec![0, 10, 20, 30, 40, 50], vec![5, 15, 25, 35, 45, 55]]);
         assert_eq!(plan.due_us(5), Some(LEAD_US + 5_000), "the rate is that of all copies");
-        assert_eq!(plan.callers(), Some(2 * 102), "512 packages of each producer are under way");
+        assert_eq!(plan.callers(), Some(2 * 102), "each producer has 512 packages in flight");
         assert_eq!(Plan { window: 1, ..plan.clone() }.callers(), Some(2));
         assert_eq!((plan.of_waiting().copies(), plan.of_waiting().callers()), (1, None));
     }

@@ -1,19 +1,19 @@
-//! What a run is told as: one JSON object for programs, a table for people.
+//! The results of a benchmark run, as a JSON object or a table.
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use wharf_client::Error;
 
-/// The outcome of a run. What its mode does not measure is null.
+/// A value that the run's mode does not measure is null.
 #[derive(Debug, Serialize)]
 pub struct Report {
     pub count: u64,
     pub payload: u64,
     pub queues: u64,
-    /// None: as fast as the window lets.
+    /// `None` means as fast as the window allows.
     pub rate: Option<u64>,
     pub backlog: bool,
-    /// In a queue of their own, all the time.
+    /// The size of the backlog in a separate queue.
     #[serde(skip_serializing_if = "none")]
     pub waiting: u64,
     pub publish_per_s: Option<f64>,
@@ -22,32 +22,32 @@ pub struct Report {
     pub confirm_ms: Option<Latency>,
     pub e2e_ms: Option<Latency>,
     pub cpu_us_per_package: Cpu,
-    /// Of each node, in order.
+    /// For each node, in order of id.
     pub rss_mb: Option<Vec<Option<f64>>>,
-    /// Of all nodes together.
+    /// The total over all nodes.
     pub disk_mb: Option<f64>,
     pub kill: Option<Kill>,
     /// Queues that each package was published to.
     #[serde(skip_serializing_if = "none")]
     pub fanout: u64,
-    /// From when a call was due until it had its finished package.
+    /// The time from when a call was due until its result arrived.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub call_ms: Option<Latency>,
     #[serde(skip_serializing_if = "none")]
     pub listeners: u64,
-    /// Packages that listeners were told, all together.
+    /// Packages that the listeners received, in total.
     #[serde(skip_serializing_if = "none")]
     pub heard: u64,
     /// Rounds of chores that were finished during the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chores: Option<u64>,
-    /// From the start of a node that was killed until it had caught up.
+    /// The time from the restart of a killed node until it had caught up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restart_ms: Option<f64>,
-    /// Packages confirmed and never delivered; the run failed.
+    /// Packages that were confirmed but never delivered. Any such package fails the run.
     #[serde(skip)]
     pub lost: u64,
-    /// What was sent again: why, how many packages, and the last error.
+    /// Resent packages: the reason, their number and the last error.
     #[serde(skip)]
     pub retries: Vec<(String, u64, Error)>,
 }
@@ -64,17 +64,17 @@ pub struct Latency {
     pub max: f64,
 }
 
-/// Microseconds of processor time a package.
+/// CPU time per package, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Cpu {
     pub total: Option<f64>,
     pub leader: Option<f64>,
-    /// Of all followers together.
+    /// The total over all followers.
     pub followers: Option<f64>,
     pub client: Option<f64>,
 }
 
-/// What the death of the leader did.
+/// The effect of killing the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Kill {
     pub confirm_gap_ms: f64,
@@ -86,7 +86,7 @@ pub struct Kill {
 }
 
 impl Latency {
-    /// None: nothing was measured.
+    /// Returns `None` if nothing was measured.
     pub fn of(us: &Histogram<u64>) -> Option<Self> {
         let at = |quantile| ms(us.value_at_quantile(quantile));
         (!us.is_empty()).then(|| Self { p50: at(0.5), p99: at(0.99), p999: at(0.999), max: ms(us.max()) })
@@ -99,7 +99,6 @@ impl Latency {
 }
 
 impl Report {
-    /// For people.
     pub fn rows(&self) -> Vec<(&'static str, String)> {
         let pace = self.rate.map_or("as fast as the window allows".into(), |rate| format!("{rate} per second"));
         let queues = match (self.queues, self.fanout) {
@@ -171,7 +170,7 @@ pub fn mb(bytes: u64) -> f64 {
     (bytes as f64 / 1e4).round() / 1e2
 }
 
-/// Events a second, to a tenth.
+/// Events per second, rounded to one decimal.
 pub fn per_s(count: u64, us: u64) -> Option<f64> {
     (us > 0).then(|| (count as f64 * 1e7 / us as f64).round() / 1e1)
 }
@@ -214,10 +213,10 @@ mod tests {
         }
     }
 
-    /// Programs read it: names, order of magnitude and nulls stay.
+    /// Scripts read this output, so its names, units and nulls must stay the same.
     #[test]
-    fn the_object_for_programs() {
-        let json = serde_json::to_string_pretty(&report()).expect("numbers have a form");
+    fn the_json_format_is_stable() {
+        let json = serde_json::to_string_pretty(&report()).expect("the report serializes");
         let golden = r#"{
   "count": 14000,
   "payload": 256,
@@ -262,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_for_people_has_units_and_leaves_out_what_was_not_measured() {
+    fn the_table_has_units_and_omits_unmeasured_values() {
         let shown = |report: &Report| {
             let rows = report.rows().into_iter().filter(|(_, text)| !text.is_empty());
             rows.map(|(name, text)| format!("{name}: {text}")).collect::<Vec<_>>()
@@ -313,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn latencies_are_milliseconds_and_rates_a_second() {
+    fn latencies_are_in_milliseconds_and_rates_per_second() {
         let mut us = Histogram::new_with_bounds(1, 1_000_000, 3).expect("bounds");
         assert_eq!(Latency::of(&us), None);
         (1..=1000).for_each(|value| us.record(value * 100).expect("within the bounds"));

@@ -15,7 +15,7 @@ use crate::{args, output};
 const EVERY: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(5);
 
-/// Submits so many packages behind one that is delayed for a year.
+/// Submits `count` packages to a group whose first package is delayed for a year.
 pub async fn block_group(client: &Client, queue: &str, count: u64, payload_bytes: usize) -> anyhow::Result<()> {
     let package = NewPackage::new(queue, vec![0; payload_bytes]).with_group("blocked");
     client.submit(package.clone().with_delay(Duration::from_secs(365 * 24 * 3600))).await?;

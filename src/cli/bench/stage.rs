@@ -1,4 +1,4 @@
-//! Where the bench runs: on a cluster of its own, or on one that runs already.
+//! The cluster that a benchmark runs against, and the measurement of its CPU, memory and disk use.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -11,21 +11,20 @@ use super::report::Cpu;
 use crate::local::{Cluster, Usage};
 use crate::output;
 
-/// How long leaders may be looked for.
 const LEADER_WITHIN: Duration = Duration::from_secs(20);
-/// A block of `st_blocks`.
+/// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 
-/// See the module.
+/// Nodes that the benchmark started, or an existing cluster.
 pub enum Stage {
     Own(Box<Cluster>),
     Foreign { client: Client },
 }
 
-/// What all processes had used at one moment.
+/// The CPU time of all processes at one moment.
 pub struct Used {
     client: Duration,
-    /// None: not ours to look at, or gone.
+    /// `None` for a remote cluster, or if a node has exited.
     nodes: Option<Vec<(NodeId, Duration)>>,
 }
 
@@ -37,8 +36,8 @@ impl Stage {
         }
     }
 
-    /// Ends the nodes, or takes the bench's queues away from a cluster that goes on. `failed`: files that
-    /// may tell why stay.
+    /// Stops local nodes, or deletes the benchmark's queues from a remote cluster. If the run `failed` and a node has died,
+    /// the nodes' files are kept.
     pub async fn close(self, queues: &[String], failed: bool) -> anyhow::Result<()> {
         match self {
             Self::Own(mut cluster) => {
@@ -46,13 +45,13 @@ impl Stage {
                 if alive.is_err() {
                     output::note(format_args!("the nodes' files are in {}", cluster.dir().display()));
                 }
-                // Its data goes with it: nothing is worth draining for.
+                // The run is over, so do not wait for the nodes to drain.
                 cluster.shutdown(std::future::ready(())).await;
                 alive
             }
             Self::Foreign { client, .. } => {
                 for queue in queues {
-                    // The route that leads there has its name, if there is one.
+                    // A fan-out route has the same name as its queue.
                     for gone in [client.delete_route(queue, None).await, client.delete_queue(queue, true).await] {
                         match gone {
                             Err(error) if !error.is_not_found() => return Err(error.into()),
@@ -65,7 +64,6 @@ impl Stage {
         }
     }
 
-    /// The node that leads.
     pub async fn leader(&self) -> anyhow::Result<NodeId> {
         match self {
             Self::Own(cluster) => cluster.leader(LEADER_WITHIN).await,
@@ -76,20 +74,19 @@ impl Stage {
     pub fn used(&self) -> anyhow::Result<Used> {
         let nodes = match self {
             Self::Own(cluster) => cluster.nodes().iter().map(|node| Ok((node.id, node.usage()?.cpu))).collect(),
-            Self::Foreign { .. } => Err(anyhow::anyhow!("not ours")),
+            Self::Foreign { .. } => Err(anyhow::anyhow!("the cluster is remote")),
         };
         Ok(Used { client: Usage::own()?.cpu, nodes: nodes.ok() as Option<_> })
     }
 
-    /// Memory of each node in bytes, in the order of their numbers. None: it is not ours to look at, or
-    /// does not run.
+    /// The resident memory of each local node, in order of id. `None` for a node that is not running.
     pub fn memory_bytes(&self) -> Option<Vec<Option<u64>>> {
         let Self::Own(cluster) = self else { return None };
         let memory = |usage: anyhow::Result<Usage>| usage.ok().map(|usage| usage.memory_bytes);
         Some(cluster.nodes().iter().map(|node| memory(node.usage())).collect())
     }
 
-    /// What all nodes' files take up on disk.
+    /// The disk space that the local nodes use in total.
     pub fn disk_bytes(&self) -> Option<u64> {
         let Self::Own(cluster) = self else { return None };
         Some(cluster.nodes().iter().map(|node| disk_bytes(node.data_dir())).sum())
@@ -97,7 +94,7 @@ impl Stage {
 }
 
 impl Used {
-    /// Processor time a package since `before`. `leader` led all the time; None: nobody did.
+    /// CPU time per package since `before`. `leader` is `None` if leadership changed during the run.
     pub fn since(&self, before: &Used, leader: Option<NodeId>, packages: u64) -> Cpu {
         let each = |time: Duration| (time.as_micros() as f64 * 100.0 / packages.max(1) as f64).round() / 100.0;
         let client = each(self.client.saturating_sub(before.client));
@@ -116,7 +113,7 @@ impl Used {
     }
 }
 
-/// As `du` counts. Files come and go meanwhile.
+/// Disk usage, as `du` counts it. Files that disappear during the walk are skipped.
 fn disk_bytes(path: &Path) -> u64 {
     let Ok(meta) = std::fs::symlink_metadata(path) else { return 0 };
     let below = match meta.is_dir() {

@@ -1,7 +1,6 @@
-//! What happened to the packages of a run, as its producers and consumers saw it.
+//! Records the confirmations, deliveries and completions that a benchmark's producers and consumers observe.
 //!
-//! Producers and consumers each have a [`Lane`], so that nobody waits for another's lock, nor for memory that others write
-//! to with every package.
+//! Each producer and consumer has its own [`Recorder`], which avoids contention on locks and cache lines.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,15 +16,15 @@ use wharf_client::Error;
 
 use super::plan::Stamp;
 
-/// Latencies from a microsecond to ten minutes, to three digits.
+/// The histograms cover one microsecond to ten minutes, with three significant digits.
 const LONGEST_US: u64 = 600_000_000;
 const DIGITS: u8 = 3;
 
-/// In a package's cell: the lowest bit says that it was confirmed, the others count deliveries.
+/// In a package's cell, the lowest bit is set once it is confirmed, and the other bits count its deliveries.
 const CONFIRMED: u8 = 1;
 const DELIVERY: u8 = 2;
 
-/// See the module.
+/// The counts and latencies of one run.
 pub struct Tally {
     created: Instant,
     /// When the clock started, in microseconds after `created`.
@@ -38,11 +37,11 @@ pub struct Tally {
     refused: Mutex<Option<Error>>,
     failed: AtomicBool,
     failure: Notify,
-    /// What was sent again, by reason: how often, and the last error.
+    /// Resent packages by reason: their number, and the last error.
     retries: Mutex<BTreeMap<String, (u64, Error)>>,
 }
 
-/// What one producer or consumer saw.
+/// The observations of one producer or consumer.
 pub struct Lane(Mutex<Seen>);
 
 struct Seen {
@@ -51,18 +50,17 @@ struct Seen {
     /// Confirmed, or delivered for the first time.
     packages: u64,
     last_us: u64,
-    /// When the first package came since the consumer waited last: the others came with it. Of a producer, when answers
-    /// came last.
+    /// When the current batch of deliveries or confirmations arrived. All packages of a batch share this time.
     came_us: Option<u64>,
     /// Completions that were accepted.
     settled: u64,
     last_settle_us: u64,
 }
 
-/// What all lanes saw.
+/// The observations of all producers, or of all consumers.
 pub struct Merged {
     pub latency_us: Histogram<u64>,
-    /// When, in order. Empty unless times are kept.
+    /// The arrival times, sorted. Empty unless `keep_times` is set.
     pub at_us: Vec<u64>,
 }
 
@@ -112,12 +110,12 @@ impl Tally {
         lane
     }
 
-    /// Answers arrived at a producer, which is told each of them next: they came together.
+    /// Records that a batch of confirmations arrived. [`Self::answered`] follows for each of them.
     pub fn hears(&self, lane: &Lane) {
         lane.0.lock().came_us = Some(self.now_us());
     }
 
-    /// What was sent under a number, and made so many packages from it on, was answered.
+    /// Records the response to a request that created `copies` packages, numbered from `stamp.number`.
     pub fn answered<T>(&self, lane: &Lane, stamp: Stamp, copies: u64, answer: Result<T, Error>) {
         if let Err(error) = answer {
             return self.fail(error);
@@ -139,13 +137,13 @@ impl Tally {
         let now_us = *seen.came_us.get_or_insert_with(|| self.now_us());
         seen.note(now_us, stamp.due_us, u64::from(is_first), self.keep_times);
         drop(seen);
-        // More than a few deliveries need not be counted exactly; the count must not wrap.
+        // The count saturates. Large counts do not need to be exact.
         if let Some(cell) = cell.filter(|cell| cell.load(Relaxed) <= u8::MAX - DELIVERY) {
             cell.fetch_add(DELIVERY, Relaxed);
         }
     }
 
-    /// A consumer waits. So many of its completions were accepted by now.
+    /// Records that a consumer has become idle, with its total of accepted completions.
     pub fn waits(&self, lane: &Lane, settled: u64) {
         let mut seen = lane.0.lock();
         seen.came_us = None;
@@ -154,7 +152,7 @@ impl Tally {
         }
     }
 
-    /// Packages were refused for the moment, or their stream broke.
+    /// Records packages that are resent after a temporary rejection or a broken stream.
     pub fn retried(&self, packages: usize, error: &Error) {
         let reason = if error.reason().is_empty() { format!("{:?}", error.code()) } else { error.reason().to_owned() };
         let mut retries = self.retries.lock();
@@ -162,19 +160,19 @@ impl Tally {
         *entry = (entry.0 + packages as u64, error.clone());
     }
 
-    /// A package was refused for good. The first such error counts.
+    /// Records a permanent rejection. Only the first error is kept.
     pub fn fail(&self, error: Error) {
         self.refused.lock().get_or_insert(error);
         self.failed.store(true, Relaxed);
         self.failure.notify_waiters();
     }
 
-    /// Nothing more should be sent.
+    /// Whether producers should stop.
     pub fn has_failed(&self) -> bool {
         self.failed.load(Relaxed)
     }
 
-    /// Waits for the first refusal for good.
+    /// Waits for the first permanent rejection.
     pub async fn failure(&self) -> Error {
         loop {
             let notified = self.failure.notified();
@@ -193,7 +191,7 @@ impl Tally {
         each(&self.deliveries, |seen| seen.settled).iter().sum()
     }
 
-    /// Different packages that arrived.
+    /// The number of distinct packages that were delivered.
     pub fn delivered_count(&self) -> u64 {
         each(&self.deliveries, |seen| seen.packages).iter().sum()
     }
@@ -206,7 +204,7 @@ impl Tally {
         each(&self.deliveries, |seen| seen.last_settle_us).into_iter().max().unwrap_or(0)
     }
 
-    /// Reason, packages and last error of what was sent again.
+    /// Resent packages: the reason, their number and the last error.
     pub fn retries(&self) -> Vec<(String, u64, Error)> {
         let retries = self.retries.lock();
         retries.iter().map(|(reason, (packages, error))| (reason.clone(), *packages, error.clone())).collect()
@@ -239,7 +237,7 @@ impl Seen {
     fn note(&mut self, now_us: u64, due_us: u64, packages: u64, keep_time: bool) {
         self.packages += packages;
         self.last_us = now_us;
-        // It saturates, so nothing is left out.
+        // Values beyond the histogram's range are clamped, not dropped.
         self.latency_us.saturating_record(now_us.saturating_sub(due_us).max(1));
         if keep_time {
             self.at_us.push(now_us);
@@ -247,7 +245,7 @@ impl Seen {
     }
 }
 
-/// A number of each lane.
+/// Reads a number from each recorder.
 fn each(lanes: &Mutex<Vec<Arc<Lane>>>, number: impl Fn(&Seen) -> u64) -> Vec<u64> {
     lanes.lock().iter().map(|lane| number(&lane.0.lock())).collect()
 }
@@ -267,7 +265,7 @@ fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LONGEST_US, DIGITS).expect("the bounds are valid")
 }
 
-/// The longest time between two of these, which are in order, or from the last of them to `end_us`.
+/// The longest interval between two of these sorted times, or from the last one to `end_us`.
 pub fn longest_gap_us(at_us: &[u64], end_us: Option<u64>) -> u64 {
     let between = at_us.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0);
     let last = at_us.last().copied().unwrap_or(0);
@@ -287,12 +285,12 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_gap_is_found_wherever_it_lies() {
+    fn the_longest_gap_is_found_at_any_position() {
         assert_eq!(longest_gap_us(&[], None), 0);
         assert_eq!(longest_gap_us(&[5], None), 0);
         assert_eq!(longest_gap_us(&[0, 10, 12, 50, 51], None), 38);
         assert_eq!(longest_gap_us(&[0, 40, 41], None), 40);
-        assert_eq!(longest_gap_us(&[0, 10, 11], Some(100)), 89, "nothing came any more");
+        assert_eq!(longest_gap_us(&[0, 10, 11], Some(100)), 89, "the gap at the end counts");
         assert_eq!(longest_gap_us(&[], Some(100)), 100);
     }
 
@@ -312,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lost_and_the_repeated_are_told() {
+    fn lost_and_duplicate_packages_are_counted() {
         let tally = Tally::new(4, false);
         let (producer, consumer) = (tally.producer(), tally.consumer());
         (0..3).for_each(|number| confirm(&tally, &producer, number));
@@ -320,15 +318,15 @@ mod tests {
         for number in [0, 1, 1, 1, 3] {
             tally.delivered(&consumer, stamp(number));
         }
-        // 2 is lost. 3 was never confirmed, so it is not lost whatever becomes of it.
+        // Package 2 is lost. Package 3 was never confirmed, so it cannot count as lost.
         assert_eq!((tally.lost(), tally.duplicates(), tally.delivered_count()), (1, 2, 3));
         (0..1000).for_each(|_| tally.delivered(&consumer, stamp(0)));
-        assert_eq!((tally.lost(), tally.delivered_count()), (1, 3), "a count that is full never wraps");
+        assert_eq!((tally.lost(), tally.delivered_count()), (1, 3), "the count saturates");
         tally.delivered(&consumer, stamp(99));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_a_consumer_hears_before_it_waits_again_came_together() {
+    async fn deliveries_of_one_batch_share_an_arrival_time() {
         let tally = Tally::new(3, true);
         let lane = tally.consumer();
         for (number, settled) in [(0, 0), (1, 2), (2, 2)] {
@@ -342,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answers_that_arrive_together_count_from_then() {
+    async fn confirmations_of_one_batch_share_an_arrival_time() {
         let tally = Tally::new(4, true);
         let lane = tally.producer();
         for number in 0..4 {
@@ -356,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn each_copy_is_looked_for() {
+    fn each_fanout_copy_is_tracked() {
         let tally = Tally::new(6, false);
         let (producer, consumer) = (tally.producer(), tally.consumer());
         tally.answered(&producer, stamp(3), 3, Ok(()));
@@ -365,7 +363,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_for_good_ends_the_run_and_one_for_the_moment_is_counted() {
+    async fn a_permanent_rejection_fails_the_run_and_a_retry_is_counted() {
         let tally = Tally::new(1, false);
         let lane = tally.producer();
         let error = wharf_client::Client::new("nowhere:port").err().expect("no address");

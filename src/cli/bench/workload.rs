@@ -1,4 +1,4 @@
-//! Producers and consumers.
+//! The producers and consumers of `wharf bench`.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -20,11 +20,11 @@ use super::pacer::Pacer;
 use super::plan::{Mode, Plan, Stamp};
 use super::tally::Tally;
 
-/// A package that is not confirmed by then ends the run.
+/// The run fails if a package is not confirmed within this time.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(60);
 /// Consumers that connect at once.
 const CONNECTING: u32 = 64;
-/// More consumers run apart from the producers, whose latencies would otherwise include the consumers' handshakes.
+/// Above this number, consumers get their own runtime, so that their handshakes do not add to the producers' latencies.
 pub const SHARED_CONSUMERS: u64 = 1_000;
 
 /// A runtime like the current one, for the rest of the process's life.
@@ -34,7 +34,7 @@ fn fleet_runtime() -> std::io::Result<Handle> {
         Builder::new_multi_thread().worker_threads(threads).thread_name("wharf-fleet").enable_all().build()?;
     Ok(Box::leak(Box::new(runtime)).handle().clone())
 }
-/// What the consumers are called.
+/// The worker name of the consumers.
 const NAME: &str = "wharf-bench";
 
 /// What producers and consumers share.
@@ -44,11 +44,10 @@ pub struct Scene {
     pub tally: Arc<Tally>,
     /// Supplies the addresses and credentials. Producers and consumers open their own connections.
     pub cluster: Client,
-    /// Names, by number.
+    /// The queue names, by index.
     pub queues: Arc<[String]>,
 }
 
-/// Tasks that end with the first error, or all.
 pub type Crew = JoinSet<anyhow::Result<()>>;
 
 impl Scene {
@@ -71,7 +70,7 @@ impl Scene {
         Ok(crew)
     }
 
-    /// Starts all consumers. They end with the work: once all queues are sealed and empty.
+    /// Starts all consumers. They exit once their queues are sealed and empty.
     ///
     /// A large fleet starts a few at a time, and is connected when this returns.
     pub async fn consume(&self) -> anyhow::Result<Crew> {
@@ -98,7 +97,7 @@ impl Scene {
 
     async fn stream(self, client: Client, producer: u64, filler: Bytes) -> anyhow::Result<()> {
         let Self { plan, tally, queues, .. } = self;
-        // Each package takes a share of this, and none of what all producers have in common.
+        // Each package clones this `Arc`. It is per producer, so that producers do not contend on one reference count.
         let notes = Arc::new((tally.clone(), tally.producer()));
         let mut pace = Pace::new(&plan, &tally)?;
         let (noticed, heard) = (tally.clone(), notes.clone());
@@ -113,8 +112,8 @@ impl Scene {
         for number in plan.share(producer, plan.producers) {
             let due_us = plan.due_us(number);
             pace.until(due_us).await?;
-            // Packages that find room without a wait are due together. The runtime has a task wait now and then, however much room
-            // there is.
+            // Packages that fit in the window without waiting share a due time. Tokio's cooperative scheduling forces an
+            // occasional wait even if the window has space, which refreshes that time.
             let room = match submitter.reserve().now_or_never() {
                 Some(room) => room?,
                 None => {
@@ -174,7 +173,7 @@ impl Scene {
         let Self { plan, tally, queues, .. } = self;
         let lane = tally.consumer();
         let mine = plan.queues_of(consumer);
-        // Copies carry the stamp of the first.
+        // Fan-out copies all carry the stamp of the first, so add the queue's index to its number.
         let places = mine.iter().filter(|_| plan.fanout).map(|queue| (queues[*queue].clone(), *queue as u64));
         let places: HashMap<String, u64> = places.collect();
         let mut worker = client.worker(mine.into_iter().map(|queue| queues[queue].clone()));
@@ -207,7 +206,7 @@ impl Scene {
     }
 }
 
-/// What is published to every queue is called as the first.
+/// The subject for fan-out, which is the name of the first queue.
 pub fn subject(queues: &[String]) -> &str {
     &queues[0]
 }
@@ -215,7 +214,7 @@ pub fn subject(queues: &[String]) -> &str {
 /// A producer's schedule.
 struct Pace<'a> {
     tally: &'a Tally,
-    /// None: every package is due at once.
+    /// `None` means that every package is due immediately.
     pacer: Option<Pacer>,
 }
 
@@ -232,7 +231,7 @@ impl<'a> Pace<'a> {
     }
 }
 
-/// Waits for all tasks; the first error counts.
+/// Waits for all tasks, or for the first error.
 pub async fn all(crew: &mut Crew) -> anyhow::Result<()> {
     while let Some(ended) = crew.join_next().await {
         ended??;

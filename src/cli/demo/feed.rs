@@ -1,4 +1,4 @@
-//! Submits the packages, paced, and notes what was confirmed and when.
+//! Submits the demo's packages at a steady rate, and records which were confirmed and the longest pause.
 
 use std::time::Duration;
 
@@ -16,24 +16,24 @@ use super::QUEUE;
 /// How often a few packages are submitted.
 const BEAT: Duration = Duration::from_millis(5);
 
-/// The submitting task. Ends when dropped.
+/// The submitting task. Dropping it aborts the task.
 pub struct Feed(AbortOnDropHandle<anyhow::Result<Fed>>);
 
-/// What was submitted.
+/// The outcome of all submits.
 #[derive(Debug, Default)]
 pub struct Fed {
     pub submitted: u64,
-    /// Ids that were answered, in no order.
+    /// The confirmed ids, in no particular order.
     pub confirmed: Vec<String>,
-    /// Ids whose outcome is unknown: they may be there or not.
+    /// The ids whose outcome is unknown. These packages may or may not exist.
     pub unknown: Vec<String>,
     pub longest_gap: Duration,
-    /// When the longest gap ended. None: nothing was confirmed.
+    /// When the longest gap ended. `None` if nothing was confirmed.
     pub longest_gap_end: Option<Instant>,
 }
 
 impl Feed {
-    /// Starts submitting `packages` over `spread`. The second part tells how many are confirmed.
+    /// Starts submitting `packages` over the time `spread`. The receiver reports how many are confirmed.
     pub fn start(client: Client, packages: u64, spread: Duration, bar: ProgressBar) -> (Self, watch::Receiver<u64>) {
         let (progress, receiver) = watch::channel(0);
         let task = tokio::spawn(feed(client, packages, spread, progress, bar));
@@ -108,7 +108,7 @@ fn package(number: u64) -> NewPackage {
         .with_kind(["parcel", "letter", "crate"][(number % 3) as usize])
 }
 
-/// The longest time in which something waited for its confirmation and nothing was confirmed.
+/// Finds the longest interval without a confirmation during which a submit was pending.
 struct Gaps {
     last: Instant,
     longest: Duration,
@@ -131,15 +131,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_idle_pause_is_no_gap() {
+    fn an_idle_pause_is_not_a_gap() {
         let at = Instant::now();
         let ms = |ms| at + Duration::from_millis(ms);
         let mut gaps = Gaps { last: at, longest: Duration::ZERO, longest_end: None };
         gaps.confirmed(ms(0), ms(5));
-        // Nothing was under way for 100 ms; then one took 2 ms.
+        // Nothing was pending for 100 ms, and then one submit took 2 ms.
         gaps.confirmed(ms(105), ms(107));
         assert_eq!(gaps.longest, Duration::from_millis(5));
-        // Two waited from 110 on; the first confirm came at 150.
+        // Two submits were pending from 110 ms, and the first was confirmed at 150 ms.
         gaps.confirmed(ms(110), ms(150));
         gaps.confirmed(ms(110), ms(151));
         assert_eq!((gaps.longest, gaps.longest_end), (Duration::from_millis(40), Some(ms(150))));

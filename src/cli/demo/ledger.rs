@@ -1,5 +1,5 @@
-//! What the workers write down, each in its own file: one JSON line for everything that happens to
-//! a package in its hands. The evidence of the demo.
+//! The ledger files of `wharf demo`. Each worker appends a JSON line to its own file for every event of a lease, and the
+//! final report is checked against them.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -10,7 +10,6 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// One line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub id: String,
@@ -22,25 +21,24 @@ pub struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
 pub enum What {
-    /// It arrived.
     Delivered,
-    /// The work was begun.
+    /// The handler started.
     Started,
-    /// The work was done, whatever the cluster says about it later.
+    /// The handler finished, whether or not the cluster later accepts the completion.
     Executed,
-    /// The cluster took the completion.
+    /// The cluster accepted the completion.
     Completed,
-    /// The cluster took a failure.
+    /// The cluster accepted a failure.
     Failed,
-    /// The cluster took it back.
+    /// The cluster accepted a release.
     Released,
-    /// The lease ended without the worker's doing.
+    /// The lease expired or was revoked.
     Lost,
     /// The cluster refused a completion.
     Refused { reason: String },
 }
 
-/// A worker's file. Each entry is one write, so that a kill loses none that was written.
+/// Appends to a worker's file. Each entry is a single unbuffered write, so SIGKILL loses no written entry.
 pub struct Pen(Mutex<File>);
 
 impl Pen {
@@ -49,7 +47,7 @@ impl Pen {
         Ok(Self(Mutex::new(file.with_context(|| format!("cannot write {}", path.display()))?)))
     }
 
-    /// Panics if the file cannot be written: a worker without evidence is worth nothing.
+    /// Panics if the file cannot be written, because the run could not be verified.
     pub fn write(&self, id: &str, fence: u64, what: What) {
         let entry = Entry { id: id.to_owned(), fence, what };
         let mut line = serde_json::to_vec(&entry).expect("an entry is plain data");
@@ -58,15 +56,14 @@ impl Pen {
     }
 }
 
-/// How a worker's life went, as the demo made it.
+/// Whether the demo killed a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     Lived,
-    /// SIGKILL.
     Killed,
 }
 
-/// All workers' files, by package: what happened under each fence.
+/// The entries of all workers, by package id and fence.
 #[derive(Debug, Default)]
 pub struct Ledger {
     pub packages: BTreeMap<String, BTreeMap<u64, Lease>>,
@@ -78,7 +75,7 @@ pub struct Ledger {
 pub struct Lease {
     pub started: bool,
     pub executed: bool,
-    /// Completions that the cluster took: 0 or 1.
+    /// Completions that the cluster accepted: 0 or 1.
     pub completed: u32,
     pub failed: bool,
     pub released: bool,
@@ -87,7 +84,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// The work was begun and not ended.
+    /// Whether the handler has started and not finished.
     pub fn in_hand(&self) -> bool {
         self.started && !self.executed && !self.lost
     }
@@ -101,7 +98,7 @@ impl Ledger {
         while let Some((number, line)) = lines.next() {
             match serde_json::from_str(line) {
                 Ok(entry) => self.enter(entry, fate),
-                // Killed in the middle of its last write.
+                // The worker was killed in the middle of its last write.
                 Err(_) if fate == Fate::Killed && lines.peek().is_none() => {}
                 Err(error) => anyhow::bail!("{} line {}: {error}", path.display(), number + 1),
             }
@@ -130,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn entries_round_trip() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("w1");
         let pen = Pen::open(&path).unwrap();

@@ -1,12 +1,10 @@
-//! `wharf demo`: the main job in one command, with deaths on the way.
+//! `wharf demo`: processes packages on a local cluster while processes fail, and verifies that none is lost.
 //!
-//! Three node processes and worker processes on a real disk. While packages are submitted and
-//! worked, a worker is killed, another one frozen past its lease and continued, the leader killed
-//! and brought back. Then every package is looked up.
+//! It starts three nodes and several workers as child processes. While packages flow, it kills one worker, freezes another
+//! for longer than its lease, and kills and restarts the leader. Then it looks up every package.
 //!
-//! Invariants: the verdict comes from what the worker processes wrote to their files and from
-//! GetPackage of every id, never from the server's counters. A package counts as confirmed only
-//! once its submit was answered.
+//! Invariants: the report is based on the workers' own files and on `GetPackage` for every id, never on the server's
+//! counters. A package counts as confirmed only once its submit has succeeded.
 
 mod feed;
 mod ledger;
@@ -33,14 +31,14 @@ use super::local::{Cluster, Options};
 use super::{args, cluster, output};
 
 const QUEUE: &str = "demo";
-/// Short, so that a frozen worker loses what it holds while one watches.
+/// Short, so that a frozen worker loses its leases within the demo.
 const LEASE: Duration = Duration::from_secs(2);
-/// A killed worker's packages move on after this.
+/// A killed worker's packages are redelivered after this long.
 const SESSION_GRACE: Duration = Duration::from_secs(1);
-/// How long the submits are spread over, so that all the deaths happen in the middle of work.
+/// The submits are spread over this time, so that every fault happens while packages flow.
 const SUBMIT_FOR: Duration = Duration::from_secs(14);
 const READY_WITHIN: Duration = Duration::from_secs(20);
-/// How long the rest of the work may take once all is submitted.
+/// How long the workers may take to finish after the last submit.
 const FINISH_WITHIN: Duration = Duration::from_secs(60);
 const HASHES_WITHIN: Duration = Duration::from_secs(10);
 
@@ -99,7 +97,7 @@ impl Demo {
             _ = interrupt.recv() => Err(Failure::new(Exit::Failed, "interrupted").into()),
             _ = terminate.recv() => Err(Failure::new(Exit::Failed, "interrupted").into()),
         };
-        // A node that ended by itself is the cause of whatever failed.
+        // A node that exited unexpectedly is the cause of any other error.
         let played = played.map_err(|error| match cluster.check_alive() {
             Ok(()) => error,
             Err(dead) => dead.context(error),
@@ -109,7 +107,7 @@ impl Demo {
             cluster.keep();
             output::note(format_args!("logs and files are in {}", cluster.dir().display()));
         }
-        // Its data goes with it: nothing is worth draining for.
+        // The run is over, so do not wait for the nodes to drain.
         cluster.shutdown(std::future::ready(())).await;
         outcome
     }
@@ -168,7 +166,7 @@ impl Demo {
     }
 }
 
-/// A queue whose leases and finished packages fit a demo of this size.
+/// Creates the queue, with a short lease and enough retention for all packages.
 async fn prepare(client: &Client, packages: u64) -> anyhow::Result<()> {
     let grace = ClusterSettings { session_grace: Some(args::proto_duration(SESSION_GRACE)), ..Default::default() };
     client.set_cluster(grace).await?;
@@ -188,9 +186,9 @@ mod tests {
     use super::super::exit;
     use super::*;
 
-    /// What happened: the nodes came back on other ports, where none of them found another.
+    /// The old nodes would restart on other ports and never find each other.
     #[tokio::test]
-    async fn a_demo_begins_anew() {
+    async fn a_directory_with_a_cluster_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("node-1")).unwrap();
         let demo =

@@ -1,8 +1,7 @@
-//! Completions of leases that are gone, sent all the same.
+//! Sends completions for lost leases, to show that the cluster rejects them.
 //!
-//! The SDK never settles a lease that it knows to be lost. A worker that lay frozen in another
-//! language's client, or half a program that went on by itself, would: so the demo's workers insist,
-//! past the SDK, and write down that they were refused.
+//! The SDK never settles a lease that it knows is lost, but another client might after a long pause. So the demo's workers
+//! send these completions over raw gRPC, and record the rejections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +19,13 @@ use wharf_client::worker::Lease;
 
 use super::ledger::{Pen, What};
 
-/// Lost leases that wait for their completion; more than a worker has in hand.
+/// Capacity of the channel of lost leases. It exceeds the number that a worker holds.
 const WAITING: usize = 64;
-/// One try at one node.
+/// The timeout of one attempt at one node.
 const TRY_FOR: Duration = Duration::from_secs(3);
 const TRIES: usize = 10;
 
-/// A lease that is gone.
+/// A lost lease.
 pub struct Stale {
     queue: String,
     id: String,
@@ -39,12 +38,12 @@ impl Stale {
     }
 }
 
-/// Hands over lost leases without waiting.
+/// Queues lost leases without blocking.
 pub struct Sender(mpsc::Sender<Stale>);
 
 impl Sender {
     pub fn insist(&self, stale: Stale) {
-        // Full: enough of them are under way.
+        // If the channel is full, enough stale completions are already pending.
         let _ = self.0.try_send(stale);
     }
 }
@@ -54,7 +53,7 @@ pub fn channel() -> (Sender, mpsc::Receiver<Stale>) {
     (Sender(sender), receiver)
 }
 
-/// Completes what is handed over until the sender is gone, and writes down the answers.
+/// Completes the queued leases until the sender is dropped, and records the responses.
 pub async fn insist(client: Client, pen: Arc<Pen>, mut leases: mpsc::Receiver<Stale>) {
     let addrs = client.addresses();
     let mut batch = Vec::new();
@@ -78,14 +77,14 @@ fn note(pen: &Pen, outcome: &Outcome) {
     pen.write(&outcome.id, outcome.fence, what);
 }
 
-/// Sends completions on a session of its own: they stand or fall by their fences alone.
+/// Sends the completions on a new session, so that only their fences decide the outcome.
 async fn complete(addr: &str, session: String, leases: &[Stale]) -> anyhow::Result<Vec<Outcome>> {
     let channel = Endpoint::from_shared(format!("http://{addr}"))?.connect().await?;
     let hello = Hello {
         worker: "stubborn".into(),
         session,
         queues: leases.iter().take(1).map(|lease| lease.queue.clone()).collect(),
-        // It wants no work.
+        // No package has this kind, so the session receives none.
         kinds: vec!["none".into()],
         max_in_flight: 1,
         ..Default::default()

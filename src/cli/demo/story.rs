@@ -1,4 +1,4 @@
-//! The deaths of the demo, and the workers that they happen to.
+//! The sequence of faults in `wharf demo`, and the worker processes.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,20 +13,19 @@ use super::ledger::{Fate, Ledger};
 use crate::local::{Cluster, Process};
 use crate::output::Narrator;
 
-/// When things happen, as shares of the packages confirmed.
+/// When each fault happens, as a fraction of the packages confirmed.
 const KILL_WORKER_AT: f64 = 0.15;
 const FREEZE_WORKER_AT: f64 = 0.35;
 const KILL_LEADER_AT: f64 = 0.70;
-/// Twice the lease, and short of the time after which a silent worker is cut off: it wakes with its
-/// stream intact.
+/// Twice the lease, but shorter than the timeout for a silent worker, so that its stream is intact when it resumes.
 const FROZEN_FOR: Duration = Duration::from_secs(4);
-/// How often, and after what pause, a worker is frozen until it has a package in hand.
+/// How often, and at what interval, the demo tries to freeze a worker while it runs a handler.
 const FREEZE_TRIES: usize = 500;
 const FREEZE_AGAIN: Duration = Duration::from_millis(20);
 const LEADER_DOWN_FOR: Duration = Duration::from_secs(2);
 const LEADER_WITHIN: Duration = Duration::from_secs(10);
 
-/// What happens, in order, while packages are submitted.
+/// Injects the faults in order while packages are submitted.
 pub struct Plot<'a> {
     pub cluster: &'a mut Cluster,
     pub crew: &'a mut Crew,
@@ -66,10 +65,10 @@ impl Plot<'_> {
         self.cluster.ready(LEADER_WITHIN).await
     }
 
-    /// Waits until this share is confirmed, or nothing more will be.
+    /// Waits until this fraction of the packages is confirmed, or the submitting task has ended.
     async fn confirmed(&mut self, share: f64) {
         let count = (self.packages as f64 * share) as u64;
-        // An error: the submitting task has ended, and tells why by itself.
+        // If the submitting task has failed, it reports its own error.
         let _ = self.progress.wait_for(|confirmed| *confirmed >= count).await;
     }
 }
@@ -110,7 +109,7 @@ impl Crew {
         self.workers.get(at).with_context(|| format!("there is no worker {at}"))
     }
 
-    /// SIGKILL. Answers its name.
+    /// Sends SIGKILL to a worker, and returns its name.
     pub async fn kill(&mut self, at: usize) -> anyhow::Result<String> {
         let worker = self.workers.get_mut(at).context("there is no such worker")?;
         let process = worker.process.take().context("the worker is not running")?;
@@ -119,7 +118,7 @@ impl Crew {
         Ok(worker.name.clone())
     }
 
-    /// Waits until all that live ended by themselves, as workers do at the end of work.
+    /// Waits for the surviving workers to exit, which they do once the queue is sealed and empty.
     pub async fn go_home(&mut self, within: Duration) -> anyhow::Result<()> {
         for worker in &mut self.workers {
             let Some(mut process) = worker.process.take() else { continue };
@@ -136,7 +135,7 @@ impl Crew {
         Ok(())
     }
 
-    /// What they all wrote down.
+    /// Reads the files of all workers.
     pub fn ledger(&self) -> anyhow::Result<Ledger> {
         let mut ledger = Ledger::default();
         self.workers.iter().try_for_each(|worker| ledger.read(&worker.file, worker.fate))?;
@@ -145,12 +144,12 @@ impl Crew {
 }
 
 impl Worker {
-    /// SIGSTOP in the middle of a package: a worker that has nothing in hand goes on for a moment.
+    /// Sends SIGSTOP while a handler is running. If none is, resumes the worker and tries again.
     async fn freeze_at_work(&self) -> anyhow::Result<()> {
         for _ in 0..FREEZE_TRIES {
             self.process()?.freeze()?;
             let mut ledger = Ledger::default();
-            // It may be frozen in the middle of a line, as if it had been killed.
+            // Its last line may be incomplete, like that of a killed worker.
             ledger.read(&self.file, Fate::Killed)?;
             if ledger.packages.values().flat_map(BTreeMap::values).any(|lease| lease.in_hand()) {
                 return Ok(());

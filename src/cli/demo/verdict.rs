@@ -1,4 +1,4 @@
-//! The verdict: what was confirmed against what the workers wrote down and what the cluster stores.
+//! The demo's final report. It compares the confirmed packages with the workers' files and with the cluster's state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,19 +13,19 @@ use super::QUEUE;
 use super::feed::Fed;
 use super::ledger::{Lease, Ledger};
 
-/// Look-ups under way at once.
+/// Concurrent lookups.
 const LOOK_UPS: usize = 256;
-/// Packages named in a complaint.
+/// How many packages an error lists.
 const NAMED: usize = 5;
 
-/// What the cluster says of a package.
+/// A package's state and fence in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stored {
     pub state: State,
     pub fence: u64,
 }
 
-/// What came out. Serialized as `wharf demo --json` prints it.
+/// The report, in the form that `wharf demo --json` prints.
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
     submitted: u64,
@@ -42,7 +42,7 @@ pub struct Report {
     complaints: Vec<String>,
 }
 
-/// Packages that were delivered again, by what ended the lease before.
+/// Redeliveries, by the reason that the previous lease ended.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 struct Redelivered {
     failed: u64,
@@ -52,7 +52,7 @@ struct Redelivered {
     drained: u64,
 }
 
-/// Asks the cluster for every package that may be there.
+/// Looks up every package that was confirmed or has an unknown outcome.
 pub async fn look_up(client: &Client, fed: &Fed, bar: ProgressBar) -> anyhow::Result<BTreeMap<String, Stored>> {
     let ids = fed.confirmed.iter().chain(&fed.unknown);
     let asked = futures::stream::iter(ids.map(|id| async move { (id.clone(), client.get_package(QUEUE, id).await) }));
@@ -71,7 +71,6 @@ pub async fn look_up(client: &Client, fed: &Fed, bar: ProgressBar) -> anyhow::Re
     Ok(stored)
 }
 
-/// Judges a run.
 pub fn judge(
     fed: &Fed,
     stored: &BTreeMap<String, Stored>,
@@ -111,7 +110,7 @@ fn missing(stored: Option<&Stored>, leases: Option<&BTreeMap<u64, Lease>>) -> Op
     if stored.state != State::Completed {
         return Some(format!("is {}", stored.state.as_str_name()));
     }
-    // The completion that counts is of the last fence, and somebody must have done the work under it.
+    // The accepted completion has the last fence, and a worker must have run the handler under that fence.
     match leases.and_then(|leases| leases.get(&stored.fence)) {
         Some(lease) if lease.executed => None,
         _ => Some(format!("is completed under fence {}, and no worker did that work", stored.fence)),
@@ -119,14 +118,14 @@ fn missing(stored: Option<&Stored>, leases: Option<&BTreeMap<u64, Lease>>) -> Op
 }
 
 impl Redelivered {
-    /// A lease that another one followed.
+    /// Counts a lease that was followed by another.
     fn count(&mut self, lease: &Lease) {
         let cause = match lease {
             Lease { failed: true, .. } => &mut self.failed,
             Lease { released: true, .. } => &mut self.released,
             Lease { holder_killed: true, .. } => &mut self.worker_lost,
             Lease { started: true, .. } => &mut self.timed_out,
-            // It went back unstarted, from a worker that was not heard from.
+            // The package was prefetched by an unresponsive worker, and was released without having started.
             _ => &mut self.released,
         };
         *cause += 1;
@@ -138,7 +137,6 @@ impl Redelivered {
 }
 
 impl Report {
-    /// For people.
     pub fn rows(&self) -> Vec<(&'static str, String)> {
         let again = &self.redelivered;
         let causes = [
@@ -191,7 +189,7 @@ mod tests {
     }
 
     impl Run {
-        /// Packages a and b, worked by one worker each without trouble.
+        /// A run in which packages `a` and `b` were each completed once.
         fn good() -> Self {
             let mut run = Self { fed: Fed::default(), stored: BTreeMap::new(), ledger: Ledger::default() };
             for (id, fence) in [("a", 10), ("b", 11)] {
@@ -215,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_run_is_good() {
+    fn a_correct_run_passes() {
         let report = Run::good().judge();
         assert_eq!((report.submitted, report.confirmed, report.completed, report.lost), (2, 2, 2, 0));
         assert_eq!(report.problem(), None);
@@ -235,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_completion_that_nobody_worked_for_is_found() {
+    fn a_completion_without_an_execution_is_found() {
         let mut run = Run::good();
         run.stored.insert("a".into(), Stored { state: State::Completed, fence: 99 });
         assert!(run.judge().problem().unwrap().contains("fence 99"));
@@ -251,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_outcome_may_be_there_or_not() {
+    fn a_package_with_an_unknown_outcome_may_be_missing() {
         let mut run = Run::good();
         run.fed.submitted = 3;
         run.fed.unknown.push("c".into());
@@ -282,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_is_what_the_api_page_says() {
+    fn the_json_has_the_documented_keys() {
         let json = serde_json::to_value(Run::good().judge()).unwrap();
         let keys: Vec<&str> = json.as_object().unwrap().keys().map(String::as_str).collect();
         let mut expected = [

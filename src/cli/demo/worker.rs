@@ -1,4 +1,4 @@
-//! A worker process of the demo: works packages by waiting a little, and writes down what happens.
+//! A worker process of `wharf demo`. Its handler sleeps briefly, and it records every event in its ledger file.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, Hasher};
@@ -15,8 +15,7 @@ use super::ledger::{Pen, What};
 use super::stale::{self, Stale};
 use crate::exit::Exit;
 
-/// How a package is worked: most take a few milliseconds, some long enough to be in hand when
-/// their worker freezes.
+/// Most packages take a few milliseconds. One in 50 takes long enough to be running when its worker is frozen.
 const SHORT_MS: std::ops::Range<u64> = 2..16;
 const LONG_MS: u64 = 200;
 const LONG_EVERY: u64 = 50;
@@ -30,7 +29,7 @@ pub struct DemoWorker {
     queue: String,
     #[arg(long)]
     name: String,
-    /// What happens is appended here.
+    /// File to append the events to.
     #[arg(long)]
     file: PathBuf,
 }
@@ -64,7 +63,7 @@ async fn work(pen: &Pen, delivery: &Delivery) -> Result<String, Failure> {
     Ok(format!("fence {}", delivery.fence))
 }
 
-/// Of a package, always the same.
+/// The running time of a package, derived from its id.
 fn takes(id: &str) -> Duration {
     let mut hasher = foldhash::fast::FixedState::default().build_hasher();
     hasher.write(id.as_bytes());
@@ -75,7 +74,7 @@ fn takes(id: &str) -> Duration {
 
 struct Observer {
     pen: Arc<Pen>,
-    /// Fences of packages whose handlers began and were not settled.
+    /// The fences of packages that have started and are not yet settled.
     started: Mutex<HashSet<u64>>,
     stale: stale::Sender,
 }
@@ -101,7 +100,7 @@ impl Observer {
             Event::Lost { lease, .. } => {
                 self.pen.write(&lease.id, lease.fence, What::Lost);
                 if self.started.lock().remove(&lease.fence) {
-                    // A worker that does not take no for an answer.
+                    // Complete it anyway, to show that the cluster rejects the stale fence.
                     self.stale.insist(Stale::of(lease));
                 }
             }

@@ -19,7 +19,6 @@ enum Kind {
     Stop,
 }
 
-/// See the module.
 pub struct Faults<'a> {
     cluster: &'a mut Cluster,
     own: &'a OwnNodes,

@@ -1,4 +1,4 @@
-//! `wharf dev`: a cluster on this machine until Ctrl-C.
+//! `wharf dev`: runs a local cluster until Ctrl-C, optionally with injected faults.
 
 mod faults;
 mod observer;
@@ -20,7 +20,7 @@ use super::{output, security};
 
 /// How long the nodes may take to form a cluster.
 const READY_WITHIN: Duration = Duration::from_secs(30);
-/// How often the nodes are looked at.
+/// How often the nodes are checked for unexpected exits.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Run a local development cluster until Ctrl-C.
@@ -68,7 +68,7 @@ impl Dev {
     }
 
     pub async fn run(self) -> anyhow::Result<Exit> {
-        // Who listens there would answer in the place of these nodes, and they would seem to be ready.
+        // Another process on these ports would respond in place of the nodes, which would then seem to be ready.
         let ports = local::fixed_ports(self.port, self.nodes)?;
         if let Some(port) = local::taken_port(&Env::real(), &ports).await {
             let message = format!("port {port} is already in use, perhaps by another `wharf dev`");
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_port_that_is_taken_is_told_before_anything_starts() {
+    async fn a_port_in_use_is_reported_before_any_node_starts() {
         let other = Env::real().net.bind("127.0.0.1:0").await.unwrap();
         let port = other.local_addr().unwrap().port();
         let dev = Dev {

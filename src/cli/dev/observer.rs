@@ -19,13 +19,12 @@ const MAX_PENDING_RELEASES: usize = 1_024;
 /// At exit, the watch is drained until it has been idle for this long, and for at most ten times as long.
 const IDLE: Duration = Duration::from_millis(500);
 
-/// See the module.
 pub struct Observer {
     client: Client,
     watch: Watch,
     share: Option<f64>,
     random: SmallRng,
-    /// Leases that are still to be taken. One whose handler finished first is made up for with another package.
+    /// Leases that are still to be taken. If a handler finishes first, another package's lease is taken instead.
     owed: u64,
     /// Each returns its package if the lease was taken.
     releases: JoinSet<Option<Package>>,

@@ -13,7 +13,6 @@ use wharf_client::{Client, NodeStatus};
 use super::READY_WITHIN;
 use crate::local::{Cluster, Node};
 
-/// See the module.
 pub struct OwnNodes {
     pub client: Client,
     /// The first node's status at the start.

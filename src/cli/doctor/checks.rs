@@ -87,7 +87,7 @@ impl Problems {
     }
 }
 
-/// Adds its problems, and returns what to say if there are none.
+/// A check adds the problems that it finds, and returns the message to print if there are none.
 type Check = fn(&Facts, &mut Problems) -> String;
 
 pub fn all(facts: &Facts) -> Vec<Finding> {

@@ -1,4 +1,4 @@
-//! `wharf doctor`: collects the facts that `checks` judges.
+//! `wharf doctor`: collects status from the nodes, runs the checks in [`checks`] and [`teams`], and prints the findings.
 
 mod checks;
 mod teams;

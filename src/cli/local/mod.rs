@@ -1,11 +1,10 @@
-//! A cluster of real processes on this machine: what `dev` and `demo` run, and the tests.
+//! Runs a cluster of child processes on this machine, for `wharf dev`, `demo` and `bench`, and for tests.
 //!
-//! Each node is this very program (`serve`) with its own directory, configuration file, log file
-//! and ports on loopback, on a real disk. Nodes can be killed, frozen and brought back.
+//! Each node is a `wharf serve` process with its own directory, configuration file, log file and loopback ports. Nodes can
+//! be killed, frozen and restarted.
 //!
-//! Invariants: a child never outlives its parent, however that dies: children are killed when the
-//! [`Cluster`] is dropped, and the kernel kills them if the parent is killed. They are in process
-//! groups of their own, so that Ctrl-C in a terminal reaches the parent alone.
+//! Invariants: a node never outlives its parent. Dropping the [`Cluster`] kills the nodes, and so does the kernel if the
+//! parent is killed. Each node has its own process group, so that Ctrl-C in a terminal reaches only the parent.
 
 mod ports;
 mod process;
@@ -32,46 +31,45 @@ pub use self::process::{Process, Usage, die_with};
 use self::secure::Secrets;
 use super::exit::{Exit, Failure};
 
-/// How often a condition is looked at while waiting for it.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
-/// How long one node may take to answer while waiting.
+/// The timeout of one status request.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 /// How long nodes get to drain before they are killed.
 const DRAIN_WITHIN: Duration = Duration::from_secs(10);
 
-/// What cluster to run.
+/// The settings of a local cluster.
 #[derive(Clone)]
 pub struct Options {
     pub nodes: u64,
-    /// Where the nodes' directories go, to stay. None: a temporary directory.
+    /// A directory for the nodes' files, which is kept afterwards. By default they go in a temporary directory.
     pub dir: Option<PathBuf>,
-    /// Where a temporary directory is made. None: where the machine has them.
+    /// The parent of the temporary directory. The default is the system's.
     pub temporary_below: Option<PathBuf>,
-    /// Client port of node 1; the others follow as in [`ports::fixed`]. None: free ports.
+    /// The client port of node 1. The other ports follow as in [`fixed_ports`]. By default, free ports are chosen.
     pub first_port: Option<u16>,
-    /// The program. None: this one.
+    /// The `wharf` binary. The default is the current executable.
     pub program: Option<PathBuf>,
     /// The nodes' log level.
     pub log_level: String,
-    /// What else the nodes' configurations should have.
+    /// Adjusts the configuration of each node.
     pub configure: Arc<dyn Fn(&mut Config) + Send + Sync>,
-    /// What else each node's `serve` is told.
+    /// Returns extra flags for a node's `wharf serve`.
     pub flags: Arc<dyn Fn(NodeId) -> Vec<OsString> + Send + Sync>,
-    /// Where nodes are, that are not on loopback.
+    /// The hosts of nodes that do not run on loopback.
     pub hosts: BTreeMap<NodeId, Host>,
     /// Sets up TLS and authentication. A directory that has had them keeps them.
     pub secure: bool,
 }
 
-/// Another place for a node than loopback, on this machine.
+/// An environment for a node on this machine other than loopback, such as a network namespace.
 #[derive(Clone, Debug, Default)]
 pub struct Host {
     pub ip: String,
-    /// What its command begins with. It must become the program, and not start it as a child.
+    /// A prefix for the node's command line. It must `exec` the binary rather than start it as a child.
     pub enter: Vec<OsString>,
-    /// What it finds in its environment besides.
+    /// Extra environment variables.
     pub env: Vec<(String, OsString)>,
-    /// Where its directory of data is made. None: with its other files.
+    /// The parent of the node's data directory. The default is the directory with its other files.
     pub data_below: Option<PathBuf>,
 }
 
@@ -93,7 +91,7 @@ impl Default for Options {
     }
 }
 
-/// See the module.
+/// A cluster of child processes. Dropping it kills them.
 pub struct Cluster {
     program: PathBuf,
     nodes: Vec<Node>,
@@ -119,7 +117,7 @@ enum Dir {
 }
 
 impl Cluster {
-    /// Whether nodes had their directories there.
+    /// Whether a directory contains the files of a cluster.
     pub fn is_in(dir: &Path) -> bool {
         dir.join(node_dir(1)).exists()
     }
@@ -161,7 +159,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts one more node, on free ports, that waits to be added.
+    /// Starts another node on free ports, with `cluster.join` set. It waits to be added to the cluster.
     pub async fn join(&mut self, id: NodeId) -> anyhow::Result<()> {
         anyhow::ensure!(self.node(id).is_err(), "node {id} already exists");
         let ports = ports::free(&Env::real(), 1).await?;
@@ -170,23 +168,23 @@ impl Cluster {
         self.restart(id)
     }
 
-    /// Knows a node no more, which was removed from the cluster; it ends, and its files go.
+    /// Kills a node that was removed from the cluster, and deletes its files.
     pub async fn forget(&mut self, id: NodeId) -> anyhow::Result<()> {
         if self.node(id)?.runs() {
             self.kill(id).await?;
         }
-        let at = self.nodes.iter().position(|node| node.id == id).context("it was there")?;
+        let at = self.nodes.iter().position(|node| node.id == id).context("the node exists")?;
         Ok(std::fs::remove_dir_all(self.nodes.remove(at).dir)?)
     }
 
-    /// Gives a node that does not run other ports, as if its machine had moved.
+    /// Assigns new ports to a stopped node, as if its machine had moved.
     pub async fn relocate(&mut self, id: NodeId) -> anyhow::Result<()> {
         anyhow::ensure!(!self.node(id)?.runs(), "node {id} is running");
         let ports = ports::free(&Env::real(), 1).await?;
-        let at = self.nodes.iter().position(|node| node.id == id).context("it was there")?;
+        let at = self.nodes.iter().position(|node| node.id == id).context("the node exists")?;
         self.nodes.remove(at);
         self.place(id, ports[0]);
-        // It is a member: who formed the cluster means nothing any more.
+        // The node is already a member, so it does not need the list of initial members.
         self.configure_node(self.node(id)?, |config| config.cluster.join = true)
     }
 
@@ -201,7 +199,7 @@ impl Cluster {
         self.nodes.sort_by_key(|node| node.id);
     }
 
-    /// Where everything lies.
+    /// The directory with the files of all nodes.
     pub fn dir(&self) -> &Path {
         match &self.dir {
             Dir::Kept(dir) => dir,
@@ -216,7 +214,7 @@ impl Cluster {
         }
     }
 
-    /// This program, as the nodes run it.
+    /// The binary that the nodes run.
     pub fn program(&self) -> &Path {
         &self.program
     }
@@ -283,7 +281,7 @@ impl Cluster {
         format!("{}://{}/", if self.security().uses_tls() { "https" } else { "http" }, self.nodes[0].admin_addr)
     }
 
-    /// The node that says of itself that it leads, waiting for one.
+    /// Waits until a node reports that it is the leader, and returns its id.
     pub async fn leader(&self, within: Duration) -> anyhow::Result<NodeId> {
         let client = self.client()?;
         let deadline = Instant::now() + within;
@@ -291,7 +289,7 @@ impl Cluster {
             let asked = self.nodes.iter().map(|node| client.status_of(&node.client_addr, ANSWER_WITHIN));
             let leads = |status: &NodeStatus| status.leader == status.node && status.node != 0;
             let answers = futures::future::join_all(asked).await;
-            // An old leader that does not know yet is of a lower term.
+            // A deposed leader that has not noticed yet has a lower term.
             let leader = answers.into_iter().flatten().filter(leads).max_by_key(|status| status.term);
             if let Some(leader) = leader {
                 return Ok(leader.node);
@@ -305,20 +303,20 @@ impl Cluster {
         }
     }
 
-    /// SIGKILL: as when the power of one machine fails, but for its disk cache.
+    /// Sends SIGKILL. This is like a power failure, except that the page cache survives.
     pub async fn kill(&mut self, id: NodeId) -> anyhow::Result<()> {
         let process = self.node_mut(id)?.process.take().with_context(|| format!("node {id} is not running"))?;
         Ok(process.kill().await?)
     }
 
-    /// SIGKILL to all at once: as when the power fails.
+    /// Sends SIGKILL to all nodes at once.
     pub async fn kill_all(&mut self) -> anyhow::Result<()> {
         let running = self.nodes.iter_mut().filter_map(|node| node.process.take());
         let killed = futures::future::join_all(running.map(Process::kill)).await;
         Ok(killed.into_iter().collect::<std::io::Result<()>>()?)
     }
 
-    /// SIGSTOP: the node answers nothing, and its connections stay open.
+    /// Sends SIGSTOP. The node stops responding, and its connections stay open.
     pub fn freeze(&self, id: NodeId) -> anyhow::Result<()> {
         Ok(self.node(id)?.process()?.freeze()?)
     }
@@ -328,7 +326,7 @@ impl Cluster {
         Ok(self.node(id)?.process()?.thaw()?)
     }
 
-    /// Starts a node that does not run, on its old directory and addresses.
+    /// Starts a stopped node with its previous directory and addresses.
     pub fn restart(&mut self, id: NodeId) -> anyhow::Result<()> {
         let host = self.options.hosts.get(&id).cloned().unwrap_or_default();
         let mut words = host.enter;
@@ -344,14 +342,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Removes all that a node stored, as if its disk had been replaced. It must not run.
+    /// Deletes the data of a stopped node, as if its disk had been replaced.
     pub fn wipe(&mut self, id: NodeId) -> anyhow::Result<()> {
         let node = self.node(id)?;
         anyhow::ensure!(node.process.is_none(), "node {id} is running");
         Ok(std::fs::remove_dir_all(&node.data_dir)?)
     }
 
-    /// SIGTERM to a node, and waits until it has drained.
+    /// Sends SIGTERM to a node, and waits for it to exit.
     pub async fn stop(&mut self, id: NodeId, within: Duration) -> anyhow::Result<()> {
         let mut process = self.node_mut(id)?.process.take().with_context(|| format!("node {id} is not running"))?;
         process.terminate()?;
@@ -362,21 +360,20 @@ impl Cluster {
         Ok(())
     }
 
-    /// Drains all nodes, and kills those that take too long. With `give_up` they are killed at once
-    /// when it is done.
+    /// Shuts down all nodes gracefully. Kills those that are still running after a timeout, or when `give_up` completes.
     pub async fn shutdown(mut self, give_up: impl Future<Output = ()>) {
         let mut running: Vec<Process> = self.nodes.iter_mut().filter_map(|node| node.process.take()).collect();
         for process in &running {
-            // It may have ended by itself.
+            // It may already have exited.
             let _ = process.terminate();
         }
         let all = futures::future::join_all(running.iter_mut().map(|process| process.ended(DRAIN_WITHIN)));
         tokio::select! { _ = all => {} () = give_up => {} }
-        // Gone for certain before their directory goes; an error means that it ended by itself.
+        // The processes must be gone before their directory is deleted. An error means that one has already exited.
         let _ = futures::future::join_all(running.into_iter().map(Process::kill)).await;
     }
 
-    /// Fails once a node ended by itself, with the end of its log, which then stays.
+    /// Fails with the end of a node's log if that node has exited unexpectedly. The cluster's directory is then kept.
     pub fn check_alive(&mut self) -> anyhow::Result<()> {
         let alive = self.nodes.iter_mut().try_for_each(Node::check_alive);
         if alive.is_err() {
@@ -385,7 +382,7 @@ impl Cluster {
         alive
     }
 
-    /// Nodes that ended by themselves since the last time this was asked, with how and the end of their logs.
+    /// The nodes that have exited unexpectedly since the last call, each with its exit status and the end of its log.
     pub fn ended(&mut self) -> Vec<(NodeId, ExitStatus, String)> {
         let mut ended = Vec::new();
         for node in &mut self.nodes {
@@ -401,8 +398,8 @@ impl Cluster {
         self.nodes.iter().map(|node| format!("{}={}", node.id, node.peer_addr)).collect()
     }
 
-    /// Nodes that formed a cluster know each other by their addresses: all of them elsewhere, or more of them, would wait
-    /// for the others for ever.
+    /// Fails if the directory holds a cluster with other ports or another size. Members know each other by address, so they
+    /// would wait for each other forever.
     fn check_founders(&self) -> anyhow::Result<()> {
         let Some(first) = self.nodes.first().filter(|node| node.data_dir.exists()) else { return Ok(()) };
         let text = std::fs::read_to_string(first.file()).unwrap_or_default();
@@ -458,17 +455,15 @@ impl Cluster {
 }
 
 impl Node {
-    /// What the node stores.
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
-    /// Its process's number, while it runs.
+    /// The process id, while the node is running.
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().and_then(Process::pid)
     }
 
-    /// Its configuration.
     fn file(&self) -> PathBuf {
         self.dir.join("wharf.toml")
     }
@@ -477,7 +472,7 @@ impl Node {
         self.dir.join("log.txt")
     }
 
-    /// What its process has used so far.
+    /// The CPU time and memory of the node's process.
     pub fn usage(&self) -> anyhow::Result<Usage> {
         Ok(self.process()?.usage()?)
     }
@@ -514,7 +509,7 @@ fn node_dir(id: NodeId) -> String {
     format!("node-{id}")
 }
 
-/// Nobody else reads what the nodes store.
+/// Creates a directory that only its owner can read.
 fn create_private(dir: &Path) -> anyhow::Result<()> {
     use std::os::unix::fs::DirBuilderExt;
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
@@ -525,9 +520,8 @@ fn create_private(dir: &Path) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    /// What happened: the nodes waited for each other until the time was over.
     #[tokio::test]
-    async fn a_cluster_goes_on_only_where_and_as_large_as_it_was() {
+    async fn a_directory_is_reused_only_with_the_same_ports_and_size() {
         let dir = tempfile::tempdir().unwrap();
         let start = async |nodes, first_port| {
             let (dir, program) = (Some(dir.path().to_owned()), Some("/bin/true".into()));
@@ -537,7 +531,7 @@ mod tests {
         std::fs::create_dir(cluster.nodes[0].data_dir()).unwrap();
         drop(cluster);
         for (nodes, first_port) in [(3, 20_101), (4, 20_001)] {
-            let told = start(nodes, first_port).await.err().expect("it is another one").to_string();
+            let told = start(nodes, first_port).await.err().expect("the cluster differs").to_string();
             assert!(told.contains("1=127.0.0.1:20002"), "{told}");
         }
         assert!(start(3, 20_001).await.is_ok());

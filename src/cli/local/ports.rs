@@ -1,13 +1,12 @@
-//! Ports for nodes on loopback: [client, peer, admin] of each.
+//! Chooses the loopback ports of local nodes. Each node has `[client, peer, admin]`.
 
 use anyhow::Context;
 use wharf_base::env::Env;
 
-/// Outside the range from which the kernel takes ports for outgoing connections: the port of a node
-/// that is down for a moment is still its own.
+/// Below the kernel's ephemeral port range, so that no outgoing connection takes a node's port while it is down.
 const FREE_FROM: u64 = 10_000;
 const FREE_TO: u64 = 32_000;
-/// Ports are looked for so often before there are none.
+/// How many random ports are tried before giving up.
 const TRIES: usize = 1_000;
 
 /// `first`, `first + 1` and `first + 2` for node 1; node i adds 10(i-1).
@@ -22,7 +21,7 @@ pub fn fixed(first: u16, nodes: u64) -> anyhow::Result<Vec<[u16; 3]>> {
         .with_context(|| format!("not enough ports above {first} for {nodes} nodes"))
 }
 
-/// One of these that somebody listens on.
+/// The first of these ports that is in use.
 pub async fn taken(env: &Env, ports: &[[u16; 3]]) -> Option<u16> {
     for port in ports.iter().flatten() {
         if env.net.bind(&format!("127.0.0.1:{port}")).await.is_err() {
@@ -32,7 +31,7 @@ pub async fn taken(env: &Env, ports: &[[u16; 3]]) -> Option<u16> {
     None
 }
 
-/// Ports that nobody listens on.
+/// Chooses random ports that are not in use.
 pub async fn free(env: &Env, nodes: u64) -> anyhow::Result<Vec<[u16; 3]>> {
     let wanted = usize::try_from(nodes)? * 3;
     let mut found = Vec::with_capacity(wanted);

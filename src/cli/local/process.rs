@@ -1,4 +1,4 @@
-//! A child process of this program's own kind.
+//! Starts, signals and measures child processes.
 
 use std::ffi::OsStr;
 use std::fs::OpenOptions;
@@ -19,10 +19,10 @@ pub struct Process {
 }
 
 impl Process {
-    /// Runs `program`, which is of this program's kind, appending all it writes to `log`.
+    /// Runs a `wharf` binary, and appends its output to `log`.
     ///
-    /// The kernel kills it when the calling thread ends: call from a thread that lives as long as
-    /// the child should, such as a runtime's worker or the main thread.
+    /// The kernel kills the child when the calling thread exits. Call this from a thread that lives as long as the child
+    /// should, such as the main thread or a runtime worker.
     pub fn spawn<A: AsRef<OsStr>>(
         program: &Path,
         args: impl IntoIterator<Item = A>,
@@ -33,13 +33,13 @@ impl Process {
         Self::of_this_kind(command, log)
     }
 
-    /// The same for a command that becomes such a program.
+    /// Like [`Self::spawn`], for a command that is or `exec`s a `wharf` binary. It appends `--die-with`.
     pub fn of_this_kind(mut command: Command, log: &Path) -> anyhow::Result<Self> {
         command.args(["--die-with", &std::process::id().to_string()]);
         Self::start(command, log)
     }
 
-    /// Runs any other command. It must see to it itself that it does not outlive its parent.
+    /// Runs any other command. The command itself must ensure that it does not outlive its parent.
     pub fn start(mut command: Command, log: &Path) -> anyhow::Result<Self> {
         let log_file = OpenOptions::new().create(true).append(true).open(log);
         let log_file = log_file.with_context(|| format!("cannot write {}", log.display()))?;
@@ -52,7 +52,7 @@ impl Process {
         Ok(Self { child })
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL, and waits for the process to exit.
     pub async fn kill(mut self) -> std::io::Result<()> {
         self.child.kill().await
     }
@@ -77,49 +77,48 @@ impl Process {
         self.signal(Signal::CONT)
     }
 
-    /// What it has used of the machine so far.
+    /// Its CPU time and memory.
     pub fn usage(&self) -> std::io::Result<Usage> {
         let pid = self.child.id().ok_or_else(|| std::io::Error::other("the process has ended"))?;
         Usage::read(&pid.to_string())
     }
 
-    /// Its number, until it was waited for.
+    /// The process id, until the process has been reaped.
     pub fn pid(&self) -> Option<u32> {
         self.child.id()
     }
 
-    /// How it ended, if it did.
+    /// The exit status, if the process has exited.
     pub fn has_ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    /// Waits for its end. None: it still runs.
+    /// Waits for the process to exit. Returns `None` on a timeout.
     pub async fn ended(&mut self, within: Duration) -> Option<ExitStatus> {
         tokio::time::timeout(within, self.child.wait()).await.ok()?.ok()
     }
 
     fn signal(&self, signal: Signal) -> std::io::Result<()> {
-        // None: it was waited for, and its number may be another process's by now.
+        // Once the process has been reaped, its id may belong to another process.
         let gone = || std::io::Error::other("the process has ended");
         let pid = self.child.id().and_then(|pid| Pid::from_raw(pid as i32)).ok_or_else(gone)?;
         Ok(kill_process(pid, signal)?)
     }
 }
 
-/// What a process uses.
+/// The resource usage of a process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Of all its threads since it began, in user and system mode.
+    /// User and system time of all its threads since it started.
     pub cpu: Duration,
-    /// Resident.
+    /// Resident memory.
     pub memory_bytes: u64,
-    /// Of that, what the process alone holds: pages without a file behind them. How many pages of the program's own file
-    /// are resident is the kernel's business.
+    /// The resident memory that is not backed by a file. It excludes the binary's pages, which the kernel can evict.
     pub anonymous_bytes: u64,
 }
 
 impl Usage {
-    /// What this process has used.
+    /// The usage of this process.
     pub fn own() -> std::io::Result<Self> {
         let mut usage = Self::read(&if is_portable() { std::process::id().to_string() } else { "self".to_owned() })?;
         // `ps` may count only whole seconds.
@@ -145,11 +144,11 @@ impl Usage {
             return Self::from_ps(pid);
         }
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        // The name, in parentheses, may hold anything; after it each field is one word.
+        // The command name, in parentheses, can contain anything. The fields after it contain no spaces.
         let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, fields)| fields).split_whitespace().collect();
         let number = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).unwrap_or_default();
         let tick = rustix::param::clock_ticks_per_second().max(1);
-        // In pages: all, the resident ones, and of these the ones with a file behind them.
+        // The fields are the total, resident and file-backed sizes, in pages.
         let statm = std::fs::read_to_string(format!("/proc/{pid}/statm"))?;
         let mut pages = statm.split_whitespace().skip(1).map(|pages| pages.parse::<u64>().unwrap_or_default());
         let (resident, shared) = (pages.next().unwrap_or_default(), pages.next().unwrap_or_default());
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_child_can_be_ended_in_each_way() {
+    async fn a_child_can_be_terminated_frozen_and_killed() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");
 
@@ -206,10 +205,10 @@ mod tests {
         assert!(polite.has_ended().is_none());
         let usage = polite.usage().unwrap();
         assert!((100_000..1 << 30).contains(&usage.memory_bytes) && usage.cpu < SOON, "{usage:?}");
-        assert!((1..usage.memory_bytes).contains(&usage.anonymous_bytes), "a shell's program is a file: {usage:?}");
+        assert!((1..usage.memory_bytes).contains(&usage.anonymous_bytes), "the shell's binary is file-backed: {usage:?}");
         polite.terminate().unwrap();
         assert_eq!(polite.ended(SOON).await.and_then(|status| status.code()), Some(7));
-        assert!(polite.terminate().is_err(), "it is gone");
+        assert!(polite.terminate().is_err(), "it has exited");
         assert!(std::fs::read_to_string(&log).unwrap().contains("bye"));
 
         let mut frozen = shell("exec sleep 600", &log);
@@ -219,7 +218,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         frozen.terminate().unwrap();
-        assert!(frozen.ended(Duration::from_millis(50)).await.is_none(), "the frozen do not hear");
+        assert!(frozen.ended(Duration::from_millis(50)).await.is_none(), "a stopped process handles no signals");
         frozen.thaw().unwrap();
         assert_eq!(frozen.ended(SOON).await.and_then(|status| status.signal()), Some(15));
 

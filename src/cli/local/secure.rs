@@ -15,7 +15,6 @@ const TOKEN: &str = "admin.token";
 /// Each start of the cluster issues new certificates.
 const VALID: Duration = Duration::from_secs(365 * 86_400);
 
-/// See the module.
 pub struct Secrets {
     authority: Authority,
     ca: PathBuf,
@@ -27,7 +26,7 @@ impl Secrets {
         dir.join(TOKEN).exists()
     }
 
-    /// Reads them, and creates what is missing.
+    /// Reads the CA and the token from `dir`, and creates what is missing.
     pub fn open(dir: &Path) -> anyhow::Result<Self> {
         let (tls, token) = (dir.join("tls"), dir.join(TOKEN));
         let authority = if Authority::exists(&tls) { Authority::open(&tls) } else { Authority::create(&tls, VALID) }?;

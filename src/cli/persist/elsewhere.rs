@@ -1,4 +1,4 @@
-//! A queue of another cluster: packages are submitted there with the ids they have here.
+//! The destination of `wharf persist --to wharf://…`: a queue in another cluster. Packages keep their ids there.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -13,9 +13,9 @@ use wharf_client::{Client, Error, Failure, NewPackage, Package, Security, Submit
 use crate::exit::{self, Exit, Failure as CliFailure};
 use crate::output;
 
-/// What the other cluster cannot take now is tried again after this, unless it names another time.
+/// The delay before retrying a temporary failure, unless the error specifies one.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Labels with this before them are the cluster's own words.
+/// The prefix of the labels that the cluster sets.
 const OURS: &str = "wharf.";
 
 /// TLS and credentials for the other cluster.
@@ -48,32 +48,30 @@ impl Credentials {
     }
 }
 
-/// See the module.
 pub struct Elsewhere {
     client: Client,
     queue: String,
-    /// What cannot be submitted now goes back instead of being tried again.
+    /// Once it is cancelled, packages that cannot be submitted are released instead of retried.
     hurry: CancellationToken,
     copied: u64,
     repeated: u64,
-    /// It was told that the other cluster does not take packages.
+    /// The current outage of the destination has been reported.
     troubled: bool,
 }
 
-/// What the other cluster's answer means.
+/// What to do after a response from the destination.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Kept,
-    /// Never, for this package.
+    /// This package can never be accepted.
     Dead,
-    /// Not now.
     Later,
-    /// Not this, nor any other.
+    /// No package can be accepted.
     End,
 }
 
 impl Elsewhere {
-    /// `queue` must be there, and be another than `from`.
+    /// Checks that `queue` exists, and that it is not the source queue `from`.
     pub async fn open(
         here: &Client,
         from: &str,
@@ -97,7 +95,7 @@ impl Elsewhere {
         Ok(Self { client, queue: queue.to_owned(), hurry, copied: 0, repeated: 0, troubled: false })
     }
 
-    /// Submits them; one result for each. Err: the other cluster takes nothing.
+    /// Submits the packages, and returns a result for each. Fails if the destination rejects all packages.
     pub async fn submit(&mut self, packages: Vec<Package>) -> anyhow::Result<Vec<Result<(), Failure>>> {
         let copies: Vec<NewPackage> = packages.into_iter().map(|package| copy(package, &self.queue)).collect();
         let mut results: Vec<Result<(), Failure>> = vec![Err(Failure::release()); copies.len()];
@@ -167,10 +165,10 @@ fn judge_error(code: Code, unknown: bool) -> Verdict {
     }
 }
 
-/// What the publisher said of it. When it is due and when it expires was settled here; who is told of its end is told
-/// here, too.
+/// Copies what the publisher supplied. The delay, expiry and reply queue are left out, because the source cluster applies
+/// them.
 fn copy(package: Package, queue: &str) -> NewPackage {
-    // The subject goes on; the rest told what was so here.
+    // Of the system labels, only the subject is meaningful in another cluster.
     let labels = package.labels.into_iter().filter(|(key, _)| !key.starts_with(OURS) || key == "wharf.subject");
     NewPackage {
         queue: queue.to_owned(),
@@ -189,12 +187,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_means_what_it_says() {
+    fn errors_are_classified() {
         for code in [Code::Unavailable, Code::ResourceExhausted, Code::DeadlineExceeded, Code::Aborted] {
             assert_eq!(judge_error(code, false), Verdict::Later, "{code:?}");
         }
-        assert_eq!(judge_error(Code::Internal, true), Verdict::Later, "it may have been taken: ask again");
-        assert_eq!(judge_error(Code::AlreadyExists, false), Verdict::Dead, "another package of that id");
+        assert_eq!(judge_error(Code::Internal, true), Verdict::Later, "an unknown outcome is retried");
+        assert_eq!(judge_error(Code::AlreadyExists, false), Verdict::Dead, "a different package has that id");
         assert_eq!(judge_error(Code::InvalidArgument, false), Verdict::Dead, "too large for that queue");
         for code in [Code::NotFound, Code::FailedPrecondition, Code::PermissionDenied] {
             assert_eq!(judge_error(code, false), Verdict::End, "{code:?}");
@@ -204,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_says_what_the_publisher_said() {
+    fn a_copy_has_only_what_the_publisher_supplied() {
         let labels = ["wharf.subject", "wharf.origin-id", "mine"].map(|key| (key.to_owned(), "x".to_owned()));
         let package = Package {
             queue: "from".into(),

@@ -1,4 +1,4 @@
-//! Files in a directory: one is written at a time, closed by size and by age.
+//! The destination of `wharf persist --to DIR`: files of JSON lines, written one at a time and rotated by size and age.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -30,10 +30,10 @@ pub struct Rotation {
     pub every: Duration,
 }
 
-/// A directory that is this persister's alone.
+/// A directory that this persister has locked.
 pub struct Folder {
     dir: PathBuf,
-    /// The directory itself: locked for as long as it is open, and synced when a name in it changes.
+    /// The open directory. It holds the lock, and is synced when a file is created or renamed.
     handle: File,
     rotation: Rotation,
     zstd: bool,
@@ -52,12 +52,12 @@ struct Open {
     until: Instant,
 }
 
-/// What was done.
+/// The totals of this run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Kept {
     pub lines: u64,
     pub files: u64,
-    /// Packages that came again and had their line.
+    /// Redelivered packages that were already written.
     pub repeated: u64,
 }
 
@@ -69,7 +69,7 @@ impl Drop for Folder {
 }
 
 impl Folder {
-    /// Makes the directory if need be, makes whole what a killed run left in it, and learns what has its line.
+    /// Creates and locks the directory, repairs the files of an interrupted run, and loads the hashes of recent lines.
     pub fn open(dir: &Path, rotation: Rotation, zstd: bool, env: Env) -> anyhow::Result<Self> {
         let in_dir = || format!("cannot use {}", dir.display());
         fs::create_dir_all(dir).with_context(in_dir)?;
@@ -89,7 +89,7 @@ impl Folder {
         Ok(folder)
     }
 
-    /// Writes what has no line yet. Ok: all of it is on disk.
+    /// Writes the packages that are not already written. On success, all of them are on disk.
     pub fn append(&mut self, packages: Vec<Package>) -> anyhow::Result<()> {
         let (mut text, mut lines) = (Vec::new(), 0);
         for package in packages {
@@ -118,12 +118,12 @@ impl Folder {
         if full { self.rotate() } else { Ok(()) }
     }
 
-    /// When the file is to be closed because of its age.
+    /// When the open file must be rotated because of its age.
     pub fn due(&self) -> Option<Instant> {
         self.open.as_ref().map(|open| open.until)
     }
 
-    /// Closes the file. The next package begins another.
+    /// Closes the open file. The next package starts a new one.
     pub fn rotate(&mut self) -> anyhow::Result<()> {
         let Some(open) = self.open.take() else { return Ok(()) };
         let (part, closed) = (self.path(&open.name), self.path(&open.name.closed()));
@@ -146,7 +146,7 @@ impl Folder {
         let part = Part::create(&path, self.zstd).with_context(|| format!("cannot create {}", path.display()))?;
         self.sync_names()?;
         self.last = Some(name.clone());
-        // An age that no clock counts is none.
+        // An interval that overflows the clock means no rotation by age.
         let until = Instant::now().checked_add(self.rotation.every).unwrap_or_else(far);
         Ok(Open { part, name, lines: 0, until })
     }
@@ -185,7 +185,7 @@ impl Folder {
         self.read_back(&names)
     }
 
-    /// Learns the latest lines, from the newest file backwards.
+    /// Loads the hashes of the most recent lines, reading from the newest file backwards.
     fn read_back(&mut self, names: &[Name]) -> anyhow::Result<()> {
         let (mut found, mut lines, mut bytes) = (Vec::new(), 0, 0);
         for name in names.iter().rev() {
@@ -195,7 +195,7 @@ impl Folder {
             }
             let path = self.path(name);
             if !path.exists() {
-                // It had no whole line.
+                // The repair deleted it, because it had no complete line.
                 continue;
             }
             let unreadable = || format!("cannot read {} (if it is corrupt, move it elsewhere)", path.display());
@@ -259,7 +259,7 @@ mod tests {
         let mut text = String::new();
         for file in files(dir) {
             let from = File::open(&file).unwrap();
-            // What is torn ends with an error, behind what can be read.
+            // A truncated file returns an error after its readable part.
             let _ = match file.to_str().unwrap().contains(".zst") {
                 true => zstd::Decoder::new(from).unwrap().read_to_string(&mut text),
                 false => { from }.read_to_string(&mut text),
@@ -293,13 +293,13 @@ mod tests {
     }
 
     #[test]
-    fn what_a_killed_run_left_is_made_whole_and_nothing_is_written_twice() {
+    fn an_interrupted_run_is_repaired_and_nothing_is_written_twice() {
         for zstd in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             let mut folder = open(&dir, 1 << 20, zstd);
             folder.append(packages(0..10)).unwrap();
             folder.append(packages(10..20)).unwrap();
-            // Killed: nothing ends the file, and its last bytes are missing.
+            // Simulate a kill: the file is not closed, and its last bytes are missing.
             drop(folder);
             let part = files(&dir).pop().unwrap();
             assert!(part.to_str().unwrap().ends_with(".part"));
@@ -321,9 +321,9 @@ mod tests {
         }
     }
 
-    /// A decoder keeps to itself what it has unpacked when it meets bytes that cannot be.
+    /// A decoder discards its pending output when it meets invalid bytes.
     #[test]
-    fn rubbish_behind_what_is_on_disk_costs_no_line() {
+    fn trailing_garbage_loses_no_line() {
         for (zstd, rubbish) in [(false, &b"torn"[..]), (true, b"torn"), (true, &[0xff; 5000]), (true, &[0; 5000])] {
             let dir = tempfile::tempdir().unwrap();
             let mut folder = open(&dir, 1 << 20, zstd);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_or_torn_file_goes_and_a_line_that_is_not_ours_stays() {
+    fn files_without_a_complete_line_are_deleted_and_foreign_lines_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         fs::write(path("wharf-20261201T031500.123Z-000001.jsonl.part"), "").unwrap();
@@ -368,7 +368,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let folder = open(&dir, 1, false);
         let rotation = folder.rotation;
-        let told = Folder::open(dir.path(), rotation, false, Env::real()).err().expect("it is taken");
+        let told = Folder::open(dir.path(), rotation, false, Env::real()).err().expect("the directory is locked");
         assert!(format!("{told:#}").contains("another persister"), "{told:#}");
         drop(folder);
         assert!(Folder::open(dir.path(), rotation, false, Env::real()).is_ok());

@@ -1,4 +1,4 @@
-//! What came together is kept together: while one batch goes to disk the next one gathers, and nothing waits for a timer.
+//! Writes packages to the destination in batches. The next batch collects while one is written, so no timer is needed.
 
 use std::fmt;
 
@@ -10,39 +10,39 @@ use wharf_client::{Failure, Package};
 use super::elsewhere::Elsewhere;
 use super::folder::Folder;
 
-/// Where packages are kept.
+/// The destination of the packages.
 pub enum Keeper {
     Folder(Box<Folder>),
     Elsewhere(Elsewhere),
 }
 
-/// For handlers: hands packages over.
+/// The handle through which handlers pass packages to the writer.
 #[derive(Clone)]
 pub struct Inbox(mpsc::Sender<Handed>);
 
-/// A package, and whom to tell what became of it.
+/// A package, and the channel for its result.
 pub struct Handed {
     package: Package,
     answer: oneshot::Sender<Result<(), Failure>>,
 }
 
 impl Inbox {
-    /// Ok: it is kept.
+    /// Returns `Ok` once the package is durable.
     pub async fn keep(&self, package: Package) -> Result<(), Failure> {
         let (answer, kept) = oneshot::channel();
-        // Whoever does not answer has ended with an error: it was not kept.
+        // A closed channel means that the writer has failed, so the package is released.
         self.0.send(Handed { package, answer }).await.map_err(|_| Failure::release())?;
         kept.await.unwrap_or_else(|_| Err(Failure::release()))
     }
 }
 
-/// With room for all that is in flight.
+/// Creates a channel with capacity for all packages in flight.
 pub fn channel(in_flight: u32) -> (Inbox, mpsc::Receiver<Handed>) {
     let (sender, receiver) = mpsc::channel(in_flight.max(1) as usize);
     (Inbox(sender), receiver)
 }
 
-/// Keeps what is handed over, until nobody can any more. At the first fault it ends, and `stop` is cancelled.
+/// Writes packages until all senders are dropped or a write fails, and then cancels `stop`. Returns a summary.
 pub async fn gather(
     mut keeper: Keeper,
     mut handed: mpsc::Receiver<Handed>,
@@ -80,14 +80,14 @@ async fn keep_all(keeper: &mut Keeper, handed: &mut mpsc::Receiver<Handed>) -> a
             batch.drain(..).map(|handed| (handed.package, handed.answer)).unzip();
         let results = keeper.keep(packages).await?;
         for (answer, result) in answers.into_iter().zip(results) {
-            // A handler that waits no more has lost its lease.
+            // A handler that is no longer waiting has lost its lease.
             let _ = answer.send(result);
         }
     }
 }
 
 impl Keeper {
-    /// One result for each package. Err: none is known to be kept.
+    /// Returns a result for each package. After an error, none is known to be durable.
     async fn keep(&mut self, packages: Vec<Package>) -> anyhow::Result<Vec<Result<(), Failure>>> {
         match self {
             Self::Folder(folder) => {
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn all_that_is_handed_over_is_answered_and_the_file_is_closed() {
+    async fn every_package_gets_a_result_and_the_file_is_closed() {
         let dir = tempfile::tempdir().unwrap();
         let (inbox, handed) = channel(8);
         let stop = CancellationToken::new();
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_file_is_closed_by_its_age_though_nothing_comes() {
+    async fn an_idle_file_is_rotated_by_age() {
         let dir = tempfile::tempdir().unwrap();
         let (inbox, handed) = channel(8);
         let gathering = tokio::spawn(gather(keeper(&dir, Duration::from_millis(20)), handed, CancellationToken::new()));
@@ -173,9 +173,9 @@ mod tests {
         gathering.await.unwrap().unwrap();
     }
 
-    /// A directory that is gone stands for a disk that fails.
+    /// A deleted directory simulates a disk failure.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_fault_ends_it_and_nothing_counts_as_kept() {
+    async fn a_write_error_stops_the_writer_and_releases_the_packages() {
         let dir = tempfile::tempdir().unwrap();
         let (inbox, handed) = channel(8);
         let stop = CancellationToken::new();
@@ -183,7 +183,7 @@ mod tests {
         std::fs::remove_dir_all(dir.path()).unwrap();
         let gathering = tokio::spawn(gather(keeper, handed, stop.clone()));
         assert!(inbox.keep(package(1)).await.is_err());
-        assert!(inbox.keep(package(2)).await.is_err(), "nobody is there any more");
+        assert!(inbox.keep(package(2)).await.is_err(), "the writer has stopped");
         let told = format!("{:#}", gathering.await.unwrap().unwrap_err());
         assert!(told.contains("cannot create") && told.contains("No such file"), "{told}");
         assert!(stop.is_cancelled());

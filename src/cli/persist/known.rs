@@ -1,10 +1,10 @@
-//! Which packages have a line already, as far as it is remembered.
+//! Remembers the most recently written lines, so that a redelivered package is not written twice.
 
 use std::collections::{HashSet, VecDeque};
 
 use wharf_base::types::limits;
 
-/// The keys of the latest lines; the oldest go first.
+/// A bounded set of line hashes. The oldest is evicted first.
 #[derive(Default)]
 pub struct Known {
     keys: HashSet<u128>,
@@ -12,7 +12,7 @@ pub struct Known {
 }
 
 impl Known {
-    /// False: it was there.
+    /// Returns false if the key was already present.
     pub fn insert(&mut self, key: u128) -> bool {
         if !self.keys.insert(key) {
             return false;
@@ -36,8 +36,8 @@ mod tests {
         let mut known = Known::default();
         let all = limits::PERSIST_LINES_REMEMBERED as u128;
         assert!((0..all).all(|key| known.insert(key)));
-        assert!(!known.insert(0) && !known.insert(all - 1), "as many as may be");
-        assert!(known.insert(all), "one more takes the place of the oldest");
+        assert!(!known.insert(0) && !known.insert(all - 1), "the set is full");
+        assert!(known.insert(all), "a new key evicts the oldest");
         assert!(!known.insert(1) && known.insert(0));
     }
 }

@@ -1,4 +1,4 @@
-//! A package as one line of JSON, and what it is known by.
+//! The JSON line that `wharf persist` writes for a package, and its deduplication key.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,10 +9,10 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{output, rows};
 
-/// Where a publish leaves its subject.
+/// The label in which a publish stores its subject.
 const SUBJECT: &str = "wharf.subject";
 
-/// Every field tells what the publisher said, or when it was taken: the same package makes the same line.
+/// It has only fields that are fixed at submission, so every delivery of a package produces the same line.
 #[derive(Serialize)]
 pub struct Line {
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -35,7 +35,7 @@ pub struct Line {
     payload: Option<rows::Payload>,
 }
 
-/// What every line has.
+/// The fields that a valid line must have.
 #[derive(Deserialize)]
 struct Known<'a> {
     #[serde(borrow, rename = "queue")]
@@ -64,14 +64,14 @@ impl From<Package> for Line {
 }
 
 impl Line {
-    /// With its end.
+    /// Appends the line and a newline.
     pub fn write(&self, to: &mut Vec<u8>) {
-        serde_json::to_writer(&mut *to, self).expect("text and numbers are JSON, and memory takes it");
+        serde_json::to_writer(&mut *to, self).expect("a line serializes to memory");
         to.push(b'\n');
     }
 }
 
-/// What a line is known by, if it is whole: all of it. Another package of the same id was taken at another time, or is another.
+/// The hash of a complete, valid line. A later package with the same id has another creation time, and so another hash.
 pub fn key(line: &[u8]) -> Option<u128> {
     serde_json::from_slice::<Known<'_>>(line.strip_suffix(b"\n")?).ok()?;
     Some(xxh3_128(line))
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_line_is_known_by_itself() {
+    fn only_a_complete_line_has_a_key() {
         let written = |package| {
             let mut line = Vec::new();
             Line::from(package).write(&mut line);
@@ -123,8 +123,8 @@ mod tests {
             assert_eq!(key(other), None, "{other:?}");
         }
         let again = Package { attempts: 4, fence: 9, worker: "w".into(), ..package() };
-        assert_eq!(key(&written(again)), key(&line), "another delivery of it");
+        assert_eq!(key(&written(again)), key(&line), "a redelivery");
         let later = Package { create_time: Some(prost_types::Timestamp { seconds: 9, nanos: 0 }), ..package() };
-        assert_ne!(key(&written(later)), key(&line), "another package of that id");
+        assert_ne!(key(&written(later)), key(&line), "a later package with the same id");
     }
 }

@@ -1,10 +1,10 @@
-//! `wharf persist`: keeps what is published under a subject, in files or in a queue of another cluster.
+//! `wharf persist`: archives published packages to files, or copies them to a queue in another cluster.
 //!
-//! What is to be kept comes over a queue ([`source`]) and is worked by the SDK's worker, as any other work. [`gather`] takes
-//! together what came together and hands it to a [`Keeper`]: a [`Folder`] of files or [`Elsewhere`], another cluster.
+//! A route collects the packages in a queue ([`source`]), which an ordinary SDK worker consumes. Its handlers pass them to
+//! the [`writer`], which writes batches to a [`Directory`] or a [`RemoteQueue`].
 //!
-//! Invariants: a package is completed only once it is kept: on disk after fsync, or confirmed by the other cluster. What
-//! could not be kept goes back to its queue, and the first fault of the disk ends the program.
+//! Invariants: a package is completed only after an fsync, or after the other cluster has confirmed it. A package that
+//! could not be written returns to its queue, and the first disk error stops the command.
 
 mod elsewhere;
 mod folder;
@@ -37,7 +37,7 @@ use self::source::Source;
 use super::exit::{Exit, Failure};
 use super::{args, output, work};
 
-/// How often the queue is asked whether it is idle.
+/// How often `--until-idle` polls the queue.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Archive published packages to files, or copy them to another cluster.
@@ -97,7 +97,7 @@ pub struct Persist {
     until_idle: bool,
 }
 
-/// Where it is kept.
+/// The value of `--to`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum To {
     Folder(PathBuf),
@@ -137,19 +137,19 @@ impl std::fmt::Display for To {
     }
 }
 
-/// Why it ends.
+/// The two stages of a shutdown.
 #[derive(Clone, Default)]
 struct Stop {
-    /// Nothing new is taken.
+    /// Stops taking new packages.
     drain: CancellationToken,
-    /// Somebody waits for the end: what does not work now is not tried again.
+    /// Stops retrying, because the process should exit soon.
     hurry: CancellationToken,
 }
 
 impl Persist {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let stop = Stop::default();
-        // Before the queue and the route: what cannot be kept is not to gather there.
+        // Open the destination before creating the queue and the route, so that no packages pile up for an unusable one.
         let queue = self.source.queue_name(self.name.as_deref());
         let keeper = self.keeper(client, &queue, &stop).await?;
         let (pattern, to) = (self.source.to_string(), self.to.to_string());
@@ -160,7 +160,7 @@ impl Persist {
         let gathering = tokio::spawn(gather::gather(keeper, handed, stop.drain.clone()));
         let signal = work::drain_signal()?;
         let told = stop.clone();
-        // Heard to the end, though it drains already: the other cluster may be away.
+        // Handle the signal even during a drain, which could otherwise wait forever for the other cluster.
         tokio::spawn(async move {
             signal.await;
             told.hurry.cancel();
@@ -185,7 +185,7 @@ impl Persist {
                 async move { keep(&inbox, quota.as_deref(), delivery).await }
             })
             .await;
-        // The handlers are gone, and with them the inbox: nobody waits for what is still tried.
+        // All handlers have ended, so nothing waits for the remaining retries.
         stop.hurry.cancel();
         let kept = gathering
             .await
@@ -232,14 +232,14 @@ fn ending(summary: &Summary) -> String {
     format!("{why}: {} completed, {} failed, {back} released", summary.completed, summary.failed)
 }
 
-/// How many packages may still be begun.
+/// The number of packages that `--count` still allows.
 struct Quota {
     left: AtomicU64,
     stop: CancellationToken,
 }
 
 impl Quota {
-    /// Whether one more may be begun. The last one ends the work.
+    /// Whether another package may start. The last one starts the drain.
     fn take(&self) -> bool {
         let took = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
         if took.is_ok_and(|left| left == 1) {
@@ -251,7 +251,7 @@ impl Quota {
 
 async fn watch_for_idle(client: Client, queue: String, stop: CancellationToken) {
     loop {
-        // Who cannot be asked is asked again: the worker says so if that lasts.
+        // Errors are retried. The worker reports a lasting outage.
         let stats = client.get_queue(&queue).await.ok().and_then(|queue| queue.stats);
         if stats.is_some_and(|stats| stats.ready == 0 && stats.leased == 0) {
             return stop.cancel();
@@ -260,7 +260,7 @@ async fn watch_for_idle(client: Client, queue: String, stop: CancellationToken) 
     }
 }
 
-/// At most so many bytes, of whole characters.
+/// Truncates a text to at most `bytes`, at a character boundary.
 fn cut(text: &str, bytes: usize) -> &str {
     let end = (0..=bytes.min(text.len())).rev().find(|at| text.is_char_boundary(*at));
     &text[..end.unwrap_or_default()]
@@ -271,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_is_a_directory_or_a_queue_elsewhere() {
+    fn a_destination_is_a_directory_or_a_remote_queue() {
         assert_eq!(target("a/b"), Ok(To::Folder("a/b".into())));
         let elsewhere = To::Elsewhere { addrs: "a:1,b:2".into(), queue: "team/q".into() };
         assert_eq!(target("wharf://a:1,b:2/team/q"), Ok(elsewhere.clone()));
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_ends_the_work_with_its_last() {
+    fn the_last_counted_package_starts_the_drain() {
         let quota = Quota { left: AtomicU64::new(2), stop: CancellationToken::new() };
         assert!(quota.take() && !quota.stop.is_cancelled());
         assert!(quota.take() && quota.stop.is_cancelled());

@@ -1,4 +1,4 @@
-//! Names of files, which sort by time.
+//! The names of the files that `wharf persist` writes. They sort in the order of creation.
 
 use std::fmt;
 
@@ -7,9 +7,9 @@ use wharf_base::types::Wall;
 /// `wharf-20261201T031500.123Z-000001.jsonl`, with `.zst` if compressed, and `.part` while it is written.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name {
-    /// When it was begun, or when the one before was if the calendar went back.
+    /// The creation time, or that of the previous file if the wall clock went backwards.
     stamp: String,
-    /// One more than that of the one before.
+    /// One more than the previous file's number.
     number: u64,
     pub zstd: bool,
     pub part: bool,
@@ -27,7 +27,7 @@ impl Name {
         Self { stamp, number, zstd, part: true }
     }
 
-    /// None: no file of ours.
+    /// Returns `None` for a name that the persister did not generate.
     pub fn parse(text: &str) -> Option<Self> {
         let rest = text.strip_prefix("wharf-")?;
         let (rest, part) = rest.strip_suffix(".part").map_or((rest, false), |rest| (rest, true));
@@ -37,7 +37,7 @@ impl Name {
         (name.to_string() == text).then_some(name)
     }
 
-    /// Once it is whole.
+    /// The name of the file once it is closed.
     pub fn closed(&self) -> Self {
         Self { part: false, ..self.clone() }
     }
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_sort_by_time_though_the_calendar_goes_back() {
+    fn names_stay_ordered_when_the_clock_goes_backwards() {
         let now = Wall(1_796_094_900_123);
         let first = Name::after(None, now, false);
         assert_eq!(first.to_string(), "wharf-20261201T031500.123Z-000001.jsonl.part");
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_read_as_it_is_written() {
+    fn names_round_trip() {
         for (zstd, part) in [(false, false), (true, false), (false, true), (true, true)] {
             let name = Name { part, ..Name::after(None, Wall(0), zstd) };
             assert_eq!(Name::parse(&name.to_string()), Some(name));

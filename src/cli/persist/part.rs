@@ -1,27 +1,26 @@
-//! A file that is being written.
+//! The `.part` file that `wharf persist` is appending to, plain or compressed. Every append is synced.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::Path;
 
-/// The level that zstd means by it: its own default.
+/// Zero selects zstd's default level.
 const LEVEL: i32 = 0;
 
-/// A new file, which grows by whole batches.
 pub struct Part {
     to: To,
-    /// Bytes of it that are on disk.
+    /// The length that has been synced.
     synced: u64,
 }
 
 enum To {
     Plain(File),
-    /// One frame, which is flushed with each batch: what is on disk can be read though its end is missing.
+    /// A single frame, flushed after each batch, so that the synced data can be decoded without the end of the frame.
     Zstd(zstd::Encoder<'static, File>),
 }
 
 impl Part {
-    /// Makes the file, which must not be there.
+    /// Creates the file, which must not exist.
     pub fn create(path: &Path, zstd: bool) -> io::Result<Self> {
         let file = OpenOptions::new().write(true).create_new(true).open(path)?;
         let to = if zstd {
@@ -34,12 +33,12 @@ impl Part {
         Ok(Self { to, synced: 0 })
     }
 
-    /// Appends whole lines. Ok: they are on disk. Err: nothing of them stays, as far as the disk still obeys.
+    /// Appends complete lines and syncs them. After an error, tries to truncate the file to its previous length.
     pub fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         match self.try_append(lines) {
             Ok(length) => self.synced = length,
             Err(error) => {
-                // It fails already; the next run cuts what is torn.
+                // If this fails too, the next run removes the partial line.
                 let _ = self.file().set_len(self.synced);
                 return Err(error);
             }
@@ -52,7 +51,7 @@ impl Part {
         self.synced
     }
 
-    /// Ends it, on disk.
+    /// Ends the zstd frame, if there is one, and syncs the file.
     pub fn finish(self) -> io::Result<()> {
         match self.to {
             To::Plain(file) => file.sync_all(),

@@ -1,4 +1,4 @@
-//! What a run that was killed left, made whole; and reading files back.
+//! Repairs the `.part` file of an interrupted `wharf persist`, and reads the line hashes of closed files.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 use super::line;
 use super::part::Part;
 
-/// Bytes of lines that are copied at once.
+/// How many bytes are recompressed per append.
 const COPY_BYTES: usize = 1 << 20;
 
 /// What was found in a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     pub lines: u64,
-    /// Lines that are none, before the last whole one: nothing of ours makes them, so they stay as they are.
+    /// Invalid lines before the last valid one. The persister did not write them, so they are left unchanged.
     pub broken: u64,
-    /// Bytes after the last whole line, which go. They were completed to nobody.
+    /// Bytes after the last valid line, which are removed. Their packages were never completed.
     pub torn: u64,
     /// A compressed file was corrupt, not just truncated. The original is kept at [`damaged_path`].
     pub damaged: bool,
@@ -27,7 +27,7 @@ pub fn damaged_path(part: &Path) -> PathBuf {
     part.with_extension("damaged.part")
 }
 
-/// Cuts the torn end off a file that was being written, and brings it to disk as `closed`.
+/// Removes the incomplete end of a `.part` file, and stores the rest as `closed`.
 pub fn close(part: &Path, closed: &Path, zstd: bool) -> io::Result<Found> {
     let found = if zstd { unpack(part, closed)? } else { truncate(part, closed)? };
     if found.lines == 0 && found.broken == 0 {
@@ -60,7 +60,7 @@ fn truncate(part: &Path, closed: &Path) -> io::Result<Found> {
     Ok(found)
 }
 
-/// A frame without its end cannot be cut so that it has one: what can be read of it is packed anew.
+/// An unfinished zstd frame cannot be repaired by truncation, so its readable lines are compressed again.
 fn unpack(part: &Path, closed: &Path) -> io::Result<Found> {
     let anew = closed.with_extension("repair");
     let open = || Ok::<_, io::Error>(BufReader::new(File::open(part)?));
@@ -70,7 +70,7 @@ fn unpack(part: &Path, closed: &Path) -> io::Result<Found> {
         found = repack(zstd::Decoder::with_buffer(Bytewise(open()?))?, true, &anew)?;
     }
     fs::rename(&anew, closed)?;
-    // Byte by byte there is always an answer.
+    // The bytewise pass always returns `Some`.
     let mut found = found.unwrap_or_default();
     found.damaged |= undecodable;
     if found.damaged {
@@ -82,8 +82,8 @@ fn unpack(part: &Path, closed: &Path) -> io::Result<Found> {
     Ok(found)
 }
 
-/// Gives a decoder one byte at a time. What it has unpacked when it meets a byte that cannot be, it keeps to itself, if
-/// both came in one piece.
+/// Feeds a decoder one byte at a time. When a decoder meets an invalid byte, it discards what it has decoded from the same
+/// chunk.
 struct Bytewise<R>(R);
 
 impl<R: BufRead> Read for Bytewise<R> {
@@ -104,8 +104,8 @@ impl<R: BufRead> BufRead for Bytewise<R> {
     }
 }
 
-/// Packs the whole lines of what a decoder gives. None: it met bytes that no encoder makes, and may have kept lines to
-/// itself that stood before them.
+/// Compresses the valid lines from a decoder into a new file. Returns `None` if the decoder met invalid bytes, and so may
+/// have discarded valid lines before them.
 fn repack(decoder: impl Read, bytewise: bool, anew: &Path) -> io::Result<Option<Found>> {
     match fs::remove_file(anew) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -119,7 +119,7 @@ fn repack(decoder: impl Read, bytewise: bool, anew: &Path) -> io::Result<Option<
         match lines.read_until(b'\n', &mut text) {
             Ok(0) => break,
             Ok(_) => {}
-            // The disk cannot be read: that is no torn end.
+            // An I/O error, as opposed to a truncated frame.
             Err(error) if error.raw_os_error().is_some() => return Err(error),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof || bytewise => {
                 found.torn += text.len() as u64;
@@ -144,14 +144,15 @@ fn repack(decoder: impl Read, bytewise: bool, anew: &Path) -> io::Result<Option<
     Ok(Some(found))
 }
 
-/// The keys of a closed file's lines, in order, and how much was read: of a plain one at most the last `most` bytes.
+/// Returns the keys of a closed file's lines in order, and the bytes read. Of a plain file it reads only the last `max`
+/// bytes.
 pub fn keys(path: &Path, zstd: bool, most: u64) -> io::Result<(Vec<u128>, u64)> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
     if zstd {
         return read_keys(BufReader::new(zstd::Decoder::new(file)?));
     }
-    // The line into which this leads is torn, and has no key.
+    // The seek may land inside a line. That partial line has no key.
     file.seek(SeekFrom::Start(length.saturating_sub(most)))?;
     read_keys(BufReader::new(file))
 }

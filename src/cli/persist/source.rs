@@ -1,4 +1,4 @@
-//! What is to be kept, and the queue it comes by.
+//! The subjects that `wharf persist` captures, and the queue and route that it creates for them.
 
 use std::fmt;
 
@@ -9,9 +9,9 @@ use wharf_client::{Client, Error, Pattern, QueueSettings, Route};
 use crate::exit::{Exit, Failure};
 use crate::{args, routes};
 
-/// Bytes of a name that is made of a pattern.
+/// The maximum length of a queue name that is derived from a pattern.
 const NAME_BYTES: usize = 64;
-/// As many as a queue may have: a persister that dies is no fault of what it held.
+/// The highest value allowed, so that crashes of the persister do not make packages DEAD.
 const MAX_ATTEMPTS: u32 = 1_000_000;
 
 #[derive(Args, Debug)]
@@ -32,7 +32,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// The queue that is worked.
+    /// The name of the queue to consume.
     pub fn queue_name(&self, name: Option<&str>) -> String {
         match (&self.queue, name, self.pattern()) {
             (Some(queue), _, _) => queue.clone(),
@@ -42,7 +42,7 @@ impl Source {
         }
     }
 
-    /// Makes the queue, and the route of the same name to it, unless they are there.
+    /// Creates the queue, and a route to it with the same name, unless they exist.
     pub async fn prepare(&self, client: &Client, name: &str) -> anyhow::Result<()> {
         let Some(pattern) = self.pattern() else {
             return Ok(client.get_queue(name).await.map(drop)?);
@@ -61,7 +61,7 @@ impl Source {
         let route = Route { name: name.into(), pattern: Some(pattern), queue: name.into(), ..Route::default() };
         if let Err(error) = client.create_route(route).await {
             if made && !error.is_unknown() {
-                // Nothing leads there. If it stays all the same, it is empty.
+                // Best effort: no route leads to the queue, so it stays empty if this fails.
                 let _ = client.delete_queue(name, false).await;
             }
             return Err(error.into());
@@ -85,7 +85,7 @@ impl fmt::Display for Source {
     }
 }
 
-/// A route of that name is ours if it takes the same to the same queue, and all of it.
+/// An existing route is reused only if it has the same pattern and queue, and no filters.
 fn check(route: &Route, name: &str, pattern: &Pattern) -> Result<(), Failure> {
     let takes_all = route.kinds.is_empty() && route.labels.is_empty() && !route.alternate;
     if takes_all && route.queue == name && route.pattern.as_ref() == Some(pattern) {
@@ -105,7 +105,7 @@ fn absent_is_none<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
     }
 }
 
-/// One queue that cannot take what is published keeps it from all: this one takes whatever may be.
+/// A publish fails if any matching queue rejects it, so this queue accepts the largest possible payload.
 fn settings() -> QueueSettings {
     QueueSettings {
         max_attempts: Some(MAX_ATTEMPTS),
@@ -121,8 +121,8 @@ fn text(pattern: &Pattern) -> String {
     }
 }
 
-/// The same pattern has the same name always. Expressions differ by what no name can have, so theirs ends with a number
-/// of it.
+/// Derives a stable queue name from a pattern. Regular expressions can differ only in characters that a name cannot
+/// contain, so their names end with a hash.
 fn default_name(pattern: &Pattern) -> String {
     let (words, number) = match pattern {
         Pattern::Exact(text) => (text.clone(), None),
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_route_that_leaves_something_out_is_not_ours() {
+    fn a_route_with_a_filter_is_not_reused() {
         let pattern = Pattern::Glob(">".into());
         let all = Route { name: "n".into(), pattern: Some(pattern.clone()), queue: "n".into(), ..Route::default() };
         assert!(check(&all, "n", &pattern).is_ok());
@@ -154,7 +154,7 @@ mod tests {
             Route { labels: [("user".to_owned(), "ann".to_owned())].into(), ..all.clone() },
             Route { alternate: true, ..all },
         ] {
-            let told = check(&some, "n", &pattern).expect_err("it does not take all").to_string();
+            let told = check(&some, "n", &pattern).expect_err("the route has a filter").to_string();
             assert!(told.contains("only some of >"), "{told}");
         }
     }
@@ -163,7 +163,7 @@ mod tests {
     fn a_pattern_names_its_queue() {
         let name = |pattern| {
             let name = default_name(&pattern);
-            assert_eq!(QueueName::parse(&name).expect("it is one").as_str(), name);
+            assert_eq!(QueueName::parse(&name).expect("a valid queue name").as_str(), name);
             name
         };
         assert_eq!(name(Pattern::Glob(">".into())), "persist-all");

@@ -1,4 +1,4 @@
-//! What became of a package, as it is printed.
+//! The printed form of a history entry.
 
 use serde::Serialize;
 use wharf_base::input;
@@ -7,7 +7,7 @@ use wharf_client::{self as client, Cause};
 use super::{Failure, Package, SHOWN_CHARS, cause, state};
 use crate::output::{self, Row};
 
-/// A package after its end, with its attempts.
+/// A finished package with its attempts.
 #[derive(Serialize)]
 pub struct Ended {
     #[serde(flatten)]
@@ -15,7 +15,7 @@ pub struct Ended {
     pub attempts_made: Vec<Attempt>,
 }
 
-/// A lease after its end.
+/// A finished attempt.
 #[derive(Serialize)]
 pub struct Attempt {
     fence: u64,

@@ -1,4 +1,4 @@
-//! A queue as it is printed, with its settings and counts.
+//! The printed form of a queue, with its settings and counts.
 
 use serde::Serialize;
 use wharf_client::{self as client, History};
@@ -6,7 +6,6 @@ use wharf_client::{self as client, History};
 use crate::output::{Period, Row, size_text};
 use crate::rate::Rate;
 
-/// A queue.
 #[derive(Serialize)]
 pub struct Queue {
     name: String,
@@ -260,7 +259,7 @@ impl Row for Queue {
     }
 }
 
-/// No limit is nothing to tell; a limit of 0 is.
+/// An absent limit is not shown, but a limit of 0 is.
 fn limit(limit: Option<impl ToString>) -> String {
     limit.map(|limit| limit.to_string()).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! `wharf schedule …`.
+//! `wharf schedule`: creates, pauses, triggers and deletes schedules.
 
 mod declared;
 

@@ -1,4 +1,4 @@
-//! `wharf cancel`.
+//! `wharf cancel`: cancels unfinished packages, by id or by filter.
 
 use clap::Args;
 use wharf_client::selection::Action;
@@ -10,7 +10,7 @@ use crate::consent::{self, Consent};
 use crate::exit::{self, Exit, Failure};
 use crate::{output, rows};
 
-/// Cancel unfinished packages. A worker that is running one is told to stop.
+/// Cancel unfinished packages. A worker that is running one is asked to stop.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 With several ids or with filters, it asks for confirmation unless you pass --yes. With filters, it
@@ -80,7 +80,7 @@ impl ById {
         Ok(Exit::Ok)
     }
 
-    /// What would be cancelled, as it is now.
+    /// For `--dry-run`: prints the packages that would be cancelled.
     async fn show(&self, client: &Client) -> anyhow::Result<Exit> {
         let mut found = Vec::new();
         for id in &self.ids {
@@ -95,7 +95,7 @@ impl ById {
         Ok(Exit::Ok)
     }
 
-    /// One that cannot be cancelled does not keep the others.
+    /// Cancels several packages. A failure for one does not stop the others.
     async fn many(&self, client: &Client) -> anyhow::Result<Exit> {
         self.consent.ask(&format!(
             "cancel {} in queue {}{ALSO_CANCELS}",

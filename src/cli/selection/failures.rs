@@ -1,4 +1,4 @@
-//! `wharf failures …`.
+//! `wharf failures`: groups failed packages by error, and retries or purges a group.
 
 use clap::{Args, Subcommand};
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! `wharf list` and `wharf count`.
+//! `wharf list` and `wharf count`: list or count the packages that match a filter.
 
 use clap::Args;
 use wharf_base::types::limits;
@@ -98,7 +98,7 @@ impl Pages {
 impl List {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let limit = if self.limit == 0 { usize::MAX } else { self.limit };
-        // One more than is shown tells whether there are more.
+        // Fetch one extra package, to find out whether there are more.
         let page = limit.saturating_add(1).min(limits::MAX_LIST_PAGE) as u32;
         let filter = self.filter.lenient().build()?;
         let mut listing = Pages::new(client, filter.clone(), page, self.newest_first, self.stale_ok);

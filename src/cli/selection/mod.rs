@@ -1,4 +1,4 @@
-//! The commands that select packages with a filter: `list`, `count`, `retry`, `cancel`, `purge` and `failures`.
+//! Counts and changes the packages that match a filter, for `list`, `count`, `retry`, `cancel`, `purge` and `failures`.
 //!
 //! Invariants: an action affects only the packages that it counted for the confirmation. A command uses an older RPC only
 //! if that can express its whole filter, so it works with older servers and never acts on more.

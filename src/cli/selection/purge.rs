@@ -1,4 +1,4 @@
-//! `wharf purge`.
+//! Deletes the packages that match a filter. This is both `wharf purge` and `wharf queue purge`.
 
 use clap::Args;
 use wharf_client::selection::{Action, PackageFilter};

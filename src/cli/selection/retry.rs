@@ -1,4 +1,4 @@
-//! `wharf retry`.
+//! `wharf retry`: requeues dead packages and dead letters, or ends a backoff.
 
 use clap::Args;
 use wharf_client::selection::{Action, Condition, Filter, PackageFilter};

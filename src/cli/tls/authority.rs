@@ -21,7 +21,6 @@ const BACKDATED: Duration = Duration::from_secs(300);
 /// Every node's certificate is also valid for these, so that commands on its own host can connect.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// See the module.
 pub struct Authority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,

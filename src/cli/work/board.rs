@@ -1,7 +1,8 @@
-//! How the components of a manifest stand, for `wharf worker list`. Their monitor keeps it in attributes, each of some.
+//! The states of the components of `wharf work --manifest`, which `wharf worker list` shows.
 //!
-//! A monitor tells it at each change and every `TELL_EVERY`, and takes it back when it ends. One that was killed is known by
-//! the time at which it told it last; the next monitor clears away what is older than `FORGET_AFTER`.
+//! The supervisor stores instance states in attributes, 100 per attribute. It writes them on every change and every
+//! `REFRESH_INTERVAL`, and deletes them when it exits. A killed supervisor's attributes stay, with their last update time,
+//! until a later supervisor finds them older than `FORGET_AFTER`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,20 +16,20 @@ use wharf_client::{Attribute, Client, Error};
 use crate::output::{self, Row};
 use crate::rows;
 
-/// Where attributes of monitors stand.
+/// The name prefix of the supervisors' attributes.
 const MONITORS: &str = "wharf/monitors/";
 const TELL_EVERY: Duration = Duration::from_secs(10);
 const FORGET_AFTER: Duration = Duration::from_secs(3600);
-/// Instances that one attribute tells of, so that they fit.
+/// Keeps each value within the size limit of an attribute.
 const TOLD_TOGETHER: usize = 100;
-/// Instances that are told of. More are no longer one machine's.
+/// Further instances are not reported. One machine is unlikely to run more.
 const TOLD: usize = 10_000;
 
-/// Where instances say how they stand. Cheap to clone.
+/// The handle through which instances report their states. Cheap to clone.
 #[derive(Clone)]
 pub struct Board(watch::Sender<Standings>);
 
-/// By the instance's name.
+/// By instance name.
 type Standings = BTreeMap<String, Standing>;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -37,7 +38,7 @@ struct Standing {
     restarts: u32,
 }
 
-/// An instance as it is listed.
+/// An instance as `wharf worker list` prints it.
 #[derive(Serialize)]
 pub struct Component {
     component: String,
@@ -55,7 +56,7 @@ impl Row for Component {
 }
 
 impl Board {
-    /// And the task that tells the cluster, which ends once the last clone of this is gone.
+    /// Also returns the task that writes the attributes. It ends when the last clone of the handle is dropped.
     pub fn begin(client: &Client) -> (Self, JoinHandle<()>) {
         let (sender, standings) = watch::channel(Standings::new());
         (Self(sender), tokio::spawn(tell(client.clone(), standings)))
@@ -69,7 +70,7 @@ impl Board {
     }
 }
 
-/// Who does not answer now is told the next time.
+/// A failed write is repeated at the next refresh.
 async fn tell(client: Client, mut standings: watch::Receiver<Standings>) {
     let monitor = format!("{MONITORS}{}", client.mint_id());
     let name = |part: usize| format!("{monitor}/{part:02}");
@@ -109,7 +110,7 @@ fn is_denied(error: &Error) -> bool {
     error.code() == tonic::Code::PermissionDenied
 }
 
-/// The values of the attributes that tell it.
+/// Encodes the states as attribute values.
 fn parts(standings: &Standings) -> Vec<Vec<u8>> {
     let all: Vec<(&String, &Standing)> = standings.iter().take(TOLD).collect();
     let part = |some: &[(&String, &Standing)]| {
@@ -119,7 +120,7 @@ fn parts(standings: &Standings) -> Vec<Vec<u8>> {
     all.chunks(TOLD_TOGETHER).map(part).collect()
 }
 
-/// Takes away what was told long before this.
+/// Deletes the attributes that are more than `FORGET_AFTER` older than `latest`.
 async fn clear(client: &Client, latest: &Attribute) {
     let seconds = |attribute: &Attribute| attribute.update_time.map_or(0, |time| time.seconds);
     let oldest = seconds(latest) - FORGET_AFTER.as_secs() as i64;
@@ -129,7 +130,7 @@ async fn clear(client: &Client, latest: &Attribute) {
     }
 }
 
-/// The components of all monitors.
+/// Reads the components of all supervisors.
 pub async fn components(client: &Client) -> Result<Vec<Component>, Error> {
     let monitors = match client.list_attributes(MONITORS, &[]).await {
         Err(error) if is_denied(&error) => Vec::new(),
@@ -137,7 +138,7 @@ pub async fn components(client: &Client) -> Result<Vec<Component>, Error> {
     };
     let of_one = |monitor: Attribute| {
         let told = monitor.update_time.and_then(output::time).unwrap_or_default();
-        // What cannot be read no monitor of this version wrote.
+        // Ignore a value that this release cannot parse.
         let standings: Standings = serde_json::from_slice(&monitor.value).unwrap_or_default();
         standings.into_iter().map(move |(component, Standing { state, restarts })| {
             let told = told.clone();
@@ -154,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_instances_are_told_of_and_fit() {
+    fn all_instances_are_reported_within_the_size_limit() {
         let standing = Standing { state: rows::one_line(&"\u{1f980}".repeat(200)), restarts: u32::MAX };
         let name = |n: usize| format!("{}-{n:04}", "x".repeat(limits::MAX_WORD_BYTES / 2));
         let all: Standings = (0..2 * TOLD_TOGETHER + 1).map(|n| (name(n), standing.clone())).collect();

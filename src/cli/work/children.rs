@@ -1,4 +1,4 @@
-//! Packages that a program submits with its completion: it writes them to a file, one a line, as JSON.
+//! Reads the child packages that an `--exec` command writes to a file, one JSON object per line.
 
 use std::path::Path;
 
@@ -9,16 +9,16 @@ use wharf_client::{Failure, NewPackage};
 
 use crate::content;
 
-/// Names the file to the program.
+/// The environment variable with the file's path.
 pub const VARIABLE: &str = "WHARF_CHILDREN";
-/// Of the file: what is larger fits no message.
+/// A larger file would not fit in a message.
 const MAX_BYTES: u64 = limits::MAX_CLIENT_MESSAGE_BYTES as u64;
 
-/// See the module. Gone when it is dropped.
+/// The temporary file. Dropping this deletes it.
 pub struct Children(Option<NamedTempFile>);
 
 impl Children {
-    /// Where there is no place for files, a program has no children; it finds the variable unset.
+    /// If no temporary file can be created, the variable is unset and the command cannot submit children.
     pub fn new() -> Self {
         Self(tempfile::Builder::new().prefix("wharf-children-").tempfile().ok())
     }

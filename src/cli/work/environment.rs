@@ -12,7 +12,7 @@ const MAX_VARIABLE_BYTES: usize = 127 << 10;
 /// Names the file of [`inputs`].
 pub const INPUTS: &str = "WHARF_INPUTS";
 
-/// A file with the results of the package's dependencies, one JSON object per line. None: it has no dependencies.
+/// A file with the results of the package's dependencies, one JSON object per line. Returns `None` if it has none.
 pub fn inputs(package: &Package) -> std::io::Result<Option<NamedTempFile>> {
     if package.inputs.is_empty() {
         return Ok(None);

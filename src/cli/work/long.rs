@@ -1,4 +1,4 @@
-//! A program that runs for long: started, and ended when it is time.
+//! Starts and stops a long-running program: a `command` component of a worker manifest.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -16,31 +16,31 @@ use super::bound;
 use super::outlet::{Outlet, Stream};
 use super::program::Group;
 
-/// How to start it.
+/// How to start the program.
 pub struct Launch {
     pub words: Vec<String>,
     pub dir: PathBuf,
     pub env: Vec<(String, String)>,
     pub outlet: Outlet,
-    /// It ends with us, however we end.
+    /// Whether the program is killed when this process exits, for any reason.
     pub bound: bool,
-    /// How long it may take to end once it is told to.
+    /// How long it may take to exit after SIGTERM.
     pub grace: Duration,
 }
 
-/// How it ended.
+/// How the program ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     Itself(ExitStatus),
-    /// It was told to.
+    /// It exited after SIGTERM.
     Stopped,
-    /// It did not end when it was told to.
+    /// It did not exit within the grace period.
     Killed,
 }
 
 impl Launch {
-    /// Runs it once, until it ends; what is left of its process group is killed. Once `stop` is cancelled all of the
-    /// group have to end, and have `grace` for it.
+    /// Runs the program until it exits, and then kills the rest of its process group. When `stop` is cancelled, the whole
+    /// group gets SIGTERM and has `grace` to exit.
     pub async fn run(&self, stop: &CancellationToken) -> std::io::Result<Ended> {
         let mut child = self.command()?.spawn()?;
         let group = Group::new(child.id());
@@ -52,7 +52,7 @@ impl Launch {
                 group.signal(Signal::TERM);
                 let all = async {
                     let status = child.wait().await;
-                    // A shell ends at once, while what it started may still have to finish its work.
+                    // A shell exits immediately, while its children may still be finishing their work.
                     group.ended().await;
                     status
                 };
@@ -79,7 +79,7 @@ impl Launch {
 
     fn command(&self) -> std::io::Result<Command> {
         let mut words: Vec<std::ffi::OsString> = self.words.iter().map(Into::into).collect();
-        // A path, unlike a name, is one from where it runs.
+        // A relative path is resolved against the working directory. A bare name is looked up in PATH.
         if self.words[0].contains('/') {
             words[0] = self.dir.join(&self.words[0]).into();
         }
@@ -94,7 +94,7 @@ impl Launch {
             .stdin(Stdio::null())
             .stdout(output.unwrap_or_else(Stdio::piped))
             .stderr(error.unwrap_or_else(Stdio::piped))
-            // Ctrl-C is ours to hear.
+            // Ctrl-C must reach only the supervisor.
             .process_group(0)
             .kill_on_drop(true);
         Ok(command)
@@ -106,7 +106,6 @@ impl Launch {
     }
 }
 
-/// For people.
 pub fn status_text(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit {code}"),
@@ -142,7 +141,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     #[tokio::test]
-    async fn a_program_ends_by_itself_and_what_it_left_goes() {
+    async fn children_are_killed_when_the_program_exits() {
         let dir = tempfile::tempdir().unwrap();
         let launch = shell("echo $KEY; pwd; sleep 600 & echo \"child $!\"; exit 3", dir.path(), LONG);
         let Ended::Itself(status) = launch.run(&CancellationToken::new()).await.unwrap() else { panic!("by itself") };
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_is_told_to_end_and_killed_if_it_does_not() {
+    async fn a_program_is_killed_if_it_ignores_sigterm() {
         let dir = tempfile::tempdir().unwrap();
         for (script, grace, expected) in [
             ("trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.01; done", LONG, Ended::Stopped),
@@ -178,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_shell_started_has_its_time_too() {
+    async fn the_children_of_a_shell_also_get_the_grace_period() {
         let dir = tempfile::tempdir().unwrap();
         let worker = "trap \"sleep 0.3; echo clean; exit\" TERM; echo up; while :; do sleep 0.01; done";
         let stubborn = "trap \"\" TERM; echo up; while :; do sleep 0.01; done";
@@ -200,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_path_is_one_from_where_it_runs() {
+    async fn a_relative_path_is_resolved_against_the_working_directory() {
         let dir = tempfile::tempdir().unwrap();
         let mut launch = shell("", dir.path(), LONG);
         launch.words = vec!["./not-there".into()];

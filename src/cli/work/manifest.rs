@@ -1,4 +1,4 @@
-//! A manifest: which components `wharf work --manifest` runs.
+//! Parses and validates a worker manifest, the TOML file that lists the components for `wharf work --manifest`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::num::NonZeroU8;
@@ -14,10 +14,10 @@ use crate::args;
 use crate::exit::{Exit, Failure};
 use crate::manifest::Span;
 
-/// What a manifest says, checked.
+/// A validated manifest.
 #[derive(Debug)]
 pub struct Manifest {
-    /// Where it lies: programs run there.
+    /// The manifest's directory, in which the programs run.
     pub dir: PathBuf,
     pub components: Vec<Component>,
 }
@@ -36,7 +36,7 @@ pub enum Runs {
     Command(Long),
 }
 
-/// A program for each package.
+/// A command that runs for each package.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Exec {
     pub queues: Vec<String>,
@@ -49,27 +49,27 @@ pub struct Exec {
     pub no_retry_exit_codes: Vec<u8>,
 }
 
-/// A program that runs for long.
+/// A long-running program.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Long {
-    /// At least one.
+    /// The program and its arguments. Never empty.
     pub words: Vec<String>,
     pub restart: Restart,
-    /// Restarts in a row before it is given up.
+    /// Consecutive restarts before the supervisor gives up.
     pub max_restarts: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Restart {
-    /// Unless it ended with 0.
+    /// Restart unless the exit status is 0.
     #[default]
     OnFailure,
     Always,
     Never,
 }
 
-/// The file, as it is written. A topology may stand in it too: `wharf apply` reads that.
+/// The file before validation. It can also contain a topology, which `wharf apply` reads.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
@@ -111,7 +111,7 @@ fn one() -> u32 {
     1
 }
 
-/// Names a worker and a file.
+/// A component name. It is used as a worker name and in the name of a log file.
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
 struct Name(String);
@@ -151,7 +151,7 @@ impl Manifest {
         let file = TextFile::read(path).map_err(invalid)?;
         let components = parse(&file).map_err(invalid)?;
         let path = path.canonicalize().map_err(|error| invalid(input::Error::new(file.name(), None, error)))?;
-        // A file has a directory.
+        // The canonical path of a file always has a parent.
         let dir = path.parent().map(Path::to_owned).unwrap_or_default();
         Ok(Self { dir, components })
     }
@@ -241,7 +241,7 @@ impl RawComponent {
     }
 }
 
-/// Refuses keys that mean something only with `with`.
+/// Rejects keys that apply only together with the key `with`.
 fn alone(with: &str, keys: &[(&str, bool)]) -> Result<(), String> {
     match keys.iter().find(|(_, given)| *given) {
         Some((key, _)) => Err(format!("`{key}` applies only with `{with}`")),
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_says_what_runs() {
+    fn a_manifest_is_parsed() {
         let text = r#"
             [queue]
             fetch = {}
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_component_may_be_a_line() {
+    fn a_component_can_be_an_inline_table() {
         let text = r#"
             worker = [
                 { name = "fetcher", queue = "fetch", exec = "python3 fetcher.py" },
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_line() {
+    fn errors_name_the_line() {
         let first = "[[worker]]\nname = \"a\"\n";
         let told = |more: &str| parse(&format!("{first}{more}")).expect_err(more);
         for (more, line, what) in [
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_so_many_at_most() {
+    fn components_and_instances_are_limited() {
         let all = |count: usize| {
             let one = |n| format!("[[worker]]\nname = \"w{n}\"\ncommand = [\"x\"]\n");
             parse(&(0..count).map(one).collect::<String>())

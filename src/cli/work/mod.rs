@@ -1,4 +1,4 @@
-//! `wharf work`: a worker that runs a program for each package, or several components by a manifest.
+//! `wharf work`: a worker that runs a shell command for each package, or a supervisor for the components in a manifest.
 
 mod board;
 mod children;
@@ -36,9 +36,9 @@ pub use self::tree::watchdog;
 use super::exit::{Exit, Failure};
 use super::{args, output};
 
-/// What a shell answers for a program that cannot be run, and for one that is not there.
+/// The exit statuses of a shell for a program that is not executable, and for one that is not found.
 const NOT_RUN: [i32; 2] = [126, 127];
-/// What runs is finished, however long it takes: some decades.
+/// A drain timeout of decades, so that running commands always finish.
 const NO_END: Duration = Duration::from_secs(1 << 30);
 
 /// Run a command for each package of a queue, or supervise the programs in a manifest.
@@ -179,14 +179,14 @@ impl Work {
     }
 }
 
-/// A worker may be started before its cluster, and then says for whom it waits.
+/// A worker can start before its cluster. This reports that it is waiting.
 async fn tell_if_alone(client: Client) {
     if let Err(error) = client.check_reachable(Duration::from_millis(limits::CLIENT_REFUSED_MS)).await {
         output::note(format_args!("{error}; retrying"));
     }
 }
 
-/// A worker whose handler is a program.
+/// A worker whose handler is a shell command.
 #[derive(Clone)]
 struct Serving {
     queues: Vec<String>,
@@ -194,7 +194,7 @@ struct Serving {
     concurrency: u32,
     max_in_flight: Option<u32>,
     name: String,
-    /// Of which component of a manifest it is.
+    /// The manifest component that it belongs to.
     component: Option<String>,
     drain_timeout: Duration,
     verbose: bool,
@@ -202,8 +202,8 @@ struct Serving {
 }
 
 impl Serving {
-    /// Until the end of work, until `drain` is done and what runs has ended, or until the command cannot be run.
-    /// Also returns how many of the releases were snoozes.
+    /// Runs until the queues are sealed and empty, a drain has finished, or the command turns out not to exist. Also
+    /// returns how many of the releases were snoozes.
     async fn run(
         &self,
         client: &Client,
@@ -296,7 +296,7 @@ struct Stop {
     cannot_run: OnceLock<String>,
 }
 
-/// Ends with whoever started it, and becomes another program.
+/// Execute another program in place of this process. With --die-with, that program exits with its parent.
 #[derive(Args, Debug)]
 pub struct Become {
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
@@ -312,7 +312,7 @@ impl Become {
     }
 }
 
-/// A command that ends with this process, however that ends.
+/// A command that is killed when this process exits, for any reason.
 fn bound(words: &[OsString]) -> Command {
     let mut command = Command::new(tree::own_path());
     command.arg0("wharf").args(["become", "--die-with", &std::process::id().to_string(), "--"]).args(words);
@@ -335,7 +335,7 @@ fn ending(summary: &Summary, snoozed: u64) -> String {
     )
 }
 
-/// Tells what is worth to be known of a worker, behind its name.
+/// Prints the noteworthy events of a worker, prefixed with its name.
 pub fn tell(name: &str, event: &Event, verbose: bool) {
     let note = |text: std::fmt::Arguments<'_>| output::note(format_args!("{name}{text}"));
     match event {
@@ -363,7 +363,7 @@ pub fn report_retry(name: &str, lease: &Lease, error: &wharf_client::Error) {
     output::note(format_args!("{name}the completion of {lease} was refused; retrying: {error}"));
 }
 
-/// Done at the first SIGTERM or SIGINT; a second one ends the process.
+/// Completes at the first SIGTERM or SIGINT. A second signal exits the process.
 pub fn drain_signal() -> anyhow::Result<impl Future<Output = ()> + Send + 'static> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate())?;

@@ -1,7 +1,7 @@
-//! `wharf work --manifest`: runs the components of a manifest and watches over them.
+//! `wharf work --manifest`: starts and supervises the components of a manifest.
 //!
-//! Components with `exec` are workers in this process; those with `command` are processes of their own, started again when
-//! they fail. One that is given up leaves the others at work.
+//! An `exec` component is a worker in this process. A `command` component is a child process, which is restarted when it
+//! fails. If the supervisor gives up on one component, the others keep running.
 
 use std::fs::OpenOptions;
 use std::path::PathBuf;
@@ -25,18 +25,17 @@ use crate::exit::{Exit, Failure};
 use crate::output;
 use crate::security;
 
-/// How long components may take to end.
+/// The default time that components have to exit.
 pub const GRACE: Duration = Duration::from_secs(30);
-/// How long the cluster may take to hear that all have ended.
+/// How long to wait at exit for the state attributes to be deleted.
 const LAST_WORD: Duration = Duration::from_secs(5);
 
 /// A restarted program counts as recovered once it has run this much longer than its previous run.
 const RECOVERED_AFTER: Duration = Duration::from_secs(1);
 
-/// What to run, and how.
 pub struct Monitor {
     pub manifest: Manifest,
-    /// None: what components write goes where our own goes.
+    /// The directory for log files. Without it, components write to this process's output.
     pub logs: Option<PathBuf>,
     pub verbose: bool,
 }
@@ -51,7 +50,7 @@ struct End {
     failing: bool,
 }
 
-/// One of a component's.
+/// One instance of a component.
 struct Instance {
     name: String,
     runs: Ready,
@@ -59,7 +58,7 @@ struct Instance {
     board: Board,
 }
 
-/// What can be started.
+/// An instance that is ready to start.
 enum Ready {
     Serving(Client, Serving),
     Launch(Launch, Long),
@@ -93,7 +92,7 @@ impl Monitor {
             ends.push(end);
         }
         drop(board);
-        // If it does not hear of it, it has the time at which it heard last.
+        // After a timeout, the attributes stay with their last update time.
         let _ = tokio::time::timeout(LAST_WORD, telling).await;
         verdict(&ends)
     }
@@ -174,7 +173,7 @@ impl Instance {
         }
     }
 
-    /// What cannot be reached may be there again; what is refused stays so.
+    /// Runs an `exec` component. Restarts it after a temporary error, and gives up after any other.
     async fn serve(&self, client: &Client, serving: &Serving) -> End {
         let mut restarts = Restarts::new(Restart::OnFailure, None);
         loop {
@@ -248,7 +247,7 @@ impl Instance {
         }
     }
 
-    /// Waits. False: it is time to stop.
+    /// Reports the restart and waits for its delay. Returns false if the supervisor is stopping.
     async fn again(&self, what: &str, pause: Duration, restarts: &Restarts) -> bool {
         let state = format!("{what}; restarting in {}", output::duration_text(pause));
         self.stands(&state, restarts);
@@ -273,12 +272,12 @@ impl Instance {
     }
 }
 
-/// A worker that could not attach, or lost its cluster.
+/// Whether an error is temporary: the worker could not attach, or lost its cluster.
 fn may_pass(error: &Error) -> bool {
     error.is_unavailable() || error.is_timeout() || error.is_unknown()
 }
 
-/// The last line, and the exit.
+/// Prints the summary, and fails if a component did.
 fn verdict(ends: &[End]) -> anyhow::Result<Exit> {
     let badly: Vec<&str> = ends.iter().filter(|end| !end.well).map(|end| &*end.name).collect();
     let restarts: u32 = ends.iter().map(|end| end.restarts).sum();
@@ -301,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_that_ended_badly_is_named() {
+    fn the_error_names_the_failed_components() {
         let end = |name: &str, well| End { name: name.into(), well, what: String::new(), restarts: 1, failing: false };
         assert_eq!(verdict(&[end("a", true)]).unwrap(), Exit::Ok);
         let told = verdict(&[end("a", true), end("b", false)]).unwrap_err();

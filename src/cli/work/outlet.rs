@@ -1,4 +1,4 @@
-//! Where what programs write goes.
+//! Forwards the output of child processes to this process's output or to a log file.
 
 use std::fs::File;
 use std::io::Write;
@@ -8,12 +8,12 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use wharf_base::types::limits;
 
-/// Cheap to clone.
+/// The destination of a child's output. Cheap to clone.
 #[derive(Clone, Debug)]
 pub enum Outlet {
-    /// Our own, as it comes.
+    /// This process's own streams, unmodified.
     Ours,
-    /// Our own, each line behind a name.
+    /// This process's own streams, with a name before each line.
     Named(Arc<str>),
     File(Arc<File>),
 }
@@ -25,7 +25,7 @@ pub enum Stream {
 }
 
 impl Outlet {
-    /// What a program gets that writes without us. None: it is to be passed on.
+    /// A file that the child can write to directly. `None` means that its output must be forwarded.
     pub fn direct(&self) -> std::io::Result<Option<Stdio>> {
         match self {
             Self::File(file) => Ok(Some(file.try_clone()?.into())),
@@ -33,7 +33,7 @@ impl Outlet {
         }
     }
 
-    /// Passes on what comes until its end, and shows it to `look`.
+    /// Forwards a stream until it ends, and passes each chunk to `inspect`.
     pub async fn pass_on(&self, stream: Stream, mut from: impl AsyncRead + Unpin, mut look: impl FnMut(&[u8])) {
         let mut lines = Lines::default();
         let mut buffer = vec![0; 4096];
@@ -42,7 +42,7 @@ impl Outlet {
             match self {
                 Self::Named(name) => write(stream, &lines.feed(name, &buffer[..read])).await,
                 Self::Ours => write(stream, &buffer[..read]).await,
-                // Its disk may be full: the program goes on all the same.
+                // The program continues even if the disk is full.
                 Self::File(file) => drop((&**file).write_all(&buffer[..read])),
             }
         }
@@ -52,7 +52,7 @@ impl Outlet {
     }
 }
 
-/// Whoever reads us may be gone; there is nobody left to tell.
+/// Ignores errors, because the reader may have gone and there is nowhere else to report them.
 async fn write(stream: Stream, bytes: &[u8]) {
     if bytes.is_empty() {
         return;
@@ -71,14 +71,14 @@ async fn write(stream: Stream, bytes: &[u8]) {
     }
 }
 
-/// Whole lines of what comes in pieces.
+/// Assembles chunks into lines.
 #[derive(Default)]
 struct Lines {
     held: Vec<u8>,
 }
 
 impl Lines {
-    /// The lines that are whole now, each behind the name.
+    /// Returns the lines that are now complete, each prefixed with the name.
     fn feed(&mut self, name: &str, bytes: &[u8]) -> Vec<u8> {
         self.held.extend_from_slice(bytes);
         let (mut out, mut at) = (Vec::new(), 0);
@@ -97,7 +97,7 @@ impl Lines {
         out
     }
 
-    /// What is left at the end.
+    /// Returns the unterminated last line, if there is one.
     fn end(&mut self, name: &str) -> Vec<u8> {
         let mut out = Vec::new();
         if !self.held.is_empty() {
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_line_stands_behind_its_name() {
+    fn each_line_is_prefixed_with_the_name() {
         let mut lines = Lines::default();
         assert_eq!(lines.feed("a", b"one\ntw"), b"a | one\n");
         assert_eq!(lines.feed("a", b"o\n\nthr"), b"a | two\na | \n");
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_is_broken() {
+    fn an_overlong_line_is_split() {
         let mut lines = Lines::default();
         let most = limits::MONITOR_LINE_BYTES;
         assert_eq!(lines.feed("a", &vec![b'x'; most]), b"");
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_gets_it_as_it_comes() {
+    async fn a_file_receives_the_output_unmodified() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let outlet = Outlet::File(Arc::new(file.reopen().unwrap()));
         let mut seen = Vec::new();

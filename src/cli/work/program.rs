@@ -1,4 +1,4 @@
-//! A program that is run for one package.
+//! Runs the `--exec` command for one package, and turns its exit status and output into a completion or a failure.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -18,27 +18,27 @@ use super::reports::Reports;
 use super::{NOT_RUN, Stop, bound, environment, tree};
 use crate::output;
 
-/// Bytes of a result that are read before the program counts as out of bounds.
+/// The maximum size of a result. Longer output fails the attempt.
 const MAX_OUTPUT: u64 = limits::MAX_PAYLOAD_CEILING_BYTES;
 /// How long to wait, after a program exits, for its output to close or for the worker's own SIGTERM.
 const AFTER_EXIT: Duration = Duration::from_millis(limits::MONITOR_LAST_WORDS_MS);
 
-/// What is run. It ends with us, however we end: whoever gets the package next is to be alone with it.
+/// The `--exec` command. It is killed when this process exits, so that it cannot overlap with the package's next attempt.
 pub struct Program {
     /// A command line for sh.
     pub command: String,
     pub run_timeout: Option<Duration>,
     /// Exit statuses that make the package DEAD without a retry.
     pub no_retry_exit_codes: Vec<u8>,
-    /// Where it runs; None: where we do.
+    /// The working directory. The default is this process's.
     pub dir: Option<PathBuf>,
-    /// What it finds in its environment besides.
+    /// Extra environment variables.
     pub env: Vec<(String, String)>,
     /// Where its standard error goes.
     pub outlet: Outlet,
 }
 
-/// What a program left.
+/// The exit status and output of a command.
 struct Ran {
     status: ExitStatus,
     output: Vec<u8>,
@@ -88,8 +88,8 @@ impl Program {
         Ok(Completion { children, ..completion })
     }
 
-    /// Says so if the command starts with a program that the shell cannot find. Anything less simple is left to
-    /// [`Ran::not_started`].
+    /// Returns an error message if the command starts with a program that the shell cannot find. More complex commands are
+    /// left to [`Finished::not_started`].
     pub async fn missing(&self) -> Option<String> {
         let program = self.command.split_whitespace().next()?;
         let is_plain = program.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c));
@@ -137,7 +137,7 @@ impl Program {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            // Ctrl-C drains this process; programs that run may finish.
+            // Ctrl-C must only drain this process, so that running commands can finish.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -197,9 +197,9 @@ fn message(cause: &str, stderr: &str) -> String {
     format!("{cause}{separator}{end}")
 }
 
-/// Feeds the program and takes what it writes, until it ends.
+/// Writes the payload to the command and collects its output, until it exits.
 async fn finish(mut child: Child, payload: bytes::Bytes, outlet: &Outlet, tail: &mut Vec<u8>) -> Result<Ran, Failure> {
-    // Killed with its whole group when this is dropped: sh alone would leave its children.
+    // Dropping this kills the whole process group. Killing only sh would leave its children running.
     let group = Group::new(child.id());
     let stdin = child.stdin.take();
     let feed = async move {
@@ -232,7 +232,7 @@ async fn finish(mut child: Child, payload: bytes::Bytes, outlet: &Outlet, tail: 
     Ok(Ran { status, output, complaint: String::from_utf8_lossy(tail).trim().to_owned() })
 }
 
-/// One byte more than allowed, at most: enough to tell that it is too much.
+/// Reads at most one byte more than the limit, which is enough to detect an oversized result.
 async fn read_all(from: Option<impl AsyncRead + Unpin>, output: &mut Vec<u8>) -> std::io::Result<()> {
     if let Some(from) = from {
         let mut from = from.take(MAX_OUTPUT + 1);
@@ -242,7 +242,7 @@ async fn read_all(from: Option<impl AsyncRead + Unpin>, output: &mut Vec<u8>) ->
     Ok(())
 }
 
-/// Passes standard error on and keeps its end for the failure's message.
+/// Forwards standard error, and keeps its end for the failure message.
 async fn complaint(from: Option<impl AsyncRead + Unpin>, outlet: &Outlet, tail: &mut Vec<u8>) {
     let Some(from) = from else { return };
     let keep = |bytes: &[u8]| {
@@ -271,7 +271,7 @@ fn shorten_lines(text: &[u8]) -> Vec<u8> {
     short
 }
 
-/// How often a process group is looked at that has to end.
+/// How often a process group is polled while waiting for it to exit.
 const LOOK: Duration = Duration::from_millis(50);
 
 /// A process group that is killed when this is dropped, or when this process exits.
@@ -291,21 +291,21 @@ impl Group {
         }
     }
 
-    /// It may have ended meanwhile.
+    /// Ignores errors, because the group may already have exited.
     pub fn signal(&self, signal: rustix::process::Signal) {
         if let Some(pid) = self.0.and_then(|pid| rustix::process::Pid::from_raw(pid as i32)) {
             let _ = rustix::process::kill_process_group(pid, signal);
         }
     }
 
-    /// Waits until all of it have ended.
+    /// Waits until all processes in the group have exited.
     pub async fn ended(&self) {
         while self.runs() {
             tokio::time::sleep(LOOK).await;
         }
     }
 
-    /// Who has ended counts no more, though nobody may ever ask how: not every container has an init.
+    /// Zombies do not count, because in a container without an init process they may never be reaped.
     fn runs(&self) -> bool {
         let pid = self.0.and_then(|pid| rustix::process::Pid::from_raw(pid as i32));
         let Some(pid) = pid.filter(|pid| rustix::process::test_kill_process_group(*pid).is_ok()) else { return false };
@@ -319,9 +319,9 @@ impl Group {
     }
 }
 
-/// Does this `/proc/PID/stat` tell of a process of the group that has not ended?
+/// Whether this `/proc/PID/stat` describes a live process in the group.
 fn runs_in(stat: &str, group: i32) -> bool {
-    // The program's name stands in parentheses, and may be anything.
+    // The command name, in parentheses, can contain anything.
     let Some((_, fields)) = stat.rsplit_once(") ") else { return false };
     let mut fields = fields.split(' ');
     let (state, of) = (fields.next(), fields.nth(1));
@@ -415,9 +415,9 @@ mod tests {
         }
     }
 
-    /// A payload has no end of line, which some programs want.
+    /// A payload has no trailing newline, which some programs require.
     #[tokio::test]
-    async fn the_worker_of_the_guide_to_patterns_does_sums() {
+    async fn the_worker_in_the_request_reply_guide_computes_sums() {
         let guide = include_str!("../../../docs/guides/request-reply.md");
         let typed = guide.lines().filter_map(|line| line.strip_prefix("wharf work --queue sums --exec '"));
         let programs: Vec<&str> = typed.filter_map(|rest| Some(rest.split_once('\'')?.0)).collect();
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_ended_runs_no_more() {
+    fn a_zombie_does_not_count_as_running() {
         assert!(runs_in("8 (a) Z 1 (b) S 1 7 7 0 -1", 7));
         assert!(!runs_in("8 (sh) S 7 8 8 0 -1", 7));
         assert!(!runs_in("8 (sh) Z 1 7 7 0 -1", 7));

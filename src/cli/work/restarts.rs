@@ -1,4 +1,4 @@
-//! When a component that ended is started again.
+//! The restart policy of a component, with exponential backoff.
 
 use std::time::Duration;
 
@@ -6,17 +6,16 @@ use wharf_base::types::limits;
 
 use super::manifest::Restart;
 
-/// What comes after the end of a program.
+/// What to do after a program has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// It is done.
     Done,
-    /// It is started again after this.
+    /// Restart it after this delay.
     Again(Duration),
     GivenUp,
 }
 
-/// Counts, and makes the pauses longer.
+/// Counts the restarts of one instance, and computes their delays.
 #[derive(Debug)]
 pub struct Restarts {
     restart: Restart,
@@ -30,7 +29,7 @@ impl Restarts {
         Self { restart, most, in_a_row: 0, total: 0 }
     }
 
-    /// It ended after `ran`.
+    /// Decides what follows an exit, given how long the program ran.
     pub fn ended(&mut self, well: bool, ran: Duration) -> Next {
         match (self.restart, well) {
             (Restart::OnFailure | Restart::Never, true) => return Next::Done,
@@ -49,7 +48,7 @@ impl Restarts {
         Next::Again(Duration::from_millis(pause.min(limits::MONITOR_RESTART_MAX_MS)))
     }
 
-    /// How often it was started again.
+    /// The total number of restarts.
     pub fn total(&self) -> u32 {
         self.total
     }
@@ -62,7 +61,7 @@ mod tests {
     const SOON: Duration = Duration::from_millis(10);
 
     #[test]
-    fn pauses_double_until_it_ran_well() {
+    fn delays_double_until_a_long_run_resets_them() {
         let mut restarts = Restarts::new(Restart::OnFailure, None);
         let pauses: Vec<u64> = std::iter::from_fn(|| match restarts.ended(false, SOON) {
             Next::Again(pause) => Some(pause.as_millis() as u64),
@@ -76,14 +75,14 @@ mod tests {
         assert_eq!(
             restarts.ended(false, well),
             Next::Again(Duration::from_millis(limits::MONITOR_RESTART_FIRST_MS)),
-            "the first again"
+            "the delay is reset"
         );
         assert_eq!(restarts.total(), 9);
         assert_eq!(restarts.ended(true, SOON), Next::Done);
     }
 
     #[test]
-    fn a_component_is_given_up_as_it_was_said() {
+    fn the_policy_decides_when_to_give_up() {
         let mut few = Restarts::new(Restart::OnFailure, Some(2));
         assert!(matches!(few.ended(false, SOON), Next::Again(_)));
         assert!(matches!(few.ended(false, SOON), Next::Again(_)));

@@ -41,7 +41,7 @@ pub fn start_watchdog() -> io::Result<()> {
     Ok(())
 }
 
-/// Has the group killed if this process exits before it calls [`forget`].
+/// Registers a group to be killed if this process exits before it calls [`forget`].
 pub fn watch(group: u32) {
     send(&format!("{group}\n"));
 }
