@@ -1,4 +1,4 @@
-//! The program: arguments in, exit code out. See `wharf::cli`.
+//! The `wharf` binary. It sets the allocator and the version, and runs `wharf::cli`.
 
 #[global_allocator]
 static ALLOCATOR: wharf::allocator::Allocator = wharf::allocator::Allocator;

@@ -64,10 +64,10 @@ pub fn of(error: &anyhow::Error) -> Exit {
 
 /// The command to suggest after an error: the error's own, or the default for its kind.
 pub fn next(error: &anyhow::Error) -> Option<String> {
-    let told = error.chain().find_map(|cause| cause.downcast_ref::<Failure>()?.next.clone());
+    let explicit = error.chain().find_map(|cause| cause.downcast_ref::<Failure>()?.next.clone());
     let cause: Option<&client::Error> = error.chain().find_map(|cause| cause.downcast_ref());
     let reason = cause.map_or("", client::Error::reason);
-    told.or_else(|| match of(error) {
+    explicit.or_else(|| match of(error) {
         _ if cause.is_some_and(|cause| cause.code() == Code::Unimplemented && reason.is_empty()) => Some(
             "the node runs an older release without this feature; upgrade it (`wharf doctor` shows versions)".into(),
         ),
@@ -114,10 +114,10 @@ fn of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
 
 /// The exit code for an error from the SDK.
 pub fn of_client(error: &client::Error) -> Exit {
-    of_answer(error.code(), error.reason(), error.is_unknown())
+    of_status(error.code(), error.reason(), error.is_unknown())
 }
 
-fn of_answer(code: Code, reason: &str, unknown: bool) -> Exit {
+fn of_status(code: Code, reason: &str, unknown: bool) -> Exit {
     match code {
         _ if unknown => Exit::TryAgain,
         Code::Ok => Exit::Ok,
@@ -130,13 +130,18 @@ fn of_answer(code: Code, reason: &str, unknown: bool) -> Exit {
     }
 }
 
+/// A usage error.
+pub(crate) fn usage(message: impl Into<String>) -> Failure {
+    Failure::new(Exit::Usage, message)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn grpc_codes_map_to_exit_codes() {
-        let exit_of = |code, reason, unknown| of_answer(code, reason, unknown) as u8;
+        let exit_of = |code, reason, unknown| of_status(code, reason, unknown) as u8;
         assert_eq!(exit_of(Code::NotFound, "QUEUE_NOT_FOUND", false), 4);
         assert_eq!(exit_of(Code::InvalidArgument, "", false), 2);
         assert_eq!(exit_of(Code::Unavailable, "UNREACHABLE", false), 69);

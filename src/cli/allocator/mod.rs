@@ -8,16 +8,17 @@
 
 #[cfg(target_os = "linux")]
 mod arenas;
+pub mod cache;
 pub mod purge;
-pub mod stock;
 
 use std::alloc::{GlobalAlloc, Layout};
 
 use mimalloc::MiMalloc;
 
-use self::stock::Size;
+use self::cache::Size;
+pub use crate::compat::allocator::*;
 
-const GIVEN: usize = 16;
+const NATURAL_ALIGN: usize = 16;
 
 /// The global allocator of the binary and the benchmarks.
 pub struct Allocator;
@@ -29,10 +30,10 @@ fn small(layout: Layout) -> Option<Size> {
 
 /// The layout to request from mimalloc.
 #[inline]
-fn asked(layout: Layout) -> Layout {
+fn mimalloc_layout(layout: Layout) -> Layout {
     match small(layout) {
         Some(size) => size.layout(),
-        None if layout.align() > GIVEN => layout,
+        None if layout.align() > NATURAL_ALIGN => layout,
         None => Layout::from_size_align(layout.size(), 1).unwrap_or(layout),
     }
 }
@@ -41,25 +42,25 @@ fn asked(layout: Layout) -> Layout {
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        small(layout).and_then(stock::take).unwrap_or_else(|| unsafe { MiMalloc.alloc(asked(layout)) })
+        small(layout).and_then(cache::take).unwrap_or_else(|| unsafe { MiMalloc.alloc(mimalloc_layout(layout)) })
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        unsafe { MiMalloc.alloc_zeroed(asked(layout)) }
+        unsafe { MiMalloc.alloc_zeroed(mimalloc_layout(layout)) }
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        if !small(layout).is_some_and(|size| unsafe { stock::keep(size, block) }) {
-            unsafe { MiMalloc.dealloc(block, asked(layout)) }
+        if !small(layout).is_some_and(|size| unsafe { cache::put(size, block) }) {
+            unsafe { MiMalloc.dealloc(block, mimalloc_layout(layout)) }
         }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         match Size::of(size, layout.align()) {
-            None => unsafe { MiMalloc.realloc(block, asked(layout), size) },
+            None => unsafe { MiMalloc.realloc(block, mimalloc_layout(layout), size) },
             same if same == small(layout) => block,
             Some(new) => unsafe {
                 let moved = self.alloc(new.layout());
@@ -111,11 +112,11 @@ mod tests {
     #[expect(unsafe_code, reason = "each block is used within its layout and freed once")]
     fn blocks_do_not_overlap_and_have_the_requested_size() {
         let mut held: Vec<Option<(usize, Layout)>> = vec![None; 250];
-        for (turn, has_stock) in [true, false, true, true].into_iter().enumerate() {
+        for (round, has_cache) in [true, false, true, true].into_iter().enumerate() {
             let work = || {
-                has_stock.then(stock::open);
+                has_cache.then(cache::open);
                 for step in 0..50_000_u64 {
-                    let noise = xxhash_rust::xxh3::xxh3_64_with_seed(&step.to_le_bytes(), turn as u64) as usize;
+                    let noise = xxhash_rust::xxh3::xxh3_64_with_seed(&step.to_le_bytes(), round as u64) as usize;
                     let (number, size, align) = (noise % 250, 1 + (noise >> 8) % 700, 1 << ((noise >> 24) % 6));
                     let is_own =
                         |block, len| unsafe { std::slice::from_raw_parts(block, len) == vec![number as u8; len] };
@@ -140,7 +141,7 @@ mod tests {
                     unsafe { block.write_bytes(number as u8, size) };
                     held[number] = Some((block.expose_provenance(), layout));
                 }
-                stock::close();
+                cache::close();
             };
             std::thread::scope(|scope| drop(scope.spawn(work)));
         }

@@ -15,11 +15,11 @@ const PURGE_DELAY: mi_option_t = 15;
 /// The delay after which mimalloc purges by itself. It is longer than this thread's interval.
 const OWN_DELAY_MS: c_long = 60_000;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The process is idle if it used at most this much CPU time between two checks.
-const REST: Duration = Duration::from_millis(100);
+const IDLE_CPU_TIME: Duration = Duration::from_millis(100);
 /// Under load, memory is returned after this many checks, which matches jemalloc's decay time.
-const LOOKS_UNDER_LOAD: u32 = 10;
+const CHECKS_UNDER_LOAD: u32 = 10;
 
 /// Starts the thread, which runs until the process exits. `MIMALLOC_PURGE_DELAY` still applies: -1 keeps all memory.
 ///
@@ -34,10 +34,10 @@ pub fn start() -> io::Result<()> {
     let purge = || {
         // `mi_collect` does nothing on a thread that mimalloc has not initialized.
         unsafe { mi_thread_init() };
-        let mut watch = Watch::default();
+        let mut timer = PurgeTimer::default();
         loop {
-            thread::sleep(LOOK_EVERY);
-            if watch.is_due(clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()) {
+            thread::sleep(CHECK_INTERVAL);
+            if timer.is_due(clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()) {
                 unsafe { mi_collect(true) };
             }
         }
@@ -50,18 +50,18 @@ fn is_only_thread() -> bool {
 }
 
 #[derive(Default)]
-struct Watch {
-    worked: Duration,
+struct PurgeTimer {
+    cpu_time: Duration,
     /// Checks since the last purge.
-    looks: u32,
+    checks: u32,
 }
 
-impl Watch {
+impl PurgeTimer {
     /// Called at each check, with the total CPU time of the process.
-    fn is_due(&mut self, worked: Duration) -> bool {
-        let rests = worked.saturating_sub(std::mem::replace(&mut self.worked, worked)) <= REST;
-        self.looks = if rests { 0 } else { (self.looks + 1) % LOOKS_UNDER_LOAD };
-        self.looks == 0
+    fn is_due(&mut self, cpu_time: Duration) -> bool {
+        let is_idle = cpu_time.saturating_sub(std::mem::replace(&mut self.cpu_time, cpu_time)) <= IDLE_CPU_TIME;
+        self.checks = if is_idle { 0 } else { (self.checks + 1) % CHECKS_UNDER_LOAD };
+        self.checks == 0
     }
 }
 
@@ -71,13 +71,15 @@ mod tests {
 
     #[test]
     fn purges_when_idle_and_periodically_under_load() {
-        let (mut watch, mut worked) = (Watch::default(), Duration::ZERO);
-        let loads = [[2 * REST; 3].as_slice(), &[REST; 2], &[2 * REST; 21], &[Duration::ZERO]].concat();
+        let (mut timer, mut cpu_time) = (PurgeTimer::default(), Duration::ZERO);
+        let loads =
+            [[2 * IDLE_CPU_TIME; 3].as_slice(), &[IDLE_CPU_TIME; 2], &[2 * IDLE_CPU_TIME; 21], &[Duration::ZERO]]
+                .concat();
         let due = (1..).zip(loads).filter(|(_, load)| {
-            worked += *load;
-            watch.is_due(worked)
+            cpu_time += *load;
+            timer.is_due(cpu_time)
         });
-        assert_eq!(due.map(|(look, _)| look).collect::<Vec<_>>(), [4, 5, 15, 25, 27]);
+        assert_eq!(due.map(|(check, _)| check).collect::<Vec<_>>(), [4, 5, 15, 25, 27]);
     }
 
     #[test]

@@ -1,0 +1,122 @@
+//! `wharf cancel`: cancels unfinished packages, by id or by filter.
+
+use clap::Args;
+use wharf_client::selection::Action;
+use wharf_client::{Client, State};
+
+use crate::exit::{self, Exit, Failure, usage};
+use crate::input::args::Output;
+use crate::input::consent::{self, Consent};
+use crate::input::filter::FilterFlags;
+use crate::output::{self, rows};
+use crate::tools::selection::{ALSO_CANCELS, change, is_narrowed, of_queue};
+
+/// Cancel unfinished packages. A worker that is running one is asked to stop.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+With several ids or with filters, it asks for confirmation unless you pass --yes. With filters, it
+prints the number of packages.
+
+Examples:
+  wharf cancel jobs 0190a… --reason 'ordered twice'
+  wharf cancel jobs 0190a… 0190b… --dry-run
+  wharf cancel jobs --kind mail --since 10m")]
+pub struct Cancel {
+    /// Package ids.
+    #[arg(index = 2, value_name = "ID", conflicts_with_all = ["id", "all"])]
+    ids: Vec<String>,
+    /// Cancel every unfinished package. Required without ids or filters.
+    #[arg(long)]
+    all: bool,
+    /// Reason to record with the package.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    reason: String,
+    /// Fail unless the package is at this revision.
+    #[arg(long, value_name = "REVISION")]
+    if_revision: Option<u64>,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    filter: FilterFlags,
+}
+
+impl Cancel {
+    pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        let Self { ids, all, reason, if_revision, consent, output, filter } = self;
+        let mut filter = filter.build()?;
+        if !ids.is_empty() && filter == of_queue(&filter.queue) {
+            return ById { queue: filter.queue, ids, reason, if_revision, consent, output }.run(client).await;
+        }
+        filter.ids.extend(ids);
+        if !all && !is_narrowed(&filter) {
+            return Err(usage("an ID, a filter or --all is required").next("wharf cancel --help").into());
+        }
+        if if_revision.is_some() {
+            return Err(usage("--if-revision needs an ID and no filters; use --max-revision").into());
+        }
+        change(client, &filter, Action::Cancel(reason), consent, output.output).await
+    }
+}
+
+/// Cancels named packages, and prints each.
+struct ById {
+    queue: String,
+    ids: Vec<String>,
+    reason: String,
+    if_revision: Option<u64>,
+    consent: Consent,
+    output: Output,
+}
+
+impl ById {
+    async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        if self.consent.dry_run {
+            return self.show(client).await;
+        }
+        let [id] = self.ids.as_slice() else { return self.many(client).await };
+        let package = client.cancel_package(&self.queue, id, &self.reason, self.if_revision).await?;
+        output::one(self.output.output, &rows::Package::from(package))?;
+        Ok(Exit::Ok)
+    }
+
+    /// For `--dry-run`: prints the packages that would be cancelled.
+    async fn show(&self, client: &Client) -> anyhow::Result<Exit> {
+        let mut found = Vec::new();
+        for id in &self.ids {
+            let package = client.get_package(&self.queue, id).await?;
+            match package.state() {
+                State::Scheduled | State::Ready | State::Leased => found.push(rows::Package::from(package)),
+                state => output::note(format_args!("{id} is already {}", rows::state(state))),
+            }
+        }
+        output::list(self.output.output, &found)?;
+        output::note(format_args!("{} would be cancelled", consent::packages(found.len() as u64)));
+        Ok(Exit::Ok)
+    }
+
+    /// Cancels several packages. A failure for one does not stop the others.
+    async fn many(&self, client: &Client) -> anyhow::Result<Exit> {
+        self.consent.ask(&format!(
+            "cancel {} in queue {}{ALSO_CANCELS}",
+            consent::packages(self.ids.len() as u64),
+            self.queue
+        ))?;
+        let mut cancelled = Vec::new();
+        let mut refused = None;
+        for id in &self.ids {
+            match client.cancel_package(&self.queue, id, &self.reason, self.if_revision).await {
+                Ok(package) => cancelled.push(rows::Package::from(package)),
+                Err(error) => {
+                    output::note(format_args!("{id}: {error}"));
+                    refused.get_or_insert(error);
+                }
+            }
+        }
+        output::list(self.output.output, &cancelled)?;
+        let Some(first) = refused else { return Ok(Exit::Ok) };
+        let message = format!("{} of {} packages were not cancelled", self.ids.len() - cancelled.len(), self.ids.len());
+        Err(Failure::new(exit::of_client(&first), message).next(format!("wharf list {}", self.queue)).into())
+    }
+}

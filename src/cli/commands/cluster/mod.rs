@@ -1,0 +1,137 @@
+//! `wharf cluster`: shows the status of the nodes, and changes membership, leadership and settings.
+
+mod members;
+mod recover;
+mod settings;
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
+use wharf_client::{self as client, Client, NodeStatus};
+
+use crate::exit::{Exit, Failure};
+use crate::input::args::{Output, Target};
+use crate::output::{self, rows};
+
+/// Inspect and manage the cluster.
+#[derive(Args, Debug)]
+pub struct ClusterCommand {
+    #[command(subcommand)]
+    command: Commands,
+}
+
+#[derive(Subcommand, Debug)]
+enum Commands {
+    /// Show the status of every node. Exits with 3 if a node is unreachable or there is no leader.
+    Status {
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Transfer leadership to another node. No packages are redelivered.
+    Transfer {
+        /// Id of the new leader [default: the most up-to-date voter]
+        #[arg(long, value_name = "NODE", default_value_t = 0, hide_default_value = true)]
+        to: u64,
+    },
+    AddNode(members::AddNode),
+    Promote(members::Promote),
+    Remove(members::Remove),
+    Replace(members::Replace),
+    SafeToStop(members::SafeToStop),
+    Snapshot(members::Snapshot),
+    Set(settings::Set),
+    /// Complete an upgrade that `upgrade.hold_version` is holding. It cannot be rolled back afterwards.
+    Finalize,
+    Recover(recover::Recover),
+}
+
+impl ClusterCommand {
+    pub fn is_offline(&self) -> bool {
+        matches!(self.command, Commands::Recover(_))
+    }
+
+    pub async fn run(self, target: &Target) -> anyhow::Result<Exit> {
+        let client = || target.client();
+        match self.command {
+            Commands::Status { output } => status(&client()?, target, output).await,
+            Commands::Transfer { to } => {
+                let leader = client()?.transfer_leadership(to).await?;
+                output::line(leader)?;
+                output::note("is now the leader");
+                Ok(Exit::Ok)
+            }
+            Commands::AddNode(command) => command.run(&client()?).await,
+            Commands::Promote(command) => command.run(&client()?).await,
+            Commands::Remove(command) => command.run(&client()?).await,
+            Commands::Replace(command) => command.run(&client()?).await,
+            Commands::SafeToStop(command) => command.run(&client()?).await,
+            Commands::Snapshot(command) => command.run(&client()?).await,
+            Commands::Set(command) => command.run(&client()?).await,
+            Commands::Finalize => recover::finalize(&client()?).await,
+            Commands::Recover(command) => command.run(),
+        }
+    }
+}
+
+async fn status(client: &Client, target: &Target, output: Output) -> anyhow::Result<Exit> {
+    let answers = client.statuses(target.timeout).await;
+    let error = answers.iter().find_map(|(_, answer)| answer.as_ref().err().cloned());
+    let statuses: Vec<&NodeStatus> = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
+    if let (true, Some(error)) = (statuses.is_empty(), error) {
+        return Err(error.into());
+    }
+    let leader = statuses.iter().find(|status| status.leader == status.node && status.leader != 0);
+    let lags: BTreeMap<u64, u64> =
+        leader.iter().flat_map(|s| &s.members).filter_map(|member| Some((member.node, member.lag?))).collect();
+    let problem = find_problem(&statuses);
+    let mut nodes: Vec<rows::Node> = answers
+        .into_iter()
+        .map(|(addr, answer)| {
+            let lag = answer.as_ref().ok().and_then(|status| lags.get(&status.node).copied());
+            rows::Node::new(addr, answer, lag)
+        })
+        .collect();
+    nodes.sort_by_key(|node| (node.node.unwrap_or(u64::MAX), node.addr.clone()));
+    output::list(output.output, &nodes)?;
+    for node in &nodes {
+        let name = node.node.map_or_else(|| node.addr.clone(), |node| format!("node {node}"));
+        node.alarms.iter().for_each(|alarm| output::note(format_args!("{name}: {alarm}")));
+        node.waiting.iter().for_each(|why| output::note(format_args!("{name}: {why}")));
+        node.error.iter().for_each(|error| output::note(format_args!("{name}: {error}")));
+    }
+    match problem {
+        None => Ok(Exit::Ok),
+        Some(problem) => Err(Failure::new(Exit::NotReady, problem).into()),
+    }
+}
+
+/// Finds a problem in the statuses of the nodes that responded.
+fn find_problem(statuses: &[&NodeStatus]) -> Option<String> {
+    let leaders = statuses.iter().filter(|status| status.leader == status.node && status.leader != 0).count();
+    if leaders == 0 {
+        return Some("the cluster has no leader".into());
+    }
+    if let Some(alarm) = statuses.iter().flat_map(|status| &status.alarms).find(|alarm| alarm.name == "STATE_DIVERGED")
+    {
+        return Some(alarm.message.clone());
+    }
+    let members = statuses.iter().flat_map(|status| &status.members);
+    let missing = members.map(|member| member.node).find(|node| !statuses.iter().any(|status| status.node == *node));
+    missing.map(|node| format!("node {node} is unreachable"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_member_or_leader_is_reported() {
+        let member = |node| client::Member { node, ..Default::default() };
+        let status =
+            |node, leader| NodeStatus { node, leader, members: vec![member(1), member(2)], ..Default::default() };
+        let (one, two) = (status(1, 1), status(2, 1));
+        assert_eq!(find_problem(&[&one, &two]), None);
+        assert!(find_problem(&[&one]).unwrap().contains("node 2"));
+        assert!(find_problem(&[&two]).unwrap().contains("no leader"));
+    }
+}

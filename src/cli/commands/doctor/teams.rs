@@ -1,0 +1,69 @@
+//! The checks of `wharf doctor` for a cluster that teams share. Each is left out if the caller may not read its facts.
+
+use std::time::Duration;
+
+use wharf_client::{CertificatePolicy, Client, ReferenceQuery};
+
+use super::checks::{Finding, Level};
+use crate::input::args::Target;
+use crate::output::quoted;
+use crate::tools::owners;
+
+const MAX_SHOWN: usize = 10;
+
+fn warning(check: &'static str, message: String, remedy: String) -> Finding {
+    Finding { check, level: Level::Warning, message, remedy: Some(remedy) }
+}
+
+pub async fn all(client: &Client, target: &Target, addrs: &[String], within: Duration) -> Vec<Finding> {
+    let (client, mut findings) = (client.with_timeout(within), Vec::new());
+    for addr in addrs {
+        let Ok(node) = target.at(std::slice::from_ref(addr)).builder().follow_leader(false).build() else { continue };
+        findings.extend(
+            node.with_timeout(within).certificate_policy().await.ok().and_then(|policy| certificates(addr, &policy)),
+        );
+    }
+    findings.dedup_by(|one, other| one.message == other.message);
+    let orphans = client.list_references(&ReferenceQuery { orphaned: true, ..Default::default() }).await;
+    findings.extend(orphans.iter().flatten().take(MAX_SHOWN).map(|found| {
+        warning(
+            "owners",
+            owners::describe(found),
+            format!("delete it, or keep it with `wharf token adopt {}`", found.owner),
+        )
+    }));
+    for quota in client.list_quotas().await.unwrap_or_default() {
+        if let Some(usage) = quota.usage.filter(|usage| !usage.exhausted.is_empty()) {
+            let message = format!("quota {} refuses submits, because it is out of {}", quota.pattern, usage.exhausted);
+            let limit = match &*usage.exhausted {
+                "memory" => "`wharf cluster set --memory-budget-bytes`",
+                "ids" => "`wharf cluster set --dedup-budget`",
+                _ => "`wharf quota set`",
+            };
+            findings.push(warning(
+                "quotas",
+                message,
+                format!("drain its queues, or use {limit}; see `wharf quota show {}`", quoted(&quota.pattern)),
+            ));
+        }
+    }
+    findings
+}
+
+fn certificates(addr: &str, policy: &CertificatePolicy) -> Option<Finding> {
+    let names = format!("CN={}", policy.admins.join(" or CN="));
+    match policy {
+        _ if policy.admins.is_empty() => None,
+        CertificatePolicy { external_ca: true, restricted: false, .. } => Some(warning(
+            "certificates",
+            format!("{addr} accepts any certificate with {names} from an external CA as an administrator"),
+            "list the principals that certificates can name in `tls.client_names`, and send SIGHUP".to_owned(),
+        )),
+        _ => Some(Finding {
+            check: "certificates",
+            level: Level::Ok,
+            message: format!("a client certificate with {names} is an administrator; see `tls.client_names`"),
+            remedy: None,
+        }),
+    }
+}

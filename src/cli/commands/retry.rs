@@ -1,0 +1,180 @@
+//! `wharf retry`: requeues dead packages and dead letters, or ends a backoff.
+
+use clap::Args;
+use wharf_client::selection::{Action, Condition, Filter, PackageFilter};
+use wharf_client::{self as client, Client, Package, State};
+
+use crate::exit::{Exit, Failure, usage};
+use crate::input::args::Output;
+use crate::input::consent::Consent;
+use crate::input::filter::FilterFlags;
+use crate::output::{self, rows};
+use crate::tools::selection::{change, follow, is_narrowed, is_unsupported, of_queue};
+
+/// Make dead packages READY again and reset their attempts, or end a backoff with --now.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+A dead letter returns to its origin queue. With several ids or with filters, it asks for
+confirmation unless you pass --yes, and prints the number of packages.
+
+Examples:
+  wharf retry jobs 0190a…
+  wharf retry --origin jobs --error 'HTTP 503' --failed-since 2h
+  wharf retry jobs --now                       every package that is in a backoff
+  wharf retry jobs --now --state scheduled     also the delayed and snoozed ones")]
+pub struct Retry {
+    /// Package ids.
+    #[arg(index = 2, value_name = "ID", conflicts_with_all = ["id", "all"])]
+    ids: Vec<String>,
+    /// End the wait of SCHEDULED packages. Implies --retrying, unless you pass ids, --state or --suspended.
+    #[arg(long, conflicts_with_all = ["if_revision", "dead"])]
+    now: bool,
+    /// Retry every dead package. Required without ids, filters or --now.
+    #[arg(long)]
+    all: bool,
+    /// Fail unless the package is at this revision.
+    #[arg(long, value_name = "REVISION", conflicts_with = "dry_run")]
+    if_revision: Option<u64>,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    filter: FilterFlags,
+}
+
+impl Retry {
+    pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        let mut filter = self.filter.build()?;
+        if let [id] = self.ids.as_slice()
+            && filter == of_queue(&filter.queue)
+            && !self.consent.dry_run
+        {
+            let package = match self.now {
+                true => run_now(client, &filter.queue, id).await?,
+                false => retry(client, &filter.queue, id, self.if_revision).await?,
+            };
+            output::one(self.output.output, &rows::Package::from(package))?;
+            return Ok(Exit::Ok);
+        }
+        filter.ids.extend(self.ids);
+        if !self.now && !filter.ids.is_empty() && !filter.queue.is_empty() && filter.origin_queue.is_empty() {
+            check_unambiguous(client, &filter).await?;
+        }
+        if self.now && filter.ids.is_empty() && filter.states.is_empty() && filter.conditions.is_empty() {
+            filter.push_conditions(Condition::Retrying);
+        }
+        if !self.all && !is_narrowed(&filter) {
+            return Err(usage("an ID, a filter, --now or --all is required").next("wharf retry --help").into());
+        }
+        if self.if_revision.is_some() {
+            return Err(usage("--if-revision needs one ID and no filters; use --max-revision").into());
+        }
+        change(client, &filter, if self.now { Action::RunNow } else { Action::Retry }, self.consent, self.output.output)
+            .await
+    }
+}
+
+/// A dead letter that died again can run in either queue. `wharf retry QUEUE ID` keeps it there, but a filter sends it back.
+async fn check_unambiguous(client: &Client, filter: &PackageFilter) -> anyhow::Result<()> {
+    let mut search =
+        client.search_packages(&Filter::from(filter.clone()).states([State::Dead]).conditions([Condition::Dead]));
+    while let Some(page) = search.page().await? {
+        if let Some(found) = page.into_iter().find(|found| !found.origin_queue.is_empty()) {
+            let (Package { queue, id, .. }, origin) = (found.package.unwrap_or_default(), found.origin_queue);
+            let here = output::package_command("retry", &queue, &id, &[]);
+            let message = format!("{queue}/{id} is a dead letter from {origin} that has also died in {queue}");
+            return Err(usage(message)
+                .next(format!("add `--origin {origin}` to send it back, or run it in {queue} with: {here}"))
+                .into());
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the package was changed.
+async fn change_one(client: &Client, filter: &Filter, action: Action) -> Result<bool, client::Error> {
+    let mut report = client.change_packages(filter, &action).await?;
+    report.reasons.pop().map_or(Ok(report.count > 0), |(_, error)| Err(error))
+}
+
+async fn run_now(client: &Client, queue: &str, id: &str) -> anyhow::Result<Package> {
+    let is_changed = change_one(client, &Filter::queue(queue).ids([id]), Action::RunNow).await?;
+    let package = client.get_package(queue, id).await?;
+    match package.state() {
+        _ if is_changed => Ok(package),
+        State::Ready | State::Leased => {
+            output::note(format_args!("{queue}/{id} is already {}", rows::state(package.state())));
+            Ok(package)
+        }
+        State::Dead => retry(client, queue, id, Some(package.revision)).await,
+        state => {
+            let message = format!("{queue}/{id} is {}, and has no backoff or delay to end", rows::state(state));
+            Err(Failure::new(Exit::Failed, message).next(output::package_command("explain", queue, id, &[])).into())
+        }
+    }
+}
+
+async fn retry(client: &Client, queue: &str, id: &str, if_revision: Option<u64>) -> anyhow::Result<Package> {
+    let refusal = match client.retry_package(queue, id, if_revision).await {
+        Err(error) if matches!(error.reason(), "NOT_DEAD" | "ALREADY_FINISHED" | "PACKAGE_NOT_FOUND") => error,
+        result => return Ok(result?),
+    };
+    let named = match client.get_package(queue, id).await {
+        Err(error) if error.is_not_found() => None,
+        result => Some(result?),
+    };
+    if if_revision.is_some() && if_revision != named.as_ref().map(|package| package.revision) {
+        return Err(refusal.into());
+    }
+    let letter = match dead_letter(client, queue, id, named.as_ref()).await {
+        Err(error) if is_unsupported(&error) => return Err(refusal.into()),
+        result => result?,
+    };
+    match letter {
+        Some(letter) => send_back(client, letter).await,
+        None if named.as_ref().is_some_and(|package| package.state() == State::Scheduled) => {
+            let next = output::package_command("retry", queue, id, &["--now"]);
+            Err(Failure::new(Exit::Failed, refusal.to_string()).next(next).into())
+        }
+        None if named.as_ref().is_some_and(|package| !package.moved_to.is_empty()) => {
+            let message =
+                format!("{queue}/{id} was moved, and its copy is no longer a dead letter that you can read (NOT_DEAD)");
+            Err(Failure::new(Exit::Failed, message).next(format!("wharf list --origin {queue} --newest-first")).into())
+        }
+        None => Err(refusal.into()),
+    }
+}
+
+/// The dead letter that the named package is, or was moved to.
+async fn dead_letter(
+    client: &Client,
+    queue: &str,
+    id: &str,
+    named: Option<&Package>,
+) -> Result<Option<Package>, client::Error> {
+    if named.is_none_or(|package| package.revision == 0 || !package.moved_to.is_empty()) {
+        return Ok(follow(client, queue, &[id.to_owned()]).await?.remove(id));
+    }
+    let found = client.search_packages(&Filter::queue(queue).ids([id]).conditions([Condition::Dead])).page().await?;
+    Ok(found.into_iter().flatten().filter(|found| !found.origin_queue.is_empty()).find_map(|found| found.package))
+}
+
+/// Returns the package in its origin queue, where it keeps the dead letter's id unless it has steps or a parent.
+async fn send_back(client: &Client, letter: Package) -> anyhow::Result<Package> {
+    let filter = Filter::queue(&letter.queue).ids([&letter.id]).max_revision(letter.revision);
+    if !change_one(client, &filter, Action::Retry).await? {
+        let message = format!("the dead letter {}/{} has changed meanwhile", letter.queue, letter.id);
+        return Err(Failure::new(Exit::Failed, message)
+            .next(output::package_command("get", &letter.queue, &letter.id, &[]))
+            .into());
+    }
+    let queue = letter.labels.get("wharf.origin-queue").cloned().unwrap_or_default();
+    let moved_to =
+        client.get_package(&letter.queue, &letter.id).await.map(|record| record.moved_to).unwrap_or_default();
+    let id = moved_to.strip_prefix(&format!("{queue}/")).unwrap_or(&letter.id).to_owned();
+    output::note(format_args!("the dead letter {}/{} is now {queue}/{id}", letter.queue, letter.id));
+    // The retry has succeeded, even if the caller cannot read that queue.
+    let returned = client.get_package(&queue, &id).await;
+    Ok(returned.unwrap_or_else(|_| Package { queue, id, state: State::Ready.into(), ..Default::default() }))
+}

@@ -1,0 +1,13 @@
+//! What users write: flags, confirmations, packages as JSON, and topology files.
+
+pub mod args;
+pub mod consent;
+pub mod content;
+pub mod filter;
+pub mod manifest;
+pub mod pattern;
+pub mod quota;
+pub mod resource;
+pub mod rule;
+pub mod schedule;
+pub mod security;

@@ -1,0 +1,13 @@
+//! Operations that several commands share.
+
+pub mod authority;
+pub mod components;
+pub mod damage;
+pub mod http;
+pub mod local;
+pub mod owners;
+pub mod packages;
+pub mod selection;
+pub mod state_hashes;
+pub mod submits;
+pub mod worker;

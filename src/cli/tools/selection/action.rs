@@ -1,0 +1,237 @@
+//! Counts the selected packages, asks for confirmation, changes exactly those, and reports the outcome.
+
+use std::collections::BTreeSet;
+
+use wharf_client::selection::{Action, Condition, Counted, Filter, PackageFilter};
+use wharf_client::{Client, Error, PackageRef};
+
+use super::letters::{follow, note_dead_letters};
+use crate::exit::{self, Exit, Failure, usage};
+use crate::input::consent::{self, Consent};
+use crate::output::{self, Format};
+
+/// Ends the confirmation of a cancellation.
+pub const ALSO_CANCELS: &str = " (this can also cancel dependents and awaited children, in any queue)";
+/// Naming the ids that match nothing takes one request for each id.
+const MAX_IDS_CHECKED: usize = 100;
+
+pub async fn change(
+    client: &Client,
+    filter: &PackageFilter,
+    action: Action,
+    consent: Consent,
+    format: Format,
+) -> anyhow::Result<Exit> {
+    let (verb, done, effects) = match action {
+        Action::Retry if filter.conditions().any(|condition| condition != Condition::Dead) => {
+            return Err(usage("a retry applies only to dead packages")
+                .next("wharf retry --now, to end a backoff")
+                .into());
+        }
+        Action::Retry => ("retry", "retried", ""),
+        Action::RunNow => ("end the wait of", "made ready", ""),
+        Action::Cancel(_) => ("cancel", "cancelled", ALSO_CANCELS),
+        _ => ("permanently delete", "purged", ""),
+    };
+    let place = match (filter.queue.as_str(), filter.origin_queue.as_str()) {
+        ("", "") => "in all queues".to_owned(),
+        ("", origin) => format!("from queue {origin}"),
+        (queue, _) => format!("in queue {queue}"),
+    };
+    let plan = Plan::new(client, filter, action).await?;
+    let mut outcome = plan.preview();
+    if !consent.dry_run && outcome.count + outcome.skipped == 0 && !filter.ids.is_empty() {
+        let message = format!("none of these ids {place} is a matching package that can be {done}");
+        return Err(Failure::new(Exit::NotFound, message).into());
+    }
+    let missing = plan.note_missing_ids(done).await?;
+    if !consent.dry_run && outcome.count > 0 {
+        consent.ask(&format!("{verb} {} {place}{effects}", consent::packages(outcome.count)))?;
+        outcome = plan.apply().await?;
+    }
+    outcome.print(&plan.filter, done, consent.dry_run, format)?;
+    if consent.dry_run {
+        Ok(Exit::Ok)
+    } else if outcome.count + outcome.unmatched == 0 && outcome.skipped > 0 {
+        let is_denied = outcome.reasons.iter().any(|(_, error)| exit::of_client(error) == Exit::Denied);
+        Err(Failure::new(if is_denied { Exit::Denied } else { Exit::Failed }, format!("no package was {done}")).into())
+    } else if missing > 0 {
+        Err(Failure::new(Exit::NotFound, format!("{missing} of the ids matched no package that can be {done}")).into())
+    } else {
+        Ok(Exit::Ok)
+    }
+}
+
+/// Reports the packages that a retry leaves out because they are not dead yet.
+pub async fn note_retrying(client: &Client, filter: &PackageFilter) {
+    let retrying = Filter::from(filter.clone()).conditions([Condition::Retrying]);
+    if let Ok(Counted { count: count @ 1.., .. }) = client.count_packages(&retrying).await {
+        output::note(format_args!("{} in a backoff: use `wharf retry --now` to end it", consent::packages(count)));
+    }
+}
+
+/// What an action would change.
+struct Plan<'a> {
+    client: &'a Client,
+    action: Action,
+    /// The user's filter, with the revision of the count.
+    filter: PackageFilter,
+    /// The ids and the count of the packages themselves, and of the dead letters that stand in for `moved`.
+    parts: Vec<(BTreeSet<String>, Counted)>,
+    /// The named packages that were moved to a dead-letter queue.
+    moved: Vec<String>,
+}
+
+impl<'a> Plan<'a> {
+    async fn new(client: &'a Client, filter: &PackageFilter, action: Action) -> Result<Self, Error> {
+        let takes_dead = matches!(action, Action::Retry | Action::Purge);
+        let mut plan = Self { client, action, filter: filter.clone(), parts: Vec::new(), moved: Vec::new() };
+        let mut own = filter.clone();
+        if takes_dead && !filter.ids.is_empty() && !filter.queue.is_empty() && filter.origin_queue.is_empty() {
+            let letters = follow(client, &filter.queue, &filter.ids).await?;
+            own.ids.retain(|id| !letters.contains_key(id));
+            if !letters.is_empty() {
+                let ids = letters.values().map(|letter| letter.id.clone()).collect();
+                plan.add(PackageFilter {
+                    queue: String::new(),
+                    origin_queue: filter.queue.clone(),
+                    ids,
+                    ..filter.clone()
+                })
+                .await?;
+            }
+            plan.moved = letters.into_keys().collect();
+            // An empty list would select the whole queue.
+            if own.ids.is_empty() {
+                return Ok(plan);
+            }
+        }
+        plan.add(own.clone()).await?;
+        if takes_dead {
+            note_dead_letters(client, &own).await;
+        }
+        if plan.action == Action::Retry {
+            note_retrying(client, &own).await;
+        }
+        Ok(plan)
+    }
+
+    async fn add(&mut self, part: PackageFilter) -> Result<(), Error> {
+        let ids = part.ids.iter().cloned().collect();
+        let part = PackageFilter { max_revision: self.filter.max_revision, ..part };
+        let counted = self.client.preview_change(&part.into(), &self.action).await?;
+        self.filter.max_revision = counted.revision;
+        self.parts.push((ids, counted));
+        Ok(())
+    }
+
+    fn preview(&self) -> Outcome {
+        let mut outcome = Outcome::default();
+        for (_, counted) in &self.parts {
+            outcome.add(counted.count + counted.skipped, counted.count, counted.skipped, &counted.reasons);
+        }
+        outcome
+    }
+
+    /// Returns the number of ids that select nothing.
+    async fn note_missing_ids(&self, done: &str) -> Result<u64, Error> {
+        let mut total = 0;
+        for (ids, counted) in &self.parts {
+            let missing = (ids.len() as u64).saturating_sub(counted.count + counted.skipped);
+            total += missing;
+            for id in ids.iter().take(if missing > 0 { MAX_IDS_CHECKED } else { 0 }) {
+                let one = self.client.preview_change(&counted.filter.clone().ids([id]), &self.action).await?;
+                if one.count + one.skipped == 0 {
+                    output::note(format_args!("{id}: not a matching package that can be {done}"));
+                }
+            }
+        }
+        Ok(total)
+    }
+
+    async fn apply(&self) -> Result<Outcome, Error> {
+        let mut outcome = Outcome::default();
+        for (_, counted) in &self.parts {
+            let report = self.client.change_packages(&counted.filter, &self.action).await?;
+            outcome.add(counted.count + counted.skipped, report.count, report.skipped, &report.reasons);
+        }
+        if self.action == Action::Purge && !self.moved.is_empty() {
+            // The server keeps each record whose dead letter remains.
+            self.client.change_packages(&Filter::from(self.filter.clone()).ids(&self.moved), &self.action).await?;
+        }
+        Ok(outcome)
+    }
+}
+
+#[derive(Default)]
+struct Outcome {
+    count: u64,
+    skipped: u64,
+    /// Counted, but reported neither as changed nor as skipped.
+    unmatched: u64,
+    reasons: Vec<(PackageRef, Error)>,
+}
+
+impl Outcome {
+    fn add(&mut self, expected: u64, count: u64, skipped: u64, reasons: &[(PackageRef, Error)]) {
+        self.count += count;
+        self.skipped += skipped;
+        self.unmatched += expected.saturating_sub(count + skipped);
+        self.reasons.extend_from_slice(reasons);
+    }
+
+    fn print(&self, filter: &PackageFilter, done: &str, dry_run: bool, format: Format) -> std::io::Result<()> {
+        let (&Self { count, skipped, unmatched, .. }, revision) = (self, filter.max_revision);
+        let mut json =
+            serde_json::json!({"count": count, "skipped": skipped, "unmatched": unmatched, "revision": revision});
+        let mut flags = vec![format!("--max-revision {revision}")];
+        let PackageFilter { since, until, failed_since, failed_until, .. } = *filter;
+        for (name, time) in
+            [("since", since), ("until", until), ("failed_since", failed_since), ("failed_until", failed_until)]
+        {
+            if let Some(time) = time.and_then(output::time) {
+                flags.push(format!("--{} {time}", name.replace('_', "-")));
+                json[name] = time.into();
+            }
+        }
+        match format {
+            Format::Table => output::line(count)?,
+            _ => output::object(&json)?,
+        }
+        match dry_run {
+            true => {
+                output::note(format_args!("packages would be {done}; to select only these, pass {}", flags.join(" ")))
+            }
+            false => output::note(format_args!("packages {done}")),
+        }
+        if unmatched > 0 {
+            output::note(format_args!(
+                "{} no longer matched: changed meanwhile, or {done} by a call whose response was lost",
+                consent::packages(unmatched)
+            ));
+        }
+        if skipped > 0 {
+            let verb = if dry_run { "would skip" } else { "skipped" };
+            output::note(format_args!(
+                "{verb} {} that changed after the count or cannot be {done}",
+                consent::packages(skipped)
+            ));
+        }
+        for (package, error) in &self.reasons {
+            output::note(format_args!("{}/{}: {error}", package.queue, package.id));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packages_of_a_lost_response_do_not_count_as_skipped() {
+        let mut outcome = Outcome::default();
+        outcome.add(30, 24, 1, &[]);
+        assert_eq!((outcome.count, outcome.skipped, outcome.unmatched), (24, 1, 5));
+    }
+}

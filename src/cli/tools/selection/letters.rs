@@ -1,0 +1,85 @@
+//! Finds the dead letters of a queue's packages, which another queue stores.
+
+use std::collections::BTreeMap;
+
+use wharf_client::selection::{Condition, Filter, PackageFilter};
+use wharf_client::{Client, Error, Package, State};
+
+use crate::input::consent;
+use crate::output;
+
+/// The dead-letter queue of `origin`, if the filter can match dead packages.
+async fn dead_letter_queue(client: &Client, origin: &str, filter: &PackageFilter) -> Option<String> {
+    let allows = |values: &[i32], dead: i32| values.is_empty() || values.contains(&dead);
+    let wants_dead = allows(&filter.conditions, Condition::Dead.into()) && allows(&filter.states, State::Dead.into());
+    if origin.is_empty() || !wants_dead {
+        return None;
+    }
+    Some(client.get_queue(origin).await.ok()?.settings?.dead_letter_queue).filter(|queue| !queue.is_empty())
+}
+
+/// Selects the dead letters that the filter misses only because they have left its queue.
+pub async fn dead_letters(client: &Client, filter: &PackageFilter) -> Option<PackageFilter> {
+    if !filter.origin_queue.is_empty() {
+        return None;
+    }
+    let queue = dead_letter_queue(client, &filter.queue, filter).await?;
+    let (origin_queue, conditions) = (filter.queue.clone(), vec![Condition::Dead.into()]);
+    Some(PackageFilter { queue, origin_queue, conditions, states: Vec::new(), ..filter.clone() })
+}
+
+/// Reports dead letters that the filter leaves out, or that the caller may not read.
+pub async fn note_dead_letters(client: &Client, filter: &PackageFilter) {
+    let note_denial = |queue: &str, error: Error| {
+        if error.code() == tonic::Code::PermissionDenied {
+            output::note(format_args!("not included: the dead-letter queue {queue}, which needs `read:{queue}`"));
+        }
+    };
+    if let Some(letters) = dead_letters(client, filter).await {
+        let (queue, origin) = (&letters.queue, &letters.origin_queue);
+        match client.count_packages(&letters.clone().into()).await.map(|counted| counted.count) {
+            Ok(0) => {}
+            Ok(count) => output::note(format_args!(
+                "not included: {} in the dead-letter queue {queue}; use `--origin {origin} --dead` in place of `{origin}`",
+                consent::packages(count)
+            )),
+            Err(error) => note_denial(queue, error),
+        }
+    } else if filter.queue.is_empty()
+        && let Some(queue) = dead_letter_queue(client, &filter.origin_queue, filter).await
+        && let Err(error) = client.search_packages(&Filter::queue(&queue)).page_size(1).page().await
+    {
+        note_denial(&queue, error);
+    }
+}
+
+/// Each death appends `#FENCE` to the id.
+fn is_copy_of(id: &str, original: &str) -> bool {
+    id.strip_prefix(original).is_some_and(|rest| rest.is_empty() || rest.starts_with('#'))
+}
+
+/// The dead letters to which these packages were moved, by the given id. A dead letter can outlive the original.
+pub async fn follow(client: &Client, queue: &str, ids: &[String]) -> Result<BTreeMap<String, Package>, Error> {
+    let filter = Filter::all_queues().origin_queue(queue).ids(ids).conditions([Condition::Dead]);
+    let (mut search, mut letters) = (client.search_packages(&filter).newest_first(), Vec::new());
+    while let Some(page) = search.page().await? {
+        letters.extend(page.into_iter().filter_map(|found| found.package).filter(|letter| letter.queue != queue));
+    }
+    let mut followed = BTreeMap::new();
+    for id in ids {
+        let had_id = |letter: &&Package| is_copy_of(&letter.id, id) || letter.labels.get("wharf.origin-id") == Some(id);
+        let Some(newest) = letters.iter().find(had_id) else { continue };
+        // An earlier package with the same id may have left a dead letter too.
+        let letter = match client.get_package(queue, id).await {
+            Err(error) if error.is_not_found() => Some(newest),
+            Err(error) => return Err(error),
+            // Of a removed package, only the state is known.
+            Ok(named) if named.revision == 0 => (named.state() == State::Dead).then_some(newest),
+            Ok(named) => {
+                letters.iter().find(|letter| is_copy_of(&format!("{}/{}", letter.queue, letter.id), &named.moved_to))
+            }
+        };
+        followed.extend(letter.map(|letter| (id.clone(), letter.clone())));
+    }
+    Ok(followed)
+}

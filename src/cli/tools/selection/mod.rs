@@ -1,0 +1,33 @@
+//! Counts and changes the packages that match a filter, for `list`, `count`, `retry`, `cancel`, `purge` and `failures`.
+//!
+//! Invariants: an action affects only the packages that it counted for the confirmation. A command uses an older RPC only
+//! if that can express its whole filter, so it works with older servers and never acts on more.
+
+mod action;
+mod letters;
+mod purge;
+
+use wharf_client as client;
+use wharf_client::selection::PackageFilter;
+
+pub use self::action::{ALSO_CANCELS, change, note_retrying};
+pub use self::letters::{dead_letters, follow, note_dead_letters};
+pub use self::purge::Purge;
+
+pub fn of_queue(queue: &str) -> PackageFilter {
+    PackageFilter { queue: queue.to_owned(), ..Default::default() }
+}
+
+/// Whether the filter does more than name the queues to search.
+pub fn is_narrowed(filter: &PackageFilter) -> bool {
+    let mut rest = PackageFilter { all_queues: false, max_revision: 0, ..filter.clone() };
+    if rest.queue.is_empty() || rest.queue == rest.origin_queue {
+        rest.origin_queue.clear();
+    }
+    rest != of_queue(&filter.queue)
+}
+
+/// Whether the cluster predates filters.
+pub fn is_unsupported(error: &client::Error) -> bool {
+    error.code() == tonic::Code::Unimplemented || error.reason() == "VERSION_TOO_LOW"
+}

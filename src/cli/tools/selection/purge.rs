@@ -1,0 +1,75 @@
+//! Deletes the packages that match a filter. This is both `wharf purge` and `wharf queue purge`.
+
+use clap::Args;
+use wharf_client::selection::{Action, PackageFilter};
+use wharf_client::{Client, State};
+
+use super::{change, is_narrowed, is_unsupported, note_dead_letters, of_queue};
+use crate::exit::{Exit, usage};
+use crate::input::args::{self, Output};
+use crate::input::consent::{self, Consent};
+use crate::input::filter::FilterFlags;
+use crate::output::{self, Format};
+
+/// Delete the packages that match a filter. Leased packages are never purged.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  wharf purge jobs --state dead --dry-run      count them only
+  wharf purge jobs --id 0190a…
+  wharf purge --origin jobs --dead --error KeyError
+  wharf purge jobs --all --yes")]
+pub struct Purge {
+    /// Purge every state except leased. Required without filters.
+    #[arg(long, conflicts_with = "states")]
+    all: bool,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    output: Output,
+    #[command(flatten)]
+    filter: FilterFlags,
+}
+
+impl Purge {
+    pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        let (filter, consent, format) = (self.filter.build()?, self.consent, self.output.output);
+        if !self.all && !is_narrowed(&filter) {
+            return Err(usage("a filter such as --state or --id, or --all, is required")
+                .next("wharf purge --help")
+                .into());
+        }
+        if filter.states().any(|state| state == State::Leased) {
+            return Err(usage("--state leased cannot be purged; cancel those packages instead").into());
+        }
+        let can_sweep = format == Format::Table
+            && filter == PackageFilter { states: filter.states.clone(), ..of_queue(&filter.queue) };
+        // No count is shown, and a sweep stops the delivery of all its packages at once.
+        if can_sweep && consent.yes {
+            return sweep(client, &filter, consent).await;
+        }
+        match change(client, &filter, Action::Purge, consent, format).await {
+            Err(error) if can_sweep && error.downcast_ref().is_some_and(is_unsupported) => {
+                sweep(client, &filter, consent).await
+            }
+            result => result,
+        }
+    }
+}
+
+/// Purges by state, which every release supports.
+async fn sweep(client: &Client, filter: &PackageFilter, consent: Consent) -> anyhow::Result<Exit> {
+    let (queue, states) = (&filter.queue, filter.states().collect::<Vec<_>>());
+    let mut count = client.purge_packages(queue, &states, true).await?;
+    if count > 0 && !consent.dry_run {
+        consent.ask(&format!(
+            "permanently delete {} in queue {queue}, and any that match by then",
+            consent::packages(count)
+        ))?;
+        count = args::for_sweep(client, count).purge_packages(queue, &states, false).await?;
+    }
+    output::line(count)?;
+    output::note(if consent.dry_run { "packages would be purged" } else { "packages purged" });
+    note_dead_letters(client, filter).await;
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,48 @@
+//! Explains duplicate and failed submits, for `submit`, `call` and `publish`.
+
+use wharf_client::{self as client, Client};
+
+use crate::exit::{self, Failure};
+use crate::output::{self, rows};
+
+/// Reports that nothing was enqueued, and returns the state of the existing package if it can still be read.
+pub async fn report_duplicate(client: &Client, queue: &str, id: &str) -> Option<&'static str> {
+    let existing =
+        client.get_package(queue, id).await.map(|package| (rows::state(package.state()), package.unique_key));
+    let detail = match &existing {
+        Ok((state, key)) if key.is_empty() => format!("already exists and is {state}"),
+        Ok((state, key)) => format!("has the unique key {} and is {state}", wharf_base::input::quote(key)),
+        Err(error) if error.is_not_found() => "was submitted earlier and has since been removed".to_owned(),
+        Err(_) => "was submitted earlier".to_owned(),
+    };
+    output::note(format_args!("duplicate: {queue}/{id} {detail}; nothing was enqueued"));
+    existing.ok().map(|(state, _)| state)
+}
+
+/// Adds a suggested command to the common errors of a submit.
+pub fn explain(error: client::Error, queue: &str, id: &str) -> anyhow::Error {
+    match remedy(&error, queue, id).or_else(|| error.is_unknown().then(|| retry_with_id(id))) {
+        Some(next) => Failure::new(exit::of_client(&error), error.to_string()).next(next).into(),
+        None => error.into(),
+    }
+}
+
+/// The command that addresses a rejection, if there is one.
+pub fn remedy(error: &client::Error, queue: &str, id: &str) -> Option<String> {
+    // The error may concern another queue, such as the reply queue.
+    let queue = error.metadata().get("queue").map_or(queue, String::as_str);
+    Some(match error.reason() {
+        "QUEUE_NOT_FOUND" => format!("wharf queue create {queue}"),
+        "PACKAGE_NOT_FOUND" => "--after ID for an earlier package of this queue, or --after QUEUE=ID".to_owned(),
+        "QUEUE_SEALED" => format!("wharf queue unseal {queue}"),
+        "QUOTA_EXCEEDED" => "wharf quota list".to_owned(),
+        "QUEUE_FULL" => format!("wharf queue show {queue}"),
+        "ID_CONFLICT" => output::package_command("get", queue, id, &[]),
+        _ => return None,
+    })
+}
+
+/// The advice after an unknown outcome.
+pub fn retry_with_id(id: &str) -> String {
+    format!("repeat the command with --id {}, which prevents a duplicate", output::quoted(id))
+}
