@@ -120,7 +120,7 @@ pub struct Explicit {
 
 /// Returns the future that runs a command.
 ///
-/// Each arm boxes its own future. One `async fn` for all commands would be a single huge state machine, which is slow to compile.
+/// Each arm boxes its own future, because one `async fn` for all commands is a huge state machine and slow to compile.
 pub fn dispatch(command: Command, target: &Target, explicit: Explicit) -> LocalBoxFuture<'_, anyhow::Result<Exit>> {
     macro_rules! boxed {
         ($run:expr) => {

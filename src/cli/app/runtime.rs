@@ -38,8 +38,7 @@ fn threaded() -> Builder {
     builder
 }
 
-/// Half of the CPUs, which leaves the rest for the log's thread and the kernel's networking. `TOKIO_WORKER_THREADS`
-/// overrides it.
+/// Half of the CPUs, leaving the rest to the log's thread and kernel networking. `TOKIO_WORKER_THREADS` overrides it.
 fn threads() -> usize {
     let configured = std::env::var("TOKIO_WORKER_THREADS").ok().and_then(|threads| threads.parse().ok());
     configured

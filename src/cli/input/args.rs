@@ -150,7 +150,7 @@ pub fn size(text: &str) -> Result<u64, String> {
     for_flag(text, input::size(text))
 }
 
-/// `key=value`.
+/// Parses `key=value`.
 pub fn label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),

@@ -151,18 +151,18 @@ pub fn bar(total: Option<u64>, what: &'static str) -> ProgressBar {
 }
 
 /// Prints timestamped messages above a progress bar, on standard error.
-pub struct Reporter {
+pub struct ProgressLog {
     bar: ProgressBar,
     started: tokio::time::Instant,
 }
 
-impl Reporter {
+impl ProgressLog {
     pub fn new(total: u64, what: &'static str) -> Self {
         Self { bar: bar(Some(total), what), started: tokio::time::Instant::now() }
     }
 
     /// Prints a message with the time since the start.
-    pub fn log(&self, what: impl std::fmt::Display) {
+    pub fn note(&self, what: impl std::fmt::Display) {
         let at = self.started.elapsed().as_secs_f64();
         self.bar.suspend(|| note(format_args!("{at:5.1}s  {what}")));
     }

@@ -201,8 +201,7 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// Uses an existing cluster only if `--addr` is on the command line, so that a forgotten `WHARF_ADDR` cannot overload
-    /// one.
+    /// Uses an existing cluster only if `--addr` is on the command line, so a forgotten `WHARF_ADDR` does no harm.
     pub async fn run(self, target: &Target, addr_source: Option<ValueSource>) -> anyhow::Result<Exit> {
         let is_remote = addr_source == Some(ValueSource::CommandLine);
         let plan = Arc::new(self.plan(is_remote)?);
@@ -328,9 +327,9 @@ impl Bench {
         let at_once = matches!(plan.mode, Mode::Cycle | Mode::Call { .. });
         let consumes = at_once || plan.mode == Mode::Backlog;
         let (steps, step) = plan.steps();
-        let reporter = output::Reporter::new(steps, step);
+        let log = output::ProgressLog::new(steps, step);
         if let Deployment::Local(cluster) = deployment {
-            reporter.log(format_args!("starting {} nodes in {}", self.nodes, cluster.dir().display()));
+            log.note(format_args!("starting {} nodes in {}", self.nodes, cluster.dir().display()));
             cluster.ready(READY_WITHIN).await?;
             sleep(SETTLE).await;
         }
@@ -338,20 +337,19 @@ impl Bench {
         let client = deployment.client()?;
         prepare(&client, queues, plan).await.context("cannot prepare the benchmark queues")?;
         if plan.waiting > 0 {
-            reporter
-                .log(format_args!("node {leader} is the leader; submitting a backlog of {} packages", plan.waiting));
-            publish_waiting(plan, waiting, &client, &reporter).await?;
-            reporter.phase(steps, step);
+            log.note(format_args!("node {leader} is the leader; submitting a backlog of {} packages", plan.waiting));
+            publish_waiting(plan, waiting, &client, &log).await?;
+            log.phase(steps, step);
         }
         if let Some(count) = self.blocked_group {
-            reporter.log(format_args!("submitting {count} packages to a blocked group"));
+            log.note(format_args!("submitting {count} packages to a blocked group"));
             scheduling::block_group(&client, &queues[0], count, plan.payload_bytes).await?;
         }
         let listener_subject = format!("{}.{LISTENER_SUBJECT}", subject(queues));
         let listeners = Listeners::start(&client, self.listeners, &listener_subject).await?;
         match plan.until {
-            Some(until) => reporter.log(format_args!("node {leader} is the leader; publishing for {until:?}")),
-            None => reporter.log(format_args!("node {leader} is the leader; publishing {} packages", plan.count)),
+            Some(until) => log.note(format_args!("node {leader} is the leader; publishing for {until:?}")),
+            None => log.note(format_args!("node {leader} is the leader; publishing {} packages", plan.count)),
         }
 
         let chores = match self.chores {
@@ -361,19 +359,19 @@ impl Bench {
         let tally = Arc::new(Tally::new(plan.count, self.kill_leader));
         let workload =
             Workload { plan: plan.clone(), tally: tally.clone(), cluster: client.clone(), queues: queues.into() };
-        let progress = Progress { plan, tally: &tally, reporter: &reporter };
+        let progress = Progress { plan, tally: &tally, log: &log };
         let mut consumers = if at_once { workload.consume().await? } else { Tasks::new() };
         let before = deployment.cpu_times()?;
         tally.start();
         let mut producers = workload.produce()?;
-        let failover = self.disable_leader(plan, &tally, deployment, &reporter);
+        let failover = self.disable_leader(plan, &tally, deployment, &log);
         progress.guard(async { tokio::try_join!(join_all(&mut producers), failover).map(drop) }).await?;
 
         let (mut memory, mut disk, mut drain_us) = (None, None, 0);
         if plan.mode == Mode::Backlog {
-            reporter.log(format_args!("consuming the backlog of {} packages", tally.confirmed_count()));
+            log.note(format_args!("consuming the backlog of {} packages", tally.confirmed_count()));
             (memory, disk) = (deployment.memory_bytes(), deployment.disk_bytes());
-            reporter.phase(tally.confirmed_count(), "packages completed");
+            log.phase(tally.confirmed_count(), "packages completed");
             drain_us = tally.now_us();
             consumers = workload.consume().await?;
         }
@@ -393,7 +391,7 @@ impl Bench {
             };
             progress.guard(ended).await?;
         }
-        reporter.end();
+        log.end();
         let same_leader = !self.kill_leader && deployment.leader().await? == leader;
         if !same_leader && !self.kill_leader {
             output::note(
@@ -459,7 +457,7 @@ impl Bench {
         plan: &Plan,
         tally: &Tally,
         deployment: &mut Deployment,
-        reporter: &output::Reporter,
+        log: &output::ProgressLog,
     ) -> anyhow::Result<()> {
         if !self.kill_leader {
             return Ok(());
@@ -471,7 +469,7 @@ impl Bench {
             (None, Deployment::Local(cluster)) => faults::disable_leader(cluster, self.kill_signal, self.lag).await?,
             (None, Deployment::Remote { .. }) => unreachable!("--kill-leader with --addr requires --kill-by"),
         };
-        reporter.log(format_args!("{done}"));
+        log.note(format_args!("{done}"));
         Ok(())
     }
 
@@ -497,7 +495,7 @@ impl Bench {
 struct Progress<'a> {
     plan: &'a Plan,
     tally: &'a Tally,
-    reporter: &'a output::Reporter,
+    log: &'a output::ProgressLog,
 }
 
 impl Progress<'_> {
@@ -515,7 +513,7 @@ impl Progress<'_> {
 
     /// Updates the progress bar. Returns only if the run has stalled.
     async fn track_progress(&self) -> anyhow::Error {
-        let bar = self.reporter.bar();
+        let bar = self.log.bar();
         let (mut last, mut since, mut warned) = (0, Instant::now(), false);
         loop {
             sleep(POLL_INTERVAL).await;
@@ -531,7 +529,7 @@ impl Progress<'_> {
             if since.elapsed() >= STALL_WARNING && !warned {
                 warned = true;
                 let what = "nothing was confirmed or completed for several seconds";
-                self.reporter.log(format_args!("{what}{}", self.recent_errors()));
+                self.log.note(format_args!("{what}{}", self.recent_errors()));
             }
             if since.elapsed() >= STALL {
                 let message = format!("nothing was confirmed or completed for {STALL:?}{}", self.recent_errors());
@@ -553,15 +551,15 @@ fn run_name() -> String {
 }
 
 /// Submits the `--waiting` backlog.
-async fn publish_waiting(plan: &Plan, queue: &str, client: &Client, reporter: &output::Reporter) -> anyhow::Result<()> {
+async fn publish_waiting(plan: &Plan, queue: &str, client: &Client, log: &output::ProgressLog) -> anyhow::Result<()> {
     let (plan, queues) = (Arc::new(plan.of_waiting()), vec![queue.to_owned()]);
     prepare(client, &queues, &plan).await.context("cannot prepare the backlog queue")?;
-    reporter.phase(plan.count, "backlog packages confirmed");
+    log.phase(plan.count, "backlog packages confirmed");
     let tally = Arc::new(Tally::new(plan.count, false));
     let workload =
         Workload { plan: plan.clone(), tally: tally.clone(), cluster: client.clone(), queues: queues.into() };
     let mut producers = workload.produce()?;
-    Progress { plan: &plan, tally: &tally, reporter }.guard(join_all(&mut producers)).await
+    Progress { plan: &plan, tally: &tally, log }.guard(join_all(&mut producers)).await
 }
 
 async fn prepare(client: &Client, queues: &[String], plan: &Plan) -> anyhow::Result<()> {

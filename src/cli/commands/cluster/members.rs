@@ -411,8 +411,8 @@ async fn watch_lag(client: &Client, node: u64, until: Instant, bar: &ProgressBar
 const CAUGHT_UP: u64 = wharf_base::types::limits::CAUGHT_UP_ENTRIES / 2;
 
 fn report_promotion(nodes: &[u64], changed: bool) {
-    let (verb, role) = if nodes.len() == 1 { ("is", "a voter") } else { ("are", "voters") };
-    output::note(format_args!("{} {verb} {} {role}", names(nodes), if changed { "now" } else { "already" }));
+    let (is, role) = if nodes.len() == 1 { ("is", "a voter") } else { ("are", "voters") };
+    output::note(format_args!("{} {is} {} {role}", names(nodes), if changed { "now" } else { "already" }));
 }
 
 /// Adds a suggested command to an error: `next`, unless the error's reason calls for another.

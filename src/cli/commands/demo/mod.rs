@@ -116,43 +116,42 @@ impl Demo {
 
     async fn run_scenario(&self, cluster: &mut Cluster) -> anyhow::Result<Report> {
         let started = Instant::now();
-        let reporter = output::Reporter::new(self.packages, "packages confirmed");
-        reporter.log(format_args!("starting {} nodes in {}", self.nodes, cluster.dir().display()));
+        let log = output::ProgressLog::new(self.packages, "packages confirmed");
+        log.note(format_args!("starting {} nodes in {}", self.nodes, cluster.dir().display()));
         cluster.ready(READY_WITHIN).await?;
         let leader = cluster.leader(READY_WITHIN).await?;
-        reporter.log(format_args!("node {leader} is the leader"));
+        log.note(format_args!("node {leader} is the leader"));
 
         let client = cluster.client()?.with_timeout(Duration::from_secs(20));
         prepare(&client, self.packages).await.context("cannot prepare the demo's queue")?;
         let mut workers = Workers::start(cluster, self.workers)?;
-        reporter.log(format_args!("starting {} workers and submitting {} packages", self.workers, self.packages));
+        log.note(format_args!("starting {} workers and submitting {} packages", self.workers, self.packages));
 
-        let (producer, progress) = producer::Producer::start(client.clone(), self.packages, SUBMIT_FOR, reporter.bar());
-        let mut scenario =
-            Scenario { cluster, workers: &mut workers, progress, packages: self.packages, reporter: &reporter };
+        let (producer, progress) = producer::Producer::start(client.clone(), self.packages, SUBMIT_FOR, log.bar());
+        let mut scenario = Scenario { cluster, workers: &mut workers, progress, packages: self.packages, log: &log };
         let ((), submissions) = tokio::try_join!(scenario.run(), producer.end())?;
 
         if let Some(end) = submissions.longest_gap_end {
             let (at, gap) =
                 ((end - submissions.longest_gap).duration_since(started), submissions.longest_gap.as_millis());
-            reporter.log(format_args!(
+            log.note(format_args!(
                 "the longest pause between confirmations was {gap} ms, starting at {:.1}s",
                 at.as_secs_f64()
             ));
         }
-        reporter.log(format_args!("all packages submitted; sealing the queue and waiting for the workers"));
+        log.note(format_args!("all packages submitted; sealing the queue and waiting for the workers"));
         client.seal_queue(QUEUE, None).await?;
         client.wait_queue(QUEUE, FINISH_WITHIN).await.context("the workers did not finish the queue")?;
         workers.wait_for_exit(FINISH_WITHIN).await?;
 
-        reporter.phase(self.packages, "packages verified");
-        let stored = report::look_up(&client, &submissions, reporter.bar()).await?;
+        log.phase(self.packages, "packages verified");
+        let stored = report::look_up(&client, &submissions, log.bar()).await?;
         let nodes = state_hashes::compare(&client, HASHES_WITHIN).await?;
         let agreed = state_hashes::verify(&nodes);
         if let Err(why) = &agreed {
-            reporter.log(format_args!("{why}"));
+            log.note(format_args!("{why}"));
         }
-        reporter.end();
+        log.end();
         let ledger = workers.ledger()?;
         Ok(report::evaluate(&submissions, &stored, &ledger, agreed.is_ok(), started.elapsed()))
     }

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::QUEUE;
 use super::ledger::{Fate, Ledger};
-use crate::output::Reporter;
+use crate::output::ProgressLog;
 use crate::tools::local::{Cluster, Process};
 
 /// When each fault happens, as a fraction of the packages confirmed.
@@ -31,37 +31,37 @@ pub struct Scenario<'a> {
     pub workers: &'a mut Workers,
     pub progress: watch::Receiver<u64>,
     pub packages: u64,
-    pub reporter: &'a Reporter,
+    pub log: &'a ProgressLog,
 }
 
 impl Scenario<'_> {
     pub async fn run(&mut self) -> anyhow::Result<()> {
         self.confirmed(KILL_WORKER_AT).await;
         let victim = self.workers.kill(0).await?;
-        self.reporter.log(format_args!("worker {victim}: kill -9; starting a replacement"));
+        self.log.note(format_args!("worker {victim}: kill -9; starting a replacement"));
         self.workers.start_one(self.cluster)?;
 
         self.confirmed(FREEZE_WORKER_AT).await;
         let frozen = self.workers.worker(1)?;
         frozen.freeze_while_running().await?;
-        self.reporter.log(format_args!(
+        self.log.note(format_args!(
             "worker {}: paused for {} s, longer than its lease",
             frozen.name,
             FROZEN_FOR.as_secs()
         ));
         sleep(FROZEN_FOR).await;
         frozen.process()?.thaw()?;
-        self.reporter.log(format_args!("worker {}: resumed; its late completions will be rejected", frozen.name));
+        self.log.note(format_args!("worker {}: resumed; its late completions will be rejected", frozen.name));
 
         self.confirmed(KILL_LEADER_AT).await;
         let leader = self.cluster.leader(LEADER_WITHIN).await?;
         self.cluster.kill(leader).await?;
-        self.reporter.log(format_args!("node {leader}, the leader: kill -9"));
+        self.log.note(format_args!("node {leader}, the leader: kill -9"));
         let next = self.cluster.leader(LEADER_WITHIN).await?;
-        self.reporter.log(format_args!("node {next} is the new leader"));
+        self.log.note(format_args!("node {next} is the new leader"));
         sleep(LEADER_DOWN_FOR).await;
         self.cluster.restart(leader)?;
-        self.reporter.log(format_args!("node {leader} restarted"));
+        self.log.note(format_args!("node {leader} restarted"));
         self.cluster.ready(LEADER_WITHIN).await
     }
 

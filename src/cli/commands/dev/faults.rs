@@ -60,12 +60,12 @@ impl<'a> Faults<'a> {
         }
         self.own.deny(self.cluster.node(node)?);
         (self.victim, self.count) = (Some(node), self.count + 1);
-        let (verb, signal, recovery) = match kind {
+        let (action, signal, recovery) = match kind {
             Kind::Kill => self.cluster.kill(node).await.map(|()| ("kill", "SIGKILL", "restarted"))?,
             Kind::Freeze => self.cluster.freeze(node).map(|()| ("freeze", "SIGSTOP", "resumed"))?,
             Kind::Stop => self.cluster.stop(node, READY_WITHIN).await.map(|()| ("stop", "SIGTERM", "restarted"))?,
         };
-        output::line(format_args!("fault: {verb} node {node} ({signal}) for {seconds}s"))?;
+        output::line(format_args!("fault: {action} node {node} ({signal}) for {seconds}s"))?;
         supervise(self.cluster, Duration::from_secs(seconds)).await?;
         self.recover().await?;
         output::line(format_args!("node {node} {recovery}"))?;

@@ -165,8 +165,7 @@ fn classify_error(code: Code, unknown: bool) -> Action {
     }
 }
 
-/// Copies what the publisher supplied. The delay, expiry and reply queue are left out, because the source cluster applies
-/// them.
+/// Copies what the publisher supplied. It omits the delay, expiry and reply queue, which the source cluster applies.
 fn copy(package: Package, queue: &str) -> NewPackage {
     // Of the system labels, only the subject is meaningful in another cluster.
     let labels =

@@ -82,8 +82,7 @@ fn unpack(part: &Path, closed: &Path) -> io::Result<Found> {
     Ok(found)
 }
 
-/// Feeds a decoder one byte at a time. When a decoder meets an invalid byte, it discards what it has decoded from the same
-/// chunk.
+/// Feeds a decoder one byte at a time. At an invalid byte, a decoder discards what it decoded from the same chunk.
 struct Bytewise<R>(R);
 
 impl<R: BufRead> Read for Bytewise<R> {
@@ -144,8 +143,7 @@ fn repack(decoder: impl Read, bytewise: bool, repaired: &Path) -> io::Result<Opt
     Ok(Some(found))
 }
 
-/// Returns the keys of a closed file's lines in order, and the bytes read. Of a plain file it reads only the last `max`
-/// bytes.
+/// The keys of a closed file's lines in order, and the bytes read. Only the last `max` bytes of a plain file are read.
 pub fn keys(path: &Path, zstd: bool, max: u64) -> io::Result<(Vec<u128>, u64)> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();

@@ -89,8 +89,7 @@ impl Program {
         Ok(Completion { children, ..completion })
     }
 
-    /// Returns an error message if the command starts with a program that the shell cannot find. More complex commands are
-    /// left to [`Finished::not_started`].
+    /// An error message if the shell cannot find the command's program. [`Finished::not_started`] covers complex commands.
     pub async fn missing(&self) -> Option<String> {
         let program = self.command.split_whitespace().next()?;
         let is_plain = program.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c));

@@ -14,6 +14,7 @@ pub use self::action::{ALSO_CANCELS, change, note_retrying};
 pub use self::letters::{dead_letters, follow, note_dead_letters};
 pub use self::purge::Purge;
 
+/// A filter that selects a whole queue.
 pub fn of_queue(queue: &str) -> PackageFilter {
     PackageFilter { queue: queue.to_owned(), ..Default::default() }
 }
