@@ -7,7 +7,7 @@ mod settings;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use wharf_client::{self as client, Client, NodeStatus};
+use wharf_client::{Client, NodeStatus};
 
 use crate::exit::{Exit, Failure};
 use crate::input::args::{Output, Target};
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_missing_member_or_leader_is_reported() {
-        let member = |node| client::Member { node, ..Default::default() };
+        let member = |node| wharf_client::Member { node, ..Default::default() };
         let status =
             |node, leader| NodeStatus { node, leader, members: vec![member(1), member(2)], ..Default::default() };
         let (one, two) = (status(1, 1), status(2, 1));
