@@ -59,7 +59,7 @@ struct Run {
 
 /// Runs a scenario, followed by the final checks.
 fn run(fan_out: usize, scenario: impl AsyncFnOnce(&mut Run)) {
-    let _turn = super::TURN.lock();
+    let _exclusive = super::EXCLUSIVE.lock();
     let Some(disks) = NODES.iter().map(|_| Tmpfs::mount()).collect::<Option<Vec<_>>>() else {
         return skip::because("mounting a tmpfs needs root");
     };

@@ -1,4 +1,4 @@
-//! Every planted fault that the simulation is to catch makes a seed fail, by the invariant that it breaks.
+//! Each planted fault of the simulation layer must make some seed fail with the invariant that it breaks.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -7,7 +7,7 @@ use wharf_base::types::mutant::Mutant;
 use wharf_testkit::mutants::{Layer, Planted, of, plant};
 use wharf_testkit::report::{Report, Verdict};
 
-/// Seeds that are tried, in this order, for each.
+/// The seeds that are tried for each mutant, in order.
 const SEEDS: std::ops::Range<u64> = 1..21;
 
 fn run(seed: u64, mutant: Option<Mutant>) -> Option<Report> {

@@ -1,11 +1,11 @@
-//! Whole nodes in a simulated world: network, disk, clock and randomness come from a seed.
+//! Tests that run whole nodes in a deterministic simulation. The network, disks, clocks and randomness derive from a seed.
 //!
-//! A failure prints its seed; `WHARF_SEED=… cargo test --release --workspace --test sim` runs it again.
+//! A failure prints its seed. Repeat it with `WHARF_SEED=… cargo test --release --workspace --test sim`.
 
-mod elsewhere;
 mod hosts;
 mod node;
 mod owners;
 mod raft;
 mod seeds;
 mod storage;
+mod subprocess;

@@ -1,8 +1,6 @@
-//! Three whole nodes as they ship, with the SDK's client and worker, on simulated networks, disks,
-//! clocks and random sources.
+//! Crashes and log corruption in a simulated cluster of three nodes, with the SDK's client and worker.
 //!
-//! What the client and the worker saw is judged by the checkers of the integration tests; what is
-//! on disk and in the history is the same for the same seed, byte by byte.
+//! The history must pass the checkers, and the same seed must give the same history and files, byte for byte.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,29 +14,29 @@ use wharf_storage::disk::{Crash, SimDisk};
 use wharf_storage::home::Home;
 use wharf_storage::log::{Entry, Log};
 use wharf_storage::wal::{Flusher, Options as WalOptions};
-use wharf_testkit::dice::mix;
 use wharf_testkit::history::{Event, Recorder};
-use wharf_testkit::sim::stage::{DIR, LOG_SEGMENT, Stage, client_addr, client_addrs, log_files};
+use wharf_testkit::rng::mix;
+use wharf_testkit::sim::simulator::{DIR, LOG_SEGMENT, Simulator, client_addr, client_addrs, log_files};
 use wharf_testkit::sim::{entropy, world};
 use wharf_testkit::workload::{Producer, WorkerSpec, read_all};
 use wharf_testkit::{checkers, wait};
 
-use crate::elsewhere;
+use crate::subprocess;
 
 const NODES: u64 = 3;
 const QUEUE: &str = "q";
 const PACKAGES: u64 = 400;
-const PACKAGES_A_SECOND: u32 = 200;
+const PACKAGES_PER_SECOND: u32 = 200;
 /// Simulated time that any wait may take.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Submits, waits for the end of all work, and reads everything once more.
+/// Submits, waits for all work to finish, and does the final reads.
 async fn produce(seed: u64, history: PathBuf, states: Arc<Mutex<Vec<String>>>) -> turmoil::Result {
     let env = world::env(mix(seed ^ 0xc11e));
     let recorder = Recorder::open(&history, "producer", &env)?;
     let client = Client::builder(&client_addrs(NODES)).env(env).build()?;
     client.create_queue(QUEUE, QueueSettings::default()).await?;
-    let load = Producer { count: PACKAGES, ..Producer::new(QUEUE, PACKAGES_A_SECOND) };
+    let load = Producer { count: PACKAGES, ..Producer::new(QUEUE, PACKAGES_PER_SECOND) };
     let produced = load.start(client.clone(), recorder.clone()).finish().await;
     client.seal_queue(QUEUE, None).await?;
     client.wait_queue(QUEUE, PATIENCE).await?;
@@ -66,60 +64,59 @@ async fn work(seed: u64, history: PathBuf) -> turmoil::Result {
     Ok(())
 }
 
-/// The stage with its producer and its worker.
+/// A simulated cluster with one producer and one worker.
 struct World {
     seed: u64,
-    stage: Stage,
+    sim: Simulator,
     states: Arc<Mutex<Vec<String>>>,
 }
 
-/// What a run leaves behind.
+/// The output of a run.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
-struct Left {
+struct Output {
     history: String,
     states: Vec<String>,
-    /// By node and path, with the hash of what is in them.
+    /// The hash of each file, by node and path.
     files: BTreeMap<String, String>,
 }
 
 impl World {
     fn new(seed: u64) -> Self {
         entropy::fix();
-        let mut stage = Stage::new(seed, NODES, NODES, PATIENCE * 4, None).expect("a stage");
-        let (history, states) = (stage.history_path().to_owned(), Arc::default());
-        stage.client("producer", produce(seed, history.clone(), Arc::clone(&states)));
-        stage.client("worker", work(seed, history));
-        Self { seed, stage, states }
+        let mut sim = Simulator::new(seed, NODES, NODES, PATIENCE * 4, None).expect("a simulator");
+        let (history, states) = (sim.history_path().to_owned(), Arc::default());
+        sim.client("producer", produce(seed, history.clone(), Arc::clone(&states)));
+        sim.client("worker", work(seed, history));
+        Self { seed, sim, states }
     }
 
     fn confirmed(&self) -> usize {
-        self.stage.history().expect("a history").confirmed().len()
+        self.sim.history().expect("a history").confirmed().len()
     }
 
-    /// Goes on until `done`, looked at every ten ticks.
+    /// Runs until `done`, which is checked every ten ticks.
     fn until(&mut self, what: &str, mut done: impl FnMut(&Self) -> bool) {
-        let patience = self.stage.elapsed() + PATIENCE;
+        let patience = self.sim.elapsed() + PATIENCE;
         while !done(self) {
             for _ in 0..10 {
                 self.step(what);
             }
-            assert!(self.stage.elapsed() < patience, "{}: no {what} within {PATIENCE:?}", again(self.seed));
+            assert!(self.sim.elapsed() < patience, "{}: no {what} within {PATIENCE:?}", again(self.seed));
         }
     }
 
-    /// True: the producer and the worker have ended.
+    /// Returns true when the producer and the worker have finished.
     fn step(&mut self, what: &str) -> bool {
-        let ended =
-            self.stage.step().unwrap_or_else(|error| panic!("{}: waiting for {what}: {error}", again(self.seed)));
-        assert_eq!(self.stage.ended(), [], "{}", again(self.seed));
+        let ended = self.sim.step().unwrap_or_else(|error| panic!("{}: waiting for {what}: {error}", again(self.seed)));
+        assert_eq!(self.sim.ended(), [], "{}", again(self.seed));
         ended
     }
 
-    /// Goes on until everything is done; judges what was seen.
-    fn finish(mut self) -> Left {
+    /// Runs to the end, and checks the history and the nodes' states.
+    fn finish(mut self) -> Output {
         while !self.step("the end of work") {}
         let again = again(self.seed);
-        let history = self.stage.history().expect("a history");
+        let history = self.sim.history().expect("a history");
         assert_eq!(history.confirmed().len() as u64, PACKAGES, "{again}");
         let violations = checkers::check_to_the_end(&history);
         assert!(violations.is_empty(), "{again}: {violations:#?}");
@@ -130,12 +127,12 @@ impl World {
         assert_eq!(states.len() as u64, NODES, "{again}");
         assert!(states.iter().all(|state| *state == states[0] && state.ends_with("[]")), "{again}: {states:#?}");
 
-        let history = std::fs::read_to_string(self.stage.history_path()).expect("a history");
-        Left { history, states, files: self.stage.leave() }
+        let history = std::fs::read_to_string(self.sim.history_path()).expect("a history");
+        Output { history, states, files: self.sim.finish() }
     }
 }
 
-/// How to run a failure again.
+/// The command that repeats a failure.
 fn again(seed: u64) -> String {
     format!("seed {seed}; again: WHARF_SEED={seed} cargo test --release --test sim node")
 }
@@ -145,16 +142,16 @@ pub fn seed() -> u64 {
 }
 
 /// The leader loses power under load, with torn writes, and comes back.
-fn leader_crashes(seed: u64) -> Left {
+fn leader_crashes(seed: u64) -> Output {
     let mut world = World::new(seed);
     world.until("the first confirms", |world| world.confirmed() >= 100);
-    let lost = world.stage.leader().unwrap_or_else(|| panic!("{}: nobody leads", again(seed)));
-    world.stage.crash(lost, Crash::Tear(mix(seed)));
+    let lost = world.sim.leader().unwrap_or_else(|| panic!("{}: there is no leader", again(seed)));
+    world.sim.crash(lost, Crash::Tear(mix(seed)));
     let before = world.confirmed();
     assert!(before < PACKAGES as usize, "{}: the load was over before the crash", again(seed));
     world.until("confirms under another leader", |world| world.confirmed() >= before + 50);
-    assert!(world.stage.leader().is_some_and(|leader| leader != lost), "{}", again(seed));
-    world.stage.start(lost);
+    assert!(world.sim.leader().is_some_and(|leader| leader != lost), "{}", again(seed));
+    world.sim.start(lost);
     world.finish()
 }
 
@@ -163,19 +160,19 @@ const TEST: &str = "node::a_leader_crashes_under_load_and_the_same_seed_gives_th
 #[test]
 fn a_leader_crashes_under_load_and_the_same_seed_gives_the_same_bytes() {
     let seed = seed();
-    if elsewhere::is_here(|| leader_crashes(seed)) {
+    if subprocess::run_if_child(|| leader_crashes(seed)) {
         return;
     }
-    let [first, second, other]: [Left; 3] = elsewhere::run_all(TEST, [seed, seed, seed + 1]);
+    let [first, second, other]: [Output; 3] = subprocess::run_all(TEST, [seed, seed, seed + 1]);
     let differs = first.history.lines().zip(second.history.lines()).find(|(a, b)| a != b);
-    assert_eq!(differs, None, "{}: the runs part here", again(seed));
+    assert_eq!(differs, None, "{}: the runs diverge here", again(seed));
     assert_eq!(first.states, second.states, "{}", again(seed));
-    assert!(first == second, "{}: the same seed gave other bytes", again(seed));
-    assert!(first.history != other.history && first.files != other.files, "{}: it decides nothing", again(seed));
+    assert!(first == second, "{}: the same seed gave different bytes", again(seed));
+    assert!(first.history != other.history && first.files != other.files, "{}: the seed has no effect", again(seed));
 }
 
-/// Where the last flush of a node's log begins. Records say their length at 4 and their flush at 8,
-/// and begin at multiples of 8. They end where the flushes do not go on.
+/// The file and offset of the last flush in a node's log. Records are aligned to 8 bytes, and have their length at offset 4 and
+/// their flush number at offset 8. The log ends where flush numbers stop being consecutive.
 fn last_flush(disk: &SimDisk) -> (PathBuf, usize) {
     let mut found = None;
     for path in log_files(disk) {
@@ -196,28 +193,27 @@ fn last_flush(disk: &SimDisk) -> (PathBuf, usize) {
     found.expect("a log with records")
 }
 
-/// Looks at what a restart would find in a node's log.
-fn look<R>(disk: &SimDisk, node: u64, look: impl FnOnce(&dyn Log) -> R) -> R {
+/// Passes `inspect` the log that the node would find after a power loss.
+fn with_recovered_log<R>(disk: &SimDisk, node: u64, inspect: impl FnOnce(&dyn Log) -> R) -> R {
     let (flusher, segment_bytes) = (Flusher::Inline, LOG_SEGMENT.as_u64());
     let options = WalOptions { flusher, segment_bytes, ..WalOptions::default() };
     let disk = disk.fork();
     disk.crash(Crash::DropUnsynced);
     let home = Home::open(Arc::new(disk), Path::new(DIR), node, 0, options).expect("a log that opens");
-    look(&*home.log)
+    inspect(&*home.log)
 }
 
 fn last_index(disk: &SimDisk, node: u64) -> u64 {
-    look(disk, node, |log| log.ends().last.map_or(0, |last| last.index))
+    with_recovered_log(disk, node, |log| log.ends().last.map_or(0, |last| last.index))
 }
 
 pub fn entry(disk: &SimDisk, node: u64, index: u64) -> Option<Entry> {
-    let read = look(disk, node, |log| log.read(index..index + 1, u64::MAX)).ok()?;
+    let read = with_recovered_log(disk, node, |log| log.read(index..index + 1, u64::MAX)).ok()?;
     read.wait().ok()?.pop()
 }
 
-/// Flips a bit inside the last flush of what is durable; answers the first index that it cost, if it
-/// cost any.
-fn rot(disk: &SimDisk, node: u64) -> Option<u64> {
+/// Flips a bit in the last durable flush. Returns the first log index that is lost by this, if any.
+fn corrupt_last_flush(disk: &SimDisk, node: u64) -> Option<u64> {
     let (path, at) = last_flush(disk);
     let before = last_index(disk, node);
     disk.damage(&path, |bytes| bytes[at + 20] ^= 1);
@@ -225,55 +221,60 @@ fn rot(disk: &SimDisk, node: u64) -> Option<u64> {
     (after < before).then_some(after + 1)
 }
 
-/// To one disk, damage inside the very last flush is a torn write: it drops what it had promised.
-/// The others' copies cover that.
-fn the_last_flush_of_one_rots(stopped: impl Fn(u64) -> Vec<u64>) {
+/// A node cannot tell damage in its last flush from a torn write, so it drops entries that it acknowledged. The other nodes'
+/// copies must make up for that.
+fn assert_survives_corrupt_last_flush(stopped: impl Fn(u64) -> Vec<u64>) {
     let seed = seed();
     let mut world = World::new(seed);
     world.until("the first confirms", |world| world.confirmed() >= 100);
-    // A moment at which one node's last flush holds what is committed, and the others have it too.
+    // Find a moment when a follower's last flush has a committed entry that the other nodes also have.
     let found = loop {
         world.step("a flush of what is committed");
-        let committed = world.stage.committed();
+        let committed = world.sim.committed();
         let found = (1..=NODES).find_map(|node| {
-            let durable = world.stage.disks()[&node].fork();
+            let durable = world.sim.disks()[&node].fork();
             durable.crash(Crash::DropUnsynced);
-            let lost = rot(&durable, node).filter(|lost| *lost <= committed)?;
+            let lost = corrupt_last_flush(&durable, node).filter(|lost| *lost <= committed)?;
             let others = (1..=NODES).filter(|other| *other != node);
             others
-                .map(|other| last_index(&world.stage.disks()[&other], other))
+                .map(|other| last_index(&world.sim.disks()[&other], other))
                 .all(|last| last >= lost)
                 .then_some((node, lost))
         });
-        if let Some(found) = found.filter(|(node, _)| world.stage.leader() != Some(*node)) {
+        if let Some(found) = found.filter(|(node, _)| world.sim.leader() != Some(*node)) {
             break found;
         }
     };
-    let (hurt, lost) = found;
-    let promised = entry(&world.stage.disks()[&hurt], hurt, lost);
-    assert!(promised.is_some(), "{}: entry {lost} cannot be read", again(seed));
+    let (damaged, lost) = found;
+    let acknowledged = entry(&world.sim.disks()[&damaged], damaged, lost);
+    assert!(acknowledged.is_some(), "{}: entry {lost} cannot be read", again(seed));
     assert!(world.confirmed() < PACKAGES as usize, "{}: the load was over before the stop", again(seed));
-    let stopped = stopped(hurt);
+    let stopped = stopped(damaged);
     for node in &stopped {
-        world.stage.crash(*node, Crash::DropUnsynced);
+        world.sim.crash(*node, Crash::DropUnsynced);
     }
-    assert_eq!(rot(&world.stage.disks()[&hurt], hurt), Some(lost), "{}: the damage cost something else", again(seed));
+    assert_eq!(
+        corrupt_last_flush(&world.sim.disks()[&damaged], damaged),
+        Some(lost),
+        "{}: the damage removed other entries",
+        again(seed)
+    );
     for node in stopped {
-        world.stage.start(node);
+        world.sim.start(node);
     }
-    let disks = world.stage.disks().clone();
+    let disks = world.sim.disks().clone();
     world.finish();
     for (node, disk) in &disks {
-        assert_eq!(entry(disk, *node, lost), promised, "{}: entry {lost} of node {node}", again(seed));
+        assert_eq!(entry(disk, *node, lost), acknowledged, "{}: entry {lost} of node {node}", again(seed));
     }
 }
 
 #[test]
-fn rot_in_the_last_flush_of_one_node_is_covered_when_all_were_stopped() {
-    the_last_flush_of_one_rots(|_| (1..=NODES).collect());
+fn a_corrupt_last_flush_loses_nothing_if_all_nodes_restart() {
+    assert_survives_corrupt_last_flush(|_| (1..=NODES).collect());
 }
 
 #[test]
-fn rot_in_the_last_flush_of_one_node_is_covered_when_it_alone_was_stopped() {
-    the_last_flush_of_one_rots(|hurt| vec![hurt]);
+fn a_corrupt_last_flush_loses_nothing_if_only_its_node_restarts() {
+    assert_survives_corrupt_last_flush(|damaged| vec![damaged]);
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use wharf_client::{Client, NewPackage, NewToken, Pattern, QueueSettings, Route, Security};
 use wharf_storage::disk::Crash;
-use wharf_testkit::sim::stage::{Stage, client_addr, client_addrs};
+use wharf_testkit::sim::simulator::{Simulator, client_addr, client_addrs};
 use wharf_testkit::sim::world;
 use wharf_testkit::wait;
 
@@ -53,13 +53,13 @@ async fn administer(seed: u64, power_loss: Rc<Cell<bool>>) -> turmoil::Result {
 fn a_route_is_suspended_while_its_creator_lacks_the_permission() {
     let seed = crate::node::seed();
     println!("again: WHARF_SEED={seed} cargo test --release --workspace --test sim owners");
-    let mut stage = Stage::new(seed, NODES, NODES, PATIENCE * 4, None).expect("a stage");
+    let mut sim = Simulator::new(seed, NODES, NODES, PATIENCE * 4, None).expect("a simulator");
     let power_loss = Rc::new(Cell::new(false));
-    stage.client("admin", administer(seed, power_loss.clone()));
-    while !stage.step().expect("the script runs to its end") {
+    sim.client("admin", administer(seed, power_loss.clone()));
+    while !sim.step().expect("the script runs to its end") {
         if power_loss.take() {
-            (1..=NODES).for_each(|node| stage.crash(node, Crash::DropUnsynced));
-            (1..=NODES).for_each(|node| stage.start(node));
+            (1..=NODES).for_each(|node| sim.crash(node, Crash::DropUnsynced));
+            (1..=NODES).for_each(|node| sim.start(node));
         }
     }
 }

@@ -22,18 +22,18 @@ use wharf_server::raft::{Handle, Options, Started, peer_server, start};
 use wharf_storage::disk::{Crash, Disk, SimDisk, read_whole};
 use wharf_storage::home::Claim;
 use wharf_storage::wal::{Flusher, Options as WalOptions};
-use wharf_testkit::dice::mix;
+use wharf_testkit::rng::mix;
 use wharf_testkit::sim::{entropy, time, world};
 
-use crate::elsewhere;
+use crate::subprocess;
 
 const NODES: u64 = 3;
 const DIR: &str = "/data";
 const PORT: u16 = 7412;
 
-/// What the run saw, in order.
+/// The running nodes, and the confirmed submits in order.
 #[derive(Clone, Default)]
-struct Seen {
+struct Shared {
     handles: Arc<Mutex<BTreeMap<u64, Handle>>>,
     confirmed: Arc<Mutex<Vec<(Duration, String)>>>,
 }
@@ -52,7 +52,7 @@ fn wal_options() -> WalOptions {
     }
 }
 
-async fn node(node: u64, seed: u64, disk: SimDisk, seen: Seen) -> turmoil::Result {
+async fn node(node: u64, seed: u64, disk: SimDisk, shared: Shared) -> turmoil::Result {
     let addr = |node| format!("{}:{PORT}", host(node));
     let list = (1..=NODES).map(|node| BootstrapNode {
         node,
@@ -77,16 +77,16 @@ async fn node(node: u64, seed: u64, disk: SimDisk, seen: Seen) -> turmoil::Resul
     .await?;
     let incoming = listen::incoming(listener, "peer", limits::MAX_CONNECTIONS);
     tokio::spawn(peer_server::configure(Server::builder()).add_service(peer).serve_with_incoming(incoming));
-    seen.handles.lock().insert(node, handle.clone());
+    shared.handles.lock().insert(node, handle.clone());
     tokio::select! {
         biased;
         fatal = fatal.recv() => Err(fatal.map_or_else(|| "raft ended".into(), |fatal| fatal.to_string().into())),
-        () = load(handle, seen) => Ok(()),
+        () = load(handle, shared) => Ok(()),
     }
 }
 
-/// Submits whenever this node leads; notes what was confirmed.
-async fn load(handle: Handle, seen: Seen) {
+/// Submits whenever this node leads, and records the confirmations.
+async fn load(handle: Handle, shared: Shared) {
     let mut standing = handle.standing();
     let mut next = 0;
     loop {
@@ -112,24 +112,24 @@ async fn load(handle: Handle, seen: Seen) {
         };
         let submit = Command { op: Some(Op::Submit(Submit { packages: vec![package], atomic: false })) };
         if handle.propose(Lane::Submit, submit, Duration::from_secs(5)).await.is_ok() {
-            seen.confirmed.lock().push((turmoil::sim_elapsed().unwrap_or_default(), id));
+            shared.confirmed.lock().push((turmoil::sim_elapsed().unwrap_or_default(), id));
         }
         sleep(Duration::from_millis(1)).await;
     }
 }
 
-/// What a run leaves behind.
+/// The output of a run.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
-struct Left {
+struct Output {
     confirmed: Vec<(Duration, String)>,
     /// By node and name.
     files: BTreeMap<String, Vec<u8>>,
 }
 
-/// One run: form, work, lose the leader's power, go on, get it back, settle.
-fn run(seed: u64) -> Left {
+/// Forms a cluster under load, cuts the leader's power, restarts it, and waits until it has caught up.
+fn run(seed: u64) -> Output {
     entropy::fix();
-    time::stand_at(Duration::ZERO);
+    time::set_elapsed(Duration::ZERO);
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
         .epoch(UNIX_EPOCH + Duration::from_secs(1_700_000_000))
@@ -139,42 +139,42 @@ fn run(seed: u64) -> Left {
         .max_message_latency(Duration::from_millis(2))
         .tcp_capacity(4096)
         .build();
-    let seen = Seen::default();
+    let shared = Shared::default();
     let mut disks = BTreeMap::new();
     for number in 1..=NODES {
         let disk = SimDisk::new();
         disks.insert(number, disk.clone());
-        let seen = seen.clone();
-        sim.host(host(number), move || node(number, seed, disk.clone(), seen.clone()));
+        let shared = shared.clone();
+        sim.host(host(number), move || node(number, seed, disk.clone(), shared.clone()));
     }
-    let leader = |seen: &Seen| {
-        let handles = seen.handles.lock();
+    let leader = |shared: &Shared| {
+        let handles = shared.handles.lock();
         let leading = |handle: &&Handle| handle.standing().borrow().leading.is_some();
         handles.values().find(leading).map(Handle::node)
     };
-    let confirmed = |seen: &Seen| seen.confirmed.lock().len();
+    let confirmed = |shared: &Shared| shared.confirmed.lock().len();
 
-    step_until(&mut sim, seed, "the first confirms", || confirmed(&seen) >= 100);
-    let lost = leader(&seen).expect("one confirmed");
-    let handle = seen.handles.lock().remove(&lost);
+    step_until(&mut sim, seed, "the first confirms", || confirmed(&shared) >= 100);
+    let lost = leader(&shared).expect("a leader confirmed the submits");
+    let handle = shared.handles.lock().remove(&lost);
     drop(handle);
     sim.crash(host(lost));
     disks[&lost].crash(Crash::Tear(mix(seed)));
-    let before = confirmed(&seen);
-    step_until(&mut sim, seed, "confirms under another leader", || confirmed(&seen) >= before + 100);
-    assert_ne!(leader(&seen), Some(lost), "seed {seed}");
+    let before = confirmed(&shared);
+    step_until(&mut sim, seed, "confirms under another leader", || confirmed(&shared) >= before + 100);
+    assert_ne!(leader(&shared), Some(lost), "seed {seed}");
 
     sim.bounce(host(lost));
     let caught_up = || {
-        let handles = seen.handles.lock();
+        let handles = shared.handles.lock();
         let Some(back) = handles.get(&lost) else { return false };
         back.status().applied_index > 150
     };
     step_until(&mut sim, seed, "the old leader's return", caught_up);
-    let after = confirmed(&seen);
+    let after = confirmed(&shared);
     let all_have = |after: usize| {
-        let confirmed = seen.confirmed.lock();
-        let handles = seen.handles.lock();
+        let confirmed = shared.confirmed.lock();
+        let handles = shared.handles.lock();
         handles.len() as u64 == NODES
             && handles.values().all(|handle| {
                 handle.view(|machine| confirmed[..after].iter().all(|(_, id)| machine.package("q", id).is_ok()))
@@ -182,8 +182,8 @@ fn run(seed: u64) -> Left {
     };
     step_until(&mut sim, seed, "every confirmed package on every node", || all_have(after));
 
-    // Sockets and timers of the hosts end with them.
-    seen.handles.lock().clear();
+    // This also drops the hosts' sockets and timers.
+    shared.handles.lock().clear();
     drop(sim);
     let mut files = BTreeMap::new();
     for (node, disk) in &disks {
@@ -193,8 +193,8 @@ fn run(seed: u64) -> Left {
             files.insert(format!("{node}/{name}"), bytes);
         }
     }
-    let confirmed = seen.confirmed.lock().clone();
-    Left { confirmed, files }
+    let confirmed = shared.confirmed.lock().clone();
+    Output { confirmed, files }
 }
 
 fn step_until(sim: &mut turmoil::Sim<'_>, seed: u64, what: &str, mut done: impl FnMut() -> bool) {
@@ -202,7 +202,7 @@ fn step_until(sim: &mut turmoil::Sim<'_>, seed: u64, what: &str, mut done: impl 
         if let Err(error) = sim.step() {
             panic!("seed {seed}: waiting for {what}: {error}");
         }
-        time::stand_at(sim.elapsed());
+        time::set_elapsed(sim.elapsed());
         assert!(sim.elapsed() < Duration::from_secs(60), "seed {seed}: no {what} within a minute");
     }
 }
@@ -219,15 +219,15 @@ const TEST: &str = "raft::a_leader_that_loses_power_loses_nothing_and_the_same_s
 #[test]
 fn a_leader_that_loses_power_loses_nothing_and_the_same_seed_gives_the_same_bytes() {
     for seed in seeds() {
-        if elsewhere::is_here(|| run(seed)) {
+        if subprocess::run_if_child(|| run(seed)) {
             return;
         }
-        let [first, second, other]: [Left; 3] = elsewhere::run_all(TEST, [seed, seed, seed + 1]);
+        let [first, second, other]: [Output; 3] = subprocess::run_all(TEST, [seed, seed, seed + 1]);
         let gap = first.confirmed.windows(2).map(|two| two[1].0 - two[0].0).max().unwrap_or_default();
         println!("seed {seed}: {} confirmed, longest pause {gap:?}", first.confirmed.len());
         let differs = first.confirmed.iter().zip(&second.confirmed).find(|(a, b)| a != b);
-        assert_eq!(differs, None, "seed {seed}: the runs part here");
-        assert!(first == second, "seed {seed}: the same seed gave other bytes");
-        assert!(first != other, "seed {seed}: the seed decides nothing");
+        assert_eq!(differs, None, "seed {seed}: the runs diverge here");
+        assert!(first == second, "seed {seed}: the same seed gave different bytes");
+        assert!(first != other, "seed {seed}: the seed has no effect");
     }
 }

@@ -1,4 +1,4 @@
-//! Seeds through the program, as anybody runs them: `wharf sim`.
+//! Runs fixed and new seeds through the `wharf sim` command.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -44,15 +44,14 @@ fn tier() -> Tier {
     if is_full() { FULL } else { QUICK }
 }
 
-/// Kinds of faults.
+/// The number of kinds of fault.
 const KINDS: usize = 23;
-/// What these once showed is mended, so they stay among the fixed ones; true: with members that come and go.
-/// 4: a leader dialled a follower that was gone without a pause, and did nothing else any more.
-/// 1, with members: a client that waited for a package hung on a connection to a node that was gone for good.
-const NAMED: [(u64, bool); 2] = [(4, false), (1, true)];
+/// Seeds that found bugs and must stay among the fixed ones, with whether they have membership changes. In seed 4, a leader
+/// redials a dead follower in a busy loop. In seed 1, a waiting client hangs on a connection to a removed node.
+const REGRESSION_SEEDS: [(u64, bool); 2] = [(4, false), (1, true)];
 
 /// The options of a run, without its seed.
-const PLAIN: Seed = Seed { seed: 0, suffer: Duration::from_secs(20), only: None, members: false, incident: false };
+const PLAIN: Seed = Seed { seed: 0, fault_time: Duration::from_secs(20), only: None, members: false, incident: false };
 const MEMBERS: Seed = Seed { members: true, ..PLAIN };
 const INCIDENT: Seed = Seed { incident: true, ..PLAIN };
 const REPLACEMENT: Seed = Seed { members: true, incident: true, ..PLAIN };
@@ -90,18 +89,17 @@ fn reports(seeds: impl Iterator<Item = u64>, options: &Seed) -> Vec<Report> {
     reports
 }
 
-/// Every kind of fault came, and nodes fell so far behind that they got snapshots.
-fn judge_together(reports: &[Report]) {
+/// Asserts that the runs together cover every kind of fault, snapshot transfers and payloads on disk.
+fn assert_coverage(reports: &[Report]) {
     let landed: BTreeSet<&String> = reports.iter().flat_map(|report| report.faults.keys()).collect();
     assert_eq!(landed.len(), KINDS, "{landed:?}");
-    assert!(reports.iter().any(|report| report.snapshots_installed > 0), "nobody got a snapshot");
+    assert!(reports.iter().any(|report| report.snapshots_installed > 0), "no node installed a snapshot");
     assert!(reports.iter().any(|report| report.snapshot_parts > 0), "no snapshot had parts");
     assert!(reports.iter().any(|report| report.payload_files > 0), "no payload moved to disk");
 }
 
-/// Nothing is wrong or undecided in any, and in nearly all of them everything came that was planned. Of others it tells
-/// the command of each.
-fn judge(reports: &[Report], options: &Seed) {
+/// Asserts that no run failed or was undecided, and that at most a fifth missed a fault. Prints how to repeat those runs.
+fn assert_pass(reports: &[Report], options: &Seed) {
     let failed: Vec<&Report> =
         reports.iter().filter(|report| report.verdict == Verdict::Fail || report.undecided > 0).collect();
     let missed: Vec<&Report> = reports.iter().filter(|report| !report.missed.is_empty()).collect();
@@ -112,44 +110,47 @@ fn judge(reports: &[Report], options: &Seed) {
     for report in &missed {
         println!("{:?}\nagain: {}\n", report.missed, again(report));
     }
-    assert!(failed.is_empty() && missed.len() <= reports.len().div_ceil(5), "the commands above do it again");
+    assert!(
+        failed.is_empty() && missed.len() <= reports.len().div_ceil(5),
+        "repeat the failures with the commands above"
+    );
     let idle = reports.iter().find(|report| report.confirmed < 100);
-    assert_eq!(idle, None, "a run in which little happens shows little");
+    assert_eq!(idle, None, "a run confirmed too few packages to be meaningful");
 }
 
 #[test]
-fn whatever_a_seed_does_nothing_is_lost_and_everything_ends() {
+fn fixed_seeds_pass_and_are_deterministic() {
     let is_fixed =
         |(seed, members): &(u64, bool)| if *members { *seed <= tier().members.0 } else { tier().fixed.contains(seed) };
-    assert!(NAMED.iter().all(is_fixed));
+    assert!(REGRESSION_SEEDS.iter().all(is_fixed));
     let first = reports(tier().fixed, &PLAIN);
-    judge(&first, &PLAIN);
+    assert_pass(&first, &PLAIN);
     if is_full() {
-        judge_together(&first);
+        assert_coverage(&first);
     }
     let second = reports(tier().fixed.take(tier().twice), &PLAIN);
     for (first, second) in first.iter().zip(&second) {
-        assert_eq!(first, second, "the same seed gave something else");
+        assert_eq!(first, second, "the same seed gave a different report");
     }
-    assert_ne!(first[0].digest, first[1].digest, "the seed decides nothing");
+    assert_ne!(first[0].digest, first[1].digest, "the seed has no effect");
 }
 
 #[test]
-fn nor_does_a_fresh_one() {
-    judge(&reports(fresh(tier().fresh), &PLAIN), &PLAIN);
+fn fresh_seeds_pass() {
+    assert_pass(&reports(fresh(tier().fresh), &PLAIN), &PLAIN);
 }
 
 #[test]
-fn members_come_and_go_meanwhile() {
+fn seeds_with_membership_changes_pass() {
     let (fixed, new) = tier().members;
-    judge(&reports((1..=fixed).chain(fresh(new)), &MEMBERS), &MEMBERS);
+    assert_pass(&reports((1..=fixed).chain(fresh(new)), &MEMBERS), &MEMBERS);
 }
 
 #[test]
 fn the_cluster_recovers_from_incidents() {
     let (fixed, new) = tier().incidents;
     let reports = reports((1..=fixed).chain(fresh(new)), &INCIDENT);
-    judge(&reports, &INCIDENT);
+    assert_pass(&reports, &INCIDENT);
     let is_missing = |step: &&str| reports.iter().all(|report| !report.faults.contains_key(*step));
     let missing: Vec<_> = INCIDENT_STEPS.into_iter().filter(is_missing).collect();
     assert!(!is_full() || missing.is_empty(), "no seed covered {missing:?}");
@@ -157,35 +158,35 @@ fn the_cluster_recovers_from_incidents() {
 
 #[test]
 fn a_node_is_replaced_while_members_change() {
-    judge(&reports(1..=tier().replacements, &REPLACEMENT), &REPLACEMENT);
+    assert_pass(&reports(1..=tier().replacements, &REPLACEMENT), &REPLACEMENT);
 }
 
-/// Others with every change of the sources, and the same ones wherever these are tested: what passed before it was handed in does not
-/// fail after that by what a die says.
+/// Seeds derived from a hash of the sources. Every change gets new ones, but a commit that passed once cannot fail later by
+/// chance.
 fn fresh(count: u64) -> Range<u64> {
     let mut sources = blake3::Hasher::new();
-    add(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../src"), &mut sources);
+    hash_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../src"), &mut sources);
     let digest = sources.finalize();
-    let from = u64::from_le_bytes(*digest.as_bytes().first_chunk().expect("it is longer")) >> 16;
+    let from = u64::from_le_bytes(*digest.as_bytes().first_chunk().expect("a hash has 32 bytes")) >> 16;
     println!("seeds {from} to {}", from + count - 1);
     from..from + count
 }
 
-/// All sources below a folder, in order.
-fn add(folder: &Path, sources: &mut blake3::Hasher) {
-    let entries = std::fs::read_dir(folder).expect("the folder is there");
+/// Hashes all files under a directory, in order.
+fn hash_sources(folder: &Path, sources: &mut blake3::Hasher) {
+    let entries = std::fs::read_dir(folder).expect("the directory exists");
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("it can be read").path()).collect();
     paths.sort();
     for path in paths {
         if path.is_dir() {
-            add(&path, sources);
+            hash_sources(&path, sources);
         } else {
             sources.update(&std::fs::read(&path).expect("a source can be read"));
         }
     }
 }
 
-/// What happened: all others were down, so the fault met a wiped node in the moment before its first start.
+/// In this seed all other nodes are down, so the full-disk fault targets a wiped node just before its first start.
 #[test]
 fn a_disk_is_not_filled_before_its_node_has_a_directory() {
     let report = reports([35_022_160_932_175].into_iter(), &PLAIN).remove(0);

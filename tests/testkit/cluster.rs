@@ -1,8 +1,7 @@
-//! A cluster of real processes on loopback: killed, frozen, restarted, wiped, cut off.
+//! A cluster of real processes on loopback, whose nodes a test can kill, freeze, restart, wipe or cut off.
 //!
-//! The processes are those of [`wharf_cli::local`]; what tests add are proxies, faults that are
-//! recorded in the history (as `node-1` and so on), agreement of the nodes, and files that stay, with
-//! the ends of the logs printed, if the test fails.
+//! This wraps [`wharf_cli::local`]. It adds proxies, records faults in the history (under `node-1` and so on), and checks that
+//! the replicas agree. If the test fails, it keeps the files and prints the end of each log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -20,35 +19,32 @@ use super::history::{Fault, Recorder};
 use super::proxy::{Direction, Proxy};
 use super::wait;
 
-/// A whole cluster is up within this, on a slow machine.
+/// Allows for a slow machine.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// There is a leader again within this.
 const LEADER_WITHIN: Duration = Duration::from_secs(30);
-/// A node that is asked for its status answers within this, or counts as gone.
+/// A node that does not return its status in this time counts as down.
 const STATUS_WITHIN: Duration = Duration::from_secs(5);
-/// A node that was told to stop is gone within this.
 const STOP_WITHIN: Duration = Duration::from_secs(60);
-/// Every node reached a fingerprinted index within this.
+/// Time for every node to reach a fingerprinted index.
 const FINGERPRINT_WITHIN: Duration = Duration::from_secs(60);
-/// What nodes log: enough to tell what they went through.
 const LOG_LEVEL: &str = "info,openraft=warn";
 /// Lines of each log that a failing test prints.
 const TAIL_LINES: usize = 25;
 
-/// What a cluster is to be.
+/// Settings for [`Cluster::start`].
 #[derive(Clone)]
 pub struct Options {
     /// The `wharf` binary: `env!("CARGO_BIN_EXE_wharf")` in a test.
     pub binary: PathBuf,
     pub nodes: u64,
-    /// Puts a proxy in front of each node's client port, and has the node name the proxy's address
-    /// as its own: whoever follows the leader passes it.
+    /// Puts a proxy in front of each node's client port. The node advertises the proxy's address, so clients that follow the
+    /// leader also go through it.
     pub proxied: bool,
-    /// What else the nodes' configurations should have.
+    /// Adjusts each node's configuration.
     pub configure: Arc<dyn Fn(&mut Config) + Send + Sync>,
-    /// What else each node's `serve` is told.
+    /// Extra flags for each node's `serve`.
     pub flags: Arc<dyn Fn(NodeId) -> Vec<OsString> + Send + Sync>,
-    /// What the first nodes find in their environment besides.
+    /// Extra environment variables for the initial nodes.
     pub env: Vec<(String, OsString)>,
     /// Sets up TLS and authentication. The cluster's clients are administrators.
     pub secure: bool,
@@ -69,10 +65,10 @@ impl Options {
     }
 }
 
-/// What went wrong with the cluster itself.
+/// A failure to control or query the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A process, or waiting for it.
+    /// Starting, signalling or waiting for a process failed.
     #[error("{0}")]
     Process(String),
     #[error("cannot start a proxy: {0}")]
@@ -96,12 +92,12 @@ fn process(error: anyhow::Error) -> Error {
     Error::Process(format!("{error:#}"))
 }
 
-/// See the module.
+/// Running node processes, and their proxies.
 pub struct Cluster {
     inner: local::Cluster,
     proxies: BTreeMap<NodeId, Proxy>,
     frozen: BTreeSet<NodeId>,
-    /// Goes past the proxies, and asks whom it is told to ask.
+    /// Bypasses the proxies and does not follow the leader.
     control: Client,
     recorder: Option<Recorder>,
 }
@@ -112,7 +108,7 @@ impl Cluster {
         let mut proxies = BTreeMap::new();
         if options.proxied {
             for node in 1..=options.nodes {
-                // Nodes have addresses once they are about to start.
+                // The target is set below, once the node has an address.
                 proxies.insert(node, Proxy::start("").await?);
             }
         }
@@ -145,22 +141,21 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Faults are recorded there from now on.
+    /// Records all later faults in this history.
     pub fn record_to(&mut self, recorder: Recorder) {
         self.recorder = Some(recorder);
     }
 
-    /// Where its files lie; for a test's own files too.
+    /// The cluster's directory. Tests may put their own files there.
     pub fn dir(&self) -> &Path {
         self.inner.dir()
     }
 
-    /// The nodes' numbers.
     pub fn ids(&self) -> Vec<NodeId> {
         self.inner.ids()
     }
 
-    /// Client addresses as the nodes themselves listen, past every proxy.
+    /// The nodes' own client addresses, which bypass the proxies.
     pub fn addrs(&self) -> String {
         self.inner.addrs()
     }
@@ -171,18 +166,18 @@ impl Cluster {
         addrs.join(",")
     }
 
-    /// The client address of one node, past its proxy.
+    /// One node's client address, which bypasses its proxy.
     pub fn addr(&self, node: NodeId) -> Result<&str, Error> {
         Ok(&self.inner.node(node).map_err(process)?.client_addr)
     }
 
-    /// A new client, with connections of its own. Goes past the proxies.
+    /// A new client with its own connections, which bypass the proxies.
     pub fn client(&self) -> Result<Client, Error> {
-        // With proxies the leader's address is its proxy's.
+        // Following the leader would lead to its proxy.
         Ok(Client::builder(&self.addrs()).security(self.security()).follow_leader(self.proxies.is_empty()).build()?)
     }
 
-    /// A client of these nodes only, though others lead.
+    /// A client that connects only to these nodes, even if another one leads.
     pub fn client_of(&self, nodes: &[NodeId]) -> Result<Client, Error> {
         let addrs = nodes.iter().map(|node| self.addr(*node)).collect::<Result<Vec<_>, _>>()?;
         Ok(Client::builder(&addrs.join(",")).security(self.security()).follow_leader(false).build()?)
@@ -211,30 +206,29 @@ impl Cluster {
         Ok(())
     }
 
-    /// The number of the leader; waits until there is one.
+    /// Waits for a leader and returns it.
     pub async fn leader(&self) -> Result<NodeId, Error> {
         self.inner.leader(LEADER_WITHIN).await.map_err(process)
     }
 
-    /// Who leads after `former`, which the others still name until they miss it.
+    /// Waits for a leader other than `former`. Followers keep naming `former` until they notice that it is gone.
     pub async fn successor(&self, former: NodeId) -> Result<NodeId, Error> {
-        let look = || async { self.leader().await.ok().filter(|leader| *leader != former) };
-        let found = wait::until("another leader", LEADER_WITHIN, look).await;
+        let poll = || async { self.leader().await.ok().filter(|leader| *leader != former) };
+        let found = wait::until("another leader", LEADER_WITHIN, poll).await;
         found.map_err(|late| Error::Process(late.to_string()))
     }
 
-    /// A node that runs and does not lead.
+    /// A running node that is not the leader.
     pub async fn follower(&self) -> Result<NodeId, Error> {
         let leader = self.leader().await?;
         self.up().map(|node| node.id).find(|id| *id != leader).ok_or(Error::NoSuchNode)
     }
 
-    /// What one node sees.
     pub async fn status(&self, node: NodeId) -> Result<NodeStatus, Error> {
         Ok(self.control.status_of(self.addr(node)?, STATUS_WITHIN).await?)
     }
 
-    /// What one node's process has used so far.
+    /// The resources that a node's process has used so far.
     pub fn usage(&self, node: NodeId) -> Result<Usage, Error> {
         self.inner.node(node).and_then(local::Node::usage).map_err(process)
     }
@@ -258,7 +252,7 @@ impl Cluster {
         self.inner.kill_all().await.map_err(process)
     }
 
-    /// SIGTERM; waits for the end in good order.
+    /// Sends SIGTERM and waits for a clean shutdown.
     pub async fn stop(&mut self, node: NodeId) -> Result<(), Error> {
         self.fault(node, Fault::Drained);
         self.inner.stop(node, STOP_WITHIN).await.map_err(process)
@@ -292,22 +286,22 @@ impl Cluster {
         self.wait_ready().await
     }
 
-    /// Starts one more node, that waits to be added (`wharf serve --join`).
+    /// Starts an extra node that waits to be added (`wharf serve --join`).
     pub async fn join(&mut self, node: NodeId) -> Result<(), Error> {
         self.inner.join(node).await.map_err(process)?;
-        self.ask_anew()
+        self.reconnect()
     }
 
-    /// Ends a node that was removed from the cluster, and knows it no more.
+    /// Stops and forgets a node that was removed from the cluster.
     pub async fn forget(&mut self, node: NodeId) -> Result<(), Error> {
         self.inner.forget(node).await.map_err(process)?;
-        self.ask_anew()
+        self.reconnect()
     }
 
-    /// Gives a node that is down other ports, as if its machine had moved.
+    /// Gives a stopped node new ports, as if it had moved to another machine.
     pub async fn relocate(&mut self, node: NodeId) -> Result<(), Error> {
         self.inner.relocate(node).await.map_err(process)?;
-        self.ask_anew()
+        self.reconnect()
     }
 
     /// Where other nodes reach a node.
@@ -315,19 +309,19 @@ impl Cluster {
         Ok(&self.inner.node(node).map_err(process)?.peer_addr)
     }
 
-    fn ask_anew(&mut self) -> Result<(), Error> {
+    fn reconnect(&mut self) -> Result<(), Error> {
         self.control = Client::builder(&self.inner.addrs()).security(self.security()).follow_leader(false).build()?;
         Ok(())
     }
 
-    /// Starts a node that is down and waits for nothing.
+    /// Starts a stopped node without waiting for it.
     pub fn spawn(&mut self, node: NodeId) -> Result<(), Error> {
         self.inner.restart(node).map_err(process)?;
         self.fault(node, Fault::Healed);
         Ok(())
     }
 
-    /// Kills a node and removes all that it has on disk.
+    /// Kills a node and deletes its data.
     pub async fn wipe(&mut self, node: NodeId) -> Result<(), Error> {
         self.kill(node).await?;
         self.inner.wipe(node).map_err(process)
@@ -338,7 +332,7 @@ impl Cluster {
         self.proxies.get(&node).ok_or(Error::NoSuchNode)
     }
 
-    /// Cuts all proxies: whoever goes through them is cut off from the whole cluster.
+    /// Cuts all proxies, which isolates their clients from the whole cluster.
     pub fn cut_all(&self, direction: Direction) {
         self.proxies.values().for_each(|proxy| proxy.cut(direction));
     }
@@ -347,17 +341,17 @@ impl Cluster {
         self.proxies.values().for_each(Proxy::heal);
     }
 
-    /// What a node logged, over all its lives.
+    /// A node's log output, across restarts.
     pub fn log(&self, node: NodeId) -> Result<String, Error> {
         Ok(tail(&self.inner.node(node).map_err(process)?.log_file(), usize::MAX))
     }
 
-    /// Every node that is up has the same state at one index, and a recount finds nothing wrong.
+    /// Checks that all running nodes have the same state at one index and pass their self-check. Returns the index.
     pub async fn check_agreement(&self) -> Result<u64, Error> {
         let index = self.control.fingerprint().await?;
-        let asked = self.up().map(|node| self.control.state_hash(&node.client_addr, index, FINGERPRINT_WITHIN));
+        let requests = self.up().map(|node| self.control.state_hash(&node.client_addr, index, FINGERPRINT_WITHIN));
         let mut hashes = Vec::new();
-        for state in futures::future::join_all(asked).await {
+        for state in futures::future::join_all(requests).await {
             let state = state?;
             hashes.push(match state.violations.is_empty() {
                 true => state.hash,

@@ -1,9 +1,9 @@
-//! Histories: what clients, workers and the test itself saw and did, as JSON lines.
+//! Records and loads histories: what clients, workers and the test itself did and observed, as JSON lines. The format is
+//! described in `docs/histories.md`.
 //!
-//! Several processes may append to one file: a line is one write. Times are microseconds since the
-//! Unix epoch, taken once per recorder and counted on from there, so that two processes of one
-//! machine differ by about a millisecond. Checkers rely on the order of the lines of one `who`, and
-//! across them only on gaps far above that.
+//! Several processes may append to one file, so each line is a single write. Times are microseconds since the Unix epoch, and two
+//! processes on one machine can differ by about a millisecond. Checkers therefore rely on the order of lines only within one
+//! `who`, or across much larger gaps.
 
 mod event;
 pub mod scheduling;
@@ -19,20 +19,20 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use wharf_base::env::{Clock, Env};
 
-/// One line.
+/// One line of a history.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     /// Microseconds since the Unix epoch.
     pub at_us: u64,
-    /// The client, worker or test that saw it.
+    /// The client, worker or test that observed the event.
     pub who: String,
     #[serde(flatten)]
     pub event: Event,
 }
 
 impl Record {
-    /// The earliest time of which it can tell: of a read, when it was asked.
-    pub fn tells_of_us(&self) -> u64 {
+    /// The earliest time that this record can describe. For a read, that is when the request was sent.
+    pub fn earliest_us(&self) -> u64 {
         match self.event {
             Event::Read { asked_us, .. } | Event::Got { asked_us, .. } | Event::Declared { asked_us, .. }
                 if asked_us > 0 =>
@@ -50,19 +50,19 @@ pub struct Recorder {
     who: Arc<str>,
     file: Arc<Mutex<File>>,
     path: Arc<Path>,
-    /// Shared by all processes that record: one must not see a delivery before another's submit.
+    /// All recording processes use the same clock, so that a delivery is never timed before its submit.
     clock: Arc<dyn Clock>,
 }
 
 impl Recorder {
-    /// Appends to the file at `path` in the name of `who`.
+    /// Opens `path` for appending, and attributes the records to `who`.
     pub fn open(path: &Path, who: &str, env: &Env) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let clock = Arc::clone(&env.clock);
         Ok(Self { who: who.into(), file: Arc::new(Mutex::new(file)), path: path.into(), clock })
     }
 
-    /// The same file in another name.
+    /// A recorder for the same file with another `who`.
     pub fn named(&self, who: &str) -> Self {
         Self { who: who.into(), ..self.clone() }
     }
@@ -75,17 +75,16 @@ impl Recorder {
         &self.path
     }
 
-    /// Now, as records have it.
+    /// The current time on the clock of [`Record::at_us`].
     pub fn now_us(&self) -> u64 {
         self.clock.micros()
     }
 
-    /// Writes one line. A history with a hole would judge wrongly, so what cannot be written ends the
-    /// process that records.
+    /// Writes one line. Panics if that fails, because a history with a gap would be checked wrongly.
     pub fn record(&self, event: Event) {
         let mut file = self.file.lock();
         let record = Record { at_us: self.now_us(), who: self.who.to_string(), event };
-        let mut line = serde_json::to_vec(&record).expect("records have no maps with odd keys");
+        let mut line = serde_json::to_vec(&record).expect("records have only string keys");
         line.push(b'\n');
         file.write_all(&line).expect("the history can be written");
     }
@@ -104,14 +103,14 @@ pub enum Error {
     Malformed { path: PathBuf, line: usize, problem: String },
 }
 
-/// A history, read back whole and put in order of time.
+/// A complete history in memory, sorted by time.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     records: Vec<Record>,
 }
 
 impl History {
-    /// Reads a file. A last line that breaks off is a writer that was killed, and is left out.
+    /// Reads a file. Ignores an incomplete last line, which a killed writer can leave.
     pub fn load(path: &Path) -> Result<Self, Error> {
         let io = |error| Error::Io { path: path.to_owned(), error };
         let mut reader = BufReader::new(File::open(path).map_err(io)?);
@@ -132,7 +131,7 @@ impl History {
         Ok(Self::new(records))
     }
 
-    /// Sorts by time; records of one time keep their order.
+    /// Sorts by time. Records with equal times keep their order.
     pub fn new(mut records: Vec<Record>) -> Self {
         records.sort_by_key(|record| record.at_us);
         Self { records }
@@ -154,7 +153,7 @@ impl History {
         packages
     }
 
-    /// What happened to `target`, with times.
+    /// The faults injected into `target`, with their times.
     pub fn faults<'a>(&'a self, target: &'a str) -> impl Iterator<Item = (u64, Fault)> + 'a {
         self.records.iter().filter_map(move |record| match &record.event {
             Event::Fault { target: hit, fault } if hit == target => Some((record.at_us, *fault)),
@@ -168,7 +167,7 @@ impl History {
         self.records.iter().filter(|record| confirmed(record)).filter_map(|record| record.event.key()).collect()
     }
 
-    /// The time between each confirm and the next, in microseconds, and when it began.
+    /// The length and start of each gap between consecutive confirmations, in microseconds.
     pub fn confirm_gaps(&self) -> Vec<(u64, u64)> {
         let is_confirm =
             |event: &Event| matches!(event, Event::Submitted { answer: Answer::Ok | Answer::Duplicate, .. });
@@ -196,7 +195,7 @@ impl History {
     }
 }
 
-/// That a worker got a package, once.
+/// One delivery of a package to a worker.
 #[derive(Clone, Copy, Debug)]
 pub struct Delivery<'a> {
     pub at_us: u64,
@@ -212,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_recorded_is_read_back_in_order() {
+    fn records_are_read_back_in_order() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history.jsonl");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
@@ -232,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_breaks_off_is_left_out_and_rubbish_is_refused() {
+    fn a_torn_last_line_is_ignored_and_garbage_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history.jsonl");
         let line = r#"{"at_us":5,"who":"c","event":"submit","queue":"q","id":"1"}"#;
@@ -242,36 +241,36 @@ mod tests {
         assert!(matches!(History::load(&path), Err(Error::Malformed { line: 1, .. })));
     }
 
-    /// The names that serde knows of `T`, by what it says of another one.
+    /// The variant names of `T`, parsed from serde's error for the unknown variant `other`.
     fn names<T: serde::de::DeserializeOwned>(other: &str) -> Vec<String> {
-        let Err(error) = serde_json::from_str::<T>(other) else { panic!("it knows {other}") };
+        let Err(error) = serde_json::from_str::<T>(other) else { panic!("{other} is a known variant") };
         let error = error.to_string();
         error.split('`').skip(3).step_by(2).map(str::to_owned).collect()
     }
 
     #[test]
-    fn the_page_on_histories_is_true() {
+    fn the_documented_examples_cover_every_event_and_round_trip() {
         let page = include_str!("../../docs/histories.md");
         let mut shown = BTreeSet::new();
         for line in page.lines().filter(|line| line.starts_with('{')) {
             let value: serde_json::Value = serde_json::from_str(line).unwrap();
             let record: Record =
                 serde_json::from_value(value.clone()).unwrap_or_else(|error| panic!("{error}: {line}"));
-            assert_eq!(serde_json::to_value(&record).unwrap(), value, "what would be written");
+            assert_eq!(serde_json::to_value(&record).unwrap(), value, "the example does not round-trip");
             shown.insert(value["event"].as_str().unwrap().to_owned());
         }
         let events = names::<Event>(r#"{"event":"?"}"#);
-        assert_eq!(shown, events.iter().cloned().collect(), "every event has its line");
+        assert_eq!(shown, events.iter().cloned().collect(), "every event needs an example");
         assert!(events.len() > 10);
         let words = [names::<Answer>(r#""?""#), names::<Settlement>(r#""?""#), names::<Verdict>(r#""?""#)];
         let others = [names::<Fault>(r#""?""#), names::<Incident>(r#""?""#), events];
         for word in words.into_iter().chain(others).flatten() {
-            assert!(page.contains(&format!("`{word}`")), "docs/histories.md does not tell of {word}");
+            assert!(page.contains(&format!("`{word}`")), "docs/histories.md does not mention {word}");
         }
     }
 
     #[test]
-    fn gaps_are_between_one_confirm_and_the_next() {
+    fn gaps_are_measured_between_consecutive_confirmations() {
         let confirm = |at_us| Record {
             at_us,
             who: "c".into(),

@@ -1,22 +1,29 @@
-//! What tests are built from: links that can be cut, recorded histories and the checkers that judge
-//! them, clusters of real processes, and workloads. Never part of
-//! what users install.
+//! Wharf's test kit: simulation, chaos runs, history checkers and clusters of real processes. Release builds omit it.
 //!
-//! A test records what clients and workers saw ([`history`]), lets a cluster suffer ([`cluster`],
-//! [`proxy`]) under load ([`workload`]), and hands the history to [`checkers`]. What was planned and
-//! did not happen makes a run inconclusive, not green.
+//! A test runs a [`workload`] against a cluster, injects faults, and records what clients and workers observe in a [`history`].
+//! The [`checkers`] then verify the guarantees against that history. The cluster is one of:
+//!
+//! - [`cluster`]: processes on loopback, optionally behind a [`proxy`], for integration tests
+//! - [`sim`]: a deterministic simulation in one thread, for `wharf sim`
+//! - [`chaos`]: processes in their own namespaces, for `wharf chaos`
+//!
+//! Invariants: a planned fault that had no effect makes a run inconclusive ([`report`]), and a test that cannot run says so
+//! ([`skip`]). Neither counts as a pass.
 
 pub mod chaos;
 pub mod checkers;
 pub mod cluster;
-pub mod dice;
+pub mod commands;
+mod compat;
 pub mod history;
-pub mod kept;
 pub mod mutants;
+pub mod persisted;
 pub mod proxy;
 pub mod report;
+pub mod rng;
 pub mod sim;
 pub mod skip;
-pub mod verbs;
 pub mod wait;
 pub mod workload;
+
+pub use crate::compat::root::*;

@@ -4,5 +4,5 @@
 static ALLOCATOR: wharf_cli::allocator::Allocator = wharf_cli::allocator::Allocator;
 
 fn main() -> std::process::ExitCode {
-    wharf_testkit::verbs::main()
+    wharf_testkit::commands::main()
 }

@@ -1,7 +1,6 @@
-//! Who catches which planted fault ([`wharf_base::types::mutant`]).
+//! Maps each planted fault ([`wharf_base::types::mutant`]) to the test that must catch it.
 //!
-//! A layer proves that it catches a fault by running again, in a process that has it, and failing. What is asked of it is
-//! named here, so that a fault which nobody catches any more shows as a test that fails.
+//! That test runs in a process with the fault enabled, and must fail. So a test that loses its power is noticed.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
@@ -9,10 +8,11 @@ use std::process::{Command, Stdio};
 use wharf_base::types::mutant::{Mutant, VARIABLE, name};
 
 use super::checkers::{
-    answered, attributes, declared, doors, linearizable, lost, published, purged, redelivery, same_state, scheduling,
+    attributes, linearizable, lost, published, purged, redelivery, replies, same_state, scheduling, topologies,
+    validation,
 };
 
-/// Where tests are.
+/// A kind of test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Layer {
     /// `tests/machine`
@@ -23,13 +23,13 @@ pub enum Layer {
     Simulation,
 }
 
-/// A planted fault, the promise that it breaks, and who catches it.
+/// A planted fault, the guarantee that it breaks, and the test that catches it.
 pub struct Planted {
     pub mutant: Mutant,
     /// The guarantee that it breaks, as docs/TESTING.md lists it.
     pub promise: &'static str,
     pub layer: Layer,
-    /// The test, by a part of its name (a unit test starts with its crate); of the simulation, words of what it finds violated.
+    /// A test name filter, which for a unit test starts with its crate. For the simulation, a part of the violation's text.
     pub by: &'static str,
 }
 
@@ -64,10 +64,10 @@ pub const TABLE: &[Planted] = {
         planted(ClockInApply, "replicas are identical at the same log index", Simulation, same_state::INVARIANT),
         planted(DeliverBeforeCommit, "only committed leases are delivered", Simulation, redelivery::INVARIANT),
         planted(ForgetHeld, "a change of leader redelivers nothing", Simulation, redelivery::INVARIANT),
-        planted(ForgetReply, "a reply is sent for every final state", Simulation, answered::INVARIANT),
+        planted(ForgetReply, "a reply is sent for every final state", Simulation, replies::INVARIANT),
         planted(PublishInPart, "a publish is atomic across queues", Simulation, published::INVARIANT),
-        planted(OpenDoor, "invalid packages are rejected", Simulation, doors::INVARIANT),
-        planted(ApplyInPart, "a topology is applied atomically", Simulation, declared::INVARIANT),
+        planted(OpenDoor, "invalid packages are rejected", Simulation, validation::INVARIANT),
+        planted(ApplyInPart, "a topology is applied atomically", Simulation, topologies::INVARIANT),
         planted(IgnoreIfRevision, "a conditional write checks the revision", Simulation, attributes::INVARIANT),
         planted(PurgeAnything, "a purge removes only the selected packages", Simulation, purged::INVARIANT),
         planted(AcceptAnyFence, "only the current lease settles a package", Machine, "stories::stale_fence"),
@@ -112,26 +112,26 @@ pub const TABLE: &[Planted] = {
     ]
 };
 
-/// Those of one layer.
+/// The mutants that this layer must catch.
 pub fn of(layer: Layer) -> impl Iterator<Item = &'static Planted> {
     TABLE.iter().filter(move |planted| planted.layer == layer)
 }
 
-/// Gives the process of `command` the mutant, or none; what it complains of goes nowhere.
+/// Enables `mutant`, or none, in the process of `command`, and discards its standard error.
 pub fn plant(command: &mut Command, mutant: Option<Mutant>) -> &mut Command {
-    // A mutant's answers must never become golden ones.
+    // A mutant's output must never be saved as a golden file.
     command.env_remove("UPDATE_GOLDENFILES").env_remove(VARIABLE).stderr(Stdio::null());
     command.envs(mutant.map(|mutant| (VARIABLE, name(mutant))))
 }
 
-/// For a test of this layer: the mutants that its own tests do not catch. Its program is run again, without the test
-/// that asks. Without a mutant it must pass: what fails anyway catches nothing.
-pub fn survivors(layer: Layer, asks: &str) -> Vec<Mutant> {
-    let program = std::env::current_exe().expect("a test has a program");
+/// The mutants of a layer that the current test binary does not catch. It is run again without `caller`, the calling test. The
+/// tests must pass without a mutant, or their failure would prove nothing.
+pub fn survivors(layer: Layer, caller: &str) -> Vec<Mutant> {
+    let program = std::env::current_exe().expect("the test binary has a path");
     survivors_of(layer, |by| {
-        let mut again = Command::new(&program);
-        again.args(["--skip", asks, by]);
-        again
+        let mut command = Command::new(&program);
+        command.args(["--skip", caller, by]);
+        command
     })
 }
 
@@ -139,8 +139,8 @@ pub fn survivors(layer: Layer, asks: &str) -> Vec<Mutant> {
 /// [`Planted::by`].
 pub fn survivors_of(layer: Layer, tests: impl Fn(&str) -> Command) -> Vec<Mutant> {
     let passes = |by: &str, mutant: Option<Mutant>| {
-        let mut again = tests(by);
-        plant(&mut again, mutant).stdout(Stdio::null()).status().expect("it runs again").success()
+        let mut command = tests(by);
+        plant(&mut command, mutant).stdout(Stdio::null()).status().expect("the tests start").success()
     };
     for by in of(layer).map(|planted| planted.by).collect::<BTreeSet<_>>() {
         assert!(passes(by, None), "the tests `{by}` fail without a mutant, so they prove nothing about one");
@@ -156,14 +156,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_mutant_has_its_place_in_the_table_and_the_page() {
+    fn every_mutant_is_in_the_table_and_documented() {
         let known: BTreeSet<Mutant> = TABLE.iter().map(|planted| planted.mutant).collect();
         assert_eq!(known, ALL.iter().copied().collect());
-        assert_eq!(TABLE.len(), ALL.len(), "each once");
+        assert_eq!(TABLE.len(), ALL.len(), "a mutant is listed twice");
         assert!(ALL.len() >= 20);
         let page = include_str!("../../docs/TESTING.md");
         let (_, rows) = page.split_once("| mutant |").expect("the page has the table");
-        assert_eq!(rows.lines().take_while(|row| !row.is_empty()).count(), TABLE.len() + 2, "no rows but these");
+        assert_eq!(
+            rows.lines().take_while(|row| !row.is_empty()).count(),
+            TABLE.len() + 2,
+            "the documented table has other rows"
+        );
         for planted in TABLE {
             let layer = match planted.layer {
                 Layer::Machine | Layer::Unit => planted.by,

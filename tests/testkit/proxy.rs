@@ -1,9 +1,8 @@
 //! A TCP proxy whose links can be cut in either direction, delayed, reset and healed at run time.
 //!
-//! A cut behaves like lost IP packets, seen from above TCP: bytes on the way arrive once the link is
-//! healed, or never if somebody gave up before. A connection takes both directions to be made, so
-//! while either is cut a new one is accepted (the kernel's backlog does that anyway) and stays
-//! silent: the server does not see it.
+//! A cut behaves like lost IP packets, seen from above TCP: bytes in flight arrive once the link is healed, unless one side has
+//! closed the connection by then. A handshake needs both directions, so while either is cut, a new connection is accepted (the
+//! kernel's backlog does that anyway) but is not passed on to the server.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,8 +21,8 @@ use tokio::time::{Instant, sleep_until};
 
 /// Bytes read at once.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Chunks on the way in one direction of one connection; past that the sender feels backpressure.
-const CHUNKS_ON_THE_WAY: usize = 64;
+/// Chunks buffered in one direction of one connection, before the sender gets backpressure.
+const MAX_BUFFERED_CHUNKS: usize = 64;
 
 /// Which way bytes flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,29 +32,29 @@ pub enum Direction {
     Both,
 }
 
-/// What the links do now.
+/// The faults that currently apply to all connections.
 #[derive(Clone, Copy, Debug, Default)]
 struct Faults {
-    to_server: Way,
-    to_client: Way,
-    /// Bumped by each reset; connections older than it end.
+    to_server: Flow,
+    to_client: Flow,
+    /// Incremented by each reset, which ends all older connections.
     resets: u64,
     /// New connections are closed at once.
     refuse: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Way {
+struct Flow {
     cut: bool,
     delay: Duration,
 }
 
 impl Faults {
-    fn is_whole(&self) -> bool {
+    fn is_uncut(&self) -> bool {
         !self.to_server.cut && !self.to_client.cut
     }
 
-    fn change(&mut self, direction: Direction, change: impl Fn(&mut Way)) {
+    fn change(&mut self, direction: Direction, change: impl Fn(&mut Flow)) {
         if direction != Direction::ToClient {
             change(&mut self.to_server);
         }
@@ -65,7 +64,7 @@ impl Faults {
     }
 }
 
-/// What passed, and what faults met: a cut that met no byte proved nothing.
+/// Traffic and fault counts, with which a test can verify that a fault had an effect.
 #[derive(Debug, Default)]
 pub struct Counters {
     pub connections: AtomicU64,
@@ -77,7 +76,7 @@ pub struct Counters {
     pub held: AtomicU64,
 }
 
-/// A proxy in front of one address. Ends when dropped, and its connections with it.
+/// A proxy in front of one address. Dropping it closes its connections.
 pub struct Proxy {
     addr: SocketAddr,
     target: Arc<Mutex<String>>,
@@ -87,7 +86,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Listens on a free port of loopback, for `target`.
+    /// Listens on a free loopback port and forwards to `target`.
     pub async fn start(target: impl Into<String>) -> io::Result<Self> {
         #[allow(clippy::disallowed_methods, reason = "a proxy needs raw sockets: it resets and half-closes them")]
         let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -105,7 +104,7 @@ impl Proxy {
         self.addr.to_string()
     }
 
-    /// New connections go there from now on.
+    /// Changes the target for new connections.
     pub fn set_target(&self, target: impl Into<String>) {
         *self.target.lock() = target.into();
     }
@@ -114,14 +113,14 @@ impl Proxy {
         &self.counters
     }
 
-    /// Nothing passes in this direction, of connections old and new, until healed.
+    /// Blocks this direction of existing and new connections until [`Self::heal`].
     pub fn cut(&self, direction: Direction) {
-        self.faults.send_modify(|faults| faults.change(direction, |way| way.cut = true));
+        self.faults.send_modify(|faults| faults.change(direction, |flow| flow.cut = true));
     }
 
-    /// Bytes arrive so much later, in order.
+    /// Delays bytes without reordering them.
     pub fn delay(&self, direction: Direction, by: Duration) {
-        self.faults.send_modify(|faults| faults.change(direction, |way| way.delay = by));
+        self.faults.send_modify(|faults| faults.change(direction, |flow| flow.delay = by));
     }
 
     /// Ends every connection with a TCP reset, on both sides.
@@ -134,7 +133,7 @@ impl Proxy {
         self.faults.send_modify(|faults| faults.refuse = refuse);
     }
 
-    /// Ends cuts, delays and refusals. What was held back flows on.
+    /// Ends cuts, delays and refusals. Held bytes are then delivered.
     pub fn heal(&self) {
         self.faults.send_modify(|faults| *faults = Faults { resets: faults.resets, ..Faults::default() });
     }
@@ -154,14 +153,14 @@ struct Link {
 }
 
 async fn accept(listener: TcpListener, link: Link) {
-    // Dropped with this task, and every connection with it.
+    // Dropping this task closes every connection.
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => {
                 let Ok((client, _)) = accepted else { return };
                 if link.faults.borrow().refuse {
-                    // Without the reset a client would see a connection that ended in good order.
+                    // Without the reset, the client would see a clean close.
                     let _ = client.set_zero_linger();
                     continue;
                 }
@@ -174,60 +173,59 @@ async fn accept(listener: TcpListener, link: Link) {
 
 async fn serve(mut client: TcpStream, link: Link) {
     let mut faults = link.faults.clone();
-    let born = faults.borrow().resets;
+    let resets_at_start = faults.borrow().resets;
     link.counters.connections.fetch_add(1, Ordering::Relaxed);
     let connected = tokio::select! {
         biased;
-        () = reset_after(&mut faults, born) => Err(io::ErrorKind::ConnectionReset.into()),
+        () = reset_after(&mut faults, resets_at_start) => Err(io::ErrorKind::ConnectionReset.into()),
         connected = connect(&link) => connected,
     };
     let Ok(mut server) = connected else { return abort(&[&client], &link.counters) };
-    // Sockets that are gone by now fail when they are used.
+    // A socket that is already closed fails on its next use.
     let _ = client.set_nodelay(true);
     let _ = server.set_nodelay(true);
-    let in_good_order = tokio::select! {
+    let closed_cleanly = tokio::select! {
         biased;
-        () = reset_after(&mut faults, born) => false,
-        ended = carry_both(&mut client, &mut server, &link) => ended.is_ok(),
+        () = reset_after(&mut faults, resets_at_start) => false,
+        ended = forward_both(&mut client, &mut server, &link) => ended.is_ok(),
     };
-    if !in_good_order {
+    if !closed_cleanly {
         abort(&[&client, &server], &link.counters);
     }
 }
 
 async fn connect(link: &Link) -> io::Result<TcpStream> {
-    if !link.faults.borrow().is_whole() {
+    if !link.faults.borrow().is_uncut() {
         link.counters.held.fetch_add(1, Ordering::Relaxed);
-        // An error: the proxy is being dropped.
-        let _ = link.faults.clone().wait_for(Faults::is_whole).await;
+        // Fails only when the proxy is being dropped.
+        let _ = link.faults.clone().wait_for(Faults::is_uncut).await;
     }
     let target = link.target.lock().clone();
     #[allow(clippy::disallowed_methods, reason = "see the listener")]
     TcpStream::connect(target).await
 }
 
-/// Until both sides closed, or one broke.
-async fn carry_both(client: &mut TcpStream, server: &mut TcpStream, link: &Link) -> io::Result<()> {
+/// Forwards until both sides have closed, or one fails.
+async fn forward_both(client: &mut TcpStream, server: &mut TcpStream, link: &Link) -> io::Result<()> {
     let (from_client, to_client) = client.split();
     let (from_server, to_server) = server.split();
-    let forth = carry(from_client, to_server, link, Direction::ToServer);
-    let back = carry(from_server, to_client, link, Direction::ToClient);
+    let forth = forward(from_client, to_server, link, Direction::ToServer);
+    let back = forward(from_server, to_client, link, Direction::ToClient);
     let ended = tokio::try_join!(forth, back);
     if ended.is_err() {
-        // That a side broke is news, and news does not pass a cut either. An error: the proxy is
-        // being dropped.
-        let _ = link.faults.clone().wait_for(Faults::is_whole).await;
+        // The failure must not reach the other side through a cut either. This fails only when the proxy is being dropped.
+        let _ = link.faults.clone().wait_for(Faults::is_uncut).await;
     }
     ended.map(drop)
 }
 
-/// One direction: reads on while the way is slow or cut, up to a bound, and writes when it may.
-async fn carry(from: ReadHalf<'_>, to: WriteHalf<'_>, link: &Link, direction: Direction) -> io::Result<()> {
-    let (sender, receiver) = mpsc::channel(CHUNKS_ON_THE_WAY);
-    tokio::try_join!(take(from, sender), give(to, receiver, link, direction)).map(drop)
+/// Forwards one direction. While it is delayed or cut, reading continues until the buffer is full.
+async fn forward(from: ReadHalf<'_>, to: WriteHalf<'_>, link: &Link, direction: Direction) -> io::Result<()> {
+    let (sender, receiver) = mpsc::channel(MAX_BUFFERED_CHUNKS);
+    tokio::try_join!(read_chunks(from, sender), write_chunks(to, receiver, link, direction)).map(drop)
 }
 
-async fn take(mut from: ReadHalf<'_>, chunks: mpsc::Sender<(Instant, Bytes)>) -> io::Result<()> {
+async fn read_chunks(mut from: ReadHalf<'_>, chunks: mpsc::Sender<(Instant, Bytes)>) -> io::Result<()> {
     let mut buffer = BytesMut::new();
     loop {
         buffer.reserve(CHUNK_BYTES);
@@ -240,30 +238,30 @@ async fn take(mut from: ReadHalf<'_>, chunks: mpsc::Sender<(Instant, Bytes)>) ->
     }
 }
 
-async fn give(
+async fn write_chunks(
     mut to: WriteHalf<'_>,
     mut chunks: mpsc::Receiver<(Instant, Bytes)>,
     link: &Link,
     direction: Direction,
 ) -> io::Result<()> {
     let mut faults = link.faults.clone();
-    let born = faults.borrow().resets;
-    let (way, bytes): (fn(&Faults) -> Way, _) = match direction {
+    let resets_at_start = faults.borrow().resets;
+    let (flow, bytes): (fn(&Faults) -> Flow, _) = match direction {
         Direction::ToServer => (|faults| faults.to_server, &link.counters.to_server_bytes),
         _ => (|faults| faults.to_client, &link.counters.to_client_bytes),
     };
     loop {
         let chunk = chunks.recv().await;
         if let Some((read_at, _)) = &chunk {
-            let delay = way(&faults.borrow()).delay;
+            let delay = flow(&faults.borrow()).delay;
             sleep_until(*read_at + delay).await;
         }
-        if way(&faults.borrow()).cut {
+        if flow(&faults.borrow()).cut {
             link.counters.held.fetch_add(1, Ordering::Relaxed);
-            // What a reset ended does not flow on with the others, however soon the link is healed. An error: the proxy is
-            // being dropped.
-            let _ = faults.wait_for(|faults| !way(faults).cut).await;
-            if faults.borrow().resets > born {
+            // Bytes of a connection that was reset are never delivered, however soon the link is healed. The wait fails only when
+            // the proxy is being dropped.
+            let _ = faults.wait_for(|faults| !flow(faults).cut).await;
+            if faults.borrow().resets > resets_at_start {
                 return Err(io::ErrorKind::ConnectionReset.into());
             }
         }
@@ -273,8 +271,8 @@ async fn give(
     }
 }
 
-async fn reset_after(faults: &mut watch::Receiver<Faults>, born: u64) {
-    if faults.wait_for(|faults| faults.resets > born).await.is_err() {
+async fn reset_after(faults: &mut watch::Receiver<Faults>, resets_at_start: u64) {
+    if faults.wait_for(|faults| faults.resets > resets_at_start).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
@@ -283,7 +281,7 @@ async fn reset_after(faults: &mut watch::Receiver<Faults>, born: u64) {
 fn abort(sockets: &[&TcpStream], counters: &Counters) {
     counters.resets.fetch_add(1, Ordering::Relaxed);
     for socket in sockets {
-        // A socket that is gone already needs none.
+        // Fails only if the socket is already closed.
         let _ = socket.set_zero_linger();
     }
 }
@@ -300,7 +298,7 @@ mod tests {
     const SOON: Duration = Duration::from_secs(10);
     const A_WHILE: Duration = Duration::from_millis(100);
 
-    /// A server that answers each line with itself, behind a proxy.
+    /// A proxy in front of a server that echoes each line.
     async fn echo() -> Proxy {
         #[allow(clippy::disallowed_methods, reason = "see the proxy")]
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -328,23 +326,23 @@ mod tests {
         BufStream::new(TcpStream::connect(proxy.addr()).await.unwrap())
     }
 
-    async fn say(stream: &mut BufStream<TcpStream>, text: &str) -> io::Result<()> {
+    async fn send(stream: &mut BufStream<TcpStream>, text: &str) -> io::Result<()> {
         stream.write_all(text.as_bytes()).await?;
         stream.flush().await
     }
 
-    async fn hear(stream: &mut BufStream<TcpStream>) -> io::Result<String> {
+    async fn receive(stream: &mut BufStream<TcpStream>) -> io::Result<String> {
         let mut line = String::new();
         stream.read_line(&mut line).await?;
         Ok(line)
     }
 
     async fn soon<T>(future: impl Future<Output = T>) -> T {
-        timeout(SOON, future).await.expect("it happens soon")
+        timeout(SOON, future).await.expect("timed out")
     }
 
-    /// The proxy may come to it later than who speaks.
-    async fn holds_some(proxy: &Proxy) {
+    /// Waits until the proxy has held a chunk, which can be some time after it was sent.
+    async fn until_held(proxy: &Proxy) {
         let held = async {
             while proxy.counters().held.load(Ordering::Relaxed) == 0 {
                 tokio::task::yield_now().await;
@@ -354,22 +352,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_cut_held_back_flows_on_when_healed() {
+    async fn held_bytes_arrive_after_healing() {
         for direction in [Direction::ToServer, Direction::ToClient, Direction::Both] {
             let proxy = echo().await;
             let mut stream = connect(&proxy).await;
-            say(&mut stream, "one\n").await.unwrap();
-            assert_eq!(soon(hear(&mut stream)).await.unwrap(), "one\n");
+            send(&mut stream, "one\n").await.unwrap();
+            assert_eq!(soon(receive(&mut stream)).await.unwrap(), "one\n");
 
             proxy.cut(direction);
-            say(&mut stream, "two\n").await.unwrap();
-            timeout(A_WHILE, hear(&mut stream)).await.expect_err("nothing passes");
-            holds_some(&proxy).await;
+            send(&mut stream, "two\n").await.unwrap();
+            timeout(A_WHILE, receive(&mut stream)).await.expect_err("nothing passes");
+            until_held(&proxy).await;
             let passed = proxy.counters().to_server_bytes.load(Ordering::Relaxed);
             assert_eq!(passed, if direction == Direction::ToClient { 8 } else { 4 }, "{direction:?}");
 
             proxy.heal();
-            assert_eq!(soon(hear(&mut stream)).await.unwrap(), "two\n");
+            assert_eq!(soon(receive(&mut stream)).await.unwrap(), "two\n");
         }
     }
 
@@ -379,67 +377,67 @@ mod tests {
             let proxy = echo().await;
             proxy.cut(direction);
             let mut stream = connect(&proxy).await;
-            say(&mut stream, "one\n").await.unwrap();
-            timeout(A_WHILE, hear(&mut stream)).await.expect_err("nothing passes");
+            send(&mut stream, "one\n").await.unwrap();
+            timeout(A_WHILE, receive(&mut stream)).await.expect_err("nothing passes");
             assert_eq!(proxy.counters().to_server_bytes.load(Ordering::Relaxed), 0);
             proxy.heal();
-            assert_eq!(soon(hear(&mut stream)).await.unwrap(), "one\n");
+            assert_eq!(soon(receive(&mut stream)).await.unwrap(), "one\n");
         }
     }
 
     #[tokio::test]
-    async fn what_was_held_back_of_a_reset_connection_never_arrives() {
+    async fn held_bytes_of_a_reset_connection_never_arrive() {
         let proxy = echo().await;
         let mut old = connect(&proxy).await;
-        say(&mut old, "one\n").await.unwrap();
-        soon(hear(&mut old)).await.unwrap();
+        send(&mut old, "one\n").await.unwrap();
+        soon(receive(&mut old)).await.unwrap();
         proxy.cut(Direction::ToServer);
-        say(&mut old, "two\n").await.unwrap();
-        holds_some(&proxy).await;
+        send(&mut old, "two\n").await.unwrap();
+        until_held(&proxy).await;
         proxy.reset();
         proxy.heal();
-        soon(hear(&mut old)).await.unwrap_err();
+        soon(receive(&mut old)).await.unwrap_err();
         assert_eq!(proxy.counters().to_server_bytes.load(Ordering::Relaxed), 4);
     }
 
     #[tokio::test]
-    async fn a_reset_breaks_the_old_and_spares_the_new() {
+    async fn a_reset_ends_only_existing_connections() {
         let proxy = echo().await;
         let mut old = connect(&proxy).await;
-        say(&mut old, "one\n").await.unwrap();
-        soon(hear(&mut old)).await.unwrap();
+        send(&mut old, "one\n").await.unwrap();
+        soon(receive(&mut old)).await.unwrap();
         proxy.reset();
-        let error = soon(hear(&mut old)).await.unwrap_err();
+        let error = soon(receive(&mut old)).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
         let mut new = connect(&proxy).await;
-        say(&mut new, "two\n").await.unwrap();
-        assert_eq!(soon(hear(&mut new)).await.unwrap(), "two\n");
+        send(&mut new, "two\n").await.unwrap();
+        assert_eq!(soon(receive(&mut new)).await.unwrap(), "two\n");
         proxy.refuse(true);
         let mut refused = connect(&proxy).await;
-        let _ = say(&mut refused, "three\n").await;
-        assert!(!matches!(soon(hear(&mut refused)).await, Ok(line) if !line.is_empty()));
+        let _ = send(&mut refused, "three\n").await;
+        assert!(!matches!(soon(receive(&mut refused)).await, Ok(line) if !line.is_empty()));
     }
 
     #[tokio::test]
-    async fn a_delay_is_kept_and_order_too() {
+    async fn delayed_bytes_arrive_late_and_in_order() {
         let proxy = echo().await;
         let mut stream = connect(&proxy).await;
         proxy.delay(Direction::Both, A_WHILE);
         let begin = Instant::now();
-        say(&mut stream, "one\ntwo\n").await.unwrap();
-        assert_eq!(soon(hear(&mut stream)).await.unwrap(), "one\n");
+        send(&mut stream, "one\ntwo\n").await.unwrap();
+        assert_eq!(soon(receive(&mut stream)).await.unwrap(), "one\n");
         assert!(begin.elapsed() >= A_WHILE * 2, "{:?}", begin.elapsed());
-        assert_eq!(soon(hear(&mut stream)).await.unwrap(), "two\n");
+        assert_eq!(soon(receive(&mut stream)).await.unwrap(), "two\n");
     }
 
     #[tokio::test]
-    async fn the_end_of_one_side_reaches_the_other() {
+    async fn a_half_close_reaches_the_other_side() {
         let proxy = echo().await;
         let mut stream = connect(&proxy).await;
-        say(&mut stream, "one\n").await.unwrap();
+        send(&mut stream, "one\n").await.unwrap();
         stream.get_mut().shutdown().await.unwrap();
-        assert_eq!(soon(hear(&mut stream)).await.unwrap(), "one\n");
-        assert_eq!(soon(hear(&mut stream)).await.unwrap(), "", "closed in good order");
+        assert_eq!(soon(receive(&mut stream)).await.unwrap(), "one\n");
+        assert_eq!(soon(receive(&mut stream)).await.unwrap(), "", "a clean close");
         assert_eq!(proxy.counters().resets.load(Ordering::Relaxed), 0);
     }
 }

@@ -1,35 +1,34 @@
-//! Waiting for conditions instead of sleeping and hoping.
+//! Polls for a condition, so that tests need no fixed sleeps.
 
 use std::future::Future;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-/// A condition is looked at again after this.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_EVERY: Duration = Duration::from_millis(10);
 
-/// What was waited for did not come.
+/// The condition did not hold in time.
 #[derive(Debug, thiserror::Error)]
-#[error("{what} did not come within {within:?}")]
+#[error("timed out after {within:?} waiting for {what}")]
 pub struct Late {
     what: String,
     within: Duration,
 }
 
-/// Waits until `look` finds what it looks for.
-pub async fn until<T, F, R>(what: impl Into<String>, within: Duration, mut look: F) -> Result<T, Late>
+/// Calls `poll` until it returns a value.
+pub async fn until<T, F, R>(what: impl Into<String>, within: Duration, mut poll: F) -> Result<T, Late>
 where
     F: FnMut() -> R,
     R: Future<Output = Option<T>>,
 {
     let deadline = Instant::now() + within;
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return Ok(found);
         }
         if Instant::now() >= deadline {
             return Err(Late { what: what.into(), within });
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_EVERY).await;
     }
 }

@@ -15,7 +15,7 @@ use wharf_server::raft::handle::Status;
 use wharf_storage::disk::Crash;
 use wharf_testkit::sim::entropy;
 use wharf_testkit::sim::invariants::Invariants;
-use wharf_testkit::sim::stage::{Stage, client_addrs, host};
+use wharf_testkit::sim::simulator::{Simulator, client_addrs, host};
 
 const QUEUE: &str = "q";
 const NODES: [u64; 3] = [1, 2, 3];
@@ -27,7 +27,7 @@ fn seconds(count: u64) -> Duration {
 
 /// Three nodes and one queue. All times are simulated.
 struct Cluster {
-    stage: Stage,
+    sim: Simulator,
     clients: u64,
     /// Nodes that stopped by themselves, with the reason.
     halted: Vec<(u64, String)>,
@@ -46,34 +46,34 @@ impl Cluster {
     }
 
     /// Nodes that are not founders wait to be added.
-    fn start_with(founders: u64, configure: impl FnOnce(&Stage)) -> Self {
+    fn start_with(founders: u64, configure: impl FnOnce(&Simulator)) -> Self {
         entropy::fix();
-        let stage = Stage::new(1, 3, founders, seconds(600), None).expect("a stage");
-        configure(&stage);
-        let mut cluster = Self { stage, clients: 0, halted: Vec::new(), invariants: Invariants::default() };
+        let sim = Simulator::new(1, 3, founders, seconds(600), None).expect("a simulator");
+        configure(&sim);
+        let mut cluster = Self { sim, clients: 0, halted: Vec::new(), invariants: Invariants::default() };
         cluster.run(async |client| client.create_queue(QUEUE, QueueSettings::default()).await.expect("created"));
         cluster.until("the current machine version", seconds(10), |cluster| {
-            let version = |node| Some(cluster.stage.handle(node)?.view(wharf_machine::Machine::version));
+            let version = |node| Some(cluster.sim.handle(node)?.view(wharf_machine::Machine::version));
             (1..=founders).all(|node| version(node) == Some(wharf_machine::version::CURRENT))
         });
         cluster
     }
 
     fn until(&mut self, what: &str, within: Duration, done: impl Fn(&Self) -> bool) {
-        let deadline = self.stage.elapsed() + within;
+        let deadline = self.sim.elapsed() + within;
         while !done(self) {
             for _ in 0..10 {
-                self.stage.step().expect("a step");
-                self.invariants.check(&self.stage);
+                self.sim.step().expect("a step");
+                self.invariants.check(&self.sim);
             }
-            self.halted.extend(self.stage.ended());
-            assert!(self.stage.elapsed() < deadline, "no {what} within {within:?}; halted: {:?}", self.halted);
+            self.halted.extend(self.sim.ended());
+            assert!(self.sim.elapsed() < deadline, "no {what} within {within:?}; halted: {:?}", self.halted);
         }
     }
 
     fn pass(&mut self, time: Duration) {
-        let end = self.stage.elapsed() + time;
-        self.until("end", time + seconds(1), |cluster| cluster.stage.elapsed() >= end);
+        let end = self.sim.elapsed() + time;
+        self.until("end", time + seconds(1), |cluster| cluster.sim.elapsed() >= end);
     }
 
     fn run<T: 'static>(&mut self, program: impl AsyncFnOnce(Client) -> T + 'static) -> T {
@@ -84,18 +84,18 @@ impl Cluster {
     fn run_throttled<T: 'static>(&mut self, rate: Option<u64>, program: impl AsyncFnOnce(Client) -> T + 'static) -> T {
         let program = self.spawn(program);
         for node in NODES {
-            self.stage.throttle(&program.host, &host(node), rate);
-            self.stage.throttle(&host(node), &program.host, rate);
+            self.sim.throttle(&program.host, &host(node), rate);
+            self.sim.throttle(&host(node), &program.host, rate);
         }
         self.join(program)
     }
 
     fn spawn<T: 'static>(&mut self, program: impl AsyncFnOnce(Client) -> T + 'static) -> Program<T> {
         self.clients += 1;
-        let (host, env) = (format!("client-{}", self.clients), self.stage.env(self.clients));
+        let (host, env) = (format!("client-{}", self.clients), self.sim.env(self.clients));
         let result = Rc::new(RefCell::new(None));
         let slot = result.clone();
-        self.stage.client(&host, async move {
+        self.sim.client(&host, async move {
             let value = program(Client::builder(&client_addrs(3)).env(env).timeout(seconds(90)).build()?).await;
             *slot.borrow_mut() = Some(value);
             Ok(())
@@ -145,7 +145,7 @@ impl Cluster {
     }
 
     fn leader(&self) -> u64 {
-        self.stage.leader().expect("a leader")
+        self.sim.leader().expect("a leader")
     }
 
     fn followers(&self) -> Vec<u64> {
@@ -153,7 +153,7 @@ impl Cluster {
     }
 
     fn status(&self, node: u64) -> Status {
-        self.stage.handle(node).expect("it runs").status()
+        self.sim.handle(node).expect("it runs").status()
     }
 
     fn has_alarm(&self, node: u64, name: &str) -> bool {
@@ -161,18 +161,18 @@ impl Cluster {
     }
 
     fn leads(&self, node: u64) -> bool {
-        self.stage.handle(node).is_some_and(|handle| handle.standing().borrow().leading.is_some())
+        self.sim.handle(node).is_some_and(|handle| handle.standing().borrow().leading.is_some())
     }
 
     /// Gives the links between nodes the lowest supported bandwidth.
     fn throttle_peers(&self) {
         for (from, to) in NODES.into_iter().flat_map(|from| NODES.map(|to| (from, to))) {
-            self.stage.throttle(&host(from), &host(to), Some(limits::PEER_MIN_BYTES_PER_SECOND));
+            self.sim.throttle(&host(from), &host(to), Some(limits::PEER_MIN_BYTES_PER_SECOND));
         }
     }
 
     fn step_clocks(&self, nodes: &[u64], by_ms: i64) {
-        nodes.iter().for_each(|node| self.stage.step_clock(*node, by_ms));
+        nodes.iter().for_each(|node| self.sim.step_clock(*node, by_ms));
     }
 
     /// A package with a short delay becomes ready, and one with a long time to live does not expire.
@@ -185,8 +185,8 @@ impl Cluster {
             [get(&delayed.id).await, get(&fresh.id).await]
         });
         assert_eq!(states, [State::Ready; 2]);
-        let cluster = self.stage.handle(self.leader()).expect("it runs").view(wharf_machine::Machine::wall);
-        assert!(cluster.0.abs_diff(self.stage.outside().clock.wall().0) < 10_000, "cluster time is {cluster:?}");
+        let cluster = self.sim.handle(self.leader()).expect("it runs").view(wharf_machine::Machine::wall);
+        assert!(cluster.0.abs_diff(self.sim.outside().clock.wall().0) < 10_000, "cluster time is {cluster:?}");
     }
 }
 
@@ -219,15 +219,15 @@ fn a_large_submit_over_the_slowest_peer_links_causes_no_election() {
 fn a_leader_whose_fsync_hangs_raises_an_alarm_and_hands_over() {
     let mut cluster = Cluster::start();
     let (leader, followers) = (cluster.leader(), cluster.followers());
-    let began = cluster.stage.elapsed();
-    cluster.stage.disks()[&leader].slow_down(seconds(3_600));
+    let began = cluster.sim.elapsed();
+    cluster.sim.disks()[&leader].slow_down(seconds(3_600));
     cluster.submit(1);
     cluster.pass(seconds(2));
     let follower = followers[0];
     assert!(!cluster.run(async move |client| client.safe_to_stop(follower).await.expect("an answer").safe));
     cluster.until("new leader", seconds(15), |cluster| followers.iter().any(|node| cluster.leads(*node)));
-    assert!(cluster.stage.elapsed() - began < seconds(15));
-    assert!(cluster.stage.elapsed() - began >= Duration::from_millis(limits::DISK_STALL_MS));
+    assert!(cluster.sim.elapsed() - began < seconds(15));
+    assert!(cluster.sim.elapsed() - began >= Duration::from_millis(limits::DISK_STALL_MS));
     assert!(NODES.iter().all(|node| cluster.has_alarm(*node, "DISK_STALLED")));
     cluster.submit(3);
 }
@@ -247,7 +247,7 @@ fn prefetch_that_is_newer_than_a_recall_is_not_reclaimed() {
     let mut cluster = Cluster::start();
     let [distant, near] = [20, 0].map(|ms| cluster.spawn_worker(Duration::from_millis(ms)));
     for node in NODES {
-        cluster.stage.delay(&distant.host, &host(node), Some(Duration::from_millis(300)));
+        cluster.sim.delay(&distant.host, &host(node), Some(Duration::from_millis(300)));
     }
     cluster.pass(seconds(3));
     cluster.assert_bursts_cost_no_lease(100, 1, [distant, near]);
@@ -257,7 +257,7 @@ fn prefetch_that_is_newer_than_a_recall_is_not_reclaimed() {
 fn a_leader_that_receives_nothing_is_replaced() {
     let mut cluster = Cluster::start();
     let (leader, followers) = (cluster.leader(), cluster.followers());
-    followers.iter().for_each(|node| cluster.stage.throttle(&host(*node), &host(leader), Some(0)));
+    followers.iter().for_each(|node| cluster.sim.throttle(&host(*node), &host(leader), Some(0)));
     cluster.until("new leader", seconds(10), |cluster| followers.iter().any(|node| cluster.leads(*node)));
     cluster.submit(3);
     let metrics = followers.iter().map(|node| cluster.status(*node).metrics);
@@ -293,8 +293,8 @@ fn cluster_time_returns_after_a_lasting_jump_is_corrected() {
     cluster.step_clocks(&NODES, YEAR_MS);
     cluster.pass(hold);
     cluster.submit(1);
-    let ahead = cluster.stage.handle(cluster.leader()).expect("it runs").view(wharf_machine::Machine::wall);
-    assert!(ahead.since(cluster.stage.outside().clock.wall()) > YEAR_MS as u64 / 2);
+    let ahead = cluster.sim.handle(cluster.leader()).expect("it runs").view(wharf_machine::Machine::wall);
+    assert!(ahead.since(cluster.sim.outside().clock.wall()) > YEAR_MS as u64 / 2);
     cluster.step_clocks(&NODES, -YEAR_MS);
     cluster.pass(hold);
     cluster.assert_time_runs_true();
@@ -304,13 +304,13 @@ fn cluster_time_returns_after_a_lasting_jump_is_corrected() {
 fn a_follower_restored_from_an_old_copy_raises_an_alarm_and_catches_up() {
     let mut cluster = Cluster::start();
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
-    let copy = cluster.stage.disks()[&follower].fork();
+    let copy = cluster.sim.disks()[&follower].fork();
     cluster.submit(20);
     cluster.pass(seconds(1));
-    cluster.stage.roll_back(follower, &copy);
-    cluster.stage.start(follower);
+    cluster.sim.roll_back(follower, &copy);
+    cluster.sim.start(follower);
     cluster.submit(1);
-    let committed = cluster.stage.committed();
+    let committed = cluster.sim.committed();
     cluster.until("alarm", seconds(10), |cluster| cluster.has_alarm(leader, "LOG_REVERTED"));
     cluster.until("catch-up", seconds(10), |cluster| cluster.status(follower).applied_index >= committed);
     assert_eq!(cluster.halted, []);
@@ -320,13 +320,13 @@ fn a_follower_restored_from_an_old_copy_raises_an_alarm_and_catches_up() {
 fn the_current_node_halts_when_a_majority_is_restored_from_old_copies() {
     let mut cluster = Cluster::start();
     let (current, restored) = (cluster.leader(), cluster.followers());
-    let copies: Vec<_> = restored.iter().map(|node| cluster.stage.disks()[node].fork()).collect();
+    let copies: Vec<_> = restored.iter().map(|node| cluster.sim.disks()[node].fork()).collect();
     cluster.submit(20);
-    cluster.stage.crash(current, Crash::DropUnsynced);
-    restored.iter().zip(&copies).for_each(|(node, copy)| cluster.stage.roll_back(*node, copy));
-    restored.iter().for_each(|node| cluster.stage.start(*node));
+    cluster.sim.crash(current, Crash::DropUnsynced);
+    restored.iter().zip(&copies).for_each(|(node, copy)| cluster.sim.roll_back(*node, copy));
+    restored.iter().for_each(|node| cluster.sim.start(*node));
     cluster.submit(1);
-    cluster.stage.start(current);
+    cluster.sim.start(current);
     cluster.until("halt", seconds(10), |cluster| !cluster.halted.is_empty());
     assert!(
         matches!(&cluster.halted[..], [(node, why)] if *node == current && why.contains("committed")),
@@ -343,12 +343,12 @@ fn a_replica_whose_state_differs_raises_an_alarm_on_every_node() {
     cluster.pass(check);
     assert!(NODES.iter().all(|node| !cluster.has_alarm(*node, "STATE_DIVERGED")));
     // An operator sets `recovery.skip_entry` on one node only.
-    cluster.stage.crash(follower, Crash::DropUnsynced);
+    cluster.sim.crash(follower, Crash::DropUnsynced);
     cluster.submit(1);
-    let (leader, index) = (cluster.leader(), cluster.stage.committed());
+    let (leader, index) = (cluster.leader(), cluster.sim.committed());
     cluster.pass(seconds(1));
-    let entry = crate::node::entry(&cluster.stage.disks()[&leader], leader, index).expect("the submit");
-    cluster.stage.config(follower).recovery.skip_entry = Some(SkipEntry { index, crc: crc32c::crc32c(&entry.payload) });
-    cluster.stage.start(follower);
+    let entry = crate::node::entry(&cluster.sim.disks()[&leader], leader, index).expect("the submit");
+    cluster.sim.config(follower).recovery.skip_entry = Some(SkipEntry { index, crc: crc32c::crc32c(&entry.payload) });
+    cluster.sim.start(follower);
     cluster.until("alarm", check, |cluster| NODES.iter().all(|node| cluster.has_alarm(*node, "STATE_DIVERGED")));
 }

@@ -1,11 +1,11 @@
 //! Nodes that are replaced, cloned, rolled back, damaged or moved.
 
 use wharf_server::config::Cluster as ClusterConfig;
-use wharf_testkit::dice::Dice;
+use wharf_testkit::rng::Rng;
 use wharf_testkit::sim::clone::{ClonedNode, REPORTS_WITHIN};
 use wharf_testkit::sim::damage::{self, Damage};
 use wharf_testkit::sim::incidents::{Retention, move_peer_ports};
-use wharf_testkit::sim::stage::{client_addr, peer_addr};
+use wharf_testkit::sim::simulator::{client_addr, peer_addr};
 
 use super::*;
 
@@ -32,12 +32,12 @@ async fn add_voters(client: Client, nodes: &[u64], replace: bool) {
 
 impl Cluster {
     fn with_whole_log(founders: u64) -> Self {
-        Self::start_with(founders, |stage| Retention::WholeLog.configure(stage))
+        Self::start_with(founders, |sim| Retention::WholeLog.configure(sim))
     }
 
     /// Resets the connections between this node and the others, and restores all other links.
     fn isolate(&self, node: Option<u64>) {
-        self.stage.reset(node.map(links_of).unwrap_or_default().iter());
+        self.sim.reset(node.map(links_of).unwrap_or_default().iter());
     }
 
     /// Submits packages one by one, and returns their ids.
@@ -56,17 +56,17 @@ impl Cluster {
     }
 
     fn power_cycle(&mut self, nodes: &[u64]) {
-        nodes.iter().for_each(|node| self.stage.crash(*node, Crash::DropUnsynced));
-        nodes.iter().for_each(|node| self.stage.start(*node));
+        nodes.iter().for_each(|node| self.sim.crash(*node, Crash::DropUnsynced));
+        nodes.iter().for_each(|node| self.sim.start(*node));
     }
 
     fn has_applied(&self, node: u64, index: u64) -> bool {
-        self.stage.status(node).is_some_and(|status| status.applied_index >= index)
+        self.sim.status(node).is_some_and(|status| status.applied_index >= index)
     }
 
     /// Asserts that the cluster still has these packages, that all nodes catch up, and that no invariant was violated.
     fn assert_recovers(&mut self, ids: Vec<String>) {
-        self.until("leader", seconds(20), |cluster| cluster.stage.leader().is_some());
+        self.until("leader", seconds(20), |cluster| cluster.sim.leader().is_some());
         let lost = self.run(async move |client| {
             let mut lost = Vec::new();
             for id in ids {
@@ -77,7 +77,7 @@ impl Cluster {
         assert_eq!(lost, [""; 0], "acknowledged packages are missing");
         assert_eq!(self.invariants.violations(), [""; 0]);
         self.submit(1);
-        let committed = self.stage.committed();
+        let committed = self.sim.committed();
         self.until("catch-up", seconds(20), |cluster| NODES.iter().all(|node| cluster.has_applied(*node, committed)));
         assert_eq!((self.invariants.violations(), &self.halted), (vec![], &vec![]));
     }
@@ -88,14 +88,14 @@ fn a_replaced_founder_does_not_lead_on_the_first_membership() {
     let mut cluster = Cluster::with_whole_log(1);
     let ids = cluster.write(12, 500_000);
     cluster.run(async |client| add_voters(client, &[2, 3], false).await);
-    cluster.stage.wipe(1);
-    cluster.stage.config(1).cluster = ClusterConfig { nodes: Vec::new(), join: true };
-    cluster.stage.start(1);
-    let throttle = |cluster: &Cluster, rate| [2, 3].map(|node| cluster.stage.throttle(&host(node), &host(1), rate));
+    cluster.sim.wipe(1);
+    cluster.sim.config(1).cluster = ClusterConfig { nodes: Vec::new(), join: true };
+    cluster.sim.start(1);
+    let throttle = |cluster: &Cluster, rate| [2, 3].map(|node| cluster.sim.throttle(&host(node), &host(1), rate));
     throttle(&cluster, Some(2_000_000));
     let replace = cluster.spawn(async |client| add_voters(client, &[1], true).await);
     cluster.until("first membership", seconds(20), |cluster| {
-        cluster.stage.status(1).is_some_and(|status| status.members.len() == 1)
+        cluster.sim.status(1).is_some_and(|status| status.members.len() == 1)
     });
     cluster.isolate(Some(1));
     cluster.pass(seconds(3));
@@ -115,22 +115,22 @@ fn a_rolled_back_node_elects_no_leader_that_lacks_what_it_acknowledged() {
     let (restored, lagging) = (followers[0], followers[1]);
     let old = cluster.write(1, 1).remove(0);
     cluster.pass(seconds(1));
-    let copy = cluster.stage.disks()[&restored].fork();
+    let copy = cluster.sim.disks()[&restored].fork();
     cluster.isolate(Some(lagging));
     let ids = cluster.write(5, 1);
     cluster.pass(seconds(1));
-    cluster.stage.roll_back(restored, &copy);
+    cluster.sim.roll_back(restored, &copy);
     // The node reaches the leader when it starts, but loses power before the missing entries are durable again.
-    cluster.stage.disks()[&restored].slow_down(seconds(3));
-    cluster.stage.start(restored);
+    cluster.sim.disks()[&restored].slow_down(seconds(3));
+    cluster.sim.start(restored);
     cluster.pass(millis(1_500));
     let raised_alarm = cluster.has_alarm(restored, "NODE_STALE");
     cluster.isolate(Some(leader));
-    cluster.stage.disks()[&restored].slow_down(Duration::ZERO);
+    cluster.sim.disks()[&restored].slow_down(Duration::ZERO);
     cluster.power_cycle(&[restored]);
     cluster.pass(seconds(5));
     let elected = followers.iter().any(|node| cluster.leads(*node));
-    let env = cluster.stage.env(0);
+    let env = cluster.sim.env(0);
     cluster.run(async move |_| {
         let client = Client::builder(&client_addr(restored)).env(env).follow_leader(false).timeout(seconds(1));
         let read = client.build().expect("a client").get_package_stale(QUEUE, &old).await;
@@ -142,7 +142,7 @@ fn a_rolled_back_node_elects_no_leader_that_lacks_what_it_acknowledged() {
     // It votes again.
     cluster.until("end of the alarm", seconds(10), |cluster| !cluster.has_alarm(restored, "NODE_STALE"));
     let other = if cluster.leader() == restored { lagging } else { cluster.leader() };
-    cluster.stage.crash(other, Crash::DropUnsynced);
+    cluster.sim.crash(other, Crash::DropUnsynced);
     cluster.submit(1);
 }
 
@@ -151,19 +151,19 @@ fn the_witness_stops_if_a_rolled_back_node_has_reused_a_term() {
     let mut cluster = Cluster::start();
     let (witness, followers) = (cluster.leader(), cluster.followers());
     let (restored, lagging) = (followers[0], followers[1]);
-    cluster.stage.crash(lagging, Crash::DropUnsynced);
+    cluster.sim.crash(lagging, Crash::DropUnsynced);
     cluster.write(1, 1);
     cluster.pass(seconds(1));
-    let copy = cluster.stage.disks()[&restored].fork();
+    let copy = cluster.sim.disks()[&restored].fork();
     cluster.run(async move |client| client.transfer_leadership(restored).await.expect("transferred"));
     cluster.write(5, 1);
     let term = cluster.status(restored).term;
-    cluster.stage.crash(witness, Crash::DropUnsynced);
-    cluster.stage.roll_back(restored, &copy);
-    followers.iter().for_each(|node| cluster.stage.start(*node));
+    cluster.sim.crash(witness, Crash::DropUnsynced);
+    cluster.sim.roll_back(restored, &copy);
+    followers.iter().for_each(|node| cluster.sim.start(*node));
     cluster.write(30, 1);
     assert!(cluster.leads(restored) && cluster.status(restored).term == term, "the same leader and term again");
-    cluster.stage.start(witness);
+    cluster.sim.start(witness);
     cluster.until("halt", seconds(10), |cluster| !cluster.halted.is_empty());
     let halted = &cluster.halted[..];
     assert!(matches!(halted, [(node, why)] if *node == witness && why.contains("conflicts")), "{halted:?}");
@@ -173,12 +173,12 @@ fn assert_clone_is_ignored(of_leader: bool, advertises_itself: bool) {
     let mut cluster = Cluster::start();
     let ids = cluster.write(5, 1);
     let node = if of_leader { cluster.leader() } else { cluster.followers()[0] };
-    let copy = cluster.stage.disks()[&node].fork();
-    let clone = ClonedNode::start(&mut cluster.stage, node, copy, advertises_itself);
+    let copy = cluster.sim.disks()[&node].fork();
+    let clone = ClonedNode::start(&mut cluster.sim, node, copy, advertises_itself);
     cluster.until("alarm", REPORTS_WITHIN, |_| clone.has_reported());
     cluster.pass(seconds(5));
     assert_eq!(cluster.invariants.violations(), [""; 0]);
-    clone.finish(&mut cluster.stage).expect("the clone takes no part");
+    clone.finish(&mut cluster.sim).expect("the clone takes no part");
     cluster.assert_recovers(ids);
 }
 
@@ -198,8 +198,8 @@ fn a_node_restarts_after_a_snapshot_during_a_slow_truncation() {
     let ids = cluster.write(5, 1);
     let (old, others) = (cluster.leader(), cluster.followers());
     let applied = cluster.status(old).applied_index;
-    others.iter().for_each(|node| cluster.stage.crash(*node, Crash::KeepUnsynced));
-    let env = cluster.stage.env(0);
+    others.iter().for_each(|node| cluster.sim.crash(*node, Crash::KeepUnsynced));
+    let env = cluster.sim.env(0);
     cluster.run(async move |_| {
         let client = Client::builder(&client_addr(old)).env(env).follow_leader(false).timeout(millis(50));
         let client = client.build().expect("a client");
@@ -209,35 +209,35 @@ fn a_node_restarts_after_a_snapshot_during_a_slow_truncation() {
     });
     let uncommitted = cluster.status(old).last_log_index;
     cluster.isolate(Some(old));
-    others.iter().for_each(|node| cluster.stage.start(*node));
+    others.iter().for_each(|node| cluster.sim.start(*node));
     cluster.until("new leader", seconds(10), |cluster| others.iter().any(|node| cluster.leads(*node)));
-    cluster.stage.disks()[&old].slow_down(millis(400));
+    cluster.sim.disks()[&old].slow_down(millis(400));
     cluster.isolate(None);
     cluster.until("new entries", seconds(10), |cluster| cluster.has_applied(old, applied + 2));
     assert!(cluster.status(old).applied_index < uncommitted, "the old log must be the longer one");
     cluster.snapshot(old);
-    cluster.stage.disks()[&old].slow_down(Duration::ZERO);
+    cluster.sim.disks()[&old].slow_down(Duration::ZERO);
     cluster.power_cycle(&[old]);
     cluster.assert_recovers(ids);
 }
 
 /// Damages every node after a snapshot, waits for `noticed_within` and the repair, and cuts the power.
 fn assert_repairs(damage: Damage, retention: Retention, noticed_within: Duration) {
-    let mut cluster = Cluster::start_with(3, |stage| retention.configure(stage));
+    let mut cluster = Cluster::start_with(3, |sim| retention.configure(sim));
     let mut ids = cluster.write(20, 5_000);
     NODES.into_iter().for_each(|node| cluster.snapshot(node));
     ids.extend(cluster.write(20, 5_000));
     cluster.pass(seconds(1));
-    let mut dice = Dice::new(1);
+    let mut rng = Rng::new(1);
     for node in NODES {
-        damage.apply(&cluster.stage, node, &mut dice).expect("something to damage");
+        damage.apply(&cluster.sim, node, &mut rng).expect("something to damage");
     }
     cluster.pass(noticed_within + seconds(5));
     let alarms = NODES.map(|node| cluster.has_alarm(node, "STORAGE_DAMAGED"));
     cluster.power_cycle(&NODES);
     cluster.assert_recovers(ids);
     assert_eq!(alarms, [true; 3]);
-    assert!(cluster.stage.disks().values().all(|disk| !damage::snapshots(disk).is_empty()));
+    assert!(cluster.sim.disks().values().all(|disk| !damage::snapshots(disk).is_empty()));
 }
 
 #[test]
@@ -263,11 +263,11 @@ fn deleted_identities_are_replaced_before_a_power_loss() {
 fn assert_moves(nodes: &[u64]) {
     let mut cluster = Cluster::start();
     let ids = cluster.write(5, 1);
-    move_peer_ports(&cluster.stage, nodes);
+    move_peer_ports(&cluster.sim, nodes);
     cluster.power_cycle(nodes);
     cluster.assert_recovers(ids);
     cluster.until("new addresses in the membership", seconds(10), |cluster| {
-        let advertised = |node| cluster.stage.config(node).advertise.peer.clone();
+        let advertised = |node| cluster.sim.config(node).advertise.peer.clone();
         cluster.status(1).members.into_iter().all(|one| Some(one.member.peer_addr) == advertised(one.node))
     });
 }

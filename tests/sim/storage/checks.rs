@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use wharf_testkit::sim::stage::{LOG_SEGMENT, client_addr};
+use wharf_testkit::sim::simulator::{LOG_SEGMENT, client_addr};
 
 use super::cluster::{Cluster, MIB, PATIENCE};
 use super::workload::PACKAGES_PER_MIB;

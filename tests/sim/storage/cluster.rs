@@ -13,9 +13,9 @@ use wharf_base::types::limits::FREED_SEGMENT_KEPT_MS;
 use wharf_client::Client;
 use wharf_server::raft::handle::Status;
 use wharf_storage::disk::{Disk, SimDisk};
-use wharf_testkit::dice::Dice;
+use wharf_testkit::rng::Rng;
 use wharf_testkit::sim::entropy;
-use wharf_testkit::sim::stage::{DIR, Stage, client_addr, client_addrs, files};
+use wharf_testkit::sim::simulator::{DIR, Simulator, client_addr, client_addrs, files};
 
 use super::workload::{BACKLOG, CHURN, VERIFIED_COPIES, Workload, intact_payloads};
 
@@ -24,8 +24,8 @@ pub const MIB: u64 = 1 << 20;
 pub const PATIENCE: u64 = 100;
 
 pub struct Cluster {
-    pub stage: Stage,
-    pub dice: Dice,
+    pub sim: Simulator,
+    pub rng: Rng,
     /// Nodes that exited by themselves, with the error.
     pub exited: BTreeMap<u64, String>,
     workload: Rc<OnceCell<Workload>>,
@@ -38,11 +38,11 @@ impl Cluster {
         if let Ok(filter) = std::env::var("WHARF_LOG") {
             let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         }
-        let mut stage = Stage::new(seed, nodes, nodes, Duration::from_secs(3_600), None).expect("a stage");
+        let mut sim = Simulator::new(seed, nodes, nodes, Duration::from_secs(3_600), None).expect("a simulator");
         let (tasks, mut queued) = mpsc::channel::<LocalBoxFuture<'static, ()>>(8);
         let workload = Rc::new(OnceCell::new());
-        let (env, slot) = (stage.env(seed), workload.clone());
-        stage.client("client", async move {
+        let (env, slot) = (sim.env(seed), workload.clone());
+        sim.client("client", async move {
             let client = Client::builder(&client_addrs(nodes)).env(env).build()?;
             let _ = slot.set(Workload::create(client, VERIFIED_COPIES).await);
             while let Some(task) = queued.recv().await {
@@ -50,24 +50,24 @@ impl Cluster {
             }
             Ok(())
         });
-        let mut cluster = Self { stage, dice: Dice::new(seed), exited: BTreeMap::new(), workload, tasks };
+        let mut cluster = Self { sim, rng: Rng::new(seed), exited: BTreeMap::new(), workload, tasks };
         cluster.until("the queues exist", PATIENCE, |cluster| cluster.workload.get().is_some());
         cluster
     }
 
     pub fn advance_ms(&mut self, ms: u64) {
         for _ in 0..ms {
-            self.stage.step().expect("a step");
+            self.sim.step().expect("a step");
         }
-        self.exited.extend(self.stage.ended());
+        self.exited.extend(self.sim.ended());
     }
 
     /// Runs until `done`. Fails if that takes too long, or if a node exits.
     pub fn until(&mut self, what: &str, seconds: u64, mut done: impl FnMut(&mut Self) -> bool) {
-        let deadline = self.stage.elapsed() + Duration::from_secs(seconds);
+        let deadline = self.sim.elapsed() + Duration::from_secs(seconds);
         while !done(self) {
             assert!(self.exited.is_empty(), "nodes exited while waiting until {what}: {:?}", self.exited);
-            assert!(self.stage.elapsed() < deadline, "timed out after {seconds} s waiting until {what}");
+            assert!(self.sim.elapsed() < deadline, "timed out after {seconds} s waiting until {what}");
             self.advance_ms(10);
         }
     }
@@ -101,7 +101,7 @@ impl Cluster {
     pub fn snapshot(&mut self) {
         self.advance_ms(300);
         for node in self.nodes() {
-            if self.stage.runs(node) {
+            if self.sim.runs(node) {
                 let _ = self.run(async move |load| load.client.take_snapshot(&client_addr(node)).await);
             }
         }
@@ -124,7 +124,7 @@ impl Cluster {
     }
 
     pub fn nodes(&self) -> Vec<u64> {
-        (1..=self.stage.nodes()).collect()
+        (1..=self.sim.nodes()).collect()
     }
 
     pub fn others(&self, node: u64) -> Vec<u64> {
@@ -132,22 +132,22 @@ impl Cluster {
     }
 
     pub fn leader(&mut self) -> u64 {
-        self.until("a leader is elected", PATIENCE, |cluster| cluster.stage.leader().is_some());
-        self.stage.leader().expect("a leader")
+        self.until("a leader is elected", PATIENCE, |cluster| cluster.sim.leader().is_some());
+        self.sim.leader().expect("a leader")
     }
 
     /// A follower, or the only node.
     pub fn follower(&mut self) -> u64 {
-        self.leader() % self.stage.nodes() + 1
+        self.leader() % self.sim.nodes() + 1
     }
 
     /// The default status if the node is down.
     pub fn status(&self, node: u64) -> Status {
-        self.stage.handle(node).map(|handle| handle.status()).unwrap_or_default()
+        self.sim.handle(node).map(|handle| handle.status()).unwrap_or_default()
     }
 
     pub fn disk(&self, node: u64) -> &SimDisk {
-        &self.stage.disks()[&node]
+        &self.sim.disks()[&node]
     }
 
     pub fn free_bytes(&self, node: u64) -> u64 {

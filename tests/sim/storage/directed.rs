@@ -22,10 +22,10 @@ fn finish(mut cluster: Cluster) {
 fn a_follower_that_missed_little_receives_little() {
     let (mut cluster, follower) = with_backlog(24);
     cluster.leave_behind(follower, |cluster| cluster.submit(1));
-    let before = cluster.stage.received(follower);
+    let before = cluster.sim.received(follower);
     cluster.power_on(&[follower]);
     cluster.check_recovers();
-    let received = cluster.stage.received(follower) - before;
+    let received = cluster.sim.received(follower) - before;
     finish(cluster);
     assert!(received < 2 * MIB, "the follower missed 1 MiB and received {received} bytes");
 }
@@ -58,10 +58,10 @@ fn a_follower_without_space_for_both_its_old_and_the_new_backlog_catches_up() {
 fn assert_transfer_resumes(interruption: Interruption) {
     let (mut cluster, follower) = with_backlog(0);
     cluster.leave_behind(follower, |cluster| cluster.submit(32));
-    let before = cluster.stage.received(follower);
+    let before = cluster.sim.received(follower);
     cluster.interrupt_transfer(follower, 16 * MIB, interruption);
     cluster.check_recovers();
-    let received = cluster.stage.received(follower) - before;
+    let received = cluster.sim.received(follower) - before;
     finish(cluster);
     assert!(received < 40 * MIB, "the follower missed 32 MiB and received {} MiB", received / MIB);
 }

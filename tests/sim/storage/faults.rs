@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use wharf_base::types::limits::DISK_RESERVE_BYTES;
 use wharf_storage::disk::{Crash, Disk};
-use wharf_testkit::sim::stage::{DIR, files, host};
+use wharf_testkit::sim::simulator::{DIR, files, host};
 
 use super::cluster::{Cluster, MIB, PATIENCE};
 use super::workload::{CHURN, intact_payloads};
@@ -34,14 +34,14 @@ impl Cluster {
                     self.disk(*node).sync_dir(&Path::new(DIR).join(dir)).expect("synced");
                 }
             }
-            self.stage.crash(*node, Crash::Tear(self.dice.below(u64::MAX)));
+            self.sim.crash(*node, Crash::Tear(self.rng.below(u64::MAX)));
         }
     }
 
     pub fn power_on(&mut self, nodes: &[u64]) {
-        nodes.iter().for_each(|node| self.stage.start(*node));
+        nodes.iter().for_each(|node| self.sim.start(*node));
         self.until("the nodes restart", PATIENCE, |cluster| {
-            nodes.iter().all(|node| cluster.stage.handle(*node).is_some())
+            nodes.iter().all(|node| cluster.sim.handle(*node).is_some())
         });
     }
 
@@ -68,22 +68,22 @@ impl Cluster {
     }
 
     fn throttle(&self, node: u64, rate: Option<u64>) {
-        self.others(node).iter().for_each(|other| self.stage.throttle(&host(*other), &host(node), rate));
+        self.others(node).iter().for_each(|other| self.sim.throttle(&host(*other), &host(node), rate));
     }
 
     /// Starts a node that was left behind, and interrupts its transfer after `bytes`.
     pub fn interrupt_transfer(&mut self, node: u64, bytes: u64, interruption: Interruption) {
-        let target = self.stage.received(node) + bytes;
+        let target = self.sim.received(node) + bytes;
         self.throttle(node, Some(SLOW_LINK));
         self.power_on(&[node]);
-        self.until("the transfer is under way", PATIENCE, |cluster| cluster.stage.received(node) >= target);
+        self.until("the transfer is under way", PATIENCE, |cluster| cluster.sim.received(node) >= target);
         match interruption {
             Interruption::Cut => {
                 let both_ways = |other| [(host(other), host(node)), (host(node), host(other))];
                 let links: Vec<_> = self.others(node).into_iter().flat_map(both_ways).collect();
-                self.stage.reset(links.iter());
+                self.sim.reset(links.iter());
                 self.advance_ms(2_000);
-                self.stage.reset([].iter());
+                self.sim.reset([].iter());
             }
             Interruption::FollowerCrash => self.power_cycle(&[node]),
             Interruption::LeaderChange => {
@@ -114,7 +114,7 @@ impl Cluster {
         self.throttle(node, Some(SLOW_LINK));
         self.power_on(&[node]);
         self.until(&format!("node {node} catches up on a slow link"), 40, |cluster| {
-            let committed = cluster.stage.committed();
+            let committed = cluster.sim.committed();
             cluster.advance_ms(500);
             let status = cluster.status(node);
             assert!(status.metrics.snapshots_installed <= 2, "node {node} installed a third snapshot");
@@ -176,9 +176,9 @@ impl Cluster {
             paths.map(|path| (crc32c::crc32c(&cluster.disk(node).content(&path)), path)).collect()
         };
         let before = checksums(self);
-        self.stage.start(node);
+        self.sim.start(node);
         self.until("the node starts or exits", PATIENCE, |cluster| {
-            cluster.stage.handle(node).is_some() || !cluster.stage.runs(node)
+            cluster.sim.handle(node).is_some() || !cluster.sim.runs(node)
         });
         if let Some(error) = self.exited.remove(&node) {
             assert!(!can_fall_back, "node {node} did not fall back to its previous snapshot: {error}");

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use wharf_base::types::limits::DISK_RESERVE_BYTES;
-use wharf_testkit::dice::Dice;
+use wharf_testkit::rng::Rng;
 
 use super::cluster::{Cluster, MIB, PATIENCE};
 use super::faults::Interruption;
@@ -49,21 +49,21 @@ enum Second {
     CorruptSnapshot,
 }
 
-fn pick<T: Copy>(dice: &mut Dice, choices: &[T]) -> T {
-    choices[dice.below(choices.len() as u64) as usize]
+fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.below(choices.len() as u64) as usize]
 }
 
-fn draw_fault(dice: &mut Dice, nodes: u64) -> Fault {
+fn draw_fault(rng: &mut Rng, nodes: u64) -> Fault {
     use Interruption::{Cut, FollowerCrash, LeaderChange};
-    match dice.below(if nodes == 1 { 2 } else { 10 }) {
+    match rng.below(if nodes == 1 { 2 } else { 10 }) {
         0 => Fault::PowerLoss,
         1 => Fault::CorruptSnapshot,
-        2 | 3 => Fault::Absence { replace_backlog: dice.coin() },
+        2 | 3 => Fault::Absence { replace_backlog: rng.coin() },
         4 => Fault::SlowTransfer,
-        5 | 6 => Fault::InterruptedTransfer(pick(dice, &[Cut, FollowerCrash, LeaderChange])),
+        5 | 6 => Fault::InterruptedTransfer(pick(rng, &[Cut, FollowerCrash, LeaderChange])),
         _ => Fault::Damage {
-            delete: dice.coin(),
-            second: pick(dice, &[Second::PowerLoss, Second::Absence, Second::CorruptSnapshot]),
+            delete: rng.coin(),
+            second: pick(rng, &[Second::PowerLoss, Second::Absence, Second::CorruptSnapshot]),
         },
     }
 }
@@ -73,7 +73,7 @@ fn inject(cluster: &mut Cluster, fault: Fault, node: u64, disks: Disks) {
     match fault {
         Fault::PowerLoss => {
             let _writer = cluster.spawn(async |load| tokio::join!(load.submit(&[BACKLOG], 2), load.publish(16)));
-            let delay = cluster.dice.below(50);
+            let delay = cluster.rng.below(50);
             cluster.advance_ms(delay);
             cluster.power_cycle(&cluster.nodes());
         }
@@ -98,7 +98,7 @@ fn inject(cluster: &mut Cluster, fault: Fault, node: u64, disks: Disks) {
         }
         Fault::InterruptedTransfer(interruption) => {
             cluster.leave_behind(node, |cluster| cluster.submit(4));
-            let bytes = MIB / 2 + cluster.dice.below(3 * MIB);
+            let bytes = MIB / 2 + cluster.rng.below(3 * MIB);
             cluster.interrupt_transfer(node, bytes, interruption);
         }
         Fault::Damage { delete, second } => damage(cluster, node, delete, second, disks),
@@ -139,12 +139,12 @@ fn damage(cluster: &mut Cluster, intact: u64, delete: bool, second: Second, disk
 
 fn run(seed: u64) {
     use Disks::{Large, SmallFollower, Tight};
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     let (nodes, disks) = pick(
-        &mut dice,
+        &mut rng,
         &[(1, Large), (1, Tight), (3, Large), (3, Large), (3, Tight), (3, SmallFollower), (3, SmallFollower)],
     );
-    let backlog_mib = if disks == SmallFollower { 26 } else { 2 } + dice.below(6);
+    let backlog_mib = if disks == SmallFollower { 26 } else { 2 } + rng.below(6);
     eprintln!("seed {seed}: {nodes} nodes, {disks:?} disks, a backlog of {backlog_mib} MiB");
 
     let mut cluster = Cluster::start(seed, nodes);
@@ -159,10 +159,10 @@ fn run(seed: u64) {
         cluster.leave_free(node, 24);
     }
     for _ in 0..FAULTS_PER_RUN {
-        let (publishes, dead_letters) = (dice.below(8), dice.below(8));
+        let (publishes, dead_letters) = (rng.below(8), rng.below(8));
         cluster.run(async move |load| tokio::join!(load.publish(publishes), load.consume(dead_letters, true)));
         cluster.check_recovers();
-        let (fault, node) = (draw_fault(&mut dice, nodes), small.unwrap_or(1 + dice.below(nodes)));
+        let (fault, node) = (draw_fault(&mut rng, nodes), small.unwrap_or(1 + rng.below(nodes)));
         if small.is_some() {
             cluster.trim_logs();
         }
@@ -170,13 +170,13 @@ fn run(seed: u64) {
             eprintln!("node {node} has no space for what another fault would write");
             break;
         }
-        eprintln!("{:?}: {fault:?} on node {node}", cluster.stage.elapsed());
+        eprintln!("{:?}: {fault:?} on node {node}", cluster.sim.elapsed());
         inject(&mut cluster, fault, node, disks);
         cluster.check_recovers();
     }
 
-    let (power_loss, pipeline) = (dice.coin(), dice.below(4) > 0);
-    eprintln!("{:?}: fill and drain, power loss: {power_loss}, pipeline: {pipeline}", cluster.stage.elapsed());
+    let (power_loss, pipeline) = (rng.coin(), rng.below(4) > 0);
+    eprintln!("{:?}: fill and drain, power loss: {power_loss}, pipeline: {pipeline}", cluster.sim.elapsed());
     if let Some(node) = small {
         cluster.submit(cluster.free_bytes(node) / MIB + 16);
     } else if disks == Tight {

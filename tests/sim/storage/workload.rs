@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use wharf_client::{Client, Completion, Failure, NewPackage, Pattern, QueueSettings, Route, State};
-use wharf_testkit::dice::mix;
+use wharf_testkit::rng::mix;
 use wharf_testkit::wait;
 
 pub const BACKLOG: &str = "backlog";

@@ -1,7 +1,7 @@
-//! Does what a plan says to real processes, takes it back, and keeps the evidence that it came.
+//! Injects a plan's faults into real processes, removes them again, and records evidence that they took effect.
 //!
-//! Faults overlap: what a node hears follows from all that are there. Each stays until something shows that it came, or
-//! nothing will; one that cannot begin, because others are in its way, waits, and is called off in the end.
+//! Faults overlap, and a node's packet filter combines all active ones. A fault is extended for a while if it has no evidence
+//! yet. One that other faults prevent from starting waits, and is cancelled in the end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,60 +13,59 @@ use tokio::time::{Instant, sleep};
 use wharf_base::types::NodeId;
 use wharf_cli::local;
 
-use super::crew::{Crew, node_name};
-use super::errands;
 use super::links::{self, Inbound, Links};
+use super::operations;
 use super::plan::{Fault, Kind, Plan, Planned};
+use super::system::{System, node_name};
+pub use crate::compat::chaos_faults::*;
 use crate::history;
 use crate::sim::plan::Target;
 
-/// Who leads is looked for so long.
 const LEADER_WITHIN: Duration = Duration::from_millis(300);
-/// A fault whose time has come waits so long for those that are in its way, and then lasts so long at least.
+/// How long a blocked fault waits, and its minimum duration once it starts.
 const WAITS_FOR: Duration = Duration::from_secs(8);
 const LASTS_AT_LEAST: Duration = Duration::from_millis(300);
-/// One that nothing shows yet when its time is over stays so much longer at most.
-const OVERSTAYS: Duration = Duration::from_secs(10);
-/// A node whose process ended by itself is started again after this, as a service manager would.
+/// The longest extension of a fault that has no evidence yet.
+const MAX_EXTENSION: Duration = Duration::from_secs(10);
+/// A node that exited by itself is restarted after this time, as a service manager would do.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
-/// What a fault did to a process may be seen so much later than the fault was taken back: a node that cannot go on still ends its
-/// log, which takes a second by itself, and several on a machine that has others to serve.
-const SEEN_WITHIN: Duration = Duration::from_secs(10);
-/// What an operator was told to do is done within this, once all is healed.
+/// A node can exit this long after the fault that caused it. It still closes its log, which takes a second, or several on a busy
+/// machine.
+const EXITS_WITHIN: Duration = Duration::from_secs(10);
+/// The operator's actions must finish this long after healing.
 const DONE_WITHIN: Duration = Duration::from_secs(60);
-/// While waiting for that, nodes are looked after so often.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 const COUNTERS: [&str; 3] = ["deaf", "lossy", "torn"];
 
-/// A fault of the plan that was tried.
+/// The record of an attempt to inject a fault.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Tried {
+pub struct FaultRecord {
     pub kind: Kind,
-    /// Whom it hit, for people.
+    /// A description of its target.
     pub whom: String,
-    /// Microseconds since the Unix epoch, as the history has them.
+    /// Microseconds since the Unix epoch, as in the history.
     pub from_us: u64,
     pub until_us: u64,
-    /// What shows that it came. None: it did not, or nothing shows it.
+    /// Evidence that it took effect, if there is any.
     pub evidence: Option<String>,
-    /// Why it never began, though nothing is wrong with that.
+    /// Why it was cancelled before it began. That is not a failure.
     #[serde(default)]
     pub called_off: Option<String>,
 }
 
-/// Why a fault cannot begin now: whom it is to hit is gone, or hit already.
+/// Why a fault cannot begin now: its target is down or already affected.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct InItsWay(&'static str);
+struct Blocked(&'static str);
 
-/// What a fault that is there does.
-enum Hold {
+/// What an active fault does, and so what must be undone at its end.
+enum Effect {
     Down(Vec<NodeId>),
-    Dark(Vec<NodeId>),
+    PoweredOff(Vec<NodeId>),
     Frozen(NodeId),
     Worker(u64),
     FrozenWorker(u64),
-    /// What it leaves of links; what its counter showed before.
+    /// The filters that it adds, and the initial value of their packet counter.
     Links {
         links: Links,
         counter: &'static str,
@@ -79,64 +78,64 @@ enum Hold {
         bytes: u64,
         before: u64,
     },
-    /// Somebody does it, or waits until it shows; to this node, if to one.
-    Errand(Option<NodeId>, JoinHandle<anyhow::Result<String>>),
+    /// A task that performs an action or waits for evidence, with its target node if it has one.
+    Operation(Option<NodeId>, JoinHandle<anyhow::Result<String>>),
 }
 
 struct Active {
     until: Instant,
-    tried: Tried,
-    hold: Hold,
+    tried: FaultRecord,
+    effect: Effect,
 }
 
-/// See the module.
+/// The progress of a plan's faults.
 pub struct Faults {
     plan: Plan,
     next: usize,
-    /// Those that could not begin yet.
+    /// Faults that could not begin yet.
     waiting: Vec<Planned>,
-    crew: Crew,
+    system: System,
     active: Vec<Active>,
-    heard: Links,
-    /// Packets that filters took before they were last changed.
+    filters: Links,
+    /// Packet counts from before each filter was last replaced.
     counted: BTreeMap<(NodeId, &'static str), u64>,
-    /// Nodes that ended by themselves, and when each is started again.
+    /// Nodes that exited by themselves, with the time of their restart.
     restarts: Vec<(Instant, NodeId)>,
-    excuses: Excuses,
-    tried: Vec<Tried>,
+    grace: GracePeriods,
+    tried: Vec<FaultRecord>,
     broken: Vec<String>,
 }
 
 impl Faults {
-    pub fn new(plan: Plan, crew: Crew) -> Self {
+    pub fn new(plan: Plan, system: System) -> Self {
         Self {
             plan,
             next: 0,
             waiting: Vec::new(),
-            crew,
+            system,
             active: Vec::new(),
-            heard: Links::new(),
+            filters: Links::new(),
             counted: BTreeMap::new(),
             restarts: Vec::new(),
-            excuses: Excuses::default(),
+            grace: GracePeriods::default(),
             tried: Vec::new(),
             broken: Vec::new(),
         }
     }
 
-    /// What is there now, for people.
+    /// The names of the active faults, for the progress bar.
     pub fn there(&self) -> String {
         let names: Vec<String> = self.active.iter().map(|active| active.tried.kind.name()).collect();
         names.join(", ")
     }
 
-    /// Who is left, what was tried, and what nodes did that no fault explains.
-    pub fn leave(self) -> (Crew, Vec<Tried>, Vec<String>) {
-        (self.crew, self.tried, self.broken)
+    /// Returns the system, the record of each fault, and the failures that no fault explains.
+    pub fn finish(self) -> (System, Vec<FaultRecord>, Vec<String>) {
+        (self.system, self.tried, self.broken)
     }
 
-    /// Ends what is over by now, begins what is due, and starts again what ended by itself. The run began at `began`.
-    pub async fn turn(&mut self, began: Instant) -> anyhow::Result<()> {
+    /// Ends the faults that are over, begins those that are due, and restarts exited nodes. `began` is the run's start.
+    pub async fn advance(&mut self, began: Instant) -> anyhow::Result<()> {
         let now = Instant::now();
         self.end_over().await?;
         let mut due = std::mem::take(&mut self.waiting);
@@ -146,15 +145,15 @@ impl Faults {
         }
         for planned in due {
             let until = (began + planned.until).max(now + LASTS_AT_LEAST);
-            let from_us = self.crew.recorder.now_us();
-            let tried = |whom| Tried::new(planned.fault.kind, whom, from_us);
-            match self.begin(&planned.fault, until + OVERSTAYS).await {
-                Ok((whom, hold)) => self.active.push(Active { until, tried: tried(whom), hold }),
-                Err(error) => match error.downcast_ref::<InItsWay>() {
-                    // Later, perhaps.
+            let from_us = self.system.recorder.now_us();
+            let tried = |whom| FaultRecord::new(planned.fault.kind, whom, from_us);
+            match self.begin(&planned.fault, until + MAX_EXTENSION).await {
+                Ok((whom, effect)) => self.active.push(Active { until, tried: tried(whom), effect }),
+                Err(error) => match error.downcast_ref::<Blocked>() {
+                    // Try again later.
                     Some(_) if now < began + planned.at + WAITS_FOR => self.waiting.push(planned),
-                    Some(why) => self.tried.push(tried("nobody".into()).call_off(why)),
-                    None => self.tried.push(tried(format!("nobody: {error:#}"))),
+                    Some(why) => self.tried.push(tried("no target".into()).cancel(why)),
+                    None => self.tried.push(tried(format!("no target: {error:#}"))),
                 },
             }
             self.relink()?;
@@ -162,70 +161,69 @@ impl Faults {
         self.supervise().await
     }
 
-    /// Ends everything, and waits for what the operator was told to do, and for what did not show yet.
+    /// Ends all faults, and waits for the operator's actions and for outstanding evidence.
     pub async fn heal(&mut self) -> anyhow::Result<()> {
         let now = Instant::now();
         let late = self.plan.faults.split_off(self.next);
         for planned in std::mem::take(&mut self.waiting).into_iter().chain(late) {
-            let tried = Tried::new(planned.fault.kind, "nobody".into(), self.crew.recorder.now_us());
-            self.tried.push(tried.call_off(&InItsWay("it could not begin before all was healed")));
+            let tried = FaultRecord::new(planned.fault.kind, "no target".into(), self.system.recorder.now_us());
+            self.tried.push(tried.cancel(&Blocked("it could not begin before healing")));
         }
         for active in &mut self.active {
             active.until = active.until.min(now);
         }
         self.end_over().await?;
         let deadline = now + DONE_WITHIN;
-        // A node may die of a fault in its very last moment, and nobody looks after this.
-        while !(self.active.is_empty() && self.restarts.is_empty() && self.excuses.are_over())
+        // A fault can kill a node at its very end, and no later code would restart it.
+        while !(self.active.is_empty() && self.restarts.is_empty() && self.grace.are_over())
             && Instant::now() < deadline
         {
             self.supervise().await?;
             self.end_over().await?;
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_EVERY).await;
         }
         for late in self.active.drain(..) {
-            if let Hold::Errand(_, errand) = late.hold {
-                errand.abort();
-                // It holds the nodes until it is gone.
-                let _ = errand.await;
+            if let Effect::Operation(_, operation) = late.effect {
+                operation.abort();
+                // The task holds a reference to the nodes until it ends.
+                let _ = operation.await;
             }
-            self.broken
-                .push(format!("{} was not done within {DONE_WITHIN:?} after all was healed", late.tried.kind.name()));
+            self.broken.push(format!("{} did not finish within {DONE_WITHIN:?} after healing", late.tried.kind.name()));
         }
         Ok(())
     }
 
-    /// Its time has passed, and something shows that it came, or nothing will.
-    fn over(&self, active: &Active, now: Instant) -> bool {
-        let shown = active.tried.evidence.is_some();
-        match &active.hold {
-            Hold::Errand(_, errand) => errand.is_finished(),
+    /// Whether the fault's time has passed, and it has evidence or cannot get any.
+    fn is_over(&self, active: &Active, now: Instant) -> bool {
+        let has_evidence = active.tried.evidence.is_some();
+        match &active.effect {
+            Effect::Operation(_, operation) => operation.is_finished(),
             _ if now < active.until => false,
-            _ if active.until + OVERSTAYS <= now => true,
-            // What cannot be asked tells why when it ends.
-            Hold::Links { links, counter, before } => {
+            _ if active.until + MAX_EXTENSION <= now => true,
+            // If the counter cannot be read, ending the fault reports the error.
+            Effect::Links { links, counter, before } => {
                 self.packets(links, counter).map_or(true, |packets| packets > *before)
             }
-            Hold::Memory { node, bytes, before } if !shown => {
-                let wanted = self.crew.ground.limit_memory(*node, None, Some(*bytes));
+            Effect::Memory { node, bytes, before } if !has_evidence => {
+                let wanted = self.system.sandbox.limit_memory(*node, None, Some(*bytes));
                 wanted.map_or(true, |wanted| wanted > *before)
             }
-            Hold::SyncsFail(_) => shown,
+            Effect::SyncsFail(_) => has_evidence,
             _ => true,
         }
     }
 
-    /// Ends what is over by now.
+    /// Ends the faults that are over.
     async fn end_over(&mut self) -> anyhow::Result<()> {
         let now = Instant::now();
         let all = std::mem::take(&mut self.active).into_iter();
-        let (over, active): (Vec<_>, Vec<_>) = all.partition(|active| self.over(active, now));
+        let (over, active): (Vec<_>, Vec<_>) = all.partition(|active| self.is_over(active, now));
         self.active = active;
-        for Active { mut tried, hold, .. } in over {
-            if let Hold::FullDisk(node) | Hold::SyncsFail(node) | Hold::Memory { node, .. } = hold {
-                self.excuses.add(node, Instant::now());
+        for Active { mut tried, effect, .. } in over {
+            if let Effect::FullDisk(node) | Effect::SyncsFail(node) | Effect::Memory { node, .. } = effect {
+                self.grace.add(node, Instant::now());
             }
-            match self.end(hold).await {
+            match self.end(effect).await {
                 Ok(evidence) => tried.evidence = evidence.or(tried.evidence),
                 Err(error) if tried.kind == Kind::Damage => {
                     self.broken.push(format!("{} was damaged: {error:#}", tried.whom));
@@ -235,50 +233,56 @@ impl Faults {
                 }
                 Err(error) => tried.whom += &format!(": {error:#}"),
             }
-            tried.until_us = self.crew.recorder.now_us();
+            tried.until_us = self.system.recorder.now_us();
             self.tried.push(tried);
         }
         self.relink()
     }
 
-    /// Whom it hits, and what it does from now on. An operator who is refused tries again until then.
-    async fn begin(&mut self, fault: &Fault, until: Instant) -> anyhow::Result<(String, Hold)> {
-        let crew = &self.crew;
+    /// Starts a fault, and returns its target's name and its effect. Operator actions are retried until `until`.
+    async fn begin(&mut self, fault: &Fault, until: Instant) -> anyhow::Result<(String, Effect)> {
+        let system = &self.system;
         let count = self.plan.nodes;
-        let nodes = || crew.nodes.clone();
-        // Those that hit no node in particular.
+        let nodes = || system.nodes.clone();
+        // Faults without a single target node.
         match fault.kind {
             Kind::KillAll | Kind::PowerLoss => {
-                let up: Vec<NodeId> = running(&*crew.nodes.lock().await, count);
-                anyhow::ensure!(!up.is_empty(), InItsWay("no node runs"));
-                let dark = fault.kind == Kind::PowerLoss;
-                if dark {
+                let up: Vec<NodeId> = running(&*system.nodes.lock().await, count);
+                anyhow::ensure!(!up.is_empty(), Blocked("no node runs"));
+                let power_loss = fault.kind == Kind::PowerLoss;
+                if power_loss {
                     for node in &up {
-                        // An error: it ended by itself.
-                        let _ = crew.nodes.lock().await.freeze(*node);
+                        // Fails only if the node has already exited.
+                        let _ = system.nodes.lock().await.freeze(*node);
                     }
-                    crew.ground.cut_power(&up)?;
+                    system.sandbox.cut_power(&up)?;
                 }
                 for node in &up {
-                    crew.kill(*node).await?;
+                    system.kill(*node).await?;
                 }
-                return Ok((format!("nodes {up:?}"), if dark { Hold::Dark(up) } else { Hold::Down(up) }));
+                return Ok((
+                    format!("nodes {up:?}"),
+                    if power_loss { Effect::PoweredOff(up) } else { Effect::Down(up) },
+                ));
             }
             Kind::WorkerKill | Kind::WorkerFreeze => {
                 return Ok((format!("worker {}", fault.worker), self.hit_worker(fault).await?));
             }
             Kind::Transfer => {
-                return Ok(("the leader".into(), errand(None, errands::transfer(crew.client.clone(), nodes(), until))));
+                return Ok((
+                    "the leader".into(),
+                    operation(None, operations::transfer(system.client.clone(), nodes(), until)),
+                ));
             }
             Kind::RollingRestart => {
-                let runs = !running(&*crew.nodes.lock().await, count).is_empty();
-                anyhow::ensure!(runs, InItsWay("no node runs"));
-                let restart = errands::rolling_restart(crew.client.clone(), nodes(), crew.recorder.clone());
-                return Ok(("all nodes".into(), errand(None, restart)));
+                let runs = !running(&*system.nodes.lock().await, count).is_empty();
+                anyhow::ensure!(runs, Blocked("no node runs"));
+                let restart = operations::rolling_restart(system.client.clone(), nodes(), system.recorder.clone());
+                return Ok(("all nodes".into(), operation(None, restart)));
             }
             Kind::Members => {
-                let change = errands::come_and_go(crew.client.clone(), nodes(), crew.spare);
-                return Ok((node_name(crew.spare), errand(None, change)));
+                let change = operations::add_and_remove(system.client.clone(), nodes(), system.spare);
+                return Ok((node_name(system.spare), operation(None, change)));
             }
             _ => {}
         }
@@ -286,60 +290,68 @@ impl Faults {
         if let Some(links) = links::shape(fault.kind, count, node, self.second(fault, node), fault.measure) {
             let counter = links::counter(fault.kind);
             let before = self.packets(&links, counter)?;
-            return Ok((node_name(node), Hold::Links { links, counter, before }));
+            return Ok((node_name(node), Effect::Links { links, counter, before }));
         }
         let twice = self.active.iter().any(|active| active.hits(node) && active.tried.kind == fault.kind);
-        anyhow::ensure!(!twice, InItsWay("the node suffers it already"));
-        let hold = match fault.kind {
+        anyhow::ensure!(!twice, Blocked("the node already has this fault"));
+        let effect = match fault.kind {
             Kind::Kill => {
-                crew.kill(node).await?;
-                Hold::Down(vec![node])
+                system.kill(node).await?;
+                Effect::Down(vec![node])
             }
             Kind::Freeze => {
-                crew.nodes.lock().await.freeze(node)?;
-                crew.recorder.fault(&node_name(node), history::Fault::Frozen);
-                Hold::Frozen(node)
+                system.nodes.lock().await.freeze(node)?;
+                system.recorder.fault(&node_name(node), history::Fault::Frozen);
+                Effect::Frozen(node)
             }
             Kind::FullDisk => {
-                crew.ground.fill(node)?;
-                Hold::FullDisk(node)
+                system.sandbox.fill(node)?;
+                Effect::FullDisk(node)
             }
             Kind::SyncsFail => {
-                std::fs::write(crew.ground.syncs_fail_file(node), "")?;
-                Hold::SyncsFail(node)
+                std::fs::write(system.sandbox.syncs_fail_file(node), "")?;
+                Effect::SyncsFail(node)
             }
             Kind::ClockStep => {
-                crew.ground.step_clock(node, fault.measure)?;
-                errand(Some(node), errands::see_clock(nodes(), node, fault.measure, until))
+                system.sandbox.step_clock(node, fault.measure)?;
+                operation(Some(node), operations::wait_for_clock(nodes(), node, fault.measure, until))
             }
             Kind::Memory => {
                 let bytes = (fault.measure as u64) << 20;
-                // A limit below what this process holds would be refused: it is set for the next one.
-                let before = crew.ground.limit_memory(node, None, None)?;
-                crew.kill(node).await?;
-                crew.start(node).await?;
-                let pid = crew.nodes.lock().await.node(node)?.pid();
-                crew.ground.limit_memory(node, pid, Some(bytes))?;
-                Hold::Memory { node, bytes, before }
+                // A limit below the process's current usage would be rejected, so it is applied after a restart.
+                let before = system.sandbox.limit_memory(node, None, None)?;
+                system.kill(node).await?;
+                system.start(node).await?;
+                let pid = system.nodes.lock().await.node(node)?.pid();
+                system.sandbox.limit_memory(node, pid, Some(bytes))?;
+                Effect::Memory { node, bytes, before }
             }
             Kind::Damage => {
-                anyhow::ensure!(!self.has_lost_data(), InItsWay("a node is damaged already"));
-                let work =
-                    errands::damage(crew.client.clone(), nodes(), crew.recorder.clone(), node, fault.measure as u64);
-                errand(Some(node), work)
+                anyhow::ensure!(!self.has_lost_data(), Blocked("a node is damaged already"));
+                let work = operations::damage(
+                    system.client.clone(),
+                    nodes(),
+                    system.recorder.clone(),
+                    node,
+                    fault.measure as u64,
+                );
+                operation(Some(node), work)
             }
             Kind::Replace => {
-                anyhow::ensure!(!self.has_lost_data(), InItsWay("a node is being replaced already"));
-                errand(Some(node), errands::lose_disk(crew.client.clone(), nodes(), crew.recorder.clone(), node))
+                anyhow::ensure!(!self.has_lost_data(), Blocked("a node is being replaced already"));
+                operation(
+                    Some(node),
+                    operations::lose_disk(system.client.clone(), nodes(), system.recorder.clone(), node),
+                )
             }
-            Kind::Certificates => errand(Some(node), errands::renew(crew.client.clone(), nodes(), node, until)),
+            Kind::Certificates => operation(Some(node), operations::renew(system.client.clone(), nodes(), node, until)),
             Kind::Snapshot => {
-                let addr = crew.nodes.lock().await.node(node)?.client_addr.clone();
-                errand(Some(node), errands::snapshot(crew.client.clone(), addr, until))
+                let addr = system.nodes.lock().await.node(node)?.client_addr.clone();
+                operation(Some(node), operations::snapshot(system.client.clone(), addr, until))
             }
-            other => anyhow::bail!("{} is no fault of a node", other.name()),
+            other => anyhow::bail!("{} is not a node fault", other.name()),
         };
-        Ok((node_name(node), hold))
+        Ok((node_name(node), effect))
     }
 
     /// Only one node at a time may lose what it acknowledged.
@@ -347,122 +359,123 @@ impl Faults {
         self.active.iter().any(|active| matches!(active.tried.kind, Kind::Damage | Kind::Replace))
     }
 
-    async fn hit_worker(&mut self, fault: &Fault) -> anyhow::Result<Hold> {
-        let hit = |hold: &Hold| matches!(hold, Hold::Worker(one) | Hold::FrozenWorker(one) if *one == fault.worker);
-        let twice = self.active.iter().any(|active| hit(&active.hold));
-        anyhow::ensure!(!twice, InItsWay("the worker is down or frozen already"));
-        let slot = &mut self.crew.workers[fault.worker as usize - 1];
+    async fn hit_worker(&mut self, fault: &Fault) -> anyhow::Result<Effect> {
+        let hit =
+            |effect: &Effect| matches!(effect, Effect::Worker(one) | Effect::FrozenWorker(one) if *one == fault.worker);
+        let twice = self.active.iter().any(|active| hit(&active.effect));
+        anyhow::ensure!(!twice, Blocked("the worker is down or frozen already"));
+        let slot = &mut self.system.workers[fault.worker as usize - 1];
         let worker = slot.as_mut().context("it does not run")?;
-        // The run tells of that in its end.
-        anyhow::ensure!(worker.wait(Duration::ZERO).await.is_err(), "it ended by itself");
+        // The run reports that at its end.
+        anyhow::ensure!(worker.wait(Duration::ZERO).await.is_err(), "it exited unexpectedly");
         if fault.kind == Kind::WorkerFreeze {
             worker.freeze()?;
-            return Ok(Hold::FrozenWorker(fault.worker));
+            return Ok(Effect::FrozenWorker(fault.worker));
         }
         worker.kill().await?;
         *slot = None;
-        Ok(Hold::Worker(fault.worker))
+        Ok(Effect::Worker(fault.worker))
     }
 
-    /// Takes it back; answers what shows that it came.
-    async fn end(&mut self, hold: Hold) -> anyhow::Result<Option<String>> {
-        let crew = &mut self.crew;
-        Ok(match hold {
-            Hold::Down(nodes) => {
+    /// Undoes a fault, and returns the evidence that it took effect.
+    async fn end(&mut self, effect: Effect) -> anyhow::Result<Option<String>> {
+        let system = &mut self.system;
+        Ok(match effect {
+            Effect::Down(nodes) => {
                 for node in nodes {
-                    crew.start(node).await?;
+                    system.start(node).await?;
                 }
                 Some("SIGKILL".into())
             }
-            Hold::Dark(nodes) => {
-                crew.ground.restore_power(&nodes)?;
+            Effect::PoweredOff(nodes) => {
+                system.sandbox.restore_power(&nodes)?;
                 for node in nodes {
-                    crew.start(node).await?;
+                    system.start(node).await?;
                 }
                 Some("EXT4_IOC_SHUTDOWN".into())
             }
-            Hold::Frozen(node) => {
-                // An error: it was killed meanwhile.
-                let _ = crew.nodes.lock().await.thaw(node);
-                crew.recorder.fault(&node_name(node), history::Fault::Healed);
+            Effect::Frozen(node) => {
+                // Fails only if the node was killed in the meantime.
+                let _ = system.nodes.lock().await.thaw(node);
+                system.recorder.fault(&node_name(node), history::Fault::Healed);
                 Some("SIGSTOP".into())
             }
-            Hold::Worker(worker) => {
-                crew.recorder.fault(&crew.specs[worker as usize - 1].name, history::Fault::Healed);
-                crew.start_worker(worker)?;
+            Effect::Worker(worker) => {
+                system.recorder.fault(&system.specs[worker as usize - 1].name, history::Fault::Healed);
+                system.start_worker(worker)?;
                 Some("SIGKILL".into())
             }
-            Hold::FrozenWorker(worker) => {
-                crew.workers[worker as usize - 1].as_ref().context("it does not run")?.thaw()?;
+            Effect::FrozenWorker(worker) => {
+                system.workers[worker as usize - 1].as_ref().context("it does not run")?.thaw()?;
                 Some("SIGSTOP".into())
             }
-            Hold::Links { links, counter, before } => {
+            Effect::Links { links, counter, before } => {
                 let packets = self.packets(&links, counter)?.saturating_sub(before);
                 (packets > 0).then(|| format!("{packets} packets"))
             }
-            Hold::FullDisk(node) => {
-                crew.ground.empty(node)?;
-                Some("not one block was left".into())
+            Effect::FullDisk(node) => {
+                system.sandbox.empty(node)?;
+                Some("no block could be allocated".into())
             }
-            Hold::SyncsFail(node) => {
-                std::fs::remove_file(crew.ground.syncs_fail_file(node))?;
-                // What its process did was seen by `supervise`.
+            Effect::SyncsFail(node) => {
+                std::fs::remove_file(system.sandbox.syncs_fail_file(node))?;
+                // The evidence is the node's exit, which `supervise` records.
                 None
             }
-            Hold::Memory { node, before, .. } => {
-                let wanted = crew.ground.limit_memory(node, None, None)?.saturating_sub(before);
-                (wanted > 0).then(|| format!("wanted more {wanted} times"))
+            Effect::Memory { node, before, .. } => {
+                let wanted = system.sandbox.limit_memory(node, None, None)?.saturating_sub(before);
+                (wanted > 0).then(|| format!("reached the limit {wanted} times"))
             }
-            Hold::Errand(_, errand) => Some(errand.await??),
+            Effect::Operation(_, operation) => Some(operation.await??),
         })
     }
 
-    /// Starts nodes again that ended by themselves, which some faults make them do.
+    /// Restarts nodes that exited by themselves, as some faults make them do.
     async fn supervise(&mut self) -> anyhow::Result<()> {
         let now = Instant::now();
-        let ended = self.crew.nodes.lock().await.ended();
-        let excused = self.excuses.look(ended.iter().map(|(node, ..)| *node), now);
+        let ended = self.system.nodes.lock().await.ended();
+        let explained = self.grace.poll(ended.iter().map(|(node, ..)| *node), now);
         for (node, status, tail) in ended {
-            // It goes for good.
-            if node == self.crew.spare && tail.contains("was removed from the cluster") {
+            // The extra node is not restarted after its removal.
+            if node == self.system.spare && tail.contains("was removed from the cluster") {
                 continue;
             }
-            // Who damaged it looks after it.
+            // The damage task handles this node's exit.
             if self.active.iter().any(|active| active.tried.kind == Kind::Damage && active.hits(node)) {
                 continue;
             }
             match self.active.iter_mut().find(|active| active.may_end(node)) {
                 Some(active) => active.tried.evidence = Some(format!("its process ended: {status}")),
-                None if excused.contains(&node) => {}
-                None => self.broken.push(format!("node {node} ended by itself ({status}):\n{tail}")),
+                None if explained.contains(&node) => {}
+                None => self.broken.push(format!("node {node} exited unexpectedly ({status}):\n{tail}")),
             }
-            self.crew.recorder.fault(&node_name(node), history::Fault::Killed);
+            self.system.recorder.fault(&node_name(node), history::Fault::Killed);
             self.restarts.push((now + RESTART_AFTER, node));
         }
         let (due, later) = std::mem::take(&mut self.restarts).into_iter().partition(|(at, _)| *at <= now);
         self.restarts = later;
         for (_, node) in due {
             let down =
-                self.active.iter().any(|active| matches!(&active.hold, Hold::Down(nodes) if nodes.contains(&node)));
+                self.active.iter().any(|active| matches!(&active.effect, Effect::Down(nodes) if nodes.contains(&node)));
             if down {
                 continue;
             }
-            self.crew.start(node).await?;
-            let limit = self.active.iter().find_map(|active| match active.hold {
-                Hold::Memory { node: hit, bytes, .. } if hit == node => Some(bytes),
+            self.system.start(node).await?;
+            let limit = self.active.iter().find_map(|active| match active.effect {
+                Effect::Memory { node: hit, bytes, .. } if hit == node => Some(bytes),
                 _ => None,
             });
             if limit.is_some() {
-                let pid = self.crew.nodes.lock().await.node(node)?.pid();
-                self.crew.ground.limit_memory(node, pid, limit)?;
+                let pid = self.system.nodes.lock().await.node(node)?.pid();
+                self.system.sandbox.limit_memory(node, pid, limit)?;
             }
         }
         Ok(())
     }
 
     async fn find(&self, target: Target) -> anyhow::Result<NodeId> {
-        let nodes = self.crew.nodes.lock().await;
-        let first = || running(&nodes, self.plan.nodes).first().copied().context(InItsWay("no node runs"));
+        let nodes = self.system.nodes.lock().await;
+        let first = || running(&nodes, self.plan.nodes).first().copied().context(Blocked("no node runs"));
         match target {
             Target::Leader => match nodes.leader(LEADER_WITHIN).await {
                 Ok(leader) if leader <= self.plan.nodes && nodes.node(leader)?.runs() => Ok(leader),
@@ -473,7 +486,7 @@ impl Faults {
         }
     }
 
-    /// Another node than `node`: the fault's, or the next.
+    /// A node other than `node`: the fault's second target, or else the next node.
     fn second(&self, fault: &Fault, node: NodeId) -> NodeId {
         match fault.other {
             Target::Node(other) if other != node => other,
@@ -481,86 +494,87 @@ impl Faults {
         }
     }
 
-    /// What the counter showed so far, of all whom these links touch.
+    /// The sum of this packet counter over the nodes in `links`.
     fn packets(&self, links: &Links, counter: &'static str) -> anyhow::Result<u64> {
         let of = |node: &NodeId| {
             let earlier = self.counted.get(&(*node, counter)).copied().unwrap_or_default();
-            Ok(earlier + self.crew.ground.filtered(*node, counter)?)
+            Ok(earlier + self.system.sandbox.filtered(*node, counter)?)
         };
         links.keys().map(of).sum()
     }
 
-    /// Brings what every node hears to what the faults that are there leave.
+    /// Updates each node's packet filter to match the active faults.
     fn relink(&mut self) -> anyhow::Result<()> {
         let mut wanted = Links::new();
         for active in &self.active {
-            if let Hold::Links { links, .. } = &active.hold {
+            if let Effect::Links { links, .. } = &active.effect {
                 wanted = links::both(wanted, links);
             }
         }
-        let known: BTreeSet<NodeId> = self.heard.keys().chain(wanted.keys()).copied().collect();
+        let known: BTreeSet<NodeId> = self.filters.keys().chain(wanted.keys()).copied().collect();
         for node in known {
-            let was: Inbound = self.heard.get(&node).cloned().unwrap_or_default();
+            let was: Inbound = self.filters.get(&node).cloned().unwrap_or_default();
             let is: Inbound = wanted.get(&node).cloned().unwrap_or_default();
             if was != is {
                 for counter in COUNTERS {
-                    *self.counted.entry((node, counter)).or_default() += self.crew.ground.filtered(node, counter)?;
+                    *self.counted.entry((node, counter)).or_default() += self.system.sandbox.filtered(node, counter)?;
                 }
-                self.crew.ground.filter(node, &is)?;
-                self.heard.insert(node, is);
+                self.system.sandbox.filter(node, &is)?;
+                self.filters.insert(node, is);
             }
         }
         Ok(())
     }
 }
 
-/// Until when faults that are over may explain the end of a node's process.
+/// For each node, the time until which a finished fault can still explain its exit.
 #[derive(Default)]
-struct Excuses(BTreeMap<NodeId, Instant>);
+struct GracePeriods(BTreeMap<NodeId, Instant>);
 
-impl Excuses {
-    /// A fault that may end the node's process is over.
+impl GracePeriods {
+    /// Notes the end of a fault that can make the node exit.
     fn add(&mut self, node: NodeId, now: Instant) {
-        self.0.insert(node, now + SEEN_WITHIN);
+        self.0.insert(node, now + EXITS_WITHIN);
     }
 
-    /// Which of the nodes that ended since the last look are excused. However long ago that was: they may have ended in time.
-    fn look(&mut self, ended: impl Iterator<Item = NodeId>, now: Instant) -> BTreeSet<NodeId> {
-        let excused = ended.filter(|node| self.0.contains_key(node)).collect();
+    /// Returns the exits since the last poll that are explained. Periods expire only afterwards, because a late poll may find an
+    /// exit that happened in time.
+    fn poll(&mut self, ended: impl Iterator<Item = NodeId>, now: Instant) -> BTreeSet<NodeId> {
+        let explained = ended.filter(|node| self.0.contains_key(node)).collect();
         self.0.retain(|_, until| now <= *until);
-        excused
+        explained
     }
 
-    /// Whatever those faults did was looked at.
+    /// Whether every period has expired and been polled.
     fn are_over(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-impl Tried {
+impl FaultRecord {
     fn new(kind: Kind, whom: String, from_us: u64) -> Self {
         Self { kind, whom, from_us, until_us: from_us, evidence: None, called_off: None }
     }
 
-    fn call_off(self, why: &InItsWay) -> Self {
+    fn cancel(self, why: &Blocked) -> Self {
         Self { called_off: Some(why.to_string()), ..self }
     }
 }
 
 impl Active {
-    /// That it hits this very node.
+    /// Whether it affects this node.
     fn hits(&self, node: NodeId) -> bool {
-        match &self.hold {
-            Hold::Down(nodes) | Hold::Dark(nodes) => nodes.contains(&node),
-            Hold::Frozen(hit) | Hold::FullDisk(hit) | Hold::SyncsFail(hit) => *hit == node,
-            Hold::Memory { node: hit, .. } | Hold::Errand(Some(hit), _) => *hit == node,
+        match &self.effect {
+            Effect::Down(nodes) | Effect::PoweredOff(nodes) => nodes.contains(&node),
+            Effect::Frozen(hit) | Effect::FullDisk(hit) | Effect::SyncsFail(hit) => *hit == node,
+            Effect::Memory { node: hit, .. } | Effect::Operation(Some(hit), _) => *hit == node,
             _ => false,
         }
     }
 
-    /// That it may make this node's process end.
+    /// Whether it can make this node exit.
     fn may_end(&self, node: NodeId) -> bool {
-        matches!(self.hold, Hold::FullDisk(_) | Hold::SyncsFail(_) | Hold::Memory { .. }) && self.hits(node)
+        matches!(self.effect, Effect::FullDisk(_) | Effect::SyncsFail(_) | Effect::Memory { .. }) && self.hits(node)
     }
 }
 
@@ -568,33 +582,31 @@ fn running(nodes: &local::Cluster, count: u64) -> Vec<NodeId> {
     nodes.nodes().iter().filter(|node| node.id <= count && node.runs()).map(|node| node.id).collect()
 }
 
-fn errand(node: Option<NodeId>, what: impl Future<Output = anyhow::Result<String>> + Send + 'static) -> Hold {
-    Hold::Errand(node, tokio::spawn(what))
+fn operation(node: Option<NodeId>, what: impl Future<Output = anyhow::Result<String>> + Send + 'static) -> Effect {
+    Effect::Operation(node, tokio::spawn(what))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// `--nodes 5 --for 120s --seed 2805013579`: the run looked late after a node whose memory had been limited, and called its
-    /// end unexplained.
     #[test]
-    fn a_late_look_excuses_what_ended_in_time() {
-        let (mut excuses, over) = (Excuses::default(), Instant::now());
-        excuses.add(1, over);
-        let late = over + SEEN_WITHIN * 2;
-        assert_eq!(excuses.look([1, 2].into_iter(), late), BTreeSet::from([1]));
-        assert!(excuses.look([1].into_iter(), late).is_empty(), "what ends later has another cause");
+    fn a_late_poll_still_explains_an_exit() {
+        let (mut grace, over) = (GracePeriods::default(), Instant::now());
+        grace.add(1, over);
+        let late = over + EXITS_WITHIN * 2;
+        assert_eq!(grace.poll([1, 2].into_iter(), late), BTreeSet::from([1]));
+        assert!(grace.poll([1].into_iter(), late).is_empty(), "a later exit has another cause");
     }
 
-    /// `--for 30s --seed 3586155299`: a node was killed for its memory just as all was healed, and never started again.
+    /// A node that runs out of memory just as its fault ends must still be restarted.
     #[test]
-    fn healing_looks_on_for_as_long_as_a_node_may_end() {
-        let (mut excuses, over) = (Excuses::default(), Instant::now());
-        excuses.add(1, over);
-        excuses.look([].into_iter(), over);
-        assert!(!excuses.are_over(), "it may be dying");
-        excuses.look([].into_iter(), over + SEEN_WITHIN * 2);
-        assert!(excuses.are_over());
+    fn healing_waits_while_a_node_may_still_exit() {
+        let (mut grace, over) = (GracePeriods::default(), Instant::now());
+        grace.add(1, over);
+        grace.poll([].into_iter(), over);
+        assert!(!grace.are_over(), "the node may still exit");
+        grace.poll([].into_iter(), over + EXITS_WITHIN * 2);
+        assert!(grace.are_over());
     }
 }

@@ -1,20 +1,20 @@
-//! What each node still hears while links are cut: from the shape of a fault, without doing anything.
+//! Computes which packets each node must drop for a network fault. `sandbox` installs the filters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_base::types::NodeId;
 
-use super::ground::{CLIENTS, addr};
 use super::plan::Kind;
+use super::sandbox::{CLIENTS, addr};
 
-/// What is dropped on the way to a node.
+/// A node's inbound packet filter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inbound {
-    /// Nothing from these addresses arrives.
+    /// All packets from these addresses are dropped.
     pub deaf: BTreeSet<String>,
-    /// So many percent of all that comes in are lost.
+    /// This percentage of all packets is dropped.
     pub lossy: Option<u8>,
-    /// What comes in on a connection is answered with a reset.
+    /// TCP packets are rejected with a reset.
     pub reset: bool,
 }
 
@@ -23,7 +23,7 @@ impl Inbound {
         Self { deaf: addrs.into_iter().collect(), ..Self::default() }
     }
 
-    /// Everything that either drops is dropped.
+    /// Combines two filters, so that it drops what either drops.
     pub fn and(mut self, other: &Self) -> Self {
         self.deaf.extend(other.deaf.iter().cloned());
         self.lossy = self.lossy.max(other.lossy);
@@ -32,10 +32,10 @@ impl Inbound {
     }
 }
 
-/// What nodes hear, by node; who is not there hears all.
+/// The filter of each node. Nodes without an entry receive everything.
 pub type Links = BTreeMap<NodeId, Inbound>;
 
-/// What counts the packets that a fault of this kind takes.
+/// The nftables counter for the packets that this kind of fault matches.
 pub fn counter(kind: Kind) -> &'static str {
     match kind {
         Kind::Loss => "lossy",
@@ -44,8 +44,8 @@ pub fn counter(kind: Kind) -> &'static str {
     }
 }
 
-/// What a fault of this kind leaves: of the nodes 1 to `count`, it hits `node`, and `second` besides where it takes
-/// two. None: it does nothing to links.
+/// The filters for a fault on `node`, and on `second` if it needs two, among nodes 1 to `count`. None if it is not a network
+/// fault.
 pub fn shape(kind: Kind, count: u64, node: NodeId, second: NodeId, measure: i64) -> Option<Links> {
     let nodes = 1..=count;
     let others = || nodes.clone().filter(|other| *other != node);
@@ -60,7 +60,7 @@ pub fn shape(kind: Kind, count: u64, node: NodeId, second: NodeId, measure: i64)
         }
         Kind::Pair => split(count, |a, b| !((a, b) == (node, second) || (b, a) == (node, second))),
         Kind::Ring => {
-            // Of three a ring would be whole, so it is open.
+            // A ring of three would be fully connected, so it is a line instead.
             let far = |a: NodeId, b: NodeId| {
                 let apart = a.abs_diff(b);
                 if count == 3 { apart == 2 } else { apart.min(count - apart) > 1 }
@@ -80,7 +80,7 @@ pub fn shape(kind: Kind, count: u64, node: NodeId, second: NodeId, measure: i64)
     })
 }
 
-/// What both leave.
+/// Combines two sets of filters.
 pub fn both(mut one: Links, other: &Links) -> Links {
     for (node, inbound) in other {
         let joined = one.remove(node).unwrap_or_default().and(inbound);
@@ -89,20 +89,20 @@ pub fn both(mut one: Links, other: &Links) -> Links {
     one
 }
 
-/// Nodes hear those that they are together with.
+/// Cuts the links between nodes that are not `together`.
 fn split(count: u64, together: impl Fn(NodeId, NodeId) -> bool) -> Links {
-    let hears = |node: NodeId| {
+    let filter_of = |node: NodeId| {
         let deaf_to = (1..=count).filter(|other| *other != node && !together(node, *other)).map(addr);
         (node, Inbound::deaf_to(deaf_to))
     };
-    (1..=count).map(hears).filter(|(_, inbound)| !inbound.deaf.is_empty()).collect()
+    (1..=count).map(filter_of).filter(|(_, inbound)| !inbound.deaf.is_empty()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Who does not hear whom, as `1<2`.
+    /// The blocked links. `1<2` means that node 1 receives nothing from node 2.
     fn deaf(kind: Kind, count: u64, node: NodeId, second: NodeId, measure: i64) -> Vec<String> {
         let links = shape(kind, count, node, second, measure).unwrap();
         let name = |from: &str| from.rsplit('.').next().unwrap_or_default().replace("254", "c");
@@ -111,16 +111,16 @@ mod tests {
     }
 
     #[test]
-    fn every_shape_cuts_what_it_says() {
+    fn each_kind_cuts_the_documented_links() {
         assert_eq!(deaf(Kind::Single, 3, 2, 1, 0), ["1<2", "2<1", "2<3", "3<2"]);
         assert_eq!(deaf(Kind::Halves, 3, 2, 1, 0), ["1<2", "2<1", "2<c", "2<3", "3<2"]);
         let halves = deaf(Kind::Halves, 5, 1, 4, 0);
         assert!(halves.contains(&"4<5".into()) && !halves.contains(&"4<1".into()), "{halves:?}");
         assert_eq!(deaf(Kind::Pair, 3, 3, 1, 0), ["1<3", "3<1"]);
         assert_eq!(deaf(Kind::Ring, 3, 1, 2, 0), ["1<3", "3<1"]);
-        assert_eq!(deaf(Kind::Ring, 5, 1, 2, 0).len(), 10, "each of five hears two of four");
+        assert_eq!(deaf(Kind::Ring, 5, 1, 2, 0).len(), 10, "each of five nodes reaches two of the other four");
         assert_eq!(deaf(Kind::Bridge, 3, 2, 1, 0), ["1<3", "3<1"]);
-        assert_eq!(deaf(Kind::Bridge, 5, 3, 1, 0).len(), 8, "two and two, by a fifth");
+        assert_eq!(deaf(Kind::Bridge, 5, 3, 1, 0).len(), 8, "two pairs, joined by the fifth node");
         assert_eq!(deaf(Kind::Clients, 3, 2, 1, 0), ["2<c"]);
         assert_eq!(deaf(Kind::OneWay, 3, 2, 1, 1), ["2<1", "2<3"]);
         assert_eq!(deaf(Kind::OneWay, 3, 2, 1, 0), ["1<2", "3<2"]);

@@ -1,22 +1,22 @@
-//! Real processes under fire: a cluster, its clients and workers, and faults by seed.
+//! Chaos runs: a cluster of real processes with clients and workers, under faults that a seed selects.
 //!
-//! `wharf chaos` draws a [`plan`], lays the [`ground`] (a network namespace, a file system and a clock for every node,
-//! as far as this machine allows), lets everybody suffer ([`run`]), heals all and demands that all work comes to its
-//! end. What was seen is kept as a folder, and [`judge`]d from that folder alone: `wharf chaos check DIR` comes to the
-//! same verdict on any machine.
+//! `wharf chaos` draws a [`plan`] and builds a [`sandbox`], with a network namespace, file system and clock for each node.
+//! [`run`] injects the faults, heals them, and requires all work to finish. The [`evaluation`] reads only the run's directory, so
+//! `wharf chaos check DIR` gives the same verdict on any machine.
 //!
-//! Invariants: a fault counts only with evidence that it landed; a kind that was planned and never landed makes the run
-//! inconclusive; what cannot be done here is told with why, and never counted. Nothing of the machine is changed that
-//! does not go with the process.
+//! Invariants: a fault counts only with evidence that it took effect, and a planned kind without any makes the run inconclusive.
+//! Faults that cannot be injected here are reported and never counted. No change to the machine outlasts the process.
 
-pub mod crew;
-pub mod errands;
+pub mod evaluation;
 pub mod faults;
-pub mod ground;
-pub mod judge;
 pub mod links;
 pub mod mutations;
+pub mod operations;
 pub mod plan;
 pub mod power;
 pub mod programs;
 pub mod run;
+pub mod sandbox;
+pub mod system;
+
+pub use crate::compat::chaos::*;

@@ -1,4 +1,4 @@
-//! Changes of a node's stored bytes, as failing disks, careless hands and old backups make them.
+//! Corrupts a stopped node's files, as failing disks, operator mistakes and old backups do.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -6,29 +6,29 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 
-/// Log files are zeros from their tail on; changes come mostly within this.
+/// Log segments are zeros after their tail, so most changes go to this first part.
 const USED_BYTES: u64 = 256 << 10;
 const BLOCK_BYTES: u64 = 4_096;
-/// Where older copies of files are kept, beside the directory of data.
+/// The directory for older copies of files, beside the data directory.
 const COPIES: &str = "older";
 
-/// Changes something below the directory `data` of a node that does not run, so that its bytes differ; says what.
+/// Makes a random change to the data directory of a stopped node, and returns its description. Some bytes always differ.
 pub fn mutate(data: &Path, seed: u64) -> anyhow::Result<String> {
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     let copies = data.with_file_name(COPIES);
     let files = files(data)?;
     anyhow::ensure!(!files.is_empty(), "there is nothing in {}", data.display());
     let before = content(data)?;
-    let told = loop {
-        let told = change(data, &copies, &files, &mut dice)?;
-        // A zeroed block may have been zeros, an older copy the same.
+    let description = loop {
+        let description = change(data, &copies, &files, &mut rng)?;
+        // A zeroed block may already have been zeros, and an older copy may be identical.
         if content(data)? != before {
-            break told;
+            break description;
         }
     };
-    // For a later time; those that are there already are the older.
+    // Keep copies for a later rollback, unless older ones exist.
     if !copies.exists() {
         for file in &files {
             let copy = copies.join(file.strip_prefix(data)?);
@@ -38,7 +38,7 @@ pub fn mutate(data: &Path, seed: u64) -> anyhow::Result<String> {
             }
         }
     }
-    Ok(told)
+    Ok(description)
 }
 
 /// All files, with the hashes of their bytes.
@@ -47,22 +47,22 @@ fn content(data: &Path) -> anyhow::Result<Vec<(PathBuf, blake3::Hash)>> {
     files(data)?.into_iter().map(hash).collect()
 }
 
-fn change(data: &Path, copies: &Path, files: &[PathBuf], dice: &mut Dice) -> anyhow::Result<String> {
-    // A kind of file first, for there are many of some. What the cluster's truth is made of comes most.
+fn change(data: &Path, copies: &Path, files: &[PathBuf], rng: &mut Rng) -> anyhow::Result<String> {
+    // Choose the kind of file first, because some kinds have many files. Prefer the log and the snapshots.
     let mut kinds: Vec<&str> = files.iter().map(|file| kind(data, file)).collect();
     kinds.dedup();
     let weight = |kind: &&str| if matches!(*kind, "log" | "snapshots") { 4 } else { 1 };
     let kinds: Vec<&str> = kinds.into_iter().flat_map(|kind| std::iter::repeat_n(kind, weight(&kind))).collect();
-    let chosen = kinds[dice.below(kinds.len() as u64) as usize];
+    let chosen = kinds[rng.below(kinds.len() as u64) as usize];
     let of_kind: Vec<&PathBuf> = files.iter().filter(|file| kind(data, file) == chosen).collect();
-    let file = of_kind[dice.below(of_kind.len() as u64) as usize];
+    let file = of_kind[rng.below(of_kind.len() as u64) as usize];
     let name = file.strip_prefix(data)?.display().to_string();
     let size = fs::metadata(file)?.len();
-    let reach = if chosen == "log" && dice.below(4) > 0 { size.min(USED_BYTES) } else { size };
-    let at = dice.below(reach);
-    Ok(match dice.below(8) {
+    let reach = if chosen == "log" && rng.below(4) > 0 { size.min(USED_BYTES) } else { size };
+    let at = rng.below(reach);
+    Ok(match rng.below(8) {
         0 | 1 => {
-            let bit = dice.below(8);
+            let bit = rng.below(8);
             rewrite(file, at, 1, |bytes| bytes.iter_mut().for_each(|byte| *byte ^= 1 << bit))?;
             format!("bit {bit} of byte {at} of {name} is flipped")
         }
@@ -76,7 +76,7 @@ fn change(data: &Path, copies: &Path, files: &[PathBuf], dice: &mut Dice) -> any
             format!("the block at byte {block} of {name} is zeroed")
         }
         4 if of_kind.len() > 1 => {
-            let other = of_kind[dice.below(of_kind.len() as u64) as usize];
+            let other = of_kind[rng.below(of_kind.len() as u64) as usize];
             let between = file.with_extension("swapped");
             fs::rename(file, &between)?;
             if other != file {
@@ -90,9 +90,9 @@ fn change(data: &Path, copies: &Path, files: &[PathBuf], dice: &mut Dice) -> any
             format!("{name} is gone")
         }
         6 => {
-            let rubbish: Vec<u8> = (0..1 + dice.below(BLOCK_BYTES)).map(|_| dice.below(256) as u8).collect();
-            fs::File::options().append(true).open(file)?.write_all(&rubbish)?;
-            format!("{} bytes of rubbish follow {name}", rubbish.len())
+            let garbage: Vec<u8> = (0..1 + rng.below(BLOCK_BYTES)).map(|_| rng.below(256) as u8).collect();
+            fs::File::options().append(true).open(file)?.write_all(&garbage)?;
+            format!("{} bytes of garbage follow {name}", garbage.len())
         }
         _ => {
             let older = copies.join(&name);
@@ -100,8 +100,8 @@ fn change(data: &Path, copies: &Path, files: &[PathBuf], dice: &mut Dice) -> any
                 fs::copy(older, file)?;
                 format!("{name} is an older copy")
             } else {
-                rewrite(file, at, 16, |bytes| bytes.iter_mut().for_each(|byte| *byte = dice.below(256) as u8))?;
-                format!("16 bytes at {at} of {name} are something else")
+                rewrite(file, at, 16, |bytes| bytes.iter_mut().for_each(|byte| *byte = rng.below(256) as u8))?;
+                format!("16 bytes at {at} of {name} are overwritten")
             }
         }
     })
@@ -118,13 +118,13 @@ fn rewrite(file: &Path, at: u64, length: u64, change: impl FnOnce(&mut [u8])) ->
     Ok(file.write_all(&bytes)?)
 }
 
-/// The folder it is in, or its own name.
+/// A file's kind: its subdirectory, or else its own name.
 fn kind<'a>(data: &Path, file: &'a Path) -> &'a str {
     let inner = file.strip_prefix(data).unwrap_or(file);
     inner.components().next().and_then(|first| first.as_os_str().to_str()).unwrap_or_default()
 }
 
-/// All files below, in order of their names, but for the lock.
+/// All files under `dir` except the lock, sorted by name.
 fn files(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))? {
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_seed_changes_something_and_all_ways_come() {
+    fn every_seed_changes_something_and_all_mutations_occur() {
         let mut seen = Vec::new();
         for seed in 0..300u64 {
             let dir = tempfile::tempdir().unwrap();
@@ -157,15 +157,15 @@ mod tests {
             // The first change has no older copy, and the second none that differs.
             for seed in [seed, seed.wrapping_mul(7), seed.wrapping_mul(13)] {
                 let before = content(&data).unwrap();
-                let told = mutate(&data, seed).unwrap();
-                assert_ne!(content(&data).unwrap(), before, "seed {seed}: {told}");
-                seen.push(told);
+                let description = mutate(&data, seed).unwrap();
+                assert_ne!(content(&data).unwrap(), before, "seed {seed}: {description}");
+                seen.push(description);
             }
         }
-        let hurt = |kind: &str| seen.iter().filter(|told| told.contains(kind)).count();
-        assert!(hurt("log/") > seen.len() / 4 && hurt("snapshots/") > seen.len() / 4, "{seen:#?}");
-        for way in ["flipped", "cut off", "zeroed", "swapped", "gone", "rubbish", "older", "something else"] {
-            assert!(seen.iter().any(|told| told.contains(way)), "{way}");
+        let count = |kind: &str| seen.iter().filter(|description| description.contains(kind)).count();
+        assert!(count("log/") > seen.len() / 4 && count("snapshots/") > seen.len() / 4, "{seen:#?}");
+        for mutation in ["flipped", "cut off", "zeroed", "swapped", "gone", "garbage", "older", "overwritten"] {
+            assert!(seen.iter().any(|description| description.contains(mutation)), "{mutation}");
         }
     }
 }

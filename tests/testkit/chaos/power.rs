@@ -1,7 +1,7 @@
-//! The power of a file system fails, for real: ext4 shuts down without writing its log.
+//! Simulates a power loss by shutting down an ext4 file system without flushing its journal.
 //!
-//! Who writes there must be stopped before: power that fails takes processes with it, but a sync under way while ext4 shuts
-//! down may succeed without having written anything: 4 of 40 tries lost synced lines, none did once the writer was stopped.
+//! Stop all writers first. A sync that races with the shutdown can report success without writing anything, whereas a real power
+//! failure would also stop the process that receives that result.
 
 use std::fs::File;
 use std::path::Path;
@@ -11,10 +11,10 @@ use rustix::ioctl::{Setter, ioctl, opcode};
 
 /// `EXT4_IOC_SHUTDOWN`, in the kernel's fs/ext4/ext4.h.
 const SHUTDOWN: rustix::ioctl::Opcode = opcode::read::<u32>(b'X', 125);
-/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: what is not on the disk by now never gets there.
+/// `EXT4_GOING_FLAGS_NOLOGFLUSH`: nothing more is written to the disk.
 const NO_LOG_FLUSH: u32 = 2;
 
-/// Shuts the file system down that is mounted at `mounted`. It must be ext4, and this user must be root.
+/// Shuts down the ext4 file system that is mounted at `mounted`. Needs root.
 pub fn cut(mounted: &Path) -> anyhow::Result<()> {
     let root = File::open(mounted)?;
     #[expect(unsafe_code, reason = "the kernel reads one u32 for this opcode, and keeps no pointer")]

@@ -1,5 +1,5 @@
-//! Programs that run beside the cluster, as anybody starts them: a persister, which is killed again and again, and a monitor,
-//! whose component fails again and again.
+//! Runs two `wharf` commands beside a chaos run's cluster: a persister that is killed repeatedly, and a supervisor whose
+//! component keeps failing.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -13,27 +13,27 @@ use wharf_cli::local::Process;
 use wharf_client::{Client, Security};
 
 use crate::history::{Event, Fault, Recorder};
-use crate::kept::Kept;
+use crate::persisted::Persisted;
 use crate::workload::{ROUTED, component};
 
-/// After this a persister is killed.
-const LIVES: Duration = Duration::from_secs(7);
-/// So long it waits for a cluster that does not answer.
+/// Each persister is killed after this time.
+const KILL_AFTER: Duration = Duration::from_secs(7);
+/// How long the persister waits for an unavailable cluster.
 const PATIENCE: &str = "60s";
 /// Small, so that there are several files.
 const ROTATE_SIZE: &str = "8KiB";
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The running persister and supervisor.
 pub struct Programs {
     persister: Persister,
     persisting: JoinHandle<anyhow::Result<Process>>,
     stop: watch::Sender<bool>,
-    monitor: Process,
+    supervisor: Process,
 }
 
 impl Programs {
-    /// What they write goes to `dir`.
+    /// Their output goes to `dir`.
     pub fn start(dir: &Path, addrs: &str, security: &Security, history: &Path) -> anyhow::Result<Self> {
         let program = std::env::current_exe()?;
         let manifest = dir.join("workers.toml");
@@ -43,34 +43,37 @@ impl Programs {
             connection.extend(file.iter().flat_map(|file| [flag.into(), file.into()]));
         }
         let args = ["work".into(), "--manifest".into(), manifest.into()].into_iter().chain(connection.clone());
-        let monitor = Process::spawn(&program, args, &dir.join("monitor.log"))?;
+        let supervisor = Process::spawn(&program, args, &dir.join("monitor.log"))?;
         let persister = Persister { program, connection, dir: dir.to_owned() };
         let (stop, stopped) = watch::channel(false);
-        Ok(Self { persisting: tokio::spawn(persister.clone().run(stopped)), persister, stop, monitor })
+        Ok(Self { persisting: tokio::spawn(persister.clone().run(stopped)), persister, stop, supervisor })
     }
 
-    /// Nothing is published any more: ends them once all is kept, and records what the files have.
+    /// Call it after the last publish. Stops both once the queue is persisted, and records the persister's lines.
     pub async fn finish(self, client: &Client, recorder: &Recorder, within: Duration) -> anyhow::Result<()> {
-        let Self { persister, persisting, stop, mut monitor } = self;
-        monitor.terminate()?;
-        let status = monitor.ended(within).await.context("the monitor does not end: see monitor.log")?;
-        anyhow::ensure!(status.success(), "the monitor did not end well ({status}): see monitor.log");
-        // Nobody is there who would start it again.
+        let Self { persister, persisting, stop, mut supervisor } = self;
+        supervisor.terminate()?;
+        let status = supervisor.ended(within).await.context("the supervisor does not exit: see monitor.log")?;
+        anyhow::ensure!(status.success(), "the supervisor failed ({status}): see monitor.log");
+        // Without the supervisor, no restart is expected.
         recorder.fault(component::NAME, Fault::Drained);
-        // An error: it has ended, which is told next.
+        // Fails only if the task has ended, which is reported below.
         let _ = stop.send(true);
         let mut process = persisting.await??;
         let deadline = Instant::now() + within;
         while !is_idle(client).await {
-            anyhow::ensure!(Instant::now() < deadline, "not all is kept after {within:?}: see persister.log");
+            anyhow::ensure!(
+                Instant::now() < deadline,
+                "the queue is not persisted after {within:?}: see persister.log"
+            );
             if process.has_ended().is_some() {
                 process = persister.start()?;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_EVERY).await;
         }
-        // What is completed is on disk, however it ends. An error: it has.
+        // Completed packages are on disk however the process ends. This fails only if it has already exited.
         let _ = process.kill().await;
-        let lines = Kept::read(&persister.files())?.lines();
+        let lines = Persisted::read(&persister.files())?.lines();
         recorder.named("persister").record(Event::Kept { queue: ROUTED.to_owned(), lines });
         Ok(())
     }
@@ -90,14 +93,14 @@ struct Persister {
 }
 
 impl Persister {
-    /// Kills it, and starts it again, until it is stopped: then the last one goes on.
+    /// Kills and restarts the persister until stopped. Returns the last process, which is still running.
     async fn run(self, mut stopped: watch::Receiver<bool>) -> anyhow::Result<Process> {
         loop {
             let process = self.start()?;
-            if timeout(LIVES, stopped.changed()).await.is_ok() {
+            if timeout(KILL_AFTER, stopped.changed()).await.is_ok() {
                 return Ok(process);
             }
-            // An error: it ended by itself.
+            // Fails only if it has already exited.
             let _ = process.kill().await;
         }
     }

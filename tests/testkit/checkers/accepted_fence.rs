@@ -1,6 +1,5 @@
-//! What was accepted was the current lease: a completion ends its package, so no higher fence is ever
-//! delivered, and the package shows the fence that completed it. A fence that the worker was never
-//! given settles nothing.
+//! Checks that only the current lease settles a package. After an accepted completion, no higher fence is delivered and the
+//! package shows the fence that completed it. A worker cannot settle a fence that it was never given.
 
 use std::collections::BTreeSet;
 
@@ -58,7 +57,6 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "w deliver 1 #5 attempt=1\nv deliver 1 #9 attempt=2\nw end 1 #5 done\nw settled 1 #5 done accepted",
@@ -71,20 +69,20 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::judge;
+    use super::super::problems;
     use super::check;
 
     #[test]
     fn stale_completions_are_found() {
-        assert_eq!(judge(check, super::BAD[0]), ["fence 5 was accepted, and fence 9 was delivered"]);
+        assert_eq!(problems(check, super::BAD[0]), ["fence 5 was accepted, and fence 9 was delivered"]);
     }
 
     #[test]
     fn the_current_lease_may_be_accepted() {
         let story = "w deliver 1 #5 attempt=1\nv deliver 1 #9 attempt=2\nw settled 1 #5 done refused
                      v end 1 #9 done\nc last 1 COMPLETED #9";
-        assert!(judge(check, story).is_empty(), "the answer may be lost");
+        assert!(problems(check, story).is_empty(), "the response may be lost");
         let late = "v deliver 1 #9 attempt=2\nv settled 1 #9 done accepted\nw deliver 1 #5 attempt=1";
-        assert!(judge(check, late).is_empty(), "a frozen worker reads old news");
+        assert!(problems(check, late).is_empty(), "a frozen worker reads its deliveries late");
     }
 }

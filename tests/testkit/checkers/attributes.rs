@@ -1,5 +1,5 @@
-//! What clients see of an attribute is linearizable: sets, deletions and reads can be put in an order of effects, each between
-//! its call and its answer, in which who named a revision found the attribute at it, and revisions grow.
+//! Checks that operations on an attribute are linearizable. There must be an order of its sets, deletions and reads in which each
+//! takes effect between its request and response, conditional writes find their revision, and revisions increase.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +12,18 @@ pub const INVARIANT: &str = "an attribute is linearizable";
 
 pub fn check(history: &History) -> Vec<Violation> {
     let of = |(name, found, calls): (&str, Found, Vec<Call<Op>>)| {
-        let problem = format!("no order of these explains them: {calls:?}");
+        let problem = format!("these calls have no valid order: {calls:?}");
         (found == Found::None).then_some(Violation { invariant: INVARIANT, about: name.to_owned(), problem })
     };
-    judge_all(history).filter_map(of).collect()
+    search_all(history).filter_map(of).collect()
 }
 
 /// Attributes whose search was cut off.
 pub fn undecided(history: &History) -> u64 {
-    judge_all(history).filter(|(_, found, _)| *found == Found::Undecided).count() as u64
+    search_all(history).filter(|(_, found, _)| *found == Found::Undecided).count() as u64
 }
 
-fn judge_all(history: &History) -> impl Iterator<Item = (&str, Found, Vec<Call<Op>>)> {
+fn search_all(history: &History) -> impl Iterator<Item = (&str, Found, Vec<Call<Op>>)> {
     let mut attributes: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
     for record in history.records() {
         if let Event::Set { name, .. } | Event::WasSet { name, .. } | Event::Got { name, .. } = &record.event {
@@ -36,18 +36,18 @@ fn judge_all(history: &History) -> impl Iterator<Item = (&str, Found, Vec<Call<O
     })
 }
 
-/// What was asked of an attribute, with the answer.
+/// An operation on an attribute, with its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// `revision` is what it had from then on; 0: nobody knows. Without a value it was deleted.
+    /// `revision` is the new revision, or 0 if unknown. A set without a value is a deletion.
     Set {
         value: Option<String>,
         if_revision: Option<u64>,
         revision: u64,
     },
-    /// It was refused, for the attribute was not at this revision.
-    Elsewhere {
-        than: u64,
+    /// A conditional write was rejected because the attribute did not have this revision.
+    Mismatch {
+        expected: u64,
     },
     Read {
         value: Option<String>,
@@ -55,14 +55,14 @@ pub enum Op {
     },
 }
 
-/// An attribute, as far as histories tell.
+/// What the history shows of an attribute's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Cell {
-    /// None: it is not there.
+    /// None if the attribute does not exist.
     value: Option<String>,
-    /// The latest that is known.
+    /// The latest known revision.
     revision: u64,
-    /// It was set since then, by somebody who was not told under which.
+    /// The attribute has been set since then, at an unknown revision.
     later: bool,
 }
 
@@ -76,7 +76,7 @@ impl Cell {
     }
 }
 
-/// See the module.
+/// The sequential model of an attribute.
 pub struct Attribute;
 
 impl Model for Attribute {
@@ -87,15 +87,15 @@ impl Model for Attribute {
         let next = match op {
             Op::Set { value, if_revision, revision } => {
                 let meets = if_revision.is_none_or(|wanted| cell.may_be_at(wanted));
-                let there = value.is_some() || cell.value.is_some();
+                let exists = value.is_some() || cell.value.is_some();
                 let grows = *revision == 0 || *revision > cell.revision;
-                (meets && there && grows).then(|| Cell {
+                (meets && exists && grows).then(|| Cell {
                     value: value.clone(),
                     revision: cell.revision.max(if_revision.unwrap_or_default()).max(*revision),
                     later: value.is_some() && *revision == 0,
                 })
             }
-            Op::Elsewhere { than } => (cell.later || !cell.may_be_at(*than)).then(|| cell.clone()),
+            Op::Mismatch { expected } => (cell.later || !cell.may_be_at(*expected)).then(|| cell.clone()),
             Op::Read { value: None, .. } => cell.value.is_none().then(|| cell.clone()),
             Op::Read { value, revision } => (cell.value == *value && cell.may_be_at(*revision)).then(|| Cell {
                 revision: *revision,
@@ -107,10 +107,10 @@ impl Model for Attribute {
     }
 }
 
-/// The calls that these records, of one attribute, tell of.
+/// Converts the records of one attribute to calls.
 fn calls(records: &[&Record]) -> Vec<Call<Op>> {
     let mut calls: Vec<Option<Call<Op>>> = Vec::new();
-    // By whom, and where in `calls`: each waits for its answer.
+    // The position in `calls` of each client's unanswered set.
     let mut sets: BTreeMap<&str, usize> = BTreeMap::new();
     for record in records {
         let at_us = record.at_us;
@@ -122,15 +122,15 @@ fn calls(records: &[&Record]) -> Vec<Call<Op>> {
             }
             Event::WasSet { verdict, revision, reason, .. } => {
                 let Some(place) = sets.remove(record.who.as_str()) else { continue };
-                let answered = calls[place].take().and_then(|call| answered(call, *verdict, *revision, reason));
-                calls[place] = answered.map(|call| match verdict {
+                let with_outcome = calls[place].take().and_then(|call| with_outcome(call, *verdict, *revision, reason));
+                calls[place] = with_outcome.map(|call| match verdict {
                     Verdict::Unknown => call,
                     _ => Call { until: Some(at_us + MARGIN_US), ..call },
                 });
             }
             Event::Got { value, revision, .. } => {
                 let op = Op::Read { value: value.clone(), revision: *revision };
-                let from = record.tells_of_us().saturating_sub(MARGIN_US);
+                let from = record.earliest_us().saturating_sub(MARGIN_US);
                 calls.push(Some(Call { op, from, until: Some(at_us + MARGIN_US) }));
             }
             _ => {}
@@ -139,33 +139,32 @@ fn calls(records: &[&Record]) -> Vec<Call<Op>> {
     calls.into_iter().flatten().collect()
 }
 
-/// The call with what is known of it now. None: it did nothing, and tells nothing.
-fn answered(call: Call<Op>, verdict: Verdict, told: u64, reason: &str) -> Option<Call<Op>> {
+/// Adds the outcome to a call. None if the call had no effect and reveals nothing.
+fn with_outcome(call: Call<Op>, verdict: Verdict, new_revision: u64, reason: &str) -> Option<Call<Op>> {
     let Op::Set { value, if_revision, .. } = call.op else { return Some(call) };
     let op = match (verdict, if_revision) {
-        (Verdict::Refused, Some(than)) if reason == "REVISION_MISMATCH" => Op::Elsewhere { than },
+        (Verdict::Refused, Some(expected)) if reason == "REVISION_MISMATCH" => Op::Mismatch { expected },
         (Verdict::Refused, _) => return None,
-        (Verdict::Accepted | Verdict::Unknown, _) => Op::Set { value, if_revision, revision: told },
+        (Verdict::Accepted | Verdict::Unknown, _) => Op::Set { value, if_revision, revision: new_revision },
     };
     Some(Call { op, ..call })
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
-    // Two of them, under one revision.
+    // Two conditional writes on one revision.
     "c set n 1 if=0\nc wasset n accepted rev=3\nc set n 2 if=3\nc wasset n accepted rev=4\nd set n 2 if=3\nd wasset n accepted rev=5",
     // A read that does not see what was confirmed.
     "c set n 1 if=0\nc wasset n accepted rev=3\nc got n NONE",
     "c set n 1\nc wasset n accepted rev=3\nc set n 2\nc wasset n accepted rev=4\nc got n 1 rev=3",
-    // It goes back in time.
+    // A read that goes back in time.
     "c set n 1 if=0\nc wasset n unknown\nc got n 1 rev=3\nc got n NONE",
     "c set n 1\nc wasset n accepted rev=5\nc set n 2\nc wasset n accepted rev=4",
-    // Refused without a reason.
+    // Rejected although the revision matched.
     "c set n 1 if=0\nc wasset n accepted rev=3\nc set n 2 if=3\nc wasset n refused why=REVISION_MISMATCH",
-    // From nowhere.
+    // A value that was never set.
     "c got n 7 rev=3",
-    // Deleted, and there.
+    // Used after its deletion.
     "c set n 1 if=0\nc wasset n accepted rev=3\nc set n NONE if=3\nc wasset n accepted\nc got n 1 rev=3",
     "c set n 1 if=0\nc wasset n accepted rev=3\nc set n NONE if=3\nc wasset n accepted\nd set n 2 if=3\nd wasset n accepted rev=5",
 ];
@@ -177,20 +176,20 @@ mod tests {
     use super::{check, undecided};
 
     #[test]
-    fn what_may_be_is_accepted() {
+    fn linearizable_histories_are_accepted() {
         accepts(
             check,
             &[
                 "c set n 1 if=0\nc wasset n accepted rev=3\nc set n 2 if=3\nc wasset n accepted rev=4\nd set n 2 if=3\nd wasset n refused why=REVISION_MISMATCH\nd got n 2 rev=4",
-                // Unknown, and there after all; or never.
+                // A write with an unknown outcome takes effect late, or never.
                 "c set n 1 if=0\nc wasset n unknown\nc got n NONE\nc got n 1 rev=7\nc set n 2 if=7\nc wasset n accepted rev=8",
                 "c set n 1 if=0\nc wasset n unknown\nd set n 5 if=0\nd wasset n accepted rev=9\nd got n 5 rev=9",
-                // Nobody recorded the answer, and somebody else met what it set.
+                // The response was not recorded, and another client saw the write.
                 "c set n 1 if=0\nd set n 2 if=5\nd wasset n accepted rev=6",
                 "c set n 1 if=0\nc wasset n unknown\nd set n 5 if=0\nd wasset n refused why=REVISION_MISMATCH",
-                // Deleted, and made anew.
+                // Deleted and created again.
                 "c set n 1 if=0\nc wasset n accepted rev=3\nc set n NONE if=3\nc wasset n accepted\nc got n NONE\nc set n 1 if=0\nc wasset n accepted rev=9",
-                // At once: either may be first.
+                // Concurrent, so either may be first.
                 "c set n 1\nd got n NONE asked=1500000\nc wasset n accepted rev=3",
                 "c set n 1\nc wasset n refused why=ATTRIBUTES_FULL\nc got n NONE",
             ],

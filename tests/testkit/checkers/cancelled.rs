@@ -1,4 +1,4 @@
-//! What was cancelled is over: who was told so will never see it completed, nor begun anew.
+//! Checks that a package whose cancellation was accepted is never completed and never leaves CANCELLED.
 
 use super::Violation;
 use crate::history::{Event, History, Settlement, Verdict};
@@ -8,11 +8,11 @@ pub const INVARIANT: &str = "what was cancelled is not completed";
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (key, records) in history.packages() {
-        let told = |event: &Event| matches!(event, Event::Cancelled { verdict: Verdict::Accepted, .. });
-        if !records.iter().any(|record| told(&record.event)) {
+        let is_accepted = |event: &Event| matches!(event, Event::Cancelled { verdict: Verdict::Accepted, .. });
+        if !records.iter().any(|record| is_accepted(&record.event)) {
             continue;
         }
-        // It may have been completed before only if the cancel was refused, so the order does not matter.
+        // A cancel after a completion is rejected, so the order of the records does not matter.
         let problem = records.iter().find_map(|record| match &record.event {
             Event::Settled { settlement: Settlement::Done, verdict: Verdict::Accepted, fence, .. } => {
                 Some(format!("was cancelled, and {} completed it under fence {fence}", record.who))
@@ -32,7 +32,6 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "c cancel 1\nc cancelled 1 accepted\nw settled 1 #5 done accepted",
@@ -45,17 +44,17 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::{accepts, judge};
+    use super::super::{accepts, problems};
     use super::check;
 
     #[test]
-    fn a_completion_beside_a_cancel_is_found() {
-        assert_eq!(judge(check, super::BAD[0]), ["was cancelled, and w completed it under fence 5"]);
-        assert_eq!(judge(check, super::BAD[3]), ["was cancelled, and went from CANCELLED to READY at revision 7"]);
+    fn a_completion_of_a_cancelled_package_is_found() {
+        assert_eq!(problems(check, super::BAD[0]), ["was cancelled, and w completed it under fence 5"]);
+        assert_eq!(problems(check, super::BAD[3]), ["was cancelled, and went from CANCELLED to READY at revision 7"]);
     }
 
     #[test]
-    fn who_came_too_late_is_told_so() {
+    fn late_cancels_and_late_completions_may_be_rejected() {
         accepts(
             check,
             &[

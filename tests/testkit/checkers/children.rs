@@ -1,10 +1,10 @@
-//! What a completion submits comes in its own step: all its children stand right before the end of their parent, in order,
-//! and none stands elsewhere. Judged by what watches told.
+//! Checks, from watches, that children are created atomically with their parent's completion. They must all appear directly
+//! before it, in order, and nowhere else.
 
 use std::collections::BTreeMap;
 
 use super::Violation;
-use super::watched::watches;
+use super::package_watches::watches;
 use crate::history::{Event, History, Key, Settlement};
 
 pub const INVARIANT: &str = "children come with their parent's completion, all or none";
@@ -13,7 +13,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut violation =
         |key: &Key, problem| violations.push(Violation { invariant: INVARIANT, about: key.to_string(), problem });
-    // What the completion of each lease was to submit, and of which leases each child was to come.
+    // The children that each lease's completion submits, and the leases that submit each child.
     let mut planned: BTreeMap<(&Key, u64), &[Key]> = BTreeMap::new();
     let mut parents: BTreeMap<&Key, Vec<(&Key, u64)>> = BTreeMap::new();
     for record in history.records() {
@@ -22,38 +22,43 @@ pub fn check(history: &History) -> Vec<Violation> {
             children.iter().for_each(|child| parents.entry(child).or_default().push((key, *fence)));
         }
     }
-    for (watch, told) in watches(history) {
-        for (place, change) in told.changes.iter().enumerate() {
+    for (watch, log) in watches(history) {
+        for (place, change) in log.changes.iter().enumerate() {
             let revision = change.revision;
             let lease = (change.key, change.fence);
             let children = planned.get(&lease).filter(|_| change.state == "COMPLETED").copied().unwrap_or_default();
             for (back, child) in (1..).zip(children.iter().rev()) {
-                let came = told.beside(place, -back);
-                if came.is_some_and(|came| !came.is_some_and(|came| came.from.is_empty() && came.key == child)) {
+                let neighbour = log.at_offset(place, -back);
+                if neighbour.is_some_and(|neighbour| {
+                    !neighbour.is_some_and(|neighbour| neighbour.from.is_empty() && neighbour.key == child)
+                }) {
                     violation(
                         child,
-                        format!("did not come with {}, completed at revision {revision} ({watch})", lease.0),
+                        format!("was not created with {}, completed at revision {revision} ({watch})", lease.0),
                     );
                 }
             }
             let leases = parents.get(change.key).filter(|_| change.from.is_empty()).map_or(&[][..], Vec::as_slice);
-            let alone = |lease: &(&Key, u64)| {
+            let is_orphan = |lease: &(&Key, u64)| {
                 let siblings = planned[lease];
                 let own = siblings.iter().position(|child| child == change.key).unwrap_or_default();
-                let end = told.beside(place, (siblings.len() - own) as isize);
+                let end = log.at_offset(place, (siblings.len() - own) as isize);
                 end.is_some_and(|end| {
                     !end.is_some_and(|end| (end.key, end.fence) == *lease && end.state == "COMPLETED")
                 })
             };
-            if !leases.is_empty() && leases.iter().all(alone) {
-                violation(change.key, format!("came at revision {revision} without its parent's completion ({watch})"));
+            if !leases.is_empty() && leases.iter().all(is_orphan) {
+                violation(
+                    change.key,
+                    format!("was created at revision {revision} without its parent's completion ({watch})"),
+                );
             }
         }
     }
     violations
 }
 
-/// Histories that it must reject; see `super::story`. Children are `m/ID`.
+/// Children are `m/ID`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "w end 1 #5 done makes=m/a\nx watching 1\nx watched 1 LEASED COMPLETED #5 rev=6\nx upto 9",
@@ -67,13 +72,13 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::{accepts, judge};
+    use super::super::{accepts, problems};
     use super::check;
 
     #[test]
-    fn children_that_are_missing_or_alone_are_found() {
-        assert_eq!(judge(check, super::BAD[0]), ["did not come with q/1, completed at revision 6 (x)"]);
-        assert_eq!(judge(check, super::BAD[4]), ["came at revision 6 without its parent's completion (x)"]);
+    fn missing_and_orphaned_children_are_found() {
+        assert_eq!(problems(check, super::BAD[0]), ["was not created with q/1, completed at revision 6 (x)"]);
+        assert_eq!(problems(check, super::BAD[4]), ["was created at revision 6 without its parent's completion (x)"]);
     }
 
     #[test]
@@ -82,11 +87,11 @@ mod tests {
             check,
             &[
                 "w end 1 #5 done makes=m/a,m/b\nx watching 1\nx watched m/a NONE READY rev=6\nx watched m/b NONE READY rev=7\nx watched 1 LEASED COMPLETED #5 rev=8",
-                // Refused: another had the lease by then, and made its own.
+                // The first completion was rejected, and the next lease created its own child.
                 "w end 1 #5 done makes=m/a\nv end 1 #9 done makes=m/b\nx watching 1\nx watched m/b NONE READY rev=10\nx watched 1 LEASED COMPLETED #9 rev=11\nx upto 20",
-                // The same child of either attempt.
+                // Both attempts submit the same child.
                 "w end 1 #5 done makes=m/a\nv end 1 #9 done makes=m/a\nx watching 1\nx watched m/a NONE READY rev=10\nx watched 1 LEASED COMPLETED #9 rev=11",
-                // The watch began in between, or was over.
+                // The watch started or ended between the two changes.
                 "w end 1 #5 done makes=m/a\nx watching 7\nx watched 1 LEASED COMPLETED #5 rev=7",
                 "w end 1 #5 done makes=m/a\nx watching 1\nx watched m/a NONE READY rev=6",
             ],

@@ -1,5 +1,4 @@
-//! A package has at most one accepted completion. A repeat of the same settlement, with its recorded
-//! answer, is the same one.
+//! Checks that a package has at most one accepted completion. A repeat of the same settlement counts as the same one.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +16,7 @@ pub fn check(history: &History) -> Vec<Violation> {
                 Event::Settled { fence, settlement: Settlement::Done, verdict: Verdict::Accepted, .. } => {
                     accepted.insert(format!("{}#{fence}", record.who));
                 }
-                // The result tells who completed it.
+                // The result identifies the completing lease.
                 Event::Read { result, .. } if !result.is_empty() => {
                     accepted.insert(result.clone());
                 }
@@ -32,7 +31,6 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "w settled 1 #5 done accepted\nv settled 1 #9 done accepted",
@@ -44,19 +42,19 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::judge;
+    use super::super::problems;
     use super::check;
 
     #[test]
     fn double_completions_are_found() {
-        assert_eq!(judge(check, super::BAD[0]), ["completed by v#9 and w#5"]);
+        assert_eq!(problems(check, super::BAD[0]), ["completed by v#9 and w#5"]);
     }
 
     #[test]
     fn a_repeat_is_the_same_completion() {
         let repeat = "w settled 1 #5 done accepted\nw settled 1 #5 done accepted\nc last 1 COMPLETED #5 by=w#5";
-        assert!(judge(check, repeat).is_empty());
-        assert!(judge(check, "w settled 1 #5 done refused\nv settled 1 #9 done accepted").is_empty());
-        assert!(judge(check, "w settled 1 #5 fail accepted\nv settled 1 #9 done accepted").is_empty());
+        assert!(problems(check, repeat).is_empty());
+        assert!(problems(check, "w settled 1 #5 done refused\nv settled 1 #9 done accepted").is_empty());
+        assert!(problems(check, "w settled 1 #5 fail accepted\nv settled 1 #9 done accepted").is_empty());
     }
 }

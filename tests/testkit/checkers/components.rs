@@ -1,5 +1,5 @@
-//! A component that fails is started again after its pause, and never runs twice at once. What its monitor was told to end, or
-//! was about to start when the history ends, need not come.
+//! Checks that a supervisor restarts a failed component after its backoff, and never runs it twice at once. No restart is
+//! required after a drain, or if the history ends during the backoff.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use crate::history::{Event, Fault, History};
 
 pub const INVARIANT: &str = "a component that fails is started again, and runs once at a time";
 
-/// A machine that has others to serve may take so much longer, in microseconds.
+/// How late a restart may be on a busy machine.
 const LATE_US: u64 = 30_000_000;
 
 #[derive(Default)]
 struct Component {
     runs: bool,
-    /// When it ended last, if it is to be started again.
+    /// The time of its last failure, while a restart is pending.
     failed_us: Option<u64>,
     failures: u32,
 }
@@ -27,7 +27,7 @@ impl Component {
         *self = Self { runs: false, failed_us: Some(at_us), failures: self.failures + 1 };
     }
 
-    /// It is there again after the longest pause that may be its turn.
+    /// The longest time that the next restart may take.
     fn latest_us(&self) -> u64 {
         let pause_ms = limits::MONITOR_RESTART_FIRST_MS.saturating_mul(1 << self.failures.min(32));
         pause_ms.min(limits::MONITOR_RESTART_MAX_MS) * 1_000 + LATE_US
@@ -76,7 +76,6 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "m up\nm up",
@@ -84,34 +83,34 @@ pub(super) const BAD: &[&str] = &[
     "m@1000 up\nm@1100 down code=3\nm@1200 up",
     "m@1000 up\nm@1100 down code=3\nm@99000 up",
     "m@1000 up\nm@1100 down code=3\nc@99000 submit 1",
-    // One of two, and one that was killed.
+    // One of two components is not restarted; a killed one is not restarted.
     "m@1000 up\nn@1000 up\nm@1100 down code=3\nn@1100 down code=3\nn@1700 up\nc@99000 submit 1",
     "m@1000 up\nt@1100 fault m killed\nc@99000 submit 1",
 ];
 
 #[cfg(test)]
 mod tests {
-    use super::super::{accepts, judge};
+    use super::super::{accepts, problems};
     use super::check;
 
     #[test]
-    fn a_component_that_is_there_twice_or_not_at_all_is_found() {
-        assert_eq!(judge(check, super::BAD[0]), ["was started while it ran"]);
-        assert_eq!(judge(check, super::BAD[2]), ["failed, and was started again after 100 ms"]);
-        assert_eq!(judge(check, super::BAD[4]), ["failed, and was not started again"]);
+    fn duplicate_early_and_missing_restarts_are_found() {
+        assert_eq!(problems(check, super::BAD[0]), ["was started while it ran"]);
+        assert_eq!(problems(check, super::BAD[2]), ["failed, and was started again after 100 ms"]);
+        assert_eq!(problems(check, super::BAD[4]), ["failed, and was not started again"]);
     }
 
     #[test]
-    fn what_is_started_after_its_pause_is_accepted() {
+    fn restarts_after_the_backoff_are_accepted() {
         accepts(
             check,
             &[
                 "m@1000 up\nm@1100 down code=3\nm@1600 up\nm@1700 down code=3\nm@2700 up",
                 "m@1000 up\nt@1100 fault m killed\nm@1650 up",
-                // It did what it had to do, or was told to end.
+                // It finished, or was drained.
                 "m@1000 up\nm@1100 down\nc@99000 submit 1",
                 "m@1000 up\nm@1100 down code=3\nt@1200 fault m drained\nc@99000 submit 1",
-                // Its pause is not over yet.
+                // The backoff has not passed yet.
                 "m@1000 up\nm@1100 down code=3\nc@1200 submit 1",
             ],
         );

@@ -1,9 +1,9 @@
-//! An explanation is of its package as it was: its state is the one that watches told at that revision, and the reasons are
-//! such as a package in that state may have.
+//! Checks responses to `explain`. The state must be the one that watches reported at that revision, and each reason must be
+//! possible in that state.
 
 use std::collections::BTreeMap;
 
-use super::watched::watches;
+use super::package_watches::watches;
 use super::{Violation, is_terminal};
 use crate::history::{Event, History, Key};
 
@@ -23,13 +23,13 @@ pub fn check(history: &History) -> Vec<Violation> {
             violation(key, format!("is {state}, for {reasons:?}"));
         }
     }
-    for (watch, told) in watches(history) {
-        // The states of each package, with the revisions from which on it had them.
+    for (watch, log) in watches(history) {
+        // The states of each package, with the revision at which each began.
         let mut states: BTreeMap<&Key, Vec<(u64, &str)>> = BTreeMap::new();
-        for change in &told.changes {
+        for change in &log.changes {
             states.entry(change.key).or_default().push((change.revision, change.state));
         }
-        for (key, state, _, revision) in explained.iter().filter(|(.., revision)| told.covers_all_to(*revision)) {
+        for (key, state, _, revision) in explained.iter().filter(|(.., revision)| log.covers_all_to(*revision)) {
             let states = states.get(key).map(Vec::as_slice).unwrap_or_default();
             let then = states[..states.partition_point(|(from, _)| from <= revision)].last();
             let then = then.map_or("not there", |(_, then)| *then);
@@ -41,7 +41,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// A package in this state may have the reason.
+/// Whether a package in this state can have this reason.
 fn fits(state: &str, reason: &str) -> bool {
     match reason {
         "FINISHED" => is_terminal(state),
@@ -51,13 +51,12 @@ fn fits(state: &str, reason: &str) -> bool {
     }
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "c explained 1 READY FINISHED rev=5",
     "c explained 1 LEASED BEHIND,IN_HAND rev=5",
     "c explained 1 COMPLETED NONE rev=5",
-    // Of the past, of the future, and of nothing.
+    // An earlier state, a later state, and a package that does not exist.
     "x watching 1\nx watched 1 NONE READY rev=3\nx watched 1 READY LEASED #4 rev=4\nx upto 9\nc explained 1 READY NEXT rev=5",
     "x watching 1\nx watched 1 NONE READY rev=3\nx watched 1 READY LEASED #7 rev=7\nx upto 9\nc explained 1 LEASED IN_HAND rev=5",
     "x watching 1\nx watched 2 NONE READY rev=3\nx upto 9\nc explained 1 READY NEXT rev=5",
@@ -65,22 +64,22 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::{accepts, judge};
+    use super::super::{accepts, problems};
     use super::check;
 
     #[test]
-    fn what_was_not_so_is_found() {
-        assert_eq!(judge(check, super::BAD[0]), [r#"is READY, for ["FINISHED"]"#]);
-        assert_eq!(judge(check, super::BAD[3]), ["was explained as READY at revision 5, and was LEASED (x)"]);
+    fn wrong_explanations_are_found() {
+        assert_eq!(problems(check, super::BAD[0]), [r#"is READY, for ["FINISHED"]"#]);
+        assert_eq!(problems(check, super::BAD[3]), ["was explained as READY at revision 5, and was LEASED (x)"]);
     }
 
     #[test]
-    fn what_was_so_is_accepted() {
+    fn correct_explanations_are_accepted() {
         accepts(
             check,
             &[
                 "x watching 1\nx watched 1 NONE READY rev=3\nc explained 1 READY QUEUE_PAUSED,BEHIND rev=4\nx watched 1 READY LEASED #5 rev=5\nc explained 1 LEASED PREFETCHED rev=5\nx upto 9",
-                // The watch was over, or began late.
+                // The watch ended early or started late.
                 "x watching 1\nx watched 1 NONE READY rev=3\nc explained 1 DEAD FINISHED rev=7",
                 "x watching 4\nx watched 1 READY LEASED #7 rev=7\nx upto 9\nc explained 1 READY NEXT rev=5",
             ],

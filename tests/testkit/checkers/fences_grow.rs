@@ -1,5 +1,5 @@
-//! Fences grow: a fence names one lease of one package in one session; within a session later
-//! leases have higher fences, and along the fences attempts never fall.
+//! Checks fencing tokens. A fence identifies one lease of one package in one session. A session's later leases of a package have
+//! higher fences, and a higher fence never has a lower attempt number.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,6 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "w deliver 1 #9 attempt=1\nw deliver 1 #5 attempt=1",
@@ -50,13 +49,13 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::judge;
+    use super::super::problems;
     use super::check;
 
     #[test]
-    fn a_frozen_worker_may_read_old_news() {
+    fn a_frozen_worker_may_record_an_older_fence_late() {
         let story = "w deliver 1 #9 attempt=2 session=a\nv deliver 1 #5 attempt=1 session=b";
-        assert!(judge(check, story).is_empty());
-        assert!(judge(check, "w deliver 1 #5 attempt=1\nw deliver 2 #4 attempt=1").is_empty());
+        assert!(problems(check, story).is_empty());
+        assert!(problems(check, "w deliver 1 #5 attempt=1\nw deliver 2 #4 attempt=1").is_empty());
     }
 }

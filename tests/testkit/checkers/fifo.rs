@@ -1,44 +1,43 @@
-//! First in, first out among equals: of the packages of one queue and priority that wait since they came, the oldest is
-//! leased first. Judged by what a watch told, in the order of the log; a package that was leased or scheduled once has no
-//! place in this line any more.
+//! Checks, from watches, that packages of one queue and priority are leased in submit order. This covers only packages that have
+//! been READY since their creation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Violation;
-use super::watched::watches;
+use super::package_watches::watches;
 use crate::history::History;
 
 pub const INVARIANT: &str = "first in, first out among equals";
 
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
-    for (watch, told) in watches(history) {
-        // By queue and priority: when they came.
-        let mut lines: BTreeMap<(&str, u32), BTreeSet<u64>> = BTreeMap::new();
-        let mut came = BTreeMap::new();
-        for change in &told.changes {
-            let line = lines.entry((&change.key.queue, change.priority)).or_default();
+    for (watch, log) in watches(history) {
+        // The creation revisions of the waiting packages, by queue and priority.
+        let mut queues: BTreeMap<(&str, u32), BTreeSet<u64>> = BTreeMap::new();
+        let mut created = BTreeMap::new();
+        for change in &log.changes {
+            let waiting = queues.entry((&change.key.queue, change.priority)).or_default();
             if change.from.is_empty() && change.state == "READY" {
-                line.insert(change.revision);
-                came.insert(change.key, change.revision);
+                waiting.insert(change.revision);
+                created.insert(change.key, change.revision);
                 continue;
             }
-            let Some(came_at) = came.remove(change.key) else { continue };
+            let Some(created_at) = created.remove(change.key) else { continue };
             if change.state == "LEASED"
-                && let Some(first) = line.first()
-                && *first < came_at
+                && let Some(first) = waiting.first()
+                && *first < created_at
             {
-                let problem =
-                    format!("came at revision {came_at} and was leased before what came at {first} ({watch})");
+                let problem = format!(
+                    "was created at revision {created_at} and was leased before the package of revision {first} ({watch})"
+                );
                 violations.push(Violation { invariant: INVARIANT, about: change.key.to_string(), problem });
             }
-            line.remove(&came_at);
+            waiting.remove(&created_at);
         }
     }
     violations
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "x watched 1 NONE READY rev=3\nx watched 2 NONE READY rev=4\nx watched 2 READY LEASED #5 rev=5",
@@ -50,26 +49,26 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::{accepts, judge};
+    use super::super::{accepts, problems};
     use super::check;
 
     #[test]
-    fn who_jumps_the_line_is_found() {
-        let problem = "came at revision 4 and was leased before what came at 3 (x)";
-        assert_eq!(judge(check, super::BAD[0]), [problem]);
+    fn an_overtaking_package_is_found() {
+        let problem = "was created at revision 4 and was leased before the package of revision 3 (x)";
+        assert_eq!(problems(check, super::BAD[0]), [problem]);
     }
 
     #[test]
-    fn only_equals_wait_in_one_line() {
+    fn only_equivalent_packages_are_ordered() {
         accepts(
             check,
             &[
                 "x watched 1 NONE READY rev=3\nx watched 2 NONE READY rev=4\nx watched 1 READY LEASED #5 rev=5\nx watched 2 READY LEASED #6 rev=6",
                 "x watched 1 NONE READY rev=3\nx watched 2 NONE READY rev=4 p=9\nx watched 2 READY LEASED #5 rev=5 p=9",
-                // The first was cancelled, or waits for its time.
+                // The first was cancelled or is scheduled.
                 "x watched 1 NONE READY rev=3\nx watched 2 NONE READY rev=4\nx watched 1 READY CANCELLED rev=5\nx watched 2 READY LEASED #6 rev=6",
                 "x watched 1 NONE SCHEDULED rev=3\nx watched 2 NONE READY rev=4\nx watched 2 READY LEASED #6 rev=6",
-                // It was leased before, and given back.
+                // The first was leased and released.
                 "x watched 1 NONE READY rev=3\nx watched 1 READY LEASED #4 rev=4\nx watched 1 LEASED READY #4 rev=5\nx watched 2 NONE READY rev=6\nx watched 2 READY LEASED #7 rev=7",
             ],
         );

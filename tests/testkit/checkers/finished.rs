@@ -1,5 +1,4 @@
-//! Everything confirmed has come to its end: at the last read it is in a terminal state. For tests
-//! that let the work run out.
+//! Checks that every confirmed package is in a final state at the last read. Only for tests that let all work finish.
 
 use super::{Violation, is_terminal};
 use crate::history::{Event, History};
@@ -20,7 +19,6 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "c submit 1\nc ok 1\nc last 1 LEASED",
@@ -32,13 +30,13 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::judge;
+    use super::super::problems;
     use super::check;
 
     #[test]
-    fn what_hangs_is_found() {
-        assert_eq!(judge(check, super::BAD[0]), ["is LEASED"]);
-        assert!(judge(check, "c submit 1\nc ok 1\nc read 1 LEASED\nc last 1 DEAD").is_empty());
-        assert!(judge(check, "c submit 1\nc unknown 1\nc last 1 READY").is_empty());
+    fn unfinished_packages_are_found() {
+        assert_eq!(problems(check, super::BAD[0]), ["is LEASED"]);
+        assert!(problems(check, "c submit 1\nc ok 1\nc read 1 LEASED\nc last 1 DEAD").is_empty());
+        assert!(problems(check, "c submit 1\nc unknown 1\nc last 1 READY").is_empty());
     }
 }

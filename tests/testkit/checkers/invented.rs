@@ -1,5 +1,5 @@
-//! Nothing is invented: what is delivered, read or watched was submitted, by a call that was not refused; or it was published,
-//! or made by a completion, or is a letter, or the firing of an alert.
+//! Checks that every package that is delivered, read or watched has an origin: a submit that was not rejected, a publish, a
+//! completion that created it as a child, a reply or forwarded result, or an alert's firing.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     let ids = ids(history);
     for (key, records) in history.packages() {
         let submitted = records.iter().any(|record| matches!(record.event, Event::Submit { .. }));
-        let made = !submitted && comes_of(&key.id, &ids);
+        let derived = !submitted && derives_from(&key.id, &ids);
         let (mut submits, mut refused) = (0, 0);
         let mut problem = None;
         for record in records {
@@ -26,16 +26,16 @@ pub fn check(history: &History) -> Vec<Violation> {
                     refused += 1;
                     continue;
                 }
-                // A watch may tell of it before its client has written that it submits it.
+                // A watch can report a package before the client has recorded its submit.
                 Event::Watched { .. } if submitted => continue,
                 Event::Watched { .. } => "watched",
                 Event::Delivered { .. } => "delivered",
                 Event::Read { state: Some(_), .. } => "read",
                 _ => continue,
             };
-            if !made && submits == 0 {
-                problem = Some(format!("was {seen} before anybody submitted it"));
-            } else if !made && refused == submits {
+            if !derived && submits == 0 {
+                problem = Some(format!("was {seen} before it was submitted"));
+            } else if !derived && refused == submits {
                 problem = Some(format!("was refused, and {seen}"));
             }
         }
@@ -46,7 +46,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// The ids of all that somebody made.
+/// The ids of all submits, publishes, alerts and children.
 fn ids(history: &History) -> BTreeSet<&str> {
     let mut ids = BTreeSet::new();
     for record in history.records() {
@@ -60,12 +60,11 @@ fn ids(history: &History) -> BTreeSet<&str> {
     ids
 }
 
-/// It is one of these, or a letter or firing of such a one: the same id, perhaps with a number.
-fn comes_of(id: &str, ids: &BTreeSet<&str>) -> bool {
+/// Whether `id` is one of `ids`, or derives from one by a `#` suffix.
+fn derives_from(id: &str, ids: &BTreeSet<&str>) -> bool {
     ids.contains(id) || id.match_indices('#').any(|(end, _)| ids.contains(&id[..end]))
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "w deliver 1 #5 attempt=1",
@@ -79,16 +78,16 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::judge;
+    use super::super::problems;
     use super::check;
 
     #[test]
-    fn unknown_outcomes_may_come_true() {
-        assert!(judge(check, "c submit 1\nc unknown 1\nw deliver 1 #5 attempt=1").is_empty());
-        assert!(judge(check, "c submit 1\nw deliver 1 #5 attempt=1\nc ok 1").is_empty());
-        assert!(judge(check, "c submit 1\nc refused 1\nc submit 1\nc ok 1\nw deliver 1 #5 attempt=1").is_empty());
-        assert!(judge(check, "c read 1 NONE").is_empty());
-        let made = "c submit 1\nx watched 1 NONE READY rev=3\nx watched a/1#7 NONE READY rev=4\np publish 2 b\nx watched b/2 NONE READY rev=5\nw end 1 #5 done makes=m/3\nx watched m/3 NONE READY rev=6";
-        assert!(judge(check, made).is_empty());
+    fn a_submit_with_an_unknown_outcome_may_take_effect() {
+        assert!(problems(check, "c submit 1\nc unknown 1\nw deliver 1 #5 attempt=1").is_empty());
+        assert!(problems(check, "c submit 1\nw deliver 1 #5 attempt=1\nc ok 1").is_empty());
+        assert!(problems(check, "c submit 1\nc refused 1\nc submit 1\nc ok 1\nw deliver 1 #5 attempt=1").is_empty());
+        assert!(problems(check, "c read 1 NONE").is_empty());
+        let derived = "c submit 1\nx watched 1 NONE READY rev=3\nx watched a/1#7 NONE READY rev=4\np publish 2 b\nx watched b/2 NONE READY rev=5\nw end 1 #5 done makes=m/3\nx watched m/3 NONE READY rev=6";
+        assert!(problems(check, derived).is_empty());
     }
 }

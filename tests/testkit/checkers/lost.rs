@@ -1,11 +1,11 @@
-//! Nothing confirmed is lost: what the cluster took is there at every later read, the last one
-//! included. That there is a last one is demanded too: what nobody looked for is not known to be there.
+//! Checks that no confirmed package is lost: every read after the confirmation must find it. Each confirmed package must also
+//! have a final read, or a loss could go unnoticed.
 
 use super::Violation;
 use crate::history::{Answer, Event, History};
 
 pub const INVARIANT: &str = "nothing confirmed is lost";
-/// The test's own duty.
+/// A requirement on the test, not on the cluster.
 pub(super) const READ: &str = "everything confirmed is read at the end";
 
 pub fn check(history: &History) -> Vec<Violation> {
@@ -18,7 +18,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         let Some(confirmed_at) = confirmed_at else { continue };
         let mut read_last = false;
         let mut gone = false;
-        for record in records.iter().filter(|record| record.tells_of_us() > confirmed_at) {
+        for record in records.iter().filter(|record| record.earliest_us() > confirmed_at) {
             if let Event::Read { state, last, .. } = &record.event {
                 read_last |= last;
                 gone |= state.is_none();
@@ -26,7 +26,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         }
         let (invariant, problem) = match (gone, read_last) {
             (true, _) => (INVARIANT, "was confirmed, and a later read did not find it"),
-            (false, false) => (READ, "was confirmed, and nobody read it at the end"),
+            (false, false) => (READ, "was confirmed, but has no final read"),
             _ => continue,
         };
         violations.push(Violation { invariant, about: key.to_string(), problem: problem.to_owned() });
@@ -34,7 +34,6 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "c submit 1\nc ok 1\nc last 1 NONE",
@@ -47,19 +46,19 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::judge;
+    use super::super::problems;
     use super::check;
 
     #[test]
     fn a_read_asked_before_the_confirm_may_not_find_it() {
         let story = "c submit 1\nc ok 1\nr read 1 NONE asked=1500000\nc last 1 READY";
-        assert!(judge(check, story).is_empty());
+        assert!(problems(check, story).is_empty());
     }
 
     #[test]
-    fn what_was_not_confirmed_may_be_missing() {
-        assert!(judge(check, "c submit 1\nc unknown 1\nc last 1 NONE").is_empty());
-        assert!(judge(check, "c submit 1\nc refused 1").is_empty());
-        assert!(judge(check, "c read 1 NONE\nc submit 1\nc ok 1\nc last 1 LEASED").is_empty());
+    fn unconfirmed_packages_may_be_missing() {
+        assert!(problems(check, "c submit 1\nc unknown 1\nc last 1 NONE").is_empty());
+        assert!(problems(check, "c submit 1\nc refused 1").is_empty());
+        assert!(problems(check, "c read 1 NONE\nc submit 1\nc ok 1\nc last 1 LEASED").is_empty());
     }
 }

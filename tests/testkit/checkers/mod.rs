@@ -1,55 +1,57 @@
-//! Judges a history, one invariant a file. Every checker is itself tested with histories that it must
-//! reject.
+//! Checks a [`History`] against Wharf's guarantees, with one invariant per file.
 //!
-//! A checker says what is certainly wrong and nothing else: what a history leaves open (an unknown
-//! outcome, a lease that no worker lived to record) is never held against the cluster.
+//! A checker reports only definite violations. Whatever a history leaves open, such as an unknown outcome or a lease that a
+//! killed worker never recorded, is not held against the cluster. Each checker lists in `BAD` some histories that it must reject,
+//! in the notation of `stories.rs`. The `INVARIANT` names are keys in JSON reports and must not change; [`describe`] explains
+//! them.
 
 pub mod accepted_fence;
-pub mod alerted;
-pub mod answered;
+pub mod attempts;
+pub mod attribute_watches;
 pub mod attributes;
-pub mod blame;
-pub mod called;
+pub mod calls;
 pub mod cancelled;
 pub mod causes;
 pub mod children;
 pub mod completed_once;
 pub mod components;
-pub mod crossed;
-pub mod declared;
 mod descriptions;
-pub mod doors;
+pub mod event_alerts;
 pub mod explained;
 pub mod fences_grow;
 pub mod fifo;
+pub mod final_state;
 pub mod finished;
-pub mod heard;
 pub mod invented;
-pub mod kept;
 pub mod linearizable;
-pub mod losses;
+pub mod listeners;
 pub mod lost;
-pub mod one_end;
 pub mod one_lease;
+pub mod package_watches;
+pub mod persister;
+pub mod private_queues;
 pub mod published;
 pub mod purged;
 pub mod recount;
 pub mod redelivery;
-pub mod refusals;
+pub mod rejection_alerts;
+pub mod replies;
 pub mod revisions;
 pub mod same_state;
 pub mod scheduling;
-pub mod told;
-pub mod used;
-pub mod watched;
+pub mod threshold_alerts;
+pub mod topologies;
+pub mod validation;
+pub mod worker_alerts;
 
 use std::fmt;
 
 pub use descriptions::describe;
 
 use super::history::History;
+pub use crate::compat::checkers::*;
 
-/// One thing that must never be.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub invariant: &'static str,
@@ -65,60 +67,59 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What a checker is.
 pub type Checker = fn(&History) -> Vec<Violation>;
 
-/// Invariants of every history, whatever the test did, by name.
+/// The invariants that apply to every history, by name.
 pub const ALWAYS: &[(&str, Checker)] = &[
     (lost::INVARIANT, lost::check),
     (invented::INVARIANT, invented::check),
     (completed_once::INVARIANT, completed_once::check),
     (accepted_fence::INVARIANT, accepted_fence::check),
     (fences_grow::INVARIANT, fences_grow::check),
-    (one_end::INVARIANT, one_end::check),
+    (final_state::INVARIANT, final_state::check),
     (redelivery::INVARIANT, redelivery::check),
-    (blame::INVARIANT, blame::check),
+    (attempts::INVARIANT, attempts::check),
     (linearizable::INVARIANT, linearizable::check),
-    (watched::INVARIANT, watched::check),
+    (package_watches::INVARIANT, package_watches::check),
     (one_lease::INVARIANT, one_lease::check),
     (revisions::INVARIANT, revisions::check),
     (fifo::INVARIANT, fifo::check),
-    (answered::INVARIANT, answered::check),
+    (replies::INVARIANT, replies::check),
     (children::INVARIANT, children::check),
     (cancelled::INVARIANT, cancelled::check),
-    (called::INVARIANT, called::check),
-    (used::INVARIANT, used::check),
+    (calls::INVARIANT, calls::check),
+    (private_queues::INVARIANT, private_queues::check),
     (purged::INVARIANT, purged::check),
     (published::INVARIANT, published::check),
-    (heard::INVARIANT, heard::check),
-    (kept::INVARIANT, kept::check),
-    (doors::INVARIANT, doors::check),
-    (declared::INVARIANT, declared::check),
+    (listeners::INVARIANT, listeners::check),
+    (persister::INVARIANT, persister::check),
+    (validation::INVARIANT, validation::check),
+    (topologies::INVARIANT, topologies::check),
     (attributes::INVARIANT, attributes::check),
-    (told::INVARIANT, told::check),
+    (attribute_watches::INVARIANT, attribute_watches::check),
     (explained::INVARIANT, explained::check),
-    (alerted::INVARIANT, alerted::check),
-    (losses::INVARIANT, losses::check),
-    (refusals::INVARIANT, refusals::check),
-    (crossed::INVARIANT, crossed::check),
+    (event_alerts::INVARIANT, event_alerts::check),
+    (worker_alerts::INVARIANT, worker_alerts::check),
+    (rejection_alerts::INVARIANT, rejection_alerts::check),
+    (threshold_alerts::INVARIANT, threshold_alerts::check),
     (components::INVARIANT, components::check),
     (same_state::INVARIANT, same_state::check),
     (recount::INVARIANT, recount::check),
 ];
 
-/// What every history must hold.
+/// Checks the invariants that apply to every history.
 pub fn check(history: &History) -> Vec<Violation> {
     ALWAYS.iter().flat_map(|(_, checker)| checker(history)).chain(scheduling::check(history)).collect()
 }
 
-/// The same, and everything confirmed has come to its end.
+/// Like [`check`], and also requires that every confirmed package has finished.
 pub fn check_to_the_end(history: &History) -> Vec<Violation> {
     let mut violations = check(history);
     violations.extend(finished::check(history));
     violations
 }
 
-/// The names of all that [`check_to_the_end`] judges, broken or not.
+/// The names of all invariants that [`check_to_the_end`] checks.
 pub fn invariants() -> impl Iterator<Item = &'static str> {
     ALWAYS
         .iter()
@@ -127,7 +128,6 @@ pub fn invariants() -> impl Iterator<Item = &'static str> {
         .chain(scheduling::INVARIANTS.iter().copied())
 }
 
-/// States in which a package stays.
 fn is_terminal(state: &str) -> bool {
     matches!(state, "COMPLETED" | "DEAD" | "CANCELLED" | "EXPIRED")
 }
@@ -135,18 +135,18 @@ fn is_terminal(state: &str) -> bool {
 #[cfg(test)]
 pub(crate) use stories::story;
 
-/// That the checker finds nothing in any of these stories, for its tests.
+/// Asserts that the checker finds no violation in any of these stories.
 #[cfg(test)]
 #[track_caller]
 fn accepts(checker: Checker, stories: &[&str]) {
     for text in stories {
-        assert_eq!(judge(checker, text), [""; 0], "{text}");
+        assert_eq!(problems(checker, text), [""; 0], "{text}");
     }
 }
 
-/// The checker's verdict on a story, for its tests.
+/// The problems that the checker finds in a story.
 #[cfg(test)]
-fn judge(checker: Checker, text: &str) -> Vec<String> {
+fn problems(checker: Checker, text: &str) -> Vec<String> {
     checker(&story(text)).into_iter().map(|violation| violation.problem).collect()
 }
 
@@ -166,32 +166,32 @@ mod tests {
         (completed_once::check, completed_once::BAD),
         (accepted_fence::check, accepted_fence::BAD),
         (fences_grow::check, fences_grow::BAD),
-        (one_end::check, one_end::BAD),
+        (final_state::check, final_state::BAD),
         (redelivery::check, redelivery::BAD),
-        (blame::check, blame::BAD),
+        (attempts::check, attempts::BAD),
         (linearizable::check, linearizable::BAD),
-        (watched::check, watched::BAD),
+        (package_watches::check, package_watches::BAD),
         (one_lease::check, one_lease::BAD),
         (revisions::check, revisions::BAD),
         (fifo::check, fifo::BAD),
-        (answered::check, answered::BAD),
+        (replies::check, replies::BAD),
         (children::check, children::BAD),
         (cancelled::check, cancelled::BAD),
-        (called::check, called::BAD),
-        (used::check, used::BAD),
+        (calls::check, calls::BAD),
+        (private_queues::check, private_queues::BAD),
         (purged::check, purged::BAD),
         (published::check, published::BAD),
-        (heard::check, heard::BAD),
-        (kept::check, kept::BAD),
-        (doors::check, doors::BAD),
-        (declared::check, declared::BAD),
+        (listeners::check, listeners::BAD),
+        (persister::check, persister::BAD),
+        (validation::check, validation::BAD),
+        (topologies::check, topologies::BAD),
         (attributes::check, attributes::BAD),
-        (told::check, told::BAD),
+        (attribute_watches::check, attribute_watches::BAD),
         (explained::check, explained::BAD),
-        (alerted::check, alerted::BAD),
-        (losses::check, losses::BAD),
-        (refusals::check, refusals::BAD),
-        (crossed::check, crossed::BAD),
+        (event_alerts::check, event_alerts::BAD),
+        (worker_alerts::check, worker_alerts::BAD),
+        (rejection_alerts::check, rejection_alerts::BAD),
+        (threshold_alerts::check, threshold_alerts::BAD),
         (components::check, components::BAD),
         (same_state::check, same_state::BAD),
         (recount::check, recount::BAD),
@@ -213,7 +213,11 @@ mod tests {
                 broken.extend(found.iter().map(|violation| violation.invariant));
             }
         }
-        assert_eq!(invariants().find(|invariant| !broken.contains(invariant)), None, "no checker says so");
+        assert_eq!(
+            invariants().find(|invariant| !broken.contains(invariant)),
+            None,
+            "no bad history violates this invariant"
+        );
     }
 
     #[test]

@@ -1,11 +1,10 @@
-//! One lease at a time, in the order of the log: no lease of a package begins before the one before it has ended, each has
-//! a higher fence, it ends under its own, and what was completed was so by the worker whose completion was accepted.
-//! Judged by what watches told.
+//! Checks, from watches, that the leases of a package never overlap. Each begins after the previous one ended, has a higher
+//! fence, and ends under that fence. A completed package has the fence of the accepted completion.
 
 use std::collections::BTreeMap;
 
 use super::Violation;
-use super::watched::watches;
+use super::package_watches::watches;
 use crate::history::{Event, History, Key, Settlement, Verdict};
 
 pub const INVARIANT: &str = "one lease at a time, in the order of the log";
@@ -29,9 +28,9 @@ pub fn check(history: &History) -> Vec<Violation> {
             completions.insert(key, *fence);
         }
     }
-    for (watch, told) in watches(history) {
+    for (watch, log) in watches(history) {
         let mut packages: BTreeMap<&Key, Leases> = BTreeMap::new();
-        for change in &told.changes {
+        for change in &log.changes {
             let (key, fence) = (change.key, change.fence);
             let leases = packages.entry(key).or_default();
             let current = leases.current.take();
@@ -61,7 +60,6 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "x watched 1 READY LEASED #5 rev=5\nx watched 1 LEASED LEASED #7 rev=7",
@@ -73,23 +71,23 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::{accepts, judge};
+    use super::super::{accepts, problems};
     use super::check;
 
     #[test]
     fn two_leases_at_once_are_found() {
-        assert_eq!(judge(check, super::BAD[0]), ["lease 7 began before lease 5 ended (x)"]);
-        assert_eq!(judge(check, super::BAD[4]), ["was completed under fence 5, and 4 was accepted (x)"]);
+        assert_eq!(problems(check, super::BAD[0]), ["lease 7 began before lease 5 ended (x)"]);
+        assert_eq!(problems(check, super::BAD[4]), ["was completed under fence 5, and 4 was accepted (x)"]);
     }
 
     #[test]
-    fn one_after_the_other_is_accepted() {
+    fn consecutive_leases_are_accepted() {
         accepts(
             check,
             &[
                 "x watched 1 READY LEASED #5 rev=5\nx watched 1 LEASED READY #5 rev=6\nx watched 1 READY LEASED #7 rev=7\nx watched 1 LEASED COMPLETED #7 rev=8\nw settled 1 #7 done accepted",
                 "x watched 1 READY LEASED #5 rev=5\nx watched 2 READY LEASED #6 rev=6\nx watched 1 LEASED DEAD #5 rev=7\nx watched 1 DEAD READY #5 rev=8\nx watched 1 READY LEASED #9 rev=9",
-                // Each watch for itself.
+                // Each watch is checked separately.
                 "x watched 1 READY LEASED #5 rev=5\ny watched 1 READY LEASED #7 rev=7",
             ],
         );

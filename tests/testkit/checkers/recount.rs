@@ -1,5 +1,5 @@
-//! Counters equal a recount: whenever a node counts again what its state holds, it finds what the state says
-//! (`machine/queries/check.rs`). Nodes that agree with each other may all be wrong.
+//! Checks that no node's recount (`machine/queries/check.rs`) finds a wrong counter. Comparing replicas would miss that, because
+//! they can all be wrong in the same way.
 
 use super::Violation;
 use crate::history::{Event, History};
@@ -18,13 +18,12 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "t state node-1 ab at=5 broken=leased",
     // All agree.
     "t state node-1 ab at=5 broken=bytes\nt state node-2 ab at=5 broken=bytes\nt state node-3 ab at=5 broken=bytes",
-    // It was right before, or is later, or another is.
+    // A correct recount earlier, later or on another node does not excuse it.
     "t state node-1 ab at=5\nt state node-1 cd at=9 broken=ready",
     "t state node-1 ab at=5 broken=ready\nt state node-1 cd at=9",
     "t state node-1 ab at=5\nt state node-2 ab at=5 broken=fence",
@@ -32,17 +31,17 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::{accepts, judge};
+    use super::super::{accepts, problems};
     use super::check;
 
     #[test]
     fn wrong_counters_are_found() {
-        assert_eq!(judge(check, super::BAD[0]), ["a recount at index 5 finds: leased"]);
-        assert_eq!(judge(check, super::BAD[1]).len(), 3);
+        assert_eq!(problems(check, super::BAD[0]), ["a recount at index 5 finds: leased"]);
+        assert_eq!(problems(check, super::BAD[1]).len(), 3);
     }
 
     #[test]
-    fn whether_nodes_agree_is_not_asked_here() {
+    fn differences_between_nodes_are_ignored() {
         accepts(check, &["t state node-1 ab at=5\nt state node-2 cd at=5"]);
     }
 }

@@ -1,6 +1,6 @@
-//! A package is delivered again only by cause: its holder failed it, gave it back, let its time run out, went, or was
-//! killed, frozen or cut off. A change of leader is no cause: workers that reattach keep what they
-//! hold. Under one fence it is delivered once and begun once.
+//! Checks that every redelivery has a cause: the previous worker failed or released the package, let its lease expire, left, or
+//! was killed, frozen or cut off. A leader change is no cause, because workers keep their leases when they reattach. Each fence
+//! is delivered once and started once.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,6 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     "w deliver 1 #5 attempt=1\nw attach s epoch=2\nv deliver 1 #9 attempt=1 session=t",
@@ -53,29 +52,29 @@ pub(super) const BAD: &[&str] = &[
     "w deliver 1 #5 attempt=1\nt fault v killed\nv deliver 1 #9 attempt=1 session=t",
     "t fault w frozen\nt fault w healed\nw deliver 1 #5 attempt=1\nv deliver 1 #9 attempt=1 session=t",
     "w deliver 1 #5 attempt=1\nw begin 1 #5\nw lost 1 #5\nv deliver 1 #9 attempt=1 session=t",
-    // What it held before was heard of.
+    // The worker's earlier settlement was acknowledged.
     "w end 1 #4 done\nw settled 1 #4 done accepted\nw deliver 2 #5 attempt=1\nw begin 2 #5\nv deliver 2 #9 attempt=1 session=t",
-    // Before its time was up.
+    // Before the lease could expire.
     "w deliver 1 #5 attempt=1 until=9\nv deliver 1 #9 attempt=2 session=t",
     "w deliver 1 #5 attempt=1 until=2\nw extended 1 #5 accepted until=9\nv deliver 1 #9 attempt=2 session=t",
-    // The cluster itself took what it held before.
+    // The cluster itself ended the worker's earlier lease.
     "w lost 1 #4\nw end 1 #4 done\nw deliver 2 #5 attempt=1\nw begin 2 #5\nv deliver 2 #9 attempt=1 session=t",
-    // So long after the cut, its connection is another.
+    // This long after the cut, the worker has a new connection.
     "t fault w cut_off\nt fault w healed\nc submit 2\nc submit 3\nc submit 4\nc submit 5\nw deliver 1 #5 attempt=1\nv deliver 1 #9 attempt=1 session=t",
 ];
 
 #[cfg(test)]
 mod tests {
-    use super::super::judge;
+    use super::super::problems;
     use super::check;
 
     #[test]
     fn redelivery_without_cause_is_found() {
-        assert_eq!(judge(check, super::BAD[0]), ["w had it under fence 5, and v got fence 9"]);
+        assert_eq!(problems(check, super::BAD[0]), ["w had it under fence 5, and v got fence 9"]);
     }
 
     #[test]
-    fn causes_are_believed() {
+    fn redelivery_with_a_cause_is_accepted() {
         for cause in [
             "w end 1 #5 fail",
             "w settled 1 #5 fail accepted",
@@ -88,18 +87,19 @@ mod tests {
             "t fault w drained",
         ] {
             let story = format!("w deliver 1 #5 attempt=1\n{cause}\nv deliver 1 #9 attempt=1 session=t");
-            assert!(judge(check, &story).is_empty(), "{cause}");
+            assert!(problems(check, &story).is_empty(), "{cause}");
         }
-        // Its connection lost bytes, and was not given up yet.
+        // The connection lost bytes and has not timed out yet.
         let lingers =
             "t fault w cut_off\nt fault w healed\nw deliver 1 #5 attempt=1\nv deliver 1 #9 attempt=1 session=t";
-        assert!(judge(check, lingers).is_empty());
-        // The cluster had not heard that it was through with the one before.
-        let owed = "w end 1 #4 done\nw deliver 2 #5 attempt=1\nw begin 2 #5\nv deliver 2 #9 attempt=1 session=t";
-        assert!(judge(check, owed).is_empty());
+        assert!(problems(check, lingers).is_empty());
+        // The cluster has not acknowledged the worker's earlier settlement.
+        let unacknowledged =
+            "w end 1 #4 done\nw deliver 2 #5 attempt=1\nw begin 2 #5\nv deliver 2 #9 attempt=1 session=t";
+        assert!(problems(check, unacknowledged).is_empty());
         let ran_out = "w deliver 1 #5 attempt=1 until=2\nv deliver 1 #9 attempt=2 session=t";
-        assert!(judge(check, ran_out).is_empty());
+        assert!(problems(check, ran_out).is_empty());
         let refused = "w deliver 1 #5 attempt=1 until=2\nw extended 1 #5 refused\nv deliver 1 #9 attempt=2 session=t";
-        assert!(judge(check, refused).is_empty());
+        assert!(problems(check, refused).is_empty());
     }
 }

@@ -1,11 +1,11 @@
-//! Histories written as stories, for the checkers' tests.
+//! A compact text notation for histories ("stories"), used by the checkers' tests.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Answer, Crossing, Event, Fault, History, Incident, Key, Record, Settlement, Verdict};
 
-/// One event a line, one second apart, of queue `q` unless another is named (`a/1`). `w@2500` sees it after so many
-/// milliseconds.
+/// Parses one event per line, one second apart. Packages are in queue `q` unless they name another, as in `a/1`. The first word
+/// is `who`, and `w@2500` also sets the time in milliseconds.
 ///
 /// ```text
 /// c submit 1 [reply=a] [forward=a]     c ok|duplicate|refused|unknown 1
@@ -25,7 +25,7 @@ use crate::history::{Answer, Crossing, Event, Fault, History, Incident, Key, Rec
 /// c set n 5|NONE [if=3]       c wasset n accepted [rev=4] [why=REVISION_MISMATCH]
 /// c got n 5|NONE [rev=4] [asked=2500000]      x told n 5|NONE rev=4
 /// a alerted NAME 1,2|NONE since=3 [asof=8]        a alerted NAME 1|NONE of=losses|refusals [from=2500000]
-/// a crossed NAME +12@5,-3@8|NONE    (raised with 12 READY packages at revision 5)     a crossed NAME +@5    (they wait for long)
+/// a crossed NAME +12@5,-3@8|NONE    (raised with 12 READY packages at revision 5)     a crossed NAME +@5    (an age alert)
 /// m up                        m down [code=3]
 /// t state node-1 ab at=5 [broken=why]
 /// ```
@@ -33,7 +33,7 @@ pub(crate) fn story(text: &str) -> History {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let records = lines.zip(1..).map(|(line, second)| {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let event = event(&words[1..]).unwrap_or_else(|| panic!("this line is no event: {line}"));
+        let event = event(&words[1..]).unwrap_or_else(|| panic!("not a valid event: {line}"));
         let (who, at_ms) = words[0].split_once('@').unwrap_or((words[0], ""));
         let at_ms = at_ms.parse::<u64>().unwrap_or(second * 1_000);
         Record { at_us: at_ms * 1_000, who: who.to_owned(), event }
@@ -46,7 +46,7 @@ fn package(word: &str) -> Key {
     Key::new(queue, id)
 }
 
-/// Words with their values; of `NONE` there are none.
+/// Parses `a=1,b=2`. `NONE` gives an empty map.
 fn pairs(text: &str) -> BTreeMap<String, String> {
     let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
     pairs.map(|(word, value)| (word.to_owned(), value.to_owned())).collect()
@@ -59,7 +59,7 @@ fn crossing(text: &str) -> Option<Crossing> {
 
 fn event(words: &[&str]) -> Option<Event> {
     let key = || words.get(1).map(|word| package(word));
-    // Of an attribute, a node, or what is published.
+    // The name of an attribute, a node or a publish.
     let name = || words.get(1).map(|word| (*word).to_owned());
     let value = || words.get(2).filter(|value| **value != "NONE").map(|value| (*value).to_owned());
     let fence = || words.iter().find_map(|word| word.strip_prefix('#')?.parse().ok());
@@ -219,8 +219,8 @@ fn event(words: &[&str]) -> Option<Event> {
             counts: value().iter().flat_map(|counts| counts.split(',')).map_while(|count| count.parse().ok()).collect(),
         }),
         "crossed" => {
-            let told = value().iter().flat_map(|told| told.split(',')).map(crossing).collect::<Option<_>>()?;
-            Some(Event::Crossed { name: name()?, queue: "q".to_owned(), told })
+            let firings = value().iter().flat_map(|firings| firings.split(',')).map(crossing).collect::<Option<_>>()?;
+            Some(Event::Crossed { name: name()?, queue: "q".to_owned(), firings })
         }
         "up" => Some(Event::Up),
         "down" => Some(Event::Down { code: number("code").unwrap_or_default() as u32 }),

@@ -1,4 +1,4 @@
-//! What a line of a history may tell.
+//! The events of a history. Their names and fields are a stored format, described in `docs/histories.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::scheduling::{FlowSettings, Transition};
 
-/// A package, by name.
+/// Identifies a package.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key {
     pub queue: String,
@@ -26,7 +26,7 @@ impl fmt::Display for Key {
     }
 }
 
-/// What a client was told about a submit.
+/// The outcome of a submit, as the client saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
@@ -38,7 +38,7 @@ pub enum Answer {
     Unknown,
 }
 
-/// How a worker meant to end a lease.
+/// How a worker asked to end a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Settlement {
@@ -47,7 +47,7 @@ pub enum Settlement {
     Release,
 }
 
-/// What the cluster said to it.
+/// The cluster's response to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
@@ -56,21 +56,21 @@ pub enum Verdict {
     Unknown,
 }
 
-/// What the test did to a worker or a node.
+/// A fault that the test injected into a worker or a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fault {
     Killed,
     Frozen,
-    /// Its link does not carry bytes in at least one direction.
+    /// Its link is cut in at least one direction.
     CutOff,
     /// Asked to drain, by either side.
     Drained,
-    /// The end of `Frozen` or `CutOff`; a start again after `Killed`.
+    /// The end of `Frozen` or `CutOff`, or a restart after `Killed`.
     Healed,
 }
 
-/// What an alert tells of.
+/// The kind of event that an alert reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Incident {
@@ -80,12 +80,12 @@ pub enum Incident {
     SubmitRefused,
 }
 
-/// That an alert told that a threshold was crossed. Its default: what it told then is not there.
+/// One firing of a threshold alert. The default value stands for a missing firing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Crossing {
-    /// Or that this is over.
+    /// True if the threshold was exceeded, false if the alert cleared.
     pub raised: bool,
-    /// So many packages were READY, it says. None: it tells how long they wait.
+    /// The reported number of READY packages. None for an age alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready: Option<u64>,
     pub revision: u64,
@@ -98,10 +98,10 @@ pub enum Event {
     Submit {
         #[serde(flatten)]
         key: Key,
-        /// The queue that is to be told of its end.
+        /// The queue that receives the package's final state.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         reply_to: String,
-        /// The queue that is to get its result.
+        /// The queue that receives its result.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         forward_to: String,
     },
@@ -125,22 +125,22 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "String::is_empty")]
         reason: String,
     },
-    /// A call has ended: it was answered with the end of the package that it submitted.
+    /// A request-reply call returned the final state of its package.
     Called {
         #[serde(flatten)]
         key: Key,
-        /// None: its caller waits no more, and the package is cancelled.
+        /// None if the caller stopped waiting, which cancels the package.
         state: Option<String>,
         #[serde(default, skip_serializing_if = "is_zero")]
         fence: u64,
         /// As in `Read`.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         result: String,
-        /// Of the package's end.
+        /// The revision at which the package finished.
         #[serde(default, skip_serializing_if = "is_zero")]
         revision: u64,
     },
-    /// The session has a stream.
+    /// The session opened a stream.
     Attached {
         session: String,
         epoch: u64,
@@ -156,7 +156,7 @@ pub enum Event {
         fence: u64,
         attempt: u32,
         session: String,
-        /// The earliest time at which it may run out though its worker is heard, as `at_us` has it. 0: never.
+        /// The earliest time at which the lease can expire while its worker stays connected, or 0 for never.
         #[serde(default, skip_serializing_if = "is_zero")]
         runs_out_us: u64,
     },
@@ -166,17 +166,17 @@ pub enum Event {
         key: Key,
         fence: u64,
     },
-    /// The handler ended; its settlement is about to be sent.
+    /// The handler returned, and its settlement is about to be sent.
     End {
         #[serde(flatten)]
         key: Key,
         fence: u64,
         settlement: Settlement,
-        /// What its completion submits, in this order.
+        /// The packages that the completion submits, in order.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         children: Vec<Key>,
     },
-    /// What a worker was told that asked for more time.
+    /// The response to a lease extension.
     Extended {
         #[serde(flatten)]
         key: Key,
@@ -197,7 +197,7 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "String::is_empty")]
         reason: String,
     },
-    /// The worker was told that a lease is gone.
+    /// The worker was notified that it lost a lease.
     Lost {
         #[serde(flatten)]
         key: Key,
@@ -207,94 +207,94 @@ pub enum Event {
     EndOfWork {
         queue: String,
     },
-    /// The worker ended in good order.
+    /// The worker shut down cleanly.
     Exited,
-    /// The test did this to the worker or node named `target`.
+    /// The test injected a fault into the worker or node named `target`.
     Fault {
         target: String,
         fault: Fault,
     },
-    /// The answer of a linearizable read. `state` None: not found.
+    /// The result of a linearizable read. `state` is None if the package was not found.
     Read {
         #[serde(flatten)]
         key: Key,
         state: Option<String>,
         attempts: u32,
         fence: u64,
-        /// Who completed it, by the result: `worker#fence`.
+        /// The result, which identifies the completing lease as `worker#fence`.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         result: String,
-        /// When it was asked, as `at_us` has it: it may have been answered any time from then on. 0: not known.
+        /// When the request was sent, or 0 if unknown. The read took effect between then and `at_us`.
         #[serde(default)]
         asked_us: u64,
-        /// Of the package's latest change. 0: not known.
+        /// The revision of the package's latest change, or 0 if unknown.
         #[serde(default, skip_serializing_if = "is_zero")]
         revision: u64,
-        /// Of the state that it was read from. 0: not known.
+        /// The revision of the state that was read, or 0 if unknown.
         #[serde(default, skip_serializing_if = "is_zero")]
         as_of: u64,
-        /// The test's last read of it, when everything has ended.
+        /// Whether this is the final read, after all work has ended.
         last: bool,
     },
-    /// The answer to the question why a package is not being worked on.
+    /// The response to `explain`, which says why a package is not running.
     Explained {
         #[serde(flatten)]
         key: Key,
         state: String,
-        /// The codes of its reasons, the hardest first.
+        /// The reason codes, most restrictive first.
         reasons: Vec<String>,
-        /// Of the state that it was read from.
+        /// The revision of the state that was read.
         revision: u64,
     },
-    /// A watch, whose name is `who`, told of a change.
+    /// The watch named `who` reported a state change.
     Watched {
         #[serde(flatten)]
         key: Key,
         revision: u64,
-        /// The state before. Empty: it is new.
+        /// The previous state, or empty for a new package.
         from: String,
         state: String,
         fence: u64,
         priority: u32,
-        /// Who has its lease, or had the last one when it ended.
+        /// The worker that holds the lease, or held the last one.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         worker: String,
     },
-    /// A watch begins. `revision` is the first that it is to tell of; 0: the next one to come.
+    /// A watch started and must report every change from `revision` on. 0 means from now on.
     Watching {
         revision: u64,
     },
-    /// A watch has told all up to this revision.
+    /// A watch has reported all changes up to this revision.
     WatchedUpTo {
         revision: u64,
     },
-    /// A private queue was made, or asked for work.
+    /// A client created a private queue or requested work from it.
     Used {
         queue: String,
-        /// It goes after so long without a worker.
+        /// The queue expires after this long without a worker.
         idle_ms: u64,
         /// As in `Read`.
         asked_us: u64,
-        /// False: it is gone.
+        /// Whether the queue existed.
         there: bool,
     },
-    /// Packages are about to be purged from a queue that nobody else uses.
+    /// A purge is about to be sent, for a queue that has only this client.
     Purge {
         queue: String,
-        /// Those in these states. Empty: in any.
+        /// The states to purge, or empty for all.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         states: Vec<String>,
     },
     Purged {
         queue: String,
         verdict: Verdict,
-        /// How many it took.
+        /// The number of packages removed.
         #[serde(default, skip_serializing_if = "is_zero")]
         count: u64,
         #[serde(default, skip_serializing_if = "String::is_empty")]
         reason: String,
     },
-    /// All that is in such a queue, by a linearizable list: each package with its state.
+    /// A linearizable listing of such a queue, with the state of each package.
     Listed {
         queue: String,
         packages: BTreeMap<String, String>,
@@ -303,9 +303,9 @@ pub enum Event {
     Publish {
         subject: String,
         id: String,
-        /// Where it is to go, by name or by routes.
+        /// The queues that it should reach, directly or through routes.
         queues: Vec<String>,
-        /// The rule at the door of one of them that it breaks. Empty: none.
+        /// The validation rule of one of these queues that it violates, or empty.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         breaks: String,
     },
@@ -315,21 +315,21 @@ pub enum Event {
         #[serde(default, skip_serializing_if = "String::is_empty")]
         reason: String,
     },
-    /// A listener, whose name is `who`, hears all that is published after this revision.
+    /// The listener named `who` must receive every publish after this revision.
     Listening {
         revision: u64,
     },
     Heard {
         id: String,
-        /// Of the publish.
+        /// The revision of the publish.
         revision: u64,
     },
-    /// A persister has ended, and nothing was left for it in its queue: so many lines its files have of each package.
+    /// A persister exited with its queue empty. `lines` has the number of lines in its files for each package.
     Kept {
         queue: String,
         lines: BTreeMap<String, u64>,
     },
-    /// A topology is about to be applied, and what is declared in no other.
+    /// A topology is about to be applied. It replaces the previous one.
     Apply {
         id: String,
         parts: BTreeSet<String>,
@@ -337,38 +337,38 @@ pub enum Event {
     Applied {
         id: String,
         verdict: Verdict,
-        /// From when on it was there. 0: nobody knows.
+        /// The revision at which it took effect, or 0 if unknown.
         #[serde(default, skip_serializing_if = "is_zero")]
         revision: u64,
         #[serde(default, skip_serializing_if = "String::is_empty")]
         reason: String,
     },
-    /// The answer of a linearizable read of what is declared: each part, with the topology that it is of.
+    /// A linearizable read of the declared objects, each with the id of its topology.
     Declared {
         parts: BTreeMap<String, String>,
-        /// Of the state that it was read from.
+        /// The revision of the state that was read.
         revision: u64,
         /// As in `Read`.
         asked_us: u64,
     },
-    /// An attribute is about to be set; without a value, to be deleted.
+    /// An attribute is about to be set, or deleted if `value` is None.
     Set {
         name: String,
         value: Option<String>,
-        /// Only if it is at this revision; 0: only if it is not there.
+        /// The revision that the attribute must have. 0 means that it must not exist.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         if_revision: Option<u64>,
     },
     WasSet {
         name: String,
         verdict: Verdict,
-        /// The attribute's, from then on. 0: it is deleted, or nobody knows.
+        /// The attribute's new revision. 0 if it was deleted or the outcome is unknown.
         #[serde(default, skip_serializing_if = "is_zero")]
         revision: u64,
         #[serde(default, skip_serializing_if = "String::is_empty")]
         reason: String,
     },
-    /// The answer of a linearizable read of an attribute. `value` None: not found.
+    /// A linearizable read of an attribute. `value` is None if it was not found.
     Got {
         name: String,
         value: Option<String>,
@@ -377,43 +377,44 @@ pub enum Event {
         /// As in `Read`.
         asked_us: u64,
     },
-    /// A watch of attributes, whose name is `who`, told of a change. `value` None: it was deleted.
+    /// The attribute watch named `who` reported a change. `value` is None for a deletion.
     Told {
         name: String,
         value: Option<String>,
         revision: u64,
     },
-    /// An alert is about to be made.
+    /// An alert is about to be created.
     Alert {
         name: String,
     },
-    /// Everything has ended, and the alert has nothing left to tell of what happened in its queue.
+    /// Summarizes an event alert, after all work has ended and the alert has nothing pending.
     Alerted {
         name: String,
         #[serde(default)]
         of: Incident,
-        /// Empty: in any.
+        /// The monitored queue, or empty for all.
         queue: String,
-        /// From then on it was there, as `at_us` has it. 0: not known.
+        /// The time from which the alert existed, or 0 if unknown.
         #[serde(default, skip_serializing_if = "is_zero")]
         from_us: u64,
-        /// The revision at which the alert was made.
+        /// The revision at which the alert was created.
         since: u64,
-        /// That of the last firing.
+        /// The revision of its last firing.
         as_of: u64,
-        /// How many of them each firing told, in order; 0: it is not there.
+        /// The number of events in each firing, in order. 0 stands for a missing firing.
         counts: Vec<u64>,
     },
-    /// The same of an alert that tells how its queue stands.
+    /// The same summary for a threshold alert.
     Crossed {
         name: String,
         queue: String,
-        /// In order.
-        told: Vec<Crossing>,
+        /// Its firings, in order.
+        #[serde(rename = "told")]
+        firings: Vec<Crossing>,
     },
-    /// A component that a monitor is to start again whenever it fails begins; its name is `who`.
+    /// The component named `who` started. A supervisor must restart it whenever it fails.
     Up,
-    /// It ends by itself, with this exit code.
+    /// The component is about to exit with this code.
     Down {
         code: u32,
     },
@@ -433,7 +434,7 @@ pub enum Event {
         node: String,
         index: u64,
         hash: String,
-        /// What a recount found wrong.
+        /// The discrepancies that a recount found.
         broken: Vec<String>,
     },
 }
@@ -443,17 +444,17 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Event {
-    /// A submit whose end nobody asks for.
+    /// A submit without a reply or forwarding queue.
     pub fn submit(key: Key) -> Self {
         Self::Submit { key, reply_to: String::new(), forward_to: String::new() }
     }
 
-    /// The end of a handler that submits nothing.
+    /// The end of a handler that submits no children.
     pub fn end(key: Key, fence: u64, settlement: Settlement) -> Self {
         Self::End { key, fence, settlement, children: Vec::new() }
     }
 
-    /// The package that it is about.
+    /// The package that the event concerns.
     pub fn key(&self) -> Option<&Key> {
         match self {
             Event::Submit { key, .. }

@@ -13,7 +13,7 @@ use wharf_server::node::Node;
 use wharf_storage::disk::{Crash, SimDisk};
 
 use super::invariants::led_term;
-use super::stage::{Stage, surroundings};
+use super::simulator::{Simulator, surroundings};
 
 /// A simulation has at most one clone.
 pub const CLONE_HOST: &str = "clone";
@@ -34,8 +34,8 @@ struct Observed {
 
 impl ClonedNode {
     /// Starts `copy` with the configuration of `node`. It advertises its own addresses, or else the member's.
-    pub fn start(stage: &mut Stage, node: u64, copy: SimDisk, advertises_itself: bool) -> Self {
-        let mut config = stage.config(node).clone();
+    pub fn start(sim: &mut Simulator, node: u64, copy: SimDisk, advertises_itself: bool) -> Self {
+        let mut config = sim.config(node).clone();
         if advertises_itself {
             let addr = |port: u16| Some(format!("{CLONE_HOST}:{port}"));
             config.advertise = Advertise { client: addr(7411), peer: addr(7412), admin: addr(7413) };
@@ -44,8 +44,8 @@ impl ClonedNode {
         copy.set_capacity(None);
         copy.slow_down(Duration::ZERO);
         let observed = Rc::new(RefCell::new(Observed::default()));
-        let (shared, env) = (Rc::clone(&observed), stage.env(0xc10e ^ node));
-        stage.host(CLONE_HOST, move || {
+        let (shared, env) = (Rc::clone(&observed), sim.env(0xc10e ^ node));
+        sim.host(CLONE_HOST, move || {
             let (config, env, copy, observed) = (config.clone(), env.clone(), copy.clone(), Rc::clone(&shared));
             async move {
                 tokio::task::spawn_local(poll_readiness(env.clone(), Rc::clone(&observed)));
@@ -63,8 +63,8 @@ impl ClonedNode {
     }
 
     /// Stops the clone. Fails unless it reported that it is a copy, without ever being ready or leading.
-    pub fn finish(self, stage: &mut Stage) -> anyhow::Result<()> {
-        stage.crash_host(CLONE_HOST);
+    pub fn finish(self, sim: &mut Simulator) -> anyhow::Result<()> {
+        sim.crash_host(CLONE_HOST);
         let Observed { was_ready, has_led, has_reported, error } = self.0.take();
         anyhow::ensure!(!has_led, "the clone became the leader");
         anyhow::ensure!(!was_ready, "the clone reported that it was ready");

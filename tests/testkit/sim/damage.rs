@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use wharf_storage::disk::{Disk, SimDisk};
 
-use super::stage::{DIR, Stage, files, log_files};
-use crate::dice::Dice;
+use super::simulator::{DIR, Simulator, files, log_files};
+use crate::rng::Rng;
 
 /// The layout of a log record; see `src/storage/wal/record.rs`.
 const HEADER_BYTES: usize = 20;
@@ -66,8 +66,8 @@ impl Damage {
     }
 
     /// Damages a running node. None: it has no such file or record.
-    pub fn apply(self, stage: &Stage, node: u64, dice: &mut Dice) -> Option<()> {
-        let (disk, status) = (&stage.disks()[&node], stage.status(node)?);
+    pub fn apply(self, sim: &Simulator, node: u64, rng: &mut Rng) -> Option<()> {
+        let (disk, status) = (&sim.disks()[&node], sim.status(node)?);
         let records: Vec<Record> = log_files(disk).iter().flat_map(|path| records(disk, path)).collect();
         let of_kind = |kind| records.iter().filter(move |record| record.kind == kind);
         match self {
@@ -75,12 +75,12 @@ impl Damage {
                 let applied = |after: u64| {
                     of_kind(ENTRY).filter(move |entry| (after + 1..=status.applied_index).contains(&entry.index))
                 };
-                let entry = pick(applied(status.snapshot_index), dice);
-                flip(disk, entry.or_else(|| pick(applied(status.purged_index), dice))?, dice)
+                let entry = pick(applied(status.snapshot_index), rng);
+                flip(disk, entry.or_else(|| pick(applied(status.purged_index), rng))?, rng)
             }
-            Self::FlipVote => flip(disk, of_kind(VOTE).next_back()?, dice),
-            Self::FlipSegmentHead => flip(disk, pick(of_kind(HEAD), dice)?, dice),
-            Self::DeleteSegment => delete(disk, std::slice::from_ref(&pick(of_kind(HEAD), dice)?.path)),
+            Self::FlipVote => flip(disk, of_kind(VOTE).next_back()?, rng),
+            Self::FlipSegmentHead => flip(disk, pick(of_kind(HEAD), rng)?, rng),
+            Self::DeleteSegment => delete(disk, std::slice::from_ref(&pick(of_kind(HEAD), rng)?.path)),
             Self::DeleteSnapshots => delete(disk, &snapshots(disk)),
             Self::DeleteIdentity => delete(disk, &[Path::new(DIR).join("identity")]),
         }
@@ -94,14 +94,14 @@ pub fn snapshots(disk: &SimDisk) -> Vec<PathBuf> {
     files(disk, "snapshots").into_iter().filter(is_snapshot).collect()
 }
 
-fn pick<'a>(records: impl Iterator<Item = &'a Record>, dice: &mut Dice) -> Option<&'a Record> {
+fn pick<'a>(records: impl Iterator<Item = &'a Record>, rng: &mut Rng) -> Option<&'a Record> {
     let records: Vec<_> = records.collect();
-    records.get(dice.below(records.len() as u64) as usize).copied()
+    records.get(rng.below(records.len() as u64) as usize).copied()
 }
 
-fn flip(disk: &SimDisk, record: &Record, dice: &mut Dice) -> Option<()> {
-    let at = record.bytes.start + dice.below(record.bytes.len() as u64) as usize;
-    disk.damage(&record.path, |bytes| bytes[at] ^= 1 << dice.below(8));
+fn flip(disk: &SimDisk, record: &Record, rng: &mut Rng) -> Option<()> {
+    let at = record.bytes.start + rng.below(record.bytes.len() as u64) as usize;
+    disk.damage(&record.path, |bytes| bytes[at] ^= 1 << rng.below(8));
     Some(())
 }
 

@@ -1,11 +1,10 @@
-//! Takes the operating system's randomness out of this process, once it is asked to.
+//! Replaces libc's `getrandom`, so that a simulation can turn off the operating system's randomness.
 //!
-//! tokio wakes the waiters of a watch, and polls the branches of a `select!`, in an order that it
-//! draws from a seed of its own, and dependencies have maps with seeds of their own. All of those come
-//! from `getrandom`, by way of the standard library. tokio offers its seed only to builds with
-//! `--cfg tokio_unstable`; this needs no other build of everything.
+//! tokio randomizes the order in which it wakes a watch's waiters and polls the branches of `select!`, and dependencies have
+//! randomly seeded hash maps. All of them get their seeds from `getrandom` through the standard library. tokio's own seed setting
+//! would need a separate build with `--cfg tokio_unstable`.
 //!
-//! tokio also counts its seeds, for the whole process: a run repeats in a process of its own.
+//! tokio also derives seeds from a process-wide counter, so a run is repeatable only in a process of its own.
 
 #![expect(unsafe_code, reason = "it replaces libc's `getrandom`")]
 
@@ -14,20 +13,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 static FIXED: AtomicBool = AtomicBool::new(false);
 
-/// From here on the system's randomness is the same bytes at each call, whichever thread asks first. For
-/// simulations only: no node may serve anybody in such a process.
+/// Makes every later `getrandom` call on any thread return the same bytes. Never call it in a process that serves real clients.
 pub fn fix() {
     FIXED.store(true, Ordering::Relaxed);
 }
 
-/// Stands before the C library's: the linker prefers what the program itself has.
+/// Overrides libc's function, because the linker prefers the binary's own symbols.
 ///
 /// # Safety
-/// As the C library's: `buffer` has room for `len` bytes.
+/// As in libc, `buffer` must be valid for writing `len` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, len: usize, flags: c_uint) -> isize {
-    // SAFETY: the caller gave room for as many bytes; zeros are bytes.
-    let room = unsafe {
+    // SAFETY: the caller guarantees `len` writable bytes, and they are initialized before the slice is made.
+    let bytes = unsafe {
         std::ptr::write_bytes(buffer.cast::<u8>(), 0x5a, len);
         std::slice::from_raw_parts_mut(buffer.cast::<u8>(), len)
     };
@@ -35,18 +33,18 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, len: usize, flags: c_uint) -
         return len as isize;
     }
     let flags = rustix::rand::GetRandomFlags::from_bits_retain(flags);
-    match rustix::rand::getrandom(&mut *room, flags) {
+    match rustix::rand::getrandom(&mut *bytes, flags) {
         Ok(drawn) => drawn as isize,
-        Err(error) => refused(error),
+        Err(error) => fail_with(error),
     }
 }
 
-/// As the C library does: -1, with the reason in its `errno`.
-pub(super) fn refused(error: rustix::io::Errno) -> isize {
+/// Sets `errno` and returns -1, as libc does.
+pub(super) fn fail_with(error: rustix::io::Errno) -> isize {
     unsafe extern "C" {
         fn __errno_location() -> *mut i32;
     }
-    // SAFETY: it answers with this thread's own, which lives as long as the thread.
+    // SAFETY: the pointer is to this thread's `errno`, which lives as long as the thread.
     unsafe { *__errno_location() = error.raw_os_error() };
     -1
 }
@@ -59,9 +57,9 @@ mod tests {
         std::thread::spawn(|| RandomState::new().hash_one(7)).join().unwrap()
     }
 
-    /// The standard library does ask here: two maps of two threads differ, then hash alike.
+    /// Shows that the standard library uses the replacement: hashers of two threads differ until it is fixed.
     #[test]
-    fn nothing_is_drawn_from_the_system_once_it_is_fixed() {
+    fn randomness_is_constant_once_it_is_fixed() {
         assert_ne!(draw(), draw());
         super::fix();
         assert_eq!(draw(), draw());

@@ -1,5 +1,5 @@
-//! A firewall between nodes that answers with a TCP reset: connections break and new ones are refused, just as if the process at
-//! the other end were gone. But it lives, and may think that it leads. turmoil itself only drops and holds.
+//! A simulated firewall that rejects traffic with a TCP reset. Connections break and new ones are refused, as if the peer had
+//! died, although it still runs and may believe that it leads. turmoil itself can only drop and hold messages.
 //!
 //! It can also limit the bandwidth of a link, down to zero, and it counts the bytes that arrive.
 
@@ -18,17 +18,17 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use turmoil::net::TcpStream;
 use wharf_base::env::BoxStream;
 
-use super::kept_back;
+use super::blocked;
 
-/// From this host to that one.
-pub type Way = (IpAddr, IpAddr);
+/// A source and a destination host.
+pub type Direction = (IpAddr, IpAddr);
 
-/// Open everywhere until it is told otherwise. Clones share their rules.
+/// Allows all traffic by default. Clones share their rules.
 #[derive(Clone, Default)]
 pub struct Firewall {
-    rules: Arc<Mutex<BTreeMap<Way, CancellationToken>>>,
-    throttles: Arc<Mutex<BTreeMap<Way, Throttle>>>,
-    received: Arc<Mutex<BTreeMap<Way, u64>>>,
+    rules: Arc<Mutex<BTreeMap<Direction, CancellationToken>>>,
+    throttles: Arc<Mutex<BTreeMap<Direction, Throttle>>>,
+    received: Arc<Mutex<BTreeMap<Direction, u64>>>,
 }
 
 /// The bandwidth that the connections in one direction share.
@@ -40,50 +40,52 @@ struct Throttle {
 
 impl Firewall {
     /// The bytes that the receiver has read in one direction.
-    pub fn received(&self, way: Way) -> u64 {
-        self.received.lock().get(&way).copied().unwrap_or_default()
+    pub fn received(&self, direction: Direction) -> u64 {
+        self.received.lock().get(&direction).copied().unwrap_or_default()
     }
 
     /// Limits the bandwidth in one direction. At zero, connections are still accepted but nothing arrives.
-    pub fn throttle(&self, way: Way, bytes_per_second: Option<u64>) {
+    pub fn throttle(&self, direction: Direction, bytes_per_second: Option<u64>) {
         let mut throttles = self.throttles.lock();
         match bytes_per_second {
-            Some(bytes_per_second) => throttles.insert(way, Throttle { bytes_per_second, busy_until: Duration::ZERO }),
-            None => throttles.remove(&way),
+            Some(bytes_per_second) => {
+                throttles.insert(direction, Throttle { bytes_per_second, busy_until: Duration::ZERO })
+            }
+            None => throttles.remove(&direction),
         };
     }
 
-    /// These ways are shut from now on, and no others. What broke stays broken.
-    pub fn shut(&self, ways: &BTreeSet<Way>) {
+    /// Rejects exactly these directions from now on. Broken connections stay broken.
+    pub fn reject(&self, directions: &BTreeSet<Direction>) {
         let mut rules = self.rules.lock();
-        rules.retain(|way, shut| ways.contains(way) || !shut.is_cancelled());
-        for way in ways {
-            rules.entry(*way).or_default().cancel();
+        rules.retain(|direction, rejected| directions.contains(direction) || !rejected.is_cancelled());
+        for direction in directions {
+            rules.entry(*direction).or_default().cancel();
         }
     }
 
-    /// One that was just made, unless its way is shut.
+    /// Wraps an outgoing connection, or refuses it if its direction is rejected.
     pub fn connected(&self, stream: TcpStream) -> io::Result<BoxStream> {
         let guarded = self.guard(stream)?;
-        if guarded.shut.is_cancelled() {
+        if guarded.rejected.is_cancelled() {
             return Err(guarded.reset(io::ErrorKind::ConnectionRefused));
         }
         Ok(Box::pin(guarded))
     }
 
-    /// One that came. If its way is shut, it breaks when it is first used.
+    /// Wraps an incoming connection. If its direction is rejected, it breaks on first use.
     pub fn accepted(&self, stream: TcpStream) -> io::Result<BoxStream> {
         Ok(Box::pin(self.guard(stream)?))
     }
 
     fn guard(&self, stream: TcpStream) -> io::Result<Guarded> {
-        let way = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
-        let shut = self.rules.lock().entry(way).or_default().clone();
+        let direction = (stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+        let rejected = self.rules.lock().entry(direction).or_default().clone();
         Ok(Guarded {
             stream,
-            way,
-            shutting: Box::pin(shut.clone().cancelled_owned()),
-            shut,
+            direction,
+            on_reject: Box::pin(rejected.clone().cancelled_owned()),
+            rejected,
             firewall: self.clone(),
             pause: None,
         })
@@ -92,10 +94,10 @@ impl Firewall {
 
 struct Guarded {
     stream: TcpStream,
-    way: Way,
-    shut: CancellationToken,
-    /// Wakes who waits to read.
-    shutting: Pin<Box<WaitForCancellationFutureOwned>>,
+    direction: Direction,
+    rejected: CancellationToken,
+    /// Wakes a pending read when the direction is rejected.
+    on_reject: Pin<Box<WaitForCancellationFutureOwned>>,
     firewall: Firewall,
     /// Ends when a throttled connection may read again.
     pause: Option<Pin<Box<Sleep>>>,
@@ -103,12 +105,12 @@ struct Guarded {
 
 impl Guarded {
     fn reset(&self, kind: io::ErrorKind) -> io::Error {
-        kept_back::note(self.way.0, self.way.1);
+        blocked::note(self.direction.0, self.direction.1);
         kind.into()
     }
 
     fn poll_throttled(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.shutting.as_mut().poll(cx).is_ready() {
+        if self.on_reject.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(self.reset(io::ErrorKind::ConnectionReset)));
         }
         const STEP: Duration = Duration::from_millis(10);
@@ -118,7 +120,7 @@ impl Guarded {
                 self.pause = None;
             }
             let mut throttles = self.firewall.throttles.lock();
-            let Some(throttle) = throttles.get_mut(&(self.way.1, self.way.0)) else {
+            let Some(throttle) = throttles.get_mut(&(self.direction.1, self.direction.0)) else {
                 return Pin::new(&mut self.stream).poll_read(cx, buf);
             };
             if throttle.bytes_per_second == 0 {
@@ -143,7 +145,7 @@ impl AsyncRead for Guarded {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         ready!(self.poll_throttled(cx, buf))?;
-        *self.firewall.received.lock().entry((self.way.1, self.way.0)).or_default() +=
+        *self.firewall.received.lock().entry((self.direction.1, self.direction.0)).or_default() +=
             (buf.filled().len() - before) as u64;
         Poll::Ready(Ok(()))
     }
@@ -151,7 +153,7 @@ impl AsyncRead for Guarded {
 
 impl AsyncWrite for Guarded {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        if self.shut.is_cancelled() {
+        if self.rejected.is_cancelled() {
             return Poll::Ready(Err(self.reset(io::ErrorKind::ConnectionReset)));
         }
         Pin::new(&mut self.stream).poll_write(cx, buf)

@@ -13,12 +13,12 @@ use wharf_server::raft::handle::Status;
 use wharf_storage::Identity;
 
 use super::clone::CLONE_HOST;
-use super::stage::{DIR, Stage};
+use super::simulator::{DIR, Simulator};
 
 /// Checks that need a node's full status run at this interval.
 const STATUS_EVERY_MS: u128 = 10;
 
-/// See the module.
+/// The observations and violations so far.
 #[derive(Default)]
 pub struct Invariants {
     /// The number and incarnation of each term's leader.
@@ -40,19 +40,19 @@ struct Observed {
 
 impl Invariants {
     /// Call it after every step.
-    pub fn check(&mut self, stage: &Stage) {
-        for node in 1..=stage.nodes() {
-            let Some(handle) = stage.handle(node) else {
+    pub fn check(&mut self, sim: &Simulator) {
+        for node in 1..=sim.nodes() {
+            let Some(handle) = sim.handle(node) else {
                 self.running.remove(&node);
                 continue;
             };
-            self.check_state(stage, &handle);
-            if stage.elapsed().as_millis().is_multiple_of(STATUS_EVERY_MS)
-                && let Some(status) = stage.status(node)
+            self.check_state(sim, &handle);
+            if sim.elapsed().as_millis().is_multiple_of(STATUS_EVERY_MS)
+                && let Some(status) = sim.status(node)
             {
-                self.check_membership(stage, &status);
+                self.check_membership(sim, &status);
             }
-            self.check_leader(stage, &handle);
+            self.check_leader(sim, &handle);
         }
     }
 
@@ -61,46 +61,46 @@ impl Invariants {
         self.violations.iter().map(|(name, what)| format!("{name}: {what}")).collect()
     }
 
-    fn report(&mut self, stage: &Stage, name: &'static str, what: String) {
-        self.violations.entry(name).or_insert_with(|| format!("{what} at {:?}", stage.elapsed()));
+    fn report(&mut self, sim: &Simulator, name: &'static str, what: String) {
+        self.violations.entry(name).or_insert_with(|| format!("{what} at {:?}", sim.elapsed()));
     }
 
-    fn check_state(&mut self, stage: &Stage, handle: &Handle) {
+    fn check_state(&mut self, sim: &Simulator, handle: &Handle) {
         let node = handle.node();
         let (index, state) =
             handle.view(|state| (state.applied_index(), [state.revision().0, state.wall().0, state.next_seq()]));
         let (first, expected) = *self.states.entry(index).or_insert((node, state));
         if state != expected {
             let what = format!("node {node} has {state:?} at index {index}, where node {first} had {expected:?}");
-            self.report(stage, "same_entries", what);
+            self.report(sim, "same_entries", what);
         }
     }
 
-    fn check_leader(&mut self, stage: &Stage, handle: &Handle) {
+    fn check_leader(&mut self, sim: &Simulator, handle: &Handle) {
         let Some((term, observed)) = led_term(handle).zip(self.running.get(&handle.node())) else { return };
         let leader = (handle.node(), observed.incarnation);
         let first = *self.leaders.entry(term).or_insert(leader);
         if first != leader {
-            self.report(stage, "one_leader", format!("{first:x?} and {leader:x?} both led term {term}"));
+            self.report(sim, "one_leader", format!("{first:x?} and {leader:x?} both led term {term}"));
         }
     }
 
-    fn check_membership(&mut self, stage: &Stage, status: &Status) {
+    fn check_membership(&mut self, sim: &Simulator, status: &Status) {
         let (node, elections) = (status.node, status.metrics.elections);
         let before = self.running.remove(&node);
         // A fault may have deleted the identity file of a running node.
-        let Some(own) = incarnation(stage, node).or(before.as_ref().map(|before| before.incarnation)) else { return };
+        let Some(own) = incarnation(sim, node).or(before.as_ref().map(|before| before.incarnation)) else { return };
         let is_valid = !lists_predecessor(status, own);
         let campaigned = before.map_or(elections > 0, |was| !was.had_valid_membership && elections > was.elections);
         let leads = status.leader.as_ref().is_some_and(|leader| leader.node == node);
         if !is_valid && (campaigned || leads) {
             let what = format!("node {node} campaigned or led in term {} as its predecessor", status.term);
-            self.report(stage, "own_membership", what);
+            self.report(sim, "own_membership", what);
         }
         self.running.insert(node, Observed { incarnation: own, elections, had_valid_membership: is_valid });
         for listed in &status.members {
             if [&listed.member.peer_addr, &listed.member.client_addr].iter().any(|addr| addr.starts_with(CLONE_HOST)) {
-                self.report(stage, "clone", format!("node {node} lists a clone's address for node {}", listed.node));
+                self.report(sim, "clone", format!("node {node} lists a clone's address for node {}", listed.node));
             }
         }
     }
@@ -115,8 +115,8 @@ pub fn led_term(handle: &Handle) -> Option<u64> {
 }
 
 /// The incarnation in a node's identity file.
-pub fn incarnation(stage: &Stage, node: u64) -> Option<u64> {
-    Some(Identity::read(&stage.disks()[&node], Path::new(DIR)).ok()??.incarnation)
+pub fn incarnation(sim: &Simulator, node: u64) -> Option<u64> {
+    Some(Identity::read(&sim.disks()[&node], Path::new(DIR)).ok()??.incarnation)
 }
 
 /// Whether a node's membership lists its number with another incarnation than `own`.

@@ -1,13 +1,14 @@
-//! Whole clusters in a simulated world: network, disks, clocks and randomness come from a seed.
+//! Deterministic simulation of whole clusters. The network, disks, clocks and randomness all derive from a seed.
 //!
-//! `wharf sim --seed N` draws a [`plan`] of faults from the seed and carries it out ([`run`]): three or five nodes
-//! as they ship, with the SDK's producers and workers, suffer for a while; then all is healed, and everything must
-//! come to its end. What was seen is judged by the checkers, as a run of real processes is.
+//! `wharf sim --seed N` draws a [`plan`] of faults from the seed, and [`run`] executes it on three or five unmodified nodes with
+//! the SDK's producers and workers. Then all faults are healed, and all work must finish. The history goes to the same checkers
+//! as that of real processes.
 //!
-//! Invariants: one run a process (`entropy`), one thread, no real time (`time`); the same seed gives the same bytes. A
-//! fault counts only once something shows that it came; one that never did makes the run inconclusive. Nothing is judged by
-//! how long the machine took.
+//! Invariants: a run has its own process ([`entropy`]) and one thread, and reads no real clock ([`time`]), so the same seed gives
+//! the same bytes. A fault counts only with evidence that it took effect, and otherwise makes the run inconclusive. No check
+//! depends on the speed of the machine.
 
+pub mod blocked;
 pub mod clone;
 pub mod damage;
 pub mod entropy;
@@ -15,11 +16,12 @@ pub mod faults;
 mod firewall;
 pub mod incidents;
 pub mod invariants;
-pub mod kept_back;
 mod links;
 pub mod plan;
 pub mod run;
 pub mod seeds;
-pub mod stage;
+pub mod simulator;
 pub mod time;
 pub mod world;
+
+pub use crate::compat::sim::*;

@@ -1,4 +1,5 @@
-//! What a seed says shall happen.
+//! Draws a simulation's cluster size, clock offsets and fault schedule from its seed. Changing the order of the draws changes
+//! what every recorded seed does.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,28 +7,29 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::incidents::Incident;
-use crate::dice::Dice;
+use crate::rng::Rng;
 
-/// A run: who takes part, for how long, and what happens to them.
+/// Everything that a seed decides before a run starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     pub seed: u64,
     pub nodes: u64,
-    /// So many of them form the cluster; the others wait to be added.
+    /// This many nodes form the cluster, and the others wait to be added.
     pub founders: u64,
-    /// What is done about members, one after the other.
+    /// Membership changes, in order.
     pub changes: Vec<Change>,
     pub workers: u64,
-    /// How long faults come; then all is healed.
-    pub suffer: Duration,
-    /// By how much the wall clock of each node is wrong from the beginning, in milliseconds.
+    /// How long faults are injected before all are healed.
+    #[serde(rename = "suffer")]
+    pub fault_time: Duration,
+    /// The initial offset of each node's wall clock.
     pub skews_ms: Vec<i64>,
     /// In order of time.
     pub faults: Vec<Planned>,
     pub incident: Option<Incident>,
 }
 
-/// A fault, when it comes and when it goes.
+/// A fault with its start and end time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Planned {
     pub at: Duration,
@@ -35,78 +37,78 @@ pub struct Planned {
     pub fault: Fault,
 }
 
-/// Whom a fault hits, as far as a plan can know.
+/// The node that a fault hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
-    /// Who leads just then; without one the first node that runs.
+    /// The leader at that time, or else the first running node.
     Leader,
     Node(u64),
 }
 
-/// What is left of unsynced writes.
+/// What a crash does to unsynced writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Power {
-    /// The process is killed: what it wrote is there.
+    /// Only the process dies, so they survive.
     Killed,
-    /// All of it is lost.
+    /// They are all lost.
     Lost,
-    /// Any sectors of it are lost.
+    /// Random sectors of them are lost.
     Torn,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
-    /// A node's process or power ends; it is started again.
+    /// A node is killed or loses power, and is then restarted.
     Crash { target: Target, power: Power },
     /// The same for all nodes at once.
     CrashAll { power: Power },
-    /// Nodes `apart` do not hear the others, nor the others them.
+    /// The nodes `apart` are cut off from the others in both directions.
     Partition { apart: Vec<Target> },
-    /// The target sends and is not heard, or hears and cannot send.
+    /// The target cannot receive from the other nodes if `deaf`, and otherwise cannot send to them.
     OneWay { target: Target, deaf: bool },
-    /// The others fall into two halves that do not hear each other, and both hear this node.
+    /// The other nodes are split into two halves, which both reach this node.
     Bridge { over: Target },
-    /// Each node hears its two neighbours alone.
+    /// Each node reaches only its two neighbours.
     Ring,
-    /// In each millisecond, all that is on the way between the target and another node is lost with this chance. A
-    /// connection that lost something is dumb until an end gives it up.
+    /// In each millisecond, everything in flight between the target and another node is lost with this probability. A connection
+    /// that lost bytes stays silent until one end closes it.
     Loss { target: Target, per_mille: u64 },
-    /// Connections between the leader and the other nodes break, and new ones are refused. They take it for dead, and replace it
-    /// at once: for a second two nodes think that they lead.
+    /// Connections between the leader and the other nodes are reset, and new ones refused. The others elect a new leader at once,
+    /// so for a second two nodes believe that they lead.
     Reset,
-    /// The target is frozen: what goes to and from it arrives when this ends, and what it flushes is on its disk then.
+    /// The target's messages and flushes are held until the fault ends.
     Freeze { target: Target },
-    /// Messages to and from the target take up to so many milliseconds.
+    /// Messages to and from the target take up to `ms` milliseconds.
     Delay { target: Target, ms: u64 },
     /// A node's wall clock steps.
     ClockStep { target: Target, by_ms: i64 },
-    /// Each flush of a node's log takes so many milliseconds more.
+    /// Each flush of a node's log takes `ms` milliseconds longer.
     SlowDisk { target: Target, ms: u64 },
     /// The same on every node but this one, so that each commit and each election waits for it.
     SlowMajority { except: Target, ms: u64 },
-    /// A node's disk has no room left.
+    /// A node's disk is full.
     FullDisk { target: Target },
-    /// An operation of a node's disk fails, the first of these from now; the power ends with the process that cannot
-    /// live with that, and after each start the next one fails, counted from there.
+    /// A node's disk fails after the first number of `operations`. The node exits and crashes with `power`. After each restart,
+    /// the disk fails again after the next number.
     DiskFails { target: Target, operations: Vec<u64>, power: Power },
-    /// A node's process ends and its disk is lost. It starts with an empty one, and is given its place anew.
+    /// A node loses its disk, restarts with an empty one, and is replaced under the same number.
     Wipe { target: Target },
-    /// Leadership is handed over.
+    /// Leadership is transferred.
     Transfer { to: u64 },
     /// A node takes a snapshot at once.
     Snapshot { node: u64 },
-    /// A worker's process ends, and starts again.
+    /// A worker is killed and restarted.
     WorkerCrash { worker: u64 },
-    /// A worker hears nobody, or is not heard, or both.
+    /// A worker cannot receive (`deaf`), cannot send (`mute`), or both.
     WorkerCut { worker: u64, deaf: bool, mute: bool },
-    /// A worker is frozen: what goes to and from it arrives when this ends.
+    /// A worker's messages are held until the fault ends.
     WorkerFreeze { worker: u64 },
 }
 
-/// A change of members.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// A node that waits becomes a learner.
+    /// A waiting node becomes a learner.
     Add(u64),
     /// Learners become voters.
     Promote(Vec<u64>),
@@ -114,7 +116,7 @@ pub enum Change {
 }
 
 impl Fault {
-    /// What it is called in reports.
+    /// The name in reports.
     pub fn name(&self) -> &'static str {
         match self {
             Fault::Crash { power: Power::Killed, .. } => "kill",
@@ -146,74 +148,84 @@ impl Fault {
 
 const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
-/// Before the first fault: a cluster forms, and work begins.
-const CALM: Duration = Duration::from_secs(3);
-/// After the last one's beginning. Then only those come that had to wait for others.
-const LAST: Duration = Duration::from_secs(2);
-/// After the end of all that did not have to wait.
-const SPARE: Duration = Duration::from_secs(1);
-/// Between the beginnings of two faults, at most.
+/// The time before the first fault, in which the cluster forms and work begins.
+const WARM_UP: Duration = Duration::from_secs(3);
+/// No fault is planned to start in this last part of the fault period.
+const NO_STARTS_IN_LAST: Duration = Duration::from_secs(2);
+/// No fault is planned to last into this last part of the fault period.
+const NO_FAULTS_IN_LAST: Duration = Duration::from_secs(1);
+/// The longest time between the starts of two faults.
 const EVERY_MS: u64 = 2_500;
 
 impl Plan {
     /// Draws the plan of `seed`.
-    pub fn draw(seed: u64, suffer: Duration) -> Self {
-        Self::draw_of(seed, suffer, None)
+    pub fn draw(seed: u64, fault_time: Duration) -> Self {
+        Self::draw_of(seed, fault_time, None)
     }
 
-    fn draw_of(seed: u64, suffer: Duration, nodes: Option<u64>) -> Self {
-        let mut dice = Dice::new(seed);
-        let drawn = if dice.below(4) == 0 { 5 } else { 3 };
+    fn draw_of(seed: u64, fault_time: Duration, nodes: Option<u64>) -> Self {
+        let mut rng = Rng::new(seed);
+        let drawn = if rng.below(4) == 0 { 5 } else { 3 };
         let nodes = nodes.unwrap_or(drawn);
-        let workers = 2 + dice.below(3);
-        let skews_ms = (0..nodes).map(|_| dice.skew()).collect();
+        let workers = 2 + rng.below(3);
+        let skews_ms = (0..nodes).map(|_| rng.skew()).collect();
         let mut faults = Vec::new();
-        let mut at = CALM + dice.ms(1, EVERY_MS);
-        while at + LAST <= suffer {
-            let until = (at + dice.ms(100, 4_000)).min(suffer - SPARE);
-            faults.push(Planned { at, until, fault: dice.fault(nodes, workers) });
-            at += dice.ms(1, EVERY_MS);
+        let mut at = WARM_UP + rng.ms(1, EVERY_MS);
+        while at + NO_STARTS_IN_LAST <= fault_time {
+            let until = (at + rng.ms(100, 4_000)).min(fault_time - NO_FAULTS_IN_LAST);
+            faults.push(Planned { at, until, fault: rng.fault(nodes, workers) });
+            at += rng.ms(1, EVERY_MS);
         }
-        let latest = suffer.saturating_sub(LAST).as_millis() as u64;
+        let latest = fault_time.saturating_sub(NO_STARTS_IN_LAST).as_millis() as u64;
         let mut once = |one_run_of, fault: &dyn Fn(Target) -> Fault| {
-            if dice.below(one_run_of) == 0 && latest > CALM.as_millis() as u64 {
-                let at = dice.ms(CALM.as_millis() as u64, latest);
-                let until = (at + dice.ms(100, 4_000)).min(suffer - SPARE);
-                let place = faults.partition_point(|planned: &Planned| planned.at <= at);
-                faults.insert(place, Planned { at, until, fault: fault(dice.target(nodes)) });
+            if rng.below(one_run_of) == 0 && latest > WARM_UP.as_millis() as u64 {
+                let at = rng.ms(WARM_UP.as_millis() as u64, latest);
+                let until = (at + rng.ms(100, 4_000)).min(fault_time - NO_FAULTS_IN_LAST);
+                let position = faults.partition_point(|planned: &Planned| planned.at <= at);
+                faults.insert(position, Planned { at, until, fault: fault(rng.target(nodes)) });
             }
         };
-        // One at most: what two disks of three held alone would be gone.
+        // At most one, because data that only two of three disks hold could be lost.
         once(3, &|target| Fault::Wipe { target });
-        // Often: nothing else makes two leaders for long.
+        // Frequent, because no other fault keeps two leaders for long.
         once(2, &|_| Fault::Reset);
         once(3, &|except| Fault::SlowMajority { except, ms: 500 * (1 + seed % 6) });
-        Self { seed, nodes, founders: nodes, changes: Vec::new(), workers, suffer, skews_ms, faults, incident: None }
+        Self {
+            seed,
+            nodes,
+            founders: nodes,
+            changes: Vec::new(),
+            workers,
+            fault_time,
+            skews_ms,
+            faults,
+            incident: None,
+        }
     }
 
-    /// The same with members that come and go: three found the cluster, two join them, two leave.
-    pub fn with_changes(seed: u64, suffer: Duration) -> Self {
-        let mut dice = Dice::new(seed ^ 0x3e3b_e125);
-        let plan = Self::draw_of(seed, suffer, Some(5));
-        let first = 1 + dice.below(3);
-        let second = 1 + (first + dice.below(2)) % 3;
-        let changes = if dice.coin() {
+    /// A plan with membership changes: three nodes form the cluster, two join, and two leave.
+    pub fn with_changes(seed: u64, fault_time: Duration) -> Self {
+        let mut rng = Rng::new(seed ^ 0x3e3b_e125);
+        let plan = Self::draw_of(seed, fault_time, Some(5));
+        let first = 1 + rng.below(3);
+        let second = 1 + (first + rng.below(2)) % 3;
+        let changes = if rng.coin() {
             vec![Change::Add(4), Change::Add(5), Change::Promote(vec![4, 5]), Change::Remove(vec![first, second])]
         } else {
             let swap = |joins, leaves| [Change::Add(joins), Change::Promote(vec![joins]), Change::Remove(vec![leaves])];
             swap(4, first).into_iter().chain(swap(5, second)).collect()
         };
         let mut faults = plan.faults.clone();
-        // The operator has enough to do.
+        // Replacing a node would compete with the membership changes.
         faults.retain(|planned| !matches!(planned.fault, Fault::Wipe { .. }));
         Self { founders: 3, changes, faults, ..plan }
     }
 
     /// A plan with an incident, which also lengthens it. Some of these clusters grow from one node.
-    pub fn with_incident(seed: u64, suffer: Duration) -> Self {
-        let nodes = Self::draw(seed, suffer).nodes;
+    pub fn with_incident(seed: u64, fault_time: Duration) -> Self {
+        let nodes = Self::draw(seed, fault_time).nodes;
         let (incident, founders) = Incident::draw(seed, nodes);
-        let mut plan = Self::draw(seed, suffer + incident.extra_time());
+        let mut plan = Self::draw(seed, fault_time + incident.extra_time());
         // Only one node at a time may lose what it acknowledged.
         plan.faults.retain(|planned| !matches!(planned.fault, Fault::Wipe { .. }));
         let joining = founders + 1..=nodes;
@@ -222,12 +234,12 @@ impl Plan {
     }
 
     /// Like [`Self::with_changes`], and one of the nodes that stay loses its disk meanwhile.
-    pub fn with_changes_and_replacement(seed: u64, suffer: Duration) -> Self {
-        let plan = Self::with_changes(seed, suffer);
+    pub fn with_changes_and_replacement(seed: u64, fault_time: Duration) -> Self {
+        let plan = Self::with_changes(seed, fault_time);
         Self { incident: Some(Incident::draw_replacement(seed, &plan.voters())), ..plan }
     }
 
-    /// Who votes once all changes are made.
+    /// The voters after all membership changes.
     pub fn voters(&self) -> Vec<u64> {
         let mut voters: BTreeSet<u64> = (1..=self.founders).collect();
         for change in &self.changes {
@@ -240,19 +252,19 @@ impl Plan {
         voters.into_iter().collect()
     }
 
-    /// The same with only some of its faults, by their places.
-    pub fn only(mut self, places: &[usize]) -> Self {
-        let mut place = 0;
+    /// Keeps only the faults at these positions.
+    pub fn only(mut self, positions: &[usize]) -> Self {
+        let mut position = 0;
         self.faults.retain(|_| {
-            place += 1;
-            places.contains(&(place - 1))
+            position += 1;
+            positions.contains(&(position - 1))
         });
         self
     }
 }
 
-impl Dice {
-    /// Most clocks are right; some are an hour wrong, a few by a year.
+impl Rng {
+    /// Most clocks are right, and some are off by an hour or a year.
     fn skew(&mut self) -> i64 {
         match self.below(8) {
             0 => HOUR_MS,
@@ -294,7 +306,7 @@ impl Dice {
             26..=27 => Fault::WorkerFreeze { worker: 1 + self.below(workers) },
             28..=30 => Fault::Loss { target, per_mille: 1 + self.below(10) },
             31..=33 => {
-                // A start does about a hundred.
+                // Starting a node takes about 100 disk operations.
                 let operations = (0..=self.below(3)).map(|start| self.below(if start == 0 { 400 } else { 120 }));
                 let operations = operations.collect();
                 Fault::DiskFails { target, operations, power: self.power() }
@@ -312,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_has_one_plan_and_seeds_together_have_all_faults() {
+    fn plans_are_deterministic_and_cover_all_faults() {
         let draw = |seed| Plan::draw(seed, Duration::from_secs(20));
         assert_eq!(draw(7), draw(7));
         assert_ne!(draw(7), draw(8));
@@ -320,12 +332,12 @@ mod tests {
         let names: BTreeSet<_> =
             plans.iter().flat_map(|plan| &plan.faults).map(|planned| planned.fault.name()).collect();
         assert_eq!(names.len(), 23, "{names:?}");
-        assert!(plans.iter().all(|plan| plan.faults.iter().all(|planned| planned.until <= plan.suffer)));
+        assert!(plans.iter().all(|plan| plan.faults.iter().all(|planned| planned.until <= plan.fault_time)));
         assert!(plans.iter().any(|plan| plan.nodes == 5));
     }
 
     #[test]
-    fn members_come_and_go_and_three_are_left() {
+    fn membership_changes_leave_three_voters() {
         for seed in 0..50 {
             let plan = Plan::with_changes(seed, Duration::from_secs(20));
             let voters = plan.voters();
@@ -334,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_plan_keeps_the_order() {
+    fn a_subset_of_a_plan_keeps_its_order() {
         let plan = Plan::draw(3, Duration::from_secs(20));
         let part = plan.clone().only(&[2, 0]);
         assert_eq!(part.faults, [plan.faults[0].clone(), plan.faults[2].clone()]);

@@ -1,4 +1,4 @@
-//! One run: forms the cluster, lets it work and suffer, heals it, and demands that everything ends.
+//! Runs one simulation: starts the cluster and its clients, injects the faults, heals them, and checks the result.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -22,58 +22,56 @@ use super::faults::{Done, Faults, OPERATOR, Order, PRODUCER, REORGANIZER, worker
 use super::incidents::{Script, World};
 use super::invariants::Invariants;
 use super::plan::{Change, Plan};
-use super::stage::{Stage, client_addr, client_addrs, peer_addr};
-use super::{entropy, stage, world};
-use crate::dice::{Dice, mix};
+use super::simulator::{Simulator, client_addr, client_addrs, peer_addr};
+use super::{entropy, simulator, world};
 use crate::history::{Key, Recorder};
-use crate::report::{Left, Report};
-use crate::workload::crowd::{Crowd, QUEUE, queues};
+use crate::report::{Report, RunData};
+use crate::rng::{Rng, mix};
+use crate::workload::clients::{Clients, QUEUE, queues};
 use crate::workload::{Backups, Handling, WorkerSpec, compare, explain, read_all};
 use crate::{checkers, wait};
 
-/// Packages a second of the producer that streams, and of the one that calls.
+/// Packages per second of the streaming and the unary producer.
 const RATES: (u32, u32) = (60, 10);
-/// Once all is healed, what is to come must come within this.
+/// The limit for each wait after the faults are healed.
 const LIVE_WITHIN: Duration = Duration::from_secs(60);
-/// A node whose process ended by itself is started again after this, as a service manager would.
+/// A node that exited by itself is restarted after this time, as a service manager would do.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
-/// Between two reads of a package that may be there.
+/// The interval and timeout of the random reads.
 const READ_EVERY: Duration = Duration::from_millis(25);
-/// A read is given up after this.
 const READ_WITHIN: Duration = Duration::from_secs(1);
-/// Of the newest packages so many are read more often.
-const NEW: u64 = 60;
-/// Of one package in so many it is asked, too, why it is not being worked on.
+/// Half of the reads go to this many of the newest packages.
+const NEWEST: u64 = 60;
+/// One in this many packages that are read is also explained.
 const EXPLAINED: u64 = 4;
-/// Real time after which a run makes no progress any more: something goes round and round without ever waiting.
+/// The real time after which a run is assumed to be in a busy loop.
 const HANGS_AFTER: Duration = Duration::from_secs(300);
-/// Members are changed from here on; a change that was refused is tried again after.
-const REORGANIZE_AFTER: Duration = Duration::from_secs(3);
+/// When membership changes start, and the pause before a failed change is retried.
+const CHANGE_MEMBERS_AFTER: Duration = Duration::from_secs(3);
 const TRY_CHANGE_EVERY: Duration = Duration::from_millis(100);
-/// Orders that wait.
+/// The capacity of the operator's queue.
 const ORDERS: usize = 64;
 
-/// What programs inside tell beside the history.
+/// Failures that the history does not show, collected from all simulated hosts.
 #[derive(Clone, Default)]
-struct Told {
+struct Failures {
     broken: Arc<Mutex<Vec<String>>>,
 }
 
-impl Told {
-    fn broken(&self, what: impl Into<String>) {
+impl Failures {
+    fn add(&self, what: impl Into<String>) {
         self.broken.lock().push(what.into());
     }
 }
 
-/// Carries a plan out, in this process, which must not have run another. The history goes to the new file `keep`, if
-/// there is one.
+/// Executes a plan. This process must not have run another. The history goes to the new file `keep`, if given.
 pub fn run(plan: &Plan, keep: Option<&Path>) -> anyhow::Result<Report> {
     entropy::fix();
-    // A thread of its own: the maps of this one have drawn their seeds.
+    // Use a new thread, because this one has already drawn its hash map seeds.
     let (plan, keep) = (plan.clone(), keep.map(Path::to_owned));
     let (ended, end) = std::sync::mpsc::sync_channel(1);
     std::thread::Builder::new().name("sim".into()).spawn(move || {
-        // Nobody listens any more: it took too long.
+        // Fails only if the run has timed out.
         let _ = ended.send(Run::new(plan, keep.as_deref()).and_then(Run::finish));
     })?;
     match end.recv_timeout(HANGS_AFTER) {
@@ -91,51 +89,51 @@ struct Run {
     incident: Option<LocalBoxFuture<'static, anyhow::Result<()>>>,
     incident_over: CancellationToken,
     is_healed: bool,
-    told: Told,
+    failures: Failures,
     /// The unexpected exits that were reported. A node that cannot start repeats its error.
     exits: BTreeSet<(u64, String)>,
-    /// Nodes that ended by themselves, and when each is started again.
+    /// Nodes that exited by themselves, with the time of their restart.
     restarts: Vec<(Duration, u64)>,
 }
 
 impl Run {
     fn new(plan: Plan, keep: Option<&Path>) -> anyhow::Result<Self> {
         let seed = plan.seed;
-        let stage = Stage::new(seed, plan.nodes, plan.founders, plan.suffer + LIVE_WITHIN * 4, keep);
-        let at = keep.map_or("a temporary folder".into(), |path| path.display().to_string());
-        let mut stage = stage.with_context(|| format!("cannot make the history's file in {at}"))?;
+        let sim = Simulator::new(seed, plan.nodes, plan.founders, plan.fault_time + LIVE_WITHIN * 4, keep);
+        let at = keep.map_or("a temporary directory".into(), |path| path.display().to_string());
+        let mut sim = sim.with_context(|| format!("cannot create the history file in {at}"))?;
         for (node, skew_ms) in (1..).zip(&plan.skews_ms) {
-            stage.step_clock(node, *skew_ms);
+            sim.step_clock(node, *skew_ms);
         }
-        let (history, told) = (stage.history_path().to_owned(), Told::default());
+        let (history, failures) = (sim.history_path().to_owned(), Failures::default());
         let incident_over = CancellationToken::new();
         match &plan.incident {
-            Some(incident) => incident.retention.configure(&stage),
+            Some(incident) => incident.retention.configure(&sim),
             None => incident_over.cancel(),
         }
-        let producer = produce(plan.clone(), history.clone(), stage.backups(), incident_over.clone());
-        stage.client(PRODUCER, inside(told.clone(), PRODUCER, producer));
+        let producer = produce(plan.clone(), history.clone(), sim.backups(), incident_over.clone());
+        sim.client(PRODUCER, supervised(failures.clone(), PRODUCER, producer));
         if !plan.changes.is_empty() {
-            stage.client(REORGANIZER, inside(told.clone(), REORGANIZER, reorganize(plan.clone())));
+            sim.client(REORGANIZER, supervised(failures.clone(), REORGANIZER, change_members(plan.clone())));
         }
         let (orders, waiting) = mpsc::channel(ORDERS);
         let waiting = Arc::new(Mutex::new(Some(waiting)));
         let nodes = plan.nodes;
-        stage.host(OPERATOR, move || {
+        sim.host(OPERATOR, move || {
             let waiting = waiting.lock().take();
             operate(seed, nodes, waiting)
         });
         for worker in 1..=plan.workers {
-            let (history, told, starts) = (history.clone(), told.clone(), Arc::new(Mutex::new(0_u64)));
-            stage.host(&worker_name(worker), move || {
+            let (history, failures, starts) = (history.clone(), failures.clone(), Arc::new(Mutex::new(0_u64)));
+            sim.host(&worker_name(worker), move || {
                 *starts.lock() += 1;
                 let seed = mix(seed ^ mix(worker)) ^ *starts.lock();
-                inside(told.clone(), "a worker", work(seed, worker, nodes, history.clone()))
+                supervised(failures.clone(), "a worker", work(seed, worker, nodes, history.clone()))
             });
         }
-        let recorder = Recorder::open(&history, "sim", &stage.outside())?;
+        let recorder = Recorder::open(&history, "sim", &sim.outside())?;
         let faults = Faults::new(plan.clone(), orders);
-        let world = Rc::new(RefCell::new(World { stage, faults, recorder }));
+        let world = Rc::new(RefCell::new(World { sim, faults, recorder }));
         let script = Script { world: Rc::clone(&world), plan: plan.clone() };
         Ok(Self {
             incident: plan.incident.clone().map(|incident| incident.run(script).boxed_local()),
@@ -144,16 +142,16 @@ impl Run {
             invariants: Invariants::default(),
             incident_over,
             is_healed: false,
-            told,
+            failures,
             exits: BTreeSet::new(),
             restarts: Vec::new(),
         })
     }
 
     fn finish(mut self) -> anyhow::Result<Report> {
-        let panics = Panics::heard();
-        let broke = loop {
-            match self.world.borrow_mut().stage.step() {
+        let panics = Panics::capture();
+        let stalled = loop {
+            match self.world.borrow_mut().sim.step() {
                 Ok(true) => break None,
                 Ok(false) => {}
                 Err(error) => break Some(format!("the run did not end: {error}")),
@@ -161,25 +159,25 @@ impl Run {
             if !panics.lock().is_empty() {
                 break None;
             }
-            self.invariants.check(&self.world.borrow().stage);
+            self.invariants.check(&self.world.borrow().sim);
             self.advance_faults();
             self.restart();
             self.advance_incident();
         };
-        self.told.broken.lock().splice(..0, self.invariants.violations());
-        self.told.broken.lock().extend(broke);
-        self.told.broken.lock().extend(panics.lock().drain(..));
-        self.judge()
+        self.failures.broken.lock().splice(..0, self.invariants.violations());
+        self.failures.broken.lock().extend(stalled);
+        self.failures.broken.lock().extend(panics.lock().drain(..));
+        self.report()
     }
 
     fn advance_faults(&mut self) {
-        let World { stage, faults, recorder } = &mut *self.world.borrow_mut();
-        if stage.elapsed() >= self.plan.suffer && !self.is_healed {
+        let World { sim, faults, recorder } = &mut *self.world.borrow_mut();
+        if sim.elapsed() >= self.plan.fault_time && !self.is_healed {
             self.is_healed = true;
-            faults.heal(stage, recorder);
+            faults.heal(sim, recorder);
         } else if !self.is_healed || self.plan.incident.is_some() {
             // An incident that is late still injects faults, which must end.
-            faults.turn(stage, recorder);
+            faults.advance(sim, recorder);
         }
     }
 
@@ -189,109 +187,113 @@ impl Run {
         self.world.borrow_mut().faults.postpone(None);
         self.incident_over.cancel();
         if let Err(error) = result {
-            self.told.broken(format!("the incident: {error:#}"));
+            self.failures.add(format!("the incident: {error:#}"));
         }
     }
 
-    /// Starts nodes again that ended by themselves, which a broken disk may make them do.
+    /// Restarts nodes that exited by themselves, as they may after a disk failure.
     fn restart(&mut self) {
-        let World { stage, faults, recorder } = &mut *self.world.borrow_mut();
-        let now = stage.elapsed();
-        for (node, why) in stage.ended() {
+        let World { sim, faults, recorder } = &mut *self.world.borrow_mut();
+        let now = sim.elapsed();
+        for (node, why) in sim.ended() {
             let removed = why.contains("was removed from the cluster") && !self.plan.voters().contains(&node);
             if removed {
                 faults.left(node);
                 continue;
             }
-            if !faults.disk_ended(node, &why, stage, recorder) && self.exits.insert((node, why.clone())) {
-                self.told.broken(format!("node {node} ended by itself at {now:?}: {why}"));
+            if !faults.disk_ended(node, &why, sim, recorder) && self.exits.insert((node, why.clone())) {
+                self.failures.add(format!("node {node} exited unexpectedly at {now:?}: {why}"));
             }
             self.restarts.push((now + RESTART_AFTER, node));
         }
         let (due, later) = std::mem::take(&mut self.restarts).into_iter().partition(|(at, _)| *at <= now);
         self.restarts = later;
         for (_, node) in Vec::into_iter(due) {
-            if !stage.runs(node) {
-                faults.start(node, stage);
+            if !sim.runs(node) {
+                faults.start(node, sim);
             }
         }
     }
 
-    fn judge(self) -> anyhow::Result<Report> {
-        let Self { plan, world, incident, told, .. } = self;
+    fn report(self) -> anyhow::Result<Report> {
+        let Self { plan, world, incident, failures, .. } = self;
         drop(incident);
-        let World { mut stage, faults, recorder } = Rc::into_inner(world).context("the world is shared")?.into_inner();
-        let (landed, missed) = faults.leave(&mut stage, &recorder);
-        let history = stage.history()?;
-        let text = std::fs::read(stage.history_path()).context("the history")?;
-        let elapsed = stage.elapsed();
+        let World { mut sim, faults, recorder } = Rc::into_inner(world).context("the world is shared")?.into_inner();
+        let (landed, missed) = faults.finish(&mut sim, &recorder);
+        let history = sim.history()?;
+        let text = std::fs::read(sim.history_path()).context("the history")?;
+        let elapsed = sim.elapsed();
         let found = checkers::check_to_the_end(&history);
-        if stage.payload_files_damaged() > 0 {
-            told.broken("a node referred to a payload that was not on its disk");
+        if sim.payload_files_damaged() > 0 {
+            failures.add("a node referred to a payload that was not on its disk");
         }
-        let broken = told.broken.lock().clone();
-        let snapshots_installed = stage.snapshots_installed();
+        let broken = failures.broken.lock().clone();
+        let snapshots_installed = sim.snapshots_installed();
         let mut digest = blake3::Hasher::new();
         digest.update(&text);
-        let files = stage.leave();
+        let files = sim.finish();
         let snapshot_parts = files.keys().filter(|path| path.ends_with(".part")).count() as u64;
         let payload_files = files.keys().filter(|path| path.ends_with(".payloads")).count() as u64;
         for (path, hash) in files {
             digest.update(path.as_bytes()).update(hash.as_bytes());
         }
         let digest = digest.finalize().to_hex().chars().take(16).collect();
-        let left = Left {
+        let data = RunData {
             seed: plan.seed,
             history: &history,
             landed: &landed,
             missed,
             snapshots_installed,
-            epoch: stage::EPOCH,
+            epoch: simulator::EPOCH,
             elapsed,
             digest,
         };
-        Ok(Report { snapshot_parts, payload_files, ..Report::new(&left, &found, broken) })
+        Ok(Report { snapshot_parts, payload_files, ..Report::new(&data, &found, broken) })
     }
 }
 
-/// What panicked so far. A node ends its process on any panic; here it would only lose a task.
+/// Collects panics. A real node exits on any panic, but a simulated one would only lose a task.
 struct Panics;
 
 impl Panics {
-    fn heard() -> Arc<Mutex<Vec<String>>> {
-        let heard = Arc::new(Mutex::new(Vec::new()));
-        let tell = Arc::clone(&heard);
+    fn capture() -> Arc<Mutex<Vec<String>>> {
+        let capture = Arc::new(Mutex::new(Vec::new()));
+        let captured = Arc::clone(&capture);
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            tell.lock().push(format!("a panic: {panic}"));
+            captured.lock().push(format!("a panic: {panic}"));
             before(panic);
         }));
-        heard
+        capture
     }
 }
 
-/// A program inside: what stops it is told, and not the end of the run.
-async fn inside(told: Told, who: &'static str, program: impl Future<Output = anyhow::Result<()>>) -> turmoil::Result {
+/// Runs a simulated host's program. Its error is recorded and does not stop the simulation.
+async fn supervised(
+    failures: Failures,
+    who: &'static str,
+    program: impl Future<Output = anyhow::Result<()>>,
+) -> turmoil::Result {
     if let Err(error) = program.await {
-        told.broken(format!("{who}: {error:#}"));
+        failures.add(format!("{who}: {error:#}"));
     }
     Ok(())
 }
 
-/// Submits as long as faults come; then waits for the end of all work, and reads everything once more.
+/// Runs the clients while faults are injected. Then waits for all work to finish, and does the final reads.
 async fn produce(
     plan: Plan,
     history: PathBuf,
     backups: Backups,
     incident_over: CancellationToken,
 ) -> anyhow::Result<()> {
-    let heal_at = Instant::now() + plan.suffer;
+    let heal_at = Instant::now() + plan.fault_time;
     let env = world::env(mix(plan.seed ^ 0xc11e));
     let client = Client::builder(&client_addrs(plan.nodes)).env(env.clone()).build()?;
     for (queue, settings) in queues(&QueueSettings::default()) {
-        let made = || async { client.create_queue(queue, settings.clone()).await.is_ok() };
-        let there = || async { client.get_queue(queue).await.is_ok() };
-        wait::until("a queue", LIVE_WITHIN, || async { (made().await || there().await).then_some(()) }).await?;
+        let created = || async { client.create_queue(queue, settings.clone()).await.is_ok() };
+        let exists = || async { client.get_queue(queue).await.is_ok() };
+        wait::until("a queue", LIVE_WITHIN, || async { (created().await || exists().await).then_some(()) }).await?;
     }
     let recorder = Recorder::open(&history, "reading", &env)?;
     let connect = |node: Option<u64>| match node {
@@ -302,25 +304,25 @@ async fn produce(
     let node = voters[(mix(plan.seed) % voters.len() as u64) as usize];
     let addrs = |nodes: Vec<u64>| nodes.into_iter().map(|node| (node, client_addr(node))).collect::<Vec<_>>();
     let nodes = addrs((1..=plan.nodes).collect());
-    let crowd = Crowd { seed: plan.seed, rates: RATES, honest_from: heal_at, nodes, node };
-    let mut crowd = crowd.start_with(connect, &recorder, backups)?;
-    let reads = tokio::spawn(look(plan.clone(), recorder.clone()));
+    let clients = Clients { seed: plan.seed, rates: RATES, honest_from: heal_at, nodes, node };
+    let mut clients = clients.start_with(connect, &recorder, backups)?;
+    let reads = tokio::spawn(read_randomly(plan.clone(), recorder.clone()));
     sleep_until(heal_at).await;
     incident_over.cancelled().await;
-    let keys = crowd.stop_submits().await;
+    let keys = clients.stop_submits().await;
     reads.abort();
-    crowd.end_work(&client, LIVE_WITHIN).await.context("once all is healed")?;
-    let revision = read_all(&client, &recorder, keys, true).await.context("once all is healed: reading")?;
-    crowd.end_watches(revision, LIVE_WITHIN).await.context("once all is healed")?;
+    clients.end_work(&client, LIVE_WITHIN).await.context("after healing")?;
+    let revision = read_all(&client, &recorder, keys, true).await.context("after healing: reading")?;
+    clients.end_watches(revision, LIVE_WITHIN).await.context("after healing")?;
     compare(&client, &recorder, &addrs(voters), LIVE_WITHIN).await
 }
 
-/// Makes each change of members, however often it takes.
-async fn reorganize(plan: Plan) -> anyhow::Result<()> {
+/// Makes each membership change, retrying until it succeeds.
+async fn change_members(plan: Plan) -> anyhow::Result<()> {
     let client = Client::builder(&client_addrs(plan.nodes)).env(world::env(mix(plan.seed ^ 0x4e0))).build()?;
-    sleep(REORGANIZE_AFTER).await;
+    sleep(CHANGE_MEMBERS_AFTER).await;
     for change in &plan.changes {
-        let told = Mutex::new(String::new());
+        let last_error = Mutex::new(String::new());
         let make = || async {
             let made = match change {
                 Change::Add(node) => client.add_member(*node, &peer_addr(*node), false, false).await.map(drop),
@@ -329,37 +331,37 @@ async fn reorganize(plan: Plan) -> anyhow::Result<()> {
             };
             match made {
                 Ok(()) => Some(()),
-                // An earlier try did it.
+                // An earlier attempt removed it.
                 Err(error) if error.reason() == "NODE_NOT_FOUND" && matches!(change, Change::Remove(_)) => Some(()),
                 Err(error) => {
-                    *told.lock() = error.to_string();
+                    *last_error.lock() = error.to_string();
                     sleep(TRY_CHANGE_EVERY).await;
                     None
                 }
             }
         };
-        let within = plan.suffer + LIVE_WITHIN;
-        wait::until(format!("{change:?}"), within, make).await.with_context(|| told.lock().clone())?;
+        let within = plan.fault_time + LIVE_WITHIN;
+        wait::until(format!("{change:?}"), within, make).await.with_context(|| last_error.lock().clone())?;
     }
     Ok(())
 }
 
-/// Reads packages that may be there, one after the other, by every node in turn: who leads no more must not answer.
-async fn look(plan: Plan, recorder: Recorder) -> anyhow::Result<()> {
+/// Reads random packages through random nodes, to catch a former leader that serves stale data.
+async fn read_randomly(plan: Plan, recorder: Recorder) -> anyhow::Result<()> {
     let one = |node| {
         let env = world::env(mix(plan.seed ^ 0x7ead ^ node));
         Client::builder(&client_addr(node)).env(env).follow_leader(false).timeout(READ_WITHIN).build()
     };
     let clients = (1..=plan.nodes).map(one).collect::<Result<Vec<_>, _>>()?;
-    let (mut dice, began) = (Dice::new(plan.seed ^ 0x7ead), Instant::now());
+    let (mut rng, began) = (Rng::new(plan.seed ^ 0x7ead), Instant::now());
     loop {
         sleep(READ_EVERY).await;
-        let made = began.elapsed().as_millis() as u64 * u64::from(RATES.0) / 1_000;
-        // Most of what is new is still on its way.
-        let number = if dice.coin() { dice.below(made) } else { made.saturating_sub(dice.below(NEW)) };
+        let submitted = began.elapsed().as_millis() as u64 * u64::from(RATES.0) / 1_000;
+        // Many of the newest packages are still in flight.
+        let number = if rng.coin() { rng.below(submitted) } else { submitted.saturating_sub(rng.below(NEWEST)) };
         let key = Key::new(QUEUE, format!("streaming-{number:06}"));
-        let (client, recorder) = (clients[dice.below(plan.nodes) as usize].clone(), recorder.clone());
-        // What cannot be read now tells nothing.
+        let (client, recorder) = (clients[rng.below(plan.nodes) as usize].clone(), recorder.clone());
+        // A failed read is not recorded.
         tokio::spawn(async move {
             drop(read_all(&client, &recorder, [key.clone()], false).await);
             if number.is_multiple_of(EXPLAINED) {
@@ -369,7 +371,7 @@ async fn look(plan: Plan, recorder: Recorder) -> anyhow::Result<()> {
     }
 }
 
-/// Does as it is ordered, however often it takes.
+/// Executes the operator's orders, retrying each until it succeeds.
 async fn operate(seed: u64, nodes: u64, waiting: Option<mpsc::Receiver<(Order, Done)>>) -> turmoil::Result {
     let Some(mut waiting) = waiting else { return Ok(()) };
     let client = Client::builder(&client_addrs(nodes)).env(world::env(mix(seed ^ 0x0b))).build()?;
@@ -377,7 +379,7 @@ async fn operate(seed: u64, nodes: u64, waiting: Option<mpsc::Receiver<(Order, D
         let client = client.clone();
         tokio::spawn(async move {
             let mut tries = 0;
-            while !obey(&client, nodes, order, tries).await.unwrap_or(false) {
+            while !execute(&client, nodes, order, tries).await.unwrap_or(false) {
                 tries += 1;
                 sleep(TRY_CHANGE_EVERY).await;
             }
@@ -387,8 +389,8 @@ async fn operate(seed: u64, nodes: u64, waiting: Option<mpsc::Receiver<(Order, D
     Ok(())
 }
 
-/// True: it is done. Who is meant may be unable to; then it is the others' turn.
-async fn obey(client: &Client, nodes: u64, order: Order, tries: u64) -> Result<bool, Error> {
+/// Makes one attempt, and returns true on success. Retries may use other nodes, because the target can be down.
+async fn execute(client: &Client, nodes: u64, order: Order, tries: u64) -> Result<bool, Error> {
     match order {
         Order::Transfer { to } => {
             let before = client.status().await?.leader;
@@ -408,7 +410,7 @@ async fn obey(client: &Client, nodes: u64, order: Order, tries: u64) -> Result<b
     }
 }
 
-/// As the documentation says, however often it takes.
+/// Adds or replaces a member and promotes it, retrying each step until it succeeds.
 async fn add_voter(client: &Client, node: u64, replace: bool) -> Result<u64, Error> {
     while client.add_member(node, &peer_addr(node), replace, false).await.is_err() {
         sleep(TRY_CHANGE_EVERY).await;
@@ -419,7 +421,7 @@ async fn add_voter(client: &Client, node: u64, replace: bool) -> Result<u64, Err
     Ok(node)
 }
 
-/// Works until the queue has ended. Every second worker fails what it gets first.
+/// Works until the queue ends. Every second worker fails each package's first attempt.
 async fn work(seed: u64, worker: u64, nodes: u64, history: PathBuf) -> anyhow::Result<()> {
     let env = world::env(seed);
     let name = worker_name(worker);

@@ -1,7 +1,7 @@
-//! Takes the operating system's clocks out of a thread, once it is given others.
+//! Replaces libc's `clock_gettime`, so that a simulation's thread sees only simulated time.
 //!
-//! tokio's clock is paused inside a simulation, but dependencies look at the system's: h2 forgets a stream that was reset a
-//! second ago, hyper writes the date into each answer. On a machine that is busy, a run then went another way.
+//! tokio's clock is paused in a simulation, but dependencies read the system's: h2 forgets a reset stream after a second, and
+//! hyper puts the date in each response. That would make runs diverge on a busy machine.
 
 #![expect(unsafe_code, reason = "it replaces libc's `clock_gettime`")]
 
@@ -13,23 +13,24 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-use super::entropy::refused;
-use super::stage::EPOCH;
+use super::entropy::fail_with;
+use super::simulator::EPOCH;
+pub use crate::compat::sim_time::*;
 
-/// Where the monotonic clock begins. Far from zero: programs subtract from it.
+/// The start of the monotonic clock. It is far from zero because code subtracts from it.
 const BOOT: Duration = Duration::from_secs(1_000_000);
 
 thread_local! {
-    /// Simulated time. Without a destructor, so that it can be asked at any moment of the thread.
+    /// Simulated time. It has no destructor, so it can be read at any point in the thread's life.
     static ELAPSED: Cell<Option<Duration>> = const { Cell::new(None) };
 }
 
-/// From here on this thread's clocks stand, at so much simulated time.
-pub fn stand_at(elapsed: Duration) {
+/// Stops this thread's clocks at this simulated time, until the next call.
+pub fn set_elapsed(elapsed: Duration) {
     ELAPSED.set(Some(elapsed));
 }
 
-/// What the C library has.
+/// libc's `timespec`.
 #[repr(C)]
 struct TimeSpec {
     seconds: i64,
@@ -38,53 +39,52 @@ struct TimeSpec {
 
 type ClockGettime = unsafe extern "C" fn(c_int, *mut TimeSpec) -> c_int;
 
-/// Stands before the C library's: the linker prefers what the program itself has.
+/// Overrides libc's function, because the linker prefers the binary's own symbols.
 ///
 /// # Safety
-/// As the C library's: `to` has room for a `timespec`.
+/// As in libc, `to` must be valid for writing a `timespec`.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: c_int, to: *mut TimeSpec) -> c_int {
     let began = match clock {
-        // The wall's, and the coarse one.
+        // CLOCK_REALTIME and its coarse variant.
         0 | 5 => Some(EPOCH),
-        // The monotonic ones, and the one that counts on while the machine sleeps.
+        // CLOCK_MONOTONIC, its raw and coarse variants, and CLOCK_BOOTTIME.
         1 | 4 | 6 | 7 => Some(BOOT),
-        // Those that count work.
+        // CPU-time clocks and others.
         _ => None,
     };
     match (ELAPSED.get(), began) {
         (Some(elapsed), Some(began)) => {
             let now = began + elapsed;
             let now = TimeSpec { seconds: now.as_secs() as i64, nanos: i64::from(now.subsec_nanos()) };
-            // SAFETY: the caller gave room for it.
+            // SAFETY: the caller guarantees that `to` is writable.
             unsafe { to.write(now) };
             0
         }
         _ => match next() {
-            // SAFETY: the caller's word goes on as it came.
+            // SAFETY: the arguments are passed on unchanged, with the caller's guarantee.
             Some(next) => unsafe { next(clock, to) },
-            None => refused(Errno::NOSYS) as c_int,
+            None => fail_with(Errno::NOSYS) as c_int,
         },
     }
 }
 
-/// The one that this stands before: the C library's, or what was loaded in its place, as libfaketime is for the nodes of
-/// a chaos run, to show each its own time.
+/// The overridden function: libc's, or a preloaded one such as libfaketime in the nodes of a chaos run.
 fn next() -> Option<ClockGettime> {
     unsafe extern "C" {
         fn dlsym(library: *mut c_void, name: *const c_char) -> *mut c_void;
     }
-    /// Looks in what was loaded after this program.
+    /// Searches the libraries loaded after this binary.
     const RTLD_NEXT: isize = -1;
     const NAME: &CStr = c"clock_gettime";
     static NEXT: AtomicPtr<c_void> = AtomicPtr::new(ptr::null_mut());
     let mut next = NEXT.load(Ordering::Relaxed);
     if next.is_null() {
-        // SAFETY: the name ends with a zero; to look changes nothing.
+        // SAFETY: the name is NUL-terminated, and the lookup has no side effects.
         next = unsafe { dlsym(ptr::without_provenance_mut(RTLD_NEXT as usize), NAME.as_ptr()) };
         NEXT.store(next, Ordering::Relaxed);
     }
-    // SAFETY: a function of this name has this form, and null is None.
+    // SAFETY: `clock_gettime` has this signature, and a null pointer becomes None.
     unsafe { std::mem::transmute::<*mut c_void, Option<ClockGettime>>(next) }
 }
 
@@ -92,23 +92,23 @@ fn next() -> Option<ClockGettime> {
 mod tests {
     use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-    use super::super::stage::EPOCH;
+    use super::super::simulator::EPOCH;
 
-    /// The standard library does ask here.
+    /// Shows that the standard library uses the replacement.
     #[test]
-    #[expect(clippy::disallowed_methods, reason = "what the system tells is what is tested")]
-    fn clocks_stand_in_one_thread_and_go_on_in_the_others() {
+    #[expect(clippy::disallowed_methods, reason = "this tests the system's clocks")]
+    fn simulated_time_applies_only_to_its_own_thread() {
         let pause = || std::thread::sleep(Duration::from_millis(2));
-        let stands = std::thread::spawn(move || {
-            super::stand_at(Duration::ZERO);
+        let simulated = std::thread::spawn(move || {
+            super::set_elapsed(Duration::ZERO);
             let began = Instant::now();
             pause();
             assert_eq!(began.elapsed(), Duration::ZERO);
-            super::stand_at(Duration::from_secs(3));
+            super::set_elapsed(Duration::from_secs(3));
             assert_eq!(began.elapsed(), Duration::from_secs(3));
             assert_eq!(SystemTime::now().duration_since(UNIX_EPOCH).unwrap(), EPOCH + Duration::from_secs(3));
         });
-        stands.join().unwrap();
+        simulated.join().unwrap();
         let began = (Instant::now(), SystemTime::now());
         pause();
         assert!(began.0.elapsed() >= Duration::from_millis(2));

@@ -1,4 +1,4 @@
-//! A program's surroundings inside turmoil.
+//! Implements [`Env`] for simulated hosts: turmoil's network and clock, and seeded randomness.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,9 +11,9 @@ use wharf_base::env::{BoxStream, Clock, Env, Listener, Net, Random};
 use wharf_base::types::Wall;
 
 use super::firewall::Firewall;
-use crate::dice::mix;
+use crate::rng::mix;
 
-/// What is wrong with a wall clock, in milliseconds. Clones share it.
+/// The offset of a wall clock, in milliseconds. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Skew(Arc<AtomicI64>);
 
@@ -24,12 +24,12 @@ impl Skew {
     }
 }
 
-/// A program's surroundings with a right clock; `seed` decides what it draws.
+/// An environment with an accurate clock, and randomness from `seed`.
 pub fn env(seed: u64) -> Env {
     of_node(seed, Skew::default(), Firewall::default())
 }
 
-/// The same with a clock that may be wrong, behind a firewall.
+/// An environment with a clock offset and a firewall.
 pub(super) fn of_node(seed: u64, skew: Skew, firewall: Firewall) -> Env {
     let random = Arc::new(SimRandom(AtomicU64::new(seed)));
     Env { clock: Arc::new(SimClock(skew)), net: Arc::new(SimNet(firewall)), random }
@@ -43,9 +43,9 @@ impl Clock for SimClock {
     }
 
     fn micros(&self) -> u64 {
-        // None outside of a step: while a host is torn down.
-        let right = turmoil::since_epoch().unwrap_or_default().as_micros() as u64;
-        right.saturating_add_signed(self.0.0.load(Ordering::Relaxed) * 1_000)
+        // turmoil has no time outside of a step, such as while a host is torn down.
+        let accurate = turmoil::since_epoch().unwrap_or_default().as_micros() as u64;
+        accurate.saturating_add_signed(self.0.0.load(Ordering::Relaxed) * 1_000)
     }
 }
 

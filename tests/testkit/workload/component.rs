@@ -1,4 +1,4 @@
-//! A component for a monitor to watch over: a program that ends soon, and badly, and tells the history.
+//! A program for the supervisor to restart. It records its start, and soon exits with an error.
 
 use std::io;
 use std::path::Path;
@@ -9,25 +9,25 @@ use wharf_base::env::Env;
 
 use crate::history::{Event, Recorder};
 
-/// Gives the history to a process that shall be one.
+/// Holds the history's path, and makes a process act as the component.
 const VARIABLE: &str = "WHARF_TEST_COMPONENT";
 /// Its name in the history.
 pub const NAME: &str = "component";
-const LIVES: Duration = Duration::from_millis(300);
+const LIFETIME: Duration = Duration::from_millis(300);
 const CODE: u8 = 3;
 
-/// A manifest with one. `program` must call [`run_if_component`].
+/// A manifest with this one component. `program` must call [`run_if_component`].
 pub fn manifest(program: &Path, history: &Path) -> String {
-    // Not in the manifest's `env`: whoever starts it for the monitor is this program, too.
+    // This is not in the manifest's `env`, because the supervisor's launcher is the same binary and would act on it.
     let variable = format!("{VARIABLE}={}", history.display());
     let command = serde_json::json!(["env", variable, program.display().to_string()]);
     format!("[[worker]]\nname = \"{NAME}\"\ncommand = {command}\n")
 }
 
-/// Lives as a component, and answers with its exit code, if this process was started to be one.
+/// Runs the component and returns its exit code, if this process was started as one.
 pub fn run_if_component() -> Option<ExitCode> {
     let history = std::env::var_os(VARIABLE)?;
-    Some(match live(Path::new(&history)) {
+    Some(match run(Path::new(&history)) {
         Ok(()) => ExitCode::from(CODE),
         Err(error) => {
             eprintln!("{error}");
@@ -36,12 +36,12 @@ pub fn run_if_component() -> Option<ExitCode> {
     })
 }
 
-fn live(history: &Path) -> io::Result<()> {
+fn run(history: &Path) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     runtime.block_on(async {
         let recorder = Recorder::open(history, NAME, &Env::real())?;
         recorder.record(Event::Up);
-        tokio::time::sleep(LIVES).await;
+        tokio::time::sleep(LIFETIME).await;
         recorder.record(Event::Down { code: CODE.into() });
         Ok(())
     })
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn its_manifest_can_be_read_whatever_its_paths_are() {
+    fn the_manifest_escapes_its_paths() {
         let text = manifest(Path::new("/a \"b\"/wharf"), Path::new("/c/history"));
         let read: toml::Table = toml::from_str(&text).unwrap();
         let command = &read["worker"][0]["command"];

@@ -1,5 +1,5 @@
-//! A worker that keeps no rule: it settles what it was never given, settles twice and after the end, forgets what it
-//! took, takes its time, and takes what it never reads.
+//! A worker that violates the protocol. It settles fences that it was never given, settles twice or late, abandons leases, and
+//! opens streams that it never reads.
 
 use std::time::Duration;
 
@@ -14,48 +14,46 @@ use wharf_base::proto::v1::{Hello, Ping, WorkRequest};
 use wharf_client::{CallLease, CallWorker, Client, Completion, Error, Failure};
 
 use super::{reason, verdict};
-use crate::dice::Dice;
 use crate::history::{Event, Key, Recorder, Settlement, Verdict};
+use crate::rng::Rng;
 
-/// It leases so many at once.
+/// Leases per call.
 const LEASES: u32 = 4;
-const WAITS: Duration = Duration::from_millis(200);
-/// Between two tries of what was not carried out.
-const TRY_EVERY: Duration = Duration::from_millis(50);
-/// A settlement is given up after so many tries; its outcome is unknown then.
+const LEASE_WAIT: Duration = Duration::from_millis(200);
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// After this many tries, a settlement's outcome is recorded as unknown.
 const TRIES: u32 = 20;
-/// It settles so long after its lease has run out.
+/// A late settlement is sent this long after the lease expires.
 const LATE_BY: Duration = Duration::from_millis(300);
-/// It extends a lease so often, each time when this part of it is over.
+/// How often a lease is extended, and after what fraction of its duration.
 const EXTENSIONS: u32 = 2;
 const EXTENDS_AFTER: f64 = 0.7;
-/// How long it keeps a stream open that it does not read: longer than it is let.
-const DEAF_FOR: Duration = Duration::from_secs(6);
+/// How long an unread stream stays open. This is longer than the server allows.
+const UNREAD_FOR: Duration = Duration::from_secs(6);
 
-/// A worker by calls, which lies until it is to be honest.
+/// A unary worker that misbehaves until `honest_from`.
 pub struct Liar {
     pub queue: String,
     pub seed: u64,
-    /// From then on it completes what it gets, and ends with its queue.
+    /// From then on it completes every package, and exits when its queue ends.
     pub honest_from: Instant,
 }
 
-/// What it does with one lease.
+/// What the worker does with one lease.
 #[derive(Clone, Copy)]
 enum Lie {
-    /// None.
     Honest,
     /// Completes it twice.
     Twice,
-    /// Completes it under fences that it was never given, then truly.
+    /// Completes it under wrong fences, and then under the right one.
     WrongFence,
-    /// Completes what it has failed.
+    /// Fails it and then completes it.
     AfterFailure,
-    /// Completes what it has given back.
+    /// Releases it and then completes it.
     AfterRelease,
-    /// Completes it after its time.
+    /// Completes it after the lease has expired.
     Late,
-    /// Completes it in time, but in more than it was given.
+    /// Extends the lease and completes it after the original deadline.
     Extends,
     Forgets,
 }
@@ -66,18 +64,18 @@ impl Liar {
     }
 
     async fn run(self, client: Client, recorder: Recorder) {
-        let mut dice = Dice::new(self.seed);
-        let deaf = tokio::spawn(never_reads(client.clone(), self.queue.clone(), self.honest_from));
+        let mut rng = Rng::new(self.seed);
+        let unread = tokio::spawn(never_reads(client.clone(), self.queue.clone(), self.honest_from));
         let mut worker = client.call_worker(recorder.who(), [&self.queue]);
         let mut asked_us = recorder.now_us();
         loop {
             let honest = Instant::now() >= self.honest_from;
-            let Ok(answer) = worker.lease(LEASES, WAITS).await else {
-                // What it was given then comes again.
-                sleep(TRY_EVERY).await;
+            let Ok(response) = worker.lease(LEASES, LEASE_WAIT).await else {
+                // Leases in a lost response are delivered again.
+                sleep(RETRY_AFTER).await;
                 continue;
             };
-            let lies = answer.leases.iter().map(|lease| {
+            let lies = response.leases.iter().map(|lease| {
                 let key = Key::new(&lease.package.queue, &lease.package.id);
                 recorder.record(Event::Delivered {
                     key: key.clone(),
@@ -87,126 +85,126 @@ impl Liar {
                     runs_out_us: asked_us + lease.lasts.as_micros() as u64,
                 });
                 recorder.record(Event::Begin { key: key.clone(), fence: lease.fence });
-                let lie = if honest { Lie::Honest } else { draw(&mut dice) };
-                Hand { worker: &worker, recorder: &recorder, lease, key }.settle(lie)
+                let lie = if honest { Lie::Honest } else { draw(&mut rng) };
+                HeldLease { worker: &worker, recorder: &recorder, lease, key }.settle(lie)
             });
             join_all(lies.collect::<Vec<_>>()).await;
             asked_us = recorder.now_us();
-            if !answer.ended_queues.is_empty() {
+            if !response.ended_queues.is_empty() {
                 break;
             }
         }
-        deaf.abort();
+        unread.abort();
         recorder.record(Event::Exited);
     }
 }
 
-fn draw(dice: &mut Dice) -> Lie {
+fn draw(rng: &mut Rng) -> Lie {
     use Lie::*;
-    [Honest, Twice, WrongFence, AfterFailure, AfterRelease, Late, Extends, Forgets][dice.below(8) as usize]
+    [Honest, Twice, WrongFence, AfterFailure, AfterRelease, Late, Extends, Forgets][rng.below(8) as usize]
 }
 
-/// One lease in its hand.
-struct Hand<'a> {
+/// One lease that the worker holds.
+struct HeldLease<'a> {
     worker: &'a CallWorker,
     recorder: &'a Recorder,
     lease: &'a CallLease,
     key: Key,
 }
 
-impl Hand<'_> {
+impl HeldLease<'_> {
     async fn settle(self, lie: Lie) {
         let fence = self.lease.fence;
         match lie {
-            Lie::Honest => self.say(fence, Settlement::Done).await,
+            Lie::Honest => self.send(fence, Settlement::Done).await,
             Lie::Twice => {
-                self.say(fence, Settlement::Done).await;
-                self.say(fence, Settlement::Done).await;
+                self.send(fence, Settlement::Done).await;
+                self.send(fence, Settlement::Done).await;
             }
             Lie::WrongFence => {
                 for wrong in [fence + 1, fence - 1, 0, u64::MAX] {
-                    self.say(wrong, Settlement::Done).await;
+                    self.send(wrong, Settlement::Done).await;
                 }
-                self.say(fence, Settlement::Done).await;
+                self.send(fence, Settlement::Done).await;
             }
             Lie::AfterFailure => {
-                self.say(fence, Settlement::Fail).await;
-                self.say(fence, Settlement::Done).await;
+                self.send(fence, Settlement::Fail).await;
+                self.send(fence, Settlement::Done).await;
             }
             Lie::AfterRelease => {
-                self.say(fence, Settlement::Release).await;
-                self.say(fence, Settlement::Done).await;
+                self.send(fence, Settlement::Release).await;
+                self.send(fence, Settlement::Done).await;
             }
             Lie::Late => {
                 sleep(self.lease.lasts + LATE_BY).await;
-                self.say(fence, Settlement::Done).await;
+                self.send(fence, Settlement::Done).await;
             }
             Lie::Extends => {
                 for _ in 0..EXTENSIONS {
                     sleep(self.lease.lasts.mul_f64(EXTENDS_AFTER)).await;
                     self.extend().await;
                 }
-                self.say(fence, Settlement::Done).await;
+                self.send(fence, Settlement::Done).await;
             }
             Lie::Forgets => {}
         }
     }
 
-    /// Asks for as much time as it had, from now on.
+    /// Extends the lease by its original duration, from now.
     async fn extend(&self) {
         let (fence, lasts, asked_us) = (self.lease.fence, self.lease.lasts, self.recorder.now_us());
-        let answer = self.worker.extend(self.lease, Some(lasts), Bytes::new()).await;
-        let runs_out_us = answer.as_ref().map_or(0, |()| asked_us + lasts.as_micros() as u64);
-        let (key, verdict, reason) = (self.key.clone(), verdict(&answer), reason(&answer));
+        let response = self.worker.extend(self.lease, Some(lasts), Bytes::new()).await;
+        let runs_out_us = response.as_ref().map_or(0, |()| asked_us + lasts.as_micros() as u64);
+        let (key, verdict, reason) = (self.key.clone(), verdict(&response), reason(&response));
         self.recorder.record(Event::Extended { key, fence, verdict, runs_out_us, reason });
     }
 
-    /// Settles, and records it; what was not carried out is tried again.
-    async fn say(&self, fence: u64, settlement: Settlement) {
+    /// Sends a settlement and records it. Retries if it was not carried out or its outcome is unknown.
+    async fn send(&self, fence: u64, settlement: Settlement) {
         let lease = CallLease { fence, ..self.lease.clone() };
         let key = self.key.clone();
         if fence == self.lease.fence {
             self.recorder.record(Event::end(key.clone(), fence, settlement));
         }
-        let mut answer: Result<(), Option<Error>> = Err(None);
+        let mut response: Result<(), Option<Error>> = Err(None);
         for _ in 0..TRIES {
             let result = match settlement {
                 Settlement::Done => Ok(Completion::new(format!("{}#{fence}", self.recorder.who()))),
-                Settlement::Fail => Err(Failure::new("a lie").with_retry_delay(TRY_EVERY)),
+                Settlement::Fail => Err(Failure::new("a lie").with_retry_delay(RETRY_AFTER)),
                 Settlement::Release => Err(Failure::release()),
             };
             match self.worker.settle(&lease, result).await {
-                Ok(()) => answer = Ok(()),
+                Ok(()) => response = Ok(()),
                 Err(error) if error.is_unknown() || error.is_unavailable() || error.is_timeout() => {
-                    sleep(TRY_EVERY).await;
+                    sleep(RETRY_AFTER).await;
                     continue;
                 }
-                Err(error) => answer = Err(Some(error)),
+                Err(error) => response = Err(Some(error)),
             }
             break;
         }
-        let verdict = match &answer {
+        let verdict = match &response {
             Ok(()) => Verdict::Accepted,
             Err(None) => Verdict::Unknown,
             Err(Some(_)) => Verdict::Refused,
         };
-        let reason = answer.err().flatten().map(|error| error.reason().to_owned()).unwrap_or_default();
+        let reason = response.err().flatten().map(|error| error.reason().to_owned()).unwrap_or_default();
         self.recorder.record(Event::Settled { key, fence, settlement, verdict, reason });
     }
 }
 
-/// Opens streams, is sent what it asked for, and reads nothing of it.
+/// Keeps opening streams with credit, and never reads their deliveries.
 async fn never_reads(client: Client, queue: String, until: Instant) {
     while Instant::now() < until {
-        let _ = timeout(DEAF_FOR, listen(&client, &queue)).await;
-        sleep(TRY_EVERY).await;
+        let _ = timeout(UNREAD_FOR, open_unread_stream(&client, &queue)).await;
+        sleep(RETRY_AFTER).await;
     }
 }
 
-/// None: it was not let in.
-async fn listen(client: &Client, queue: &str) -> Option<()> {
+/// None if the stream could not be opened.
+async fn open_unread_stream(client: &Client, queue: &str) -> Option<()> {
     let channel = client.channel().await.ok()?;
-    let (say, said) = tokio::sync::mpsc::channel(1);
+    let (sender, receiver) = tokio::sync::mpsc::channel(1);
     let hello = Hello {
         worker: "deaf".into(),
         session: client.mint_id(),
@@ -215,10 +213,10 @@ async fn listen(client: &Client, queue: &str) -> Option<()> {
         ..Hello::default()
     };
     let request = |request| WorkRequest { received_fence: 0, request: Some(request) };
-    say.send(request(Request::Hello(hello))).await.ok()?;
-    let _unread = WorkerServiceClient::new(channel).work(ReceiverStream::new(said)).await.ok()?;
-    // Else it might be silent for as long as it likes.
-    say.send(request(Request::Ping(Ping {}))).await.ok()?;
-    sleep(DEAF_FOR).await;
+    sender.send(request(Request::Hello(hello))).await.ok()?;
+    let _unread = WorkerServiceClient::new(channel).work(ReceiverStream::new(receiver)).await.ok()?;
+    // Without a ping, the server would tolerate any silence.
+    sender.send(request(Request::Ping(Ping {}))).await.ok()?;
+    sleep(UNREAD_FOR).await;
     Some(())
 }

@@ -1,41 +1,42 @@
-//! Load for a cluster, recorded: an open-loop producer, workers in this process or in their own, and who uses what stands
-//! beside the queues.
+//! Clients and workers that put load on a cluster and record what they observe in a history.
+//!
+//! Integration tests use [`Producer`] and [`WorkerSpec`] directly. Simulations and chaos runs also start [`Clients`].
 
-mod alarm;
+mod alerts;
+pub mod clients;
 pub mod component;
-pub mod crowd;
-mod declarer;
-mod exchange;
+mod features;
 mod liar;
 mod producer;
 mod purger;
 mod requests;
 mod scheduling;
 mod states;
+mod topologies;
 mod twins;
 mod watcher;
 mod worker;
 
-pub use crowd::Crowd;
-pub use declarer::declare;
-pub use exchange::ROUTED;
+pub use clients::Clients;
+pub use features::ROUTED;
 use futures::StreamExt;
 pub use liar::Liar;
 pub use producer::{Produced, Producer, Production};
 pub use scheduling::Backups;
 pub use states::compare;
+pub use topologies::declare;
 pub use watcher::Watcher;
 use wharf_client::{Client, Error, Package};
 pub use worker::{Handling, WorkerProcess, WorkerSpec, WorkerTask, run_if_worker_process};
 
 use super::history::{Event, Key, Recorder, Verdict};
+pub use crate::compat::workload::*;
 
-/// Reads that are on the way at once.
-const READS_AT_ONCE: usize = 64;
+const CONCURRENT_READS: usize = 64;
 
-/// What the cluster said, as far as its caller can know.
-fn verdict<T>(answer: &Result<T, Error>) -> Verdict {
-    match answer {
+/// Classifies the result of a call for the history.
+fn verdict<T>(outcome: &Result<T, Error>) -> Verdict {
+    match outcome {
         Ok(_) => Verdict::Accepted,
         Err(error) if error.is_unknown() => Verdict::Unknown,
         Err(_) => Verdict::Refused,
@@ -43,21 +44,20 @@ fn verdict<T>(answer: &Result<T, Error>) -> Verdict {
 }
 
 /// The reason of a refusal.
-fn reason<T>(answer: &Result<T, Error>) -> String {
-    answer.as_ref().err().map(|error| error.reason().to_owned()).unwrap_or_default()
+fn reason<T>(outcome: &Result<T, Error>) -> String {
+    outcome.as_ref().err().map(|error| error.reason().to_owned()).unwrap_or_default()
 }
 
-/// Asks why a package is not being worked on, and records what was told.
+/// Calls `explain` for a package and records the response.
 pub async fn explain(client: &Client, recorder: &Recorder, key: Key) -> Result<(), Error> {
-    let told = client.explain_package(&key.queue, &key.id).await?;
-    let reasons = told.reasons.iter().map(|reason| reason.code().as_str_name().to_owned()).collect();
-    let state = told.state().as_str_name().to_owned();
-    recorder.record(Event::Explained { key, state, reasons, revision: told.revision });
+    let response = client.explain_package(&key.queue, &key.id).await?;
+    let reasons = response.reasons.iter().map(|reason| reason.code().as_str_name().to_owned()).collect();
+    let state = response.state().as_str_name().to_owned();
+    recorder.record(Event::Explained { key, state, reasons, revision: response.revision });
     Ok(())
 }
 
-/// Reads packages and records what was found; `last`: the test's last read of them. Answers with the highest revision
-/// of them all.
+/// Reads packages, records the results, and returns their highest revision. `last` marks the test's final read.
 pub async fn read_all(
     client: &Client,
     recorder: &Recorder,
@@ -77,7 +77,7 @@ pub async fn read_all(
         recorder.record(Event::Read { key, state, attempts, fence, result, asked_us, revision, as_of, last });
         Ok(revision)
     });
-    let mut reads = futures::stream::iter(reads).buffer_unordered(READS_AT_ONCE);
+    let mut reads = futures::stream::iter(reads).buffer_unordered(CONCURRENT_READS);
     let mut highest = 0;
     while let Some(read) = reads.next().await {
         highest = highest.max(read?);

@@ -1,4 +1,4 @@
-//! A producer that submits at its own pace, whatever the answers take.
+//! An open-loop producer: it submits at a fixed rate, however long the responses take.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,36 +18,35 @@ use super::{reason, verdict};
 use crate::history::{Answer, Event, Key, Recorder};
 use crate::wait::{self, Late};
 
-/// Packages that a producer has on the way at most; past that it is no longer an open loop, and
-/// waits.
-const ON_THE_WAY: usize = 20_000;
-/// A producer that was told to stop tries to learn unknown outcomes for so long.
+/// With this many unanswered submits, the producer waits and is no longer an open loop.
+const MAX_IN_FLIGHT: usize = 20_000;
+/// How long a stopped producer keeps retrying submits with unknown outcomes.
 const SETTLE_WITHIN: Duration = Duration::from_secs(30);
-/// What is published so comes to the letters, by a route that is made beside. No queue has the name.
+/// A subject that is routed to the reply queue. No queue has this name.
 pub const RESULTS: &str = "results.published";
 
-/// What to produce.
+/// A producer's settings.
 #[derive(Clone, Debug)]
 pub struct Producer {
     pub queue: String,
-    /// Packages a second.
+    /// Packages per second.
     pub rate: u32,
-    /// 0: until stopped.
+    /// The number of packages, or 0 to run until stopped.
     pub count: u64,
     pub payload_bytes: usize,
     /// Priorities 0 to 9 in turn, instead of the queue's default.
     pub mixed_priorities: bool,
-    /// A queue that is told of the end of every third package, and gets the result of every third: of every other of these by
-    /// its name, of the rest by [`RESULTS`]. Empty: none.
-    pub letters: String,
-    /// Every fifth package makes others, every seventh dies, and every tenth is cancelled as soon as it was taken.
-    pub fickle: bool,
-    /// Over one submit stream, instead of one call a package.
+    /// If not empty, this queue receives replies for a third of the packages and the results of another third. Half of those
+    /// results are forwarded to its name, and half to [`RESULTS`].
+    pub reply_queue: String,
+    /// Every fifth package creates children, every seventh dies, and every tenth is cancelled once it is confirmed.
+    pub varied_outcomes: bool,
+    /// Uses one submit stream instead of a call per package.
     pub pipelined: bool,
 }
 
 impl Producer {
-    /// `rate` packages a second of 256 bytes, until stopped, over one stream.
+    /// Streams `rate` packages of 256 bytes per second until stopped.
     pub fn new(queue: &str, rate: u32) -> Self {
         let queue = queue.to_owned();
         Self {
@@ -56,23 +55,22 @@ impl Producer {
             count: 0,
             payload_bytes: 256,
             mixed_priorities: false,
-            letters: String::new(),
-            fickle: false,
+            reply_queue: String::new(),
+            varied_outcomes: false,
             pipelined: true,
         }
     }
 
-    /// Starts; ids are `who-number`. A package whose outcome is unknown is submitted again with the
-    /// same id until its outcome is known.
+    /// Starts submitting, with ids of the form `who-number`. A submit is retried with the same id until its outcome is known.
     pub fn start(self, client: Client, recorder: Recorder) -> Production {
         let (stop, stopped) = watch::channel(false);
         let counts = Arc::new(Counts::default());
         let run = Run {
             submit: if self.pipelined {
-                let submitter = client.submitter().window(ON_THE_WAY).build();
-                Way::Stream(Arc::new(submitter))
+                let submitter = client.submitter().window(MAX_IN_FLIGHT).build();
+                Transport::Stream(Arc::new(submitter))
             } else {
-                Way::Calls
+                Transport::Calls
             },
             client,
             payload: vec![b'x'; self.payload_bytes].into(),
@@ -92,7 +90,7 @@ struct Counts {
     tried_again: AtomicU64,
 }
 
-/// A producer at work.
+/// A running producer.
 pub struct Production {
     stop: watch::Sender<bool>,
     counts: Arc<Counts>,
@@ -104,27 +102,27 @@ impl Production {
         self.counts.confirmed.load(Ordering::Relaxed)
     }
 
-    /// Waits until so many more are confirmed.
+    /// Waits for `more` further confirmations.
     pub async fn wait_confirmed(&self, more: u64, within: Duration) -> Result<(), Late> {
         let goal = self.confirmed() + more;
-        let what = format!("the confirm of {more} more packages");
+        let what = format!("{more} more confirmed packages");
         wait::until(what, within, || async { (self.confirmed() >= goal).then_some(()) }).await
     }
 
-    /// Stops, waits until every outcome is known or time is out, and tells what was made.
+    /// Stops submitting, and waits until every outcome is known or `SETTLE_WITHIN` has passed.
     pub async fn stop(self) -> Produced {
-        // An error: it ended by itself, with its count.
+        // Fails only if the producer has already reached its count.
         let _ = self.stop.send(true);
         self.finish().await
     }
 
-    /// Waits for the end of a producer with a count.
+    /// Waits until the producer has reached its count.
     pub async fn finish(self) -> Produced {
         self.task.await.expect("the producer does not panic")
     }
 }
 
-/// What a producer made.
+/// What a producer submitted.
 #[derive(Clone, Debug, Default)]
 pub struct Produced {
     pub keys: Vec<Key>,
@@ -133,18 +131,18 @@ pub struct Produced {
     pub tried_again: u64,
 }
 
-enum Way {
+enum Transport {
     Stream(Arc<Submitter>),
     Calls,
 }
 
-/// What came of a submit; none: it was a cancel, which is recorded already.
-type Answered = Option<(NewPackage, Result<Submitted, Error>)>;
+/// A submit and its result. None for a cancel, which records its own result.
+type Response = Option<(NewPackage, Result<Submitted, Error>)>;
 
 struct Run {
     producer: Producer,
     client: Client,
-    submit: Way,
+    submit: Transport,
     payload: Bytes,
     recorder: Recorder,
     counts: Arc<Counts>,
@@ -155,32 +153,32 @@ impl Run {
     async fn run(mut self, mut stopped: watch::Receiver<bool>) -> Produced {
         let mut pace = interval(Duration::from_secs(1) / self.producer.rate.max(1));
         pace.set_missed_tick_behavior(MissedTickBehavior::Burst);
-        let mut on_the_way: FuturesUnordered<BoxFuture<'static, Answered>> = FuturesUnordered::new();
+        let mut in_flight: FuturesUnordered<BoxFuture<'static, Response>> = FuturesUnordered::new();
         let mut deadline = None;
         loop {
-            let made = self.ids.len() as u64;
-            let ended = *stopped.borrow() || (self.producer.count > 0 && made == self.producer.count);
+            let submitted = self.ids.len() as u64;
+            let ended = *stopped.borrow() || (self.producer.count > 0 && submitted == self.producer.count);
             if ended && deadline.is_none() {
                 deadline = Some(Instant::now() + SETTLE_WITHIN);
             }
-            if ended && on_the_way.is_empty() {
+            if ended && in_flight.is_empty() {
                 break;
             }
             tokio::select! {
-                // In this order, so that a simulation repeats. The pace comes first: time bounds it.
+                // A fixed order keeps simulations deterministic. The timer is first because its rate is bounded.
                 biased;
-                _ = pace.tick(), if !ended && on_the_way.len() < ON_THE_WAY => {
+                _ = pace.tick(), if !ended && in_flight.len() < MAX_IN_FLIGHT => {
                     let package = self.next_package();
-                    on_the_way.push(self.send(package));
+                    in_flight.push(self.send(package));
                 }
-                Some(answered) = on_the_way.next() => {
-                    let Some((package, answer)) = answered else { continue };
+                Some(response) = in_flight.next() => {
+                    let Some((package, answer)) = response else { continue };
                     let late = deadline.is_some_and(|deadline| Instant::now() > deadline);
-                    if self.answered(&package, &answer) && !late {
+                    if self.record_result(&package, &answer) && !late {
                         self.counts.tried_again.fetch_add(1, Ordering::Relaxed);
-                        on_the_way.push(self.send(package));
-                    } else if answer.is_ok() && self.producer.fickle && package.id.ends_with('3') {
-                        on_the_way.push(self.cancel(&package));
+                        in_flight.push(self.send(package));
+                    } else if answer.is_ok() && self.producer.varied_outcomes && package.id.ends_with('3') {
+                        in_flight.push(self.cancel(&package));
                     }
                 }
                 Ok(()) = stopped.changed(), if !ended => {}
@@ -199,16 +197,16 @@ impl Run {
         let key = Key::new(&self.producer.queue, format!("{}-{number:06}", self.recorder.who()));
         let package = NewPackage::new(&key.queue, self.payload.clone()).with_id(&key.id);
         self.ids.push(key);
-        let letters = &self.producer.letters;
+        let reply_queue = &self.producer.reply_queue;
         let package = match number % 6 {
-            _ if letters.is_empty() => package,
-            0 | 3 => package.with_reply_to(letters),
-            1 => package.with_forward_to(letters),
+            _ if reply_queue.is_empty() => package,
+            0 | 3 => package.with_reply_to(reply_queue),
+            1 => package.with_forward_to(reply_queue),
             4 => package.with_forward_to(RESULTS),
             _ => package,
         };
         let package = match number {
-            _ if !self.producer.fickle => package,
+            _ if !self.producer.varied_outcomes => package,
             _ if number.is_multiple_of(5) => package.with_kind(PARENT),
             _ if number.is_multiple_of(7) => package.with_kind(DOOMED),
             _ => package,
@@ -219,15 +217,15 @@ impl Run {
         }
     }
 
-    fn send(&self, package: NewPackage) -> BoxFuture<'static, Answered> {
+    fn send(&self, package: NewPackage) -> BoxFuture<'static, Response> {
         let key = Key::new(&package.queue, &package.id);
         let is_published = package.forward_to == RESULTS;
-        let forward_to = if is_published { &self.producer.letters } else { &package.forward_to };
+        let forward_to = if is_published { &self.producer.reply_queue } else { &package.forward_to };
         let (reply_to, forward_to) = (package.reply_to.clone(), forward_to.clone());
         self.recorder.record(Event::Submit { key, reply_to, forward_to });
         self.counts.submitted.fetch_add(1, Ordering::Relaxed);
         match &self.submit {
-            Way::Stream(submitter) => {
+            Transport::Stream(submitter) => {
                 let submitter = submitter.clone();
                 async move {
                     let answer = match submitter.submit(package.clone()).await {
@@ -238,7 +236,7 @@ impl Run {
                 }
                 .boxed()
             }
-            Way::Calls => {
+            Transport::Calls => {
                 let client = self.client.clone();
                 async move {
                     let answer = client.submit(package.clone()).await;
@@ -249,7 +247,7 @@ impl Run {
         }
     }
 
-    fn cancel(&self, package: &NewPackage) -> BoxFuture<'static, Answered> {
+    fn cancel(&self, package: &NewPackage) -> BoxFuture<'static, Response> {
         let (client, recorder) = (self.client.clone(), self.recorder.clone());
         let key = Key::new(&package.queue, &package.id);
         recorder.record(Event::Cancel { key: key.clone() });
@@ -262,20 +260,20 @@ impl Run {
         .boxed()
     }
 
-    /// Records an answer. True: the outcome is not known, or nobody was there to take it.
-    fn answered(&self, package: &NewPackage, answer: &Result<Submitted, Error>) -> bool {
-        let (told, again) = match answer {
+    /// Records the result of a submit. Returns true if it is to be retried: its outcome is unknown or no node accepted it.
+    fn record_result(&self, package: &NewPackage, answer: &Result<Submitted, Error>) -> bool {
+        let (outcome, again) = match answer {
             Ok(submitted) if submitted.duplicate => (Answer::Duplicate, false),
             Ok(_) => (Answer::Ok, false),
             Err(error) if error.is_unknown() => (Answer::Unknown, true),
             Err(error) => (Answer::Refused, error.is_unavailable() || error.is_timeout()),
         };
-        if matches!(told, Answer::Ok | Answer::Duplicate) {
+        if matches!(outcome, Answer::Ok | Answer::Duplicate) {
             self.counts.confirmed.fetch_add(1, Ordering::Relaxed);
         }
         let reason = answer.as_ref().err().map(ToString::to_string).unwrap_or_default();
         let key = Key::new(&package.queue, &package.id);
-        self.recorder.record(Event::Submitted { key, answer: told, reason });
+        self.recorder.record(Event::Submitted { key, answer: outcome, reason });
         again
     }
 }

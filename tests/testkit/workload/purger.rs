@@ -1,5 +1,4 @@
-//! Purges under load: one fills queues that nobody else uses, purges what is there in one state or another, and looks what is
-//! left.
+//! A client that fills its own queues, purges packages by state, and lists what remains.
 
 use std::time::Duration;
 
@@ -11,21 +10,20 @@ use wharf_client::{Client, Error, NewPackage, Package, QueueSettings, State};
 use super::{read_all, reason, verdict};
 use crate::history::{Answer, Event, Key, Recorder, Verdict};
 
-/// What is purged, in turn; nothing: whatever there is.
-const MEANT: [&[State]; 3] = [&[State::Ready], &[State::Scheduled], &[]];
+/// The states to purge, in turn. Empty means all.
+const SELECTIONS: [&[State]; 3] = [&[State::Ready], &[State::Scheduled], &[]];
 const PURGE_EVERY: Duration = Duration::from_millis(300);
-/// Between two tries of what was not carried out.
-const TRY_EVERY: Duration = Duration::from_millis(50);
-/// What a call may take: a purge is not said twice.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// The timeout of each call. A purge is not retried.
 const WITHIN: Duration = Duration::from_secs(2);
-/// What is scheduled stays so, though clocks step by years.
+/// Long enough that packages stay SCHEDULED when clocks step by years.
 const FAR: Duration = Duration::from_secs(100 * 365 * 86_400);
-/// What was purged is known for so long: it is read in the end.
+/// Keeps the ids of purged packages until the final read.
 const KNOWN_FOR: Duration = Duration::from_secs(86_400);
-/// More than there ever is: a list is one page.
+/// Large enough that every listing is one page.
 const PAGE: u32 = 1_000;
 
-/// Purges until it is stopped. Then it purges all that is left, and reads everything once more.
+/// Purges until it is stopped. Then it purges the rest and does the final reads.
 pub async fn purge(client: Client, recorder: Recorder, stopped: watch::Receiver<bool>) -> Result<(), Error> {
     let mut purger = Purger { client: client.with_timeout(WITHIN), recorder, keys: Vec::new() };
     let mut queues: Vec<String> = Vec::new();
@@ -33,15 +31,15 @@ pub async fn purge(client: Client, recorder: Recorder, stopped: watch::Receiver<
         let queue = format!("purged-{}", queues.len() + 1);
         let settings = QueueSettings { dedup_window: KNOWN_FOR.try_into().ok(), ..QueueSettings::default() };
         if purger.client.create_queue(&queue, settings).await.is_err() {
-            sleep(TRY_EVERY).await;
+            sleep(RETRY_AFTER).await;
             continue;
         }
-        purger.use_up(&queue, &stopped).await;
+        purger.exercise(&queue, &stopped).await;
         queues.push(queue);
     }
     for queue in &queues {
         while purger.client.purge_packages(queue, &[], false).await.is_err() {
-            sleep(TRY_EVERY).await;
+            sleep(RETRY_AFTER).await;
         }
     }
     read_all(&purger.client, &purger.recorder, purger.keys, true).await.map(drop)
@@ -55,9 +53,9 @@ struct Purger {
 }
 
 impl Purger {
-    /// Until it is stopped, or nobody knows what became of a purge: that may come at any time.
-    async fn use_up(&mut self, queue: &str, stopped: &watch::Receiver<bool>) {
-        for states in MEANT.into_iter().cycle() {
+    /// Runs until it is stopped, or a purge has an unknown outcome and so could take effect at any later time.
+    async fn exercise(&mut self, queue: &str, stopped: &watch::Receiver<bool>) {
+        for states in SELECTIONS.into_iter().cycle() {
             if *stopped.borrow() {
                 return;
             }
@@ -73,7 +71,7 @@ impl Purger {
         }
     }
 
-    /// And submits one package meanwhile.
+    /// Purges while it submits one package concurrently.
     async fn purge(&mut self, queue: &str, states: &[State]) -> Verdict {
         let names = states.iter().map(|state| state.as_str_name().to_owned()).collect();
         self.recorder.record(Event::Purge { queue: queue.to_owned(), states: names });
@@ -90,21 +88,21 @@ impl Purger {
         let key = Key::new(&package.queue, format!("{}-{:06}", self.recorder.who(), self.keys.len()));
         self.keys.push(key.clone());
         self.recorder.record(Event::submit(key.clone()));
-        let taken = self.client.submit(package.with_id(&key.id)).await.is_ok();
-        // Of a submit that failed nobody here asks whether it was taken.
-        let answer = if taken { Answer::Ok } else { Answer::Unknown };
+        let confirmed = self.client.submit(package.with_id(&key.id)).await.is_ok();
+        // Every error is recorded as an unknown outcome.
+        let answer = if confirmed { Answer::Ok } else { Answer::Unknown };
         self.recorder.record(Event::Submitted { key, answer, reason: String::new() });
     }
 
     async fn list(&self, queue: &str) {
         let page = self.client.list_packages(queue).page_size(PAGE).page().await;
-        // What cannot be read now tells nothing.
+        // A failed read is not recorded.
         let Ok(page) = page else { return };
-        let told = |package: Package| {
+        let id_and_state = |package: Package| {
             let state = package.state().as_str_name().to_owned();
             (package.id, state)
         };
-        let packages = page.unwrap_or_default().into_iter().map(told).collect();
+        let packages = page.unwrap_or_default().into_iter().map(id_and_state).collect();
         self.recorder.record(Event::Listed { queue: queue.to_owned(), packages });
     }
 }

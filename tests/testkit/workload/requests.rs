@@ -1,5 +1,5 @@
-//! Requests under load: calls that are answered, and calls where nobody works, which are given up or run out of time.
-//! Word of the end of each comes to a private queue, which is left after a while and must go.
+//! Request-reply calls under load. Some are served, and others go to a queue without workers and are dropped or time out. Their
+//! replies go to a private queue, which is later abandoned and must then expire.
 
 use std::time::Duration;
 
@@ -11,28 +11,27 @@ use super::read_all;
 use super::worker::DOOMED;
 use crate::history::{Answer, Event, Key, Recorder};
 
-/// Nobody works there.
-pub const UNHEARD: &str = "unheard";
-/// Who waits for what must come waits until it comes.
+/// A queue without workers.
+pub const UNSERVED: &str = "unheard";
+/// The timeout for calls that must succeed eventually.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// Who calls where nobody works waits no longer.
+/// The timeout for calls to [`UNSERVED`].
 const CALL_WITHIN: Duration = Duration::from_secs(1);
 const CALL_EVERY: Duration = Duration::from_millis(200);
-/// Between two tries of what was not carried out.
-const TRY_EVERY: Duration = Duration::from_millis(50);
+const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// A private queue goes after so long without a worker. It is used for this long, and then another is made.
+/// A private queue's idle time, and how long it is used before the next is created.
 const IDLE: Duration = Duration::from_secs(2);
 const USED_FOR: Duration = Duration::from_secs(3);
-/// Short, for what is leased keeps the queue.
+/// Short, because a leased package keeps the queue from expiring.
 const LEASE: Duration = Duration::from_secs(1);
-const LETTERS: u32 = 8;
-const LISTENS: Duration = Duration::from_millis(500);
+const REPLIES_PER_LEASE: u32 = 8;
+const LEASE_WAIT: Duration = Duration::from_millis(500);
 
-/// Calls until then, in `queue` and where nobody works. Answers with the latest revision of what it called, once all of
-/// that has ended and every private queue is gone.
+/// Makes calls to `queue` and [`UNSERVED`] until `until`. Returns the latest revision of their packages, once all have finished
+/// and every private queue has expired.
 pub async fn request(client: Client, recorder: Recorder, queue: &'static str, until: Instant) -> Result<u64, Error> {
-    let mut taken = Vec::new();
+    let mut accepted = Vec::new();
     for round in 1_u64.. {
         if Instant::now() >= until {
             break;
@@ -43,11 +42,11 @@ pub async fn request(client: Client, recorder: Recorder, queue: &'static str, un
             ..Default::default()
         };
         let asked_us = recorder.now_us();
-        let Ok(made) = client.create_private_queue(settings).await else {
-            sleep(TRY_EVERY).await;
+        let Ok(created) = client.create_private_queue(settings).await else {
+            sleep(RETRY_AFTER).await;
             continue;
         };
-        let inbox = Inbox { client: client.clone(), recorder: recorder.clone(), queue: made.name };
+        let inbox = Inbox { client: client.clone(), recorder: recorder.clone(), queue: created.name };
         inbox.used(asked_us, true);
         let caller = Caller {
             client: client.with_timeout(PATIENCE),
@@ -57,14 +56,14 @@ pub async fn request(client: Client, recorder: Recorder, queue: &'static str, un
         };
         let calls = tokio::spawn(caller.call_until(until.min(Instant::now() + USED_FOR)));
         inbox.listen(&calls).await;
-        taken.extend(calls.await.expect("who calls does not panic"));
+        accepted.extend(calls.await.expect("the caller does not panic"));
     }
-    read_all(&client, &recorder, taken, true).await
+    read_all(&client, &recorder, accepted, true).await
 }
 
-/// Calls, one after the other.
+/// Makes calls one at a time.
 struct Caller {
-    /// It cancels what it gave up however long that takes.
+    /// Has a long timeout, so that it always cancels abandoned calls.
     client: Client,
     recorder: Recorder,
     queue: &'static str,
@@ -72,31 +71,31 @@ struct Caller {
 }
 
 impl Caller {
-    /// Answers with the packages that were taken. Each has ended.
+    /// Returns the packages that were accepted, all of which have finished.
     async fn call_until(self, end: Instant) -> Vec<Key> {
-        let (mut taken, mut number) = (Vec::new(), 0_u64);
+        let (mut accepted, mut number) = (Vec::new(), 0_u64);
         while Instant::now() < end {
             number += 1;
             let (queue, kind) = match number % 4 {
                 1 => (self.queue, ""),
                 2 => (self.queue, DOOMED),
-                _ => (UNHEARD, ""),
+                _ => (UNSERVED, ""),
             };
             let key = Key::new(queue, format!("{}-{number:06}", self.recorder.who()));
             let reply_to = self.reply_to.clone();
             let package = NewPackage::new(queue, "?").with_id(&key.id).with_kind(kind).with_reply_to(&reply_to);
             self.recorder.record(Event::Submit { key: key.clone(), reply_to, forward_to: String::new() });
-            let is_taken = match queue {
-                UNHEARD => self.give_up(&key, package, number.is_multiple_of(4)).await,
+            let is_accepted = match queue {
+                UNSERVED => self.give_up(&key, package, number.is_multiple_of(4)).await,
                 _ => self.wait(&key, package).await,
             };
-            taken.extend(is_taken.then_some(key));
+            accepted.extend(is_accepted.then_some(key));
             sleep(CALL_EVERY).await;
         }
-        taken
+        accepted
     }
 
-    /// Waits for the answer.
+    /// Makes a call and waits for its result. Returns whether the package was accepted.
     async fn wait(&self, key: &Key, package: NewPackage) -> bool {
         let answer = self.client.call_package(package, PATIENCE).await;
         self.submitted(key, answer.is_ok());
@@ -111,28 +110,28 @@ impl Caller {
         true
     }
 
-    /// Waits no more once the package is there, or only until its time is over; then the package must end.
+    /// Makes a call and drops it once its package exists, or lets it time out. The package must then be cancelled.
     async fn give_up(&self, key: &Key, package: NewPackage, at_once: bool) -> bool {
         let mut call = Box::pin(self.client.call_package(package, CALL_WITHIN));
-        let there = async {
+        let exists = async {
             while !matches!(read_all(&self.client, &self.recorder, [key.clone()], false).await, Ok(1..)) {
-                sleep(TRY_EVERY).await;
+                sleep(RETRY_AFTER).await;
             }
         };
-        let taken = tokio::select! {
-            // In this order, so that a simulation repeats.
+        let accepted = tokio::select! {
+            // A fixed order keeps simulations deterministic.
             biased;
-            () = there => true,
+            () = exists => true,
             _ = &mut call => false,
         };
-        self.submitted(key, taken);
-        if !taken {
+        self.submitted(key, accepted);
+        if !accepted {
             return false;
         }
         if at_once {
             drop(call);
         } else {
-            // Nobody answers.
+            // No worker responds, so this times out.
             let _ = call.await;
         }
         self.recorder.record(Event::Called {
@@ -142,14 +141,14 @@ impl Caller {
             result: String::new(),
             revision: 0,
         });
-        // What became of it is read in the end.
+        // The final read checks its state.
         let _ = self.client.wait_package(&key.queue, &key.id, PATIENCE).await;
         true
     }
 
-    /// Of a call that failed nobody can tell whether its package was taken.
-    fn submitted(&self, key: &Key, taken: bool) {
-        let answer = if taken { Answer::Ok } else { Answer::Unknown };
+    /// After a failed call, it is unknown whether the package was accepted.
+    fn submitted(&self, key: &Key, accepted: bool) {
+        let answer = if accepted { Answer::Ok } else { Answer::Unknown };
         self.recorder.record(Event::Submitted { key: key.clone(), answer, reason: String::new() });
     }
 }
@@ -162,20 +161,20 @@ struct Inbox {
 }
 
 impl Inbox {
-    /// Takes what comes as long as there are calls, leaves, and waits until the queue is gone.
+    /// Consumes replies until the calls end. Then it drains and waits for the queue to expire.
     async fn listen<T>(&self, calls: &JoinHandle<T>) {
         let mut worker = self.client.call_worker(self.recorder.who(), [&self.queue]);
         loop {
             if calls.is_finished() {
-                // A session would keep the queue for long. The next call ends it; an error: there is none.
+                // A session would keep the queue for long. The next lease call ends it. This fails if there is no session.
                 let _ = self.client.drain_worker(worker.session()).await;
             }
             let asked_us = self.recorder.now_us();
-            match worker.lease(LETTERS, LISTENS).await {
+            match worker.lease(REPLIES_PER_LEASE, LEASE_WAIT).await {
                 Ok(answer) => {
                     self.used(asked_us, true);
                     for lease in &answer.leases {
-                        // What is not settled comes again.
+                        // An unsettled package is delivered again.
                         let _ = worker.settle(lease, Ok(Completion::new(""))).await;
                     }
                     if answer.draining {
@@ -183,11 +182,11 @@ impl Inbox {
                     }
                 }
                 Err(error) if error.reason() == "QUEUE_NOT_FOUND" => return self.used(asked_us, false),
-                Err(_) => sleep(TRY_EVERY).await,
+                Err(_) => sleep(RETRY_AFTER).await,
             }
         }
         while !self.client.get_queue(&self.queue).await.is_err_and(|error| error.is_not_found()) {
-            sleep(TRY_EVERY).await;
+            sleep(RETRY_AFTER).await;
         }
         self.used(self.recorder.now_us(), false);
     }

@@ -1,4 +1,4 @@
-//! What every node says of its state at one index of the log.
+//! Records every node's state hash at one log index, for the `same_state` and `recount` checkers.
 
 use std::time::Duration;
 
@@ -10,12 +10,11 @@ use wharf_client::Client;
 use crate::history::{Event, Recorder};
 use crate::wait;
 
-/// While a run suffers, states are compared this often, and who does not answer within this is left out.
+/// The interval and timeout of comparisons while faults occur.
 const EVERY: Duration = Duration::from_secs(4);
 const WITHIN: Duration = Duration::from_secs(2);
 
-/// Marks an index of the log, and records the state that each of these nodes, by number and address, had there. Who does not
-/// answer is asked again.
+/// Marks a log index, and records the state of each of these nodes there. Retries nodes that do not respond.
 pub async fn compare(
     client: &Client,
     recorder: &Recorder,
@@ -33,11 +32,10 @@ pub async fn compare(
     join_all(states).await.into_iter().collect()
 }
 
-/// Does so again and again.
-pub(super) async fn compare_often(client: Client, recorder: Recorder, nodes: Vec<(u64, String)>) {
+pub(super) async fn compare_periodically(client: Client, recorder: Recorder, nodes: Vec<(u64, String)>) {
     loop {
         sleep(EVERY).await;
-        // Who is down or cut off now is compared later.
+        // Nodes that are down or cut off are compared in a later round.
         let _ = compare(&client, &recorder, &nodes, WITHIN).await;
     }
 }

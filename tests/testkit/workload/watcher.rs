@@ -1,4 +1,4 @@
-//! Watches that record what they are told.
+//! Package and attribute watches that record their events in the history.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use wharf_client::{Attribute, AttributeEvent, Client, Watch};
 use super::scheduling;
 use crate::history::{Event, Key, Recorder};
 
-/// How often a watch that is told nothing sees whether it may end.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// A watch that ended goes on after this.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// How often an idle watch checks whether it has reached its goal.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+/// The pause before a failed watch is resumed.
+const RESUME_AFTER: Duration = Duration::from_millis(50);
 
-/// A watch of all queues or of all attributes, from the first revision on. If nobody knows any more what happened, it goes on
-/// with what comes, under another name.
+/// Watches all queues or all attributes from the first revision. If its revision is compacted, it continues from the present
+/// under a new name.
 pub struct Watcher {
     goal: watch::Sender<Option<u64>>,
     task: JoinHandle<()>,
@@ -39,13 +39,13 @@ impl Watcher {
         Self { goal, task: tokio::spawn(follow(wanted)) }
     }
 
-    /// Waits until it has told all up to `revision`, and ends it.
+    /// Waits until the watch has reported everything up to `revision`, and stops it.
     pub async fn finish(mut self, revision: u64, within: Duration) -> anyhow::Result<()> {
-        // An error: it panicked, which is told next.
+        // Fails only if the task panicked, which is reported below.
         let _ = self.goal.send(Some(revision));
         match timeout(within, &mut self.task).await {
             Ok(ended) => Ok(ended?),
-            Err(_) => anyhow::bail!("a watch has not told revision {revision} after {within:?}"),
+            Err(_) => anyhow::bail!("a watch has not reached revision {revision} after {within:?}"),
         }
     }
 }
@@ -61,7 +61,7 @@ async fn follow(client: Client, recorder: Recorder, wanted: watch::Receiver<Opti
     let (mut named, mut number) = (recorder.clone(), 1);
     named.record(Event::Watching { revision: 1 });
     while wanted.borrow().is_none_or(|goal| watch.resume_revision() <= goal) {
-        match timeout(LOOK_EVERY, watch.next()).await {
+        match timeout(POLL_EVERY, watch.next()).await {
             Ok(Ok(event)) => {
                 let package = event.package.clone().unwrap_or_default();
                 // These packages can be reordered and can finish twice, so they have their own checkers.
@@ -82,24 +82,24 @@ async fn follow(client: Client, recorder: Recorder, wanted: watch::Receiver<Opti
                 });
             }
             Ok(Err(error)) if error.reason() == "REVISION_COMPACTED" => {
-                told(&watch, &named);
+                record_progress(&watch, &named);
                 number += 1;
                 named = recorder.named(&format!("{}-{number}", recorder.who()));
                 named.record(Event::Watching { revision: 0 });
                 watch = client.watch("");
             }
-            // Nobody answered for long.
+            // The cluster was unreachable for too long.
             Ok(Err(_)) => {
                 watch = client.watch("").from_revision(watch.resume_revision());
-                sleep(AGAIN_AFTER).await;
+                sleep(RESUME_AFTER).await;
             }
             Err(_) => {}
         }
     }
-    told(&watch, &named);
+    record_progress(&watch, &named);
 }
 
-fn told(watch: &Watch, recorder: &Recorder) {
+fn record_progress(watch: &Watch, recorder: &Recorder) {
     recorder.record(Event::WatchedUpTo { revision: watch.resume_revision().saturating_sub(1) });
 }
 
@@ -107,7 +107,7 @@ async fn follow_attributes(client: Client, recorder: Recorder, wanted: watch::Re
     let mut watch = client.watch_attributes("").from_revision(1);
     let (mut named, mut number) = (recorder.clone(), 1);
     while wanted.borrow().is_none_or(|goal| watch.resume_revision() <= goal) {
-        match timeout(LOOK_EVERY, watch.next()).await {
+        match timeout(POLL_EVERY, watch.next()).await {
             Ok(Ok(AttributeEvent { revision, attribute, deleted })) => {
                 let Attribute { name, value, .. } = attribute.unwrap_or_default();
                 let value = (!deleted).then(|| String::from_utf8_lossy(&value).into_owned());
@@ -120,7 +120,7 @@ async fn follow_attributes(client: Client, recorder: Recorder, wanted: watch::Re
             }
             Ok(Err(_)) => {
                 watch = client.watch_attributes("").from_revision(watch.resume_revision());
-                sleep(AGAIN_AFTER).await;
+                sleep(RESUME_AFTER).await;
             }
             Err(_) => {}
         }

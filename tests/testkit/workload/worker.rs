@@ -20,18 +20,18 @@ use super::{reason, verdict};
 use crate::cluster::tail;
 use crate::history::{Event, Fault, Key, Recorder, Settlement};
 
-/// Gives the specification of a worker to a process that shall be one, and the number of its parent.
+/// Pass a worker process its specification and its parent's process id.
 const SPEC_VARIABLE: &str = "WHARF_TEST_WORKER";
 const PARENT_VARIABLE: &str = "WHARF_TEST_PARENT";
-/// Lines of its log that a worker which does not end is shown with.
+/// Log lines shown for a worker that does not exit.
 const TAIL_LINES: usize = 20;
-/// Packages of this kind make others of their queue when they are completed: so many.
+/// Completing a package of this kind creates `CHILDREN` packages in its queue.
 pub const PARENT: &str = "parent";
 const CHILDREN: usize = 2;
-/// Packages of this kind fail for good.
+/// Packages of this kind fail permanently.
 pub const DOOMED: &str = "doomed";
 
-/// What a worker is to be. It travels to worker processes as JSON.
+/// A worker's settings. Worker processes receive them as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WorkerSpec {
     /// Its name in the history.
@@ -44,18 +44,18 @@ pub struct WorkerSpec {
     pub concurrency: u32,
     pub max_in_flight: u32,
     pub auto_extend: bool,
-    /// How long it works on a package.
+    /// How long the handler takes.
     pub work_ms: u64,
     pub handling: Handling,
     pub history: PathBuf,
 }
 
-/// How packages end.
+/// How the handler settles packages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Handling {
     Complete,
-    /// The first attempt fails, to be retried after so many milliseconds; later ones complete.
+    /// The first attempt fails with this retry delay, and later ones complete.
     FailFirst {
         retry_ms: u64,
     },
@@ -80,7 +80,7 @@ impl WorkerSpec {
         }
     }
 
-    /// Runs it here.
+    /// Runs the worker as a task of this process.
     pub fn spawn(self) -> io::Result<WorkerTask> {
         let recorder = Recorder::open(&self.history, &self.name, &Env::real())?;
         let drain = Arc::new(Notify::new());
@@ -89,8 +89,7 @@ impl WorkerSpec {
         Ok(WorkerTask { recorder, drain, task })
     }
 
-    /// Runs it as a process: `program` called with `args` must call [`run_if_worker_process`]. Its
-    /// log lies beside the history.
+    /// Runs the worker as a process, with its log beside the history. `program` with `args` must call [`run_if_worker_process`].
     pub fn spawn_process(self, program: &Path, args: &[&str]) -> io::Result<WorkerProcess> {
         let recorder = Recorder::open(&self.history, &self.name, &Env::real())?;
         let log = self.history.with_file_name(format!("{}.log", self.name));
@@ -101,7 +100,7 @@ impl WorkerSpec {
         Ok(WorkerProcess { process: Some(process), log, recorder })
     }
 
-    /// Works in these surroundings until its queues have ended or it is drained.
+    /// Works until its queues end or `drain` resolves.
     pub async fn run(
         self,
         env: Env,
@@ -153,12 +152,12 @@ impl Handler {
             }
             _ => {
                 let count = if delivery.kind == PARENT { CHILDREN } else { 0 };
-                // As the cluster names those that nobody named.
+                // The ids that the cluster gives to children without one.
                 let child = |number| Key::new(&key.queue, format!("{}#{fence}.{number}", key.id));
                 let children = (0..count).map(child).collect();
                 let result = Completion::new(format!("{}#{fence}", self.spec.name));
-                let made = (0..count).map(|_| NewPackage::new(&key.queue, ""));
-                let completion = made.fold(result, Completion::with_child);
+                let packages = (0..count).map(|_| NewPackage::new(&key.queue, ""));
+                let completion = packages.fold(result, Completion::with_child);
                 self.recorder.record(Event::End { key, fence, settlement: Settlement::Done, children });
                 Ok(completion)
             }
@@ -166,19 +165,19 @@ impl Handler {
     }
 }
 
-/// Has a worker tell the history what it sees.
+/// Builds a worker that records its events.
 fn observe(builder: worker::Builder, recorder: Recorder) -> Worker {
     let session = OnceLock::new();
     let observer = move |event: &worker::Event| {
         if let worker::Event::Attached { session: named, .. } = event {
             session.get_or_init(|| named.to_string());
         }
-        recorder.record(told(event, session.get().map_or("", |session| session)));
+        recorder.record(history_event(event, session.get().map_or("", |session| session)));
     };
     builder.on_event(observer).build()
 }
 
-fn told(event: &worker::Event, session: &str) -> Event {
+fn history_event(event: &worker::Event, session: &str) -> Event {
     let key = |lease: &worker::Lease| Key::new(&*lease.queue, &*lease.id);
     match event {
         worker::Event::Attached { session, epoch, reattached, .. } => {
@@ -206,7 +205,7 @@ fn told(event: &worker::Event, session: &str) -> Event {
     }
 }
 
-/// A worker that is a task of this process. Dropping it is its sudden death.
+/// A worker that runs as a task of this process. Dropping it aborts it, like a crash.
 pub struct WorkerTask {
     recorder: Recorder,
     drain: Arc<Notify>,
@@ -214,13 +213,13 @@ pub struct WorkerTask {
 }
 
 impl WorkerTask {
-    /// Asks it to finish what it works on and to go.
+    /// Asks the worker to finish its running packages and exit.
     pub fn drain(&self) {
         self.recorder.fault(self.recorder.who(), Fault::Drained);
         self.drain.notify_one();
     }
 
-    /// Records that its link does not carry bytes; the test cuts it.
+    /// Records that the worker is cut off. The test cuts the link itself.
     pub fn cut_off(&self) {
         self.recorder.fault(self.recorder.who(), Fault::CutOff);
     }
@@ -229,11 +228,11 @@ impl WorkerTask {
         self.task.is_finished()
     }
 
-    /// Waits for its end.
+    /// Waits for the worker to exit.
     pub async fn finish(mut self, within: Duration) -> io::Result<Summary> {
         match tokio::time::timeout(within, &mut self.task).await {
             Ok(ended) => ended.map_err(io::Error::other)?.map_err(io::Error::other),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("{} still works", self.recorder.who()))),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, format!("{} is still running", self.recorder.who()))),
         }
     }
 }
@@ -252,7 +251,7 @@ pub struct WorkerProcess {
 }
 
 impl WorkerProcess {
-    /// SIGKILL; returns once it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub async fn kill(&mut self) -> io::Result<()> {
         let process = self.process.take().ok_or(io::ErrorKind::NotFound)?;
         self.fault(Fault::Killed);
@@ -278,7 +277,7 @@ impl WorkerProcess {
         self.process()?.terminate()
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     pub async fn wait(&mut self, within: Duration) -> io::Result<ExitStatus> {
         let process = self.process.as_mut().ok_or(io::ErrorKind::NotFound)?;
         let ended = process.ended(within).await;
@@ -291,7 +290,7 @@ impl WorkerProcess {
         })
     }
 
-    /// What it printed.
+    /// The process's output.
     pub fn log(&self) -> String {
         tail(&self.log, usize::MAX)
     }
@@ -305,7 +304,7 @@ impl WorkerProcess {
     }
 }
 
-/// Becomes a worker, and answers with its exit code, if this process was started to be one.
+/// Runs a worker and returns its exit code, if this process was started as one.
 pub fn run_if_worker_process() -> Option<ExitCode> {
     let spec = std::env::var(SPEC_VARIABLE).ok()?;
     Some(match run_worker_process(&spec) {

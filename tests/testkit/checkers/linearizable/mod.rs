@@ -1,11 +1,11 @@
-//! What clients see of a package is linearizable: submits, cancels, completions and reads can be put in an order of effects,
-//! each between its call and its answer, that one package on one machine allows.
+//! Checks that operations on a package are linearizable. There must be an order of its submits, cancels, settlements and reads
+//! that the sequential [`Package`] model allows, in which each takes effect between its request and response.
 //!
-//! What the cluster does by itself (leases that begin, run out or are taken back, packages that die or expire) is seen
-//! in part only, so the [`Package`] model allows it at any time; a completion it allows only as some worker's.
+//! A history shows only some of what the cluster does by itself, such as granting or expiring leases, so the model allows those
+//! changes at any time. A completion, however, needs a worker's settlement.
 //!
-//! Invariants: time between two recorders counts with a margin, for their clocks differ; a package whose search is cut
-//! off is neither right nor wrong ([`undecided`]).
+//! Invariants: times are compared with a margin, because the recorders' clocks differ. A package whose search is cut off neither
+//! passes nor fails ([`undecided`]).
 
 pub mod search;
 
@@ -15,35 +15,35 @@ use crate::history::{Answer, Event, History, Key, Record, Settlement, Verdict};
 
 pub const INVARIANT: &str = "a package is linearizable";
 
-/// Clocks of two recorders differ by less, in microseconds.
+/// An upper bound on the difference between two recorders' clocks.
 pub(super) const MARGIN_US: u64 = 2_000;
 
 pub fn check(history: &History) -> Vec<Violation> {
     let of = |(key, found, calls): (Key, Found, Vec<Call<Op>>)| {
-        let problem = format!("no order of these explains them: {calls:?}");
+        let problem = format!("these calls have no valid order: {calls:?}");
         (found == Found::None).then_some(Violation { invariant: INVARIANT, about: key.to_string(), problem })
     };
-    judge_all(history).filter_map(of).collect()
+    search_all(history).filter_map(of).collect()
 }
 
 /// Packages whose search was cut off.
 pub fn undecided(history: &History) -> u64 {
-    judge_all(history).filter(|(_, found, _)| *found == Found::Undecided).count() as u64
+    search_all(history).filter(|(_, found, _)| *found == Found::Undecided).count() as u64
 }
 
-fn judge_all(history: &History) -> impl Iterator<Item = (Key, Found, Vec<Call<Op>>)> {
+fn search_all(history: &History) -> impl Iterator<Item = (Key, Found, Vec<Call<Op>>)> {
     history.packages().into_iter().map(|(key, records)| {
         let calls = calls(&records);
         (key.clone(), search(&Package, State::Absent, &calls), calls)
     })
 }
 
-/// What was asked of a package, with the answer.
+/// An operation on a package, with its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// The answer: it was new, it was there, or nobody knows.
+    /// True if the package was new, false if it was a duplicate, and None if that is unknown.
     Submit(Option<bool>),
-    /// The lease with this fence ended so.
+    /// A completion if `done`, and otherwise a failure or release.
     Settle {
         fence: u64,
         done: bool,
@@ -57,11 +57,11 @@ pub enum Op {
     Read(Option<(String, u64)>),
 }
 
-/// A package, as far as histories tell.
+/// What the history shows of a package's state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum State {
     Absent,
-    /// `fence` is the highest that was seen; `over`: that lease has ended.
+    /// `fence` is the highest one seen, and `over` says whether that lease has ended.
     Open {
         fence: u64,
         over: bool,
@@ -74,7 +74,7 @@ pub enum State {
 
 const CANCELLED: &str = "CANCELLED";
 
-/// See the module.
+/// The sequential model of a package.
 pub struct Package;
 
 impl Model for Package {
@@ -83,7 +83,7 @@ impl Model for Package {
 
     fn step(&self, state: &State, op: &Op) -> Vec<State> {
         let next = match (op, state) {
-            // One that was there already may be its own: the SDK tries a call again.
+            // A duplicate may be of the client's own submit, because the SDK retries.
             (Op::Submit(_), State::Absent) => Some(State::Open { fence: 0, over: true }),
             (Op::Submit(Some(false) | None), State::Open { .. } | State::Ended { .. }) => Some(state.clone()),
             (Op::Lease { fence }, State::Open { .. }) if may_hold(state, *fence) => {
@@ -95,7 +95,7 @@ impl Model for Package {
             (Op::Settle { fence, done: false }, _) if may_hold(state, *fence) => {
                 Some(State::Open { fence: *fence, over: true })
             }
-            // A repeat is answered as the first time, and does nothing.
+            // A repeated settlement gets the same response and has no effect.
             (Op::Settle { fence, done: true }, State::Ended { fence: by, .. }) if fence == by => Some(state.clone()),
             (Op::Settle { fence, done: false }, State::Open { fence: last, over: true }) if fence == last => {
                 Some(state.clone())
@@ -103,7 +103,7 @@ impl Model for Package {
             (Op::Cancel, State::Open { fence, .. }) => Some(State::Ended { state: CANCELLED.into(), fence: *fence }),
             (Op::Cancel, State::Ended { state: end, .. }) => (end == CANCELLED).then(|| state.clone()),
             (Op::Read(None), State::Absent) => Some(State::Absent),
-            // Somebody may have got a lease unseen before it was cancelled.
+            // There may have been an unrecorded lease before the cancel.
             (Op::Read(Some((seen, fence))), State::Ended { state: end, fence: by })
                 if end == CANCELLED && fence > by =>
             {
@@ -119,34 +119,34 @@ impl Model for Package {
     }
 }
 
-/// That a worker may hold the lease with this fence now, or get it by something that nobody saw.
+/// Whether a worker can hold this lease now, possibly after unrecorded changes.
 fn may_hold(state: &State, fence: u64) -> bool {
     matches!(state, State::Open { fence: last, over } if fence > *last || (fence == *last && !over))
 }
 
-/// What a read of a package that has not ended, as far as was seen, may show; and what is known then.
+/// The state after a read of a package that was unfinished so far. None if the read is impossible.
 fn read_open(state: &State, last: u64, seen: &str, fence: u64) -> Option<State> {
     match seen {
         "LEASED" => may_hold(state, fence).then_some(State::Open { fence, over: false }),
-        // Only by a worker, whose settlement is a call of its own.
+        // This needs a settlement, which is a call of its own.
         "COMPLETED" => None,
-        // Without a fence it tells nothing of the lease.
+        // A read without a fence says nothing about the lease.
         _ if fence != 0 && fence < last => None,
         "DEAD" | "CANCELLED" | "EXPIRED" => Some(State::Ended { state: seen.to_owned(), fence: fence.max(last) }),
         _ => Some(State::Open { fence: fence.max(last), over: true }),
     }
 }
 
-/// The calls that these records, of one package, tell of.
+/// Converts the records of one package to calls.
 fn calls(records: &[&Record]) -> Vec<Call<Op>> {
     let mut calls: Vec<Call<Op>> = Vec::new();
-    // By whom, and where in `calls`.
+    // Unanswered requests, with their client and position in `calls`.
     let mut submits: Vec<(&str, usize)> = Vec::new();
     let mut cancels: Vec<(&str, usize)> = Vec::new();
     let mut settles: Vec<(&str, u64, Settlement, usize)> = Vec::new();
     let mut refused: Vec<usize> = Vec::new();
     if !records.iter().any(|record| matches!(record.event, Event::Submit { .. })) {
-        // Published, or made by the end of another.
+        // It was published, or derived from another package.
         calls.push(Call { op: Op::Submit(None), from: 0, until: None });
     }
     for record in records {
@@ -183,7 +183,7 @@ fn calls(records: &[&Record]) -> Vec<Call<Op>> {
             }
             Event::Delivered { fence, .. } => {
                 let op = Op::Lease { fence: *fence };
-                // A worker that lay frozen reads old news: it was leased some time before.
+                // A frozen worker records a delivery late, so the lease can have begun at any earlier time.
                 calls.push(Call { op, from: 0, until: Some(at_us + MARGIN_US) });
             }
             Event::End { fence, settlement, .. } => {
@@ -196,7 +196,7 @@ fn calls(records: &[&Record]) -> Vec<Call<Op>> {
                     |(by, of, how, _): &(&str, u64, Settlement, usize)| (*by, of, how) == (who, fence, settlement);
                 let place = settles.iter().position(same).map(|place| settles.remove(place).3);
                 let place = place.unwrap_or_else(|| {
-                    // Nobody recorded when it was sent.
+                    // The request was not recorded.
                     let op = Op::Settle { fence: *fence, done: *settlement == Settlement::Done };
                     calls.push(Call { op, from: 0, until: None });
                     calls.len() - 1
@@ -209,15 +209,15 @@ fn calls(records: &[&Record]) -> Vec<Call<Op>> {
             }
             Event::Read { state, fence, .. } => {
                 let op = Op::Read(state.clone().map(|state| (state, *fence)));
-                let from = record.tells_of_us().saturating_sub(MARGIN_US);
-                // Who asked at an unknown time has been told something of any time before.
-                let from = if record.tells_of_us() == at_us { from.min(at_us.saturating_sub(MARGIN_US)) } else { from };
+                let from = record.earliest_us().saturating_sub(MARGIN_US);
+                // If the time of the request is unknown, only the margin applies.
+                let from = if record.earliest_us() == at_us { from.min(at_us.saturating_sub(MARGIN_US)) } else { from };
                 calls.push(Call { op, from, until: Some(at_us + MARGIN_US) });
             }
             _ => {}
         }
     }
-    // What was refused did nothing.
+    // Rejected calls had no effect.
     let mut place = 0;
     calls.retain(|_| {
         place += 1;
@@ -226,18 +226,17 @@ fn calls(records: &[&Record]) -> Vec<Call<Op>> {
     calls
 }
 
-/// Histories that it must reject; see `super::story`.
 #[cfg(test)]
 pub(super) const BAD: &[&str] = &[
     // A read that does not see what was confirmed before.
     "c submit 1\nc ok 1\nc read 1 NONE",
-    // It goes back in time.
+    // A read that goes back in time.
     "c submit 1\nc unknown 1\nc read 1 READY\nc read 1 NONE",
-    // New twice.
+    // Created twice.
     "c submit 1\nc ok 1\nd submit 1\nd ok 1",
-    // The same after a duplicate.
+    // A read that goes back in time after a duplicate.
     "c submit 1\nc duplicate 1\nc read 1 READY\nc read 1 NONE",
-    // A completion that nobody made.
+    // A completion without a settlement.
     "c submit 1\nc ok 1\nw deliver 1 #5 attempt=1\nc read 1 COMPLETED #5",
     // A stale read after an accepted completion.
     "c submit 1\nc ok 1\nw deliver 1 #5 attempt=1\nw end 1 #5 done\nw settled 1 #5 done accepted\nc read 1 LEASED #5",
@@ -245,7 +244,7 @@ pub(super) const BAD: &[&str] = &[
     "c submit 1\nc ok 1\nw deliver 1 #5 attempt=1\nc read 1 LEASED #9\nw end 1 #5 done\nw settled 1 #5 done accepted",
     // A lease that comes back after its failure was accepted.
     "c submit 1\nc ok 1\nw deliver 1 #5 attempt=1\nw end 1 #5 fail\nw settled 1 #5 fail accepted\nc read 1 LEASED #5",
-    // A cancel that did nothing, and one that came too late.
+    // A cancel without effect, and one that was accepted after the completion.
     "c submit 1\nc ok 1\nc cancel 1\nc cancelled 1 accepted\nc read 1 READY",
     "c submit 1\nc ok 1\nw deliver 1 #5 attempt=1\nw end 1 #5 done\nw settled 1 #5 done accepted\nc cancel 1\nc cancelled 1 accepted",
     // Two completions.
@@ -254,38 +253,38 @@ pub(super) const BAD: &[&str] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::super::{judge, story};
+    use super::super::{problems, story};
     use super::{check, undecided};
 
     #[test]
-    fn what_may_be_is_accepted() {
+    fn linearizable_histories_are_accepted() {
         for good in [
             "c submit 1\nc ok 1\nw deliver 1 #5 attempt=1\nw end 1 #5 done\nw settled 1 #5 done accepted\nc last 1 COMPLETED #5",
-            // Unknown, and there after all; or never.
+            // A submit with an unknown outcome takes effect late, or never.
             "c submit 1\nc unknown 1\nc read 1 NONE\nc read 1 READY",
             "c submit 1\nc unknown 1\nc last 1 NONE",
             "c submit 1\nc unknown 1\nc submit 1\nc duplicate 1\nc last 1 READY",
-            // The answer to a completion was lost.
+            // The response to a completion was lost.
             "c submit 1\nc ok 1\nw deliver 1 #5 attempt=1\nw end 1 #5 done\nt fault w killed\nc last 1 COMPLETED #5",
-            // A lease that ran out unseen, and another.
+            // A lease expires without a record, and another follows.
             "c submit 1\nc ok 1\nw deliver 1 #5 attempt=1\nc read 1 LEASED #5\nc read 1 READY #5\nc read 1 LEASED #9",
-            // A frozen worker reads old news.
+            // A frozen worker records a delivery late.
             "c submit 1\nc ok 1\nv deliver 1 #9 attempt=2\nv end 1 #9 done\nv settled 1 #9 done accepted\nw deliver 1 #5 attempt=1",
-            // Refused: it did nothing.
+            // Rejected calls have no effect.
             "c submit 1\nc refused 1\nc read 1 NONE\nc submit 1\nc ok 1\nc last 1 READY",
             "c submit 1\nc ok 1\nw deliver 1 #5 attempt=1\nw end 1 #5 done\nw settled 1 #5 done refused\nc read 1 LEASED #9",
-            // Cancelled, whoever had it meanwhile; or not any more.
+            // A cancel that is accepted, rejected or has an unknown outcome.
             "c submit 1\nc ok 1\nc cancel 1\nc cancelled 1 accepted\nc cancel 1\nc cancelled 1 accepted\nc last 1 CANCELLED #9",
             "c submit 1\nc ok 1\nc cancel 1\nw deliver 1 #5 attempt=1\nc cancelled 1 refused\nw end 1 #5 done\nw settled 1 #5 done accepted\nc last 1 COMPLETED #5",
             "c submit 1\nc ok 1\nc cancel 1\nc cancelled 1 unknown\nc read 1 READY\nc last 1 CANCELLED",
             // A child.
             "w deliver 1 #5 attempt=1\nw end 1 #5 done\nw settled 1 #5 done accepted\nc last 1 COMPLETED #5",
-            // It died by itself.
+            // It died without a settlement.
             "c submit 1\nc ok 1\nw deliver 1 #5 attempt=1\nt fault w killed\nc last 1 DEAD #5",
-            // Asked before the confirm, answered after it.
+            // The read was sent before the confirmation and returned after it.
             "c submit 1\nc ok 1\nr read 1 NONE asked=1500000\nc last 1 READY",
         ] {
-            assert_eq!(judge(check, good), [""; 0], "{good}");
+            assert_eq!(problems(check, good), [""; 0], "{good}");
             assert_eq!(undecided(&story(good)), 0);
         }
     }

@@ -1,30 +1,30 @@
-//! Whether calls that overlap can be put in an order that a sequential object allows, and that respects time
-//! (Wing and Gong's search, with Lowe's memory of what was tried).
+//! A generic linearizability search: finds an order of concurrent calls that respects real time and that a sequential model
+//! allows. This is Wing and Gong's algorithm, with Lowe's cache of visited states.
 
 use std::collections::HashSet;
 use std::hash::Hash;
 
-/// What one object does, one call after the other.
+/// The sequential specification of an object.
 pub trait Model {
     type State: Clone + Eq + Hash;
     type Op;
 
-    /// The states that `op`, with the answer that it got, may lead to; none: it cannot have happened here.
+    /// The states to which `op`, with its outcome, can lead. Empty if it is impossible in `state`.
     fn step(&self, state: &Self::State, op: &Self::Op) -> Vec<Self::State>;
 }
 
-/// A call with its answer. It took effect at some moment from `from` to `until`.
+/// An operation that took effect at some time between `from` and `until`.
 #[derive(Clone, Debug)]
 pub struct Call<Op> {
     pub op: Op,
     pub from: u64,
-    /// None: at any later moment, or never.
+    /// None if the outcome is unknown: it took effect at any later time, or never.
     pub until: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// There is such an order.
+    /// A valid order exists.
     Order,
     /// There is none.
     None,
@@ -32,9 +32,9 @@ pub enum Found {
     Undecided,
 }
 
-/// Calls of one object at most: each is a bit of what was done.
+/// The most calls per object. Each is one bit of a `u128`.
 pub const MAX_CALLS: usize = 128;
-/// States that one search visits at most.
+/// The most states that one search visits.
 pub const MAX_VISITS: usize = 200_000;
 
 /// Looks for an order, beginning in `state`.
@@ -56,7 +56,7 @@ pub fn search<M: Model>(model: &M, state: M::State, calls: &[Call<M::Op>]) -> Fo
         if tried.len() > MAX_VISITS {
             return Found::Undecided;
         }
-        // What began after another call had ended cannot come before that one.
+        // A call that began after another had ended cannot be ordered before it.
         let waiting = || calls.iter().enumerate().filter(|(place, _)| done & (1 << place) == 0);
         let first_end = waiting().filter_map(|(_, call)| call.until).min().unwrap_or(u64::MAX);
         for (place, call) in waiting().filter(|(_, call)| call.from <= first_end) {
@@ -73,10 +73,10 @@ mod tests {
     use stateright::semantics::register::{Register, RegisterOp, RegisterRet};
     use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
 
-    use super::super::super::super::dice::Dice;
+    use super::super::super::super::rng::Rng;
     use super::*;
 
-    /// One value that is written and read.
+    /// A read/write register.
     struct Cell;
 
     #[derive(Clone, Copy, Debug)]
@@ -99,49 +99,49 @@ mod tests {
 
     type Tester = LinearizabilityTester<u8, Register<u8>>;
 
-    /// A small history of three threads, and what another implementation says of it. Half of the reads answer what the
-    /// cell held at their end, the others anything.
+    /// A small random history of three threads, and whether stateright finds it linearizable. Half of the reads return the
+    /// register's current value, and the others a random one.
     fn draw(seed: u64) -> (Vec<Call<Op>>, bool) {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut tester = Tester::new(Register(0));
-        let (mut calls, mut under_way) = (Vec::<Call<Op>>::new(), [None::<usize>; 3]);
+        let (mut calls, mut pending) = (Vec::<Call<Op>>::new(), [None::<usize>; 3]);
         let mut held = 0;
-        for now in 1..=6 + dice.below(8) {
-            let thread = dice.below(3) as u8;
-            match under_way[thread as usize].take() {
+        for now in 1..=6 + rng.below(8) {
+            let thread = rng.below(3) as u8;
+            match pending[thread as usize].take() {
                 None => {
-                    let op = if dice.coin() { Op::Write(dice.below(3) as u8) } else { Op::Read(0) };
-                    let told = match op {
+                    let op = if rng.coin() { Op::Write(rng.below(3) as u8) } else { Op::Read(0) };
+                    let event = match op {
                         Op::Write(value) => RegisterOp::Write(value),
                         Op::Read(_) => RegisterOp::Read,
                     };
-                    tester.on_invoke(thread, told).unwrap();
-                    under_way[thread as usize] = Some(calls.len());
+                    tester.on_invoke(thread, event).unwrap();
+                    pending[thread as usize] = Some(calls.len());
                     calls.push(Call { op, from: now, until: None });
                 }
                 Some(place) => {
                     calls[place].until = Some(now);
-                    let told = match &mut calls[place].op {
+                    let event = match &mut calls[place].op {
                         Op::Write(value) => {
                             held = *value;
                             RegisterRet::WriteOk
                         }
                         Op::Read(value) => {
-                            *value = if dice.coin() { held } else { dice.below(3) as u8 };
+                            *value = if rng.coin() { held } else { rng.below(3) as u8 };
                             RegisterRet::ReadOk(*value)
                         }
                     };
-                    tester.on_return(thread, told).unwrap();
+                    tester.on_return(thread, event).unwrap();
                 }
             }
         }
-        // A read without an answer tells nothing.
+        // A read without a response reveals nothing.
         calls.retain(|call| call.until.is_some() || matches!(call.op, Op::Write(_)));
         (calls, tester.is_consistent())
     }
 
     #[test]
-    fn ten_thousand_small_histories_are_judged_as_another_implementation_does() {
+    fn ten_thousand_small_histories_get_the_same_verdict_as_in_stateright() {
         let mut orders = 0;
         for seed in 0..10_000 {
             let (calls, consistent) = draw(seed);
@@ -149,11 +149,11 @@ mod tests {
             assert_eq!(found == Found::Order, consistent, "seed {seed}: {found:?}, {calls:?}");
             orders += u64::from(consistent);
         }
-        assert!((2_000..8_000).contains(&orders), "{orders} of 10000 have an order: too one-sided to show much");
+        assert!((2_000..8_000).contains(&orders), "{orders} of 10000 are linearizable: the sample is too one-sided");
     }
 
     #[test]
-    fn what_is_too_large_is_not_decided() {
+    fn oversized_searches_are_undecided() {
         let at_once = |op| Call { op, from: 0, until: Some(1_000) };
         let many: Vec<_> = (0..=MAX_CALLS).map(|_| at_once(Op::Write(1))).collect();
         assert_eq!(search(&Cell, 0, &many), Found::Undecided);

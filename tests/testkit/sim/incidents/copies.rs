@@ -6,12 +6,12 @@ use std::time::Duration;
 use wharf_storage::disk::SimDisk;
 
 use super::Script;
-use crate::dice::Dice;
 use crate::history;
+use crate::rng::Rng;
 use crate::sim::clone::{ClonedNode, REPORTS_WITHIN};
 use crate::sim::faults::Postponed;
 use crate::sim::plan::{Fault, Power, Target};
-use crate::sim::stage::host;
+use crate::sim::simulator::host;
 
 /// Connections recover from earlier faults, and peers record each other's progress, within this time.
 const SETTLES_WITHIN: Duration = Duration::from_millis(1_500);
@@ -26,7 +26,7 @@ const UNTIL_ENDED: Duration = Duration::from_secs(60);
 
 /// Copies every disk, lets the planned faults continue for `age`, and then waits for a healthy cluster without faults.
 async fn copy_disks(script: &Script, age: Duration) -> anyhow::Result<BTreeMap<u64, SimDisk>> {
-    let copies = script.stage().disks().iter().map(|(node, disk)| (*node, disk.fork())).collect();
+    let copies = script.sim().disks().iter().map(|(node, disk)| (*node, disk.fork())).collect();
     script.sleep(age).await;
     script.postpone(Postponed::NodeFaults).await?;
     script.until_caught_up().await?;
@@ -47,19 +47,19 @@ pub async fn start_clone(
         Target::Leader => script.leader().await?,
         Target::Node(node) => node,
     };
-    let clone = ClonedNode::start(&mut script.stage_mut(), node, copies[&node].clone(), advertises_itself);
+    let clone = ClonedNode::start(&mut script.sim_mut(), node, copies[&node].clone(), advertises_itself);
     script.within(REPORTS_WITHIN, || clone.has_reported()).await;
     script.sleep(SETTLES_WITHIN).await;
     script.resume();
     script.count(if advertises_itself { "clone" } else { "clone_with_same_address" });
-    clone.finish(&mut script.stage_mut())
+    clone.finish(&mut script.sim_mut())
 }
 
 pub async fn roll_back(script: &Script, hits_leader: bool, age: Duration, bare_quorum: bool) -> anyhow::Result<()> {
     let copies = copy_disks(script, age).await?;
     let leader = script.leader().await?;
     let mut followers: Vec<u64> = script.nodes().into_iter().filter(|node| *node != leader).collect();
-    let first = Dice::new(script.plan.seed).below(followers.len() as u64);
+    let first = Rng::new(script.plan.seed).below(followers.len() as u64);
     followers.rotate_left(first as usize);
     let node = if hits_leader { leader } else { followers[0] };
     let lagging = followers.split_off(followers.len() / 2);
@@ -67,12 +67,12 @@ pub async fn roll_back(script: &Script, hits_leader: bool, age: Duration, bare_q
         script.inject(partition(lagging.iter().copied()), UNTIL_ENDED);
         script.sleep(SETTLES_WITHIN).await;
     }
-    script.act(|faults, stage, recorder| {
+    script.act(|faults, sim, recorder| {
         recorder.fault(&host(node), history::Fault::Killed);
-        stage.roll_back(node, &copies[&node]);
-        stage.disks()[&node].set_capacity(None);
+        sim.roll_back(node, &copies[&node]);
+        sim.disks()[&node].set_capacity(None);
         recorder.fault(&host(node), history::Fault::Healed);
-        faults.start(node, stage);
+        faults.start(node, sim);
     });
     script.count(if hits_leader { "roll_back_leader" } else { "roll_back_follower" });
     let target = Target::Node(node);
@@ -83,7 +83,7 @@ pub async fn roll_back(script: &Script, hits_leader: bool, age: Duration, bare_q
             if hits_leader { Fault::SlowMajority { except: target, ms } } else { Fault::SlowDisk { target, ms } };
         script.inject(slow, ASKS_WITHIN);
     }
-    script.until(&format!("node {node} starts"), || script.stage().handle(node).is_some()).await?;
+    script.until(&format!("node {node} starts"), || script.sim().handle(node).is_some()).await?;
     script.sleep(ASKS_WITHIN).await;
     if bare_quorum {
         script.end_faults();

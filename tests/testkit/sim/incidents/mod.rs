@@ -19,8 +19,8 @@ pub use self::replacement::Replacement;
 pub(super) use self::script::{Script, World};
 use super::damage::Damage;
 use super::plan::{Power, Target};
-use super::stage::Stage;
-use crate::dice::Dice;
+use super::simulator::Simulator;
+use crate::rng::Rng;
 
 /// Consecutive seeds take turns among this many scenarios.
 pub const SCENARIOS: u64 = 7;
@@ -82,48 +82,48 @@ pub enum Kind {
 impl Incident {
     /// Draws the incident of a cluster of `nodes`, and the number of its founders.
     pub fn draw(seed: u64, nodes: u64) -> (Self, u64) {
-        let mut dice = Dice::new(seed ^ 0x1c1d_e275);
-        let mut founders = if dice.below(3) == 0 { 1 } else { nodes };
-        let mut retention = Retention::draw(&mut dice);
+        let mut rng = Rng::new(seed ^ 0x1c1d_e275);
+        let mut founders = if rng.below(3) == 0 { 1 } else { nodes };
+        let mut retention = Retention::draw(&mut rng);
         // Variants alternate too, so that a few dozen consecutive seeds cover all of them.
         let round = seed / SCENARIOS;
         let kind = match seed % SCENARIOS {
             1 => {
                 founders = 1;
                 retention = if round.is_multiple_of(2) { Retention::WholeLog } else { Retention::OldSnapshot };
-                Kind::Replace(Replacement::draw(&mut dice, 1, true))
+                Kind::Replace(Replacement::draw(&mut rng, 1, true))
             }
             2 => {
-                Kind::RollBack { leader: round.is_multiple_of(2), age: dice.ms(100, 3_000), bare_quorum: round % 3 < 2 }
+                Kind::RollBack { leader: round.is_multiple_of(2), age: rng.ms(100, 3_000), bare_quorum: round % 3 < 2 }
             }
-            3 => Kind::SnapshotAheadOfLog { flush_ms: 100 + dice.below(300), power: dice.power() },
+            3 => Kind::SnapshotAheadOfLog { flush_ms: 100 + rng.below(300), power: rng.power() },
             4 => Kind::Clone {
-                target: dice.target(nodes),
-                age: dice.ms(0, 3_000),
+                target: rng.target(nodes),
+                age: rng.ms(0, 3_000),
                 advertises_itself: round.is_multiple_of(2),
             },
             5 => {
                 // Frequent snapshots would discard the damage before anything reads it.
-                retention = if dice.coin() { Retention::WholeLog } else { Retention::OldSnapshot };
+                retention = if rng.coin() { Retention::WholeLog } else { Retention::OldSnapshot };
                 let damage = |node| Damage::ALL[((round + 2 * node + node / 3) % Damage::ALL.len() as u64) as usize];
-                let power = if dice.coin() { Power::Lost } else { Power::Torn };
+                let power = if rng.coin() { Power::Lost } else { Power::Torn };
                 Kind::Damage { by_node: (0..nodes).map(damage).collect(), power }
             }
-            6 => Kind::Move { all: round.is_multiple_of(2), power: dice.power() },
+            6 => Kind::Move { all: round.is_multiple_of(2), power: rng.power() },
             _ => {
-                let node = 1 + dice.below(nodes);
-                Kind::Replace(Replacement::draw(&mut dice, node, founders == 1))
+                let node = 1 + rng.below(nodes);
+                Kind::Replace(Replacement::draw(&mut rng, node, founders == 1))
             }
         };
-        (Self { at: dice.ms(5_000, 9_000), retention, kind }, founders)
+        (Self { at: rng.ms(5_000, 9_000), retention, kind }, founders)
     }
 
     /// Draws the replacement of one of `voters`.
     pub fn draw_replacement(seed: u64, voters: &[u64]) -> Self {
-        let mut dice = Dice::new(seed ^ 0x1c1d_e275);
-        let node = voters[dice.below(voters.len() as u64) as usize];
-        let kind = Kind::Replace(Replacement::draw(&mut dice, node, false));
-        Self { at: dice.ms(3_000, 9_000), retention: Retention::draw(&mut dice), kind }
+        let mut rng = Rng::new(seed ^ 0x1c1d_e275);
+        let node = voters[rng.below(voters.len() as u64) as usize];
+        let kind = Kind::Replace(Replacement::draw(&mut rng, node, false));
+        Self { at: rng.ms(3_000, 9_000), retention: Retention::draw(&mut rng), kind }
     }
 
     /// The time by which it lengthens a run.
@@ -155,14 +155,14 @@ impl Incident {
 }
 
 impl Retention {
-    fn draw(dice: &mut Dice) -> Self {
-        [Self::Short, Self::WholeLog, Self::OldSnapshot][dice.below(3) as usize]
+    fn draw(rng: &mut Rng) -> Self {
+        [Self::Short, Self::WholeLog, Self::OldSnapshot][rng.below(3) as usize]
     }
 
     /// Call it before the nodes start.
-    pub fn configure(self, stage: &Stage) {
-        for node in 1..=stage.nodes() {
-            let raft = &mut stage.config(node).raft;
+    pub fn configure(self, sim: &Simulator) {
+        for node in 1..=sim.nodes() {
+            let raft = &mut sim.config(node).raft;
             match self {
                 Self::Short => {}
                 Self::WholeLog => (raft.snapshot_every, raft.log_keep) = (UNLIMITED_LOG, UNLIMITED_LOG),

@@ -7,12 +7,12 @@ use wharf_base::types::limits::PEER_MIN_BYTES_PER_SECOND;
 use wharf_server::config::Cluster;
 
 use super::Script;
-use crate::dice::Dice;
 use crate::history;
+use crate::rng::Rng;
 use crate::sim::faults::Order;
 use crate::sim::invariants::{incarnation, lists_predecessor};
 use crate::sim::plan::{Fault, Target};
-use crate::sim::stage::host;
+use crate::sim::simulator::host;
 
 /// The bandwidth to the new node until its faults begin, so that it receives the log in several steps.
 const CATCH_UP_BYTES_PER_SECOND: u64 = 2 * PEER_MIN_BYTES_PER_SECOND;
@@ -31,20 +31,20 @@ pub struct Replacement {
 
 impl Replacement {
     /// `must_join`: with its old configuration, the node could form a new cluster.
-    pub(super) fn draw(dice: &mut Dice, node: u64, must_join: bool) -> Self {
-        let (target, power) = (Target::Node(node), dice.power());
-        let (long, short) = (dice.ms(1_500, 4_000), dice.ms(300, 800));
+    pub(super) fn draw(rng: &mut Rng, node: u64, must_join: bool) -> Self {
+        let (target, power) = (Target::Node(node), rng.power());
+        let (long, short) = (rng.ms(1_500, 4_000), rng.ms(300, 800));
         let isolate = (Fault::Partition { apart: vec![target] }, long);
-        let catch_up_faults = match dice.below(6) {
+        let catch_up_faults = match rng.below(6) {
             0 | 1 => vec![isolate],
             2 => vec![isolate, (Fault::Crash { target, power }, short)],
             3 => vec![(Fault::OneWay { target, deaf: true }, long)],
             4 => vec![(Fault::Crash { target: Target::Leader, power }, long)],
             _ => vec![(Fault::CrashAll { power }, short)],
         };
-        let removes_first = dice.coin();
-        let joins = must_join || removes_first || dice.coin();
-        Self { node, removes_first, joins, downtime: dice.ms(100, 2_000), catch_up_faults }
+        let removes_first = rng.coin();
+        let joins = must_join || removes_first || rng.coin();
+        Self { node, removes_first, joins, downtime: rng.ms(100, 2_000), catch_up_faults }
     }
 
     pub(super) async fn run(self, script: &Script) -> anyhow::Result<()> {
@@ -52,21 +52,21 @@ impl Replacement {
         // Two voters cannot remove one that has lost its disk.
         let can_be_lost = || {
             let voters = script.voters();
-            voters.len() >= 3 && voters.contains(&node) && script.stage().handle(node).is_some()
+            voters.len() >= 3 && voters.contains(&node) && script.sim().handle(node).is_some()
         };
         script.until(&format!("node {node} is one of at least three voters"), can_be_lost).await?;
-        script.act(|faults, stage, recorder| faults.wipe(node, stage, recorder));
+        script.act(|faults, sim, recorder| faults.wipe(node, sim, recorder));
         if self.joins {
-            script.stage().config(node).cluster = Cluster { nodes: Vec::new(), join: true };
+            script.sim().config(node).cluster = Cluster { nodes: Vec::new(), join: true };
         }
         script.sleep(self.downtime).await;
         if self.removes_first {
             script.order(Order::Remove { node }).await?;
         }
         throttle(script, node, Some(CATCH_UP_BYTES_PER_SECOND));
-        script.act(|faults, stage, recorder| {
+        script.act(|faults, sim, recorder| {
             recorder.fault(&host(node), history::Fault::Healed);
-            faults.start(node, stage);
+            faults.start(node, sim);
         });
         let order = if self.removes_first { Order::Add { node } } else { Order::Replace { node } };
         let name = if self.removes_first { "remove_and_add" } else { "replace" };
@@ -79,7 +79,7 @@ impl Replacement {
         let node = self.node;
         let listed = || script.status(node).members.iter().any(|member| member.node == node);
         script.until(&format!("node {node} is in its own membership"), listed).await?;
-        let own = incarnation(&script.stage(), node);
+        let own = incarnation(&script.sim(), node);
         if own.is_some_and(|own| lists_predecessor(&script.status(node), own)) {
             script.count("predecessor_membership");
         }
@@ -93,6 +93,6 @@ impl Replacement {
 
 fn throttle(script: &Script, node: u64, bytes_per_second: Option<u64>) {
     for other in script.nodes().into_iter().filter(|other| *other != node) {
-        script.stage().throttle(&host(other), &host(node), bytes_per_second);
+        script.sim().throttle(&host(other), &host(node), bytes_per_second);
     }
 }

@@ -13,7 +13,7 @@ use crate::history::Recorder;
 use crate::sim::faults::{Faults, Order, Postponed};
 use crate::sim::invariants::incarnation;
 use crate::sim::plan::{Fault, Plan};
-use crate::sim::stage::Stage;
+use crate::sim::simulator::Simulator;
 
 /// A wait fails this long after it began or after all faults were healed, whichever is later.
 const PATIENCE: Duration = Duration::from_secs(40);
@@ -22,33 +22,33 @@ const STABLE_FOR: Duration = Duration::from_millis(500);
 
 /// What a run and its incident both act on.
 pub struct World {
-    pub stage: Stage,
+    pub sim: Simulator,
     pub faults: Faults,
     pub recorder: Recorder,
 }
 
-/// See the module. Its futures register no waker, because the run polls them after every step.
+/// An incident's handle on the simulation. Its futures register no waker, because the run polls them after every step.
 pub struct Script {
     pub world: Rc<RefCell<World>>,
     pub plan: Plan,
 }
 
 impl Script {
-    pub fn stage(&self) -> Ref<'_, Stage> {
-        Ref::map(self.world.borrow(), |world| &world.stage)
+    pub fn sim(&self) -> Ref<'_, Simulator> {
+        Ref::map(self.world.borrow(), |world| &world.sim)
     }
 
-    pub fn stage_mut(&self) -> RefMut<'_, Stage> {
-        RefMut::map(self.world.borrow_mut(), |world| &mut world.stage)
+    pub fn sim_mut(&self) -> RefMut<'_, Simulator> {
+        RefMut::map(self.world.borrow_mut(), |world| &mut world.sim)
     }
 
-    pub fn act<T>(&self, action: impl FnOnce(&mut Faults, &mut Stage, &Recorder) -> T) -> T {
-        let World { stage, faults, recorder } = &mut *self.world.borrow_mut();
-        action(faults, stage, recorder)
+    pub fn act<T>(&self, action: impl FnOnce(&mut Faults, &mut Simulator, &Recorder) -> T) -> T {
+        let World { sim, faults, recorder } = &mut *self.world.borrow_mut();
+        action(faults, sim, recorder)
     }
 
     pub fn now(&self) -> Duration {
-        self.stage().elapsed()
+        self.sim().elapsed()
     }
 
     pub fn nodes(&self) -> Vec<u64> {
@@ -57,7 +57,7 @@ impl Script {
 
     /// The default status if the node is not running.
     pub fn status(&self, node: u64) -> Status {
-        self.stage().status(node).unwrap_or_default()
+        self.sim().status(node).unwrap_or_default()
     }
 
     /// Waits for `done`, but no longer than `limit`. Returns whether it happened.
@@ -75,7 +75,7 @@ impl Script {
     }
 
     pub async fn until(&self, what: &str, done: impl FnMut() -> bool) -> anyhow::Result<()> {
-        let limit = self.plan.suffer.saturating_sub(self.now()) + PATIENCE;
+        let limit = self.plan.fault_time.saturating_sub(self.now()) + PATIENCE;
         anyhow::ensure!(self.within(limit, done).await, "timed out at {:?} waiting until {what}", self.now());
         Ok(())
     }
@@ -99,16 +99,16 @@ impl Script {
 
     /// Waits for a leader, and returns it.
     pub async fn leader(&self) -> anyhow::Result<u64> {
-        self.until("a leader is elected", || self.stage().leader().is_some()).await?;
-        Ok(self.stage().leader().expect("no step has passed"))
+        self.until("a leader is elected", || self.sim().leader().is_some()).await?;
+        Ok(self.sim().leader().expect("no step has passed"))
     }
 
     /// The voters of the leader's membership that still have their data directory. Empty during a membership change.
     pub fn voters(&self) -> Vec<u64> {
-        let status = self.stage().leader().map(|leader| self.status(leader));
+        let status = self.sim().leader().map(|leader| self.status(leader));
         let members = status.filter(|status| !status.change_under_way).map(|status| status.members);
         let mut members = members.unwrap_or_default();
-        members.retain(|one| one.voter && incarnation(&self.stage(), one.node) == Some(one.member.incarnation));
+        members.retain(|one| one.voter && incarnation(&self.sim(), one.node) == Some(one.member.incarnation));
         members.iter().map(|one| one.node).collect()
     }
 
@@ -135,8 +135,8 @@ impl Script {
         self.act(|faults, _, _| faults.postpone(Some(which)));
         self.end_faults();
         let is_quiet = || {
-            let World { stage, faults, .. } = &*self.world.borrow();
-            !faults.has_active(which) && (1..=stage.nodes()).all(|node| stage.handle(node).is_some())
+            let World { sim, faults, .. } = &*self.world.borrow();
+            !faults.has_active(which) && (1..=sim.nodes()).all(|node| sim.handle(node).is_some())
         };
         self.until_stable("all nodes are running", STABLE_FOR, is_quiet).await
     }
@@ -147,12 +147,12 @@ impl Script {
 
     /// Ends the active faults of the postponed kinds, including injected ones.
     pub fn end_faults(&self) {
-        self.act(|faults, stage, _| faults.end_postponed_kinds(stage.elapsed()));
+        self.act(|faults, sim, _| faults.end_postponed_kinds(sim.elapsed()));
     }
 
     /// Starts a fault now, unless its target is down.
     pub fn inject(&self, fault: Fault, lasts: Duration) {
-        self.act(|faults, stage, recorder| faults.inject(fault, lasts, stage, recorder));
+        self.act(|faults, sim, recorder| faults.inject(fault, lasts, sim, recorder));
     }
 
     /// Has the operator carry out an order, and waits for that.
@@ -168,6 +168,6 @@ impl Script {
 
     /// Counts a fault in the report.
     pub fn count(&self, name: &str) {
-        self.act(|faults, stage, _| faults.count(name, stage.elapsed()));
+        self.act(|faults, sim, _| faults.count(name, sim.elapsed()));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Context;
 
 use super::Script;
-use crate::dice::Dice;
+use crate::rng::Rng;
 use crate::sim::damage::{self, Damage};
 use crate::sim::faults::{Order, Postponed};
 use crate::sim::plan::{Fault, Power, Target};
@@ -25,18 +25,18 @@ pub async fn damage(script: &Script, by_node: &[Damage], power: Power) -> anyhow
     script.postpone(Postponed::Crashes).await?;
     script.until_caught_up().await?;
     for (node, kind) in (1..).zip(by_node) {
-        while *kind == Damage::DeleteSnapshots && damage::snapshots(&script.stage().disks()[&node]).is_empty() {
+        while *kind == Damage::DeleteSnapshots && damage::snapshots(&script.sim().disks()[&node]).is_empty() {
             script.snapshot(node).await?;
         }
     }
     let scrubbed = || script.nodes().into_iter().map(|node| script.status(node).metrics.scrubbed_bytes).sum::<u64>();
     let mut last = scrubbed();
     script.until_stable("no scrub runs", SCRUB_IDLE_FOR, || std::mem::replace(&mut last, scrubbed()) == last).await?;
-    let (mut dice, mut unscrubbed) = (Dice::new(script.plan.seed ^ 0xda3a), Vec::new());
+    let (mut rng, mut unscrubbed) = (Rng::new(script.plan.seed ^ 0xda3a), Vec::new());
     let passes = |node| script.status(node).metrics.scrub_passes;
     for (node, kind) in (1..).zip(by_node) {
         let fallbacks = [*kind, Damage::FlipEntry, Damage::DeleteIdentity];
-        let done = fallbacks.into_iter().find(|kind| kind.apply(&script.stage(), node, &mut dice).is_some());
+        let done = fallbacks.into_iter().find(|kind| kind.apply(&script.sim(), node, &mut rng).is_some());
         let done = done.with_context(|| format!("node {node} has nothing to damage"))?;
         script.count(done.name());
         unscrubbed.extend(done.needs_scrub().then(|| (node, passes(node))));
@@ -63,7 +63,7 @@ pub async fn snapshot_ahead(script: &Script, flush_ms: u64, power: Power) -> any
     script.sleep(FILLS_WINDOW_WITHIN).await;
     // Resets cause an election at once, and leave no silent connections behind.
     script.inject(Fault::Reset, STEP_WITHIN);
-    let leads = |other| script.stage().handle(other).is_some_and(|handle| handle.standing().borrow().leading.is_some());
+    let leads = |other| script.sim().handle(other).is_some_and(|handle| handle.standing().borrow().leading.is_some());
     script.within(STEP_WITHIN, || script.nodes().into_iter().any(|other| other != node && leads(other))).await;
     let before = script.status(node);
     script.end_faults();

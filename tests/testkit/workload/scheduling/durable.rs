@@ -17,7 +17,7 @@ use wharf_client::{Delivery, Error, Failure, Package, QueueSettings, State};
 
 use super::{KIND, POLL_EVERY, SECOND, Scheduling, UNFINISHED, UNSERVED_KIND, compared, job, list};
 use crate::checkers::scheduling::{AWAITED_CHILDREN, STEP_ONCE, WAKE_UP};
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 const JOBS: &str = "scheduling/durable";
 const CHILDREN: &str = "scheduling/durable-children";
@@ -64,7 +64,7 @@ enum Awaited {
     Event,
 }
 
-pub async fn run(shared: Scheduling, mut dice: Dice) -> Result<()> {
+pub async fn run(shared: Scheduling, mut rng: Rng) -> Result<()> {
     for queue in [JOBS, CHILDREN, CLOCK] {
         shared.retry(|| shared.client.create_queue(queue, QueueSettings::default())).await?;
     }
@@ -73,9 +73,9 @@ pub async fn run(shared: Scheduling, mut dice: Dice) -> Result<()> {
     worker.spawn(durable.clone().work());
     while !durable.shared.is_healed() {
         let labels = [SLEEPS, FAILS, DIES, TIMES_OUT, EARLY_SIGNAL, CHILD_FAILS, ABANDONED];
-        let labels = labels.into_iter().filter(|_| dice.below(3) == 0).collect();
+        let labels = labels.into_iter().filter(|_| rng.below(3) == 0).collect();
         jobs.spawn(durable.clone().operate(format!("d{}", jobs.len()), labels));
-        sleep(dice.ms(0, 3_000)).await;
+        sleep(rng.ms(0, 3_000)).await;
     }
     jobs.join_all().await.into_iter().collect::<Result<()>>().context("durable jobs")
 }

@@ -20,9 +20,9 @@ use super::{
     original_id, per_second,
 };
 use crate::checkers::scheduling::{ADVICE, CALLBACK, INTACT};
-use crate::dice::Dice;
 use crate::history::Event;
 use crate::history::scheduling::{DEBOUNCED, RESTORED, SENT_US, SEQUENCE};
+use crate::rng::Rng;
 
 /// Receives children and some dependents. It has no limits.
 const SIDE: &str = "scheduling/mixed-side";
@@ -63,15 +63,15 @@ struct Mixed {
     shared: Scheduling,
     /// One bit for each enabled [`Feature`].
     features: u64,
-    dice: Mutex<Dice>,
+    rng: Mutex<Rng>,
     /// The fence of the first confirmed checkpoint, by original id.
     checkpoints: Mutex<BTreeMap<String, u64>>,
 }
 
-pub async fn run(shared: Scheduling, mut dice: Dice) -> Result<()> {
+pub async fn run(shared: Scheduling, mut rng: Rng) -> Result<()> {
     // Each feature is enabled in three runs out of four.
-    let features = dice.below(u64::MAX) | dice.below(u64::MAX);
-    let mixed = Arc::new(Mixed { shared, features, dice: Mutex::new(dice), checkpoints: Mutex::default() });
+    let features = rng.below(u64::MAX) | rng.below(u64::MAX);
+    let mixed = Arc::new(Mixed { shared, features, rng: Mutex::new(rng), checkpoints: Mutex::default() });
     mixed.create().await.context("creating the queues")?;
     let mut worker = JoinSet::new();
     worker.spawn(mixed.clone().work());
@@ -86,7 +86,7 @@ impl Mixed {
     }
 
     fn below(&self, bound: u64) -> u64 {
-        self.dice.lock().below(bound)
+        self.rng.lock().below(bound)
     }
 
     fn sometimes(&self, feature: Feature, one_in: u64) -> bool {

@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use wharf_client::{Client, Error, NewPackage, Package, RateLimit, Schedule, State, schedule};
 
-use crate::dice::Dice;
 use crate::history::{Event, Recorder};
+use crate::rng::Rng;
 
 /// All queues of this workload are in this namespace.
 pub(super) const NAMESPACE: &str = "scheduling/";
@@ -48,15 +48,15 @@ pub(super) struct Scheduling {
 impl Scheduling {
     /// The tasks end by themselves after `healed_at`.
     pub fn start(self, seed: u64) -> JoinSet<anyhow::Result<()>> {
-        let (mut dice, mut tasks) = (Dice::new(seed ^ 0x5c4e_d01e), JoinSet::new());
+        let (mut rng, mut tasks) = (Rng::new(seed ^ 0x5c4e_d01e), JoinSet::new());
         let span_ms = self.healed_at.saturating_duration_since(Instant::now()).as_millis() as u64;
-        tasks.spawn(mixed::run(self.clone(), Dice::new(dice.below(u64::MAX))));
+        tasks.spawn(mixed::run(self.clone(), Rng::new(rng.below(u64::MAX))));
         for scenario in scenarios::ALL {
-            if dice.coin() {
-                tasks.spawn(trial::run(self.clone(), scenario, dice.ms(0, span_ms * 3 / 4)));
+            if rng.coin() {
+                tasks.spawn(trial::run(self.clone(), scenario, rng.ms(0, span_ms * 3 / 4)));
             }
         }
-        tasks.spawn(durable::run(self, dice));
+        tasks.spawn(durable::run(self, rng));
         tasks
     }
 
