@@ -54,7 +54,7 @@ fn conclusive(args: &[&str]) -> Run {
 }
 
 /// Asserts that the run passed. Otherwise keeps its directory, and prints how to inspect and repeat it.
-fn assert_passes(run: Run) {
+fn verify(run: Run) {
     let Run { dir, outcome, code } = run;
     for (kind, why) in &outcome.not_covered {
         skip::because(&format!("{}: {why}", kind.name()));
@@ -72,13 +72,13 @@ fn assert_passes(run: Run) {
 fn processes_die_freeze_and_change_places() {
     let _exclusive = EXCLUSIVE.lock();
     let kinds = "kill,kill_all,freeze,rolling_restart,members,replace,transfer,snapshot,worker_kill,worker_freeze";
-    assert_passes(conclusive(&["--for", "30s", "--only", kinds]));
+    verify(conclusive(&["--for", "30s", "--only", kinds]));
 }
 
 #[test]
 fn five_nodes_are_cut_apart_in_every_way() {
     let _exclusive = EXCLUSIVE.lock();
-    assert_passes(conclusive(&[
+    verify(conclusive(&[
         "--for",
         "30s",
         "--nodes",
@@ -91,12 +91,7 @@ fn five_nodes_are_cut_apart_in_every_way() {
 #[test]
 fn power_disks_clocks_and_memory_fail() {
     let _exclusive = EXCLUSIVE.lock();
-    assert_passes(conclusive(&[
-        "--for",
-        "30s",
-        "--only",
-        "power_loss,full_disk,syncs_fail,clock_step,memory,kill,transfer",
-    ]));
+    verify(conclusive(&["--for", "30s", "--only", "power_loss,full_disk,syncs_fail,clock_step,memory,kill,transfer"]));
 }
 
 #[test]
@@ -104,13 +99,13 @@ fn a_secured_cluster_rotates_its_certificates() {
     let _exclusive = EXCLUSIVE.lock();
     // Listed twice, so that it is drawn twice as often.
     let kinds = "certificates,certificates,kill,freeze,rolling_restart,members,transfer,worker_kill,single,reset";
-    assert_passes(conclusive(&["--for", "30s", "--only", kinds]));
+    verify(conclusive(&["--for", "30s", "--only", kinds]));
 }
 
 #[test]
 fn a_damaged_node_recovers_or_is_replaced() {
     let _exclusive = EXCLUSIVE.lock();
-    assert_passes(conclusive(&["--for", "20s", "--only", "damage,transfer,worker_kill"]));
+    verify(conclusive(&["--for", "20s", "--only", "damage,transfer,worker_kill"]));
 }
 
 #[test]

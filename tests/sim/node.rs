@@ -71,7 +71,6 @@ struct World {
     states: Arc<Mutex<Vec<String>>>,
 }
 
-/// The output of a run.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 struct Output {
     history: String,
@@ -213,7 +212,7 @@ pub fn entry(disk: &SimDisk, node: u64, index: u64) -> Option<Entry> {
 }
 
 /// Flips a bit in the last durable flush. Returns the first log index that is lost by this, if any.
-fn corrupt_last_flush(disk: &SimDisk, node: u64) -> Option<u64> {
+fn corrupt(disk: &SimDisk, node: u64) -> Option<u64> {
     let (path, at) = last_flush(disk);
     let before = last_index(disk, node);
     disk.damage(&path, |bytes| bytes[at + 20] ^= 1);
@@ -234,7 +233,7 @@ fn assert_survives_corrupt_last_flush(stopped: impl Fn(u64) -> Vec<u64>) {
         let found = (1..=NODES).find_map(|node| {
             let durable = world.sim.disks()[&node].fork();
             durable.crash(Crash::DropUnsynced);
-            let lost = corrupt_last_flush(&durable, node).filter(|lost| *lost <= committed)?;
+            let lost = corrupt(&durable, node).filter(|lost| *lost <= committed)?;
             let others = (1..=NODES).filter(|other| *other != node);
             others
                 .map(|other| last_index(&world.sim.disks()[&other], other))
@@ -253,12 +252,7 @@ fn assert_survives_corrupt_last_flush(stopped: impl Fn(u64) -> Vec<u64>) {
     for node in &stopped {
         world.sim.crash(*node, Crash::DropUnsynced);
     }
-    assert_eq!(
-        corrupt_last_flush(&world.sim.disks()[&damaged], damaged),
-        Some(lost),
-        "{}: the damage removed other entries",
-        again(seed)
-    );
+    assert_eq!(corrupt(&world.sim.disks()[&damaged], damaged), Some(lost), "{}: wrong entry lost", again(seed));
     for node in stopped {
         world.sim.start(node);
     }

@@ -118,7 +118,6 @@ async fn load(handle: Handle, shared: Shared) {
     }
 }
 
-/// The output of a run.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 struct Output {
     confirmed: Vec<(Duration, String)>,

@@ -44,7 +44,6 @@ fn tier() -> Tier {
     if is_full() { FULL } else { QUICK }
 }
 
-/// The number of kinds of fault.
 const KINDS: usize = 23;
 /// Seeds that found bugs and must stay among the fixed ones, with whether they have membership changes. In seed 4, a leader
 /// redials a dead follower in a busy loop. In seed 1, a waiting client hangs on a connection to a removed node.
@@ -110,10 +109,7 @@ fn assert_pass(reports: &[Report], options: &Seed) {
     for report in &missed {
         println!("{:?}\nagain: {}\n", report.missed, again(report));
     }
-    assert!(
-        failed.is_empty() && missed.len() <= reports.len().div_ceil(5),
-        "repeat the failures with the commands above"
-    );
+    assert!(failed.is_empty() && missed.len() <= reports.len().div_ceil(5), "see the commands above");
     let idle = reports.iter().find(|report| report.confirmed < 100);
     assert_eq!(idle, None, "a run confirmed too few packages to be meaningful");
 }

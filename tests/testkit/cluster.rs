@@ -31,7 +31,6 @@ const LOG_LEVEL: &str = "info,openraft=warn";
 /// Lines of each log that a failing test prints.
 const TAIL_LINES: usize = 25;
 
-/// Settings for [`Cluster::start`].
 #[derive(Clone)]
 pub struct Options {
     /// The `wharf` binary: `env!("CARGO_BIN_EXE_wharf")` in a test.
@@ -188,7 +187,6 @@ impl Cluster {
         self.inner.security()
     }
 
-    /// The address of a node's admin port.
     pub fn admin_addr(&self, node: NodeId) -> Result<&str, Error> {
         Ok(&self.inner.node(node).map_err(process)?.admin_addr)
     }
@@ -233,7 +231,6 @@ impl Cluster {
         self.inner.node(node).and_then(local::Node::usage).map_err(process)
     }
 
-    /// The process id of a running node.
     pub fn pid(&self, node: NodeId) -> Option<u32> {
         self.inner.node(node).ok()?.pid()
     }
@@ -327,7 +324,6 @@ impl Cluster {
         self.inner.wipe(node).map_err(process)
     }
 
-    /// The proxy in front of a node.
     pub fn proxy(&self, node: NodeId) -> Result<&Proxy, Error> {
         self.proxies.get(&node).ok_or(Error::NoSuchNode)
     }
@@ -386,7 +382,6 @@ impl Drop for Cluster {
     }
 }
 
-/// The last lines of a log.
 pub(super) fn tail(log: &Path, lines: usize) -> String {
     let bytes = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);

@@ -60,6 +60,6 @@ pub mod sim_time {
 pub mod workload {
     pub use crate::workload::Clients as Crowd;
     pub mod crowd {
-        pub use crate::workload::clients::{Clients as Crowd, RunningClients as Doing, *};
+        pub use crate::workload::clients::{Clients as Crowd, Running as Doing, *};
     }
 }

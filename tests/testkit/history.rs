@@ -94,7 +94,6 @@ impl Recorder {
     }
 }
 
-/// Why a history cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot read the history {path}: {error}")]

@@ -163,11 +163,7 @@ mod tests {
         assert!(ALL.len() >= 20);
         let page = include_str!("../../docs/TESTING.md");
         let (_, rows) = page.split_once("| mutant |").expect("the page has the table");
-        assert_eq!(
-            rows.lines().take_while(|row| !row.is_empty()).count(),
-            TABLE.len() + 2,
-            "the documented table has other rows"
-        );
+        assert_eq!(rows.lines().take_while(|row| !row.is_empty()).count(), TABLE.len() + 2, "unexpected rows");
         for planted in TABLE {
             let layer = match planted.layer {
                 Layer::Machine | Layer::Unit => planted.by,

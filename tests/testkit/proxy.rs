@@ -19,12 +19,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
-/// Bytes read at once.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Chunks buffered in one direction of one connection, before the sender gets backpressure.
 const MAX_BUFFERED_CHUNKS: usize = 64;
 
-/// Which way bytes flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     ToServer,
@@ -99,7 +97,6 @@ impl Proxy {
         Ok(Self { addr, target, faults, counters, task })
     }
 
-    /// Where clients connect.
     pub fn addr(&self) -> String {
         self.addr.to_string()
     }

@@ -61,7 +61,7 @@ struct Blocked(&'static str);
 /// What an active fault does, and so what must be undone at its end.
 enum Effect {
     Down(Vec<NodeId>),
-    PoweredOff(Vec<NodeId>),
+    Off(Vec<NodeId>),
     Frozen(NodeId),
     Worker(u64),
     FrozenWorker(u64),
@@ -79,7 +79,7 @@ enum Effect {
         before: u64,
     },
     /// A task that performs an action or waits for evidence, with its target node if it has one.
-    Operation(Option<NodeId>, JoinHandle<anyhow::Result<String>>),
+    Task(Option<NodeId>, JoinHandle<anyhow::Result<String>>),
 }
 
 struct Active {
@@ -183,10 +183,10 @@ impl Faults {
             sleep(POLL_EVERY).await;
         }
         for late in self.active.drain(..) {
-            if let Effect::Operation(_, operation) = late.effect {
-                operation.abort();
+            if let Effect::Task(_, task) = late.effect {
+                task.abort();
                 // The task holds a reference to the nodes until it ends.
-                let _ = operation.await;
+                let _ = task.await;
             }
             self.broken.push(format!("{} did not finish within {DONE_WITHIN:?} after healing", late.tried.kind.name()));
         }
@@ -197,7 +197,7 @@ impl Faults {
     fn is_over(&self, active: &Active, now: Instant) -> bool {
         let has_evidence = active.tried.evidence.is_some();
         match &active.effect {
-            Effect::Operation(_, operation) => operation.is_finished(),
+            Effect::Task(_, task) => task.is_finished(),
             _ if now < active.until => false,
             _ if active.until + MAX_EXTENSION <= now => true,
             // If the counter cannot be read, ending the fault reports the error.
@@ -213,7 +213,6 @@ impl Faults {
         }
     }
 
-    /// Ends the faults that are over.
     async fn end_over(&mut self) -> anyhow::Result<()> {
         let now = Instant::now();
         let all = std::mem::take(&mut self.active).into_iter();
@@ -260,10 +259,7 @@ impl Faults {
                 for node in &up {
                     system.kill(*node).await?;
                 }
-                return Ok((
-                    format!("nodes {up:?}"),
-                    if power_loss { Effect::PoweredOff(up) } else { Effect::Down(up) },
-                ));
+                return Ok((format!("nodes {up:?}"), if power_loss { Effect::Off(up) } else { Effect::Down(up) }));
             }
             Kind::WorkerKill | Kind::WorkerFreeze => {
                 return Ok((format!("worker {}", fault.worker), self.hit_worker(fault).await?));
@@ -271,18 +267,18 @@ impl Faults {
             Kind::Transfer => {
                 return Ok((
                     "the leader".into(),
-                    operation(None, operations::transfer(system.client.clone(), nodes(), until)),
+                    task(None, operations::transfer(system.client.clone(), nodes(), until)),
                 ));
             }
             Kind::RollingRestart => {
                 let runs = !running(&*system.nodes.lock().await, count).is_empty();
                 anyhow::ensure!(runs, Blocked("no node runs"));
                 let restart = operations::rolling_restart(system.client.clone(), nodes(), system.recorder.clone());
-                return Ok(("all nodes".into(), operation(None, restart)));
+                return Ok(("all nodes".into(), task(None, restart)));
             }
             Kind::Members => {
                 let change = operations::add_and_remove(system.client.clone(), nodes(), system.spare);
-                return Ok((node_name(system.spare), operation(None, change)));
+                return Ok((node_name(system.spare), task(None, change)));
             }
             _ => {}
         }
@@ -314,7 +310,7 @@ impl Faults {
             }
             Kind::ClockStep => {
                 system.sandbox.step_clock(node, fault.measure)?;
-                operation(Some(node), operations::wait_for_clock(nodes(), node, fault.measure, until))
+                task(Some(node), operations::wait_for_clock(nodes(), node, fault.measure, until))
             }
             Kind::Memory => {
                 let bytes = (fault.measure as u64) << 20;
@@ -327,7 +323,7 @@ impl Faults {
                 Effect::Memory { node, bytes, before }
             }
             Kind::Damage => {
-                anyhow::ensure!(!self.has_lost_data(), Blocked("a node is damaged already"));
+                anyhow::ensure!(!self.has_lost_data(), Blocked("a node is already damaged"));
                 let work = operations::damage(
                     system.client.clone(),
                     nodes(),
@@ -335,19 +331,16 @@ impl Faults {
                     node,
                     fault.measure as u64,
                 );
-                operation(Some(node), work)
+                task(Some(node), work)
             }
             Kind::Replace => {
                 anyhow::ensure!(!self.has_lost_data(), Blocked("a node is being replaced already"));
-                operation(
-                    Some(node),
-                    operations::lose_disk(system.client.clone(), nodes(), system.recorder.clone(), node),
-                )
+                task(Some(node), operations::lose_disk(system.client.clone(), nodes(), system.recorder.clone(), node))
             }
-            Kind::Certificates => operation(Some(node), operations::renew(system.client.clone(), nodes(), node, until)),
+            Kind::Certificates => task(Some(node), operations::renew(system.client.clone(), nodes(), node, until)),
             Kind::Snapshot => {
                 let addr = system.nodes.lock().await.node(node)?.client_addr.clone();
-                operation(Some(node), operations::snapshot(system.client.clone(), addr, until))
+                task(Some(node), operations::snapshot(system.client.clone(), addr, until))
             }
             other => anyhow::bail!("{} is not a node fault", other.name()),
         };
@@ -387,7 +380,7 @@ impl Faults {
                 }
                 Some("SIGKILL".into())
             }
-            Effect::PoweredOff(nodes) => {
+            Effect::Off(nodes) => {
                 system.sandbox.restore_power(&nodes)?;
                 for node in nodes {
                     system.start(node).await?;
@@ -426,7 +419,7 @@ impl Faults {
                 let wanted = system.sandbox.limit_memory(node, None, None)?.saturating_sub(before);
                 (wanted > 0).then(|| format!("reached the limit {wanted} times"))
             }
-            Effect::Operation(_, operation) => Some(operation.await??),
+            Effect::Task(_, task) => Some(task.await??),
         })
     }
 
@@ -562,12 +555,11 @@ impl FaultRecord {
 }
 
 impl Active {
-    /// Whether it affects this node.
     fn hits(&self, node: NodeId) -> bool {
         match &self.effect {
-            Effect::Down(nodes) | Effect::PoweredOff(nodes) => nodes.contains(&node),
+            Effect::Down(nodes) | Effect::Off(nodes) => nodes.contains(&node),
             Effect::Frozen(hit) | Effect::FullDisk(hit) | Effect::SyncsFail(hit) => *hit == node,
-            Effect::Memory { node: hit, .. } | Effect::Operation(Some(hit), _) => *hit == node,
+            Effect::Memory { node: hit, .. } | Effect::Task(Some(hit), _) => *hit == node,
             _ => false,
         }
     }
@@ -582,8 +574,8 @@ fn running(nodes: &local::Cluster, count: u64) -> Vec<NodeId> {
     nodes.nodes().iter().filter(|node| node.id <= count && node.runs()).map(|node| node.id).collect()
 }
 
-fn operation(node: Option<NodeId>, what: impl Future<Output = anyhow::Result<String>> + Send + 'static) -> Effect {
-    Effect::Operation(node, tokio::spawn(what))
+fn task(node: Option<NodeId>, what: impl Future<Output = anyhow::Result<String>> + Send + 'static) -> Effect {
+    Effect::Task(node, tokio::spawn(what))
 }
 
 #[cfg(test)]

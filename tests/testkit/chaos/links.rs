@@ -80,7 +80,6 @@ pub fn shape(kind: Kind, count: u64, node: NodeId, second: NodeId, measure: i64)
     })
 }
 
-/// Combines two sets of filters.
 pub fn both(mut one: Links, other: &Links) -> Links {
     for (node, inbound) in other {
         let joined = one.remove(node).unwrap_or_default().and(inbound);

@@ -25,7 +25,6 @@ pub struct Plan {
     pub faults: Vec<Planned>,
 }
 
-/// A fault with its start and end time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Planned {
     pub at: Duration,
@@ -142,7 +141,6 @@ impl Kind {
         serde_json::to_value(self).ok().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default()
     }
 
-    /// Draws a duration.
     fn lasts(self, rng: &mut Rng) -> Duration {
         match self {
             Kind::Reset => rng.ms(100, 500),

@@ -62,10 +62,7 @@ impl Programs {
         let mut process = persisting.await??;
         let deadline = Instant::now() + within;
         while !is_idle(client).await {
-            anyhow::ensure!(
-                Instant::now() < deadline,
-                "the queue is not persisted after {within:?}: see persister.log"
-            );
+            anyhow::ensure!(Instant::now() < deadline, "not drained after {within:?}: see persister.log");
             if process.has_ended().is_some() {
                 process = persister.start()?;
             }

@@ -22,7 +22,7 @@ use super::sandbox::Sandbox;
 use super::system::System;
 use crate::history::{Key, Recorder};
 use crate::rng::Rng;
-use crate::workload::clients::{Clients, QUEUE, RunningClients, queues};
+use crate::workload::clients::{Clients, QUEUE, Running, queues};
 use crate::workload::{Handling, WorkerSpec, compare, explain, read_all};
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -40,7 +40,6 @@ const INSTALLED: &str = "installed a snapshot from the leader";
 /// One in this many packages is submitted by a unary call.
 const UNARY_ONE_IN: u32 = 5;
 
-/// Receives progress updates.
 pub trait Progress {
     /// Called while faults are injected, with the number of confirmed packages and the names of the active faults.
     fn injecting(&self, elapsed: Duration, confirmed: u64, active: &str);
@@ -64,7 +63,7 @@ struct Run {
     faults: Faults,
     client: Client,
     recorder: Recorder,
-    clients: RunningClients,
+    clients: Running,
     programs: Programs,
     seen: Observations,
 }
@@ -199,7 +198,7 @@ impl FinalChecks<'_> {
         &self,
         plan: &Plan,
         system: &mut System,
-        mut clients: RunningClients,
+        mut clients: Running,
         programs: Programs,
     ) -> anyhow::Result<()> {
         self.progress.healing("waiting for the outcome of every submit");

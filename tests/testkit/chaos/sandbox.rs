@@ -36,7 +36,6 @@ const FAKETIME: [&str; 3] = [
 /// The IP address of all clients.
 pub const CLIENTS: &str = "10.66.0.254";
 
-/// A node's IP address.
 pub fn addr(node: NodeId) -> String {
     format!("10.66.0.{node}")
 }
@@ -211,9 +210,7 @@ impl Sandbox {
     pub fn filtered(&self, node: NodeId, counter: &str) -> anyhow::Result<u64> {
         let output = self.nft(node, &["list", "counter", "ip", "chaos", counter], "")?;
         let packets = output.split_whitespace().skip_while(|word| *word != "packets").nth(1);
-        packets
-            .and_then(|packets| packets.parse().ok())
-            .with_context(|| format!("unexpected output from nft: {output:?}"))
+        packets.and_then(|packets| packets.parse().ok()).with_context(|| format!("nft printed {output:?}"))
     }
 
     fn nft(&self, node: NodeId, args: &[&str], input: &str) -> anyhow::Result<String> {

@@ -22,11 +22,11 @@ pub fn check(history: &History) -> Vec<Violation> {
     for Record { who, event, .. } in history.records() {
         let (revision, value): (u64, Value<'_>) = match event {
             Event::Told { name, value, revision } => {
-                let reported = watches.entry(who).or_default();
-                if let Some((last, _)) = reported.last_key_value().filter(|(last, _)| *last >= revision) {
+                let log = watches.entry(who).or_default();
+                if let Some((last, _)) = log.last_key_value().filter(|(last, _)| *last >= revision) {
                     violation(name, format!("{who} reported revision {revision} after revision {last}"));
                 }
-                reported.insert(*revision, (name, value.as_deref()));
+                log.insert(*revision, (name, value.as_deref()));
                 (*revision, (name, value.as_deref()))
             }
             Event::Set { name, value, .. } => {
@@ -42,17 +42,14 @@ pub fn check(history: &History) -> Vec<Violation> {
         };
         known.entry(revision).or_insert((who, value));
     }
-    for (watch, reported) in &watches {
-        let (Some((first, _)), Some((last, _))) = (reported.first_key_value(), reported.last_key_value()) else {
+    for (watch, log) in &watches {
+        let (Some((first, _)), Some((last, _))) = (log.first_key_value(), log.last_key_value()) else {
             continue;
         };
         for (revision, (who, value)) in known.range(first..=last) {
-            if reported.get(revision) != Some(value) {
-                let actual = reported.get(revision).map_or("nothing".to_owned(), |reported| format!("{reported:?}"));
-                violation(
-                    value.0,
-                    format!("{who} saw {value:?} at revision {revision}, and {watch} reported {actual}"),
-                );
+            if log.get(revision) != Some(value) {
+                let actual = log.get(revision).map_or("nothing".to_owned(), |value| format!("{value:?}"));
+                violation(value.0, format!("{who} saw {value:?} at revision {revision}, and {watch} saw {actual}"));
             }
         }
     }
@@ -78,7 +75,7 @@ mod tests {
     #[test]
     fn reordered_and_missing_changes_are_found() {
         assert_eq!(problems(check, super::BAD[1]), ["x reported revision 3 after revision 4"]);
-        let problem = r#"c saw ("n", Some("2")) at revision 4, and x reported nothing"#;
+        let problem = r#"c saw ("n", Some("2")) at revision 4, and x saw nothing"#;
         assert_eq!(problems(check, super::BAD[3]), [problem]);
     }
 

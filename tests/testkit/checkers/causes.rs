@@ -35,7 +35,6 @@ pub struct Causes<'a> {
     has_watch_gap: bool,
 }
 
-/// What happened to one lease.
 #[derive(Clone, Copy, Debug, Default)]
 struct Lease {
     failed: bool,

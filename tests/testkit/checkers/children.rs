@@ -28,10 +28,8 @@ pub fn check(history: &History) -> Vec<Violation> {
             let lease = (change.key, change.fence);
             let children = planned.get(&lease).filter(|_| change.state == "COMPLETED").copied().unwrap_or_default();
             for (back, child) in (1..).zip(children.iter().rev()) {
-                let neighbour = log.at_offset(place, -back);
-                if neighbour.is_some_and(|neighbour| {
-                    !neighbour.is_some_and(|neighbour| neighbour.from.is_empty() && neighbour.key == child)
-                }) {
+                let other = log.at_offset(place, -back);
+                if other.is_some_and(|other| !other.is_some_and(|other| other.from.is_empty() && other.key == child)) {
                     violation(
                         child,
                         format!("was not created with {}, completed at revision {revision} ({watch})", lease.0),
@@ -48,10 +46,7 @@ pub fn check(history: &History) -> Vec<Violation> {
                 })
             };
             if !leases.is_empty() && leases.iter().all(is_orphan) {
-                violation(
-                    change.key,
-                    format!("was created at revision {revision} without its parent's completion ({watch})"),
-                );
+                violation(change.key, format!("exists at revision {revision} without its parent completing ({watch})"));
             }
         }
     }
@@ -78,7 +73,7 @@ mod tests {
     #[test]
     fn missing_and_orphaned_children_are_found() {
         assert_eq!(problems(check, super::BAD[0]), ["was not created with q/1, completed at revision 6 (x)"]);
-        assert_eq!(problems(check, super::BAD[4]), ["was created at revision 6 without its parent's completion (x)"]);
+        assert_eq!(problems(check, super::BAD[4]), ["exists at revision 6 without its parent completing (x)"]);
     }
 
     #[test]

@@ -27,9 +27,8 @@ pub fn check(history: &History) -> Vec<Violation> {
                 && let Some(first) = waiting.first()
                 && *first < created_at
             {
-                let problem = format!(
-                    "was created at revision {created_at} and was leased before the package of revision {first} ({watch})"
-                );
+                let problem =
+                    format!("was created at revision {created_at} and overtook the one from {first} ({watch})");
                 violations.push(Violation { invariant: INVARIANT, about: change.key.to_string(), problem });
             }
             waiting.remove(&created_at);
@@ -54,7 +53,7 @@ mod tests {
 
     #[test]
     fn an_overtaking_package_is_found() {
-        let problem = "was created at revision 4 and was leased before the package of revision 3 (x)";
+        let problem = "was created at revision 4 and overtook the one from 3 (x)";
         assert_eq!(problems(check, super::BAD[0]), [problem]);
     }
 

@@ -51,7 +51,6 @@ pub use descriptions::describe;
 use super::history::History;
 pub use crate::compat::checkers::*;
 
-/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub invariant: &'static str,
@@ -213,11 +212,7 @@ mod tests {
                 broken.extend(found.iter().map(|violation| violation.invariant));
             }
         }
-        assert_eq!(
-            invariants().find(|invariant| !broken.contains(invariant)),
-            None,
-            "no bad history violates this invariant"
-        );
+        assert_eq!(invariants().find(|invariant| !broken.contains(invariant)), None, "it has no bad history");
     }
 
     #[test]

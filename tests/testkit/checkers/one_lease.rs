@@ -9,7 +9,6 @@ use crate::history::{Event, History, Key, Settlement, Verdict};
 
 pub const INVARIANT: &str = "one lease at a time, in the order of the log";
 
-/// A package's leases so far.
 #[derive(Default)]
 struct Leases {
     current: Option<u64>,

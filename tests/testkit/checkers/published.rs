@@ -86,9 +86,7 @@ pub fn check(history: &History) -> Vec<Violation> {
                 let queues = queues.join(", ");
                 violation(
                     id,
-                    format!(
-                        "reached {count} queues from revision {revision} on, instead of {queues} at once ({watch})"
-                    ),
+                    format!("reached {count} queues from revision {revision} on, not {queues} at once ({watch})"),
                 );
             }
         }
@@ -113,7 +111,7 @@ mod tests {
 
     #[test]
     fn partial_and_missing_publishes_are_found() {
-        let problem = "reached 1 queues from revision 3 on, instead of a, b at once (x)";
+        let problem = "reached 1 queues from revision 3 on, not a, b at once (x)";
         assert_eq!(problems(check, super::BAD[0]), [problem]);
         assert_eq!(problems(check, super::BAD[5]), ["was confirmed, but has no copy at revision 9 (x)"]);
     }

@@ -11,7 +11,7 @@ pub const INVARIANT: &str = "a purge takes what it means, and nothing else";
 
 /// What the client knows about a package.
 #[derive(Clone, Copy)]
-enum Presence<'a> {
+enum Status<'a> {
     /// Unconfirmed, so it may exist now or later. Has the phase in which it was sent.
     Sent(u64),
     /// Confirmed, but a purge may have removed it.
@@ -25,7 +25,7 @@ enum Presence<'a> {
 /// What the client knows about a queue.
 #[derive(Default)]
 struct Known<'a> {
-    packages: BTreeMap<&'a str, Presence<'a>>,
+    packages: BTreeMap<&'a str, Status<'a>>,
     /// The states that the running purge selects.
     purging: Option<&'a [String]>,
     /// Incremented at the start and at the end of each purge.
@@ -36,11 +36,10 @@ struct Known<'a> {
 
 impl<'a> Known<'a> {
     fn confirmed(&mut self, id: &str) {
-        if let Some(presence) = self.packages.get_mut(id)
-            && let Presence::Sent(phase) = *presence
+        if let Some(status) = self.packages.get_mut(id)
+            && let Status::Sent(phase) = *status
         {
-            *presence =
-                if phase == self.phase && self.purging.is_none() { Presence::Present } else { Presence::Uncertain };
+            *status = if phase == self.phase && self.purging.is_none() { Status::Present } else { Status::Uncertain };
         }
     }
 
@@ -49,14 +48,14 @@ impl<'a> Known<'a> {
         let states = self.purging.take().unwrap_or_default();
         let selects = |state: &str| states.is_empty() || states.iter().any(|selected| selected == state);
         let (mut least, mut most) = (0, 0);
-        for presence in self.packages.values_mut() {
-            match *presence {
-                Presence::Listed(state) if selects(state) => (*presence, least) = (Presence::Gone, least + 1),
-                Presence::Present if states.is_empty() => (*presence, least) = (Presence::Gone, least + 1),
+        for status in self.packages.values_mut() {
+            match *status {
+                Status::Listed(state) if selects(state) => (*status, least) = (Status::Gone, least + 1),
+                Status::Present if states.is_empty() => (*status, least) = (Status::Gone, least + 1),
                 // Its state is unknown.
-                Presence::Present => *presence = Presence::Uncertain,
-                Presence::Sent(_) | Presence::Uncertain => {}
-                Presence::Listed(_) | Presence::Gone => continue,
+                Status::Present => *status = Status::Uncertain,
+                Status::Sent(_) | Status::Uncertain => {}
+                Status::Listed(_) | Status::Gone => continue,
             }
             most += 1;
         }
@@ -66,22 +65,22 @@ impl<'a> Known<'a> {
     /// Applies a listing, and returns the packages that contradict what is known.
     fn listed(&mut self, packages: &'a BTreeMap<String, String>) -> Vec<(&'a str, String)> {
         let mut wrong = Vec::new();
-        for (id, presence) in &mut self.packages {
-            let problem = match (*presence, packages.get(*id)) {
-                (Presence::Present, None) => Some("was submitted after the last purge, and is gone".to_owned()),
-                (Presence::Listed(state), None) => Some(format!("was {state}, which no purge selected, and is gone")),
-                (Presence::Listed(before), Some(state)) if before != state => {
+        for (id, status) in &mut self.packages {
+            let problem = match (*status, packages.get(*id)) {
+                (Status::Present, None) => Some("was submitted after the last purge, and is gone".to_owned()),
+                (Status::Listed(state), None) => Some(format!("was {state}, which no purge selected, and is gone")),
+                (Status::Listed(before), Some(state)) if before != state => {
                     Some(format!("was {before}, and is {state}"))
                 }
-                (Presence::Gone, Some(_)) => Some("was purged, but still exists".to_owned()),
+                (Status::Gone, Some(_)) => Some("was purged, but still exists".to_owned()),
                 _ => None,
             };
             wrong.extend(problem.map(|problem| (*id, problem)));
-            if !matches!(presence, Presence::Sent(_)) {
-                *presence = Presence::Gone;
+            if !matches!(status, Status::Sent(_)) {
+                *status = Status::Gone;
             }
         }
-        self.packages.extend(packages.iter().map(|(id, state)| (id.as_str(), Presence::Listed(state))));
+        self.packages.extend(packages.iter().map(|(id, state)| (id.as_str(), Status::Listed(state))));
         wrong
     }
 }
@@ -104,7 +103,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         let mut violation = |about, problem| violations.push(Violation { invariant: INVARIANT, about, problem });
         match &record.event {
             Event::Submit { key, .. } => {
-                known.packages.entry(&key.id).or_insert(Presence::Sent(known.phase));
+                known.packages.entry(&key.id).or_insert(Status::Sent(known.phase));
             }
             Event::Submitted { key, answer: Answer::Ok | Answer::Duplicate, .. } => known.confirmed(&key.id),
             Event::Purge { states, .. } => {

@@ -33,17 +33,16 @@ pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut violation =
         |key: &Key, problem| violations.push(Violation { invariant: INVARIANT, about: key.to_string(), problem });
-    let mut requested: BTreeMap<&Key, Destinations<'_>> = BTreeMap::new();
+    let mut wanted: BTreeMap<&Key, Destinations<'_>> = BTreeMap::new();
     for record in history.records() {
         if let Event::Submit { key, reply_to, forward_to } = &record.event
             && !(reply_to.is_empty() && forward_to.is_empty())
         {
-            requested.insert(key, Destinations { reply_to, forward_to });
+            wanted.insert(key, Destinations { reply_to, forward_to });
         }
     }
-    let destinations: BTreeSet<&str> =
-        requested.values().flat_map(|requested| [requested.reply_to, requested.forward_to]).collect();
-    let derived = |end: &Change<'_>| requested.get(end.key).map(|requested| requested.derived(end)).unwrap_or_default();
+    let queues: BTreeSet<&str> = wanted.values().flat_map(|wanted| [wanted.reply_to, wanted.forward_to]).collect();
+    let derived = |end: &Change<'_>| wanted.get(end.key).map(|wanted| wanted.derived(end)).unwrap_or_default();
     let derives_from = |created: &Change<'_>, end: &Change<'_>| {
         let rest = created.key.id.strip_prefix(end.key.id.as_str());
         created.from.is_empty() && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('#'))
@@ -60,14 +59,11 @@ pub fn check(history: &History) -> Vec<Violation> {
                 let missing = log.at_offset(place, by).is_some_and(|next| !next.is_some_and(is_derived));
                 if missing && exists(queue, place) {
                     let revision = change.revision;
-                    violation(
-                        change.key,
-                        format!("ended at revision {revision}, and {queue} received nothing ({watch})"),
-                    );
+                    violation(change.key, format!("ended at revision {revision}, and {queue} got nothing ({watch})"));
                 }
             }
             let queue = change.key.queue.as_str();
-            if change.from.is_empty() && destinations.contains(queue) {
+            if change.from.is_empty() && queues.contains(queue) {
                 // A final state derives at most two packages.
                 let spurious = [1, 2].into_iter().all(|back: usize| {
                     let is_end =
@@ -76,10 +72,7 @@ pub fn check(history: &History) -> Vec<Violation> {
                 });
                 if spurious {
                     let revision = change.revision;
-                    violation(
-                        change.key,
-                        format!("was created at revision {revision} without a matching final state ({watch})"),
-                    );
+                    violation(change.key, format!("has no matching end at revision {revision} ({watch})"));
                 }
             }
         }
@@ -110,8 +103,8 @@ mod tests {
 
     #[test]
     fn missing_and_spurious_replies_are_found() {
-        assert_eq!(problems(check, super::BAD[0]), ["ended at revision 3, and a received nothing (x)"]);
-        assert_eq!(problems(check, super::BAD[1]), ["was created at revision 3 without a matching final state (x)"]);
+        assert_eq!(problems(check, super::BAD[0]), ["ended at revision 3, and a got nothing (x)"]);
+        assert_eq!(problems(check, super::BAD[1]), ["has no matching end at revision 3 (x)"]);
     }
 
     #[test]
@@ -122,7 +115,7 @@ mod tests {
                 "c submit 1 reply=a\nx watching 1\nx watched 1 READY DEAD rev=3\nx watched a/1 NONE READY rev=4\nx upto 9",
                 // It finished twice.
                 "c submit 1 reply=a\nx watching 1\nx watched 1 LEASED DEAD rev=3\nx watched a/1 NONE READY rev=4\nx watched 1 DEAD READY rev=5\nx watched 1 READY CANCELLED rev=6\nx watched a/1#8 NONE READY rev=7",
-                // No reply was requested; the watch ended before the next change.
+                // No reply was wanted; the watch ended before the next change.
                 "c submit 1\nx watching 1\nx watched 1 READY DEAD rev=3\nx upto 9",
                 "c submit 1 reply=a\nx watching 1\nx watched 1 READY DEAD rev=3",
                 // The private queue was gone.

@@ -9,7 +9,6 @@ use crate::history::{Event, History, Record, Verdict};
 
 pub const INVARIANT: &str = "what is declared is there as a whole, or not at all";
 
-/// What is known of one apply.
 struct Apply<'a> {
     parts: &'a BTreeSet<String>,
     asked_us: u64,

@@ -175,7 +175,6 @@ impl Sim {
 /// The most violations that are printed for one run.
 const SHOWN: usize = 10;
 
-/// The totals of many runs.
 #[derive(Default)]
 struct Totals {
     failed: u64,

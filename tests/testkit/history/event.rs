@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::scheduling::{FlowSettings, Transition};
 
-/// Identifies a package.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key {
     pub queue: String,
@@ -454,7 +453,6 @@ impl Event {
         Self::End { key, fence, settlement, children: Vec::new() }
     }
 
-    /// The package that the event concerns.
     pub fn key(&self) -> Option<&Key> {
         match self {
             Event::Submit { key, .. }

@@ -20,7 +20,6 @@ pub fn count(from: IpAddr, to: IpAddr) -> u64 {
     COUNTS.lock().get(&(from, to)).copied().unwrap_or_default()
 }
 
-/// Counts one blocked message.
 pub fn note(from: IpAddr, to: IpAddr) {
     *COUNTS.lock().entry((from, to)).or_default() += 1;
 }

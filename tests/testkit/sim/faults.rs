@@ -533,9 +533,8 @@ impl Faults {
         });
         // The fault may end before the node exits. Of two faults, credit the one without evidence.
         let mut power = Power::Lost;
-        if let Some((evidence, fault_power)) = fails.max_by_key(|(evidence, _)| matches!(evidence, Evidence::DiskFails))
-        {
-            (*evidence, power) = (Evidence::Seen, fault_power);
+        if let Some((evidence, cut_with)) = fails.max_by_key(|(evidence, _)| matches!(evidence, Evidence::DiskFails)) {
+            (*evidence, power) = (Evidence::Seen, cut_with);
         }
         self.crash(node, power, sim, recorder);
         true
@@ -655,7 +654,6 @@ impl Effect {
         matches!(self, Effect::FullDisk(hit) if *hit == node)
     }
 
-    /// Whether it affects this node.
     fn hits(&self, node: u64) -> bool {
         match self {
             Effect::Cut { links, worker: None } | Effect::Reset(links) => {

@@ -29,7 +29,6 @@ pub struct Plan {
     pub incident: Option<Incident>,
 }
 
-/// A fault with its start and end time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Planned {
     pub at: Duration,
@@ -105,7 +104,6 @@ pub enum Fault {
     WorkerFreeze { worker: u64 },
 }
 
-/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// A waiting node becomes a learner.
@@ -158,7 +156,6 @@ const NO_FAULTS_IN_LAST: Duration = Duration::from_secs(1);
 const EVERY_MS: u64 = 2_500;
 
 impl Plan {
-    /// Draws the plan of `seed`.
     pub fn draw(seed: u64, fault_time: Duration) -> Self {
         Self::draw_of(seed, fault_time, None)
     }

@@ -46,7 +46,6 @@ const SAMPLE_STATUS_EVERY: Duration = Duration::from_millis(10);
 /// 2023-11-14.
 pub const EPOCH: Duration = Duration::from_secs(1_700_000_000);
 
-/// The host that a node runs on.
 pub fn host(node: u64) -> String {
     format!("node-{node}")
 }
@@ -90,7 +89,6 @@ fn config(node: u64, founders: u64) -> Config {
 
 /// Nodes that exited by themselves, with their errors.
 type Ended = Arc<Mutex<Vec<(u64, String)>>>;
-/// The nodes that run, by number.
 type Handles = Arc<Mutex<BTreeMap<u64, Handle>>>;
 /// The latest status of each running node.
 type Statuses = Arc<Mutex<BTreeMap<u64, Status>>>;
@@ -374,7 +372,6 @@ impl Simulator {
         self.configs[&node].lock()
     }
 
-    /// A running node.
     pub fn handle(&self, node: u64) -> Option<Handle> {
         self.handles.lock().get(&node).cloned()
     }
@@ -431,7 +428,6 @@ impl Simulator {
         self.sim.bounce(name);
     }
 
-    /// Steps a node's wall clock.
     pub fn step_clock(&self, node: u64, by_ms: i64) {
         self.skews[&node].step(by_ms);
     }
@@ -497,7 +493,6 @@ impl Simulator {
     }
 }
 
-/// The files of a node's log.
 pub fn log_files(disk: &SimDisk) -> Vec<PathBuf> {
     files(disk, "log")
 }

@@ -18,7 +18,6 @@ use crate::rng::mix;
 pub struct Skew(Arc<AtomicI64>);
 
 impl Skew {
-    /// Steps the clock.
     pub fn step(&self, by_ms: i64) {
         self.0.fetch_add(by_ms, Ordering::Relaxed);
     }

@@ -18,7 +18,6 @@ const MAX_DEPTH: u64 = 10;
 const MAX_AGE: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// One alert.
 struct Rule {
     name: &'static str,
     when: When,
@@ -42,7 +41,6 @@ fn rules(queue: &'static str, slow: &'static str) -> [Rule; 5] {
     ]
 }
 
-/// The alerts of a run.
 pub struct Alerts {
     client: Client,
     recorder: Recorder,

@@ -47,7 +47,7 @@ impl Clients {
         self,
         client: impl Fn(Option<u64>) -> Result<Client, Error>,
         recorder: &Recorder,
-    ) -> Result<RunningClients, Error> {
+    ) -> Result<Running, Error> {
         self.start_with(client, recorder, Backups::Streamed)
     }
 
@@ -57,27 +57,27 @@ impl Clients {
         client: impl Fn(Option<u64>) -> Result<Client, Error>,
         recorder: &Recorder,
         backups: Backups,
-    ) -> Result<RunningClients, Error> {
+    ) -> Result<Running, Error> {
         let scheduling = Scheduling {
             client: client(None)?,
             recorder: recorder.named("scheduling"),
             backups,
             healed_at: self.honest_from,
         };
-        let varied = |producer: Producer| Producer {
+        let vary = |producer: Producer| Producer {
             mixed_priorities: true,
             reply_queue: REPLIES.into(),
-            varied_outcomes: true,
+            varied: true,
             ..producer
         };
         let streams = Producer::new(QUEUE, self.rates.0);
-        let calls = Producer { pipelined: false, ..varied(Producer::new(QUEUE, self.rates.1)) };
-        let odd = varied(Producer::new(ODD, ODD_RATE));
+        let calls = Producer { pipelined: false, ..vary(Producer::new(QUEUE, self.rates.1)) };
+        let odd = vary(Producer::new(ODD, ODD_RATE));
         let begin = |producer: Producer, name| Ok::<_, Error>(producer.start(client(None)?, recorder.named(name)));
         tokio::spawn(route_results(client(None)?));
         tokio::spawn(twins::contend(client(None)?, ODD, self.honest_from));
         let liar = Liar { queue: ODD.into(), seed: self.seed, honest_from: self.honest_from };
-        Ok(RunningClients {
+        Ok(Running {
             productions: vec![begin(streams, "streaming")?, begin(calls, "calling")?, begin(odd, "odd")?],
             liar: liar.start(client(None)?, recorder.named("liar")),
             watches: vec![
@@ -100,8 +100,7 @@ async fn route_results(client: Client) {
     }
 }
 
-/// Running clients.
-pub struct RunningClients {
+pub struct Running {
     productions: Vec<Production>,
     liar: JoinHandle<()>,
     watches: Vec<Watcher>,
@@ -110,8 +109,7 @@ pub struct RunningClients {
     scheduling: JoinSet<anyhow::Result<()>>,
 }
 
-impl RunningClients {
-    /// Packages that were confirmed so far.
+impl Running {
     pub fn confirmed(&self) -> u64 {
         self.productions.iter().map(Production::confirmed).sum()
     }

@@ -103,8 +103,7 @@ impl Features {
         let _ = self.stop.send(true);
         let published = self.publisher.await?;
         let requested = timeout(within, self.requests).await;
-        let requested =
-            requested.context("timed out waiting for calls to finish and private queues to expire")???;
+        let requested = requested.context("a call does not finish, or a private queue does not expire")???;
         timeout(within, self.purger).await.context("timed out in the final purge or read")???;
         let mut counted = 0;
         for counter in join_all(self.counters).await {

@@ -43,7 +43,6 @@ pub struct Liar {
 #[derive(Clone, Copy)]
 enum Lie {
     Honest,
-    /// Completes it twice.
     Twice,
     /// Completes it under wrong fences, and then under the right one.
     WrongFence,

@@ -25,7 +25,6 @@ const SETTLE_WITHIN: Duration = Duration::from_secs(30);
 /// A subject that is routed to the reply queue. No queue has this name.
 pub const RESULTS: &str = "results.published";
 
-/// A producer's settings.
 #[derive(Clone, Debug)]
 pub struct Producer {
     pub queue: String,
@@ -40,7 +39,7 @@ pub struct Producer {
     /// results are forwarded to its name, and half to [`RESULTS`].
     pub reply_queue: String,
     /// Every fifth package creates children, every seventh dies, and every tenth is cancelled once it is confirmed.
-    pub varied_outcomes: bool,
+    pub varied: bool,
     /// Uses one submit stream instead of a call per package.
     pub pipelined: bool,
 }
@@ -56,7 +55,7 @@ impl Producer {
             payload_bytes: 256,
             mixed_priorities: false,
             reply_queue: String::new(),
-            varied_outcomes: false,
+            varied: false,
             pipelined: true,
         }
     }
@@ -90,7 +89,6 @@ struct Counts {
     tried_again: AtomicU64,
 }
 
-/// A running producer.
 pub struct Production {
     stop: watch::Sender<bool>,
     counts: Arc<Counts>,
@@ -177,7 +175,7 @@ impl Run {
                     if self.record_result(&package, &answer) && !late {
                         self.counts.tried_again.fetch_add(1, Ordering::Relaxed);
                         in_flight.push(self.send(package));
-                    } else if answer.is_ok() && self.producer.varied_outcomes && package.id.ends_with('3') {
+                    } else if answer.is_ok() && self.producer.varied && package.id.ends_with('3') {
                         in_flight.push(self.cancel(&package));
                     }
                 }
@@ -206,7 +204,7 @@ impl Run {
             _ => package,
         };
         let package = match number {
-            _ if !self.producer.varied_outcomes => package,
+            _ if !self.producer.varied => package,
             _ if number.is_multiple_of(5) => package.with_kind(PARENT),
             _ if number.is_multiple_of(7) => package.with_kind(DOOMED),
             _ => package,

@@ -48,7 +48,6 @@ pub async fn purge(client: Client, recorder: Recorder, stopped: watch::Receiver<
 struct Purger {
     client: Client,
     recorder: Recorder,
-    /// All that it submitted.
     keys: Vec<Key>,
 }
 

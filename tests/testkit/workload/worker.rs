@@ -228,7 +228,6 @@ impl WorkerTask {
         self.task.is_finished()
     }
 
-    /// Waits for the worker to exit.
     pub async fn finish(mut self, within: Duration) -> io::Result<Summary> {
         match tokio::time::timeout(within, &mut self.task).await {
             Ok(ended) => ended.map_err(io::Error::other)?.map_err(io::Error::other),
@@ -277,7 +276,6 @@ impl WorkerProcess {
         self.process()?.terminate()
     }
 
-    /// Waits for the process to exit.
     pub async fn wait(&mut self, within: Duration) -> io::Result<ExitStatus> {
         let process = self.process.as_mut().ok_or(io::ErrorKind::NotFound)?;
         let ended = process.ended(within).await;
@@ -290,7 +288,6 @@ impl WorkerProcess {
         })
     }
 
-    /// The process's output.
     pub fn log(&self) -> String {
         tail(&self.log, usize::MAX)
     }
