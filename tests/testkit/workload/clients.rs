@@ -14,7 +14,7 @@ use wharf_client::{Client, Error, Pattern, QueueSettings, Route};
 use super::features::{self, Features};
 use super::producer::RESULTS;
 use super::scheduling::{Backups, Scheduling};
-use super::states::compare_often;
+use super::states::compare_periodically;
 use super::{Liar, Producer, Production, Watcher, twins};
 use crate::history::{Key, Recorder};
 
@@ -85,7 +85,7 @@ impl Clients {
                 Watcher::start(client(Some(self.node))?, recorder.named("watch-one")),
             ],
             features: Features::start(&client, self.node, QUEUE, ODD, self.honest_from, recorder)?,
-            comparing: tokio::spawn(compare_often(client(None)?, recorder.named("comparing"), self.nodes)),
+            comparing: tokio::spawn(compare_periodically(client(None)?, recorder.named("comparing"), self.nodes)),
             scheduling: scheduling.start(self.seed),
         })
     }
