@@ -1,4 +1,4 @@
-//! What it costs to write commands down and to read them back: once on the leader, once on each node.
+//! Benchmarks encoding commands, which the leader does once, and decoding them, which every node does.
 
 use bytes::Bytes;
 use divan::Bencher;
@@ -11,9 +11,9 @@ use wharf::machine::{rows, version};
 #[global_allocator]
 static ALLOCATOR: wharf::allocator::Allocator = wharf::allocator::Allocator;
 
-/// Packages of one batch.
+/// Packages per batch.
 const GROUP: usize = 256;
-/// Payload bytes of one package.
+/// Payload bytes per package.
 const SIZES: [usize; 3] = [0, 256, 4 << 10];
 
 fn main() {
@@ -45,13 +45,13 @@ fn encode(bencher: Bencher, command: &Command) {
     bencher.counter(ItemsCount::new(GROUP)).counter(BytesCount::new(frame().len())).bench_local(frame);
 }
 
-/// As `apply` does: payloads are slices of the entry.
+/// Decodes as `apply` does, with payloads as slices of the entry.
 fn decode(bencher: Bencher, command: &Command) {
     let bytes = Bytes::from(rows::frame(command, version::CURRENT).bytes);
     let bencher = bencher.counter(ItemsCount::new(GROUP)).counter(BytesCount::new(bytes.len()));
     bencher.bench_local(|| {
-        let batch = Batch::decode(divan::black_box(&bytes).clone()).expect("it was encoded here");
-        divan::black_box_drop(Step::read(&batch.commands[0]).expect("so were its rows"));
+        let batch = Batch::decode(divan::black_box(&bytes).clone()).expect("decode the batch");
+        divan::black_box_drop(Step::read(&batch.commands[0]).expect("decode the rows"));
     });
 }
 
@@ -80,7 +80,7 @@ fn completions() -> Command {
     command(Op::Complete(Complete { speaker: None, completions: (0..GROUP).map(completion).collect() }))
 }
 
-/// As long as those that the API mints.
+/// As long as the ids that the API generates.
 fn id(number: usize) -> String {
     format!("01890a5d-ac96-774b-bcce-{number:012x}")
 }

@@ -1,7 +1,7 @@
-//! What `apply` costs: a batch of commands on a machine in which few or many packages wait.
+//! Benchmarks `apply` with backlogs of different sizes.
 //!
-//! Each measured call applies one batch that touches [`GROUP`] packages; before it, off the clock, the machine
-//! is brought back to where so many wait.
+//! Each measured call applies one batch that touches [`GROUP`] packages. Untimed setup restores the backlog before
+//! each.
 
 use std::cell::RefCell;
 
@@ -17,25 +17,26 @@ use wharf::proto::internal::new_package::Expiry;
 use wharf::proto::internal::route::Pattern;
 use wharf::types::limits::MAX_DECLARED;
 
-/// As the program has it.
+/// The same allocator as the `wharf` binary.
 #[global_allocator]
 static ALLOCATOR: wharf::allocator::Allocator = wharf::allocator::Allocator;
 
-/// Packages that one batch touches: about what waits for a slot under load.
+/// Packages per batch, about as many as a group commit has under load.
 const GROUP: usize = 256;
 const PAYLOAD_BYTES: usize = 256;
 const WAITING: [usize; 3] = [0, 10_000, 1_000_000];
 const QUEUE: &str = "jobs";
 const SESSION: &str = "s1";
 const WALL_BEGIN: u64 = 1_767_225_600_000;
-/// What expires does so this long after its submit; the tick that brings it comes later.
+/// The TTL of expiring packages. The measured tick comes `PAST_TTL_MS` later.
 const TTL_MS: u64 = 500;
 const PAST_TTL_MS: u64 = 600;
-/// Queues that get what is published, each by a route.
+/// The number of queues that a publish reaches, each through its own route.
 const FANOUT: usize = 100;
-/// Routes that do not match, and of what sort: with some text of their own, with none, and globs.
+/// The number of routes that do not match. `ROUTE_KINDS` lists their forms: regexes with and without literals, and
+/// globs.
 const OTHERS: usize = 1_000;
-const SORTS: [&str; 7] = ["none", "anchored", "unanchored", "within", "same_head", "no_text", "glob"];
+const ROUTE_KINDS: [&str; 7] = ["none", "anchored", "unanchored", "within", "same_head", "no_text", "glob"];
 
 fn main() {
     divan::main();
@@ -43,66 +44,66 @@ fn main() {
 
 #[divan::bench(args = WAITING, sample_size = 1)]
 fn submit(bencher: Bencher, waiting: usize) {
-    let stand = RefCell::new(Stand::new(waiting));
+    let fixture = RefCell::new(Fixture::new(waiting));
     let prepare = || {
-        let mut stand = stand.borrow_mut();
-        stand.work_off();
-        vec![stand.submit_op(None)]
+        let mut fixture = fixture.borrow_mut();
+        fixture.trim_backlog();
+        vec![fixture.submit_op(None)]
     };
-    measure(bencher, &stand, prepare);
+    measure(bencher, &fixture, prepare);
 }
 
 #[divan::bench(args = WAITING, sample_size = 1)]
 fn assign(bencher: Bencher, waiting: usize) {
-    let stand = RefCell::new(Stand::new(waiting));
+    let fixture = RefCell::new(Fixture::new(waiting));
     let prepare = || {
-        let mut stand = stand.borrow_mut();
-        stand.complete_held();
-        stand.set_credit(0);
-        stand.submit();
-        vec![stand.credit_op(GROUP)]
+        let mut fixture = fixture.borrow_mut();
+        fixture.complete_held();
+        fixture.set_credit(0);
+        fixture.submit();
+        vec![fixture.credit_op(GROUP)]
     };
-    measure(bencher, &stand, prepare);
+    measure(bencher, &fixture, prepare);
 }
 
 #[divan::bench(args = WAITING, sample_size = 1)]
 fn complete(bencher: Bencher, waiting: usize) {
-    let stand = RefCell::new(Stand::new(waiting));
+    let fixture = RefCell::new(Fixture::new(waiting));
     let prepare = || {
-        let mut stand = stand.borrow_mut();
-        stand.submit();
-        stand.set_credit(GROUP);
-        stand.set_credit(0);
-        vec![stand.complete_op()]
+        let mut fixture = fixture.borrow_mut();
+        fixture.submit();
+        fixture.set_credit(GROUP);
+        fixture.set_credit(0);
+        vec![fixture.complete_op()]
     };
-    measure(bencher, &stand, prepare);
+    measure(bencher, &fixture, prepare);
 }
 
 #[divan::bench(args = WAITING, sample_size = 1)]
 fn expire(bencher: Bencher, waiting: usize) {
-    let stand = RefCell::new(Stand::new(waiting));
+    let fixture = RefCell::new(Fixture::new(waiting));
     let prepare = || {
-        let mut stand = stand.borrow_mut();
-        let op = stand.submit_op(Some(Expiry::TtlMs(TTL_MS)));
-        stand.apply(vec![op]);
-        stand.elapsed_ms += PAST_TTL_MS;
+        let mut fixture = fixture.borrow_mut();
+        let op = fixture.submit_op(Some(Expiry::TtlMs(TTL_MS)));
+        fixture.apply(vec![op]);
+        fixture.elapsed_ms += PAST_TTL_MS;
         vec![Op::Tick(Tick {})]
     };
-    measure(bencher, &stand, prepare);
+    measure(bencher, &fixture, prepare);
 }
 
-/// What nodes do all day: a batch ends what a worker holds and brings as many packages, and as many are leased.
+/// The steady state: one batch completes a group of packages, submits another, and leases as many.
 #[divan::bench(args = WAITING, sample_size = 1)]
 fn cycle(bencher: Bencher, waiting: usize) {
-    let stand = RefCell::new(Stand::new(waiting));
-    stand.borrow_mut().submit();
-    stand.borrow_mut().set_credit(GROUP);
+    let fixture = RefCell::new(Fixture::new(waiting));
+    fixture.borrow_mut().submit();
+    fixture.borrow_mut().set_credit(GROUP);
     let prepare = || {
-        let mut stand = stand.borrow_mut();
-        stand.note_held();
-        vec![stand.complete_op(), stand.submit_op(None)]
+        let mut fixture = fixture.borrow_mut();
+        fixture.note_held();
+        vec![fixture.complete_op(), fixture.submit_op(None)]
     };
-    measure_some(bencher, &stand, (GROUP, 3 * GROUP), prepare);
+    measure_some(bencher, &fixture, (GROUP, 3 * GROUP), prepare);
 }
 
 /// A topology in which each queue is the dead-letter queue of the next. The cycle check must stay linear.
@@ -113,8 +114,8 @@ fn dead_letter_chain(bencher: Bencher) {
         CreateQueue { name: format!("d{n}"), settings: Some(QueueSettings { dead_letter_queue, ..Default::default() }) }
     };
     let chain = ApplyTopology { queues: (0..MAX_DECLARED - 1).map(queue).collect(), ..Default::default() };
-    let stand = Stand::new(0);
-    bencher.bench_local(|| stand.machine.compare_topology(&chain).expect("the chain is valid"));
+    let fixture = Fixture::new(0);
+    bencher.bench_local(|| fixture.machine.compare_topology(&chain).expect("the chain is valid"));
 }
 
 /// Thousands of idle queues expire, each with a route. Finding a queue's routes must not scan all routes.
@@ -127,34 +128,34 @@ fn idle_queues_expire(bencher: Bencher) {
         Route { name: format!("r{n}"), queue: format!("q{n}"), pattern, ..Default::default() }
     };
     let declared = || {
-        let mut stand = Stand::new(0);
+        let mut fixture = Fixture::new(0);
         let (queues, routes) = (0..MAX_DECLARED / 2 - 1).map(|n| (queue(n), route(n))).unzip();
-        stand.apply(vec![Op::ApplyTopology(ApplyTopology { queues, routes, ..Default::default() })]);
-        stand
+        fixture.apply(vec![Op::ApplyTopology(ApplyTopology { queues, routes, ..Default::default() })]);
+        fixture
     };
-    bencher.with_inputs(declared).bench_local_refs(|stand| {
-        while stand.machine.summary().queues > 1 {
-            stand.elapsed_ms += 1_000;
-            stand.apply(vec![Op::Tick(Tick {})]);
+    bencher.with_inputs(declared).bench_local_refs(|fixture| {
+        while fixture.machine.summary().queues > 1 {
+            fixture.elapsed_ms += 1_000;
+            fixture.apply(vec![Op::Tick(Tick {})]);
         }
     });
 }
 
-/// One package for many queues.
+/// One publish to many queues.
 #[divan::bench(sample_size = 1)]
 fn fanout(bencher: Bencher) {
-    let stand = RefCell::new(Stand::new(0));
+    let fixture = RefCell::new(Fixture::new(0));
     for queue in 0..FANOUT {
-        stand.borrow_mut().lead(&format!("copy-{queue}"), Pattern::Exact("orders".to_owned()));
+        fixture.borrow_mut().add_route(&format!("copy-{queue}"), Pattern::Exact("orders".to_owned()));
     }
-    measure_some(bencher, &stand, (FANOUT, FANOUT), || vec![stand.borrow_mut().publish_op("orders".to_owned())]);
+    measure_some(bencher, &fixture, (FANOUT, FANOUT), || vec![fixture.borrow_mut().publish_op("orders".to_owned())]);
 }
 
-/// What a publish costs beside routes that do not match: more than with `none` of them.
-#[divan::bench(args = SORTS, sample_size = 1)]
+/// The cost that non-matching routes add to a publish. `none` is the baseline.
+#[divan::bench(args = ROUTE_KINDS, sample_size = 1)]
 fn publish(bencher: Bencher, others: &str) {
-    let stand = RefCell::new(Stand::new(0));
-    stand.borrow_mut().lead(QUEUE, Pattern::Glob("orders.>".to_owned()));
+    let fixture = RefCell::new(Fixture::new(0));
+    fixture.borrow_mut().add_route(QUEUE, Pattern::Glob("orders.>".to_owned()));
     for n in 0..OTHERS {
         let pattern = match others {
             "none" => break,
@@ -165,41 +166,41 @@ fn publish(bencher: Bencher, others: &str) {
             "no_text" => Pattern::Regex(format!("^[a-z]+\\.[A-F]{{{}}}[0-9]{{{}}}$", 1 + n % 32, 1 + n / 32)),
             _ => Pattern::Glob(format!("*.*.user-{n}.>")),
         };
-        stand.borrow_mut().lead(&format!("other-{n}"), pattern);
+        fixture.borrow_mut().add_route(&format!("other-{n}"), pattern);
     }
     let prepare = || {
-        let mut stand = stand.borrow_mut();
-        stand.work_off();
-        (0..GROUP).map(|_| stand.publish_anywhere()).collect()
+        let mut fixture = fixture.borrow_mut();
+        fixture.trim_backlog();
+        (0..GROUP).map(|_| fixture.publish_to_new_subject()).collect()
     };
-    measure(bencher, &stand, prepare);
+    measure(bencher, &fixture, prepare);
 }
 
-/// Times the batch of what `prepare` gives. Each must change the whole group, or it measured something else.
-fn measure(bencher: Bencher, stand: &RefCell<Stand>, prepare: impl Fn() -> Vec<Op>) {
-    measure_some(bencher, stand, (GROUP, GROUP), prepare);
+/// Times the batch that `prepare` returns, and asserts that it changes the whole group.
+fn measure(bencher: Bencher, fixture: &RefCell<Fixture>, prepare: impl Fn() -> Vec<Op>) {
+    measure_some(bencher, fixture, (GROUP, GROUP), prepare);
 }
 
-/// So many packages, and changes of them.
+/// The same for a batch with these numbers of packages and changes.
 fn measure_some(
     bencher: Bencher,
-    stand: &RefCell<Stand>,
+    fixture: &RefCell<Fixture>,
     (packages, changes): (usize, usize),
     prepare: impl Fn() -> Vec<Op>,
 ) {
     let timed = bencher.counter(ItemsCount::new(packages)).with_inputs(|| {
         let ops = prepare();
-        stand.borrow().batch(ops)
+        fixture.borrow().batch(ops)
     });
     timed.bench_local_values(|batch| {
-        let applied = stand.borrow_mut().apply_batch(&batch);
+        let applied = fixture.borrow_mut().apply_batch(&batch);
         assert_eq!(applied.changes.len(), changes, "the batch did not do what is measured");
         (applied, batch)
     });
 }
 
-/// A machine with one queue and one session, and what the session holds.
-struct Stand {
+/// A machine with one queue and one session, and the session's leases.
+struct Fixture {
     machine: Machine,
     index: u64,
     elapsed_ms: u64,
@@ -210,13 +211,13 @@ struct Stand {
     held: Vec<Completion>,
 }
 
-impl Stand {
-    /// So many packages wait, and the session wants none.
+impl Fixture {
+    /// Starts with a backlog of `waiting` packages and a session without credit.
     fn new(waiting: usize) -> Self {
         let speaker = Speaker { session: SESSION.to_owned(), ..Speaker::default() };
         let machine = Machine::new();
         let (waiting, held) = (waiting as u64, Vec::new());
-        let mut stand = Self { machine, index: 0, elapsed_ms: 0, waiting, submitted: 0, completed: 0, speaker, held };
+        let mut fixture = Self { machine, index: 0, elapsed_ms: 0, waiting, submitted: 0, completed: 0, speaker, held };
         let open = OpenSession {
             session: SESSION.to_owned(),
             worker: "bench".to_owned(),
@@ -225,21 +226,21 @@ impl Stand {
             ..OpenSession::default()
         };
         let create = CreateQueue { name: QUEUE.to_owned(), settings: None };
-        let applied = stand.apply(vec![Op::CreateQueue(create), Op::OpenSession(open)]);
+        let applied = fixture.apply(vec![Op::CreateQueue(create), Op::OpenSession(open)]);
         let epoch = applied.effects.iter().find_map(|effect| match effect {
             Effect::SessionOpened { epoch, .. } => Some(epoch.0),
             _ => None,
         });
-        stand.speaker.epoch = epoch.expect("the session was opened");
-        stand.set_credit(0);
+        fixture.speaker.epoch = epoch.expect("the session was opened");
+        fixture.set_credit(0);
         let mut left = waiting;
         while left > 0 {
             let some = left.min(GROUP as u64);
-            let op = stand.submit_some(some as usize, None);
-            stand.apply(vec![op]);
+            let op = fixture.submit_some(some as usize, None);
+            fixture.apply(vec![op]);
             left -= some;
         }
-        stand
+        fixture
     }
 
     fn batch(&self, ops: Vec<Op>) -> Batch {
@@ -247,13 +248,13 @@ impl Stand {
         Batch { min_version: 1, ticks: self.elapsed_ms, wall: WALL_BEGIN + self.elapsed_ms, commands }
     }
 
-    /// Applies, and nothing else: this is what is timed.
+    /// Only applies the batch. This is the timed part.
     fn apply_batch(&mut self, batch: &Batch) -> Applied {
         self.index += 1;
         self.machine.apply(Meta { index: self.index, term: 1 }, batch).expect("the machine goes on")
     }
 
-    /// Applies, sees that nothing was refused, and notes what was granted.
+    /// Applies the commands, asserts that all succeed, and records the session's leases.
     fn apply(&mut self, ops: Vec<Op>) -> Applied {
         let applied = self.apply_batch(&self.batch(ops));
         for outcome in &applied.outcomes {
@@ -292,8 +293,8 @@ impl Stand {
         Op::Submit(Submit { packages: packages.collect(), atomic: false })
     }
 
-    /// A route of this name, to a queue of this name.
-    fn lead(&mut self, name: &str, pattern: Pattern) {
+    /// Creates a queue and a route to it, both with this name.
+    fn add_route(&mut self, name: &str, pattern: Pattern) {
         let queue = CreateQueue { name: name.to_owned(), settings: None };
         let route = Route { name: name.to_owned(), queue: name.to_owned(), pattern: Some(pattern), ..Route::default() };
         self.apply(vec![Op::CreateQueue(queue), Op::CreateRoute(CreateRoute { route: Some(route) })]);
@@ -304,8 +305,8 @@ impl Stand {
         Op::Publish(Publish { subject, package: submit.packages.pop(), ..Publish::default() })
     }
 
-    /// Under a subject that nobody used before.
-    fn publish_anywhere(&mut self) -> Op {
+    /// Publishes to a subject that has not been used before.
+    fn publish_to_new_subject(&mut self) -> Op {
         let scattered = (self.submitted + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let word: String = (0..8).map(|place| char::from(b'a' + (scattered >> (8 * place)) as u8 % 26)).collect();
         self.publish_op(format!("orders.{word}.{}", scattered % 100_000))
@@ -332,7 +333,7 @@ impl Stand {
         self.apply(vec![self.credit_op(credit)]);
     }
 
-    /// Completes what was granted, for which the session keeps no credit.
+    /// Sets the session's credit to zero and completes its leases.
     fn complete_held(&mut self) {
         self.set_credit(0);
         if !self.held.is_empty() {
@@ -341,8 +342,8 @@ impl Stand {
         }
     }
 
-    /// Takes the group off the queue that the last batch brought too many.
-    fn work_off(&mut self) {
+    /// Completes the group that the last batch added, which restores the backlog's size.
+    fn trim_backlog(&mut self) {
         if self.submitted - self.completed > self.waiting {
             self.set_credit(GROUP);
             self.complete_held();

@@ -1,8 +1,7 @@
-//! Other languages, by nothing but `proto/`: a worker and a client in Python, a worker in Node, and the example
-//! programs, each started as a newcomer would. Leaders are killed under all of them.
+//! Runs the Python and Node.js examples, which use only `proto/`, through their own launch scripts while leaders are
+//! killed.
 //!
-//! Where python3, node or their registries are missing, tests are skipped and say so; with `WHARF_CI=1` that is a
-//! failure.
+//! The tests report a skip if python3, node or their registries are unavailable. With `WHARF_CI=1` a skip is a failure.
 
 #[expect(dead_code, reason = "the integration tests use the rest")]
 #[path = "it/harness.rs"]
@@ -21,35 +20,35 @@ use wharf_testkit::{skip, wait};
 use self::harness::{QUEUE, SOON, Scene, binary, duration};
 
 const PACKAGES: u64 = 1_500;
-/// Long enough for a worker that gets no processor for a moment: it extends after a third.
+/// Workers extend after a third of the lease, so this tolerates a brief stall.
 const LEASE: Duration = Duration::from_secs(6);
-/// One of the workers takes longer than a lease for a package, in seconds.
+/// Makes one worker take longer than a lease for each package.
 const SLOW: &[&str] = &["--seconds", "8"];
-/// So often the leader is killed while they are worked on.
+/// The number of leader kills during the work.
 const KILLS: u64 = 2;
-/// A whole example is over within this.
-const EXAMPLE_WITHIN: Duration = Duration::from_secs(300);
+/// The timeout for a whole example.
+const EXAMPLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Lines of output that a failing test prints.
-const SHOWN: usize = 40;
+const MAX_LINES_SHOWN: usize = 40;
 
 fn examples() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("examples")
 }
 
-/// A program of the examples, run by the script that gets it what it needs.
+/// Runs an example through its language's launch script, which installs the dependencies.
 fn program(language: &str, file: &str) -> Command {
     let mut command = Command::new(examples().join(language).join("run"));
     command.arg(examples().join(file)).env("WHARF", binary()).env("PYTHONUNBUFFERED", "1");
     command
 }
 
-/// Whether this machine has a language; without it the test is skipped, which CI does not allow.
-async fn has(language: &str, trial: [&str; 2]) -> bool {
+/// Whether the language's runtime works here. If not, reports a skip.
+async fn has(language: &str, probe: [&str; 2]) -> bool {
     let mut command = Command::new(examples().join(language).join("run"));
-    let output = command.args(trial).stdin(Stdio::null()).output().await.expect("the script is there");
+    let output = command.args(probe).stdin(Stdio::null()).output().await.expect("the script is there");
     if !output.status.success() {
         let why = String::from_utf8_lossy(&output.stderr);
-        skip::because(&format!("it needs {language}, which this machine lacks:\n{why}"));
+        skip::because(&format!("{language} is unavailable:\n{why}"));
     }
     output.status.success()
 }
@@ -62,7 +61,7 @@ async fn has_node() -> bool {
     has("node", ["-e", "0"]).await
 }
 
-/// A program beside the cluster, and what it wrote.
+/// A running example program and its log.
 struct Program {
     name: &'static str,
     process: Process,
@@ -77,38 +76,38 @@ impl Program {
         Self { name, process, log }
     }
 
-    fn wrote(&self) -> String {
+    fn logged(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Waits until it ends by itself, and well.
+    /// Waits for the program to exit successfully and returns its output.
     async fn end(mut self, within: Duration) -> String {
         let status = self.process.ended(within).await;
-        let wrote = self.wrote();
-        assert!(status.is_some_and(|status| status.success()), "{}: {status:?}\n{}", self.name, last_lines(&wrote));
-        wrote
+        let logged = self.logged();
+        assert!(status.is_some_and(|status| status.success()), "{}: {status:?}\n{}", self.name, last_lines(&logged));
+        logged
     }
 }
 
 fn last_lines(text: &str) -> String {
     let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(SHOWN)..].join("\n")
+    lines[lines.len().saturating_sub(MAX_LINES_SHOWN)..].join("\n")
 }
 
-/// A scene with the queue.
+/// A cluster with the queue [`QUEUE`].
 async fn scene() -> Scene {
     let scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings { lease: duration(LEASE), ..Default::default() }).await;
     scene
 }
 
-/// Waits until both workers are there. Their languages take a while to start, and leaders are to be killed under them.
+/// Waits until both workers are connected, so that the leader kills affect them. The runtimes start slowly.
 async fn wait_attached(scene: &Scene) {
     let both = || async { (scene.client.list_workers(QUEUE).await.ok()?.len() == 2).then_some(()) };
     wait::until("both workers", 4 * SOON, both).await.unwrap();
 }
 
-/// Kills leaders, and brings them back, while packages are completed.
+/// Kills and restarts the leader while packages are being completed.
 async fn kill_leaders(scene: &mut Scene) {
     for kill in 1..=KILLS {
         wait_completed(scene, kill * PACKAGES / (KILLS + 2)).await;
@@ -122,18 +121,18 @@ async fn kill_leaders(scene: &mut Scene) {
 }
 
 async fn wait_completed(scene: &Scene, count: u64) {
-    let look = || async {
+    let is_reached = || async {
         let queue = scene.client.get_queue(QUEUE).await.unwrap();
         (queue.stats.unwrap_or_default().completed >= count).then_some(())
     };
-    wait::until(format!("{count} completed packages"), 4 * SOON, look).await.unwrap();
+    wait::until(format!("{count} completed packages"), 4 * SOON, is_reached).await.unwrap();
 }
 
-/// Every package was completed by the first who got it, with the right result: a new leader redelivers
-/// nothing, and charges nobody. `told` is what the workers wrote.
-async fn judge(scene: &Scene, told: &str) {
+/// Checks that every package ran once and has the right result, so failovers caused no redeliveries and cost no
+/// attempts. `output` is the workers' output.
+async fn check_completed_once(scene: &Scene, output: &str) {
     let mut runs: BTreeMap<&str, u64> = BTreeMap::new();
-    for line in told.lines().filter_map(|line| line.strip_prefix("working on ")) {
+    for line in output.lines().filter_map(|line| line.strip_prefix("working on ")) {
         *runs.entry(line.split(',').next().unwrap_or_default()).or_default() += 1;
     }
     for number in 0..PACKAGES {
@@ -142,13 +141,13 @@ async fn judge(scene: &Scene, told: &str) {
         assert_eq!(package.state(), State::Completed, "{package:?}");
         assert_eq!(package.result, format!("HELLO {number}"), "{package:?}");
         assert_eq!((package.attempts, &package.last_failure), (1, &None), "{package:?}");
-        assert_eq!(runs.get(&*id), Some(&1), "it was worked on more or less than once: {package:?}");
+        assert_eq!(runs.get(&*id), Some(&1), "the package did not run exactly once: {package:?}");
     }
     scene.cluster.check_agreement().await.expect("the nodes agree");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn python_worker_and_client_survive_leaders() {
+async fn python_worker_and_client_survive_leader_kills() {
     if !has_python().await {
         return;
     }
@@ -162,20 +161,20 @@ async fn python_worker_and_client_survive_leaders() {
     let client = Program::start(&scene, "client", client, &["--count", &count, "--prefix", "p"]);
     kill_leaders(&mut scene).await;
     leaver.process.terminate().unwrap();
-    let told_by_leaver = leaver.end(SOON).await;
+    let leaver_output = leaver.end(SOON).await;
 
-    let told = client.end(4 * SOON).await;
-    assert_eq!(told.matches("is finished: HELLO").count() as u64, PACKAGES, "{}", last_lines(&told));
+    let output = client.end(4 * SOON).await;
+    assert_eq!(output.matches("is finished: HELLO").count() as u64, PACKAGES, "{}", last_lines(&output));
     scene.wait_ended(QUEUE, SOON).await;
-    let told = worker.end(SOON).await;
-    for told in [&told, &told_by_leaver] {
-        assert!(told.contains("epoch 2"), "inconclusive: this worker never came back\n{}", last_lines(told));
+    let output = worker.end(SOON).await;
+    for output in [&output, &leaver_output] {
+        assert!(output.contains("epoch 2"), "inconclusive: this worker never reconnected\n{}", last_lines(output));
     }
-    judge(&scene, &(told + &told_by_leaver)).await;
+    check_completed_once(&scene, &(output + &leaver_output)).await;
 }
 
-/// A node whose answers are lost, and which then has no room: the first try may have been carried out.
-const FORGETFUL_NODE: &str = r#"
+/// A mock node that returns UNAVAILABLE and then RESOURCE_EXHAUSTED. The first attempt may have been applied.
+const UNAVAILABLE_THEN_FULL: &str = r#"
 import asyncio
 import grpc
 from grpc import StatusCode as Code
@@ -209,17 +208,17 @@ asyncio.run(main())
 "#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn python_client_calls_nothing_refused_that_may_have_been_done() {
+async fn python_client_reports_no_rejection_after_an_unknown_outcome() {
     if !has_python().await {
         return;
     }
     let mut command = Command::new(examples().join("python/run"));
-    let output = command.args(["-c", FORGETFUL_NODE]).stdin(Stdio::null()).output().await.expect("it starts");
+    let output = command.args(["-c", UNAVAILABLE_THEN_FULL]).stdin(Stdio::null()).output().await.expect("it starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_worker_survives_leaders() {
+async fn node_worker_survives_leader_kills() {
     if !has_node().await {
         return;
     }
@@ -236,15 +235,15 @@ async fn node_worker_survives_leaders() {
     });
     kill_leaders(&mut scene).await;
     leaver.process.terminate().unwrap();
-    let told_by_leaver = leaver.end(SOON).await;
+    let leaver_output = leaver.end(SOON).await;
 
     submitting.await.unwrap();
     scene.wait_ended(QUEUE, SOON).await;
-    let told = worker.end(SOON).await;
-    for told in [&told, &told_by_leaver] {
-        assert!(told.contains("epoch 2"), "inconclusive: this worker never came back\n{}", last_lines(told));
+    let output = worker.end(SOON).await;
+    for output in [&output, &leaver_output] {
+        assert!(output.contains("epoch 2"), "inconclusive: this worker never reconnected\n{}", last_lines(output));
     }
-    judge(&scene, &(told + &told_by_leaver)).await;
+    check_completed_once(&scene, &(output + &leaver_output)).await;
 }
 
 /// A worker whose handler ends in the way that the package id names.
@@ -291,7 +290,7 @@ await new Worker(addrs.split(","), queue, async ({ package: { id } }) => {
 }).run();
 "#;
 
-/// Each package in `failures` must fail with a message that contains the given text, and the worker must go on.
+/// Each package in `failures` must fail with a message that contains the given text, and the worker must continue.
 async fn check_failures(command: Command, failures: &[(&str, &str)]) {
     let scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings { max_attempts: Some(1), ..Default::default() }).await;
@@ -350,7 +349,7 @@ async fn node_handler_failures_fail_one_package() {
     check_failures(command, &failures).await;
 }
 
-/// Runs a whole example, which starts and kills a cluster of its own and judges itself.
+/// Runs a self-checking example that starts its own cluster and kills nodes in it. Returns `None` if it is skipped.
 async fn run_example(name: &str) -> Option<String> {
     if !has_python().await {
         return None;
@@ -358,7 +357,7 @@ async fn run_example(name: &str) -> Option<String> {
     let mut command = Command::new(examples().join("../sdk/python/run"));
     command.arg(examples().join(name)).env("WHARF_BIN", binary()).env("PYTHONUNBUFFERED", "1");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let output = tokio::time::timeout(EXAMPLE_WITHIN, command.output()).await.expect("it ends").expect("it starts");
+    let output = tokio::time::timeout(EXAMPLE_TIMEOUT, command.output()).await.expect("it ends").expect("it starts");
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     println!("{out}");
     assert!(output.status.success(), "{name}: {}\n{out}\n{err}", output.status);
@@ -367,20 +366,20 @@ async fn run_example(name: &str) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn orders_example() {
-    let Some(told) = run_example("orders").await else { return };
-    assert!(told.contains("killed the leader"), "{told}");
+    let Some(output) = run_example("orders").await else { return };
+    assert!(output.contains("killed the leader"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn push_pull_example() {
-    let Some(told) = run_example("push_pull").await else { return };
+    let Some(output) = run_example("push_pull").await else { return };
     for line in ["killed the leader", "killed a worker", "lost: 0", "completed twice: 0"] {
-        assert!(told.contains(line), "`{line}` is missing:\n{told}");
+        assert!(output.contains(line), "`{line}` is missing:\n{output}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exchange_example() {
-    let Some(told) = run_example("exchange").await else { return };
-    assert_eq!(told.matches("killed the leader").count(), 3, "{told}");
+    let Some(output) = run_example("exchange").await else { return };
+    assert_eq!(output.matches("killed the leader").count(), 3, "{output}");
 }

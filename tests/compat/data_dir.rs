@@ -8,7 +8,7 @@ use serde_json::Value;
 use wharf::cli::local::Process;
 use wharf_testkit::wait;
 
-use crate::node::{Node, PATIENCE, read_fixture};
+use crate::node::{Node, TIMEOUT, read_fixture};
 use crate::steps::assert_suspended_packages_resume;
 
 /// These depend on when they are read.
@@ -51,12 +51,12 @@ async fn assert_reads_match(node: &Node, reads: &[Value]) {
     // `check` calls the address in the membership, which the leader updates in the background.
     let client = node.client();
     let moved = || async { (client.status().await.ok()?.members[0].client_addr == node.addr()).then_some(()) };
-    wait::until("the node's new address", PATIENCE, moved).await.unwrap();
+    wait::until("the node's new address", TIMEOUT, moved).await.unwrap();
     node.run("check").await;
 }
 
-/// Returns the running node.
-async fn assert_opens_whole(node: &Node, reads: &[Value]) -> Process {
+/// Checks the reads before and after a snapshot and restart. Returns the running node.
+async fn assert_opens(node: &Node, reads: &[Value]) -> Process {
     let mut process = node.serve();
     assert_reads_match(node, reads).await;
 
@@ -74,10 +74,10 @@ async fn assert_opens_whole(node: &Node, reads: &[Value]) -> Process {
 }
 
 /// Returns the running node, and leaves `node` with the administrator's token.
-async fn assert_opens_whole_with_tokens(node: &mut Node, release: &str, reads: &[Value]) -> Process {
+async fn assert_opens_with_tokens(node: &mut Node, release: &str, reads: &[Value]) -> Process {
     let admin = Some(read_fixture(&format!("{release}/admin.token")));
     node.token.clone_from(&admin);
-    let process = assert_opens_whole(node, reads).await;
+    let process = assert_opens(node, reads).await;
     for half in ["snapshot", "tail"] {
         node.token = Some(read_fixture(&format!("{release}/{half}-reader.token")));
         let payload = node.run(&format!("get {half}-stored copy --payload")).await;
@@ -89,12 +89,12 @@ async fn assert_opens_whole_with_tokens(node: &mut Node, release: &str, reads: &
     process
 }
 
-async fn assert_7af82eb_opens_whole(mut node: Node, reads: &[Value]) {
-    let _process = assert_opens_whole_with_tokens(&mut node, "7af82eb", reads).await;
+async fn assert_7af82eb_opens(mut node: Node, reads: &[Value]) {
+    let _process = assert_opens_with_tokens(&mut node, "7af82eb", reads).await;
 }
 
-async fn assert_ce2ef09_opens_whole(mut node: Node, reads: &[Value]) {
-    let _process = assert_opens_whole_with_tokens(&mut node, "ce2ef09", reads).await;
+async fn assert_ce2ef09_opens(mut node: Node, reads: &[Value]) {
+    let _process = assert_opens_with_tokens(&mut node, "ce2ef09", reads).await;
     for half in ["snapshot", "tail"] {
         assert_suspended_packages_resume(&node, half).await;
     }
@@ -102,50 +102,50 @@ async fn assert_ce2ef09_opens_whole(mut node: Node, reads: &[Value]) {
 }
 
 #[tokio::test]
-async fn snapshot_log_tail_and_history_open_whole() {
+async fn snapshot_log_tail_and_history_are_intact() {
     let node = Node::new(1);
     node.unpack("0.1.0/data.tar.zst");
-    assert_opens_whole(&node, &reads("0.1.0")).await;
+    assert_opens(&node, &reads("0.1.0")).await;
 }
 
 #[tokio::test]
-async fn payload_files_scheduling_and_tokens_open_whole() {
+async fn payload_files_scheduling_and_tokens_are_intact() {
     let node = Node::new(2);
     node.unpack("7af82eb/data.tar.zst");
-    assert_7af82eb_opens_whole(node, &reads("7af82eb")).await;
+    assert_7af82eb_opens(node, &reads("7af82eb")).await;
 }
 
 #[tokio::test]
-async fn a_backup_restores_whole() {
+async fn a_backup_restores_intact() {
     let node = Node::new(3);
     node.restore("7af82eb/wharf.backup").await;
-    assert_7af82eb_opens_whole(node, &reads_without_history("7af82eb")).await;
+    assert_7af82eb_opens(node, &reads_without_history("7af82eb")).await;
 }
 
 #[tokio::test]
-async fn a_recovery_seed_opens_whole() {
+async fn a_recovery_seed_opens_intact() {
     let node = Node::new(4);
     node.unpack("7af82eb/recovered.tar.zst");
-    assert_7af82eb_opens_whole(node, &reads_without_history("7af82eb")).await;
+    assert_7af82eb_opens(node, &reads_without_history("7af82eb")).await;
 }
 
 #[tokio::test]
-async fn steps_signals_and_quotas_open_whole() {
+async fn steps_signals_and_quotas_are_intact() {
     let node = Node::new(7);
     node.unpack("ce2ef09/data.tar.zst");
-    assert_ce2ef09_opens_whole(node, &reads("ce2ef09")).await;
+    assert_ce2ef09_opens(node, &reads("ce2ef09")).await;
 }
 
 #[tokio::test]
-async fn a_backup_with_suspended_packages_restores_whole() {
+async fn a_backup_with_suspended_packages_restores_intact() {
     let node = Node::new(8);
     node.restore("ce2ef09/wharf.backup").await;
-    assert_ce2ef09_opens_whole(node, &reads_without_history("ce2ef09")).await;
+    assert_ce2ef09_opens(node, &reads_without_history("ce2ef09")).await;
 }
 
 #[tokio::test]
-async fn a_recovery_seed_with_suspended_packages_opens_whole() {
+async fn a_recovery_seed_with_suspended_packages_opens_intact() {
     let node = Node::new(9);
     node.unpack("ce2ef09/recovered.tar.zst");
-    assert_ce2ef09_opens_whole(node, &reads_without_history("ce2ef09")).await;
+    assert_ce2ef09_opens(node, &reads_without_history("ce2ef09")).await;
 }

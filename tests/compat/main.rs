@@ -1,4 +1,4 @@
-//! Programs written against a release keep working, and its data opens whole.
+//! Backward compatibility: programs written against a release keep working, and its data opens intact.
 //!
 //! `0.1.0/` holds what that release (commit 81a5aad) had, and `7af82eb/` the next one, which also reported version 0.1.0.
 //! `ce2ef09/` is release 0.2.0. The Rust examples are the same in all three.

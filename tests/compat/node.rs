@@ -1,4 +1,4 @@
-//! A node of the current build on a release's files.
+//! Runs a node of the current build on a release's files.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use wharf::cli::local::Process;
 use wharf::client::Client;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_wharf");
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat").join(name)
@@ -80,7 +80,7 @@ impl Node {
 
     pub async fn restart(&self, process: &mut Process) {
         process.terminate().unwrap();
-        assert!(process.ended(PATIENCE).await.is_some_and(|status| status.success()), "{}", self.log());
+        assert!(process.ended(TIMEOUT).await.is_some_and(|status| status.success()), "{}", self.log());
         *process = self.serve();
     }
 

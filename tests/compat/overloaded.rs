@@ -1,4 +1,4 @@
-//! Directories on which release 7af82eb aborts at every start open under the same memory and disk limits.
+//! Data directories on which release 7af82eb aborts at every start must open under the same memory and disk limits.
 //!
 //! `record-overloaded` made the files.
 
@@ -9,7 +9,7 @@ use futures::StreamExt;
 use wharf::client::Client;
 use wharf_testkit::skip;
 
-use crate::node::{Node, PATIENCE, read_fixture};
+use crate::node::{Node, TIMEOUT, read_fixture};
 
 struct Tmpfs(PathBuf);
 
@@ -31,7 +31,7 @@ impl Drop for Tmpfs {
 /// Every queue holds every recorded id. A payload is its id, padded with spaces to `size`.
 async fn assert_payloads(node: &Node, ids: &str, queues: usize, size: usize) {
     node.run("queue list").await;
-    let client = &Client::builder(&node.addr()).follow_leader(false).timeout(PATIENCE).build().unwrap();
+    let client = &Client::builder(&node.addr()).follow_leader(false).timeout(TIMEOUT).build().unwrap();
     let copies = (1..=queues).flat_map(|queue| ids.lines().map(move |id| (format!("q{queue}"), id)));
     let check = async |(queue, id): (String, &str)| {
         let package = client.get_package(&queue, id).await;
@@ -54,7 +54,7 @@ async fn assert_starts_twice(node: &mut Node, name: &str, queues: usize, size: u
         }
         tokio::select! {
             () = assert_payloads(node, &ids, queues, size) => {}
-            Some(status) = process.ended(PATIENCE) => panic!("the node exited with {status}\n{}", node.log()),
+            Some(status) = process.ended(TIMEOUT) => panic!("the node exited with {status}\n{}", node.log()),
         }
     }
 }
@@ -68,7 +68,7 @@ async fn a_burst_of_publishes_replays_within_the_memory_limit() {
 async fn a_disk_that_replaying_a_fan_out_has_filled_opens() {
     let mut node = Node::new(6);
     let Some(_disk) = Tmpfs::mount(node.data(), 1400) else {
-        skip::because("mounting a tmpfs takes root");
+        skip::because("mounting a tmpfs requires root");
         return;
     };
     assert_starts_twice(&mut node, "fan-out", 10, 512 << 10).await;

@@ -1,4 +1,4 @@
-//! `wharf.v1` only grows. `wharf.v1.binpb` is the release's descriptor set without comments.
+//! The `wharf.v1` API is append-only. Each release's `wharf.v1.binpb` is its descriptor set without comments.
 
 use std::collections::BTreeSet;
 

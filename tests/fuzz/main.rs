@@ -37,7 +37,7 @@ libfuzzer_sys::fuzz_target!(init: seeds::write(&TARGET), |input: &[u8]| match TA
     other => panic!("unknown target {other}"),
 });
 
-/// Whatever the fast reader accepts, prost reads in the same way.
+/// Checks that prost decodes everything that the fast reader accepts to the same message.
 fn protobuf(input: &[u8]) {
     fn agrees<M: Message + Default + PartialEq + Debug + 'static>(input: &Bytes) {
         if let Some(fast) = read::message::<M>(input) {

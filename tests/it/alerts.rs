@@ -1,5 +1,4 @@
-//! What an alert tells arrives at its webhook though that fails at first, and though the leader is killed meanwhile; by https:// once
-//! the webhook's certificate is trusted.
+//! Alert webhooks: delivery despite webhook failures and a leader failover, and certificate verification for HTTPS.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,17 +20,17 @@ use wharf_testkit::wait;
 
 use super::harness::{QUEUE, SOON, Scene, binary, duration};
 
-/// What a webhook got.
+/// A mock webhook that records its requests.
 #[derive(Default)]
 struct Hook {
-    answers_well: AtomicBool,
-    /// Payloads that it took, by firing.
-    taken: Mutex<BTreeMap<String, Value>>,
+    is_healthy: AtomicBool,
+    /// Accepted payloads, by firing id.
+    received: Mutex<BTreeMap<String, Value>>,
     refused: Mutex<u64>,
 }
 
 impl Hook {
-    /// With TLS, or without.
+    /// Starts the server and returns its URL.
     async fn start(tls: Option<TlsAcceptor>) -> (Arc<Self>, String) {
         let mut listener = Env::real().net.bind("127.0.0.1:0").await.expect("a port is free");
         let scheme = if tls.is_some() { "https" } else { "http" };
@@ -45,7 +44,7 @@ impl Hook {
                     match tls {
                         None => hook.answer(stream).await,
                         Some(tls) => {
-                            // Who does not trust it breaks off.
+                            // A client that does not trust the certificate aborts the handshake.
                             let Ok(stream) = tls.accept(stream).await else { return };
                             hook.answer(Box::pin(stream)).await;
                         }
@@ -57,19 +56,19 @@ impl Hook {
     }
 
     async fn answer(&self, mut stream: BoxStream) {
-        let mut asked = Vec::new();
-        // A payload ends with its object, and holds no other.
-        while !asked.ends_with(b"}") {
-            if stream.read_buf(&mut asked).await.unwrap_or(0) == 0 {
+        let mut request = Vec::new();
+        // The payload is a flat JSON object, so the first closing brace ends it.
+        while !request.ends_with(b"}") {
+            if stream.read_buf(&mut request).await.unwrap_or(0) == 0 {
                 return;
             }
         }
-        let text = String::from_utf8(asked).expect("all of it is text");
+        let text = String::from_utf8(request).expect("all of it is text");
         let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
         let firing = head.lines().find_map(|line| line.strip_prefix("wharf-firing: ")).expect("it says which");
         let (firing, _) = firing.split_once('@').expect("it says when that was made");
-        let code = if self.answers_well.load(Ordering::SeqCst) {
-            self.taken.lock().insert(firing.to_owned(), serde_json::from_str(body).expect("a payload is JSON"));
+        let code = if self.is_healthy.load(Ordering::SeqCst) {
+            self.received.lock().insert(firing.to_owned(), serde_json::from_str(body).expect("a payload is JSON"));
             "200 OK"
         } else {
             *self.refused.lock() += 1;
@@ -80,14 +79,14 @@ impl Hook {
         let _ = stream.flush().await;
     }
 
-    /// Packages that it was told of.
-    fn told(&self) -> u64 {
-        self.taken.lock().values().filter_map(|payload| payload["count"].as_u64()).sum()
+    /// The number of packages that the accepted firings report.
+    fn reported(&self) -> u64 {
+        self.received.lock().values().filter_map(|payload| payload["count"].as_u64()).sum()
     }
 }
 
-/// A firing is tried again within a second, so that a test is short.
-async fn hurry(client: &Client) {
+/// Shortens the webhook retry backoff to speed up the test.
+async fn shorten_backoff(client: &Client) {
     let backoff = BackoffSettings {
         initial: duration(Duration::from_millis(100)),
         max: duration(Duration::from_millis(500)),
@@ -98,7 +97,7 @@ async fn hurry(client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_firing_arrives_though_the_webhook_fails_and_the_leader_is_killed() {
+async fn every_firing_arrives_despite_webhook_failures_and_a_leader_kill() {
     const FIRINGS: u64 = 6;
     let mut scene = Scene::new().await;
     let client = scene.client.clone();
@@ -108,35 +107,35 @@ async fn every_firing_arrives_though_the_webhook_fails_and_the_leader_is_killed(
     let when = When::PackageDied(PackageDied { queue: QUEUE.to_owned(), kinds: Vec::new() });
     let alert = Alert { name: "dead".into(), when: Some(when), queue: "ops".into(), webhook: url, ..Alert::default() };
     client.create_alert(alert).await.expect("the alert is made");
-    hurry(&client).await;
+    shorten_backoff(&client).await;
 
     let work = |_: Delivery| async { Err::<wharf::client::Completion, _>(Failure::permanent("no such page")) };
     let worker = tokio::spawn(client.worker([QUEUE]).name("unlucky").build().run(work));
-    let mut told = 0;
+    let mut reported = 0;
     for n in 1..=FIRINGS {
         client.submit(NewPackage::new(QUEUE, "").with_id(format!("p{n}"))).await.expect("it is taken");
         let fired = || async { client.get_alert("dead").await.ok().filter(|alert| alert.fired >= n) };
-        told = wait::until("the alert fires", SOON, fired).await.unwrap_or_else(|late| panic!("{late}")).fired;
+        reported = wait::until("the alert fires", SOON, fired).await.unwrap_or_else(|late| panic!("{late}")).fired;
         if n == FIRINGS / 2 {
-            wait::until("the webhook is called in vain", SOON, || async { (*hook.refused.lock() > 2).then_some(()) })
+            wait::until("failed webhook calls", SOON, || async { (*hook.refused.lock() > 2).then_some(()) })
                 .await
                 .unwrap_or_else(|late| panic!("{late}"));
             let leader = scene.cluster.leader().await.expect("somebody leads");
             scene.cluster.kill(leader).await.expect("it can be killed");
-            hook.answers_well.store(true, Ordering::SeqCst);
+            hook.is_healthy.store(true, Ordering::SeqCst);
             scene.cluster.restart(leader).await.expect("it comes back");
         }
     }
-    wait::until("all are told", SOON * 4, || async { (hook.told() >= FIRINGS).then_some(()) })
+    wait::until("all firings", SOON * 4, || async { (hook.reported() >= FIRINGS).then_some(()) })
         .await
-        .unwrap_or_else(|late| panic!("{late}: {:?}", hook.taken.lock()));
-    assert_eq!(told, FIRINGS, "each death was told by itself");
+        .unwrap_or_else(|late| panic!("{late}: {:?}", hook.received.lock()));
+    assert_eq!(reported, FIRINGS, "each dead package fires the alert once");
     assert!(*hook.refused.lock() > 0);
     for n in 1..=FIRINGS {
         let id = format!("dead#{n}");
-        let payload = hook.taken.lock()[&id].clone();
+        let payload = hook.received.lock()[&id].clone();
         assert_eq!((&payload["id"], &payload["detail"]), (&format!("p{n}").into(), &"no such page".into()));
-        // The same firing in both places.
+        // The queue and the webhook received the same firing.
         let package = client.get_package("ops", &id).await.expect("it is there");
         assert_eq!(serde_json::from_slice::<Value>(&package.payload).expect("JSON"), payload);
         let done = || async {
@@ -147,14 +146,14 @@ async fn every_firing_arrives_though_the_webhook_fails_and_the_leader_is_killed(
     }
     worker.abort();
     for node in scene.cluster.ids() {
-        assert!(!scene.cluster.log(node).expect("it has a log").contains("secret"), "a log tells the webhook's key");
+        assert!(!scene.cluster.log(node).expect("it has a log").contains("secret"), "the log leaks the webhook's key");
     }
     scene.cluster.check_agreement().await.expect("the nodes agree");
 }
 
-/// Whoever knows that a submit was refused may count on the alert, though the leader dies at once.
+/// Once a client has seen its submit rejected, the alert fires even if the leader dies immediately.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_that_is_known_is_told_though_the_leader_is_killed() {
+async fn a_rejected_submit_fires_its_alert_despite_a_leader_kill() {
     let mut scene = Scene::new().await;
     let client = scene.client.clone();
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -162,7 +161,7 @@ async fn a_refusal_that_is_known_is_told_though_the_leader_is_killed() {
     let when = When::SubmitRefused(SubmitRefused { queue: QUEUE.into() });
     let alert = Alert { name: "refused".into(), when: Some(when), queue: "ops".into(), ..Alert::default() };
     client.create_alert(alert).await.expect("the alert is made");
-    let mut told = BTreeMap::new();
+    let mut reported = BTreeMap::new();
     for refusals in 1..=3 {
         let long = "x".repeat(limits::MAX_WORD_BYTES + 1);
         let refused = client.submit(NewPackage::new(QUEUE, "").with_kind(long)).await;
@@ -170,31 +169,31 @@ async fn a_refusal_that_is_known_is_told_though_the_leader_is_killed() {
         let leader = scene.cluster.leader().await.expect("somebody leads");
         scene.cluster.kill(leader).await.expect("it can be killed");
         let mut reader = client.call_worker("reader", ["ops"]);
-        while told.values().sum::<u64>() < refusals {
+        while reported.values().sum::<u64>() < refusals {
             for lease in reader.lease(4, SOON).await.expect("whoever leads").leases {
                 let firing: Value = serde_json::from_slice(&lease.package.payload).expect("JSON");
-                told.insert(lease.package.id.clone(), firing["count"].as_u64().expect("a number"));
+                reported.insert(lease.package.id.clone(), firing["count"].as_u64().expect("a number"));
                 reader.settle(&lease, Ok(Completion::new(""))).await.expect("whoever leads");
             }
         }
-        assert_eq!(told.values().sum::<u64>(), refusals, "each is counted once");
+        assert_eq!(reported.values().sum::<u64>(), refusals, "each is counted once");
         scene.cluster.restart(leader).await.expect("it starts again");
     }
 }
 
-/// A cluster that has just begun takes such an alert, too: its client waits until the machine version is raised.
+/// Also covers a new cluster, where the client waits until the machine version has been raised.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_webhook_by_https_is_told_once_its_certificate_is_trusted() {
+async fn an_https_webhook_is_called_once_its_certificate_is_trusted() {
     let certificate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate is made");
     let (own, another) = (certificate(), certificate());
     let pem = own.cert.pem();
-    #[expect(deprecated, reason = "see src/notify/tls.rs")]
+    #[expect(deprecated, reason = "see src/server/notify/tls.rs")]
     let config = ServerConfig::builder()
         .with_no_client_auth()
         .with_single_cert(vec![own.cert.der().clone()], own.signing_key.into())
         .expect("they belong together");
     let (hook, url) = Hook::start(Some(TlsAcceptor::from(Arc::new(config)))).await;
-    hook.answers_well.store(true, Ordering::SeqCst);
+    hook.is_healthy.store(true, Ordering::SeqCst);
 
     let dir = tempfile::tempdir().expect("a directory is made");
     let trusted = dir.path().join("trusted.pem");
@@ -205,18 +204,18 @@ async fn a_webhook_by_https_is_told_once_its_certificate_is_trusted() {
     let when = When::PackageDied(PackageDied::default());
     let alert = Alert { name: "dead".into(), when: Some(when), webhook: url, ..Alert::default() };
     client.create_alert(alert).await.expect("the alert is made");
-    hurry(client).await;
+    shorten_backoff(client).await;
     client.test_alert("dead").await.expect("it fires");
 
-    let told = || async { client.get_package("wharf/alerts", "dead#1").await.ok()?.last_failure };
-    let failure = wait::until("a call that fails", SOON, told).await.unwrap_or_else(|late| panic!("{late}"));
+    let last_failure = || async { client.get_package("wharf/alerts", "dead#1").await.ok()?.last_failure };
+    let failure = wait::until("a call that fails", SOON, last_failure).await.unwrap_or_else(|late| panic!("{late}"));
     assert!(failure.message.contains("certificate is not trusted"), "{}", failure.message);
     let log = scene.cluster.log(1).expect("it has a log");
     assert!(log.contains("certificate is not trusted") && !log.contains("secret"), "{log}");
-    assert!(hook.taken.lock().is_empty());
+    assert!(hook.received.lock().is_empty());
 
     std::fs::write(&trusted, pem).expect("it can be written");
-    let taken = || async { hook.taken.lock().get("dead#1").cloned() };
-    let payload = wait::until("the firing", SOON, taken).await.unwrap_or_else(|late| panic!("{late}"));
+    let received = || async { hook.received.lock().get("dead#1").cloned() };
+    let payload = wait::until("the firing", SOON, received).await.unwrap_or_else(|late| panic!("{late}"));
     assert_eq!(payload["event"], "test");
 }

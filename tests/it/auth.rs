@@ -105,7 +105,7 @@ async fn a_persister_keeps_the_credentials_of_two_clusters_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_names_its_principal_through_a_follower_and_the_audit_log_says_so() {
+async fn a_certificate_authenticates_through_a_follower_and_is_audited() {
     let mut scene = secured::start(3).await;
     let create =
         "wharf token create app --certificate-only --allow submit,manage:jobs; wharf tls issue --client app >&2";

@@ -1,4 +1,4 @@
-//! A verb that runs until it ends or is told to.
+//! Runs a `wharf` command in the background.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -11,14 +11,14 @@ use wharf_testkit::wait;
 
 use super::harness::{SOON, binary};
 
-/// See the module. Killed when dropped.
+/// A background `wharf` process, which is killed on drop.
 pub struct Background {
     child: Child,
     log: PathBuf,
 }
 
 impl Background {
-    /// Starts it; what it writes goes to the file `log`, which begins anew.
+    /// Starts the process. Its output replaces the contents of the file `log`.
     pub fn start(addrs: &str, args: &[&str], log: impl Into<PathBuf>) -> Self {
         let log = log.into();
         let file = File::create(&log).expect("the log can be written");
@@ -32,7 +32,7 @@ impl Background {
         std::fs::read_to_string(&self.log).expect("the log can be read")
     }
 
-    /// Waits until it has said so.
+    /// Waits until the output contains `what`.
     pub async fn says(&self, what: &str) {
         let said = || async { self.log().contains(what).then_some(()) };
         let found = wait::until(format!("`{what}`"), SOON, said).await;
@@ -43,7 +43,7 @@ impl Background {
         self.signal(Signal::TERM);
     }
 
-    /// SIGSTOP: it does nothing more.
+    /// Sends SIGSTOP.
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
     }
@@ -53,24 +53,24 @@ impl Background {
         kill_process(pid, signal).expect("it can be told");
     }
 
-    /// Waits for its end by itself; the exit code.
+    /// Waits for the process to exit and returns its exit code.
     pub async fn ended(&mut self) -> i32 {
         self.ended_within(SOON).await
     }
 
     pub async fn ended_within(&mut self, within: Duration) -> i32 {
         let ended = tokio::time::timeout(within, self.child.wait()).await;
-        let status = ended.unwrap_or_else(|_| panic!("it does not end: {}", self.log())).expect("it can be waited for");
+        let status = ended.unwrap_or_else(|_| panic!("the process did not exit: {}", self.log())).expect("it can be waited for");
         status.code().unwrap_or(-1)
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub async fn kill(&mut self) {
         self.child.kill().await.expect("it can be killed");
     }
 }
 
-/// Waits until there is no such process, or nothing of it but its number.
+/// Waits until the process has exited or is a zombie.
 pub async fn gone(pid: &str) {
     let gone = || async {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
@@ -79,13 +79,13 @@ pub async fn gone(pid: &str) {
     wait::until(format!("the end of process {pid}"), SOON, gone).await.unwrap_or_else(|late| panic!("{late}"));
 }
 
-/// Waits until a file has a whole line that begins so; what follows there.
-pub async fn line_of(file: &Path, begins: &str) -> String {
+/// Waits for a complete line that starts with `prefix`, and returns the rest of it.
+pub async fn line_of(file: &Path, prefix: &str) -> String {
     let look = || async {
         let text = std::fs::read_to_string(file).unwrap_or_default();
-        let line = text.split_inclusive('\n').find_map(|line| line.strip_suffix('\n')?.strip_prefix(begins));
+        let line = text.split_inclusive('\n').find_map(|line| line.strip_suffix('\n')?.strip_prefix(prefix));
         line.map(str::to_owned)
     };
-    let what = format!("`{begins}` in {}", file.display());
+    let what = format!("`{prefix}` in {}", file.display());
     wait::until(what, SOON, look).await.unwrap_or_else(|late| panic!("{late}"))
 }

@@ -53,7 +53,7 @@ async fn a_restored_cluster_has_everything_confirmed_and_higher_fences() {
     submit(&client, 100..200).await;
     let (mut fence, mut cluster_id) = (lease(&client).await.fence, client.status().await.unwrap().cluster_id);
 
-    // On one node that is not the first, and then the same backup again on all of them.
+    // Restore on node 2 alone, and then restore the same backup on all nodes.
     for (seeded, flags) in [(&[2][..], ""), (&[1, 2, 3], "--paused")] {
         scene.cluster.kill_all().await.unwrap();
         let refused = sh(&scene, &format!("wharf backup restore b --data-dir {}", dirs[1])).await;

@@ -1,4 +1,4 @@
-//! `wharf bench`: each mode against real nodes, by what it prints for programs.
+//! Runs each mode of `wharf bench` against real nodes and checks its JSON report.
 
 use serde_json::Value;
 
@@ -22,9 +22,9 @@ const FIELDS: &[&str] = &[
     "kill",
 ];
 
-/// Runs it, and checks that all fields are there, and that those and no others are null.
+/// Runs the benchmark, and checks that the report has all fields and that exactly `nulls` are null.
 async fn bench(args: &[&str], nulls: &[&str]) -> Value {
-    // Names nobody: the bench has a cluster of its own unless it is told on its command line.
+    // Nothing listens at this address. The benchmark starts its own cluster unless it is given `--addr`.
     let ran = wharf("127.0.0.1:9", &[&["bench", "--json"], args].concat()).await;
     assert_eq!(ran.err.contains("ignoring WHARF_ADDR"), !args.contains(&"--addr"), "{}", ran.err);
     let report = ran.json();
@@ -47,7 +47,7 @@ async fn bench(args: &[&str], nulls: &[&str]) -> Value {
 }
 
 fn number(value: &Value) -> f64 {
-    value.as_f64().unwrap_or_else(|| panic!("{value} is no number"))
+    value.as_f64().unwrap_or_else(|| panic!("{value} is not a number"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,7 +76,7 @@ async fn throughput_in_each_mode() {
     let report = bench(&["--count", "500", "--typical", "--consumers", "8"], &["rate", "drain_per_s", "kill"]).await;
     assert_eq!(report["payload"], 1024);
 
-    // Without a payload the id tells which package it is.
+    // With an empty payload, the benchmark identifies packages by id.
     let args = ["--count", "1000", "--backlog", "--single", "--payload", "0"];
     let report = bench(&args, &["rate", "cycle_per_s", "kill"]).await;
     assert!(number(&report["drain_per_s"]) > 10.0 && report["backlog"] == true, "{report}");
@@ -87,13 +87,13 @@ async fn throughput_in_each_mode() {
     let dir = tempfile::tempdir().expect("a directory");
     let below = dir.path().to_str().expect("its name is text");
     bench(&["--count", "1000", "--publish-only", "--window", "10", "--dir", below], &alone).await;
-    assert_eq!(dir.path().read_dir().expect("it stays").count(), 0, "the nodes' files are gone");
+    assert_eq!(dir.path().read_dir().expect("it stays").count(), 0, "the nodes' files were not removed");
     wharf("127.0.0.1:9", &["bench", "--dir", "/nowhere"]).await.fails(1);
 }
 
-/// What the object has beside the usual fields, when it is asked for.
+/// These modes add fields to the report.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_copies_and_listeners() {
+async fn calls_fanout_and_listeners() {
     let _claim = Claim::exclusive();
     let bench = async |args: &[&str]| wharf("127.0.0.1:9", &[&["bench", "--json"], args].concat()).await.json();
     let report = bench(&["--calls", "4", "--count", "300"]).await;
@@ -108,7 +108,7 @@ async fn calls_copies_and_listeners() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn chores_a_restart_and_a_follower_that_lags() {
+async fn maintenance_restart_and_lagging_follower() {
     let _claim = Claim::exclusive();
     let steady = ["bench", "--json", "--rate", "100", "--duration", "6s"];
     let bench = async |args: &[&str]| wharf("127.0.0.1:9", &[&steady, args].concat()).await;
@@ -122,14 +122,14 @@ async fn chores_a_restart_and_a_follower_that_lags() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_loss_of_the_leader_at_a_steady_rate() {
+async fn leader_kill_at_a_steady_rate() {
     let _claim = Claim::exclusive();
     let args = ["--kill-leader", "--rate", "100", "--duration", "6s"];
     let report = bench(&args, &["drain_per_s"]).await;
     assert_eq!((&report["count"], &report["rate"]), (&600.into(), &100.into()));
     let kill = &report["kill"];
     assert_eq!((&kill["lost"], &kill["duplicates"]), (&0.into(), &0.into()), "{report}");
-    // Packages are 10 ms apart, and somebody has to be elected.
+    // Packages are 10 ms apart, and the gap includes an election.
     for gap in ["confirm_gap_ms", "delivery_gap_ms"] {
         assert!((10.0..6_000.0).contains(&number(&kill[gap])), "{report}");
     }
@@ -148,12 +148,12 @@ async fn a_running_cluster_is_left_as_it_was() {
     let args = ["--addr", addrs.as_str(), "--count", "1000", "--rate", "2000"];
     let report = bench(&args, &["drain_per_s", "rss_mb", "disk_mb", "kill"]).await;
     assert!(report["cpu_us_per_package"]["total"].is_null() && number(&report["cpu_us_per_package"]["client"]) >= 0.0);
-    let beside = ["bench", "--addr", &addrs, "--json", "--count", "500", "--waiting", "700"];
-    assert_eq!(wharf(&addrs, &beside).await.json()["waiting"], 700);
+    let waiting = ["bench", "--addr", &addrs, "--json", "--count", "500", "--waiting", "700"];
+    assert_eq!(wharf(&addrs, &waiting).await.json()["waiting"], 700);
     let copies = ["bench", "--addr", &addrs, "--json", "--count", "100", "--fanout", "2", "--backlog"];
     assert!(wharf(&addrs, &copies).await.json()["drain_per_s"].is_number());
-    assert_eq!(scene.client.list_queues("").await.expect("a list").len(), 0, "its queues are gone");
-    assert_eq!(scene.client.list_routes("").await.expect("a list").len(), 0, "and their routes");
+    assert_eq!(scene.client.list_queues("").await.expect("a list").len(), 0, "queues were left behind");
+    assert_eq!(scene.client.list_routes("").await.expect("a list").len(), 0, "routes were left behind");
 
     let refused = wharf(&addrs, &["bench", "--addr", &addrs, "--kill-leader"]).await;
     assert!(refused.fails(2).contains("--addr"));

@@ -1,4 +1,4 @@
-//! Topologies over the death of nodes: that of `serve --bootstrap` is taken once, and whatever is applied is applied as a whole.
+//! Topologies under node failures: `serve --bootstrap` applies its file once, and every topology is applied atomically.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use super::cli::wharf;
 use super::harness::{SOON, Scene, binary};
 
 const NODES: u64 = 3;
-/// Each node's file says whose it is.
+/// Each node gets a variant with its own `of-node-N` queue, which shows whose file was applied.
 const TOPOLOGY: &str = r#"
 [queue]
 jobs = { lease = "30s", payload_schema = '{"type": "object"}' }
@@ -24,8 +24,8 @@ of-node-N = {}
 on = "package-died"
 to = "jobs"
 "#;
-/// Topologies that are applied before and after the death of the leader.
-const TURNS: u32 = 50;
+/// The number of topologies to apply before the leader is killed, and again afterwards.
+const ROUNDS: u32 = 50;
 
 fn file(folder: &Path, node: u64) -> PathBuf {
     folder.join(format!("{node}.toml"))
@@ -38,44 +38,44 @@ fn write_files(folder: &Path, lease: &str) {
     }
 }
 
-/// Waits until every node has told so many times what became of its file.
-async fn all_have_told(scene: &Scene, times: usize) {
-    let told = |node| scene.cluster.log(node).is_ok_and(|log| log.matches("--bootstrap").count() >= times);
-    let all = || async { scene.cluster.ids().into_iter().all(told).then_some(()) };
-    until("each node tells what became of its file", SOON, all).await.unwrap_or_else(|late| panic!("{late}"));
+/// Waits until every node has logged the outcome of `--bootstrap` this many times.
+async fn wait_for_bootstrap(scene: &Scene, times: usize) {
+    let has_logged = |node| scene.cluster.log(node).is_ok_and(|log| log.matches("--bootstrap").count() >= times);
+    let all = || async { scene.cluster.ids().into_iter().all(has_logged).then_some(()) };
+    until("each node tells what became of its file", SOON, all).await.unwrap_or_else(|late| panic!("each node to log its bootstrap outcome"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_of_the_files_of_bootstrap_is_applied_once_and_for_all() {
+async fn exactly_one_bootstrap_file_is_applied_once() {
     let folder = tempfile::tempdir().expect("a folder");
     write_files(folder.path(), "30s");
     let files = folder.path().to_owned();
     let flags = Arc::new(move |node| -> Vec<OsString> { vec!["--bootstrap".into(), file(&files, node).into()] });
     let mut scene = Scene::with(Options { nodes: NODES, flags, ..Options::new(binary()) }).await;
-    all_have_told(&scene, 1).await;
+    wait_for_bootstrap(&scene, 1).await;
     let addrs = &scene.cluster.addrs();
     let exported = wharf(addrs, &["export"]).await.ok().to_owned();
     assert_eq!(exported.matches("of-node-").count(), 1, "{exported}");
 
     let leader = scene.cluster.leader().await.expect("somebody leads");
     scene.cluster.kill(leader).await.expect("it can be killed");
-    // Whoever leads knows the rules at the door, and what was told.
+    // The new leader has the payload schema and the alert.
     wharf(addrs, &["submit", "jobs", "--payload", "{}"]).await.ok();
     wharf(addrs, &["submit", "jobs", "--payload", "[]"]).await.fails(2);
     wharf(addrs, &["alert", "test", "died"]).await.ok();
     write_files(folder.path(), "5s");
     scene.cluster.kill_all().await.expect("all can be killed");
     scene.cluster.restart_all().await.expect("all come back");
-    all_have_told(&scene, 2).await;
-    assert_eq!(wharf(addrs, &["export"]).await.ok(), exported, "a file changed what was there");
+    wait_for_bootstrap(&scene, 2).await;
+    assert_eq!(wharf(addrs, &["export"]).await.ok(), exported, "a bootstrap file changed the existing topology");
 
-    // Who wants the change says so. The alert, which is as it was, has its count.
+    // An explicit `apply` makes the change. The unchanged alert keeps its count.
     let changed = file(folder.path(), 1);
     let applied = wharf(addrs, &["apply", "-f", changed.to_str().expect("a path of text")]).await;
     assert!(applied.ok().contains("~ queue jobs: lease 30s -> 5s"), "{}", applied.ok());
     assert_eq!(wharf(addrs, &["alert", "show", "died", "-o", "json"]).await.json()["fired"], 1);
 
-    // A file that is gone keeps no node of the cluster from coming back.
+    // A member restarts even if its bootstrap file is missing.
     let node = scene.cluster.follower().await.expect("somebody follows");
     scene.cluster.kill(node).await.expect("it can be killed");
     std::fs::remove_file(file(folder.path(), node)).expect("it is there");
@@ -83,24 +83,24 @@ async fn one_of_the_files_of_bootstrap_is_applied_once_and_for_all() {
     scene.cluster.check_agreement().await.expect("the nodes agree");
 }
 
-/// Looks until it sees this turn: at every moment one whole topology.
+/// Polls until round `last` is visible, and checks that no topology is ever partly applied.
 async fn watch(client: &Client, seen: &mut u32, last: u32) {
     while *seen < last {
         let queues = client.list_queues("").await.expect("whoever leads");
-        let turns: Vec<_> = queues.iter().filter_map(|queue| queue.settings.as_ref()?.max_attempts).collect();
-        assert!(turns.len() == 2 && turns[0] == turns[1], "{turns:?}");
-        *seen = turns[0];
+        let rounds: Vec<_> = queues.iter().filter_map(|queue| queue.settings.as_ref()?.max_attempts).collect();
+        assert!(rounds.len() == 2 && rounds[0] == rounds[1], "{rounds:?}");
+        *seen = rounds[0];
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn topologies_are_applied_whole_while_the_leader_is_killed() {
+async fn topologies_are_applied_atomically_while_the_leader_is_killed() {
     let mut scene = Scene::new().await;
     let client = scene.client.clone();
-    let declare = |turn: u32| {
-        let settings = QueueSettings { max_attempts: Some(turn), ..QueueSettings::default() };
+    let declare = |round: u32| {
+        let settings = QueueSettings { max_attempts: Some(round), ..QueueSettings::default() };
         let queue = |name: &str| DeclaredQueue { name: name.into(), settings: Some(settings.clone()) };
-        let when = When::QueueDepth(QueueDepth { queue: "a".into(), above: turn.into() });
+        let when = When::QueueDepth(QueueDepth { queue: "a".into(), above: round.into() });
         let alert = Alert { name: "deep".into(), when: Some(when), queue: "b".into(), ..Alert::default() };
         Topology { queues: vec![queue("a"), queue("b")], alerts: vec![alert], ..Topology::default() }
     };
@@ -108,26 +108,26 @@ async fn topologies_are_applied_whole_while_the_leader_is_killed() {
     for _ in 0..2 {
         client.submit(NewPackage::new("a", "")).await.expect("it is taken");
     }
-    let enough = Arc::new(AtomicBool::new(false));
+    let stop = Arc::new(AtomicBool::new(false));
     let applying = tokio::spawn({
-        let (client, enough) = (client.clone(), enough.clone());
+        let (client, stop) = (client.clone(), stop.clone());
         async move {
-            for turn in (2..).take_while(|_| !enough.load(Ordering::SeqCst)) {
-                client.apply_topology(declare(turn), ApplyOptions::default()).await.expect("whoever leads");
+            for round in (2..).take_while(|_| !stop.load(Ordering::SeqCst)) {
+                client.apply_topology(declare(round), ApplyOptions::default()).await.expect("whoever leads");
             }
         }
     });
     let mut seen = 0;
-    tokio::time::timeout(SOON, watch(&client, &mut seen, TURNS)).await.expect("one after the other is applied");
+    tokio::time::timeout(SOON, watch(&client, &mut seen, ROUNDS)).await.expect("one after the other is applied");
     let leader = scene.cluster.leader().await.expect("somebody leads");
     scene.cluster.kill(leader).await.expect("it can be killed");
-    let later = seen + TURNS;
+    let later = seen + ROUNDS;
     tokio::time::timeout(SOON, watch(&client, &mut seen, later)).await.expect("it goes on");
-    enough.store(true, Ordering::SeqCst);
+    stop.store(true, Ordering::SeqCst);
     applying.await.expect("none was refused");
     scene.cluster.restart(leader).await.expect("it comes back");
-    // The threshold rose above what waits: that it was crossed was told once, and once that it is over.
+    // The threshold rose above the queue depth, so the alert fired twice: raised, then cleared.
     let over = || async { client.get_alert("deep").await.ok().filter(|alert| !alert.raised && alert.fired == 2) };
-    until("the alert is over", SOON, over).await.unwrap_or_else(|late| panic!("{late}"));
+    until("the alert is over", SOON, over).await.unwrap_or_else(|late| panic!("the alert to clear"));
     scene.cluster.check_agreement().await.expect("the nodes agree");
 }

@@ -1,4 +1,4 @@
-//! Requests over a queue, work by single calls, and lists, while the leader dies.
+//! Request/reply calls, unary workers and listings across a leader failover.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -12,21 +12,21 @@ use wharf_testkit::history::{Event, Key, Recorder, Settlement, Verdict};
 
 use super::harness::{QUEUE, SOON, Scene, binary, submit};
 
-/// A call may wait this long for its answer.
+/// The timeout of a call.
 const WITHIN: Duration = Duration::from_secs(60);
-/// How long a worker waits for work before it asks again.
+/// The long-poll timeout of a lease request.
 const WAIT: Duration = Duration::from_secs(2);
 
-/// Everything that a worker was given: the package and the fences it came under.
-type Given = Arc<Mutex<BTreeMap<String, Vec<u64>>>>;
+/// The fences under which each package was delivered, by id.
+type Deliveries = Arc<Mutex<BTreeMap<String, Vec<u64>>>>;
 
-/// Works by single calls until the queue has ended: a few packages at a time, each for a while.
-async fn work(mut worker: CallWorker, given: Given, recorder: Recorder) -> u64 {
+/// Leases and settles a few packages at a time with unary calls, until the queue has ended.
+async fn work(mut worker: CallWorker, deliveries: Deliveries, recorder: Recorder) -> u64 {
     let mut done = 0;
     loop {
         let answer = worker.lease(4, WAIT).await.expect("a lease, whoever leads");
         for lease in &answer.leases {
-            given.lock().entry(lease.package.id.clone()).or_default().push(lease.fence);
+            deliveries.lock().entry(lease.package.id.clone()).or_default().push(lease.fence);
             let (session, attempt) = (worker.session().to_owned(), lease.attempt);
             recorder.record(Event::Delivered { key: key(lease), fence: lease.fence, attempt, session, runs_out_us: 0 });
         }
@@ -54,31 +54,30 @@ fn key(lease: &CallLease) -> Key {
     Key::new(&lease.package.queue, &lease.package.id)
 }
 
-fn crew(scene: &Scene, given: &Given) -> Vec<JoinHandle<u64>> {
+fn spawn_workers(scene: &Scene, deliveries: &Deliveries) -> Vec<JoinHandle<u64>> {
     let worker = |n: u32| {
         let name = format!("caller-{n}");
-        work(scene.client.call_worker(&name, [QUEUE]), given.clone(), scene.recorder.named(&name))
+        work(scene.client.call_worker(&name, [QUEUE]), deliveries.clone(), scene.recorder.named(&name))
     };
     (1..=3).map(|n| tokio::spawn(worker(n))).collect()
 }
 
-/// Nothing is lost, nothing is redelivered, nobody is charged: what a client without a stream holds
-/// stays its own when the leader dies.
+/// A unary worker keeps its leases across a failover: no package is lost, redelivered or charged an attempt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn work_by_calls_while_the_leader_is_killed() {
+async fn unary_workers_keep_their_leases_when_the_leader_is_killed() {
     const PACKAGES: usize = 200;
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
-    let given = Given::default();
-    let crew = crew(&scene, &given);
+    let deliveries = Deliveries::default();
+    let workers = spawn_workers(&scene, &deliveries);
     let keys = submit(&scene, QUEUE, PACKAGES).await;
-    let half = || async { (given.lock().len() > PACKAGES / 4).then_some(()) };
+    let half = || async { (deliveries.lock().len() > PACKAGES / 4).then_some(()) };
     wharf_testkit::wait::until("a part of the work", SOON, half).await.unwrap();
     let leader = scene.cluster.leader().await.unwrap();
     scene.cluster.kill(leader).await.unwrap();
     scene.wait_ended(QUEUE, WITHIN).await;
     let mut done = 0;
-    for worker in crew {
+    for worker in workers {
         done += tokio::time::timeout(WITHIN, worker).await.expect("workers end with the work").unwrap();
     }
     scene.cluster.restart(leader).await.unwrap();
@@ -88,13 +87,13 @@ async fn work_by_calls_while_the_leader_is_killed() {
         assert_eq!((package.state(), package.attempts), (State::Completed, 1), "{package:?}");
         assert_eq!(package.result, format!("{}#{}", package.worker, package.fence));
     }
-    let given = std::mem::take(&mut *given.lock());
-    let twice: Vec<_> = given.iter().filter(|(_, fences)| fences.iter().any(|fence| *fence != fences[0])).collect();
-    assert!(twice.is_empty(), "given under several fences: {twice:?}");
+    let deliveries = std::mem::take(&mut *deliveries.lock());
+    let twice: Vec<_> = deliveries.iter().filter(|(_, fences)| fences.iter().any(|fence| *fence != fences[0])).collect();
+    assert!(twice.is_empty(), "delivered under several fences: {twice:?}");
     scene.judge_to_the_end(keys).await;
 }
 
-/// Each caller gets its answer, the failure of a worker too, though the leader dies while they wait.
+/// Each caller gets its result or its worker's failure, although the leader dies while it waits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_over_a_queue_while_the_leader_is_killed() {
     const CALLS: usize = 60;
@@ -102,7 +101,7 @@ async fn calls_over_a_queue_while_the_leader_is_killed() {
     scene.queue(QUEUE, QueueSettings::default()).await;
     let calls: Vec<_> = (0..CALLS)
         .map(|n| {
-            // A third asks the leader only through others.
+            // A third of the callers know only one node.
             let client = match n % 3 {
                 0 => scene.cluster.client_of(&[1 + n as u64 % 3]).unwrap(),
                 _ => scene.client.clone(),
@@ -120,9 +119,9 @@ async fn calls_over_a_queue_while_the_leader_is_killed() {
 
     let leader = scene.cluster.leader().await.unwrap();
     scene.cluster.kill(leader).await.unwrap();
-    let given = Given::default();
-    let crew = crew(&scene, &given);
-    // A caller whose only node is the dead one is answered once it is back.
+    let deliveries = Deliveries::default();
+    let workers = spawn_workers(&scene, &deliveries);
+    // A caller that knows only the killed node gets its reply after the restart.
     scene.cluster.restart(leader).await.unwrap();
     for call in calls {
         let (n, answer) = call.await.unwrap();
@@ -137,19 +136,19 @@ async fn calls_over_a_queue_while_the_leader_is_killed() {
         }
     }
     scene.client.seal_queue(QUEUE, None).await.unwrap();
-    for worker in crew {
+    for worker in workers {
         tokio::time::timeout(WITHIN, worker).await.expect("workers end with the work").unwrap();
     }
     scene.cluster.check_agreement().await.unwrap();
 }
 
-/// Whose caller is gone, or whose time is over, is cancelled: nobody works for nobody.
+/// A call's package is cancelled when the call times out or is dropped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_that_nobody_waits_for_is_cancelled() {
+async fn an_abandoned_call_is_cancelled() {
     let scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let late = NewPackage::new(QUEUE, "").with_id("late");
-    // It must have come to the cluster by then, also on a machine that stands still for a moment.
+    // The timeout is long enough for the package to reach the cluster even on a briefly stalled machine.
     let error = scene.client.call_package(late, Duration::from_secs(3)).await.unwrap_err();
     assert!(error.is_timeout(), "{error}");
     let client = scene.client.clone();
@@ -164,7 +163,7 @@ async fn a_call_that_nobody_waits_for_is_cancelled() {
     }
 }
 
-/// Nobody cancels the package of a caller that is killed: it expires.
+/// A killed caller cannot cancel its package.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_package_of_a_killed_caller_expires() {
     let scene = Scene::new().await;
@@ -179,9 +178,9 @@ async fn the_package_of_a_killed_caller_expires() {
     assert_eq!(package.state(), State::Expired, "{package:?}");
 }
 
-/// A list that began under one leader goes on under the next, and after a restart of all nodes.
+/// A page token stays valid across a failover and a restart of all nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_list_goes_on_under_the_next_leader() {
+async fn a_listing_continues_under_the_next_leader() {
     const PACKAGES: usize = 300;
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -202,5 +201,5 @@ async fn a_list_goes_on_under_the_next_leader() {
         scene.client.submit(NewPackage::new(QUEUE, "later")).await.unwrap();
     }
     let expected: Vec<_> = keys.into_iter().map(|key| key.id).collect();
-    assert_eq!(seen, expected, "each once, in the order of submit, and none that came later");
+    assert_eq!(seen, expected, "each package once, in submission order, and no later ones");
 }

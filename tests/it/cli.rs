@@ -1,4 +1,4 @@
-//! The command line against a real cluster: what it prints for programs, and its exit codes.
+//! The CLI against a real cluster: machine-readable output and exit codes. Also has the helpers that run the CLI.
 
 use std::path::Path;
 use std::process::{Output, Stdio};
@@ -13,12 +13,12 @@ use wharf_testkit::cluster::Options;
 
 use super::harness::{QUEUE, Scene, binary};
 
-/// A verb ends within this.
+/// The timeout for one command.
 const WITHIN: Duration = Duration::from_secs(60);
 
-/// What a verb did.
+/// The exit code and output of a finished command.
 pub struct Ran {
-    verb: String,
+    command_line: String,
     exit: i32,
     pub out: String,
     pub err: String,
@@ -29,30 +29,30 @@ impl Ran {
         self.exit
     }
 
-    /// It ended well; what it printed.
+    /// Asserts success and returns stdout.
     pub fn ok(&self) -> &str {
-        assert_eq!(self.exit, 0, "{}: {}", self.verb, self.err);
+        assert_eq!(self.exit, 0, "{}: {}", self.command_line, self.err);
         self.out.trim_end()
     }
 
-    /// It ended well, and printed one JSON value.
+    /// Asserts success and parses stdout as one JSON value.
     pub fn json(&self) -> Value {
-        serde_json::from_str(self.ok()).unwrap_or_else(|error| panic!("{}: {error}: {}", self.verb, self.out))
+        serde_json::from_str(self.ok()).unwrap_or_else(|error| panic!("{}: {error}: {}", self.command_line, self.out))
     }
 
-    /// It failed with this code, said something to people, and printed nothing as data.
+    /// Asserts this exit code and a message on stderr, which it returns.
     pub fn fails(&self, exit: i32) -> &str {
-        assert_eq!(self.exit, exit, "{}: {}{}", self.verb, self.out, self.err);
-        assert!(!self.err.is_empty(), "{}: says nothing", self.verb);
+        assert_eq!(self.exit, exit, "{}: {}{}", self.command_line, self.out, self.err);
+        assert!(!self.err.is_empty(), "{}: stderr is empty", self.command_line);
         &self.err
     }
 }
 
 pub async fn wharf(addrs: &str, args: &[&str]) -> Ran {
-    wharf_fed(addrs, args, "").await
+    wharf_with_stdin(addrs, args, "").await
 }
 
-async fn wharf_fed(addrs: &str, args: &[&str], input: &str) -> Ran {
+async fn wharf_with_stdin(addrs: &str, args: &[&str], input: &str) -> Ran {
     let mut command = Command::new(binary());
     command.args(args).env("WHARF_ADDR", addrs);
     run(command, args, input).await
@@ -70,7 +70,7 @@ async fn run(mut command: Command, args: &[&str], input: &str) -> Ran {
     command.kill_on_drop(true).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("the binary is there");
     let mut stdin = child.stdin.take().expect("its input is piped");
-    // A verb that reads no input may be gone by now.
+    // A command that reads no input may already have exited.
     let _ = stdin.write_all(input.as_bytes()).await;
     drop(stdin);
     let Output { status, stdout, stderr } = tokio::time::timeout(WITHIN, child.wait_with_output())
@@ -78,7 +78,7 @@ async fn run(mut command: Command, args: &[&str], input: &str) -> Ran {
         .unwrap_or_else(|_| panic!("{args:?} did not end within {WITHIN:?}"))
         .expect("its output can be read");
     Ran {
-        verb: args.join(" "),
+        command_line: args.join(" "),
         exit: status.code().unwrap_or(-1),
         out: String::from_utf8_lossy(&stdout).into_owned(),
         err: String::from_utf8_lossy(&stderr).into_owned(),
@@ -86,7 +86,7 @@ async fn run(mut command: Command, args: &[&str], input: &str) -> Ran {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn verbs_for_packages() {
+async fn package_commands() {
     let scene = Scene::new().await;
     let addrs = &scene.cluster.addrs();
     wharf(addrs, &["queue", "create", QUEUE]).await.ok();
@@ -101,13 +101,13 @@ async fn verbs_for_packages() {
     assert_eq!(wharf(addrs, &["get", QUEUE, &id, "--payload"]).await.ok(), "hello");
     assert!(wharf(addrs, &["get", QUEUE, &id]).await.ok().contains("READY"));
 
-    let taken = wharf(addrs, &["submit", QUEUE, "--payload", "x", "--id", "mine", "-o", "json"]).await.json();
-    assert_eq!((&taken["id"], &taken["duplicate"]), (&"mine".into(), &false.into()));
+    let submitted = wharf(addrs, &["submit", QUEUE, "--payload", "x", "--id", "mine", "-o", "json"]).await.json();
+    assert_eq!((&submitted["id"], &submitted["duplicate"]), (&"mine".into(), &false.into()));
     let again = wharf(addrs, &["submit", QUEUE, "--payload", "x", "--id", "mine", "-o", "json"]).await.json();
     assert_eq!(again["duplicate"], true);
     wharf(addrs, &["submit", QUEUE, "--payload", "other", "--id", "mine"]).await.fails(1);
 
-    let lines = wharf_fed(addrs, &["submit", QUEUE, "--lines", "--id-prefix", "row", "-o", "json"], "one\ntwo\n").await;
+    let lines = wharf_with_stdin(addrs, &["submit", QUEUE, "--lines", "--id-prefix", "row", "-o", "json"], "one\ntwo\n").await;
     assert_eq!(lines.json()["submitted"], 2);
     assert_eq!(wharf(addrs, &["get", QUEUE, "row-2", "--payload"]).await.ok(), "two");
     let file = scene.cluster.dir().join("payload");
@@ -120,8 +120,8 @@ async fn verbs_for_packages() {
     assert_eq!((&explained["state"], codes), (&"READY".into(), vec!["NO_WORKERS", "BEHIND"]));
     assert!(wharf(addrs, &["explain", QUEUE, &id]).await.ok().contains("wharf work --queue"));
     wharf(addrs, &["explain", QUEUE, "nobody"]).await.fails(4);
-    let told = wharf(addrs, &["submit", QUEUE, "--payload", "x", "--reply-to", "no-answers"]).await;
-    assert!(told.fails(4).contains("queue create no-answers"));
+    let ran = wharf(addrs, &["submit", QUEUE, "--payload", "x", "--reply-to", "no-answers"]).await;
+    assert!(ran.fails(4).contains("queue create no-answers"));
 
     let route = ["route", "create", "news", "--glob", "news.>", "--queue", QUEUE, "--priority", "8", "-o", "json"];
     assert_eq!(wharf(addrs, &route).await.json()["glob"], "news.>");
@@ -129,8 +129,8 @@ async fn verbs_for_packages() {
     let dry = wharf(addrs, &["publish", "news.eu", "--payload", "x", "--id", "n1", "--dry-run", "-o", "json"]).await;
     assert_eq!(dry.json()[0]["queue"], QUEUE);
     wharf(addrs, &["get", QUEUE, "n1"]).await.fails(4);
-    let told = wharf(addrs, &["publish", "news.eu", "--payload", "x", "--id", "n1", "-o", "json"]).await.json();
-    assert_eq!((&told[0]["id"], &told[0]["duplicate"]), (&"n1".into(), &false.into()));
+    let ran = wharf(addrs, &["publish", "news.eu", "--payload", "x", "--id", "n1", "-o", "json"]).await.json();
+    assert_eq!((&ran[0]["id"], &ran[0]["duplicate"]), (&"n1".into(), &false.into()));
     assert_eq!(wharf(addrs, &["get", QUEUE, "n1", "-o", "json"]).await.json()["priority"], 8);
     wharf(addrs, &["publish", "weather", "--payload", "x"]).await.fails(4);
     wharf(addrs, &["route", "delete", "news"]).await.ok();
@@ -139,8 +139,8 @@ async fn verbs_for_packages() {
     wharf(addrs, &["queue", "create", "ops"]).await.ok();
     let alert =
         ["alert", "create", "late", "--on", "queue-age", "--of", QUEUE, "--above", "1h", "--to", "ops", "-o", "json"];
-    let made = wharf(addrs, &alert).await.json();
-    assert_eq!((&made["on"], &made["above"], &made["raised"]), (&"queue-age".into(), &"3600s".into(), &false.into()));
+    let created = wharf(addrs, &alert).await.json();
+    assert_eq!((&created["on"], &created["above"], &created["raised"]), (&"queue-age".into(), &"3600s".into(), &false.into()));
     assert_eq!(wharf(addrs, &["alert", "test", "late", "-o", "json"]).await.json()["fired"], 1);
     assert!(wharf(addrs, &["get", "ops", "late#1", "--payload"]).await.ok().contains("\"event\":\"test\""));
     assert!(wharf(addrs, &["alert", "list"]).await.ok().contains("above 1h"));
@@ -167,7 +167,7 @@ async fn verbs_for_packages() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn verbs_for_queues_and_work() {
+async fn queue_and_work_commands() {
     let scene = Scene::new().await;
     let addrs = &scene.cluster.addrs();
     wharf(addrs, &["queue", "create", QUEUE, "--lease", "30s", "--max-attempts", "2"]).await.ok();
@@ -179,9 +179,9 @@ async fn verbs_for_queues_and_work() {
     assert_eq!(list.as_array().map(Vec::len), Some(1), "{list}");
 
     let input = "1\n2\n3\n";
-    let taken = wharf_fed(addrs, &["submit", QUEUE, "--lines", "--id-prefix", "n"], input).await;
+    let submitted = wharf_with_stdin(addrs, &["submit", QUEUE, "--lines", "--id-prefix", "n"], input).await;
     let ids: Vec<String> = (1..=input.lines().count()).map(|n| format!("n-{n}")).collect();
-    assert!(taken.ok().lines().eq(ids), "the ids of what was taken, in the order of the lines");
+    assert!(submitted.ok().lines().eq(ids), "ids are printed in input order");
     wharf(addrs, &["submit", QUEUE, "--payload", "bad", "--id", "bad", "--max-attempts", "1"]).await.ok();
     wharf(addrs, &["queue", "seal", QUEUE]).await.ok();
     wharf(addrs, &["submit", QUEUE, "--payload", "late"]).await.fails(1);
@@ -206,9 +206,9 @@ async fn verbs_for_queues_and_work() {
     wharf(addrs, &["work", "--queue", QUEUE]).await.fails(2);
 }
 
-/// Whoever reads the ids may leave before the last, as `head` does.
+/// The reader of stdout may exit early, as `head` does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_line_is_submitted_though_nobody_reads_the_ids() {
+async fn every_line_is_submitted_after_stdout_closes() {
     const LINES: u64 = 10_000;
     let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -220,9 +220,9 @@ async fn every_line_is_submitted_though_nobody_reads_the_ids() {
     assert_eq!(stats.ready, LINES);
 }
 
-/// Request and response: the result, or the worker's error. Who waits no longer leaves nothing behind.
+/// `wharf call` prints the result or the worker's error, and cancels its package on timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_brings_the_result_or_the_error() {
+async fn a_call_returns_the_result_or_the_error() {
     let scene = Scene::new().await;
     let addrs = &scene.cluster.addrs();
     wharf(addrs, &["queue", "create", QUEUE, "--max-attempts", "1"]).await.ok();
@@ -235,8 +235,8 @@ async fn a_call_brings_the_result_or_the_error() {
     let worker = ["work", "--queue", QUEUE, "--exec", program];
     let calls = async {
         assert_eq!(wharf(addrs, &["call", QUEUE, "one"]).await.ok(), "one is done");
-        let told = wharf(addrs, &["call", QUEUE, "bad", "--id", "bad"]).await;
-        assert!(told.fails(1).contains("ended as DEAD: no good (exit:3)"), "{}", told.err);
+        let ran = wharf(addrs, &["call", QUEUE, "bad", "--id", "bad"]).await;
+        assert!(ran.fails(1).contains("ended as DEAD: no good (exit:3)"), "{}", ran.err);
         wharf(addrs, &["queue", "seal", QUEUE]).await.ok();
     };
     let (worked, ()) = tokio::join!(wharf(addrs, &worker), calls);
@@ -244,9 +244,9 @@ async fn a_call_brings_the_result_or_the_error() {
     assert!(wharf(addrs, &["explain", QUEUE, "bad"]).await.ok().contains("wharf retry jobs bad"));
 }
 
-/// A pipeline of shell commands: fetch, cut into pages, publish each; and who asked hears why it went wrong.
+/// A pipeline of shell handlers that create children and forward results.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn programs_make_packages_of_their_own() {
+async fn handlers_create_child_packages() {
     let scene = Scene::new().await;
     let addrs = &scene.cluster.addrs();
     for queue in ["books", "pages", "index", "answers"] {
@@ -270,18 +270,18 @@ async fn programs_make_packages_of_their_own() {
         assert_eq!(wharf(addrs, &["get", "index", word, "--payload"]).await.ok(), word.to_uppercase());
     }
 
-    // What is published may say all that a submit may.
+    // `publish` accepts the same options as `submit`.
     let publish = ["publish", "words.us", "--payload", "three", "--id", "w3", "--delay", "1h", "--reply-to", "answers"];
     wharf(addrs, &[&publish[..], &["--forward-to", "pages"][..]].concat()).await.ok();
     let published = wharf(addrs, &["get", "index", "w3", "-o", "json"]).await.json();
-    let told = ["state", "reply_to", "forward_to"].map(|field| published[field].as_str().unwrap_or_default());
-    assert_eq!(told, ["SCHEDULED", "answers", "pages"]);
+    let fields = ["state", "reply_to", "forward_to"].map(|field| published[field].as_str().unwrap_or_default());
+    assert_eq!(fields, ["SCHEDULED", "answers", "pages"]);
 
-    // Who waits is told what the worker said.
+    // `--wait` reports the worker's error.
     wharf(addrs, &["queue", "create", "lookups"]).await.ok();
     let asked = async {
-        let told = wharf(addrs, &["submit", "lookups", "--payload", "x", "--wait", "--max-attempts", "1"]).await;
-        assert!(told.fails(1).contains("ended as DEAD: no such word (exit:1)"), "{}", told.err);
+        let ran = wharf(addrs, &["submit", "lookups", "--payload", "x", "--wait", "--max-attempts", "1"]).await;
+        assert!(ran.fails(1).contains("ended as DEAD: no such word (exit:1)"), "{}", ran.err);
         wharf(addrs, &["queue", "seal", "lookups"]).await.ok();
     };
     let worker = ["work", "--queue", "lookups", "--exec", "echo no such word >&2; exit 1"];
@@ -290,7 +290,7 @@ async fn programs_make_packages_of_their_own() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn verbs_for_the_cluster() {
+async fn cluster_commands() {
     let mut scene = Scene::new().await;
     let addrs = &scene.cluster.addrs();
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -303,7 +303,7 @@ async fn verbs_for_the_cluster() {
     let set = ["cluster", "set", "--auto-create-queues", "true", "--session-grace", "4s", "-o", "json"];
     let settings = wharf(addrs, &set).await.json();
     assert_eq!((&settings["auto_create_queues"], &settings["session_grace"]), (&true.into(), &"4s".into()));
-    assert_eq!(wharf(addrs, &["cluster", "set", "-o", "json"]).await.json(), settings, "what is not named stays");
+    assert_eq!(wharf(addrs, &["cluster", "set", "-o", "json"]).await.json(), settings, "omitted settings are unchanged");
     wharf(addrs, &["submit", "new", "--payload", "x"]).await.ok();
 
     let leader = scene.cluster.leader().await.unwrap();
@@ -329,17 +329,17 @@ async fn verbs_for_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_home_is_told_at_once_unless_there_is_time() {
+async fn an_unreachable_cluster_fails_fast_unless_a_timeout_is_given() {
     let mut scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     let addrs = &scene.cluster.addrs();
     scene.queue(QUEUE, QueueSettings::default()).await;
     scene.cluster.kill_all().await.unwrap();
-    let told = wharf(addrs, &["queue", "list"]).await;
-    let told = told.fails(69);
+    let ran = wharf(addrs, &["queue", "list"]).await;
+    let ran = ran.fails(69);
     for part in [addrs, "wharf dev", "--addr"] {
-        assert!(told.contains(part), "{part} in: {told}");
+        assert!(ran.contains(part), "{part} in: {ran}");
     }
-    // Who gives it time waits for a cluster that starts.
+    // With `--timeout`, the command waits for the cluster to start.
     let patient = wharf(addrs, &["queue", "show", QUEUE, "--timeout", "15s"]);
     let restart = async {
         tokio::time::sleep(Duration::from_millis(1_500)).await;
@@ -350,25 +350,25 @@ async fn nobody_home_is_told_at_once_unless_there_is_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_configuration_is_told_whole() {
+async fn all_configuration_errors_are_reported_together() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("wharf.toml");
     std::fs::write(&file, "node = 0\nlisten.client = \"nowhere\"\n").unwrap();
     let path = |file: &Path| file.to_str().unwrap().to_owned();
-    for verb in [vec!["serve"], vec!["config", "check"]] {
+    for command_line in [vec!["serve"], vec!["config", "check"]] {
         let file = path(&file);
-        let ran = wharf("127.0.0.1:9", &[verb, vec!["--config", &file]].concat()).await;
-        let told = ran.fails(78);
-        assert!(told.contains("node") && told.contains("listen.client"), "{told}");
+        let ran = wharf("127.0.0.1:9", &[command_line, vec!["--config", &file]].concat()).await;
+        let ran = ran.fails(78);
+        assert!(ran.contains("node") && ran.contains("listen.client"), "{ran}");
     }
     let checked = wharf("127.0.0.1:9", &["config", "check", "--config", &path(&file)]).await;
-    assert!(!checked.fails(78).contains("try:"), "that was tried: {}", checked.err);
+    assert!(!checked.fails(78).contains("try:"), "the error suggests the command that just ran: {}", checked.err);
     let open = ["serve", "--listen-client", "0.0.0.0:0", "--data-dir", &path(dir.path())];
     assert!(wharf("127.0.0.1:9", &open).await.fails(78).contains("--insecure"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_configuration_is_shown_as_the_help_says() {
+async fn the_example_in_the_help_of_config_show_works() {
     let shown = wharf("127.0.0.1:9", &["config", "show", "--node", "7", "-o", "json"]).await.json();
     assert_eq!((&shown["node"], &shown["listen"]["admin"]), (&7.into(), &"127.0.0.1:7413".into()));
     let help = wharf("127.0.0.1:9", &["config", "show", "--help"]).await;
@@ -382,29 +382,29 @@ async fn a_configuration_is_shown_as_the_help_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_first_start_that_fails_names_the_flag_that_helps() {
+async fn a_failed_first_start_names_the_flag_to_change() {
     let other = Env::real().net.bind("127.0.0.1:0").await.expect("a free port");
-    let taken = other.local_addr().expect("it is bound").to_string();
+    let in_use = other.local_addr().expect("it is bound").to_string();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     for (client, data, flag) in [
-        (taken.as_str(), data.to_str().unwrap(), "--listen-client HOST:PORT"),
+        (in_use.as_str(), data.to_str().unwrap(), "--listen-client HOST:PORT"),
         ("127.0.0.1:0", "/dev/null/data", "--data-dir DIR"),
     ] {
         let free = ["--listen-peer", "127.0.0.1:0", "--listen-admin", "127.0.0.1:0"];
         let serve = [&["serve", "--listen-client", client, "--data-dir", data][..], &free[..]].concat();
-        let told = wharf("127.0.0.1:9", &serve).await;
-        assert!(told.fails(1).contains(flag), "{}", told.err);
+        let ran = wharf("127.0.0.1:9", &serve).await;
+        assert!(ran.fails(1).contains(flag), "{}", ran.err);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn verbs_that_list_and_destroy() {
+async fn listing_and_destructive_commands() {
     let scene = Scene::new().await;
     let addrs = &scene.cluster.addrs();
     wharf(addrs, &["queue", "create", QUEUE]).await.ok();
     let input = "1\n2\n3\n4\n5\n";
-    wharf_fed(addrs, &["submit", QUEUE, "--lines", "--id-prefix", "n"], input).await.ok();
+    wharf_with_stdin(addrs, &["submit", QUEUE, "--lines", "--id-prefix", "n"], input).await.ok();
     wharf(addrs, &["submit", QUEUE, "--payload", "x", "--id", "red", "--kind", "red", "--label", "a=b"]).await.ok();
 
     let ids = |list: &Value| -> Vec<String> {
@@ -426,7 +426,7 @@ async fn verbs_that_list_and_destroy() {
     assert!(wharf(addrs, &["list", QUEUE]).await.ok().contains("READY"));
     wharf(addrs, &["list", "no-queue"]).await.fails(4);
 
-    // Nothing is destroyed unasked where nobody can be asked.
+    // Without a terminal to prompt on, destructive commands require `--yes`.
     let refused = wharf(addrs, &["purge", QUEUE, "--state", "ready"]).await;
     assert!(refused.fails(2).contains("--yes") && refused.err.contains("6 packages"), "{}", refused.err);
     assert!(wharf(addrs, &["cancel", QUEUE, "n-1", "n-2"]).await.fails(2).contains("--yes"));
@@ -441,7 +441,7 @@ async fn verbs_that_list_and_destroy() {
     wharf(addrs, &["cancel", QUEUE, "n-3"]).await.ok();
     wharf(addrs, &["cancel", QUEUE, "n-3", "nobody", "--yes"]).await.fails(4);
     assert_eq!(wharf(addrs, &["purge", QUEUE, "--state", "cancelled", "--yes"]).await.ok(), "3");
-    // There is nothing to ask about.
+    // Nothing matches, so no confirmation is needed.
     assert_eq!(wharf(addrs, &["purge", QUEUE, "--state", "dead"]).await.ok(), "0");
     assert!(wharf(addrs, &["queue", "delete", QUEUE, "--yes"]).await.fails(1).contains("--force"));
     wharf(addrs, &["queue", "delete", QUEUE, "--force", "--yes"]).await.ok();
@@ -449,18 +449,18 @@ async fn verbs_that_list_and_destroy() {
 
     assert_eq!(wharf(addrs, &["worker", "list", "-o", "jsonl"]).await.ok(), "");
     wharf(addrs, &["worker", "drain", "nobody"]).await.fails(4);
-    for verb in
+    for command_line in
         [vec!["list"], vec!["purge"], vec!["cancel"], vec!["retry"], vec!["queue", "delete"], vec!["worker", "list"]]
     {
-        let help = wharf(addrs, &[verb.clone(), vec!["--help"]].concat()).await;
-        assert!(help.ok().contains("Example"), "{verb:?}");
+        let help = wharf(addrs, &[command_line.clone(), vec!["--help"]].concat()).await;
+        assert!(help.ok().contains("Example"), "{command_line:?}");
     }
     assert!(wharf(addrs, &["completion", "bash"]).await.ok().contains("_wharf"));
 }
 
-/// What a queue asks of its packages is set from a file and flags, shown, told to whoever breaks it, and taken away again.
+/// Validation rules are set from a file and flags, shown, enforced with clear errors, and removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rules_at_the_door() {
+async fn queue_validation_rules() {
     let scene = Scene::new().await;
     let addrs = &scene.cluster.addrs();
     let folder = tempfile::tempdir().expect("a folder");
@@ -478,9 +478,9 @@ async fn rules_at_the_door() {
     let submit = |payload| ["submit", QUEUE, "--kind", "order", "--label", "user=ann", "--payload", payload];
     wharf(addrs, &submit(r#"{"price": 1}"#)).await.ok();
     let refused = wharf(addrs, &submit("{}")).await;
-    let told = refused.fails(2);
-    assert!(told.starts_with("wharf: payload: ") && told.contains("missing required property `price`"), "{told}");
-    assert!(told.contains("VALIDATION_FAILED"), "{told}");
+    let ran = refused.fails(2);
+    assert!(ran.starts_with("wharf: payload: ") && ran.contains("missing required property `price`"), "{ran}");
+    assert!(ran.contains("VALIDATION_FAILED"), "{ran}");
     let refused = wharf(addrs, &["submit", QUEUE, "--payload", r#"{"price": 1}"#]).await;
     assert!(refused.fails(2).contains("must have `user`"));
 

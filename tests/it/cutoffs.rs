@@ -1,4 +1,4 @@
-//! A worker is cut off from the cluster by a link that carries nothing in one direction, or both.
+//! Network partitions between a worker and the cluster, in one direction or both.
 
 use tonic::transport::Channel;
 use wharf::client::QueueSettings;
@@ -11,23 +11,24 @@ use super::refusals::{Stream, hello};
 use super::scenarios::lost_worker::{cut_off, with_short_grace};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn worker_cannot_be_heard() {
+async fn traffic_from_the_worker_is_dropped() {
     cut_off(Direction::ToServer).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn worker_cannot_hear() {
+async fn traffic_to_the_worker_is_dropped() {
     cut_off(Direction::ToClient).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn worker_is_cut_off_both_ways() {
+async fn traffic_in_both_directions_is_dropped() {
     cut_off(Direction::Both).await;
 }
 
-/// Its silence means nothing: of who never pings only the connection tells, to the leader as to followers that pass its stream on.
+/// A worker that never pings is detected through its connection alone, whether it is connected to the leader or to a
+/// follower.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn worker_that_never_pings_is_missed_too() {
+async fn a_partitioned_worker_that_never_pings_loses_its_session() {
     let scene = with_short_grace(Scene::proxied().await).await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let mut workers = Vec::new();
@@ -39,14 +40,14 @@ async fn worker_that_never_pings_is_missed_too() {
     }
     submit(&scene, QUEUE, workers.len()).await;
     let all = || async { leased(&scene).await.filter(|leased| *leased == workers.len() as u64) };
-    wait::until("a package for each", SOON, all).await.unwrap();
+    wait::until("a lease for each worker", SOON, all).await.unwrap();
     scene.cluster.cut_all(Direction::Both);
-    // Long before their leases end.
+    // The sessions expire long before the leases would.
     let none = || async { leased(&scene).await.filter(|leased| *leased == 0) };
     wait::until("the end of their sessions", SOON, none).await.unwrap();
 }
 
-/// Packages in workers' hands, if somebody tells.
+/// The number of leased packages, or `None` if the request fails.
 async fn leased(scene: &Scene) -> Option<u64> {
     Some(scene.client.get_queue(QUEUE).await.ok()?.stats?.leased)
 }

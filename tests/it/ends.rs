@@ -1,4 +1,4 @@
-//! How work ends: a queue that has nothing left or is purged, and workers that are drained.
+//! End of work, worker drains, and a purge that spans a failover.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use super::harness::{QUEUE, SOON, Scene, count_of, duration, submit};
 
 const PACKAGES: usize = 20;
 
-/// What was begun, and not ended by an accepted completion.
-fn torn_away(history: &History, worker: &str) -> usize {
+/// Counts the packages that the worker started without an accepted completion.
+fn interrupted(history: &History, worker: &str) -> usize {
     let begun = |event: &Event| matches!(event, Event::Begin { .. });
     let done = |event: &Event| {
         matches!(event, Event::Settled { settlement: Settlement::Done, verdict: Verdict::Accepted, .. })
@@ -37,7 +37,7 @@ async fn work_ends_after_the_last_retry() {
     };
     scene.wait_history("every first attempt", SOON, all_failed).await;
     let queue = scene.client.get_queue(QUEUE).await.unwrap();
-    assert!(queue.sealed && !queue.ended, "retries are ahead: {queue:?}");
+    assert!(queue.sealed && !queue.ended, "retries are still scheduled: {queue:?}");
 
     let late = scene.client.submit(NewPackage::new(QUEUE, "late")).await.unwrap_err();
     assert_eq!(late.reason(), "QUEUE_SEALED");
@@ -51,17 +51,17 @@ async fn work_ends_after_the_last_retry() {
         assert!(summary.end_of_work, "{summary:?}");
     }
     let history = scene.judge_to_the_end(keys).await;
-    // Before anybody tells the cluster; its answer may reach one worker later than the end of all work reaches another.
+    // Compare with the end of the handler, because one worker's acknowledgement may arrive after another's end of work.
     let done = |event: &Event| matches!(event, Event::End { settlement: Settlement::Done, .. });
-    let at = |is_so: &dyn Fn(&Event) -> bool| {
-        history.records().iter().filter(|record| is_so(&record.event)).map(|record| record.at_us).collect::<Vec<_>>()
+    let at = |predicate: &dyn Fn(&Event) -> bool| {
+        history.records().iter().filter(|record| predicate(&record.event)).map(|record| record.at_us).collect::<Vec<_>>()
     };
     let first_end = at(&|event| matches!(event, Event::EndOfWork { .. })).into_iter().min().expect("work ended");
-    assert!(at(&done).into_iter().all(|at_us| at_us <= first_end), "work ended before it was done");
+    assert!(at(&done).into_iter().all(|at_us| at_us <= first_end), "end of work was announced too early");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn drained_process_finishes_what_it_works_on() {
+async fn a_drained_worker_process_finishes_its_running_packages() {
     let scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let spec = WorkerSpec { concurrency: 2, max_in_flight: 16, work_ms: 300, ..scene.worker("leaver") };
@@ -72,18 +72,18 @@ async fn drained_process_finishes_what_it_works_on() {
     let status = leaver.wait(SOON).await.unwrap();
     assert!(status.success(), "{status}\n{}", leaver.log());
 
-    let heir = scene.start(WorkerSpec { concurrency: 8, ..scene.worker("heir") });
+    let successor = scene.start(WorkerSpec { concurrency: 8, ..scene.worker("heir") });
     scene.wait_ended(QUEUE, SOON).await;
-    heir.finish(SOON).await.expect("the heir ends with the work");
+    successor.finish(SOON).await.expect("the heir ends with the work");
     let history = scene.judge_to_the_end(keys).await;
-    assert_eq!(torn_away(&history, "leaver"), 0, "nothing is killed in the middle of a package");
+    assert_eq!(interrupted(&history, "leaver"), 0, "a running package was interrupted");
     assert!(count_of(&history, "heir", |event| matches!(event, Event::Delivered { .. })) > 0, "inconclusive");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn worker_drained_by_an_operator_goes_in_good_order() {
+async fn a_worker_drained_by_an_operator_stops_gracefully() {
     let scene = Scene::new().await;
-    // Longer than anybody waits here: its session ends because it left.
+    // The grace period exceeds every wait in this test, so the session can end only by being closed.
     let settings = ClusterSettings { session_grace: duration(2 * SOON), ..Default::default() };
     scene.client.set_cluster(settings).await.unwrap();
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -100,29 +100,29 @@ async fn worker_drained_by_an_operator_goes_in_good_order() {
     let gone = || async { scene.client.list_workers(QUEUE).await.unwrap().is_empty().then_some(()) };
     wait::until("the end of the session", SOON, gone).await.unwrap();
 
-    let heir = scene.start(WorkerSpec { concurrency: 8, ..scene.worker("heir") });
+    let successor = scene.start(WorkerSpec { concurrency: 8, ..scene.worker("heir") });
     scene.wait_ended(QUEUE, SOON).await;
-    heir.finish(SOON).await.expect("the heir ends with the work");
+    successor.finish(SOON).await.expect("the heir ends with the work");
     let history = scene.judge_to_the_end(keys).await;
-    assert_eq!(torn_away(&history, "leaver"), 0, "nothing is killed in the middle of a package");
+    assert_eq!(interrupted(&history, "leaver"), 0, "a running package was interrupted");
 }
 
-/// Packages that wait for a worker, if somebody tells.
+/// The number of READY packages, or `None` if the request fails.
 async fn ready(scene: &Scene) -> Option<u64> {
     Some(scene.client.get_queue(QUEUE).await.ok()?.stats?.ready)
 }
 
-/// A purge that has begun takes all that was there and nothing that came later, though the leader dies before its end.
+/// A purge removes exactly the packages that existed when it began, even if the leader dies partway through.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_leader_finishes_a_purge() {
-    /// Ten steps of it.
+    /// Enough for ten purge steps.
     const WAITING: usize = 10 * limits::MAX_CHANGES_A_COMMAND;
     let mut scene = Scene::new().await;
-    // What was purged is known until it is read.
+    // Keep the tombstones until the final read.
     let settings = QueueSettings { dedup_window: duration(Duration::from_secs(3600)), ..QueueSettings::default() };
     scene.queue(QUEUE, settings).await;
     let keys = submit(&scene, QUEUE, WAITING).await;
-    // Asked before: the steps take milliseconds, and it is to die between two of them.
+    // Look up the leader first, because the steps take milliseconds and it must die between two of them.
     let leader = scene.cluster.leader().await.unwrap();
     let client = scene.client.clone();
     let purging = tokio::spawn(async move { client.purge_packages(QUEUE, &[State::Ready], false).await });

@@ -1,5 +1,5 @@
-//! What stands beside the queues, from the command line and over a leader kill: attributes, listeners, private queues, and a
-//! topology that is declared in one file.
+//! Attributes, listeners, private queues, validation rules and topology files, through the CLI and across a leader
+//! kill.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,13 +37,13 @@ queue = "fetch"
 kinds = ["page"]
 "#;
 
-/// Each change once and in order, from the first on, though the leader dies in between; and the last value is there.
+/// A watcher sees every change exactly once and in order, and the last value is stored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attributes_are_told_once_and_in_order_while_the_leader_is_killed() {
+async fn attribute_changes_are_watched_once_and_in_order_across_a_leader_kill() {
     let mut scene = Scene::new().await;
     let client = scene.client.clone();
     let begin = client.set_attribute(Attribute::new("begin", ""), Some(0)).await.unwrap().revision;
-    let told = tokio::spawn({
+    let watcher = tokio::spawn({
         let mut watch = client.watch_attributes("n").from_revision(begin);
         async move {
             let mut values: Vec<String> = Vec::new();
@@ -62,7 +62,7 @@ async fn attributes_are_told_once_and_in_order_while_the_leader_is_killed() {
                 match client.set_attribute(next.clone(), Some(at)).await {
                     Ok(set) => break set.revision,
                     Err(error) if error.is_unknown() || error.reason() == "REVISION_MISMATCH" => {
-                        // An earlier try may have set it, and its answer was lost.
+                        // An earlier attempt may have succeeded although its response was lost.
                         let found = client.get_attribute("n").await.expect("it can be read");
                         if found.value == n.to_string() {
                             break found.revision;
@@ -78,19 +78,19 @@ async fn attributes_are_told_once_and_in_order_while_the_leader_is_killed() {
         let at: usize = std::str::from_utf8(&found.value).ok()?.parse().ok()?;
         (at > CHANGES / 5).then_some(())
     };
-    until("a part of them is set", SOON, begun).await.unwrap();
+    until("some of the changes", SOON, begun).await.unwrap();
     let leader = scene.cluster.leader().await.unwrap();
     scene.cluster.kill(leader).await.unwrap();
     tokio::time::timeout(SOON * 2, setting).await.expect("all are set").unwrap();
     scene.cluster.restart(leader).await.unwrap();
-    let told = tokio::time::timeout(SOON, told).await.expect("all are told").unwrap();
-    assert_eq!(told, (0..CHANGES).map(|n| n.to_string()).collect::<Vec<_>>());
+    let values = tokio::time::timeout(SOON, watcher).await.expect("all are told").unwrap();
+    assert_eq!(values, (0..CHANGES).map(|n| n.to_string()).collect::<Vec<_>>());
     assert_eq!(scene.client.get_attribute("n").await.unwrap().value, (CHANGES - 1).to_string());
     scene.cluster.check_agreement().await.expect("the nodes agree");
 }
 
-/// Publishes until the listener hears of it: it listens, whichever node it listens at.
-async fn listens(client: &Client, subscription: &mut wharf::client::Subscription, subject: &str) {
+/// Waits until the subscription is established.
+async fn wait_listening(client: &Client, subscription: &mut wharf::client::Subscription, subject: &str) {
     let heard = async {
         loop {
             if let Heard::Listening { .. } = subscription.next().await.expect("it goes on") {
@@ -101,19 +101,20 @@ async fn listens(client: &Client, subscription: &mut wharf::client::Subscription
     tokio::time::timeout(SOON, heard).await.unwrap_or_else(|_| panic!("{subject}: {:?}", client.addresses()));
 }
 
-/// Many listeners hear each what they asked for; after the death of the leader they listen again, and are told so.
+/// Each listener receives the packages that match its filter, and reports when it has resubscribed after a node
+/// restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn listeners_hear_what_is_published_and_listen_again_when_their_node_dies() {
+async fn listeners_receive_matching_packages_and_resubscribe_after_a_restart() {
     let mut scene = Scene::new().await;
     let client = scene.client.clone();
     let mut all = client.subscribe(Pattern::Glob("news.>".into()));
     let mut red = client.subscribe(Pattern::Regex("^news\\.eu".into())).with_kind("red");
-    listens(&client, &mut all, "all").await;
-    listens(&client, &mut red, "red").await;
+    wait_listening(&client, &mut all, "all").await;
+    wait_listening(&client, &mut red, "red").await;
     for n in 0..CHANGES {
         let kind = if n % 10 == 0 { "red" } else { "blue" };
         let package = NewPackage::new("", format!("{n}")).with_id(format!("n{n}")).with_kind(kind);
-        assert!(client.publish("news.eu.today", package).await.unwrap().is_empty(), "no queue wants it");
+        assert!(client.publish("news.eu.today", package).await.unwrap().is_empty(), "no route matches");
     }
     let ids = |heard: Heard| match heard {
         Heard::Package { subject, package, .. } => {
@@ -125,8 +126,8 @@ async fn listeners_hear_what_is_published_and_listen_again_when_their_node_dies(
     for (subscription, expected) in [(&mut all, CHANGES), (&mut red, CHANGES / 10)] {
         let mut heard = BTreeSet::new();
         while heard.len() < expected {
-            let told = tokio::time::timeout(SOON, subscription.next()).await.expect("in time").expect("it goes on");
-            assert!(ids(told).is_none_or(|id| heard.insert(id)), "twice");
+            let event = tokio::time::timeout(SOON, subscription.next()).await.expect("in time").expect("it goes on");
+            assert!(ids(event).is_none_or(|id| heard.insert(id)), "received twice");
         }
     }
     for node in scene.cluster.ids() {
@@ -134,7 +135,7 @@ async fn listeners_hear_what_is_published_and_listen_again_when_their_node_dies(
         scene.cluster.restart(node).await.unwrap();
         scene.cluster.wait_ready().await.unwrap();
     }
-    listens(&client, &mut all, "again").await;
+    wait_listening(&client, &mut all, "again").await;
     client.publish("news.late", NewPackage::new("", "x").with_id("late")).await.unwrap();
     let late = async {
         loop {
@@ -148,12 +149,13 @@ async fn listeners_hear_what_is_published_and_listen_again_when_their_node_dies(
     tokio::time::timeout(SOON, late).await.expect("it is heard");
 }
 
-/// A private queue takes replies while somebody works it, over a change of leader, and then goes with all that is in it.
+/// A private queue receives replies across a failover, and is deleted with its contents once it is idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn private_queues_take_replies_and_go() {
+async fn a_private_queue_receives_replies_and_expires() {
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
-    // Long enough for all that comes before the listener calls, and before it settles. The test waits for both to pass.
+    // Long enough for the steps before the listener's lease and its completions. The test waits for both periods to
+    // expire.
     let long = duration(Duration::from_secs(10));
     let settings = QueueSettings { expire_after_idle: long, lease: long, ..QueueSettings::default() };
     let inbox = scene.client.create_private_queue(settings).await.unwrap().name;
@@ -174,7 +176,7 @@ async fn private_queues_take_replies_and_go() {
         for lease in listener.lease(3, SOON).await.expect("whoever leads").leases {
             assert_eq!(lease.package.payload, "!");
             answers.insert(lease.package.id.clone());
-            // The last stays in hand: it goes with the queue.
+            // The last reply stays leased, and is deleted with the queue.
             if answers.len() < 3 {
                 listener.settle(&lease, Ok(wharf::client::Completion::new(""))).await.unwrap();
             }
@@ -188,9 +190,9 @@ async fn private_queues_take_replies_and_go() {
     scene.cluster.check_agreement().await.expect("the nodes agree");
 }
 
-/// What breaks a queue's schema or rules is refused by the next leader in the same words, and what is good is taken.
+/// The next leader rejects invalid packages with the same violations, and accepts valid ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rules_at_the_door_hold_under_the_next_leader() {
+async fn validation_rules_survive_a_failover() {
     const GOOD: &str = r#"{"price": 1}"#;
     let mut scene = Scene::new().await;
     let settings = QueueSettings {
@@ -199,32 +201,31 @@ async fn rules_at_the_door_hold_under_the_next_leader() {
         ..QueueSettings::default()
     };
     scene.queue(QUEUE, settings).await;
-    let refusals = async |client: &Client| {
-        let mut told = Vec::new();
+    let rejections = async |client: &Client| {
+        let mut violations = Vec::new();
         for (kind, payload) in [("offer", "{}"), ("rumour", GOOD)] {
             let error =
                 client.submit(NewPackage::new(QUEUE, payload).with_kind(kind)).await.expect_err("it is refused");
             assert_eq!(error.reason(), "VALIDATION_FAILED", "{error}");
-            told.push(error.violations().to_vec());
+            violations.push(error.violations().to_vec());
         }
-        told
+        violations
     };
-    let before = refusals(&scene.client).await;
+    let before = rejections(&scene.client).await;
     let leader = scene.cluster.leader().await.unwrap();
     scene.cluster.kill(leader).await.unwrap();
-    assert_eq!(refusals(&scene.client).await, before);
+    assert_eq!(rejections(&scene.client).await, before);
     scene.client.submit(NewPackage::new(QUEUE, GOOD).with_kind("offer")).await.expect("it is taken");
 }
 
-/// Why a package waits is explained by the next leader as by the one before.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_next_leader_explains_the_same() {
+async fn explanations_survive_a_failover() {
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     for id in ["first", "second"] {
         scene.client.submit(NewPackage::new(QUEUE, "").with_id(id).with_kind("rare")).await.unwrap();
     }
-    // Known to the cluster, though it takes nothing of this kind.
+    // A worker exists, but it does not accept this kind.
     let mut other = scene.client.call_worker("other", [QUEUE]).with_kinds(["common"]);
     assert!(other.lease(1, Duration::ZERO).await.unwrap().leases.is_empty());
     scene.client.pause_queue(QUEUE, None).await.unwrap();
@@ -237,10 +238,9 @@ async fn the_next_leader_explains_the_same() {
     assert_eq!((after.state, after.reasons), (before.state, before.reasons));
 }
 
-/// Two declare in turn, each in the place of what the other declared: at no revision is there a part of a topology, or of
-/// two, though the leader dies in between.
+/// Two clients keep replacing each other's topology. No revision shows a partial or mixed one, even across a failover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn topologies_are_there_as_a_whole_while_the_leader_is_killed() {
+async fn concurrent_topologies_are_atomic_across_a_leader_kill() {
     const APPLIES: usize = 10;
     let mut scene = Scene::new().await;
     let (stop, stopped) = tokio::sync::watch::channel(false);
@@ -278,26 +278,26 @@ async fn a_topology_in_a_file_is_compared_applied_exported_and_pruned() {
     assert_eq!((&shown["settings"]["lease"], &shown["settings"]["max_attempts"]), (&"30s".into(), &3.into()));
     assert_eq!(wharf(addrs, &["apply", "-f", file]).await.ok(), "");
 
-    // What is exported says the same; a private listener, of which it says nothing, goes on to hear.
-    let ear = scene.client.create_private_queue(QueueSettings::default()).await.unwrap().name;
-    wharf(addrs, &["route", "create", "ear", "--glob", ">", "--queue", &ear]).await.ok();
+    // Applying the export changes nothing. It omits the private queue and its route, which survive `--prune`.
+    let private_queue = scene.client.create_private_queue(QueueSettings::default()).await.unwrap().name;
+    wharf(addrs, &["route", "create", "ear", "--glob", ">", "--queue", &private_queue]).await.ok();
     let exported = wharf(addrs, &["export"]).await.ok().to_owned();
     assert!(exported.contains("expire_after_idle") && !exported.contains("private/"), "{exported}");
     let copy = scene.cluster.dir().join("exported.toml");
     std::fs::write(&copy, &exported).unwrap();
     assert_eq!(wharf(addrs, &["apply", "-f", copy.to_str().unwrap(), "--prune"]).await.ok(), "", "{exported}");
 
-    assert_eq!(wharf(addrs, &["route", "show", "ear", "-o", "json"]).await.json()["queue"], ear);
+    assert_eq!(wharf(addrs, &["route", "show", "ear", "-o", "json"]).await.json()["queue"], private_queue);
 
-    // A change says what it changes; what is gone goes only with --prune.
+    // `apply` reports the changed fields, and deletes only with `--prune`.
     let less = TOPOLOGY.replace("30s", "5s").split("[route.rest]").next().unwrap().to_owned();
     std::fs::write(file, less).unwrap();
-    let told = wharf(addrs, &["apply", "-f", file, "-o", "jsonl"]).await;
-    let told: Value = serde_json::from_str(told.ok()).unwrap();
-    assert_eq!((&told["action"], &told["name"]), (&"update".into(), &"fetch".into()));
-    assert_eq!((&told["fields"]["lease"]["before"], &told["fields"]["lease"]["after"]), (&"30s".into(), &"5s".into()));
+    let output = wharf(addrs, &["apply", "-f", file, "-o", "jsonl"]).await;
+    let output: Value = serde_json::from_str(output.ok()).unwrap();
+    assert_eq!((&output["action"], &output["name"]), (&"update".into(), &"fetch".into()));
+    assert_eq!((&output["fields"]["lease"]["before"], &output["fields"]["lease"]["after"]), (&"30s".into(), &"5s".into()));
     assert_eq!(wharf(addrs, &["apply", "-f", file, "--prune"]).await.ok(), "- route rest");
-    // What was to write the file has failed.
+    // An empty file usually means that the command that generates it has failed.
     assert!(wharf(addrs, &["apply", "-f", "/dev/null", "--prune"]).await.fails(2).contains("declares nothing"));
     std::fs::write(file, "[queue.jobs]\nlaese = \"5s\"\n").unwrap();
     assert!(wharf(addrs, &["apply", "-f", file]).await.fails(78).contains("line 2"));
@@ -306,7 +306,7 @@ async fn a_topology_in_a_file_is_compared_applied_exported_and_pruned() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn verbs_for_attributes_and_listeners() {
+async fn attribute_and_listener_commands() {
     let scene = Scene::new().await;
     let addrs = &scene.cluster.addrs();
     let set = wharf(addrs, &["attr", "set", "a/x", "1", "--label", "k=v", "-o", "json"]).await.json();
@@ -318,9 +318,9 @@ async fn verbs_for_attributes_and_listeners() {
     wharf(addrs, &["attr", "set", "a/y", "3"]).await.ok();
     let listed = wharf(addrs, &["attr", "list", "a/", "-o", "json"]).await.json();
     assert_eq!(listed.as_array().unwrap().len(), 2);
-    let told = wharf(addrs, &["attr", "watch", "a/", "--from", &revision, "--count", "3", "-o", "jsonl"]).await;
+    let output = wharf(addrs, &["attr", "watch", "a/", "--from", &revision, "--count", "3", "-o", "jsonl"]).await;
     let values: Vec<String> =
-        told.ok().lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["value"].to_string()).collect();
+        output.ok().lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["value"].to_string()).collect();
     assert_eq!(values, ["\"1\"", "\"2\"", "\"3\""]);
     wharf(addrs, &["attr", "delete", "a/x"]).await.ok();
     wharf(addrs, &["attr", "get", "a/x"]).await.fails(4);
@@ -329,16 +329,16 @@ async fn verbs_for_attributes_and_listeners() {
         let addrs = addrs.clone();
         async move { wharf(&addrs, &["subscribe", "news.*", "--count", "1", "-o", "jsonl"]).await }
     });
-    // Refused until somebody listens.
+    // Publishing fails until the listener has subscribed.
     let publish = || async {
-        let told = wharf(addrs, &["publish", "news.eu", "--payload", "hello"]).await;
-        (told.exit() == 0).then_some(())
+        let output = wharf(addrs, &["publish", "news.eu", "--payload", "hello"]).await;
+        (output.exit() == 0).then_some(())
     };
-    until("it is heard", SOON, publish).await.unwrap();
+    until("a successful publish", SOON, publish).await.unwrap();
     let heard = listening.await.unwrap().json();
     assert_eq!((&heard["subject"], &heard["payload"]), (&"news.eu".into(), &"hello".into()));
     let gone = || async { (wharf(addrs, &["publish", "news.eu", "--payload", "x"]).await.exit() == 4).then_some(()) };
-    until("nobody listens any more", SOON, gone).await.unwrap();
+    until("the listener to be removed", SOON, gone).await.unwrap();
     wharf(addrs, &["publish", "news.eu", "--payload", "x", "--unrouted-ok"]).await.ok();
     let made = wharf(addrs, &["queue", "create", "--private", "-o", "json"]).await.json();
     assert!(made["name"].as_str().unwrap().starts_with("private/") && made["settings"]["expire_after_idle"] == "300s");

@@ -1,4 +1,4 @@
-//! The leader dies, or freezes, under load.
+//! Leader kills, freezes and transfers under load.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ async fn leader_killed_under_load() {
     }
 }
 
-/// A follower lies frozen until then: it wakes behind, or with what its sockets still hold of the log.
+/// One follower is frozen until the kill. It resumes with a stale log, plus any entries still in its socket buffers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_killed_while_a_follower_lags() {
     for _ in 0..runs() {
@@ -25,7 +25,7 @@ async fn leader_killed_while_a_follower_lags() {
 
 /// The frozen leader wakes with completions that workers have already sent to its successor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_frozen_and_continued() {
+async fn leader_frozen_and_resumed() {
     let _claim = Claim::exclusive();
     freeze_leader(Via::Leader).await;
 }
@@ -40,12 +40,12 @@ async fn leader_frozen_behind_a_follower() {
 
 /// Its workers still get pongs, so they stay until it steps down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_no_quorum_answers_steps_down() {
+async fn a_leader_without_a_quorum_steps_down() {
     let _claim = Claim::exclusive();
     isolate_leader().await;
 }
 
-/// Leadership that is handed over redelivers nothing either.
+/// A leadership transfer causes no redeliveries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transferred_under_load() {
     let scene = Scene::new().await;

@@ -1,4 +1,4 @@
-//! More workers than share their threads with Raft.
+//! A fleet of more than `CONNECTIONS_BESIDE_RAFT` workers, so that some connections run on threads other than Raft's.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ async fn a_large_fleet_keeps_its_sessions_through_a_failover_and_every_worker_ge
     wharf::node::listen::raise_open_file_limit();
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
-    // By worker: the term and the epoch of its stream, and the packages that it got.
+    // For each worker: the term and epoch of its stream, and its number of deliveries.
     let seen = Arc::new(Mutex::new(BTreeMap::<usize, (u64, u64, u64)>::new()));
     let mut workers = tokio::task::JoinSet::new();
     for number in 0..WORKERS {

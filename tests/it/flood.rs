@@ -1,4 +1,4 @@
-//! A lasting flood: log segments are written again, and snapshots share their tombstones. Nodes are killed in the midst of it.
+//! Node kills under sustained load, while log segments are recycled and snapshots share tombstone files.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,8 +20,8 @@ fn package(id: u64) -> NewPackage {
     NewPackage::new(QUEUE, vec![b'x'; 256]).with_id(id.to_string())
 }
 
-/// Until all of them are completed.
-async fn flood(scene: &Scene, ids: Range<u64>) {
+/// Submits the packages and waits until all are completed.
+async fn submit_and_complete(scene: &Scene, ids: Range<u64>) {
     let submitter = scene.client.submitter().timeout(SOON).build();
     for id in ids.clone() {
         submitter.submit(package(id)).await.expect("the submitter takes it");
@@ -31,7 +31,7 @@ async fn flood(scene: &Scene, ids: Range<u64>) {
     wait::until("all are completed", SOON, done).await.unwrap();
 }
 
-/// The segments that were seen, by inode. They are held open, so that no new file gets the inode of one.
+/// The segments seen so far, by inode. They stay open so that no new file can reuse their inodes.
 #[derive(Default)]
 struct Segments {
     seen: BTreeMap<u64, (PathBuf, File)>,
@@ -39,10 +39,10 @@ struct Segments {
 }
 
 impl Segments {
-    fn look(&mut self, log: &Path) {
+    fn scan(&mut self, log: &Path) {
         let paths = std::fs::read_dir(log).unwrap().map(|entry| entry.unwrap().path());
         for path in paths.filter(|path| path.extension() == Some("wal".as_ref())) {
-            // It may have been freed this moment.
+            // The segment may just have been deleted.
             let Ok(file) = File::open(&path) else { continue };
             let before = self.seen.insert(file.metadata().unwrap().ino(), (path.clone(), file));
             self.recycled += usize::from(before.is_some_and(|(before, _)| before != path));
@@ -51,7 +51,7 @@ impl Segments {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_come_back_from_recycled_segments_and_shared_tombstones() {
+async fn nodes_restart_from_recycled_segments_and_shared_tombstones() {
     let _claim = Claim::exclusive();
     let configure = Arc::new(|config: &mut wharf::config::Config| {
         config.raft.snapshot_every = ByteSize::mib(8);
@@ -65,36 +65,36 @@ async fn nodes_come_back_from_recycled_segments_and_shared_tombstones() {
     let worker = scene.client.worker([QUEUE]).max_in_flight(256).build();
     let worker = tokio::spawn(worker.run_inline(|_| Ok::<_, Failure>(Completion::default())));
 
-    let (away, mut missed) = (scene.cluster.follower().await.unwrap(), 0);
+    let (lagging, mut missed) = (scene.cluster.follower().await.unwrap(), 0);
     let mut segments = Segments::default();
     for round in 0..4 {
         // A segment can be recycled and freed again within one round.
         let observe = async {
             loop {
                 for node in scene.cluster.ids() {
-                    segments.look(&scene.cluster.dir().join(format!("node-{node}/data/log")));
+                    segments.scan(&scene.cluster.dir().join(format!("node-{node}/data/log")));
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
         tokio::select! {
-            () = flood(&scene, round * STRETCH..(round + 1) * STRETCH) => {}
+            () = submit_and_complete(&scene, round * STRETCH..(round + 1) * STRETCH) => {}
             () = observe => {}
         }
-        for node in scene.cluster.ids().into_iter().filter(|node| (round, *node) != (1, away)) {
+        for node in scene.cluster.ids().into_iter().filter(|node| (round, *node) != (1, lagging)) {
             scene.client.take_snapshot(scene.cluster.addr(node).unwrap()).await.expect("a snapshot is written");
         }
         match round {
-            // It needs the leader's snapshot, and then writes its own of another machine than before.
+            // This node will install the leader's snapshot, and then take its own snapshots of the replaced state.
             0 => {
-                scene.cluster.kill(away).await.unwrap();
+                scene.cluster.kill(lagging).await.unwrap();
                 missed = scene.client.fingerprint().await.expect("an entry is made");
             }
             1 => {
                 let leader = scene.cluster.leader().await.unwrap();
                 let gone = || async { (scene.cluster.status(leader).await.ok()?.purged_index > missed).then_some(()) };
-                wait::until("the leader's log has let go of what it missed", SOON, gone).await.unwrap();
-                scene.cluster.restart(away).await.unwrap();
+                wait::until("the leader to purge the missed entries", SOON, gone).await.unwrap();
+                scene.cluster.restart(lagging).await.unwrap();
             }
             _ => {
                 scene.cluster.kill_all().await.unwrap();
@@ -106,9 +106,9 @@ async fn nodes_come_back_from_recycled_segments_and_shared_tombstones() {
         }
     }
     for id in (0..4 * STRETCH).step_by(9_973) {
-        assert!(scene.client.submit(package(id)).await.expect("it is answered").duplicate, "{id} is forgotten");
+        assert!(scene.client.submit(package(id)).await.expect("it is answered").duplicate, "{id} was not deduplicated");
     }
     worker.abort();
-    assert!(segments.recycled > 0, "none of {} segments was written again", segments.seen.len());
-    assert!(scene.cluster.log(away).unwrap().contains("installed a snapshot from the leader"));
+    assert!(segments.recycled > 0, "none of {} segments was recycled", segments.seen.len());
+    assert!(scene.cluster.log(lagging).unwrap().contains("installed a snapshot from the leader"));
 }

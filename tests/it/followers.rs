@@ -1,4 +1,4 @@
-//! Followers die, come back, lose their disk, and serve clients while the leader dies.
+//! Followers that are killed, restarted or wiped, or that forward requests during a failover.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use wharf_testkit::{wait, workload};
 use super::harness::{QUEUE, SOON, Scene};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn follower_killed_and_brought_back() {
+async fn follower_killed_and_restarted() {
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let worker = scene.start(workload::WorkerSpec { concurrency: 16, ..scene.worker("worker") });
@@ -21,7 +21,7 @@ async fn follower_killed_and_brought_back() {
     production.wait_confirmed(500, SOON).await.unwrap();
     scene.cluster.restart(first).await.unwrap();
 
-    // Only with the one that came back is there a quorum now.
+    // The quorum now depends on the restarted node.
     let leader = scene.cluster.leader().await.unwrap();
     let other = scene.cluster.ids().into_iter().find(|node| *node != first && *node != leader).unwrap();
     scene.cluster.kill(other).await.unwrap();
@@ -34,9 +34,9 @@ async fn follower_killed_and_brought_back() {
     scene.judge_to_the_end(produced.keys).await;
 }
 
-/// A node that comes back without its disk could vote twice: it is refused under its old number.
+/// A node that lost its disk could vote twice in a term, so it may not rejoin under its old id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wiped_follower_is_refused_under_its_old_number() {
+async fn a_wiped_follower_is_rejected_under_its_old_id() {
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let client = scene.cluster.client().unwrap();
@@ -49,16 +49,16 @@ async fn wiped_follower_is_refused_under_its_old_number() {
     let refused = || async { scene.cluster.log(wiped).unwrap().contains("new data directory").then_some(()) };
     wait::until("the refusal of the wiped node", SOON, refused).await.unwrap();
     let status = scene.cluster.status(wiped).await;
-    assert!(status.as_ref().is_ok_and(|status| status.leader == 0), "it takes part, or stopped: {status:?}");
+    assert!(status.as_ref().is_ok_and(|status| status.leader == 0), "the wiped node joined or stopped: {status:?}");
 
-    // The others go on, and do so without counting it: the leader and the last follower.
+    // The leader and the remaining follower continue without it.
     production.wait_confirmed(100, SOON).await.unwrap();
     scene.cluster.kill(wiped).await.unwrap();
     let produced = production.stop().await;
     scene.judge(produced.keys).await;
 }
 
-/// Each producer talks to one node only, whichever leads.
+/// Each producer connects to one follower only.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn submits_through_followers_while_the_leader_dies() {
     let mut scene = Scene::new().await;
@@ -90,14 +90,14 @@ async fn submits_through_followers_while_the_leader_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_logs_once_that_a_member_is_gone_and_that_it_is_back() {
+async fn the_leader_logs_an_unreachable_member_and_its_return_once() {
     let mut scene = Scene::new().await;
     let (leader, follower) = (scene.cluster.leader().await.unwrap(), scene.cluster.follower().await.unwrap());
     let (gone, back) = (format!("is unreachable peer={follower}"), format!("is reachable again peer={follower}"));
-    let told = |scene: &Scene, what: &str| scene.cluster.log(leader).unwrap().matches(what).count();
+    let times_logged = |scene: &Scene, what: &str| scene.cluster.log(leader).unwrap().matches(what).count();
     scene.cluster.kill(follower).await.unwrap();
-    wait::until("it is missed", SOON, || async { (told(&scene, &gone) > 0).then_some(()) }).await.unwrap();
+    wait::until("the member to be unreachable", SOON, || async { (times_logged(&scene, &gone) > 0).then_some(()) }).await.unwrap();
     scene.cluster.restart(follower).await.unwrap();
-    wait::until("it is back", SOON, || async { (told(&scene, &back) > 0).then_some(()) }).await.unwrap();
-    assert_eq!((told(&scene, &gone), told(&scene, &back)), (1, 1));
+    wait::until("the member to be reachable", SOON, || async { (times_logged(&scene, &back) > 0).then_some(()) }).await.unwrap();
+    assert_eq!((times_logged(&scene, &gone), times_logged(&scene, &back)), (1, 1));
 }

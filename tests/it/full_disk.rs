@@ -1,4 +1,4 @@
-//! A disk that fills up: submits are refused by name, all else goes on, and it recovers by itself.
+//! A full disk: submits are rejected with `DISK_FULL`, other work continues, and the node recovers once space is freed.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,18 +17,18 @@ use wharf_testkit::{skip, wait};
 
 use super::harness::{QUEUE, SOON, Scene, binary, submit};
 
-/// Room for the reserve and a little more.
+/// The disk reserve plus 128 MiB.
 const DISK_BYTES: u64 = limits::DISK_RESERVE_BYTES + (128 << 20);
-/// Nodes 1 and 2 live on it; node 3 does not.
-const ON_IT: [u64; 2] = [1, 2];
+/// The nodes whose data is on the small disk.
+const ON_SMALL_DISK: [u64; 2] = [1, 2];
 
-/// A file system of its own, in memory.
+/// A small tmpfs.
 pub struct SmallDisk {
     dir: TempDir,
 }
 
 impl SmallDisk {
-    /// None: this user may not mount.
+    /// Returns `None` if this user may not mount file systems.
     pub fn mount() -> Option<Self> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let options = format!("size={DISK_BYTES},mode=700");
@@ -45,7 +45,7 @@ impl SmallDisk {
         stat.f_bavail * stat.f_frsize
     }
 
-    /// Fills it until only so much is left. The nodes may take some of that meanwhile.
+    /// Writes a file that leaves `left` bytes free. The nodes may use some of those meanwhile.
     pub fn fill(&self, left: u64) -> PathBuf {
         let file = self.path().join(format!("filler-{left}"));
         let bytes = self.free_bytes().saturating_sub(left) as usize;
@@ -61,31 +61,31 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_disk_refuses_submits_alone_and_recovers() {
+async fn a_full_disk_rejects_only_submits_and_recovers() {
     let Some(disk) = SmallDisk::mount() else {
-        skip::because("mounting a tmpfs takes root");
+        skip::because("mounting a tmpfs requires root");
         return;
     };
     let root = disk.path().to_owned();
     let configure = move |config: &mut wharf::config::Config| {
         config.limits.log_segment = ByteSize::mib(4);
-        if ON_IT.contains(&config.node) {
+        if ON_SMALL_DISK.contains(&config.node) {
             config.data_dir = root.join(format!("node-{}", config.node));
         }
     };
     let mut scene = Scene::with(Options { configure: Arc::new(configure), ..Options::new(binary()) }).await;
     scene.queue(QUEUE, QueueSettings::default()).await;
-    // What the checkers do not follow goes here.
+    // For packages that the history checkers do not track.
     scene.queue("spare", QueueSettings::default()).await;
     let keys = submit(&scene, QUEUE, 100).await;
     let leader = scene.cluster.leader().await.unwrap();
-    if !ON_IT.contains(&leader) {
-        scene.client.transfer_leadership(ON_IT[0]).await.expect("a node on the small disk leads");
+    if !ON_SMALL_DISK.contains(&leader) {
+        scene.client.transfer_leadership(ON_SMALL_DISK[0]).await.expect("a node on the small disk leads");
     }
 
-    // Into the reserve, on two of three: no quorum has room for more.
+    // Two of three nodes are now inside their reserve, so no quorum has free space.
     let filler = disk.fill(limits::DISK_RESERVE_BYTES - (16 << 20));
-    // Before it is noticed one may be taken, and an answer may be late.
+    // A submit may still succeed or time out before the nodes notice.
     let refused = || async {
         let refusal = try_submit(&scene, "refused").await.err()?;
         (refusal.reason() == "DISK_FULL").then_some(refusal)
@@ -94,18 +94,18 @@ async fn full_disk_refuses_submits_alone_and_recovers() {
     assert_eq!((refusal.code(), refusal.reason()), (Code::ResourceExhausted, "DISK_FULL"), "{refusal}");
     assert!(refusal.retry_after().is_some() && !refusal.is_unknown());
     let alarm = || async {
-        let status = scene.cluster.status(ON_IT[0]).await.ok()?;
+        let status = scene.cluster.status(ON_SMALL_DISK[0]).await.ok()?;
         status.alarms.iter().any(|alarm| alarm.name == "DISK_FULL").then_some(())
     };
     wait::until("the alarm", SOON, alarm).await.unwrap_or_else(|late| panic!("{late}"));
 
-    // Work goes on: deliveries, completions, ticks and reads.
+    // Deliveries, completions, ticks and reads continue.
     let worker = scene.start(WorkerSpec { concurrency: 8, work_ms: 10, ..scene.worker("worker") });
     wait_completed(&scene, 40).await;
-    // Nearly all of the reserve: who leads there hands over, and work goes on under another.
+    // With the reserve nearly used up, the leader transfers leadership and work continues.
     let more = disk.fill(limits::SEGMENT_BYTES / 2);
-    let away = || async { scene.cluster.leader().await.ok().filter(|leader| !ON_IT.contains(leader)) };
-    wait::until("a leader with room", SOON, away).await.unwrap_or_else(|late| panic!("{late}"));
+    let away = || async { scene.cluster.leader().await.ok().filter(|leader| !ON_SMALL_DISK.contains(leader)) };
+    wait::until("a leader with room", SOON, away).await.unwrap_or_else(|late| panic!("a leader with free space"));
     wait_completed(&scene, 100).await;
     let still = || async {
         let refusal = try_submit(&scene, "refused").await.expect_err("there is no room yet");
@@ -113,21 +113,21 @@ async fn full_disk_refuses_submits_alone_and_recovers() {
     };
     wait::until("DISK_FULL still", SOON, still).await.unwrap_or_else(|late| panic!("{late}"));
 
-    // Room again: nobody has to do anything else.
+    // Freeing the space is enough to recover.
     std::fs::remove_file(filler).unwrap();
     std::fs::remove_file(more).unwrap();
     wait::until("submits", SOON, || async { try_submit(&scene, "late").await.ok() })
         .await
         .unwrap_or_else(|late| panic!("{late}"));
     let no_alarm = || async {
-        let status = scene.cluster.status(ON_IT[0]).await.ok()?;
+        let status = scene.cluster.status(ON_SMALL_DISK[0]).await.ok()?;
         status.alarms.is_empty().then_some(())
     };
-    wait::until("the alarm's end", SOON, no_alarm).await.unwrap_or_else(|late| panic!("{late}"));
+    wait::until("the alarm's end", SOON, no_alarm).await.unwrap_or_else(|late| panic!("the alarm to clear"));
     scene.wait_ended(QUEUE, SOON).await;
     worker.finish(SOON).await.expect("the worker ends with the work");
     scene.judge_to_the_end(keys).await;
-    // Before its disk goes.
+    // Stop the nodes before their disk is unmounted.
     scene.cluster.kill_all().await.unwrap();
 }
 
@@ -147,7 +147,7 @@ async fn wait_completed(scene: &Scene, count: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drained_disk_accepts_submits_again() {
     let Some(disk) = SmallDisk::mount() else {
-        skip::because("mounting a tmpfs takes root");
+        skip::because("mounting a tmpfs requires root");
         return;
     };
     disk.fill(limits::DISK_RESERVE_BYTES + (48 << 20));

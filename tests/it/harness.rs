@@ -1,4 +1,4 @@
-//! What every test begins and ends with.
+//! The shared fixture: [`Scene`] starts a cluster of real processes, records a history and runs the checkers on it.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -18,24 +18,24 @@ use wharf_testkit::workload::{self, WorkerProcess, WorkerSpec, WorkerTask};
 
 /// The one queue that most tests use.
 pub const QUEUE: &str = "jobs";
-/// What is waited for comes within this, or the test fails. Less than a lease lasts: what is lost must not come again by that.
+/// The timeout for any wait. It is shorter than a lease, so that lease expiry cannot hide a lost delivery.
 pub const SOON: Duration = Duration::from_secs(45);
-/// Nodes stand for election after the second of these without a word from their leader, and a time between the two: no machine stands
-/// still for so long. A leader that is killed is noticed without these.
+/// The minimum and maximum election timeout, long enough that a stalled test machine causes no election. A killed
+/// leader is detected without waiting for it.
 const ELECTION: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(1_500));
 /// An unoptimized build gets a lighter load.
 pub const OPTIMIZED: bool = !cfg!(debug_assertions);
-/// How a process of this program becomes a worker.
+/// The arguments that make this test binary run as a worker process.
 const AS_WORKER: &[&str] = &["worker_process", "--exact", "--nocapture"];
-/// Violations that a failing test prints.
-const SHOWN: usize = 20;
+/// The most violations that a failing test prints.
+const MAX_VIOLATIONS_SHOWN: usize = 20;
 
 thread_local! {
-    /// The test on this thread has the machine to itself.
-    static ALONE: Cell<bool> = const { Cell::new(false) };
+    /// Whether the test on this thread holds the exclusive claim.
+    static IS_EXCLUSIVE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A test's claim on the machine. Every [`Scene`] holds a shared one.
+/// A file lock on the test machine's CPUs. Every [`Scene`] holds it in shared mode.
 pub struct Claim {
     _lock: Option<File>,
     exclusive: bool,
@@ -45,12 +45,12 @@ impl Claim {
     /// Waits until no other test runs a cluster. For tests that saturate the CPUs, which would starve other nodes.
     pub fn exclusive() -> Self {
         let claim = Self { _lock: Some(Self::lock(FlockOperation::LockExclusive)), exclusive: true };
-        ALONE.set(true);
+        IS_EXCLUSIVE.set(true);
         claim
     }
 
     pub fn shared() -> Self {
-        Self { _lock: (!ALONE.get()).then(|| Self::lock(FlockOperation::LockShared)), exclusive: false }
+        Self { _lock: (!IS_EXCLUSIVE.get()).then(|| Self::lock(FlockOperation::LockShared)), exclusive: false }
     }
 
     fn lock(operation: FlockOperation) -> File {
@@ -62,7 +62,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        ALONE.set(ALONE.get() && !self.exclusive);
+        IS_EXCLUSIVE.set(IS_EXCLUSIVE.get() && !self.exclusive);
     }
 }
 
@@ -95,8 +95,8 @@ impl Scene {
     pub async fn with(options: Options) -> Self {
         let _claim = Claim::shared();
         let test = std::thread::current().name().unwrap_or("NAME").to_owned();
-        eprintln!("again: cargo test --release --workspace --test it {test}");
-        let mut cluster = Cluster::start(patient(options)).await.expect("the cluster starts");
+        eprintln!("to rerun: cargo test --release --workspace --test it {test}");
+        let mut cluster = Cluster::start(with_election_timeout(options)).await.expect("the cluster starts");
         eprintln!("files: {} (kept if the test fails)", cluster.dir().display());
         let history = cluster.dir().join("history.jsonl");
         let recorder = Recorder::open(&history, "test", &Env::real()).expect("the history can be written");
@@ -105,13 +105,13 @@ impl Scene {
         Self { cluster, client, recorder, history, _claim }
     }
 
-    /// Makes a queue; what finished in it stays for as long as any test runs.
+    /// Creates a queue that keeps its finished packages for the whole test.
     pub async fn queue(&self, name: &str, settings: QueueSettings) -> Queue {
         let settings = QueueSettings { keep_finished_count: Some(1_000_000), ..settings };
         self.client.create_queue(name, settings).await.expect("the queue is made")
     }
 
-    /// A worker of [`QUEUE`], to be changed and started.
+    /// The default specification of a worker for [`QUEUE`].
     pub fn worker(&self, name: &str) -> WorkerSpec {
         self.worker_of(name, QUEUE)
     }
@@ -120,86 +120,85 @@ impl Scene {
         WorkerSpec::new(name, &self.cluster.addrs(), queue, &self.history)
     }
 
-    /// Starts it as a task of this process.
+    /// Starts the worker as a task in this process.
     pub fn start(&self, worker: WorkerSpec) -> WorkerTask {
         worker.spawn().expect("the worker starts")
     }
 
-    /// Starts it as a process of its own.
+    /// Starts the worker as a separate process.
     pub fn start_process(&self, worker: WorkerSpec) -> WorkerProcess {
         let program = std::env::current_exe().expect("this program has a file");
         worker.spawn_process(&program, AS_WORKER).expect("the worker starts")
     }
 
-    /// What was recorded so far.
+    /// The history recorded so far.
     pub fn history(&self) -> History {
         History::load(&self.history).expect("the history can be read")
     }
 
-    /// Waits until the history has what is looked for.
-    pub async fn wait_history<T>(&self, what: &str, within: Duration, look: impl Fn(&History) -> Option<T>) -> T {
-        let found = wait::until(what, within, || async { look(&self.history()) }).await;
+    /// Polls the history until `find` returns a value.
+    pub async fn wait_history<T>(&self, what: &str, within: Duration, find: impl Fn(&History) -> Option<T>) -> T {
+        let found = wait::until(what, within, || async { find(&self.history()) }).await;
         found.unwrap_or_else(|late| panic!("{late}"))
     }
 
-    /// Waits until `worker` has begun so many packages, those it ended included.
+    /// Waits until `worker` has started `count` packages, including finished ones.
     pub async fn wait_begun(&self, worker: &str, count: usize) {
         let begun = |event: &Event| matches!(event, Event::Begin { .. });
-        let what = format!("the begin of {count} packages by {worker}");
+        let what = format!("{worker} to start {count} packages");
         self.wait_history(&what, SOON, |history| (count_of(history, worker, begun) >= count).then_some(())).await;
     }
 
-    /// Waits until so many packages were delivered to `worker`.
+    /// Waits until `count` packages have been delivered to `worker`.
     pub async fn wait_delivered(&self, worker: &str, count: usize) {
         let delivered = |event: &Event| matches!(event, Event::Delivered { .. });
         let what = format!("the delivery of {count} packages to {worker}");
         self.wait_history(&what, SOON, |history| (count_of(history, worker, delivered) >= count).then_some(())).await;
     }
 
-    /// Seals the queue and waits until all in it is done.
+    /// Seals the queue and waits until all its packages have finished.
     pub async fn wait_ended(&self, queue: &str, within: Duration) -> Queue {
         self.client.seal_queue(queue, None).await.expect("the queue can be sealed");
         self.client.wait_queue(queue, within).await.expect("the queue ends")
     }
 
-    /// Reads everything a last time, checks that the nodes agree and judges the history. For tests that let the
-    /// work run out.
+    /// Reads every package, checks that the replicas agree, and runs the history checkers. All work must have finished.
     pub async fn judge_to_the_end(&self, keys: impl IntoIterator<Item = Key>) -> History {
-        let history = self.read_last(keys).await;
-        self.verdict(checkers::check_to_the_end(&history));
+        let history = self.final_history(keys).await;
+        self.assert_no_violations(checkers::check_to_the_end(&history));
         history
     }
 
-    /// The same for tests that leave work undone.
+    /// The same for tests that leave work unfinished.
     pub async fn judge(&self, keys: impl IntoIterator<Item = Key>) -> History {
-        let history = self.read_last(keys).await;
-        self.verdict(checkers::check(&history));
+        let history = self.final_history(keys).await;
+        self.assert_no_violations(checkers::check(&history));
         history
     }
 
-    async fn read_last(&self, keys: impl IntoIterator<Item = Key>) -> History {
+    async fn final_history(&self, keys: impl IntoIterator<Item = Key>) -> History {
         workload::read_all(&self.client, &self.recorder, keys, true).await.expect("all can be read at the end");
         self.cluster.check_agreement().await.expect("the nodes agree");
         self.history()
     }
 
-    fn verdict(&self, violations: Vec<Violation>) {
-        let shown: Vec<String> = violations.iter().take(SHOWN).map(ToString::to_string).collect();
+    fn assert_no_violations(&self, violations: Vec<Violation>) {
+        let shown: Vec<String> = violations.iter().take(MAX_VIOLATIONS_SHOWN).map(ToString::to_string).collect();
         assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), shown.join("\n"));
     }
 }
 
-/// With [`ELECTION`], unless the test itself sets other times.
-fn patient(options: Options) -> Options {
+/// Applies [`ELECTION`], unless the test sets its own timeouts.
+fn with_election_timeout(options: Options) -> Options {
     let configure = options.configure.clone();
-    let patient = move |config: &mut Config| {
+    let combined = move |config: &mut Config| {
         (config.raft.election_min, config.raft.election_max) = ELECTION;
         configure(config);
     };
-    Options { configure: Arc::new(patient), ..options }
+    Options { configure: Arc::new(combined), ..options }
 }
 
-/// Submits so many packages and records it.
+/// Submits `count` packages and records them in the history.
 pub async fn submit(scene: &Scene, queue: &str, count: usize) -> Vec<Key> {
     let keys: Vec<Key> = (0..count).map(|n| Key::new(queue, format!("p-{n:04}"))).collect();
     keys.iter().for_each(|key| scene.recorder.record(Event::submit(key.clone())));
@@ -213,17 +212,17 @@ pub async fn submit(scene: &Scene, queue: &str, count: usize) -> Vec<Key> {
     keys
 }
 
-/// How many events of `who` are so.
-pub fn count_of(history: &History, who: &str, is_so: impl Fn(&Event) -> bool) -> usize {
-    history.records().iter().filter(|record| record.who == who && is_so(&record.event)).count()
+/// Counts the events of `who` that satisfy `predicate`.
+pub fn count_of(history: &History, who: &str, predicate: impl Fn(&Event) -> bool) -> usize {
+    history.records().iter().filter(|record| record.who == who && predicate(&record.event)).count()
 }
 
-/// A duration as messages have it.
+/// Converts to a protobuf duration.
 pub fn duration(of: Duration) -> Option<prost_types::Duration> {
     Some(prost_types::Duration { seconds: of.as_secs() as i64, nanos: of.subsec_nanos() as i32 })
 }
 
-/// Retries come back at once.
+/// Backoff settings that retry immediately.
 pub fn no_backoff() -> Option<BackoffSettings> {
     let initial = duration(Duration::from_millis(1));
     Some(BackoffSettings { initial, max: initial, multiplier: Some(1.0) })

@@ -1,4 +1,4 @@
-//! What a node remembers survives its death, and never stops it.
+//! The history store survives a crash, and damage to it never stops the node.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,20 +13,20 @@ use super::harness::{QUEUE, SOON, Scene, binary, runs};
 
 const RATE: u32 = 300;
 
-/// One node is enough: history is each node's own.
+/// One node is enough, because each node has its own history store.
 async fn scene() -> Scene {
     let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     scene.queue(QUEUE, QueueSettings { history: History::All as i32, ..QueueSettings::default() }).await;
     scene
 }
 
-/// All of it, once the node has written down what happened up to this revision.
+/// Reads all pages, once the history covers revision `until`.
 async fn history(scene: &Scene, until: u64) -> HistoryPage {
-    let look = || async {
+    let read = || async {
         let mut query = HistoryQuery { queue: QUEUE.into(), page_size: 1_000, ..HistoryQuery::default() };
         let mut whole = HistoryPage::default();
         loop {
-            // It may be out of order for a moment while a damaged one is set aside.
+            // The call can fail briefly while a corrupt store is moved aside.
             let page = scene.client.list_history(query.clone()).await.ok()?;
             whole.entries.extend(page.entries);
             query.page_token = page.next_page_token;
@@ -36,10 +36,10 @@ async fn history(scene: &Scene, until: u64) -> HistoryPage {
             }
         }
     };
-    wait::until("history up to the present", SOON, look).await.unwrap_or_else(|late| panic!("{late}"))
+    wait::until("history up to the present", SOON, read).await.unwrap_or_else(|late| panic!("the history to catch up"))
 }
 
-/// The node dies while it writes, and replays its log: nothing is twice, nothing is missing without a word.
+/// The node is killed while it writes, and then replays its log. No entry is duplicated or missing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_survives_kill_9() {
     let mut scene = scene().await;
@@ -59,20 +59,20 @@ async fn history_survives_kill_9() {
     let page = history(&scene, queue.revision).await;
     let found: Vec<_> = page.entries.iter().map(|entry| entry.package.as_ref().unwrap().id.clone()).collect();
     let once: BTreeSet<_> = found.iter().cloned().collect();
-    assert_eq!(found.len(), once.len(), "a package is there twice");
+    assert_eq!(found.len(), once.len(), "a package is recorded twice");
     let missing: Vec<_> = produced.keys.iter().filter(|key| !once.contains(&key.id)).collect();
     assert!(missing.is_empty() && page.gaps.is_empty(), "{} missing, gaps {:?}", missing.len(), page.gaps);
     for entry in &page.entries {
         let package = entry.package.as_ref().unwrap();
         assert_eq!(entry.attempts.last().map(|attempt| attempt.fence), Some(package.fence), "{entry:?}");
         let fences: BTreeSet<_> = entry.attempts.iter().map(|attempt| attempt.fence).collect();
-        assert_eq!(fences.len(), entry.attempts.len(), "an attempt is there twice: {entry:?}");
+        assert_eq!(fences.len(), entry.attempts.len(), "an attempt is recorded twice: {entry:?}");
     }
     println!("{} kills, {} packages in history, none twice, none missing", runs(), found.len());
     scene.judge_to_the_end(produced.keys).await;
 }
 
-/// What somebody or something did to the directory while the node was down.
+/// Corrupts every file in the directory in the given way.
 fn damage(dir: &PathBuf, how: &str) {
     let files: Vec<PathBuf> =
         fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file()).collect();
@@ -103,7 +103,7 @@ async fn damaged_history_is_set_aside_and_the_node_serves() {
         names.filter(|name| name.starts_with("history.damaged-")).count()
     };
     let mut ended = 0;
-    let mut end_some = async |scene: &Scene, how: &str| {
+    let mut finish_packages = async |scene: &Scene, how: &str| {
         let mut revision = 0;
         for n in 0..200 {
             let package = NewPackage::new(QUEUE, "x").with_id(format!("{how}-{n}"));
@@ -113,23 +113,23 @@ async fn damaged_history_is_set_aside_and_the_node_serves() {
         }
         (revision, ended)
     };
-    let (revision, count) = end_some(&scene, "before").await;
+    let (revision, count) = finish_packages(&scene, "before").await;
     assert_eq!(history(&scene, revision).await.entries.len(), count);
 
     for how in ["flipped", "one flip", "cut", "garbage", "zeros", "empty"] {
         scene.cluster.stop(1).await.unwrap();
         damage(&data.join("history"), how);
         scene.cluster.restart(1).await.unwrap();
-        let (revision, all) = end_some(&scene, how).await;
+        let (revision, all) = finish_packages(&scene, how).await;
         let page = history(&scene, revision).await;
-        // The log is replayed into the new one, so nothing is missing after all.
+        // The log is replayed into the new store, which restores the entries.
         let known = page.entries.len();
         println!("{how}: {known} of {all} known, {} set aside, gaps {:?}", aside(), page.gaps);
         let fresh = page.entries.iter().filter(|entry| entry.package.as_ref().unwrap().id.starts_with(how)).count();
-        assert_eq!(fresh, 200, "{how}: it goes on");
-        assert!(known == all || !page.gaps.is_empty(), "{how}: what is missing is told");
+        assert_eq!(fresh, 200, "{how}: recording did not continue");
+        assert!(known == all || !page.gaps.is_empty(), "{how}: entries are missing without a reported gap");
     }
-    assert!((1..=2).contains(&aside()), "the latest are kept: {}", aside());
-    assert!(scene.cluster.log(1).unwrap().contains("history store is corrupt; moved it aside"), "an operator is told");
+    assert!((1..=2).contains(&aside()), "only the latest damaged stores are kept: {}", aside());
+    assert!(scene.cluster.log(1).unwrap().contains("history store is corrupt; moved it aside"), "the damage is not logged");
     scene.cluster.check_agreement().await.unwrap();
 }

@@ -14,13 +14,13 @@ use wharf_testkit::cluster::Options;
 use super::harness::{QUEUE, SOON, Scene, binary};
 use super::secured::{self, until};
 
-struct Answer {
+struct Response {
     status: u16,
     headers: Value,
     body: String,
 }
 
-impl Answer {
+impl Response {
     #[track_caller]
     fn json(&self, status: u16) -> Value {
         assert_eq!((self.status, self.header("content-type")), (status, "application/json"), "{}", self.body);
@@ -58,17 +58,17 @@ impl<'a> Curl<'a> {
         curl
     }
 
-    async fn send(&self, path: &str, args: &[&str]) -> Answer {
+    async fn send(&self, path: &str, args: &[&str]) -> Response {
         let mut curl = self.command(path, args);
         let output =
             timeout(SOON, curl.args(["-w", "%{stderr}%{http_code} %{header_json}"]).output()).await.unwrap().unwrap();
         let written = String::from_utf8(output.stderr).unwrap();
         let (status, headers) = written.split_once(' ').unwrap();
         let body = String::from_utf8_lossy(&output.stdout).into_owned();
-        Answer { status: status.parse().unwrap(), headers: serde_json::from_str(headers).unwrap(), body }
+        Response { status: status.parse().unwrap(), headers: serde_json::from_str(headers).unwrap(), body }
     }
 
-    async fn rpc(&self, method: &str, body: impl ToString, args: &[&str]) -> Answer {
+    async fn rpc(&self, method: &str, body: impl ToString, args: &[&str]) -> Response {
         std::fs::write(self.0.path("body"), body.to_string()).unwrap();
         self.send(&format!("/wharf.v1.{method}"), &[args, &["--data-binary", "@body"]].concat()).await
     }
@@ -175,8 +175,8 @@ async fn a_raw_body_is_submitted_once_and_its_result_returned() {
     std::fs::write(scene.path("payload"), b"\xff\x00\r\n").unwrap();
     let args = ["--data-binary", "@payload", "-H", "Idempotency-Key: k/1", "-H", "Content-Type: image/png"];
     for (queue, status, duplicate) in [("a/b", 201, false), ("a%2Fb", 200, true)] {
-        let answer = curl.send(&format!("/v1/queues/{queue}/packages?kind=k&label=x=1&priority=7"), &args).await;
-        assert_eq!(answer.json(status), json!({"queue": "a/b", "id": "k/1", "duplicate": duplicate}));
+        let response = curl.send(&format!("/v1/queues/{queue}/packages?kind=k&label=x=1&priority=7"), &args).await;
+        assert_eq!(response.json(status), json!({"queue": "a/b", "id": "k/1", "duplicate": duplicate}));
     }
     let package = scene.client.get_package("a/b", "k/1").await.unwrap();
     assert!(package.payload == b"\xff\x00\r\n"[..] && package.content_type == "image/png" && package.priority == 7);
@@ -238,8 +238,8 @@ async fn permissions_apply_as_over_grpc() {
     let app = ["-H", token.as_str(), "-d", "{}"];
     assert_eq!(curl.send("/", &[]).await.status, 200);
     for path in ["/wharf.v1.QueueService/ListQueues", "/v1/queues/jobs/packages"] {
-        let answer = curl.send(path, &["-d", "not JSON", "-H", "wharf-certificate: 99999999999999 admin"]).await;
-        assert!(answer.fails(401, "UNAUTHENTICATED").is_object() && answer.header("www-authenticate") == "Bearer");
+        let response = curl.send(path, &["-d", "not JSON", "-H", "wharf-certificate: 99999999999999 admin"]).await;
+        assert!(response.fails(401, "UNAUTHENTICATED").is_object() && response.header("www-authenticate") == "Bearer");
     }
     curl.send("/v1/watch", &[]).await.fails(401, "UNAUTHENTICATED");
     curl.send("/v1/queues/jobs/packages?wait=1s", &app).await.fails(403, "DENIED");
@@ -277,8 +277,8 @@ async fn other_sites_and_host_names_are_refused() {
         (&["Origin: http://wharf.test"], ""),
     ] {
         let args: Vec<_> = headers.iter().flat_map(|header| ["-H", header]).collect();
-        let answer = curl.rpc("QueueService/ListQueues", "", &args).await;
-        assert_eq!(answer.json(if refusal.is_empty() { 200 } else { 403 })["reason"].as_str().unwrap_or(""), refusal);
+        let response = curl.rpc("QueueService/ListQueues", "", &args).await;
+        assert_eq!(response.json(if refusal.is_empty() { 200 } else { 403 })["reason"].as_str().unwrap_or(""), refusal);
     }
     let page = curl.send("/", &["-H", "Sec-Fetch-Site: cross-site"]).await;
     assert!(page.status == 200 && page.header("content-security-policy").contains("script-src 'self';"));

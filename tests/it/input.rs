@@ -9,15 +9,15 @@ use super::cli::{Ran, shell};
 use super::harness::{Scene, binary};
 
 /// One node with the queue `q`, and a directory for files.
-struct Desk {
+struct Shell {
     scene: Scene,
 }
 
-impl Desk {
+impl Shell {
     async fn new() -> Self {
-        let desk = Self { scene: Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await };
-        desk.run("wharf queue create q").await.ok();
-        desk
+        let sh = Self { scene: Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await };
+        sh.run("wharf queue create q").await.ok();
+        sh
     }
 
     fn dir(&self) -> &Path {
@@ -33,7 +33,7 @@ impl Desk {
     }
 
     /// Asserts the exit code, and that the error contains each of `parts` exactly once.
-    async fn refuses(&self, script: &str, exit: i32, parts: &[&str]) {
+    async fn rejects(&self, script: &str, exit: i32, parts: &[&str]) {
         let ran = self.run(script).await;
         for part in parts {
             assert_eq!(ran.fails(exit).matches(part).count(), 1, "{script}: `{part}` in: {}", ran.err);
@@ -47,155 +47,155 @@ impl Desk {
 
 #[tokio::test]
 async fn lines_are_normalized_and_keep_their_numbers() {
-    let desk = Desk::new().await;
-    desk.write("rows", "\u{feff}first\r\n\r\nthird\r\n");
-    assert_eq!(desk.run("wharf submit q --lines --file rows --id-prefix a").await.ok(), "a-1\na-3");
-    assert_eq!(desk.get("q", "a-1").await["payload"], "first");
-    assert_eq!(desk.get("q", "a-3").await["payload"], "third");
+    let sh = Shell::new().await;
+    sh.write("rows", "\u{feff}first\r\n\r\nthird\r\n");
+    assert_eq!(sh.run("wharf submit q --lines --file rows --id-prefix a").await.ok(), "a-1\na-3");
+    assert_eq!(sh.get("q", "a-1").await["payload"], "first");
+    assert_eq!(sh.get("q", "a-3").await["payload"], "third");
 
-    assert_eq!(desk.run("wharf submit q --lines --raw --id-prefix b < rows").await.ok(), "b-1\nb-2\nb-3");
-    assert_eq!(desk.run("wharf get q b-1 --payload | wc -c").await.ok(), "\u{feff}first\r".len().to_string());
+    assert_eq!(sh.run("wharf submit q --lines --raw --id-prefix b < rows").await.ok(), "b-1\nb-2\nb-3");
+    assert_eq!(sh.run("wharf get q b-1 --payload | wc -c").await.ok(), "\u{feff}first\r".len().to_string());
 
-    desk.write("wide", "\u{feff}one\n".encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
-    desk.refuses("wharf submit q --lines < wide", 2, &["UTF-16", "save it as UTF-8"]).await;
-    assert_eq!(desk.run("wharf queue show q -o json").await.json()["stats"]["ready"], 5);
+    sh.write("wide", "\u{feff}one\n".encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
+    sh.rejects("wharf submit q --lines < wide", 2, &["UTF-16", "save it as UTF-8"]).await;
+    assert_eq!(sh.run("wharf queue show q -o json").await.json()["stats"]["ready"], 5);
 }
 
 #[tokio::test]
 async fn schema_files_and_the_payloads_they_reject() {
-    let desk = Desk::new().await;
-    desk.write("schema", "\u{feff}{\"properties\": {\"size\": {\"type\": \"integer\"}}}\r\n");
-    desk.run("wharf queue update q --payload-schema schema").await.ok();
-    desk.write("empty", " \n");
-    desk.refuses("wharf queue update q --payload-schema empty", 2, &["schema file is empty", "--any-payload"]).await;
+    let sh = Shell::new().await;
+    sh.write("schema", "\u{feff}{\"properties\": {\"size\": {\"type\": \"integer\"}}}\r\n");
+    sh.run("wharf queue update q --payload-schema schema").await.ok();
+    sh.write("empty", " \n");
+    sh.rejects("wharf queue update q --payload-schema empty", 2, &["schema file is empty", "--any-payload"]).await;
 
     // The bad line is past the first batch, so its index in a batch differs from its number.
-    desk.write("rows", "{}\n".repeat(1_200) + "\n{\"size\": \"big\"}\n");
-    desk.refuses("wharf submit q --lines < rows", 1, &["line 1202: ", "/size`: expected integer, got string"]).await;
-    desk.write("marked", "\u{feff}{}");
-    desk.refuses("wharf submit q --file marked", 2, &["byte order mark"]).await;
+    sh.write("rows", "{}\n".repeat(1_200) + "\n{\"size\": \"big\"}\n");
+    sh.rejects("wharf submit q --lines < rows", 1, &["line 1202: ", "/size`: expected integer, got string"]).await;
+    sh.write("marked", "\u{feff}{}");
+    sh.rejects("wharf submit q --file marked", 2, &["byte order mark"]).await;
 }
 
 #[tokio::test]
 async fn children_keep_their_json_as_written() {
-    let desk = Desk::new().await;
+    let sh = Shell::new().await;
     let payload = r#"{"serial":98765432109876543210987,"price":2.50}"#;
-    desk.write("children", format!("\u{feff}{{\"queue\":\"q\",\"id\":\"child\",\"payload\":{payload}}}\r\n\r\n"));
-    desk.run("wharf queue create up && wharf submit up x && wharf queue seal up").await.ok();
-    desk.run(r#"wharf work up --exec 'cat children > "$WHARF_CHILDREN"'"#).await.ok();
-    assert_eq!(desk.get("q", "child").await["payload"], payload);
+    sh.write("children", format!("\u{feff}{{\"queue\":\"q\",\"id\":\"child\",\"payload\":{payload}}}\r\n\r\n"));
+    sh.run("wharf queue create up && wharf submit up x && wharf queue seal up").await.ok();
+    sh.run(r#"wharf work up --exec 'cat children > "$WHARF_CHILDREN"'"#).await.ok();
+    assert_eq!(sh.get("q", "child").await["payload"], payload);
 }
 
 #[tokio::test]
 async fn configuration_values_are_understood_or_refused_with_the_line() {
-    let desk = Desk::new().await;
-    desk.write("good", "\u{feff}log.level = \"Warning\"\r\nhistory.keep = \"2w\"\r\n");
-    let shown = desk.run("WHARF_ADDR= wharf config show --config good -o json").await.json();
+    let sh = Shell::new().await;
+    sh.write("good", "\u{feff}log.level = \"Warning\"\r\nhistory.keep = \"2w\"\r\n");
+    let shown = sh.run("WHARF_ADDR= wharf config show --config good -o json").await.json();
     assert_eq!((&shown["log"]["level"], &shown["history"]["keep"]), (&"warn".into(), &"336h".into()));
-    desk.write("level", "log.level = \"loud\"\n");
-    desk.refuses("wharf config check --config level", 78, &["`loud`", "error, warn, info"]).await;
-    desk.write("size", "node = 1\nraft.log_keep = \"a lot\"\n");
-    desk.refuses("wharf config check --config size", 78, &["raft.log_keep", "such as 256MiB", "line 2"]).await;
+    sh.write("level", "log.level = \"loud\"\n");
+    sh.rejects("wharf config check --config level", 78, &["`loud`", "error, warn, info"]).await;
+    sh.write("size", "node = 1\nraft.log_keep = \"a lot\"\n");
+    sh.rejects("wharf config check --config size", 78, &["raft.log_keep", "such as 256MiB", "line 2"]).await;
 }
 
 #[tokio::test]
 async fn topology_errors_name_the_line_and_the_key() {
-    let desk = Desk::new().await;
+    let sh = Shell::new().await;
     for (file, parts) in [
         ("[queue.a]\n[route.r]\nqueue = \"a\"\nglob = \"a.#\"", ["line 4", "`#` is not a wildcard; use `>`"]),
         ("[alert.a]\non = \"node-alarm\"\nto = \"q\"\nalarms = [\"FULL\"]", ["line 4", "DISK_FULL"]),
         ("\n[alert.a]\non = \"worker-lost\"", ["line 2", "needs `to` or `webhook`"]),
     ] {
-        desk.write("topology", file);
-        desk.refuses("wharf apply -f topology", 2, &parts).await;
+        sh.write("topology", file);
+        sh.rejects("wharf apply -f topology", 2, &parts).await;
     }
-    desk.write("topology", "[queue.a]\nkeep_finished = \"2d\"\nhistory = \"ALL\"");
-    desk.run("wharf apply -f topology").await.ok();
-    assert_eq!(desk.run("wharf queue show a -o json").await.json()["settings"]["keep_finished"], "172800s");
+    sh.write("topology", "[queue.a]\nkeep_finished = \"2d\"\nhistory = \"ALL\"");
+    sh.run("wharf apply -f topology").await.ok();
+    assert_eq!(sh.run("wharf queue show a -o json").await.json()["settings"]["keep_finished"], "172800s");
 }
 
 #[tokio::test]
 async fn every_file_is_bounded_and_so_is_its_error() {
-    let desk = Desk::new().await;
-    desk.write("long", format!("key = {}", "x".repeat(1 << 20)));
-    std::fs::File::create(desk.dir().join("huge")).unwrap().set_len(4 << 30).unwrap();
+    let sh = Shell::new().await;
+    sh.write("long", format!("key = {}", "x".repeat(1 << 20)));
+    std::fs::File::create(sh.dir().join("huge")).unwrap().set_len(4 << 30).unwrap();
     for command in ["apply -f", "config check --config", "work --manifest", "queue update q --payload-schema"] {
-        let long = desk.run(&format!("wharf {command} long")).await;
+        let long = sh.run(&format!("wharf {command} long")).await;
         assert!(long.exit() != 0 && long.err.contains("line 1") && long.err.len() < 1_000, "{command}: {}", long.err);
-        let huge = desk.run(&format!("wharf {command} huge")).await;
+        let huge = sh.run(&format!("wharf {command} huge")).await;
         assert!(huge.exit() != 0 && huge.err.contains("too large"), "{command}: {}", huge.err);
     }
 }
 
 #[tokio::test]
 async fn flags_take_ordinary_durations_times_and_addresses() {
-    let desk = Desk::new().await;
-    let updated = desk.run("wharf queue update q --keep-finished 30D --max-bytes 1.5GiB").await;
+    let sh = Shell::new().await;
+    let updated = sh.run("wharf queue update q --keep-finished 30D --max-bytes 1.5GiB").await;
     assert!(updated.ok().contains(" 30d") && updated.ok().contains(" 1.5 GiB"), "{}", updated.ok());
-    desk.refuses("wharf submit q x --delay 9999999d", 2, &["--delay", "out of range"]).await;
-    desk.run("wharf submit q x --id later --not-before '2099-05-06 07:08:09 UTC'").await.ok();
-    assert!(desk.run("wharf get q later").await.ok().contains("2099-05-06T07:08:09"));
-    desk.refuses("wharf submit q x --not-before 2099-05-06", 2, &["time zone is missing"]).await;
+    sh.rejects("wharf submit q x --delay 9999999d", 2, &["--delay", "out of range"]).await;
+    sh.run("wharf submit q x --id later --not-before '2099-05-06 07:08:09 UTC'").await.ok();
+    assert!(sh.run("wharf get q later").await.ok().contains("2099-05-06T07:08:09"));
+    sh.rejects("wharf submit q x --not-before 2099-05-06", 2, &["time zone is missing"]).await;
     for addr in ["http://$WHARF_ADDR", "$WHARF_ADDR/", "$WHARF_ADDR,"] {
-        desk.run(&format!("WHARF_ADDR={addr} wharf queue show q")).await.ok();
+        sh.run(&format!("WHARF_ADDR={addr} wharf queue show q")).await.ok();
     }
     for to in ["http://$WHARF_ADDR/copy", "$WHARF_ADDR/copy"] {
-        desk.refuses(&format!("wharf persist --queue q --until-idle --to {to}"), 2, &["wharf://HOST:PORT/QUEUE"]).await;
+        sh.rejects(&format!("wharf persist --queue q --until-idle --to {to}"), 2, &["wharf://HOST:PORT/QUEUE"]).await;
     }
-    let admin = desk.scene.cluster.status(1).await.unwrap().members.remove(0).admin_addr;
-    desk.refuses(&format!("wharf queue list --addr {admin}"), 69, &["wrong port", "admin port"]).await;
+    let admin = sh.scene.cluster.status(1).await.unwrap().members.remove(0).admin_addr;
+    sh.rejects(&format!("wharf queue list --addr {admin}"), 69, &["wrong port", "admin port"]).await;
 }
 
 #[tokio::test]
 async fn a_command_sees_its_package_and_can_refuse_a_retry() {
-    let desk = Desk::new().await;
-    desk.run("wharf route create r --glob 'mail.>' --queue q").await.ok();
-    desk.run("wharf publish mail.eu hello --id m --kind welcome --label user-id=7 && wharf queue seal q").await.ok();
-    desk.refuses("wharf work q --exec 'no-such-program -v'", 2, &["no-such-program: command not found"]).await;
-    let untouched = desk.get("q", "m").await;
+    let sh = Shell::new().await;
+    sh.run("wharf route create r --glob 'mail.>' --queue q").await.ok();
+    sh.run("wharf publish mail.eu hello --id m --kind welcome --label user-id=7 && wharf queue seal q").await.ok();
+    sh.rejects("wharf work q --exec 'no-such-program -v'", 2, &["no-such-program: command not found"]).await;
+    let untouched = sh.get("q", "m").await;
     assert_eq!((&untouched["state"], &untouched["attempts"]), (&"READY".into(), &0.into()));
 
     let exec = "echo $WHARF_KIND $WHARF_SUBJECT $WHARF_LABEL_USER_ID >&2; exit 65";
-    desk.run(&format!("wharf work q --no-retry-exit-code 65 --exec '{exec}'")).await.ok();
-    assert_eq!(desk.get("q", "m").await["attempts"], 1);
-    assert!(desk.run("wharf list q --state DEAD").await.ok().contains("welcome mail.eu 7"));
-    assert_eq!(desk.run("wharf queue purge q --state dead --yes").await.ok(), "1");
+    sh.run(&format!("wharf work q --no-retry-exit-code 65 --exec '{exec}'")).await.ok();
+    assert_eq!(sh.get("q", "m").await["attempts"], 1);
+    assert!(sh.run("wharf list q --state DEAD").await.ok().contains("welcome mail.eu 7"));
+    assert_eq!(sh.run("wharf queue purge q --state dead --yes").await.ok(), "1");
 }
 
 #[tokio::test]
 async fn a_duplicate_reports_the_existing_state() {
-    let desk = Desk::new().await;
-    desk.run("wharf submit q hello --id a && wharf cancel q a").await.ok();
-    let again = desk.run("wharf submit q --payload hello --id a").await;
+    let sh = Shell::new().await;
+    sh.run("wharf submit q hello --id a && wharf cancel q a").await.ok();
+    let again = sh.run("wharf submit q --payload hello --id a").await;
     assert!(again.ok() == "a" && again.err.contains("already exists and is CANCELLED"), "{}", again.err);
-    desk.refuses("wharf call q --payload other --id a", 1, &["ID_CONFLICT"]).await;
+    sh.rejects("wharf call q --payload other --id a", 1, &["ID_CONFLICT"]).await;
 }
 
 #[tokio::test]
 async fn user_text_cannot_forge_lines_or_commands() {
-    let desk = Desk::new().await;
+    let sh = Shell::new().await;
     let (text, escaped) = ("a\nb\u{202e}c", r"a\nb\u{202e}c");
-    let listed = desk.run(&format!("wharf attr set x v --label 'k={text}' > /dev/null && wharf attr list")).await;
+    let listed = sh.run(&format!("wharf attr set x v --label 'k={text}' > /dev/null && wharf attr list")).await;
     assert!(listed.ok().lines().count() == 2 && listed.ok().contains(escaped), "{}", listed.ok());
     for command in
         ["queue show", "submit q x --delay", "submit q x --not-before", "submit q x --label", "list q --state"]
     {
-        let ran = desk.run(&format!("wharf {command} '{text}'")).await;
+        let ran = sh.run(&format!("wharf {command} '{text}'")).await;
         assert!(ran.fails(2).contains(escaped) && !ran.err.contains('\u{202e}'), "{command}: {}", ran.err);
     }
 
-    desk.run("wharf submit q first --id \"it's; false\"").await.ok();
-    let conflict = desk.run("wharf submit q second --id \"it's; false\"").await;
+    sh.run("wharf submit q first --id \"it's; false\"").await.ok();
+    let conflict = sh.run("wharf submit q second --id \"it's; false\"").await;
     let (_, suggested) = conflict.fails(1).split_once("try: ").expect("a suggestion");
-    assert!(desk.run(suggested).await.ok().contains("first"));
+    assert!(sh.run(suggested).await.ok().contains("first"));
 }
 
 #[tokio::test]
 async fn a_supervisor_that_is_stopped_reports_a_failing_component() {
-    let desk = Desk::new().await;
-    desk.write("manifest", "[[worker]]\nname = \"broken\"\ncommand = [\"sh\", \"-c\", \"exit 9\"]\n");
+    let sh = Shell::new().await;
+    sh.write("manifest", "[[worker]]\nname = \"broken\"\ncommand = [\"sh\", \"-c\", \"exit 9\"]\n");
     let script = "wharf work --manifest manifest 2> log & until grep -qs 'restarting in 2s' log; do sleep 0.05; done
         kill $!; wait $! && tail -n 1 log";
-    let stopped = desk.run(script).await;
+    let stopped = sh.run(script).await;
     assert!(stopped.ok().starts_with("0 of 1 ") && stopped.ok().ends_with("broken was failing"), "{}", stopped.ok());
 }

@@ -1,5 +1,5 @@
-//! Integration tests: real processes over loopback, with real disks. Each records what clients and
-//! workers saw, and has the testkit's checkers judge it.
+//! Integration tests with real processes, loopback networking and real disks. Tests record what clients and workers
+//! observe, and the test kit's checkers verify that history.
 //!
 //! Tests run in parallel, each cluster on its own loopback address, and assert no wall-clock limits. A test that fails
 //! keeps its files and prints their location.
@@ -59,8 +59,8 @@ mod warnings;
 mod watch;
 mod workers;
 
-/// Not a test of its own: worker processes are this program, started anew with this test's name and
-/// a specification in their environment.
+/// Not a test, but the entry point of worker processes. The harness re-executes this binary with this test's name, and
+/// passes the worker's specification in the environment.
 #[test]
 fn worker_process() {
     if let Some(exit) = wharf_testkit::workload::run_if_worker_process() {

@@ -12,21 +12,20 @@ use super::cli::wharf;
 use super::harness::{OPTIMIZED, QUEUE, SOON, Scene, binary};
 
 const RATE: u32 = if OPTIMIZED { 1_000 } else { 150 };
-/// A change of members has happened within this, kills on the way included.
-const CHANGED: Duration = Duration::from_secs(60);
+/// The timeout for a membership change, including any node kills during it.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Repeats a change until it is made: a leader that dies on the way leaves an unknown outcome, and
-/// what is not ready yet is refused by name.
-async fn steadily<T>(what: &str, attempt: impl AsyncFn() -> Result<T, Error>) -> T {
-    let until = Instant::now() + CHANGED;
-    let passing = ["CHANGE_UNDER_WAY", "LEARNER_BEHIND", "NODE_UNREACHABLE", "WOULD_LOSE_QUORUM", "NODE_ALIVE"];
+/// Retries a membership change while it fails with a transient error or an unknown outcome.
+async fn retry_change<T>(what: &str, attempt: impl AsyncFn() -> Result<T, Error>) -> T {
+    let until = Instant::now() + CHANGE_TIMEOUT;
+    let transient = ["CHANGE_UNDER_WAY", "LEARNER_BEHIND", "NODE_UNREACHABLE", "WOULD_LOSE_QUORUM", "NODE_ALIVE"];
     loop {
         match attempt().await {
             Ok(done) => return done,
             Err(error) if Instant::now() > until => panic!("{what}: {error}"),
             Err(error) => {
-                let passes = error.is_unknown() || error.is_unavailable() || passing.contains(&error.reason());
-                assert!(passes, "{what}: {error}");
+                let is_transient = error.is_unknown() || error.is_unavailable() || transient.contains(&error.reason());
+                assert!(is_transient, "{what}: {error}");
             }
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -35,42 +34,42 @@ async fn steadily<T>(what: &str, attempt: impl AsyncFn() -> Result<T, Error>) ->
 
 async fn add(scene: &Scene, client: &Client, node: u64) {
     let addr = scene.cluster.peer_addr(node).unwrap();
-    steadily("adding", async || client.add_member(node, addr, false, false).await).await;
+    retry_change("adding", async || client.add_member(node, addr, false, false).await).await;
 }
 
 async fn promote(client: &Client, nodes: &[u64]) {
-    steadily("promoting", async || client.promote_members(nodes).await).await;
+    retry_change("promoting", async || client.promote_members(nodes).await).await;
 }
 
-/// Removes members; a repeat of what was done says that they are none.
+/// Removes members. `NODE_NOT_FOUND` means that an earlier attempt succeeded.
 async fn remove(client: &Client, nodes: &[u64]) {
     let gone = async || match client.remove_members(nodes, false).await {
         Err(error) if error.reason() == "NODE_NOT_FOUND" => Ok(Vec::new()),
         other => other,
     };
-    steadily("removing", gone).await;
+    retry_change("removing", gone).await;
 }
 
-/// Who votes, as the leader sees it, once no change is under way.
+/// The voters as the leader sees them, once no change is in progress.
 async fn voters(scene: &Scene) -> Vec<u64> {
-    let look = || async {
+    let settled_voters = || async {
         let leader = scene.cluster.leader().await.ok()?;
         let status = scene.cluster.status(leader).await.ok()?;
         let settled = status.leader == leader && !status.change_under_way;
         settled.then(|| status.members.iter().filter(|member| member.voter).map(|member| member.node).collect())
     };
-    wait::until("the end of the change", SOON, look).await.unwrap()
+    wait::until("the end of the change", SOON, settled_voters).await.unwrap()
 }
 
-/// Waits until the cluster would go on without this node. All others must have answered a moment ago: on a machine that stood still
-/// they come to that a little later.
+/// Waits until the cluster would keep its quorum without this node. That needs recent responses from the other nodes,
+/// which can be late on a stalled machine.
 async fn wait_safe_to_stop(client: &Client, node: u64) {
     let safe = || async { client.safe_to_stop(node).await.ok()?.safe.then_some(()) };
-    wait::until(format!("word that node {node} may stop"), SOON, safe).await.unwrap();
+    wait::until(format!("node {node} to be safe to stop"), SOON, safe).await.unwrap();
 }
 
-/// A single node with so many more that wait to be added, so that clients know all addresses.
-async fn one_and_waiting(waiting: std::ops::RangeInclusive<u64>) -> Scene {
+/// Starts a one-node cluster and further nodes that wait to be added. The client knows all their addresses.
+async fn one_node_and_joiners(waiting: std::ops::RangeInclusive<u64>) -> Scene {
     let mut scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     for node in waiting {
         scene.cluster.join(node).await.unwrap();
@@ -87,21 +86,21 @@ fn load(scene: &Scene) -> (Production, Vec<WorkerTask>) {
     (Producer::new(QUEUE, RATE).start(scene.cluster.client().unwrap(), scene.recorder.named("load")), workers)
 }
 
-/// The work runs out, and everything confirmed was done once; no submit came to more than a retry.
-async fn judge(scene: &Scene, production: Production, workers: Vec<WorkerTask>) {
+/// Finishes the work, and checks that every submit was confirmed and completed once.
+async fn finish_and_verify(scene: &Scene, production: Production, workers: Vec<WorkerTask>) {
     let produced = production.stop().await;
-    assert_eq!(produced.confirmed, produced.keys.len() as u64, "a client error beyond a retry");
-    scene.wait_ended(QUEUE, CHANGED).await;
+    assert_eq!(produced.confirmed, produced.keys.len() as u64, "a submit failed despite retries");
+    scene.wait_ended(QUEUE, CHANGE_TIMEOUT).await;
     for worker in workers {
         worker.finish(SOON).await.expect("workers end with the work");
     }
     scene.judge_to_the_end(produced.keys).await;
 }
 
-/// The bar: 1 → 3 → 5 → 3 with a SIGKILL in each step.
+/// Resizes the cluster 1 → 3 → 5 → 3, with a SIGKILL in each step.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_three_five_three_under_load() {
-    let mut scene = one_and_waiting(2..=5).await;
+async fn the_cluster_grows_and_shrinks_under_load() {
+    let mut scene = one_node_and_joiners(2..=5).await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let (production, workers) = load(&scene);
     let client = scene.client.clone();
@@ -117,7 +116,7 @@ async fn one_three_five_three_under_load() {
     assert_eq!(voters(&scene).await, [1, 2, 3]);
     production.wait_confirmed(some, SOON).await.unwrap();
 
-    // 3 → 5: the leader dies while it makes two learners voters.
+    // 3 → 5: the leader dies while it promotes two learners.
     add(&scene, &client, 4).await;
     add(&scene, &client, 5).await;
     let leader = scene.cluster.leader().await.unwrap();
@@ -133,17 +132,17 @@ async fn one_three_five_three_under_load() {
     // 5 → 3: a follower that stays dies, while the leader and another one are removed.
     let leader = scene.cluster.leader().await.unwrap();
     let other = (1..=5).find(|node| *node != leader).unwrap();
-    let dies = (1..=5).rev().find(|node| *node != leader && *node != other).unwrap();
-    scene.cluster.kill(dies).await.unwrap();
+    let victim = (1..=5).rev().find(|node| *node != leader && *node != other).unwrap();
+    scene.cluster.kill(victim).await.unwrap();
     remove(&client, &[leader, other]).await;
-    scene.cluster.spawn(dies).unwrap();
+    scene.cluster.spawn(victim).unwrap();
     let stay: Vec<u64> = (1..=5).filter(|node| *node != leader && *node != other).collect();
     assert_eq!(voters(&scene).await, stay);
     scene.cluster.forget(leader).await.unwrap();
     scene.cluster.forget(other).await.unwrap();
     production.wait_confirmed(some, SOON).await.unwrap();
     scene.cluster.wait_ready().await.unwrap();
-    judge(&scene, production, workers).await;
+    finish_and_verify(&scene, production, workers).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -157,12 +156,12 @@ async fn wiped_nodes_replaced_by_one_command_each_under_load() {
     scene.cluster.wipe(wiped).await.unwrap();
     scene.cluster.spawn(wiped).unwrap();
     let peer = scene.cluster.peer_addr(wiped).unwrap().to_owned();
-    // The refusal names the very command.
+    // The log gives the exact command to run.
     let command = format!("wharf cluster replace {wiped} --peer {peer}");
-    let told = || async { scene.cluster.log(wiped).unwrap().contains(&command).then_some(()) };
-    wait::until("the refusal of the wiped node", SOON, told).await.unwrap();
+    let is_logged = || async { scene.cluster.log(wiped).unwrap().contains(&command).then_some(()) };
+    wait::until("the refusal of the wiped node", SOON, is_logged).await.unwrap();
     let status = scene.cluster.status(wiped).await.unwrap();
-    assert_eq!((status.leader, status.applied_index), (0, 0), "it takes no part");
+    assert_eq!((status.leader, status.applied_index), (0, 0), "the wiped node took part in Raft");
     production.wait_confirmed(100, SOON).await.unwrap();
 
     let args: Vec<&str> = command.split(' ').skip(1).collect();
@@ -170,34 +169,34 @@ async fn wiped_nodes_replaced_by_one_command_each_under_load() {
     let members = wharf(&addrs, &[&args[..], &["-o", "json"]].concat()).await.json();
     let roles = members.as_array().unwrap().iter().filter(|member| member["role"] != "learner").count();
     assert_eq!(roles, 3, "{members}");
-    // Given again it does nothing.
+    // The command is idempotent.
     wharf(&addrs, &args).await.ok();
     production.wait_confirmed(100, SOON).await.unwrap();
 
-    // It leads, and another follows it from the first entry on, which knows it as it was before.
+    // The replaced node leads, and the next wiped node replays its log from the start, where it still has its old
+    // identity.
     scene.client.transfer_leadership(wiped).await.unwrap();
     let next = scene.cluster.ids().into_iter().find(|node| *node != wiped).unwrap();
     scene.cluster.wipe(next).await.unwrap();
     scene.cluster.spawn(next).unwrap();
     let peer = scene.cluster.peer_addr(next).unwrap().to_owned();
     let command = format!("wharf cluster replace {next} --peer {peer}");
-    let told = || async { scene.cluster.log(next).unwrap().contains(&command).then_some(()) };
-    wait::until("the refusal of the next wiped node", SOON, told).await.unwrap();
+    let is_logged = || async { scene.cluster.log(next).unwrap().contains(&command).then_some(()) };
+    wait::until("the refusal of the next wiped node", SOON, is_logged).await.unwrap();
     let args: Vec<&str> = command.split(' ').skip(1).collect();
     wharf(&addrs, &args).await.ok();
     production.wait_confirmed(100, SOON).await.unwrap();
 
-    // Only with the one that came back is there a quorum now.
+    // The quorum now depends on the replaced node.
     let leader = scene.cluster.leader().await.unwrap();
     let third = scene.cluster.ids().into_iter().find(|node| *node != wiped && *node != leader).unwrap();
     scene.cluster.kill(third).await.unwrap();
     production.wait_confirmed(100, SOON).await.unwrap();
     scene.cluster.restart(third).await.unwrap();
-    judge(&scene, production, workers).await;
+    finish_and_verify(&scene, production, workers).await;
 }
 
-/// The leader dies at different moments of a change of voters: it is finished or undone, and the
-/// next change is possible.
+/// The leader dies at various points of a membership change. The change completes or is undone, and the next one works.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_killed_in_the_middle_of_a_change() {
     let mut scene = Scene::new().await;
@@ -209,14 +208,14 @@ async fn leader_killed_in_the_middle_of_a_change() {
     for delay_ms in [0, 2, 5, 10] {
         promote(&client, &[4]).await;
         let leader = scene.cluster.leader().await.unwrap();
-        // A voter leaves wholly, so the next round begins with a node that joins anew.
-        let asked = tokio::spawn({
+        // Removal takes the node out entirely, so it joins again for the next round.
+        let removal = tokio::spawn({
             let client = client.clone();
             async move { client.remove_members(&[4], false).await }
         });
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         scene.cluster.kill(leader).await.unwrap();
-        let outcome = asked.await.unwrap();
+        let outcome = removal.await.unwrap();
         production.wait_confirmed(20, SOON).await.unwrap();
         let after = voters(&scene).await;
         eprintln!("killed after {delay_ms} ms: {outcome:?}, then {after:?} vote");
@@ -234,11 +233,11 @@ async fn leader_killed_in_the_middle_of_a_change() {
         add(&scene, &client, 4).await;
     }
     production.wait_confirmed(100, SOON).await.unwrap();
-    judge(&scene, production, workers).await;
+    finish_and_verify(&scene, production, workers).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removed_node_that_comes_back_is_told_and_disturbs_nobody() {
+async fn a_removed_node_that_restarts_logs_its_removal_and_causes_no_election() {
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let client = scene.cluster.client().unwrap();
@@ -249,16 +248,16 @@ async fn removed_node_that_comes_back_is_told_and_disturbs_nobody() {
     let before = scene.cluster.status(leader).await.unwrap();
 
     scene.cluster.spawn(gone).unwrap();
-    let told = || async {
+    let is_logged = || async {
         let log = scene.cluster.log(gone).unwrap();
         log.contains(&format!("node {gone} was removed from the cluster")).then_some(())
     };
-    wait::until("word of the removal", SOON, told).await.unwrap();
+    wait::until("the removal to be logged", SOON, is_logged).await.unwrap();
     let after = scene.cluster.status(leader).await.unwrap();
-    assert_eq!((after.term, after.leader), (before.term, leader), "it disturbed the others");
+    assert_eq!((after.term, after.leader), (before.term, leader), "the removed node caused an election");
     scene.cluster.forget(gone).await.unwrap();
 
-    // With an empty directory and `--join` it may come again.
+    // It can rejoin with an empty directory and `--join`.
     scene.cluster.join(gone).await.unwrap();
     add(&scene, &client, gone).await;
     promote(&client, &[gone]).await;
@@ -268,7 +267,7 @@ async fn removed_node_that_comes_back_is_told_and_disturbs_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn moved_node_is_followed() {
+async fn a_node_can_change_its_addresses() {
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let (production, workers) = load(&scene);
@@ -286,17 +285,17 @@ async fn moved_node_is_followed() {
     };
     wait::until("the new addresses in the membership", SOON, known).await.unwrap();
 
-    // The others reach it there: with it there is a quorum without the third.
+    // The quorum now depends on reaching the node at its new address.
     let third = scene.cluster.ids().into_iter().find(|node| *node != moved && *node != leader).unwrap();
     scene.cluster.kill(third).await.unwrap();
     production.wait_confirmed(100, SOON).await.unwrap();
     scene.cluster.restart(third).await.unwrap();
-    judge(&scene, production, workers).await;
+    finish_and_verify(&scene, production, workers).await;
 }
 
-/// A change that would count on a node which died a moment ago would leave the cluster standing still.
+/// A change whose quorum depends on a node that has just died would stall the cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn change_does_not_count_on_who_just_died() {
+async fn a_change_does_not_count_on_a_node_that_just_died() {
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let client = scene.cluster.client().unwrap();
@@ -311,23 +310,23 @@ async fn change_does_not_count_on_who_just_died() {
     };
     let refused = wait::until("a decision", SOON, remove_other).await.unwrap();
     assert_eq!(refused.reason(), "WOULD_LOSE_QUORUM", "{refused}");
-    let told = client.safe_to_stop(others[1]).await.unwrap();
-    assert!(!told.safe, "{}", told.reason);
-    // It is down already.
+    let safety = client.safe_to_stop(others[1]).await.unwrap();
+    assert!(!safety.safe, "{}", safety.reason);
+    // Stopping a node that is already down is safe.
     wait_safe_to_stop(&client, others[0]).await;
     scene.cluster.restart(others[0]).await.unwrap();
     remove(&client, &[others[1]]).await;
     assert_eq!(voters(&scene).await.len(), 2);
 }
 
-/// What the verbs print, and their exit codes.
+/// Checks the output and exit codes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn verbs_of_membership() {
-    let mut scene = one_and_waiting(2..=2).await;
+async fn membership_commands() {
+    let mut scene = one_node_and_joiners(2..=2).await;
     let addr = scene.cluster.addr(1).unwrap().to_owned();
     let peer = scene.cluster.peer_addr(2).unwrap().to_owned();
-    let looks = || async { scene.cluster.status(2).await.ok().filter(|status| !status.waiting.is_empty()) };
-    let ready = wait::until("word of why it waits", SOON, looks).await.unwrap();
+    let is_waiting = || async { scene.cluster.status(2).await.ok().filter(|status| !status.waiting.is_empty()) };
+    let ready = wait::until("the node to report why it waits", SOON, is_waiting).await.unwrap();
     assert_eq!((ready.leader, ready.members.len()), (0, 0));
     assert_eq!(ready.waiting, format!("waiting to be added: wharf cluster add-node 2 --peer {peer}"));
     let waits = wharf(scene.cluster.addr(2).unwrap(), &["queue", "list", "--timeout", "2s"]).await;

@@ -1,4 +1,4 @@
-//! The memory limit of a running node changes.
+//! The memory budget follows changes to a running node's memory limit.
 
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use wharf::client::{NewPackage, QueueSettings};

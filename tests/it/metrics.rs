@@ -1,5 +1,4 @@
-//! What operators see: `docs/metrics.md` against a live node, in both directions, and Debian's
-//! Prometheus against a live cluster.
+//! Compares `docs/metrics.md` with a live node in both directions, and runs Prometheus against a live cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,10 +14,10 @@ use wharf_testkit::{skip, wait};
 
 use super::harness::{QUEUE, SOON, Scene};
 
-/// One row of the documentation: type and labels.
+/// The documented type and labels of each metric.
 type Documented = BTreeMap<String, (String, BTreeSet<String>)>;
 
-/// A cluster in which something has happened, and its nodes' admin addresses.
+/// Returns a cluster with two packages, and its nodes' admin addresses.
 async fn scene() -> (Scene, Vec<String>) {
     let scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -26,14 +25,14 @@ async fn scene() -> (Scene, Vec<String>) {
         let package = NewPackage { queue: QUEUE.into(), payload: payload.into(), ..Default::default() };
         scene.client.submit(package).await.expect("it is taken");
     }
-    // Each tells of itself alone, and a follower may be behind.
+    // Each node reports its own state, and a follower may lag.
     scene.cluster.check_agreement().await.expect("all nodes have it");
     let status = scene.cluster.status(scene.cluster.leader().await.unwrap()).await.unwrap();
     let admins = status.members.into_iter().map(|member| member.admin_addr).collect();
     (scene, admins)
 }
 
-/// The body, if the answer comes and is good.
+/// Returns the body of a 200 response.
 async fn try_get(addr: &str, path: &str) -> Option<String> {
     let mut stream = Env::real().net.connect(addr).await.ok()?;
     let request = format!("GET {path} HTTP/1.0\r\nHost: {addr}\r\n\r\n");
@@ -52,7 +51,7 @@ fn documentation() -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/metrics.md")).unwrap()
 }
 
-/// What stands in backquotes.
+/// The parts of `cell` that are in backticks.
 fn quoted(cell: &str) -> Vec<String> {
     cell.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
@@ -63,14 +62,14 @@ fn documented_metrics() -> Documented {
     for line in documentation().lines().filter(|line| line.starts_with("| `wharf_")) {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
         let name = quoted(cells[1]).remove(0);
-        assert!(cells.len() == 7 && cells[5].len() > 10, "{name} is not told in five columns");
+        assert!(cells.len() == 7 && cells[5].len() > 10, "the row of {name} needs five columns");
         let before = found.insert(name.clone(), (cells[2].to_owned(), quoted(cells[4]).into_iter().collect()));
-        assert!(before.is_none(), "{name} stands twice");
+        assert!(before.is_none(), "{name} is documented twice");
     }
     found
 }
 
-/// What nodes expose. A family without samples has no labels to compare: None.
+/// The type and labels of each exposed metric. The labels are `None` for a family without samples.
 fn exposed(texts: &[String]) -> BTreeMap<String, (String, Option<BTreeSet<String>>)> {
     let mut found: BTreeMap<String, (String, Option<BTreeSet<String>>)> = BTreeMap::new();
     for line in texts.iter().flat_map(|text| text.lines()) {
@@ -85,7 +84,7 @@ fn exposed(texts: &[String]) -> BTreeMap<String, (String, Option<BTreeSet<String
             });
             let family = family.unwrap_or_else(|| panic!("{sample} belongs to no family"));
             let names = labels.split(',').filter_map(|label| Some(label.split_once("=\"")?.0.to_owned()));
-            // Part of the type, not of the metric.
+            // Every histogram has `le`, so it is not documented per metric.
             let names = names.filter(|name| name != "le");
             found.get_mut(&family).unwrap().1.get_or_insert_default().extend(names);
         }
@@ -94,42 +93,42 @@ fn exposed(texts: &[String]) -> BTreeMap<String, (String, Option<BTreeSet<String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_metric_is_documented_as_it_is() {
+async fn every_metric_matches_its_documentation() {
     let (_scene, admins) = scene().await;
     let mut texts = Vec::new();
     for admin in &admins {
         texts.push(get(admin, "/metrics").await);
     }
     let (documented, exposed) = (documented_metrics(), exposed(&texts));
-    assert!(exposed.len() > 30, "the metrics were not understood");
+    assert!(exposed.len() > 30, "failed to parse the metrics");
     let mut problems = Vec::new();
     for (name, (kind, labels)) in &exposed {
         match documented.get(name) {
-            None => problems.push(format!("docs/metrics.md does not tell what {name} is")),
-            Some(told) if told.0 != *kind => problems.push(format!("{name} is a {kind}, not a {}", told.0)),
-            Some(told) if labels.as_ref().is_some_and(|labels| *labels != told.1) => {
-                problems.push(format!("{name} has the labels {labels:?}, not {:?}", told.1));
+            None => problems.push(format!("docs/metrics.md does not document {name}")),
+            Some(listed) if listed.0 != *kind => problems.push(format!("{name} is a {kind}, not a {}", listed.0)),
+            Some(listed) if labels.as_ref().is_some_and(|labels| *labels != listed.1) => {
+                problems.push(format!("{name} has the labels {labels:?}, not {:?}", listed.1));
             }
             Some(_) => {}
         }
     }
     let gone = documented.keys().filter(|name| !exposed.contains_key(*name));
-    problems.extend(gone.map(|name| format!("docs/metrics.md tells of {name}, which no node exposes")));
+    problems.extend(gone.map(|name| format!("docs/metrics.md documents {name}, which no node exposes")));
     assert!(problems.is_empty(), "\n{}", problems.join("\n"));
 }
 
-/// No alarm stands on a healthy node, so the source is asked which there are.
+/// A healthy node raises no alarms, so the names come from the source code.
 #[test]
 fn every_alarm_is_documented() {
     let raised: BTreeSet<String> = wharf::types::alarms::NAMES.iter().map(|name| (*name).to_owned()).collect();
     let text = documentation();
     let row = text.lines().find(|line| line.starts_with("| `wharf_alarm`")).expect("the row is there");
-    let told: BTreeSet<String> =
+    let listed: BTreeSet<String> =
         quoted(row).into_iter().filter(|word| word.bytes().all(|b| b.is_ascii_uppercase() || b == b'_')).collect();
-    assert_eq!(raised, told);
+    assert_eq!(raised, listed);
 }
 
-/// The paths of all leaves: `queues[].name`. What is empty has none.
+/// Collects the paths of all leaves, such as `queues[].name`, and separately those of empty arrays.
 fn leaves(value: &Value, path: &str, found: &mut BTreeSet<String>, empty: &mut BTreeSet<String>) {
     match value {
         Value::Object(fields) => {
@@ -163,23 +162,23 @@ async fn every_statistic_is_documented() {
     let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split_once(" |"));
     let documented: BTreeSet<String> = rows.flat_map(|(keys, _)| quoted(&format!("`{keys}"))).collect();
     let is_hidden = |key: &String| empty.iter().any(|path| key.starts_with(path.as_str()));
-    let untold: Vec<_> = exposed.difference(&documented).collect();
+    let undocumented: Vec<_> = exposed.difference(&documented).collect();
     let gone: Vec<_> = documented.difference(&exposed).filter(|key| !is_hidden(key)).collect();
-    assert!(untold.is_empty() && gone.is_empty(), "docs/metrics.md does not tell {untold:?}, and tells of {gone:?}");
+    assert!(undocumented.is_empty() && gone.is_empty(), "docs/metrics.md lacks {undocumented:?}, and has obsolete keys {gone:?}");
 }
 
-/// Whether it is installed. In CI it must be.
-fn is_here(program: &str) -> bool {
-    let here = std::process::Command::new(program).arg("--version").output().is_ok();
-    if !here {
+/// Whether the program is installed. If not, reports a skip.
+fn is_installed(program: &str) -> bool {
+    let installed = std::process::Command::new(program).arg("--version").output().is_ok();
+    if !installed {
         skip::because(&format!("{program} is not installed (Debian: apt-get install prometheus)"));
     }
-    here
+    installed
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn promtool_has_nothing_to_say() {
-    if !is_here("promtool") {
+async fn promtool_accepts_the_metrics() {
+    if !is_installed("promtool") {
         return;
     }
     let (_scene, admins) = scene().await;
@@ -189,13 +188,13 @@ async fn promtool_has_nothing_to_say() {
     let mut child = command.kill_on_drop(true).spawn().unwrap();
     child.stdin.take().unwrap().write_all(text.as_bytes()).await.unwrap();
     let done = tokio::time::timeout(SOON, child.wait_with_output()).await.expect("it ends").unwrap();
-    let said = [done.stdout, done.stderr].concat();
-    assert!(done.status.success() && said.is_empty(), "{}", String::from_utf8_lossy(&said));
+    let output = [done.stdout, done.stderr].concat();
+    assert!(done.status.success() && output.is_empty(), "{}", String::from_utf8_lossy(&output));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prometheus_scrapes_the_cluster() {
-    if !is_here("prometheus") {
+    if !is_installed("prometheus") {
         return;
     }
     let (scene, admins) = scene().await;
@@ -227,10 +226,10 @@ async fn prometheus_scrapes_the_cluster() {
     ] {
         let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let path = format!("/api/v1/query?query={encoded}");
-        let asked = || async {
+        let has_value = || async {
             let answer: Value = serde_json::from_str(&try_get(&addr, &path).await?).ok()?;
             (answer["data"]["result"][0]["value"][1] == expected).then_some(())
         };
-        wait::until(query, SOON, asked).await.unwrap_or_else(|late| panic!("{late}"));
+        wait::until(query, SOON, has_value).await.unwrap_or_else(|late| panic!("{late}"));
     }
 }

@@ -1,4 +1,4 @@
-//! `wharf work --manifest`: components that are served, watched, started again, and ended together.
+//! The supervisor (`wharf work --manifest`): starting, restarting, reporting and stopping its components.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +22,7 @@ async fn one_node() -> Scene {
     scene
 }
 
-/// A directory of its own for the manifest, next to the cluster's files.
+/// Writes the manifest to a new directory inside the cluster's. Returns the directory and the file's path.
 fn manifest(scene: &Scene, text: &str) -> (PathBuf, String) {
     let dir = scene.cluster.dir().join("components");
     fs::create_dir_all(&dir).expect("it can be made");
@@ -31,7 +31,7 @@ fn manifest(scene: &Scene, text: &str) -> (PathBuf, String) {
     (dir, file.to_str().expect("it is text").to_owned())
 }
 
-/// A program beside the manifest.
+/// Writes an executable shell script.
 fn script(dir: &Path, name: &str, text: &str) {
     use std::os::unix::fs::PermissionsExt;
     fs::write(dir.join(name), format!("#!/bin/sh\n{text}")).expect("it can be written");
@@ -40,8 +40,8 @@ fn script(dir: &Path, name: &str, text: &str) {
 
 async fn submit(scene: &Scene, queue: &str, count: usize) {
     let packages = (0..count).map(|n| NewPackage::new(queue, format!("{n}")).with_id(format!("p{n}")));
-    for taken in scene.client.submit_many(packages.collect()).await {
-        taken.expect("it is taken");
+    for result in scene.client.submit_many(packages.collect()).await {
+        result.expect("it is taken");
     }
 }
 
@@ -50,7 +50,7 @@ async fn wait_completed(scene: &Scene, queue: &str, count: u64) {
     wait::until(format!("{count} completions"), SOON, completed).await.unwrap_or_else(|late| panic!("{late}"));
 }
 
-/// How often each word stands in a file.
+/// Counts each word in a file.
 fn counts(file: &Path) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for word in fs::read_to_string(file).unwrap_or_default().split_whitespace() {
@@ -59,10 +59,10 @@ fn counts(file: &Path) -> BTreeMap<String, usize> {
     counts
 }
 
-/// Two components: one works packages, the other fails at first and then serves. A drain in the middle loses nothing and
-/// does nothing twice; the same manifest goes on with the rest, and ends by itself with the work.
+/// One component processes packages, and the other fails once and then runs. A drain loses and repeats nothing. A
+/// second run of the manifest finishes the rest, and exits at end of work.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn components_are_started_again_drained_and_end_with_the_work() {
+async fn components_restart_drain_and_exit_at_end_of_work() {
     const PACKAGES: usize = 300;
     let scene = one_node().await;
     let addrs = &scene.cluster.addrs();
@@ -81,7 +81,7 @@ async fn components_are_started_again_drained_and_end_with_the_work() {
         env = { KEY = "value" }
         "#,
     );
-    // While the test holds them, no more than some are worked, however long it takes for what it does meanwhile.
+    // While `hold` exists, the handlers stop after about 100 packages, however slowly the test runs.
     let hold = dir.join("hold");
     fs::write(&hold, "").unwrap();
     script(&dir, "slow", "while [ -e hold ] && [ $(wc -l < done) -gt 100 ]; do sleep 0.01; done\nexec sleep 0.02\n");
@@ -95,40 +95,40 @@ async fn components_are_started_again_drained_and_end_with_the_work() {
          while :; do sleep 0.01; [ $((n += 1)) != 200 ] || echo recovered; done\n",
     );
     submit(&scene, QUEUE, PACKAGES).await;
-    let mut monitor = Background::start(addrs, &["work", "--manifest", &file], dir.join("log"));
-    monitor.says("proxy | no luck").await;
-    monitor.says("proxy: exit 3; restarting in 500ms").await;
-    monitor.says(&format!("proxy | serving a b value proxy {addrs}")).await;
+    let mut supervisor = Background::start(addrs, &["work", "--manifest", &file], dir.join("log"));
+    supervisor.says("proxy | no luck").await;
+    supervisor.says("proxy: exit 3; restarting in 500ms").await;
+    supervisor.says(&format!("proxy | serving a b value proxy {addrs}")).await;
     wait_completed(&scene, QUEUE, 20).await;
     let workers = scene.client.list_workers("").await.unwrap();
     let names: Vec<_> = workers.iter().map(|worker| (&*worker.worker, worker.labels["component"].as_str())).collect();
     assert_eq!(names, [("fetcher", "fetcher")]);
-    monitor.says("proxy | recovered").await;
-    monitor.terminate();
-    monitor.says("draining").await;
+    supervisor.says("proxy | recovered").await;
+    supervisor.terminate();
+    supervisor.says("draining").await;
     fs::remove_file(hold).unwrap();
-    assert_eq!(monitor.ended().await, 0, "{}", monitor.log());
-    for said in ["proxy | told", "proxy: stopped", "fetcher: drained", "2 of 2 components stopped cleanly, 1 restarts"]
+    assert_eq!(supervisor.ended().await, 0, "{}", supervisor.log());
+    for message in ["proxy | told", "proxy: stopped", "fetcher: drained", "2 of 2 components stopped cleanly, 1 restarts"]
     {
-        assert!(monitor.log().contains(said), "{said}: {}", monitor.log());
+        assert!(supervisor.log().contains(message), "{message}: {}", supervisor.log());
     }
     let stats = scene.client.get_queue(QUEUE).await.unwrap().stats.unwrap();
     assert!(stats.completed < PACKAGES as u64 && stats.leased == 0, "drained, and all settled: {stats:?}");
-    assert_eq!(counts(&dir.join("done")).len() as u64, stats.completed, "what was begun was finished");
+    assert_eq!(counts(&dir.join("done")).len() as u64, stats.completed, "a started package was not finished");
 
     fs::write(dir.join("last"), "").unwrap();
     scene.client.seal_queue(QUEUE, None).await.unwrap();
-    let mut monitor = Background::start(addrs, &["work", "--manifest", &file], dir.join("log"));
-    assert_eq!(monitor.ended_within(2 * SOON).await, 0, "{}", monitor.log());
-    assert!(monitor.log().contains("fetcher: end of work"), "{}", monitor.log());
-    assert!(monitor.log().contains("proxy: exit 0"), "{}", monitor.log());
+    let mut supervisor = Background::start(addrs, &["work", "--manifest", &file], dir.join("log"));
+    assert_eq!(supervisor.ended_within(2 * SOON).await, 0, "{}", supervisor.log());
+    assert!(supervisor.log().contains("fetcher: end of work"), "{}", supervisor.log());
+    assert!(supervisor.log().contains("proxy: exit 0"), "{}", supervisor.log());
     let done = counts(&dir.join("done"));
     assert!(done.len() == PACKAGES && done.values().all(|times| *times == 1), "each once: {}", done.len());
     let ended = scene.client.get_queue(QUEUE).await.unwrap();
     assert_eq!((ended.ended, ended.stats.unwrap().completed), (true, PACKAGES as u64));
 }
 
-/// Writes what a worker of these suites writes, and answers as one does.
+/// A handler that records the same history events and result as the test kit's workers.
 const RUN: &str = r#"
 say() {
     printf '{"at_us":%s,"who":"%s","queue":"%s","id":"%s","fence":%s,%s}\n' \
@@ -141,8 +141,8 @@ say '"event":"end","settlement":"done"'
 printf %s "$WHARF_WORKER#$WHARF_FENCE"
 "#;
 
-/// Fails twice, then is done; and tells the history.
-const FRAIL: &str = r#"
+/// A component that fails twice and then succeeds, and records each run in the history.
+const FLAKY: &str = r#"
 say() {
     printf '{"at_us":%s,"who":"%s",%s}\n' "$(date +%s%6N)" "$WHARF_WORKER" "$1" >> "$HISTORY"
 }
@@ -154,10 +154,10 @@ say "\"event\":\"down\",\"code\":$code"
 exit $code
 "#;
 
-/// Components work on while the leader is killed: each package is run once, and completed by who ran it; what fails is started
-/// again. What their monitor told of them outlives the leader, too.
+/// Each package runs once and is completed by the worker that ran it, failed components restart, and the supervisor's
+/// reported state survives the failover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn components_work_on_while_the_leader_is_killed() {
+async fn components_keep_working_while_the_leader_is_killed() {
     const PACKAGES: usize = 400;
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -181,24 +181,24 @@ async fn components_work_on_while_the_leader_is_killed() {
         ),
     );
     script(&dir, "run", RUN);
-    script(&dir, "frail", FRAIL);
+    script(&dir, "frail", FLAKY);
     let keys = super::harness::submit(&scene, QUEUE, PACKAGES).await;
-    let mut monitor = Background::start(&scene.cluster.addrs(), &["work", "--manifest", &file], dir.join("log"));
+    let mut supervisor = Background::start(&scene.cluster.addrs(), &["work", "--manifest", &file], dir.join("log"));
     wait_completed(&scene, QUEUE, PACKAGES as u64 / 5).await;
     let leader = scene.cluster.leader().await.unwrap();
     scene.cluster.kill(leader).await.unwrap();
-    let told = || async { scene.client.list_attributes("wharf/monitors/", &[]).await.ok()?.pop() };
-    wait::until("what their monitor told", SOON, told).await.unwrap_or_else(|late| panic!("{late}"));
+    let state = || async { scene.client.list_attributes("wharf/monitors/", &[]).await.ok()?.pop() };
+    wait::until("the supervisor's state", SOON, state).await.unwrap_or_else(|late| panic!("{late}"));
     scene.client.seal_queue(QUEUE, None).await.unwrap();
-    assert_eq!(monitor.ended_within(4 * SOON).await, 0, "{}", monitor.log());
+    assert_eq!(supervisor.ended_within(4 * SOON).await, 0, "{}", supervisor.log());
     scene.cluster.restart(leader).await.unwrap();
     let history = scene.judge_to_the_end(keys).await;
-    assert_eq!(count_of(&history, "frail", |event| *event == Event::Up), 3, "{}", monitor.log());
+    assert_eq!(count_of(&history, "frail", |event| *event == Event::Up), 3, "{}", supervisor.log());
 }
 
-/// A worker program of its own dies by SIGKILL in the middle of its work: it is there again, and nothing is lost.
+/// A worker process that gets SIGKILL during its work is restarted, and no package is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_that_is_killed_is_there_again() {
+async fn a_killed_worker_is_restarted() {
     const PACKAGES: usize = 200;
     let scene = one_node().await;
     let addrs = &scene.cluster.addrs();
@@ -218,12 +218,12 @@ async fn a_worker_that_is_killed_is_there_again() {
     submit(&scene, QUEUE, PACKAGES).await;
     let logs = dir.join("logs");
     let args = ["work", "--manifest", &file, "--logs", logs.to_str().unwrap()];
-    let mut monitor = Background::start(addrs, &args, dir.join("log"));
+    let mut supervisor = Background::start(addrs, &args, dir.join("log"));
     let pid = line_of(&logs.join("own.log"), "pid ").await;
     wait_completed(&scene, QUEUE, 20).await;
     let killed = rustix::process::Pid::from_raw(pid.parse().unwrap()).unwrap();
     rustix::process::kill_process(killed, rustix::process::Signal::KILL).expect("it runs");
-    monitor.says("signal 9; restarting in").await;
+    supervisor.says("signal 9; restarting in").await;
     let both = || async {
         let workers = scene.client.list_workers(QUEUE).await.ok()?;
         let mut names: Vec<_> = workers.into_iter().map(|worker| worker.worker).collect();
@@ -233,15 +233,15 @@ async fn a_worker_that_is_killed_is_there_again() {
     };
     wait::until("both workers", SOON, both).await.unwrap_or_else(|late| panic!("{late}"));
     scene.client.seal_queue(QUEUE, None).await.unwrap();
-    assert_eq!(monitor.ended_within(2 * SOON).await, 0, "{}", monitor.log());
+    assert_eq!(supervisor.ended_within(2 * SOON).await, 0, "{}", supervisor.log());
     let ended = scene.client.get_queue(QUEUE).await.unwrap();
     assert_eq!((ended.ended, ended.stats.unwrap().completed), (true, PACKAGES as u64));
-    assert!(!monitor.log().contains("pid "), "it has a file of its own: {}", monitor.log());
+    assert!(!supervisor.log().contains("pid "), "the output belongs in the component's own log: {}", supervisor.log());
 }
 
-/// Whatever it runs goes with it, though it is killed.
+/// Child processes exit even if the supervisor gets SIGKILL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn components_die_with_their_monitor() {
+async fn components_die_with_their_supervisor() {
     let scene = one_node().await;
     let addrs = &scene.cluster.addrs();
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -258,18 +258,17 @@ async fn components_die_with_their_monitor() {
         "#,
     );
     submit(&scene, QUEUE, 1).await;
-    let mut monitor = Background::start(addrs, &["work", "--manifest", &file], dir.join("log"));
+    let mut supervisor = Background::start(addrs, &["work", "--manifest", &file], dir.join("log"));
     let pids = [line_of(&dir.join("long"), "pid ").await, line_of(&dir.join("short"), "pid ").await];
-    monitor.kill().await;
+    supervisor.kill().await;
     for pid in pids {
         gone(&pid).await;
     }
 }
 
-/// The same without a manifest: a second signal ends the worker, and its program does not go on beside whoever gets the
-/// package next.
+/// A second signal stops the worker and its handler, which must not keep running after the package is redelivered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_program_dies_with_its_worker() {
+async fn a_handler_dies_with_its_worker() {
     let scene = one_node().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     submit(&scene, QUEUE, 1).await;
@@ -286,7 +285,7 @@ async fn a_program_dies_with_its_worker() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sigterm_to_the_worker_and_its_program_releases_the_package() {
+async fn sigterm_to_the_worker_and_its_handler_releases_the_package() {
     let scene = one_node().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     submit(&scene, QUEUE, 1).await;
@@ -297,7 +296,7 @@ async fn sigterm_to_the_worker_and_its_program_releases_the_package() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_given_up_or_does_not_end_is_told_by_the_exit() {
+async fn failed_and_killed_components_are_reported_and_set_the_exit_code() {
     let scene = one_node().await;
     let addrs = &scene.cluster.addrs();
     let (dir, file) = manifest(
@@ -324,39 +323,39 @@ async fn what_is_given_up_or_does_not_end_is_told_by_the_exit() {
         "#,
     );
     let args = ["work", "--manifest", &file, "--grace", "200ms"];
-    let mut monitor = Background::start(addrs, &args, dir.join("log"));
-    for said in [
+    let mut supervisor = Background::start(addrs, &args, dir.join("log"));
+    for message in [
         "once: given up: exit 3",
         "few: given up: exit 1",
         "absent | cannot run no-such-program",
         "absent: given up: exit 127",
         "nowhere: given up: queue `nobody` does not exist",
     ] {
-        monitor.says(said).await;
+        supervisor.says(message).await;
     }
-    // Whoever lists workers sees it, too, until the monitor ends.
+    // `wharf worker list` shows the same states until the supervisor exits.
     let listed = || async {
         let list = wharf(addrs, &["worker", "list"]).await;
         let states = ["given up: exit 3", "given up: exit 1 ", "given up: exit 127", "running"];
         states.iter().all(|state| list.ok().contains(state)).then_some(())
     };
-    wait::until("how each component stands", SOON, listed).await.unwrap_or_else(|late| panic!("{late}"));
+    wait::until("how each component stands", SOON, listed).await.unwrap_or_else(|late| panic!("the component states"));
     let all = wharf(addrs, &["worker", "list", "-o", "json"]).await.json();
     let once = all.as_array().expect("a list").iter().find(|one| one["component"] == "once");
-    let once = once.unwrap_or_else(|| panic!("programs are not told: {all}"));
+    let once = once.unwrap_or_else(|| panic!("the component is not listed: {all}"));
     assert_eq!((&once["state"], &once["restarts"]), (&"given up: exit 3".into(), &0.into()));
     let pid = line_of(&dir.join("stubborn"), "pid ").await;
-    monitor.terminate();
-    assert_eq!(monitor.ended().await, 1, "{}", monitor.log());
-    for said in ["stubborn: killed: did not exit within 200ms", "0 of 5 components stopped cleanly, 1 restarts"] {
-        assert!(monitor.log().contains(said), "{said}: {}", monitor.log());
+    supervisor.terminate();
+    assert_eq!(supervisor.ended().await, 1, "{}", supervisor.log());
+    for message in ["stubborn: killed: did not exit within 200ms", "0 of 5 components stopped cleanly, 1 restarts"] {
+        assert!(supervisor.log().contains(message), "{message}: {}", supervisor.log());
     }
     gone(&pid).await;
-    assert!(scene.client.list_attributes("", &[]).await.unwrap().is_empty(), "what it told is taken back");
+    assert!(scene.client.list_attributes("", &[]).await.unwrap().is_empty(), "the supervisor left its state behind");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_manifest_is_told_with_its_line() {
+async fn manifest_errors_name_the_line() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("workers.toml");
     let path = file.to_str().unwrap();
@@ -366,8 +365,8 @@ async fn a_wrong_manifest_is_told_with_its_line() {
     };
     assert!(run(&[]).await.fails(2).contains("cannot read"));
     fs::write(&file, "[[worker]]\nname = \"a\"\ncommand = [\"x\"]\nbogus = 1\n").unwrap();
-    let told = run(&[]).await;
-    assert!(["workers.toml", "line 4", "bogus"].iter().all(|part| told.fails(2).contains(part)));
+    let output = run(&[]).await;
+    assert!(["workers.toml", "line 4", "bogus"].iter().all(|part| output.fails(2).contains(part)));
     fs::write(&file, "").unwrap();
     assert!(run(&[]).await.fails(2).contains("[[worker]]"));
     run(&["--exec", "cat"]).await.fails(2);

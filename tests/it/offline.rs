@@ -46,7 +46,7 @@ async fn verify_and_a_dry_run_report_damage_and_change_nothing() {
 async fn a_recovery_reuses_the_payload_files_and_a_restore_checks_for_space() {
     const COUNT: u64 = 3_000;
     let Some(disk) = SmallDisk::mount() else {
-        skip::because("mounting a tmpfs takes root");
+        skip::because("mounting a tmpfs requires root");
         return;
     };
     let path = disk.path().join("data");

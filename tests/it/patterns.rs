@@ -1,5 +1,5 @@
-//! How work goes from queue to queue while the leader is killed: children, replies and results that go on, made in the step
-//! that ends their package; and what is published, to all or none.
+//! Messaging patterns across a leader kill: children, replies and forwarded results are created atomically with their
+//! parent's completion, and a publish reaches all its queues or none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,17 +12,17 @@ use wharf::client::{
 use super::harness::{QUEUE, SOON, Scene, no_backoff};
 
 const PACKAGES: usize = 300;
-/// Long enough for a change of leader in the middle.
+/// The handler's duration, long enough that the failover happens during the work.
 const WORK: Duration = Duration::from_millis(20);
 
-/// All packages of a queue, by id; twice the same id is a failure.
+/// All packages of a queue, by id. Panics on a duplicate id.
 async fn all(scene: &Scene, queue: &str) -> BTreeMap<String, Package> {
     let mut list = scene.client.list_packages(queue).page_size(1000);
     let mut found = BTreeMap::new();
     while let Some(page) = list.page().await.expect("the queue can be listed") {
         for package in page {
             let id = package.id.clone();
-            assert!(found.insert(id, package).is_none(), "twice in {queue}");
+            assert!(found.insert(id, package).is_none(), "duplicate id in {queue}");
         }
     }
     found
@@ -32,7 +32,7 @@ fn worker(scene: &Scene, name: &str, queue: &str) -> Worker {
     scene.client.worker([queue]).name(name).concurrency(4).build()
 }
 
-/// Kills whoever leads once a part of the work is done, and brings it back.
+/// Kills and restarts the leader once a fifth of the packages are completed.
 async fn kill_leader_midway(scene: &mut Scene, queue: &str) {
     let client = scene.client.clone();
     let begun = || async {
@@ -54,10 +54,9 @@ async fn end(run: tokio::task::JoinHandle<Result<Summary, Error>>) -> Summary {
         .expect("the worker ends well")
 }
 
-/// "Fetch that and send it on, and tell me": every package has one result in the next queue and one word to who asked, each
-/// with its id and labels, though the leader dies.
+/// Every package gets one reply and every completed one forwards one result, each with the original id and labels.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn results_go_on_and_are_told_while_the_leader_is_killed() {
+async fn results_are_forwarded_and_replied_to_while_the_leader_is_killed() {
     let mut scene = Scene::new().await;
     let settings = || QueueSettings { max_attempts: Some(1), backoff: no_backoff(), ..QueueSettings::default() };
     for queue in [QUEUE, "send", "answers"] {
@@ -77,8 +76,8 @@ async fn results_go_on_and_are_told_while_the_leader_is_killed() {
             NewPackage::new(QUEUE, "url").with_id(format!("u{n}")).with_kind(kind).with_label("n", n.to_string());
         package.with_reply_to("answers").with_forward_to("send")
     });
-    for taken in scene.client.submit_many(packages.collect()).await {
-        taken.expect("all are taken");
+    for result in scene.client.submit_many(packages.collect()).await {
+        result.expect("all are taken");
     }
     kill_leader_midway(&mut scene, QUEUE).await;
     scene.wait_ended(QUEUE, SOON).await;
@@ -107,7 +106,7 @@ async fn results_go_on_and_are_told_while_the_leader_is_killed() {
     scene.cluster.check_agreement().await.expect("the nodes agree");
 }
 
-/// "Fetch that dataset and publish it": every result reaches all who want it, once, though the leader dies; and who listens.
+/// A result forwarded to a subject reaches every matching route once, and also reaches listeners.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn results_are_published_while_the_leader_is_killed() {
     let mut scene = Scene::new().await;
@@ -127,12 +126,12 @@ async fn results_are_published_while_the_leader_is_killed() {
     };
     let run = tokio::spawn(worker(&scene, "fetcher", QUEUE).run(fetch));
     let package = |n: usize| NewPackage::new(QUEUE, "url").with_id(format!("d{n}")).with_forward_to("data.eu");
-    for taken in scene.client.submit_many((0..PACKAGES).map(package).collect()).await {
-        taken.expect("all are taken");
+    for result in scene.client.submit_many((0..PACKAGES).map(package).collect()).await {
+        result.expect("all are taken");
     }
     kill_leader_midway(&mut scene, QUEUE).await;
 
-    // By now nobody but who listens wants the last, and it is heard.
+    // No route matches this subject, so only the listener receives the result.
     let mut subscription = scene.client.subscribe(Pattern::Glob("late.*".into()));
     let listening = async { while !matches!(subscription.next().await.unwrap(), Heard::Listening { .. }) {} };
     tokio::time::timeout(SOON, listening).await.expect("it listens");
@@ -163,14 +162,13 @@ async fn results_are_published_while_the_leader_is_killed() {
     scene.cluster.check_agreement().await.expect("the nodes agree");
 }
 
-/// A pipeline whose stages are completions: no stage is lost or doubled between two, though the leader dies, and the first
-/// queue ends when all is done though its work makes more of its own.
+/// No child is lost or duplicated. The sealed queue ends only after the children that its own packages create.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn children_come_with_their_parents_while_the_leader_is_killed() {
+async fn children_are_created_atomically_while_the_leader_is_killed() {
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     scene.queue("leaves", QueueSettings::default()).await;
-    // A tree: each package above the last level makes two of its own queue, and each a leaf.
+    // Each package above the last level creates two children in its own queue, and every package creates a leaf.
     const ROOTS: usize = 40;
     let grow = |delivery: Delivery| async move {
         tokio::time::sleep(WORK / 4).await;
@@ -186,10 +184,10 @@ async fn children_come_with_their_parents_while_the_leader_is_killed() {
     };
     let run = tokio::spawn(worker(&scene, "grower", QUEUE).run(grow));
     let roots: Vec<_> = (0..ROOTS).map(|n| NewPackage::new(QUEUE, "").with_id(format!("r{n}"))).collect();
-    for taken in scene.client.submit_many(roots).await {
-        taken.expect("all are taken");
+    for result in scene.client.submit_many(roots).await {
+        result.expect("all are taken");
     }
-    // Nothing more from outside: the work that is under way still makes its own.
+    // A sealed queue rejects submits, but accepts children.
     scene.client.seal_queue(QUEUE, None).await.unwrap();
     let leader = scene.cluster.leader().await.unwrap();
     scene.cluster.kill(leader).await.unwrap();
@@ -207,7 +205,7 @@ async fn children_come_with_their_parents_while_the_leader_is_killed() {
     scene.cluster.check_agreement().await.expect("the nodes agree");
 }
 
-/// A child that no queue takes fails its parent, with the reason; one without an id gets one that a repeat gets again.
+/// A rejected child fails its parent with the reason. A child without an id gets a deterministic one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_children_fail_their_parents() {
     let scene = Scene::new().await;
@@ -232,19 +230,19 @@ async fn bad_children_fail_their_parents() {
     }
     scene.wait_ended(QUEUE, SOON).await;
     end(run).await;
-    for (id, says) in [("lost", "nowhere"), ("many", "the limit is 1000"), ("large", "exceed the message limit")] {
+    for (id, expected_text) in [("lost", "nowhere"), ("many", "the limit is 1000"), ("large", "exceed the message limit")] {
         let package = scene.client.get_package(QUEUE, id).await.unwrap();
         let failure = package.last_failure.clone().expect("it failed");
-        assert!(package.state() == State::Dead && failure.message.contains(says), "{package:?}");
+        assert!(package.state() == State::Dead && failure.message.contains(expected_text), "{package:?}");
     }
     let parent = scene.client.get_package(QUEUE, "good").await.unwrap();
     let ids: Vec<String> = (0..3).map(|n| format!("good#{}.{n}", parent.fence)).collect();
     assert_eq!(all(&scene, "leaves").await.into_keys().collect::<Vec<_>>(), ids);
 }
 
-/// One publish reaches every queue that wants it or none, and none twice, though the leader dies while many are published.
+/// Each publish reaches all matching queues exactly once, or none of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_published_reaches_all_or_none_while_the_leader_is_killed() {
+async fn publishes_are_atomic_while_the_leader_is_killed() {
     let mut scene = Scene::new().await;
     let client = scene.client.clone();
     let pattern = |n: usize| match n {
@@ -294,17 +292,17 @@ async fn what_is_published_reaches_all_or_none_while_the_leader_is_killed() {
         assert_eq!(found.into_keys().collect::<BTreeSet<_>>(), expected, "{queue}");
     }
 
-    // One queue that cannot take it keeps it from all.
+    // If one queue rejects the package, no queue gets it.
     client.seal_queue("list", None).await.unwrap();
     let late = NewPackage::new("", "late").with_id("late");
     let refused = client.publish_to("news.eu", late, vec!["list".to_owned()]).await.unwrap_err();
     assert_eq!((refused.reason(), refused.metadata()["queue"].as_str()), ("QUEUE_SEALED", "list"));
     assert!(client.get_package("listener-0", "late").await.unwrap_err().is_not_found());
-    let nobody = client.publish("", NewPackage::new("", "")).await.unwrap_err();
-    assert_eq!(nobody.reason(), "BAD_FIELD");
+    let error = client.publish("", NewPackage::new("", "")).await.unwrap_err();
+    assert_eq!(error.reason(), "BAD_FIELD");
     client.delete_route("to-2", None).await.unwrap();
-    let nobody = client.publish("weather", NewPackage::new("", "")).await.unwrap_err();
-    assert_eq!(nobody.reason(), "UNROUTABLE");
+    let error = client.publish("weather", NewPackage::new("", "")).await.unwrap_err();
+    assert_eq!(error.reason(), "UNROUTABLE");
     assert_eq!(client.list_routes("to-").await.unwrap().len(), LISTENERS - 1);
     let kept = client.delete_queue("listener-0", true).await.unwrap_err();
     assert_eq!(kept.reason(), "QUEUE_ROUTED");

@@ -52,7 +52,7 @@ pub async fn submit(scene: &Scene, ids: Range<u64>) {
     }
 }
 
-/// Completes `count` more packages, and returns the ids of those whose payload was right.
+/// Completes `count` more packages, and returns the ids of those with an intact payload.
 pub async fn drain(scene: &Scene, queue: &str, count: u64) -> BTreeSet<u64> {
     let completed = async || Some(scene.client.get_queue(queue).await.ok()?.stats?.completed);
     let (before, intact) =
@@ -193,7 +193,7 @@ async fn backups_restores_and_recoveries_carry_payloads_that_are_on_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backlog_that_fills_the_disk_is_refused_and_can_be_drained() {
     let Some(disk) = SmallDisk::mount() else {
-        skip::because("mounting a tmpfs takes root");
+        skip::because("mounting a tmpfs requires root");
         return;
     };
     let data_dir = disk.path().join("data");

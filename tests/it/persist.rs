@@ -1,4 +1,4 @@
-//! `wharf persist`: all that was published is kept, once, though persisters are killed, leaders die and disks are full.
+//! `wharf persist` stores every published package exactly once, despite persister kills, leader kills and full disks.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -22,10 +22,10 @@ use super::background::Background;
 use super::cli::wharf;
 use super::harness::{QUEUE, SOON, Scene, binary, duration};
 
-/// A persister that was killed holds its packages for so long.
+/// How long a killed persister keeps its leases.
 const SESSION_GRACE: Duration = Duration::from_millis(500);
-/// Published by so many at once.
-const AT_ONCE: usize = 16;
+/// Concurrent publishes.
+const CONCURRENCY: usize = 16;
 
 async fn one_node() -> Scene {
     let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
@@ -38,8 +38,8 @@ async fn short_grace(scene: &Scene) {
     scene.client.set_cluster(settings).await.expect("the grace can be set");
 }
 
-/// Names that one test at a time uses: the cluster's own directory, which stays if the test fails.
-fn below(scene: &Scene, name: &str) -> (PathBuf, String) {
+/// A path inside the cluster's directory, which is kept if the test fails. Returns it also as a string.
+fn path_in(scene: &Scene, name: &str) -> (PathBuf, String) {
     let path = scene.cluster.dir().join(name);
     let text = path.to_str().expect("it is text").to_owned();
     (path, text)
@@ -53,19 +53,19 @@ fn news(n: usize) -> String {
     format!("news {n}\n")
 }
 
-/// Publishes these; the SDK tries until each is known to be taken.
+/// Publishes the packages with these numbers. The SDK retries until each is confirmed.
 async fn publish(client: &Client, numbers: std::ops::Range<usize>) {
     let one = |n: usize| {
         let package = NewPackage::new("", news(n)).with_id(id(n)).with_kind("flash").with_label("a", "b");
         async move { client.publish("news.eu", package).await }
     };
-    let mut all = futures::stream::iter(numbers.map(one)).buffer_unordered(AT_ONCE);
+    let mut all = futures::stream::iter(numbers.map(one)).buffer_unordered(CONCURRENCY);
     while let Some(published) = all.next().await {
         published.expect("it is published");
     }
 }
 
-/// The same, and tells the history where they are to go.
+/// The same, and records in the history that they are expected in `queue`.
 async fn publish_to(queue: &str, client: &Client, recorder: &Recorder, numbers: std::ops::Range<usize>) {
     for n in numbers.clone() {
         let (subject, queues) = ("news.eu".to_owned(), vec![queue.to_owned()]);
@@ -83,7 +83,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// All lines of plain files, in the order of the files' names.
+/// Parses all lines of the uncompressed files, in file name order.
 fn lines(dir: &Path) -> Vec<Value> {
     let mut all = Vec::new();
     for file in files(dir) {
@@ -95,14 +95,14 @@ fn lines(dir: &Path) -> Vec<Value> {
     all
 }
 
-/// Each of the first `count`, once, as it was published, and nothing else.
+/// Asserts that the files hold exactly the first `count` packages, once each and unchanged.
 fn assert_once(dir: &Path, count: usize, payload: impl Fn(usize) -> String) {
     let published = (0..count).map(|n| (id(n), payload(n))).collect();
     let wrong = Kept::read(dir).expect("its lines are whole").check(&published);
     assert!(wrong.is_empty(), "{} wrong: {:?}", wrong.len(), &wrong[..wrong.len().min(10)]);
 }
 
-/// What is completed in a queue has its line, though its persister was killed.
+/// Asserts that every completed package of the queue has a line in the files.
 async fn assert_kept(scene: &Scene, queue: &str, dir: &Path) {
     let mut list = scene.client.list_packages(queue).states([State::Completed]).page_size(1000);
     let mut completed = Vec::new();
@@ -113,7 +113,7 @@ async fn assert_kept(scene: &Scene, queue: &str, dir: &Path) {
     assert!(lacks.is_empty(), "{} of {} have no line: {lacks:?}", lacks.len(), completed.len());
 }
 
-/// Waits until so many lines are in the files, the torn one at the end not counted.
+/// Waits until the files hold `count` complete lines.
 async fn wait_lines(dir: &Path, count: usize) {
     let enough = || async {
         let ends = |file: &PathBuf| fs::read(file).unwrap_or_default().iter().filter(|byte| **byte == b'\n').count();
@@ -136,15 +136,15 @@ fn part(dir: &Path) -> PathBuf {
     parts[0].clone()
 }
 
-/// The persister is killed in the middle, and so is the leader: all is in the files, once, and torn lines are none.
+/// Every package is written once, and partial lines are removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_is_kept_once_though_persister_and_leader_are_killed() {
+async fn every_package_is_written_once_despite_persister_and_leader_kills() {
     const PACKAGES: usize = 3_000;
     const KEPT: &str = "persist-news-all";
     let mut scene = Scene::new().await;
     short_grace(&scene).await;
     let addrs = scene.cluster.addrs();
-    let (dir, to) = below(&scene, "kept");
+    let (dir, to) = path_in(&scene, "kept");
     let log = scene.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", "news.>", "--to", &to, "--rotate-size", "40KiB"];
     let mut persister = Background::start(&addrs, &args, &log);
@@ -156,7 +156,7 @@ async fn all_is_kept_once_though_persister_and_leader_are_killed() {
     persister.kill().await;
     let open = files(&dir).into_iter().find(|file| file.to_str().unwrap().ends_with(".part"));
     if let Some(open) = &open {
-        // As if the kill had come within the write.
+        // Simulate a kill in the middle of a write.
         fs::OpenOptions::new().append(true).open(open).unwrap().write_all(b"{\"subject\":\"news").unwrap();
     }
     let mut persister = Background::start(&addrs, &args, &log);
@@ -188,21 +188,20 @@ async fn all_is_kept_once_though_persister_and_leader_are_killed() {
     scene.judge([]).await;
 }
 
-/// Persister and leader are killed at moments that nobody chose: what is completed by then has its line, and in the end each
-/// has one.
+/// After each kill at a random time, every completed package has a line. At the end, every package has exactly one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_completed_has_its_line_whoever_is_killed_whenever() {
-    /// Published from before each kill on, so that there is something to kill it at.
+async fn completed_packages_are_on_disk_after_random_kills() {
+    /// Packages published before each kill, so that the persister is busy.
     const EACH: usize = 500;
     const KILLS: usize = 6;
     let given = std::env::var("WHARF_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed: u64 = given.unwrap_or_else(|| Env::real().random.next());
-    eprintln!("again with WHARF_SEED={seed}");
+    eprintln!("rerun with WHARF_SEED={seed}");
     let mut dice = Dice::new(seed);
     let mut scene = Scene::new().await;
     short_grace(&scene).await;
     let addrs = scene.cluster.addrs();
-    let (dir, to) = below(&scene, "kept");
+    let (dir, to) = path_in(&scene, "kept");
     let log = scene.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", "news.*", "--name", "news", "--to", &to, "--rotate-size", "40KiB"];
     let mut persister = Background::start(&addrs, &args, &log);
@@ -235,13 +234,13 @@ async fn what_is_completed_has_its_line_whoever_is_killed_whenever() {
     scene.cluster.check_agreement().await.expect("the nodes agree");
 }
 
-/// The power of its disk fails: what is completed by then is on the disk, and the next run keeps the rest.
+/// After a power loss, every completed package is on disk, and the next run writes the rest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_completed_outlives_the_power_of_its_disk() {
+async fn completed_packages_survive_a_power_loss() {
     const PACKAGES: usize = 2_000;
     let scene = one_node().await;
-    let (disk, mounted) = below(&scene, "disk");
-    let (image, file) = below(&scene, "disk.img");
+    let (disk, mounted) = path_in(&scene, "disk");
+    let (image, file) = path_in(&scene, "disk.img");
     fs::create_dir(&disk).unwrap();
     fs::File::create(&image).unwrap().set_len(64 << 20).unwrap();
     let run = |program: &str, args: &[&str]| {
@@ -249,10 +248,10 @@ async fn what_is_completed_outlives_the_power_of_its_disk() {
     };
     let mount = || run("mount", &["-o", "loop", &file, &mounted]);
     if !(run("mkfs.ext4", &["-q", "-F", &file]) && mount()) {
-        skip::because("mounting a loop device takes root");
+        skip::because("mounting a loop device requires root");
         return;
     }
-    let (dir, to) = below(&scene, "disk/kept");
+    let (dir, to) = path_in(&scene, "disk/kept");
     let addrs = scene.cluster.addrs();
     let log = scene.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", "news.*", "--name", "news", "--to", &to, "--rotate-size", "40KiB"];
@@ -264,7 +263,7 @@ async fn what_is_completed_outlives_the_power_of_its_disk() {
     persister.freeze();
     power::cut(&disk).expect("it is ext4, and we are root");
     persister.kill().await;
-    assert!(run("umount", &[&mounted]) && mount(), "the power is back");
+    assert!(run("umount", &[&mounted]) && mount(), "failed to remount the disk");
     assert_kept(&scene, "news", &dir).await;
 
     tokio::time::timeout(4 * SOON, publishing).await.expect("all are published").unwrap();
@@ -274,30 +273,30 @@ async fn what_is_completed_outlives_the_power_of_its_disk() {
     run("umount", &["-l", &mounted]);
 }
 
-/// What is on disk when the persister dies, and was completed to nobody, comes again and gets no second line.
+/// A package that was written but not completed is redelivered after a crash, and is not written again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_written_and_not_completed_is_not_written_again() {
+async fn redelivered_packages_are_not_written_twice() {
     const PACKAGES: usize = 100;
     let scene = Scene::with(Options { nodes: 1, proxied: true, ..Options::new(binary()) }).await;
     short_grace(&scene).await;
-    let (dir, to) = below(&scene, "kept");
+    let (dir, to) = path_in(&scene, "kept");
     let log = scene.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", "news.*", "--name", "news", "--to", &to];
     let proxied = scene.cluster.proxied_addrs();
-    let past_it = &scene.client;
+    let direct = &scene.client;
     let mut persister = Background::start(&proxied, &args, &log);
-    let attached = || async { past_it.list_workers("news").await.ok().filter(|workers| !workers.is_empty()).map(drop) };
+    let attached = || async { direct.list_workers("news").await.ok().filter(|workers| !workers.is_empty()).map(drop) };
     wait::until("its session", SOON, attached).await.unwrap_or_else(|late| panic!("{late}"));
 
     // Deliveries arrive; completions do not.
     scene.cluster.cut_all(Direction::ToServer);
-    publish(past_it, 0..PACKAGES).await;
+    publish(direct, 0..PACKAGES).await;
     wait_lines(&dir, PACKAGES).await;
     persister.kill().await;
-    // What was held back is not to arrive either.
+    // Discard the completions that the proxy has buffered.
     scene.cluster.proxy(1).unwrap().reset();
     scene.cluster.heal_all();
-    let stats = past_it.get_queue("news").await.unwrap().stats.unwrap();
+    let stats = direct.get_queue("news").await.unwrap().stats.unwrap();
     assert_eq!((stats.completed, stats.ready + stats.leased), (0, PACKAGES as u64));
 
     let mut again = Background::start(&proxied, &[&args[..], &["--until-idle"]].concat(), &log);
@@ -311,7 +310,7 @@ async fn what_was_written_and_not_completed_is_not_written_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compressed_files_have_checksums_and_corrupt_ones_are_kept() {
     let scene = one_node().await;
-    let (dir, to) = below(&scene, "checksums");
+    let (dir, to) = path_in(&scene, "checksums");
     let persist = async |step: &str, status: i32| {
         let args = ["persist", "--exact", "news.eu", "--to", &to, "--zstd", "--until-idle"];
         let mut persister = Background::start(&scene.cluster.addrs(), &args, scene.cluster.dir().join(step));
@@ -356,17 +355,17 @@ async fn compressed_files_have_checksums_and_corrupt_ones_are_kept() {
     assert_eq!(fs::read(open.with_extension("damaged.part")).unwrap(), frame);
 }
 
-/// Packed files, also of a killed run; counts; what an existing queue holds; ages of files.
+/// Covers recovery of a compressed file, `--count`, `--until-idle`, `--queue` and `--rotate-every`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_are_packed_and_closed_by_age_and_a_run_ends_as_it_is_told() {
+async fn compression_stop_conditions_and_rotation_by_age() {
     let scene = one_node().await;
     let addrs = scene.cluster.addrs();
-    let (dir, to) = below(&scene, "packed");
+    let (dir, to) = path_in(&scene, "packed");
     let log = scene.cluster.dir().join("persist.log");
     let args = ["persist", "--exact", "news.eu", "--to", &to, "--zstd"];
     let unpacked = |file: &Path| {
         let mut text = Vec::new();
-        // The end of a frame may be missing, behind what can be read.
+        // The last frame may be truncated, so count what can be decoded.
         let _ = std::io::copy(&mut zstd::Decoder::new(fs::File::open(file).unwrap()).unwrap(), &mut text);
         String::from_utf8(text).unwrap().lines().count()
     };
@@ -392,22 +391,21 @@ async fn files_are_packed_and_closed_by_age_and_a_run_ends_as_it_is_told() {
     assert_eq!(all(), 100);
     assert!(files(&dir).iter().all(|file| file.to_str().unwrap().ends_with(".jsonl.zst")), "{:?}", files(&dir));
 
-    // What a queue holds, in files of a moment's age.
+    // Persist an existing queue, with a very short rotation period.
     scene.queue(QUEUE, QueueSettings::default()).await;
     scene.client.submit(NewPackage::new(QUEUE, vec![0xff, 0]).with_id("bytes")).await.unwrap();
-    let (dir, to) = below(&scene, "held");
+    let (dir, to) = path_in(&scene, "held");
     let persister =
         Background::start(&addrs, &["persist", "--queue", QUEUE, "--to", &to, "--rotate-every", "50ms"], &log);
     let closed = || async { files(&dir).iter().any(|file| file.extension().unwrap() == "jsonl").then_some(()) };
-    wait::until("a file of its age", SOON, closed).await.unwrap_or_else(|late| panic!("{late}"));
+    wait::until("a file of its age", SOON, closed).await.unwrap_or_else(|late| panic!("a rotated file"));
     assert_eq!(lines(&dir)[0]["payload_base64"], "/wA=");
     assert!(lines(&dir)[0].get("subject").is_none());
     drop(persister);
-    assert_eq!(scene.client.list_routes("").await.unwrap().len(), 1, "no route leads to a queue that was there");
+    assert_eq!(scene.client.list_routes("").await.unwrap().len(), 1, "--queue creates no route");
 }
 
-/// A copy in another cluster has the same ids; a kill in the middle makes no second one, and an id that is another's there
-/// fails.
+/// Copies keep their ids, so kills cause no duplicates. A package whose id conflicts in the destination fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_cluster_gets_a_copy_under_the_same_ids() {
     const PACKAGES: usize = 1_000;
@@ -459,9 +457,9 @@ async fn another_cluster_gets_a_copy_under_the_same_ids() {
     assert_eq!(&*other.client.get_package("archive", &id(7)).await.unwrap().payload, b"another");
 }
 
-/// A run that has all that it was to take, and waits for the other cluster, ends all the same when it is told to.
+/// SIGTERM stops a persister that has leased its `--count` and is waiting for the destination cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_waits_for_another_cluster_hears_that_it_is_to_end() {
+async fn sigterm_stops_a_persister_that_waits_for_its_destination() {
     let scene = one_node().await;
     let mut other = Scene::new().await;
     other.queue("archive", QueueSettings::default()).await;
@@ -476,22 +474,22 @@ async fn who_waits_for_another_cluster_hears_that_it_is_to_end() {
     persister.says("waiting for the destination cluster").await;
     persister.terminate();
     assert_eq!(persister.ended().await, 0, "{}", persister.log());
-    assert_eq!(scene.client.get_queue(QUEUE).await.unwrap().stats.unwrap().ready, 1, "it went back");
+    assert_eq!(scene.client.get_queue(QUEUE).await.unwrap().stats.unwrap().ready, 1, "the package was not released");
 }
 
-/// Nothing is completed that has no room on disk; with room again all is kept, once.
+/// Only packages that reached the disk are completed. Once there is free space, the next run writes the rest once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_ends_it_and_nothing_is_lost() {
+async fn a_full_disk_stops_the_persister_and_loses_nothing() {
     const PACKAGES: usize = 100;
     let scene = one_node().await;
-    let (dir, to) = below(&scene, "small");
+    let (dir, to) = path_in(&scene, "small");
     fs::create_dir(&dir).unwrap();
     let mount = |options: &str| {
         let mut mount = std::process::Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(&dir).status().is_ok_and(|status| status.success())
     };
     if !mount("size=256k") {
-        skip::because("mounting a tmpfs takes root");
+        skip::because("mounting a tmpfs requires root");
         return;
     }
     let addrs = scene.cluster.addrs();
@@ -508,7 +506,7 @@ async fn a_full_disk_ends_it_and_nothing_is_lost() {
     let on_disk = lines(&dir).len();
     let stats = scene.client.get_queue("all").await.unwrap().stats.unwrap();
     assert!(stats.completed as usize <= on_disk && on_disk < PACKAGES, "{stats:?}");
-    assert_eq!(stats.ready + stats.leased + stats.completed, PACKAGES as u64, "they went back: {stats:?}");
+    assert_eq!(stats.ready + stats.leased + stats.completed, PACKAGES as u64, "packages were lost: {stats:?}");
     assert_kept(&scene, "all", &dir).await;
 
     assert!(mount("remount,size=64m"));
@@ -519,10 +517,10 @@ async fn a_full_disk_ends_it_and_nothing_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_kept_is_refused_at_once() {
+async fn invalid_sources_and_destinations_fail_immediately() {
     let scene = one_node().await;
     let addrs = &scene.cluster.addrs();
-    let (_, to) = below(&scene, "kept");
+    let (_, to) = path_in(&scene, "kept");
     let log = scene.cluster.dir().join("persist.log");
     let persist = |args: &[&'static str]| {
         let args: Vec<String> = ["persist"].iter().chain(args).map(|arg| (*arg).replace("DIR", &to)).collect();
@@ -532,7 +530,7 @@ async fn what_cannot_be_kept_is_refused_at_once() {
     persist(&["--subject", "a", "--queue", "q", "--to", "DIR"]).await.fails(2);
     persist(&["--subject", "a", "--to", "wharf://nowhere"]).await.fails(2);
     persist(&["--subject", "a.>.b", "--to", "DIR"]).await.fails(2);
-    assert!(scene.client.list_queues("").await.unwrap().is_empty(), "what has no route has no queue");
+    assert!(scene.client.list_queues("").await.unwrap().is_empty(), "a rejected route left its queue behind");
     assert!(persist(&["--queue", "nobody", "--to", "DIR"]).await.fails(4).contains("nobody"));
     assert!(persist(&["--subject", "a", "--to", "/proc/nowhere"]).await.fails(1).contains("/proc/nowhere"));
     let help = persist(&["--help"]).await;
@@ -543,9 +541,9 @@ async fn what_cannot_be_kept_is_refused_at_once() {
     assert!(persist(&["--subject", "b", "--to", "DIR"]).await.fails(1).contains("another persister"));
     assert!(persist(&["--subject", "b", "--name", "n", "--to", "DIR-2"]).await.fails(1).contains("--name"));
     let itself = format!("wharf://{addrs}/n");
-    let told = wharf(addrs, &["persist", "--queue", "n", "--to", &itself]).await;
-    assert!(told.fails(2).contains("itself"));
+    let ran = wharf(addrs, &["persist", "--queue", "n", "--to", &itself]).await;
+    assert!(ran.fails(2).contains("itself"));
     let absent = format!("wharf://{addrs}/absent");
-    let told = wharf(addrs, &["persist", "--queue", "n", "--to", &absent]).await;
-    assert!(told.fails(4).contains("queue create absent"));
+    let ran = wharf(addrs, &["persist", "--queue", "n", "--to", &absent]).await;
+    assert!(ran.fails(4).contains("queue create absent"));
 }

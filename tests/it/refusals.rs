@@ -1,5 +1,4 @@
-//! Refusals over real gRPC: every limit that a client can hit, and every way to be wrong, with the
-//! code and the reason that a program reads.
+//! Rejections over real gRPC: the status code and reason for each limit and each kind of invalid request.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -25,7 +24,7 @@ use super::background::Background;
 use super::cli::wharf;
 use super::harness::{QUEUE, SOON, Scene, binary, count_of, submit};
 
-/// One node refuses as well as three do.
+/// One node is enough to test rejections.
 async fn scene() -> Scene {
     let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -40,29 +39,29 @@ fn package(id: &str) -> NewPackage {
     NewPackage::new(QUEUE, "p").with_id(id)
 }
 
-/// It was refused so: code, reason, and certainly not applied.
+/// Asserts a rejection with this code and reason, and with a definite outcome.
 #[track_caller]
-fn refused<T: Debug>(result: Result<T, Error>, code: Code, reason: &str) -> Error {
+fn rejected<T: Debug>(result: Result<T, Error>, code: Code, reason: &str) -> Error {
     let error = result.expect_err(reason);
     assert_eq!((error.code(), error.reason()), (code, reason), "{error}");
-    assert!(!error.is_unknown(), "a refusal is certain: {error}");
+    assert!(!error.is_unknown(), "a rejection has a known outcome: {error}");
     assert!(!error.message().is_empty());
     error
 }
 
-/// The same, and it names the field.
+/// Asserts a `BAD_FIELD` rejection that names the field.
 #[track_caller]
-fn refused_field<T: Debug>(result: Result<T, Error>, field: &str) {
-    let error = refused(result, Code::InvalidArgument, "BAD_FIELD");
+fn rejected_field<T: Debug>(result: Result<T, Error>, field: &str) {
+    let error = rejected(result, Code::InvalidArgument, "BAD_FIELD");
     let named = error.violations().iter().any(|(path, _)| path.contains(field));
     assert!(named, "`{field}` is not named: {:?}", error.violations());
 }
 
-/// The same, and it tells the limit, and when to try again.
+/// Asserts a `RESOURCE_EXHAUSTED` rejection with metadata about the limit.
 #[track_caller]
 fn exhausted<T: Debug>(result: Result<T, Error>, reason: &str) {
-    let error = refused(result, Code::ResourceExhausted, reason);
-    assert!(!error.metadata().is_empty(), "the limit is not told: {error}");
+    let error = rejected(result, Code::ResourceExhausted, reason);
+    assert!(!error.metadata().is_empty(), "the error does not report the limit: {error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,37 +71,37 @@ async fn fields_have_bounds() {
     let submit = |package: NewPackage| client.submit(package);
     let label = |key: String, value: String| NewPackage { labels: BTreeMap::from([(key, value)]), ..package("l") };
 
-    refused_field(submit(package(&long(limits::MAX_ID_BYTES + 1))).await, "id");
+    rejected_field(submit(package(&long(limits::MAX_ID_BYTES + 1))).await, "id");
     submit(package(&long(limits::MAX_ID_BYTES))).await.expect("the bound itself is allowed");
-    refused_field(submit(package("k").with_kind(long(limits::MAX_WORD_BYTES + 1))).await, "kind");
-    refused_field(submit(package("c").with_content_type(long(limits::MAX_WORD_BYTES + 1))).await, "content_type");
-    refused_field(submit(package("p").with_priority(limits::MAX_PRIORITY + 1)).await, "priority");
-    refused_field(submit(package("a").with_max_attempts(0)).await, "max_attempts");
-    refused_field(submit(label(long(limits::MAX_LABEL_KEY_BYTES + 1), String::new())).await, "labels");
-    refused_field(submit(label("k".into(), long(limits::MAX_LABEL_VALUE_BYTES + 1))).await, "labels");
+    rejected_field(submit(package("k").with_kind(long(limits::MAX_WORD_BYTES + 1))).await, "kind");
+    rejected_field(submit(package("c").with_content_type(long(limits::MAX_WORD_BYTES + 1))).await, "content_type");
+    rejected_field(submit(package("p").with_priority(limits::MAX_PRIORITY + 1)).await, "priority");
+    rejected_field(submit(package("a").with_max_attempts(0)).await, "max_attempts");
+    rejected_field(submit(label(long(limits::MAX_LABEL_KEY_BYTES + 1), String::new())).await, "labels");
+    rejected_field(submit(label("k".into(), long(limits::MAX_LABEL_VALUE_BYTES + 1))).await, "labels");
     let many = (0..=limits::MAX_LABELS).map(|n| (n.to_string(), String::new())).collect();
-    refused_field(submit(NewPackage { labels: many, ..package("m") }).await, "labels");
-    refused_field(submit(NewPackage { queue: "bad name".into(), ..package("q") }).await, "queue");
+    rejected_field(submit(NewPackage { labels: many, ..package("m") }).await, "labels");
+    rejected_field(submit(NewPackage { queue: "bad name".into(), ..package("q") }).await, "queue");
     let too_many = (0..=limits::MAX_PACKAGES_A_SUBMIT).map(|n| package(&n.to_string())).collect();
-    refused_field(client.submit_atomic(too_many).await, "packages");
+    rejected_field(client.submit_atomic(too_many).await, "packages");
 
     let name = long(limits::MAX_NAME_BYTES + 1);
-    refused_field(client.create_queue(&name, QueueSettings::default()).await, "name");
+    rejected_field(client.create_queue(&name, QueueSettings::default()).await, "name");
     let ceiling = Some(limits::MAX_PAYLOAD_CEILING_BYTES + 1);
     let settings = QueueSettings { max_payload: ceiling, ..Default::default() };
-    refused_field(client.create_queue("large", settings).await, "max_payload");
+    rejected_field(client.create_queue("large", settings).await, "max_payload");
     let settings = QueueSettings { max_result: ceiling, ..Default::default() };
-    refused_field(client.create_queue("large", settings).await, "max_result");
+    rejected_field(client.create_queue("large", settings).await, "max_result");
     let settings = QueueSettings { default_priority: Some(limits::MAX_PRIORITY + 1), ..Default::default() };
-    refused_field(client.create_queue("large", settings).await, "default_priority");
+    rejected_field(client.create_queue("large", settings).await, "default_priority");
 
     for (field, package) in
         [("reply_to", package("r").with_reply_to("no name")), ("forward_to", package("f").with_forward_to("no name"))]
     {
-        refused_field(submit(package).await, field);
+        rejected_field(submit(package).await, field);
     }
     for package in [package("r").with_reply_to("nowhere"), package("f").with_forward_to("nowhere")] {
-        let error = refused(submit(package).await, Code::NotFound, "QUEUE_NOT_FOUND");
+        let error = rejected(submit(package).await, Code::NotFound, "QUEUE_NOT_FOUND");
         assert_eq!(error.metadata()["queue"], "nowhere");
     }
 }
@@ -117,8 +116,8 @@ async fn queues_have_limits() {
     to("few", "1", 10).await.unwrap();
     to("few", "2", 10).await.unwrap();
     exhausted(to("few", "3", 10).await, "QUEUE_FULL");
-    assert!(to("few", "2", 10).await.unwrap().duplicate, "a repeat is no new package");
-    refused_field(to("few", "4", 11).await, "payload");
+    assert!(to("few", "2", 10).await.unwrap().duplicate, "a duplicate does not count against the limit");
+    rejected_field(to("few", "4", 11).await, "payload");
 
     let settings = QueueSettings { max_bytes: Some(300), ..Default::default() };
     client.create_queue("small", settings).await.unwrap();
@@ -188,7 +187,7 @@ async fn subscriptions_have_a_limit() {
         let hello = v1::Hello { kinds: vec![format!("kind-{n}")], ..hello(&format!("session-{n}")) };
         Stream::open(&channel, hello)
     };
-    // All at once: one after the other takes long.
+    // Open them concurrently, which is much faster.
     let opened = futures::future::join_all((0..limits::MAX_CLASSES).map(subscribe)).await;
     let _streams: Vec<Stream> = opened.into_iter().map(|opened| opened.expect("one of those that may be")).collect();
     let (code, reason) = subscribe(limits::MAX_CLASSES).await.expect_err("one too many");
@@ -196,38 +195,38 @@ async fn subscriptions_have_a_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_not_there_or_does_not_fit_is_named() {
+async fn missing_resources_and_conflicts_have_their_own_reasons() {
     let scene = scene().await;
     let client = &scene.client;
-    refused(client.submit(NewPackage::new("nowhere", "p")).await, Code::NotFound, "QUEUE_NOT_FOUND");
-    refused(client.get_queue("nowhere").await, Code::NotFound, "QUEUE_NOT_FOUND");
-    refused(client.get_package(QUEUE, "nobody").await, Code::NotFound, "PACKAGE_NOT_FOUND");
-    refused(client.drain_worker("nobody").await, Code::NotFound, "SESSION_NOT_FOUND");
+    rejected(client.submit(NewPackage::new("nowhere", "p")).await, Code::NotFound, "QUEUE_NOT_FOUND");
+    rejected(client.get_queue("nowhere").await, Code::NotFound, "QUEUE_NOT_FOUND");
+    rejected(client.get_package(QUEUE, "nobody").await, Code::NotFound, "PACKAGE_NOT_FOUND");
+    rejected(client.drain_worker("nobody").await, Code::NotFound, "SESSION_NOT_FOUND");
 
     client.submit(package("1")).await.unwrap();
     let other = NewPackage::new(QUEUE, "other").with_id("1");
-    refused(client.submit(other.clone()).await, Code::AlreadyExists, "ID_CONFLICT");
-    refused(client.submit_atomic(vec![package("2"), other]).await, Code::AlreadyExists, "ID_CONFLICT");
-    refused(client.get_package(QUEUE, "2").await, Code::NotFound, "PACKAGE_NOT_FOUND");
+    rejected(client.submit(other.clone()).await, Code::AlreadyExists, "ID_CONFLICT");
+    rejected(client.submit_atomic(vec![package("2"), other]).await, Code::AlreadyExists, "ID_CONFLICT");
+    rejected(client.get_package(QUEUE, "2").await, Code::NotFound, "PACKAGE_NOT_FOUND");
 
     let stale = client.get_package(QUEUE, "1").await.unwrap().revision - 1;
-    refused(client.cancel_package(QUEUE, "1", "", Some(stale)).await, Code::Aborted, "REVISION_MISMATCH");
-    refused(client.retry_package(QUEUE, "1", None).await, Code::FailedPrecondition, "NOT_DEAD");
+    rejected(client.cancel_package(QUEUE, "1", "", Some(stale)).await, Code::Aborted, "REVISION_MISMATCH");
+    rejected(client.retry_package(QUEUE, "1", None).await, Code::FailedPrecondition, "NOT_DEAD");
     client.cancel_package(QUEUE, "1", "", None).await.unwrap();
     client.cancel_package(QUEUE, "1", "", None).await.expect("the same again is the same");
 
     let settings = QueueSettings { max_attempts: Some(9), ..Default::default() };
-    refused(client.create_queue(QUEUE, settings).await, Code::AlreadyExists, "QUEUE_EXISTS");
+    rejected(client.create_queue(QUEUE, settings).await, Code::AlreadyExists, "QUEUE_EXISTS");
     let dead_letters = |queue: &str| QueueSettings { dead_letter_queue: queue.into(), ..Default::default() };
     client.create_queue("b", dead_letters(QUEUE)).await.unwrap();
-    let ring = client.update_queue(QUEUE, dead_letters("b"), &["dead_letter_queue"], None).await;
-    refused(ring, Code::FailedPrecondition, "DEAD_LETTER_CYCLE");
-    refused(client.delete_queue(QUEUE, true).await, Code::FailedPrecondition, "QUEUE_REFERRED");
+    let cycle = client.update_queue(QUEUE, dead_letters("b"), &["dead_letter_queue"], None).await;
+    rejected(cycle, Code::FailedPrecondition, "DEAD_LETTER_CYCLE");
+    rejected(client.delete_queue(QUEUE, true).await, Code::FailedPrecondition, "QUEUE_REFERRED");
     client.submit(NewPackage::new("b", "p")).await.unwrap();
-    refused(client.delete_queue("b", false).await, Code::FailedPrecondition, "QUEUE_NOT_EMPTY");
-    refused(client.seal_queue("b", Some(1)).await, Code::Aborted, "REVISION_MISMATCH");
+    rejected(client.delete_queue("b", false).await, Code::FailedPrecondition, "QUEUE_NOT_EMPTY");
+    rejected(client.seal_queue("b", Some(1)).await, Code::Aborted, "REVISION_MISMATCH");
     client.seal_queue("b", None).await.unwrap();
-    refused(client.submit(NewPackage::new("b", "p")).await, Code::FailedPrecondition, "QUEUE_SEALED");
+    rejected(client.submit(NewPackage::new("b", "p")).await, Code::FailedPrecondition, "QUEUE_SEALED");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -255,7 +254,7 @@ async fn hellos_have_bounds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn settlements_are_refused_one_by_one() {
+async fn settlements_are_rejected_individually() {
     let scene = scene().await;
     let channel = channel(&scene);
     let settings = QueueSettings { max_result: Some(10), ..Default::default() };
@@ -299,7 +298,7 @@ async fn settlements_are_refused_one_by_one() {
     expected.sort();
     assert_eq!(outcomes, expected);
 
-    // The lease of the one that was refused stands.
+    // A rejected completion leaves the lease in place.
     let checkpoint = vec![0; limits::MAX_CHECKPOINT_BYTES + 1].into();
     let extension = v1::Extension { queue: QUEUE.into(), id: "1".into(), fence: fence("1"), checkpoint, by: None };
     stream.send(Request::Extend(v1::Extend { extensions: vec![extension] })).await;
@@ -308,7 +307,7 @@ async fn settlements_are_refused_one_by_one() {
     assert_eq!(stream.outcomes(1).await[0].1, Code::Ok as i32);
 
     let cancelled = scene.client.cancel_package(QUEUE, "1", "", None).await;
-    refused(cancelled, Code::FailedPrecondition, "ALREADY_FINISHED");
+    rejected(cancelled, Code::FailedPrecondition, "ALREADY_FINISHED");
 
     let completions = (0..=limits::MAX_SETTLEMENTS_A_MESSAGE).map(|n| done(&n.to_string(), 1, 0)).collect();
     stream.send(Request::Done(v1::Done { completions })).await;
@@ -326,16 +325,16 @@ async fn a_newer_stream_takes_the_session_over() {
     assert_eq!(scene.client.list_workers(QUEUE).await.unwrap().len(), 1);
 }
 
-/// A Hello that was held up on its way takes the stream, but nothing that has arrived since it was said.
+/// A delayed `Hello` takes over the stream, but does not revoke packages that the worker has received since sending it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_hello_takes_no_package_away() {
+async fn a_delayed_hello_revokes_no_packages() {
     let scene = scene().await;
     let in_force =
         || async { scene.client.status().await.ok().filter(|status| status.machine_version >= HELLO_OF_ITS_TIME) };
-    wait::until("the version from which this is so", SOON, in_force).await.unwrap();
+    wait::until("the machine version", SOON, in_force).await.unwrap();
     let worker = scene.start(WorkerSpec { concurrency: 4, max_in_flight: 16, work_ms: 500, ..scene.worker("worker") });
     let keys = submit(&scene, QUEUE, 32).await;
-    // With its first completions it said what had arrived.
+    // The worker's first completions acknowledge the deliveries that it has received.
     scene.wait_begun("worker", 8).await;
     let session = scene.client.list_workers(QUEUE).await.unwrap().remove(0).session;
     let late = v1::Hello { max_in_flight: 16, concurrency: 4, ..hello(&session) };
@@ -348,7 +347,7 @@ async fn a_late_hello_takes_no_package_away() {
     assert_eq!(count_of(&history, "worker", |event| matches!(event, Event::Delivered { .. })), 32);
 }
 
-/// A connection to the one node.
+/// A connection to the only node.
 fn channel(scene: &Scene) -> Channel {
     let uri = format!("http://{}", scene.cluster.addrs());
     Channel::from_shared(uri).expect("an address makes a URI").connect_lazy()
@@ -358,7 +357,7 @@ pub fn hello(session: &str) -> v1::Hello {
     v1::Hello { worker: "raw".into(), session: session.into(), queues: vec![QUEUE.into()], ..Default::default() }
 }
 
-/// A worker's stream as it is on the wire.
+/// A raw worker stream, without the SDK.
 #[derive(Debug)]
 pub struct Stream {
     requests: mpsc::Sender<v1::WorkRequest>,
@@ -366,13 +365,13 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Says Hello. Err: refused, with code and reason.
+    /// Sends `Hello` and waits for `Welcome`. Returns the code and reason of a rejection.
     pub async fn open(channel: &Channel, hello: v1::Hello) -> Result<Self, (Code, String)> {
         let (requests, receiver) = mpsc::channel(16);
         let first = v1::WorkRequest { received_fence: 0, request: Some(Request::Hello(hello)) };
         requests.send(first).await.expect("the channel is open");
         let mut service = WorkerServiceClient::new(channel.clone());
-        let responses = service.work(ReceiverStream::new(receiver)).await.map_err(|status| told(&status))?;
+        let responses = service.work(ReceiverStream::new(receiver)).await.map_err(|status| code_and_reason(&status))?;
         let mut stream = Self { requests, responses: responses.into_inner() };
         match stream.next().await? {
             Response::Welcome(_) => Ok(stream),
@@ -390,7 +389,7 @@ impl Stream {
         match next {
             Ok(Some(response)) => Ok(response.response.expect("every response says something")),
             Ok(None) => Err((Code::Ok, String::new())),
-            Err(status) => Err(told(&status)),
+            Err(status) => Err(code_and_reason(&status)),
         }
     }
 
@@ -404,7 +403,7 @@ impl Stream {
         deliveries
     }
 
-    /// Id, code and reason of each.
+    /// Reads `count` settlement outcomes, as id, code and reason.
     async fn outcomes(&mut self, count: usize) -> Vec<(String, i32, String)> {
         let mut outcomes = Vec::new();
         while outcomes.len() < count {
@@ -429,6 +428,6 @@ impl Stream {
     }
 }
 
-fn told(status: &Status) -> (Code, String) {
+fn code_and_reason(status: &Status) -> (Code, String) {
     (status.code(), status.get_details_error_info().map(|info| info.reason).unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! Every node at once: the whole cluster loses power under load.
+//! Full and rolling restarts of the cluster under load.
 
 use wharf::client::QueueSettings;
 use wharf_testkit::workload::{Producer, WorkerSpec};
@@ -28,7 +28,7 @@ async fn all_nodes_killed_at_once_and_restarted() {
     scene.judge_to_the_end(produced.keys).await;
 }
 
-/// SIGTERM drains a node: leadership moves first, and nobody waits for a timeout.
+/// On SIGTERM a node transfers leadership first, so no election timeout has to pass.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_stopped_one_by_one_and_restarted() {
     let mut scene = Scene::new().await;

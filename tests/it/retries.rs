@@ -1,4 +1,4 @@
-//! Clients that do not know what became of a submit: the same id again, and it is one package.
+//! Retrying a submit with an unknown outcome under the same id creates only one package.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use wharf_testkit::workload::Producer;
 use super::harness::{QUEUE, SOON, Scene};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn submits_whose_answer_was_lost_make_one_package() {
+async fn retrying_after_a_lost_response_creates_one_package() {
     const PACKAGES: usize = 10;
-    const PATIENCE: Duration = Duration::from_millis(300);
+    const TIMEOUT: Duration = Duration::from_millis(300);
     let scene = Scene::proxied().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let client = Client::new(&scene.cluster.proxied_addrs()).unwrap();
@@ -24,8 +24,8 @@ async fn submits_whose_answer_was_lost_make_one_package() {
 
         scene.cluster.cut_all(Direction::ToClient);
         scene.recorder.record(Event::submit(key.clone()));
-        let error = client.with_timeout(PATIENCE).submit(package.clone()).await.expect_err("no answer can come");
-        assert!(error.is_unknown(), "it may have been taken, and the client says: {error}");
+        let error = client.with_timeout(TIMEOUT).submit(package.clone()).await.expect_err("no answer can come");
+        assert!(error.is_unknown(), "the outcome should be unknown: {error}");
         let submitted = |answer| Event::Submitted { key: key.clone(), answer, reason: String::new() };
         scene.recorder.record(submitted(Answer::Unknown));
         scene.cluster.heal_all();
@@ -35,14 +35,14 @@ async fn submits_whose_answer_was_lost_make_one_package() {
         duplicates += usize::from(again.duplicate);
         scene.recorder.record(submitted(if again.duplicate { Answer::Duplicate } else { Answer::Ok }));
     }
-    assert!(duplicates > 0, "inconclusive: no submit was taken whose answer was lost");
+    assert!(duplicates > 0, "inconclusive: no submit was applied before its response was lost");
     let queue = scene.client.get_queue(QUEUE).await.unwrap();
     assert_eq!(queue.stats.unwrap_or_default().ready, PACKAGES as u64);
     scene.judge(keys).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn resets_under_load_make_no_package_twice() {
+async fn connection_resets_under_load_create_no_duplicates() {
     let scene = Scene::proxied().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let client = Client::new(&scene.cluster.proxied_addrs()).unwrap();

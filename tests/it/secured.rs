@@ -22,9 +22,9 @@ pub async fn start(nodes: u64) -> Scene {
     scene
 }
 
-/// Waits until `look` finds something.
-pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, look: impl FnMut() -> F) -> T {
-    wait::until(what, SOON, look).await.unwrap_or_else(|late| panic!("{late}"))
+/// Polls until `poll` returns a value.
+pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, poll: impl FnMut() -> F) -> T {
+    wait::until(what, SOON, poll).await.unwrap_or_else(|late| panic!("{late}"))
 }
 
 impl Scene {

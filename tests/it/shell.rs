@@ -1,4 +1,4 @@
-//! The command line as shells use it: full disks, readers that left, Ctrl-C, and nobody home.
+//! The CLI in a shell: unwritable output, closed pipes, Ctrl-C and an unreachable cluster.
 
 use std::fs::OpenOptions;
 use std::process::{Output, Stdio};
@@ -29,15 +29,15 @@ fn interrupt(child: &Child) {
     kill_process(pid(child), Signal::INT).expect("it can be told");
 }
 
-/// Its exit code, and what it told people.
-async fn end(child: Child) -> (Option<i32>, String) {
+/// Waits for the process, and returns its exit code and stderr.
+async fn wait_for_exit(child: Child) -> (Option<i32>, String) {
     let ended = timeout(SOON, child.wait_with_output()).await.expect("it ends");
     let Output { status, stderr, .. } = ended.expect("its output can be read");
     (status.code(), String::from_utf8_lossy(&stderr).into_owned())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn output_that_is_lost_is_no_success() {
+async fn a_failed_write_to_stdout_is_an_error() {
     let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     let addrs = &scene.cluster.addrs();
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -47,44 +47,43 @@ async fn output_that_is_lost_is_no_success() {
     wharf(addrs, &["work", "--queue", QUEUE, "--exec", "cat"]).await.ok();
     wharf(addrs, &["queue", "unseal", QUEUE]).await.ok();
     wharf(addrs, &["attr", "set", "name", "-1"]).await.ok();
-    // Some end without an end of line.
-    let verbs =
+    // Some of these print no trailing newline.
+    let commands =
         [&submit[..], &["attr", "get", "name", "--value"], &["get", QUEUE, "a", "--result"], &["completion", "bash"]];
-    for verb in verbs {
+    for args in commands {
         let full = OpenOptions::new().write(true).open("/dev/full").expect("a disk without room");
-        let (exit, told) = end(start(addrs, verb, full.into())).await;
-        assert!(exit == Some(1) && told.contains("standard output"), "{verb:?}: {exit:?}: {told}");
-        // As `head` leaves: quietly.
+        let (exit, text) = wait_for_exit(start(addrs, args, full.into())).await;
+        assert!(exit == Some(1) && text.contains("standard output"), "{args:?}: {exit:?}: {text}");
+        // A closed pipe, as after `head`, exits without an error message.
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
-        let (exit, told) = end(start(addrs, verb, writer.into())).await;
-        assert!(exit == Some(141) && !told.contains("wharf:"), "{verb:?}: {exit:?}: {told}");
+        let (exit, text) = wait_for_exit(start(addrs, args, writer.into())).await;
+        assert!(exit == Some(141) && !text.contains("wharf:"), "{args:?}: {exit:?}: {text}");
     }
-    // What has gone is no empty payload.
+    // A payload that is no longer stored is an error, not empty output.
     wharf(addrs, &["get", QUEUE, "a", "--payload"]).await.fails(4);
 }
 
-/// What happened: a Ctrl-C was heard only while nothing was there to be told.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ctrl_c_ends_a_watch_that_has_much_to_tell() {
+async fn ctrl_c_stops_a_watch_that_is_busy_printing() {
     let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     let addrs = &scene.cluster.addrs();
     scene.queue(QUEUE, QueueSettings::default()).await;
-    for taken in scene.client.submit_many(vec![NewPackage::new(QUEUE, "x"); 5_000]).await {
-        taken.expect("it is taken");
+    for result in scene.client.submit_many(vec![NewPackage::new(QUEUE, "x"); 5_000]).await {
+        result.expect("it is taken");
     }
     let mut watch = start(addrs, &["watch", QUEUE, "--from", "1", "-o", "jsonl"], Stdio::piped());
-    let mut told = BufReader::new(watch.stdout.take().expect("it is piped"));
-    timeout(SOON, told.read_line(&mut String::new())).await.expect("it begins to tell").unwrap();
-    // More than a pipe holds is left, so it is in the middle of it.
+    let mut text = BufReader::new(watch.stdout.take().expect("it is piped"));
+    timeout(SOON, text.read_line(&mut String::new())).await.expect("it begins to tell").unwrap();
+    // The remaining output exceeds the pipe's buffer, so the watch is still printing.
     interrupt(&watch);
-    timeout(SOON, tokio::io::copy(&mut told, &mut tokio::io::sink())).await.expect("it heard").unwrap();
-    let (exit, note) = end(watch).await;
+    timeout(SOON, tokio::io::copy(&mut text, &mut tokio::io::sink())).await.expect("it heard").unwrap();
+    let (exit, note) = wait_for_exit(watch).await;
     assert!(exit == Some(0) && note.contains("--from"), "{exit:?}: {note}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ctrl_c_between_lines_tells_how_far_they_came() {
+async fn ctrl_c_during_a_line_submit_reports_the_last_line() {
     let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     let addrs = &scene.cluster.addrs();
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -99,14 +98,14 @@ async fn ctrl_c_between_lines_tells_how_far_they_came() {
         timeout(SOON, ids.next_line()).await.expect("it is taken").unwrap().expect("an id");
     }
     interrupt(&submit);
-    let (exit, told) = end(submit).await;
-    assert!(exit == Some(1) && told.contains("interrupted after line 2"), "{exit:?}: {told}");
+    let (exit, text) = wait_for_exit(submit).await;
+    assert!(exit == Some(1) && text.contains("interrupted after line 2"), "{exit:?}: {text}");
     drop(lines);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_ctrl_c_leaves_a_cluster_that_does_not_answer() {
-    // The kernel takes connections for it, and nobody says a word.
+async fn a_second_ctrl_c_exits_without_waiting_for_the_cluster() {
+    // The kernel accepts connections on this port, but nothing responds.
     let silent = Env::real().net.bind("127.0.0.1:0").await.expect("a free port");
     let addr = silent.local_addr().expect("it is bound").to_string();
     let mut call = start(&addr, &["call", QUEUE, "x", "--timeout", "60s"], Stdio::null());
@@ -117,7 +116,7 @@ async fn a_second_ctrl_c_leaves_a_cluster_that_does_not_answer() {
         let mask = u64::from_str_radix(mask.trim(), 16).expect("a number");
         (mask & (1 << (Signal::INT.as_raw() - 1)) != 0).then_some(())
     };
-    wait::until("its hearing", SOON, catches).await.unwrap_or_else(|late| panic!("{late}"));
+    wait::until("its hearing", SOON, catches).await.unwrap_or_else(|late| panic!("the SIGINT handler"));
     interrupt(&call);
     let mut notes = BufReader::new(call.stderr.take().expect("it is piped")).lines();
     let note = timeout(SOON, notes.next_line()).await.expect("it says what it does").unwrap();
@@ -132,11 +131,11 @@ async fn a_second_ctrl_c_leaves_a_cluster_that_does_not_answer() {
     });
     let last = last.await.expect("it ends at once");
     assert!(last.contains("wharf cancel jobs"), "{last}");
-    assert_eq!(end(call).await.0, Some(75));
+    assert_eq!(wait_for_exit(call).await.0, Some(75));
 }
 
 #[tokio::test]
-async fn a_worker_without_a_cluster_says_for_whom_it_waits() {
+async fn a_worker_without_a_cluster_names_the_address_it_waits_for() {
     let mut work = start("127.0.0.1:9", &["work", "--queue", QUEUE, "--exec", "cat"], Stdio::null());
     let mut notes = BufReader::new(work.stderr.take().expect("it is piped")).lines();
     let note = timeout(SOON, notes.next_line()).await.expect("it says so").unwrap();

@@ -1,4 +1,4 @@
-//! What a node does at signals beside those that end it.
+//! SIGHUP reloads a node's log level.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use wharf_testkit::wait;
 
 use super::harness::{SOON, binary};
 
-/// One node by itself, with its file and its log.
+/// A standalone node with its configuration file and log.
 struct Node {
     dir: TempDir,
     child: Child,
@@ -36,7 +36,7 @@ impl Node {
         std::fs::read_to_string(self.dir.path().join("log")).expect("the log can be read")
     }
 
-    /// Waits until the log has it so many times.
+    /// Waits until the log contains `what` this many times.
     async fn says(&self, what: &str, times: usize) {
         let said = || async { (self.log().matches(what).count() >= times).then_some(()) };
         let found = wait::until(format!("`{what}`"), SOON, said).await;
@@ -48,8 +48,8 @@ impl Node {
         kill_process(pid, Signal::HUP).expect("it can be told");
     }
 
-    /// A call, which the libraries below log about in detail.
-    async fn ask(&self) {
+    /// Makes a request, which the node's libraries log at trace level.
+    async fn call(&self) {
         let log = self.log();
         let addr = log.split("client=").nth(1).and_then(|rest| rest.split_whitespace().next()).expect("its address");
         let client = Client::new(addr.trim_matches('"')).expect("an address");
@@ -66,40 +66,40 @@ fn write(dir: &Path, level: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sighup_reads_the_log_level_anew_and_a_bad_file_changes_nothing() {
+async fn sighup_reloads_the_log_level_and_a_bad_file_changes_nothing() {
     let node = Node::start("info").await;
     let dir = node.dir.path();
-    node.ask().await;
+    node.call().await;
     assert!(!node.log().contains("TRACE"), "{}", node.log());
 
     write(dir, "trace");
     node.hangup();
     node.says("reloaded log.level", 1).await;
-    node.ask().await;
+    node.call().await;
     node.says("TRACE", 1).await;
 
-    // Told whole, and the level stays.
+    // An invalid file is reported, and the level is unchanged.
     write(dir, "a=b=c");
     node.hangup();
     node.says("SIGHUP: nothing was changed", 1).await;
     node.says("log.level: ", 1).await;
     let traces = node.log().matches("TRACE").count();
-    node.ask().await;
+    node.call().await;
     node.says("TRACE", traces + 1).await;
 
-    // Another key takes a restart, and that is said; the level is taken all the same.
+    // The node logs that the other key needs a restart, and still applies the level.
     std::fs::write(config(dir), "log.level = \"error\"\nnode = 2\n").expect("the file can be written");
     node.hangup();
     node.says("take effect only after a restart", 1).await;
     node.says("reloaded log.level", 2).await;
     let quiet = wait::until("silence", SOON, || async {
         let before = node.log().len();
-        node.ask().await;
+        node.call().await;
         (node.log().len() == before).then_some(())
     });
     quiet.await.unwrap_or_else(|late| panic!("{late}"));
 
-    // Louder again: it is said once it can be heard.
+    // When the level becomes more verbose, the reload is logged at the new level.
     write(dir, "info");
     node.hangup();
     node.says("reloaded log.level", 3).await;

@@ -19,9 +19,9 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 /// The names of the steps whose functions ran.
 #[derive(Clone, Default)]
-struct Ran(Arc<Mutex<Vec<String>>>);
+struct StepLog(Arc<Mutex<Vec<String>>>);
 
-impl Ran {
+impl StepLog {
     async fn step(&self, job: &Delivery, name: &str, outcome: Result<u32, Failure>) -> Result<u32, Failure> {
         job.step(name, || async {
             self.0.lock().push(name.to_owned());
@@ -47,12 +47,12 @@ async fn scene(ids: &[&str]) -> Scene {
 
 fn work<R>(
     scene: &Scene,
-    handler: impl Fn(Delivery, Ran) -> R + Send + Sync + 'static,
-) -> (Ran, AbortOnDropHandle<Summary>)
+    handler: impl Fn(Delivery, StepLog) -> R + Send + Sync + 'static,
+) -> (StepLog, AbortOnDropHandle<Summary>)
 where
     R: Future<Output = Result<String, Failure>> + Send + 'static,
 {
-    let ran = Ran::default();
+    let ran = StepLog::default();
     let shared = ran.clone();
     let worker = scene.client.worker([QUEUE]).run(move |job| handler(job, shared.clone()));
     (ran, AbortOnDropHandle::new(tokio::spawn(async { worker.await.unwrap() })))
@@ -75,7 +75,7 @@ async fn outcome(scene: &Scene, id: &str) -> String {
 #[tokio::test]
 async fn a_job_sleeps_and_calls_children_without_repeating_steps_or_spending_attempts() {
     let scene = scene(&["order"]).await;
-    let (ran, worker) = work(&scene, async |job: Delivery, ran: Ran| {
+    let (ran, worker) = work(&scene, async |job: Delivery, ran: StepLog| {
         if job.id != "order" {
             return Ok(String::from_utf8_lossy(&job.payload).to_uppercase());
         }
@@ -98,7 +98,7 @@ async fn a_job_sleeps_and_calls_children_without_repeating_steps_or_spending_att
 #[tokio::test]
 async fn joined_steps_finish_before_a_suspension_and_ignoring_it_has_no_effect() {
     let scene = scene(&["a"]).await;
-    let (ran, _worker) = work(&scene, async |job: Delivery, ran: Ran| {
+    let (ran, _worker) = work(&scene, async |job: Delivery, ran: StepLog| {
         let ask = async {
             ran.step(&job, "draft", Ok(0)).await?;
             ran.step(&job, "send", Ok(0)).await
@@ -121,7 +121,7 @@ async fn joined_steps_finish_before_a_suspension_and_ignoring_it_has_no_effect()
 #[tokio::test]
 async fn a_joined_wait_does_not_hide_a_failed_step() {
     let scene = scene(&["a"]).await;
-    let (ran, _worker) = work(&scene, async |job: Delivery, ran: Ran| {
+    let (ran, _worker) = work(&scene, async |job: Delivery, ran: StepLog| {
         let ask = ran.step(&job, "ask", Err(Failure::new("down").with_code("503")));
         tokio::try_join!(job.wait_signal("answer", None), ask)?.0.decode()
     });
@@ -132,7 +132,7 @@ async fn a_joined_wait_does_not_hide_a_failed_step() {
 #[tokio::test]
 async fn a_failed_step_runs_again_unless_it_was_compensated() {
     let scene = scene(&["a"]).await;
-    let (ran, _worker) = work(&scene, async |job: Delivery, ran: Ran| {
+    let (ran, _worker) = work(&scene, async |job: Delivery, ran: StepLog| {
         let down = || Err(Failure::new("down").with_code("503"));
         if ran.step(&job, "looped", down()).await.is_err() {
             ran.step(&job, "looped", Ok(0)).await?;
@@ -150,7 +150,7 @@ async fn a_failed_step_runs_again_unless_it_was_compensated() {
 #[tokio::test]
 async fn retrying_a_dead_job_resumes_at_the_failed_wait() {
     let scene = scene(&["a"]).await;
-    let (ran, _worker) = work(&scene, async |job: Delivery, ran: Ran| {
+    let (ran, _worker) = work(&scene, async |job: Delivery, ran: StepLog| {
         if job.id != "a" {
             ran.step(&job, "child", Ok(0)).await?;
             return if job.redeliveries == 0 { Err(Failure::permanent("no ink")) } else { Ok("label".into()) };
@@ -184,7 +184,7 @@ async fn mistakes_fail_the_package_even_if_the_handler_ignores_them() {
         ("rejected", "CHILD_REJECTED: cannot suspend the package: step `x`", 2),
     ];
     let scene = scene(&cases.map(|case| case.0)).await;
-    let _worker = work(&scene, async |job: Delivery, ran: Ran| {
+    let _worker = work(&scene, async |job: Delivery, ran: StepLog| {
         ran.step(&job, "first", Ok(0)).await?;
         match job.id.as_str() {
             "repeated" => drop(ran.step(&job, "first", Ok(0)).await),

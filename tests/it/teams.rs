@@ -37,7 +37,7 @@ async fn count(scene: &Scene, queue: &str) -> usize {
 }
 
 #[tokio::test]
-async fn a_team_cannot_take_what_belongs_to_another() {
+async fn a_team_cannot_access_the_resources_of_another() {
     let scene = teams().await;
     let inbox = scene.sh_as("b", "wharf queue create --private -o json").await.json();
     let inbox = inbox["name"].as_str().unwrap();

@@ -1,4 +1,4 @@
-//! Watchers over the death of leaders, nodes and their own connection.
+//! Watches across leader kills, node restarts and reconnects.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,39 +10,39 @@ use wharf_testkit::workload::{Handling, Producer, WorkerSpec};
 use super::harness::{QUEUE, SOON, Scene, no_backoff, runs};
 
 const RATE: u32 = 200;
-/// A watcher has heard all of what is known by then.
-const HEARD: Duration = Duration::from_secs(30);
+/// The timeout for a watcher to catch up.
+const CATCH_UP: Duration = Duration::from_secs(30);
 
-/// Watches in the background, until it heard of the revision that it is told.
-struct Ear {
+/// Collects events in the background until it reaches the revision that it is given.
+struct Watcher {
     until: watch::Sender<Option<u64>>,
     task: tokio::task::JoinHandle<Result<Vec<Event>, Error>>,
 }
 
-impl Ear {
-    fn listen(client: Client, from: u64) -> Self {
-        let (until, mut told) = watch::channel(None);
+impl Watcher {
+    fn start(client: Client, from: u64) -> Self {
+        let (until, mut target) = watch::channel(None);
         let task = tokio::spawn(async move {
             let mut watch = client.watch(QUEUE).from_revision(from);
             let mut events = Vec::new();
             loop {
                 let last = events.last().map_or(0, |event: &Event| event.revision);
-                if told.borrow_and_update().is_some_and(|until| last >= until) {
+                if target.borrow_and_update().is_some_and(|until| last >= until) {
                     return Ok(events);
                 }
                 tokio::select! {
                     event = watch.next() => events.push(event?),
-                    Ok(()) = told.changed() => {}
+                    Ok(()) = target.changed() => {}
                 }
             }
         });
         Self { until, task }
     }
 
-    async fn heard(self, until: u64) -> Vec<Event> {
+    async fn received(self, until: u64) -> Vec<Event> {
         self.until.send(Some(until)).expect("it listens");
-        let heard = tokio::time::timeout(HEARD, self.task).await.expect("it hears all in time");
-        heard.expect("it does not panic").expect("the watch goes on over every break")
+        let received = tokio::time::timeout(CATCH_UP, self.task).await.expect("it hears all in time");
+        received.expect("it does not panic").expect("the watch goes on over every break")
     }
 }
 
@@ -50,7 +50,8 @@ fn id(event: &Event) -> &str {
     &event.package.as_ref().expect("an event has its package").id
 }
 
-/// Each event is next to the one before it: in order, and where its package was.
+/// Checks that revisions increase and that each event starts from its package's previous state. Returns each package's
+/// last event.
 fn check_chain(events: &[Event]) -> BTreeMap<String, Event> {
     let mut last: BTreeMap<String, Event> = BTreeMap::new();
     let mut revision = 0;
@@ -72,15 +73,15 @@ fn check_chain(events: &[Event]) -> BTreeMap<String, Event> {
 
 /// `WHARF_RUNS` leaders are killed, one after another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watched_over_leader_kills() {
+async fn watchers_see_every_event_once_across_leader_kills() {
     let mut scene = Scene::new().await;
     let backoff = no_backoff();
     scene.queue(QUEUE, QueueSettings { backoff, ..QueueSettings::default() }).await;
     let begin = scene.client.get_queue(QUEUE).await.unwrap().revision + 1;
-    let ears: Vec<Ear> = (0..2).map(|_| Ear::listen(scene.cluster.client().unwrap(), begin)).collect();
-    // It stays with one node, which dies and comes back under it.
+    let watchers: Vec<Watcher> = (0..2).map(|_| Watcher::start(scene.cluster.client().unwrap(), begin)).collect();
+    // This watcher is pinned to one node, which is killed and restarted.
     let first = Client::builder(scene.cluster.addr(1).unwrap()).follow_leader(false).build().unwrap();
-    let faithful = Ear::listen(first, begin);
+    let pinned = Watcher::start(first, begin);
 
     let member = |n: u32| {
         let handling = if n == 1 { Handling::FailFirst { retry_ms: 1 } } else { Handling::Complete };
@@ -103,46 +104,45 @@ async fn watched_over_leader_kills() {
         worker.finish(SOON).await.expect("workers end with the work");
     }
 
-    // The truth, not by any watch.
-    let mut truth = BTreeMap::new();
+    // Read the final states directly, without a watch.
+    let mut expected = BTreeMap::new();
     for key in &produced.keys {
-        truth.insert(key.id.clone(), scene.client.get_package(&key.queue, &key.id).await.unwrap());
+        expected.insert(key.id.clone(), scene.client.get_package(&key.queue, &key.id).await.unwrap());
     }
-    let end = truth.values().map(|package| package.revision).max().expect("something was done");
+    let end = expected.values().map(|package| package.revision).max().expect("something was done");
     let mut all = Vec::new();
-    for ear in ears.into_iter().chain([faithful]) {
-        all.push(ear.heard(end).await);
+    for watcher in watchers.into_iter().chain([pinned]) {
+        all.push(watcher.received(end).await);
     }
-    // What each node itself remembers, asked afterwards.
+    // Replay each node's own change buffer afterwards.
     for node in scene.cluster.ids() {
         let one = Client::builder(scene.cluster.addr(node).unwrap()).follow_leader(false).build().unwrap();
-        all.push(Ear::listen(one, begin).heard(end).await);
+        all.push(Watcher::start(one, begin).received(end).await);
     }
     let events = &all[0];
     for (at, other) in all.iter().enumerate() {
         check_chain(other);
-        assert!(other == events, "watcher {at} heard something else: {} events, not {}", other.len(), events.len());
+        assert!(other == events, "watcher {at} differs: {} events instead of {}", other.len(), events.len());
     }
 
     let last = check_chain(events);
-    assert_eq!(last.len(), truth.len(), "every package was heard of");
-    for (id, package) in &truth {
-        let heard = last[id].package.as_ref().unwrap();
+    assert_eq!(last.len(), expected.len(), "every package has events");
+    for (id, package) in &expected {
+        let received = last[id].package.as_ref().unwrap();
         assert_eq!(
-            (heard.revision, heard.state(), heard.fence, heard.attempts, &heard.result),
+            (received.revision, received.state(), received.fence, received.attempts, &received.result),
             (package.revision, package.state(), package.fence, package.attempts, &package.result),
-            "{id} ended otherwise"
+            "the last event of {id} differs from its state"
         );
     }
     let completed = events.iter().filter(|event| event.package.as_ref().unwrap().state() == State::Completed);
-    assert_eq!(completed.count() as u64, queue.stats.unwrap().completed, "each completion was told once");
-    println!("{} leaders killed, {} packages, {} events: 0 gaps, 0 repeats", runs(), truth.len(), events.len());
+    assert_eq!(completed.count() as u64, queue.stats.unwrap().completed, "each completion has one event");
+    println!("{} leaders killed, {} packages, {} events: 0 gaps, 0 repeats", runs(), expected.len(), events.len());
     scene.judge_to_the_end(produced.keys).await;
 }
 
-/// What people and scripts see.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_command_line_watches_and_goes_on() {
+async fn the_watch_command_prints_tables_and_json_and_filters_events() {
     let scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
     let begin = scene.client.get_queue(QUEUE).await.unwrap().revision + 1;

@@ -1,4 +1,4 @@
-//! Workers die, freeze and come back.
+//! Workers that crash, freeze, block or outlast their lease.
 
 use std::time::Duration;
 
@@ -16,40 +16,40 @@ async fn killed_workers_packages_go_to_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn worker_frozen_past_its_lease_is_refused_when_it_wakes() {
+async fn a_worker_frozen_past_its_lease_is_rejected_when_it_resumes() {
     let scene = Scene::new().await;
-    // Long enough for a worker that gets no processor for a moment before it is frozen: it extends after a third.
+    // The worker extends after a third of the lease, so this tolerates a brief stall before the freeze.
     let settings =
         QueueSettings { lease: duration(Duration::from_secs(3)), backoff: no_backoff(), ..Default::default() };
     scene.queue(QUEUE, settings).await;
-    // So long that nothing is settled when it is frozen.
+    // Long enough that no package is settled before the freeze.
     let spec = WorkerSpec { concurrency: 4, max_in_flight: 16, work_ms: 7_000, ..scene.worker("frozen") };
     let frozen = scene.start_process(spec);
     let keys = submit(&scene, QUEUE, 16).await;
     scene.wait_delivered("frozen", 16).await;
     scene.wait_begun("frozen", 4).await;
     frozen.freeze().unwrap();
-    let heir = scene.start(WorkerSpec { concurrency: 16, ..scene.worker("heir") });
-    scene.wait_history("all elsewhere", SOON, |history| all_delivered_to(history, &keys, &["heir"])).await;
+    let successor = scene.start(WorkerSpec { concurrency: 16, ..scene.worker("heir") });
+    scene.wait_history("the redeliveries", SOON, |history| all_delivered_to(history, &keys, &["heir"])).await;
     frozen.thaw().unwrap();
 
-    // What it finishes now is refused, or it learned first that it is gone.
+    // Its completions are rejected, unless it learns first that it has lost the leases.
     let stale = |event: &Event| matches!(event, Event::Lost { .. } | Event::Settled { verdict: Verdict::Refused, .. });
-    let told = |history: &History| (count_of(history, "frozen", stale) >= 4).then_some(());
-    scene.wait_history("the worker's disappointment", SOON, told).await;
+    let has_lost_leases = |history: &History| (count_of(history, "frozen", stale) >= 4).then_some(());
+    scene.wait_history("the lost leases", SOON, has_lost_leases).await;
     scene.wait_ended(QUEUE, SOON).await;
-    heir.finish(SOON).await.expect("the heir ends with the work");
+    successor.finish(SOON).await.expect("the heir ends with the work");
     let history = scene.judge_to_the_end(keys).await;
     let charged = |event: &Event| matches!(event, Event::Delivered { attempt, .. } if *attempt > 1);
     let charged = count_of(&history, "heir", charged);
-    assert!((1..=4).contains(&charged), "only what was in hand is charged, not {charged} packages");
+    assert!((1..=4).contains(&charged), "only running packages are charged an attempt, not {charged}");
 }
 
-/// A worker that took its time is not a dead one: its lease is extended while it works.
+/// A slow worker keeps its lease by extending it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn work_longer_than_its_lease_is_done_once() {
     let scene = Scene::new().await;
-    // The worker extends it three times in its time: a machine may stand still for a part of that.
+    // The worker extends three times per lease period, which tolerates a brief stall.
     scene.queue(QUEUE, QueueSettings { lease: duration(Duration::from_secs(4)), ..Default::default() }).await;
     let worker = scene.start(WorkerSpec { concurrency: 4, work_ms: 9_000, ..scene.worker("worker") });
     let keys = submit(&scene, QUEUE, 4).await;

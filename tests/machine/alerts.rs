@@ -1,5 +1,5 @@
-//! Alerts: each of their limits is hit, and random runs against the one law that counts: every event is told, once, by
-//! a firing that no pause and no full queue can lose.
+//! Tests each limit of alerts. Random runs check that every event is reported exactly once, despite the pause between
+//! firings and full queues.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ fn alert(name: &str, when: When) -> Alert {
     Alert { name: name.into(), when: Some(when), queue: "ops".into(), ..Alert::default() }
 }
 
-fn make(stage: &mut Stage, alert: Alert) -> Result<Reply, Reject> {
+fn create_alert(stage: &mut Stage, alert: Alert) -> Result<Reply, Reject> {
     one(stage, Op::CreateAlert(CreateAlert { alert: Some(alert) }))
 }
 
@@ -58,18 +58,18 @@ fn died(queue: &str) -> When {
 #[track_caller]
 fn assert_bad(result: Result<Reply, Reject>, field: &str) {
     match result {
-        Err(Reject::BadField { field: told, .. }) => assert!(told.contains(field), "blames `{told}`, not `{field}`"),
+        Err(Reject::BadField { field: got, .. }) => assert!(got.contains(field), "expected `{field}`, got `{got}`"),
         other => panic!("expected BadField `{field}`, got {other:?}"),
     }
 }
 
-fn refused(stage: &mut Stage, queue: &str, count: u64, detail: String) {
+fn report_rejection(stage: &mut Stage, queue: &str, count: u64, detail: String) {
     let event = Event::SubmitsRefused(SubmitsRefused { queue: queue.into(), count, detail });
     one(stage, Op::Report(Report { event: Some(event) })).expect("reports are taken");
 }
 
 /// The payloads in a queue, oldest first.
-fn told(stage: &Stage, queue: &str) -> Vec<Value> {
+fn firings(stage: &Stage, queue: &str) -> Vec<Value> {
     let end = stage.machine.list_end();
     let listed = stage.machine.list(queue, &Wanted::default(), 0, end, usize::MAX, usize::MAX).expect("it is there");
     let bodies = listed.packages.into_iter().filter_map(|view| view.body);
@@ -77,37 +77,37 @@ fn told(stage: &Stage, queue: &str) -> Vec<Value> {
 }
 
 #[test]
-fn the_number_of_alerts() {
+fn alert_count_is_limited() {
     let mut stage = Stage::new();
     one(&mut stage, create("ops", QueueSettings::default())).expect("the queue is created");
     for n in 0..MAX_ALERTS {
-        make(&mut stage, alert(&format!("a{n}"), died(""))).expect("it fits");
+        create_alert(&mut stage, alert(&format!("a{n}"), died(""))).expect("it fits");
     }
-    let more = make(&mut stage, alert("more", died("")));
+    let more = create_alert(&mut stage, alert("more", died("")));
     assert!(matches!(more, Err(Reject::TooManyAlerts { limit }) if limit == MAX_ALERTS as u64), "{more:?}");
 }
 
 #[test]
-fn names_and_urls_of_alerts() {
+fn alert_filters_and_urls_are_limited() {
     let mut stage = stage();
     let kinds = |count: usize, bytes: usize| {
         let kinds = vec!["k".repeat(bytes); count];
         When::PackageDied(PackageDied { queue: String::new(), kinds })
     };
-    make(&mut stage, alert("a", kinds(MAX_NAMES_AN_ALERT, MAX_WORD_BYTES))).expect("it fits");
-    assert_bad(make(&mut stage, alert("b", kinds(MAX_NAMES_AN_ALERT + 1, 1))), "package_died.kinds");
-    assert_bad(make(&mut stage, alert("b", kinds(1, MAX_WORD_BYTES + 1))), "package_died.kinds");
+    create_alert(&mut stage, alert("a", kinds(MAX_NAMES_AN_ALERT, MAX_WORD_BYTES))).expect("it fits");
+    assert_bad(create_alert(&mut stage, alert("b", kinds(MAX_NAMES_AN_ALERT + 1, 1))), "package_died.kinds");
+    assert_bad(create_alert(&mut stage, alert("b", kinds(1, MAX_WORD_BYTES + 1))), "package_died.kinds");
     let names = vec!["N".to_owned(); MAX_NAMES_AN_ALERT + 1];
-    assert_bad(make(&mut stage, alert("b", When::NodeAlarm(NodeAlarm { names }))), "node_alarm.names");
+    assert_bad(create_alert(&mut stage, alert("b", When::NodeAlarm(NodeAlarm { names }))), "node_alarm.names");
     let url = |bytes: usize| format!("http://host/{}", "x".repeat(bytes - "http://host/".len()));
-    make(&mut stage, Alert { webhook: url(MAX_WEBHOOK_BYTES), ..alert("c", died("")) }).expect("it fits");
-    assert_bad(make(&mut stage, Alert { webhook: url(MAX_WEBHOOK_BYTES + 1), ..alert("d", died("")) }), "webhook");
+    create_alert(&mut stage, Alert { webhook: url(MAX_WEBHOOK_BYTES), ..alert("c", died("")) }).expect("it fits");
+    assert_bad(create_alert(&mut stage, Alert { webhook: url(MAX_WEBHOOK_BYTES + 1), ..alert("d", died("")) }), "webhook");
 }
 
 #[test]
-fn webhooks_wait_in_a_queue_with_these_settings() {
+fn the_webhook_queue_has_its_default_settings() {
     let mut stage = stage();
-    make(&mut stage, Alert { webhook: "http://host".into(), ..alert("a", died("")) }).expect("it is made");
+    create_alert(&mut stage, Alert { webhook: "http://host".into(), ..alert("a", died("")) }).expect("it is made");
     let settings = stage.machine.queue(WEBHOOKS).expect("it is there").settings;
     assert_eq!(settings.lease_ms, Some(WEBHOOK_LEASE_MS));
     assert_eq!(settings.max_attempts, Some(WEBHOOK_ATTEMPTS));
@@ -121,7 +121,7 @@ fn a_failing_webhook_leaves_a_reserve_for_the_others() {
     one(&mut stage, Op::RaiseVersion(RaiseVersion { version: 6 })).expect("raised");
     for name in ["failing", "healthy"] {
         let hook = Alert { queue: String::new(), webhook: "http://host/hook".into(), ..alert(name, died("")) };
-        make(&mut stage, hook).expect("created");
+        create_alert(&mut stage, hook).expect("created");
     }
     let settings = ClusterSettings { memory_budget_bytes: Some(1), ..Default::default() };
     one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })).expect("set");
@@ -131,34 +131,34 @@ fn a_failing_webhook_leaves_a_reserve_for_the_others() {
 }
 
 #[test]
-fn pauses_and_details() {
+fn firings_are_rate_limited_and_details_are_truncated() {
     let mut stage = stage();
-    make(&mut stage, alert("a", When::SubmitRefused(SubmitRefused { queue: String::new() }))).expect("it is made");
+    create_alert(&mut stage, alert("a", When::SubmitRefused(SubmitRefused { queue: String::new() }))).expect("it is made");
     let long = "ä".repeat(MAX_ALERT_DETAIL_BYTES);
     for pass in [0, ALERT_PAUSE_MS - 1, 1] {
         (stage.ticks, stage.wall) = (stage.ticks + pass, stage.wall + pass);
-        refused(&mut stage, "mail", 1, long.clone());
+        report_rejection(&mut stage, "mail", 1, long.clone());
     }
-    let told = told(&stage, "ops");
-    let counts: Vec<_> = told.iter().map(|told| told["count"].as_u64().expect("a count")).collect();
+    let firings = firings(&stage, "ops");
+    let counts: Vec<_> = firings.iter().map(|firing| firing["count"].as_u64().expect("a count")).collect();
     assert_eq!(counts, [1, 2], "the second waits for the pause");
-    assert!(told.iter().all(|told| told["detail"].as_str().expect("a detail").len() == MAX_ALERT_DETAIL_BYTES));
+    assert!(firings.iter().all(|firing| firing["detail"].as_str().expect("a detail").len() == MAX_ALERT_DETAIL_BYTES));
 }
 
 #[test]
-fn a_submit_that_names_no_queue_is_refused_once() {
+fn a_rejected_submit_without_a_queue_is_counted_once() {
     let mut stage = stage();
-    make(&mut stage, alert("a", When::SubmitRefused(SubmitRefused::default()))).expect("it is made");
-    refused(&mut stage, "", 1, String::new());
-    assert_eq!(told(&stage, "ops")[0]["count"], 1);
+    create_alert(&mut stage, alert("a", When::SubmitRefused(SubmitRefused::default()))).expect("it is made");
+    report_rejection(&mut stage, "", 1, String::new());
+    assert_eq!(firings(&stage, "ops")[0]["count"], 1);
 }
 
-/// The first in line became ready after the second.
+/// The package at the head of the queue became ready after the one behind it.
 #[test]
-fn a_package_that_was_to_wait_hides_no_older_one() {
+fn a_delayed_package_does_not_hide_an_older_one_from_an_age_alert() {
     let mut stage = stage();
     let age = QueueAge { queue: "mail".into(), above_ms: 5_000 };
-    make(&mut stage, alert("late", When::QueueAge(age))).expect("it is made");
+    create_alert(&mut stage, alert("late", When::QueueAge(age))).expect("it is made");
     let package = |id: &str| NewPackage { queue: "mail".into(), id: id.into(), ..NewPackage::default() };
     let waits = NewPackage { schedule: Some(Schedule::DelayMs(20_000)), ..package("a") };
     one(&mut stage, Op::Submit(Submit { packages: vec![waits, package("b")], atomic: true })).expect("both are taken");
@@ -167,13 +167,13 @@ fn a_package_that_was_to_wait_hides_no_older_one() {
         one(&mut stage, Op::Tick(Tick {})).expect("time passes");
     }
     assert_eq!(stage.machine.queue("mail").expect("it is there").ready, 2);
-    let told = told(&stage, "ops");
-    assert!(told.len() == 1 && told[0]["state"] == "raised", "{told:?}");
+    let firings = firings(&stage, "ops");
+    assert!(firings.len() == 1 && firings[0]["state"] == "raised", "{firings:?}");
 }
 
-/// What a queue tells of its oldest package is what an alert goes by.
+/// Age alerts use the queue's `oldest_ready_age_ms`.
 #[test]
-fn a_package_that_was_to_wait_ages_from_when_it_could_be_worked_on() {
+fn a_delayed_package_ages_from_when_it_became_ready() {
     let mut stage = stage();
     let schedule = Some(Schedule::DelayMs(20_000));
     let package = NewPackage { queue: "mail".into(), id: "a".into(), schedule, ..NewPackage::default() };
@@ -186,11 +186,11 @@ fn a_package_that_was_to_wait_ages_from_when_it_could_be_worked_on() {
     assert_eq!((mail.ready, mail.oldest_ready_age_ms), (1, 2_000));
 }
 
-/// Its stream went with the leader's, so nobody saw it break: the next leader tells it all the same, once.
+/// The worker's stream ended with the leader, so no node saw it break. The next leader still reports the loss, once.
 #[test]
-fn a_worker_that_is_lost_with_its_leader_is_told() {
+fn a_worker_lost_during_a_failover_is_reported() {
     let mut stage = stage();
-    make(&mut stage, alert("lost", When::WorkerLost(WorkerLost { queue: "mail".into() }))).expect("it is made");
+    create_alert(&mut stage, alert("lost", When::WorkerLost(WorkerLost { queue: "mail".into() }))).expect("it is made");
     let hello = |worker: &str| {
         let (session, worker, queues) = (worker.to_owned(), worker.to_owned(), vec!["mail".to_owned()]);
         Op::OpenSession(OpenSession { session, worker, queues, ..OpenSession::default() })
@@ -204,15 +204,15 @@ fn a_worker_that_is_lost_with_its_leader_is_told() {
         (stage.ticks, stage.wall) = (stage.ticks + 1_000, stage.wall + 1_000);
         one(&mut stage, Op::Tick(Tick {})).expect("time passes");
     }
-    let told = told(&stage, "ops");
-    assert_eq!(told.len(), 1, "{told:?}");
-    assert_eq!((&told[0]["event"], &told[0]["detail"]), (&"worker_lost".into(), &"lost".into()));
+    let firings = firings(&stage, "ops");
+    assert_eq!(firings.len(), 1, "{firings:?}");
+    assert_eq!((&firings[0]["event"], &firings[0]["detail"]), (&"worker_lost".into(), &"lost".into()));
 }
 
 #[test]
-fn alarms_of_nodes() {
+fn node_alarm_count_is_limited() {
     let mut stage = stage();
-    make(&mut stage, alert("a", When::NodeAlarm(NodeAlarm::default()))).expect("it is made");
+    create_alert(&mut stage, alert("a", When::NodeAlarm(NodeAlarm::default()))).expect("it is made");
     for n in 0..=MAX_NODE_ALARMS {
         let alarm = report::NodeAlarm { name: format!("A{n}"), raised: true, detail: String::new() };
         one(&mut stage, Op::Report(Report { event: Some(Event::NodeAlarm(alarm)) })).expect("reports are taken");
@@ -224,11 +224,11 @@ const SEEDS: u64 = 16;
 const STEPS: usize = 300;
 const QUEUES: [&str; 3] = ["mail", "jobs", "tight"];
 
-/// A run: what was counted beside the machine.
+/// A random run, which counts the events independently of the machine.
 struct Run {
     rng: StdRng,
     stage: Stage,
-    /// By name: events that alerts are to tell of.
+    /// The number of events that each alert must report.
     due: BTreeMap<&'static str, u64>,
     leases: Vec<(String, String, u64)>,
     next: u64,
@@ -239,17 +239,17 @@ impl Run {
         Self { rng: StdRng::seed_from_u64(seed), stage: stage(), due: BTreeMap::new(), leases: Vec::new(), next: 0 }
     }
 
-    fn go(&mut self) -> Result<(), String> {
+    fn run(&mut self) -> Result<(), String> {
         let tight = QueueSettings { max_packages: Some(3), ..QueueSettings::default() };
         let settings = QueueSettings { max_attempts: Some(1), ..QueueSettings::default() };
         self.apply(vec![create("tight", tight), create("jobs", settings)])?;
         let depth = |queue: &str| When::QueueDepth(QueueDepth { queue: queue.into(), above: 10 });
         let age = |queue: &str| When::QueueAge(QueueAge { queue: queue.into(), above_ms: 3_000 });
-        let refused = When::SubmitRefused(SubmitRefused { queue: "mail".into() });
+        let rejected = When::SubmitRefused(SubmitRefused { queue: "mail".into() });
         for alert in [
             alert("died", died("")),
             Alert { queue: "tight".into(), ..alert("died-jobs", died("jobs")) },
-            alert("refused", refused),
+            alert("refused", rejected),
             alert("depth", depth("jobs")),
             Alert { queue: "tight".into(), webhook: "http://host".into(), ..alert("age", age("mail")) },
             alert("deep", depth("brief")),
@@ -265,7 +265,7 @@ impl Run {
             let step = *[0, 10, 100, 500, 1000].choose(&mut self.rng).expect("not empty");
             (self.stage.ticks, self.stage.wall) = (self.stage.ticks + step, self.stage.wall + step);
             let mut ops: Vec<Op> = (0..self.rng.random_range(1..4)).map(|_| self.op()).collect();
-            // A leader's first command is that it started.
+            // A leader's first command is `LeaderStarted`.
             ops.sort_by_key(|op| !matches!(op, Op::LeaderStarted(_)));
             ops.push(Op::Tick(Tick {}));
             self.apply(ops)?;
@@ -273,7 +273,7 @@ impl Run {
                 self.apply(vec![Op::Advance(Advance {})])?;
             }
         }
-        self.judge()?;
+        self.verify()?;
         self.stage.prove_replay()
     }
 
@@ -351,27 +351,27 @@ impl Run {
         }
     }
 
-    /// What was told and what waits is what happened; raised and cleared take turns.
-    fn judge(&self) -> Result<(), String> {
+    /// Checks that reported plus pending events equal those that occurred, and that raised and cleared alternate.
+    fn verify(&self) -> Result<(), String> {
         let mut counts: BTreeMap<String, u64> = BTreeMap::new();
         let mut states: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
-        for told in self.payloads("ops") {
-            let text = |key: &str| told[key].as_str().unwrap_or_default().to_owned();
-            *counts.entry(text("alert")).or_default() += told["count"].as_u64().unwrap_or(0);
+        for firing in self.payloads("ops") {
+            let text = |key: &str| firing[key].as_str().unwrap_or_default().to_owned();
+            *counts.entry(text("alert")).or_default() += firing["count"].as_u64().unwrap_or(0);
             if text("state") != "fired" {
                 states.entry((text("alert"), text("id"))).or_default().push(text("state"));
             }
         }
         for (name, due) in self.due.iter().filter(|(name, _)| **name != "died-jobs") {
             let waiting = self.stage.machine.alert_named(name).map_or(0, |view| view.waiting);
-            let told = counts.get(*name).copied().unwrap_or(0);
-            if told + waiting != *due {
-                return Err(format!("{name}: {due} happened, {told} were told, {waiting} wait"));
+            let reported = counts.get(*name).copied().unwrap_or(0);
+            if reported + waiting != *due {
+                return Err(format!("{name}: {due} occurred, {reported} reported, {waiting} pending"));
             }
         }
         for ((alert, id), states) in states.iter().filter(|((alert, _), _)| alert != "age" && alert != "deep") {
-            let turns = states.iter().enumerate().all(|(at, state)| (at % 2 == 0) == (state == "raised"));
-            if !turns {
+            let alternates = states.iter().enumerate().all(|(at, state)| (at % 2 == 0) == (state == "raised"));
+            if !alternates {
                 return Err(format!("{alert} {id}: {states:?}"));
             }
         }
@@ -388,10 +388,10 @@ impl Run {
 }
 
 #[test]
-fn every_event_is_told() {
+fn every_event_is_reported() {
     for seed in 0..SEEDS {
-        if let Err(why) = Run::new(seed).go() {
-            panic!("seed {seed}: {why}\nagain: cargo test --test machine alerts::every_event_is_told");
+        if let Err(why) = Run::new(seed).run() {
+            panic!("seed {seed}: {why}\nto rerun: cargo test --test machine alerts::every_event_is_reported");
         }
     }
 }

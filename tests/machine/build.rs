@@ -1,4 +1,4 @@
-//! From the words of a script to the machine's commands.
+//! Parses the arguments of golden-script lines into parts of machine commands.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
@@ -16,8 +16,8 @@ use wharf_machine::command::{
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// A command line's arguments: positional ones in order, named ones by name. What is left
-/// unread is an error, so that a typing mistake never tests less than it seems to.
+/// The positional and named arguments of a script line. An unread argument is an error, so that a typo cannot silently
+/// weaken a test.
 pub struct Args {
     positional: VecDeque<String>,
     named: BTreeMap<String, String>,
@@ -39,7 +39,7 @@ impl Args {
         Ok(args)
     }
 
-    /// The next positional argument, which must be there.
+    /// The next positional argument, which is required.
     pub fn word(&mut self, what: &str) -> Result<String> {
         self.positional.pop_front().ok_or_else(|| format!("{what} is missing").into())
     }
@@ -48,7 +48,7 @@ impl Args {
         self.positional.pop_front()
     }
 
-    /// All positional arguments that are left.
+    /// The remaining positional arguments.
     pub fn rest(&mut self) -> Vec<String> {
         self.positional.drain(..).collect()
     }
@@ -59,14 +59,14 @@ impl Args {
 
     pub fn number<T: std::str::FromStr>(&mut self, key: &str) -> Result<Option<T>> {
         let Some(text) = self.named.remove(key) else { return Ok(None) };
-        text.parse().map(Some).map_err(|_| format!("`{key}={text}` is no number").into())
+        text.parse().map(Some).map_err(|_| format!("`{key}={text}` is not a number").into())
     }
 
     pub fn flag(&mut self, key: &str) -> Result<bool> {
         match self.named.remove(key).as_deref() {
             None | Some("no") => Ok(false),
             Some("yes") => Ok(true),
-            Some(other) => Err(format!("`{key}={other}`: yes or no").into()),
+            Some(other) => Err(format!("`{key}={other}`: expected yes or no").into()),
         }
     }
 
@@ -79,7 +79,7 @@ impl Args {
         self.named.remove(key).map(|text| size(&text)).transpose()
     }
 
-    /// Everything named `label.x`.
+    /// All `label.KEY` arguments.
     pub fn labels(&mut self) -> BTreeMap<String, String> {
         let mut labels = BTreeMap::new();
         self.named.retain(|key, value| match key.strip_prefix("label.") {
@@ -95,7 +95,7 @@ impl Args {
     pub fn end(self) -> Result<()> {
         match (self.positional.front(), self.named.keys().next()) {
             (None, None) => Ok(()),
-            (Some(word), _) | (None, Some(word)) => Err(format!("what is `{word}`?").into()),
+            (Some(word), _) | (None, Some(word)) => Err(format!("unexpected argument `{word}`").into()),
         }
     }
 }
@@ -111,7 +111,7 @@ fn expand(word: &str) -> Result<Vec<String>> {
     // `queue/p1..p3` names the queue once.
     let bare = stem.rsplit_once('/').map_or(stem.as_str(), |(_, bare)| bare);
     if bare != to_stem && !to_stem.is_empty() {
-        return Err(format!("`{word}` is no range").into());
+        return Err(format!("`{word}` is not a range").into());
     }
     Ok((from..=to).map(|n| format!("{stem}{n}")).collect())
 }
@@ -127,7 +127,7 @@ pub fn millis(text: &str) -> Result<u64> {
         "m" => 60_000,
         "h" => 3_600_000,
         "d" => 86_400_000,
-        _ => return Err(format!("`{text}` is no duration").into()),
+        _ => return Err(format!("`{text}` is not a duration").into()),
     };
     Ok(number * unit)
 }
@@ -140,11 +140,11 @@ fn size(text: &str) -> Result<u64> {
         "k" => number << 10,
         "m" => number << 20,
         "g" => number << 30,
-        _ => return Err(format!("`{text}` is no size").into()),
+        _ => return Err(format!("`{text}` is not a size").into()),
     })
 }
 
-/// What `submit` says of its packages, but for their ids. `wall` turns relative times.
+/// The package options of `submit`, without queue and id. `at` and `expire` are relative to `wall`.
 pub fn package(args: &mut Args, wall: u64) -> Result<NewPackage> {
     let schedule = match (args.millis("at")?, args.millis("delay")?) {
         (Some(at), None) => Some(Schedule::NotBeforeWall(wall + at)),
@@ -209,13 +209,13 @@ pub fn flow(args: &mut Args, prefix: &str) -> Result<Option<Box<Flow>>> {
     Ok((flow != Flow::default()).then(|| Box::new(flow)))
 }
 
-/// A schedule's package or a batch's callback: its queue, and what `submit` says of a package.
+/// A schedule's package or a batch's callback: a queue, and the package options of `submit`.
 pub fn template(args: &mut Args, wall: u64) -> Result<NewPackage> {
     let package = package(args, wall)?;
     Ok(NewPackage { queue: args.word("queue")?, content_hash: content_hash(&package), ..package })
 }
 
-/// What `schedule` says after its name.
+/// The arguments of `schedule` after the name.
 pub fn schedule(name: String, args: &mut Args, wall: u64) -> Result<wharf_machine::command::Schedule> {
     Ok(wharf_machine::command::Schedule {
         name,
@@ -234,7 +234,7 @@ fn rate_limit(args: &mut Args, prefix: &str) -> Result<Option<RateLimit>> {
     Ok(Some(RateLimit { count: count.parse()?, period_ms: millis(period)?, burst }))
 }
 
-/// What `route` says.
+/// The arguments of `route`.
 pub fn route(args: &mut Args) -> Result<Route> {
     let (exact, glob, regex) = (args.text("exact"), args.text("glob"), args.text("regex"));
     let list = |text: Option<String>| text.map(|text| text.split(',').map(str::to_owned).collect()).unwrap_or_default();
@@ -250,7 +250,7 @@ pub fn route(args: &mut Args) -> Result<Route> {
     })
 }
 
-/// What `alert` says.
+/// The arguments of `alert`.
 pub fn alert(args: &mut Args) -> Result<Alert> {
     let list = |text: Option<String>| text.map(|text| text.split(',').map(str::to_owned).collect()).unwrap_or_default();
     let (name, event) = (args.word("alert")?, args.word("event")?);
@@ -262,7 +262,7 @@ pub fn alert(args: &mut Args) -> Result<Alert> {
         "lost" => When::WorkerLost(WorkerLost { queue }),
         "refused" => When::SubmitRefused(SubmitRefused { queue }),
         "alarm" => When::NodeAlarm(NodeAlarm { names: list(args.text("names")) }),
-        other => return Err(format!("`{other}` is no event").into()),
+        other => return Err(format!("unknown event `{other}`").into()),
     };
     let (queue, webhook) = (args.text("to").unwrap_or_default(), args.text("webhook").unwrap_or_default());
     Ok(Alert { name, when: Some(when), queue, webhook, ..Alert::default() })
@@ -274,7 +274,7 @@ pub fn content_hash(package: &NewPackage) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&bare.encode_to_vec())
 }
 
-/// A list with commas; `none` is an empty one, `-` an empty name.
+/// A comma-separated list. `none` is the empty list, and `-` is an empty name.
 fn names(text: &str) -> Names {
     let name = |word: &str| if word == "-" { String::new() } else { word.to_owned() };
     Names { names: if text == "none" { Vec::new() } else { text.split(',').map(name).collect() } }
@@ -335,7 +335,7 @@ pub fn states(words: Vec<String>) -> Result<Vec<u32>> {
                 .iter()
                 .find(|state| state.as_str().eq_ignore_ascii_case(word))
                 .map(|state| *state as u32)
-                .ok_or_else(|| format!("`{word}` is no state").into())
+                .ok_or_else(|| format!("unknown state `{word}`").into())
         })
         .collect()
 }

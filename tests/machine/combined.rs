@@ -1,6 +1,6 @@
-//! Scheduling with few keys, so that features collide, together with steps, restores, redrives between queues, quotas, limits and an
-//! upgrade from the previous machine version. The stage checks the invariants after each entry and replays the log from snapshots.
-//! At the end, following the advice of `explain` must finish every package.
+//! Random runs that combine scheduling (with few keys, so that features collide) with steps, restores, redrives between
+//! queues, quotas, limits and an upgrade from the previous machine version. At the end, following the advice of
+//! `explain` must finish every package.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

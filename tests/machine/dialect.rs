@@ -1,8 +1,8 @@
-//! The dialect of the golden scripts. A line is a command of the machine, a step of the clock, or
-//! a look at the state; `tests/machine/scripts/README.md` lists them.
+//! The interpreter of the golden scripts. A line is a machine command, a clock step or a query.
+//! `tests/machine/scripts/README.md` lists them.
 //!
-//! Scripts name packages, never fences: each worker remembers what was delivered to it and under
-//! which fence, as a real one does, also when the lease is long gone.
+//! Scripts name packages instead of fences. Like a real worker, each simulated one remembers the fence of every
+//! delivery, even after the lease has ended.
 
 mod commands;
 mod drives;
@@ -24,7 +24,7 @@ use crate::stage::Stage;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// What a worker knows.
+/// A simulated worker's view of its session.
 #[derive(Default)]
 struct Worker {
     epoch: u64,
@@ -32,12 +32,12 @@ struct Worker {
     concurrency: usize,
     /// In the order of delivery.
     held: Vec<Lease>,
-    /// The last fence it had of each package, held or not.
+    /// The last fence of each package that it has received, even if it no longer holds it.
     remembered: BTreeMap<(String, String), u64>,
     hello: OpenSession,
 }
 
-/// A command that waits for its batch, and the names of its parts.
+/// A command that waits for its batch, and the package ids that label its results.
 struct Pending {
     op: Op,
     ids: Vec<String>,
@@ -51,9 +51,9 @@ pub struct Runner {
     /// The queue that `submit p1` means, set by `create` and `use`.
     queue: String,
     attach: u64,
-    /// Where the last list goes on, and where it ends.
+    /// The cursor and end position of the last `list`.
     list: Option<(u64, u64)>,
-    /// What `declare` gathered for `apply`.
+    /// What the `declare` lines have collected for `apply`.
     declared: ApplyTopology,
     /// The state at the last `note_backup`.
     backup: Vec<u8>,
@@ -73,7 +73,7 @@ impl Runner {
         }
     }
 
-    /// Applies what is pending. `sent`: the leader lives to send the effects.
+    /// Applies the pending commands as one batch. `sent` is false if the leader dies before it sends the effects.
     fn flush(&mut self, sent: bool) -> Result<String> {
         let pending = std::mem::take(&mut self.pending);
         let ops = pending.iter().map(|command| command.op.clone()).collect();
@@ -82,18 +82,18 @@ impl Runner {
         for (outcome, command) in applied.outcomes.iter().zip(&pending) {
             writeln!(out, "{}", render::outcome(outcome, &command.ids))?;
         }
-        for told in &applied.publications {
-            writeln!(out, "-> who listens: {} {}", told.subject, told.package.id)?;
+        for publication in &applied.publications {
+            writeln!(out, "-> who listens: {} {}", publication.subject, publication.package.id)?;
         }
         for line in render::effects(&applied.effects) {
             writeln!(out, "{line}{}", if sent { "" } else { " (not sent)" })?;
         }
-        self.learn(&pending, &applied, sent);
+        self.update_workers(&pending, &applied, sent);
         Ok(out)
     }
 
-    /// What the workers see of it.
-    fn learn(&mut self, pending: &[Pending], applied: &Applied, sent: bool) {
+    /// Updates the workers with the effects and outcomes that reach them.
+    fn update_workers(&mut self, pending: &[Pending], applied: &Applied, sent: bool) {
         for effect in applied.effects.iter().filter(|_| sent) {
             match effect {
                 Effect::SessionOpened { session, epoch, verdicts, .. } => {
@@ -154,7 +154,7 @@ impl goldenscript::Runner for Runner {
         let and = line.tags.contains("and");
         let sent = !line.tags.contains("unsent");
         if let Some(tag) = line.tags.iter().find(|tag| !matches!(tag.as_str(), "and" | "unsent")) {
-            return Err(format!("what is [{tag}]?").into());
+            return Err(format!("unknown tag [{tag}]").into());
         }
         if let Some(pending) = self.command(&line.name, &mut args)? {
             args.end()?;
@@ -162,12 +162,12 @@ impl goldenscript::Runner for Runner {
             return if and { Ok(String::new()) } else { self.flush(sent) };
         }
         if !self.pending.is_empty() {
-            return Err("[and] is followed by no command".into());
+            return Err("[and] must be followed by a command".into());
         }
-        let out = match self.look(&line.name, &mut args)? {
+        let out = match self.query(&line.name, &mut args)? {
             Some(out) => out,
             None if line.name == "steps" => self.steps(&mut args)?,
-            None => self.drive(&line.name, &mut args)?.ok_or_else(|| format!("what is `{}`?", line.name))?,
+            None => self.drive(&line.name, &mut args)?.ok_or_else(|| format!("unknown command `{}`", line.name))?,
         };
         args.end()?;
         Ok(out)
@@ -175,7 +175,7 @@ impl goldenscript::Runner for Runner {
 
     fn end_script(&mut self) -> Result<()> {
         if !self.pending.is_empty() {
-            return Err("[and] is followed by no command".into());
+            return Err("[and] must be followed by a command".into());
         }
         Ok(self.stage.prove_replay()?)
     }

@@ -1,4 +1,4 @@
-//! Equal workers end equal, unequal ones by their credit, whatever the hash seeds and names.
+//! Workers with equal credit get equal shares of the work, and unequal ones share by their credit.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,8 @@ use wharf_machine::command::{
 
 use crate::stage::Stage;
 
-/// Workers with so much credit each complete one package a round until nothing is left; how many
-/// each did.
-fn share_out(credits: &[u32], packages: usize) -> Vec<usize> {
+/// Simulates workers with these credits, each completing one package per round. Returns how many each completed.
+fn simulate(credits: &[u32], packages: usize) -> Vec<usize> {
     let mut stage = Stage::new();
     let mut held: BTreeMap<String, Vec<Completion>> = BTreeMap::new();
     let mut apply = |ops: Vec<Op>, held: &mut BTreeMap<String, Vec<Completion>>| {
@@ -50,10 +49,10 @@ fn share_out(credits: &[u32], packages: usize) -> Vec<usize> {
             more = apply(vec![Op::Advance(Advance {})], &mut held);
         }
     }
-    let mut did = vec![0; credits.len()];
+    let mut completed = vec![0; credits.len()];
     loop {
         let mut idle = true;
-        for (at, done) in did.iter_mut().enumerate() {
+        for (at, done) in completed.iter_mut().enumerate() {
             let name = format!("w{at}");
             let Some(mine) = held.get_mut(&name).filter(|mine| !mine.is_empty()) else { continue };
             idle = false;
@@ -63,7 +62,7 @@ fn share_out(credits: &[u32], packages: usize) -> Vec<usize> {
             apply(vec![Op::Complete(Complete { speaker, completions })], &mut held);
         }
         if idle {
-            return did;
+            return completed;
         }
     }
 }
@@ -71,18 +70,18 @@ fn share_out(credits: &[u32], packages: usize) -> Vec<usize> {
 #[test]
 fn four_equal_workers_end_within_a_tenth_of_each_other() {
     for (credit, packages) in [(1, 400), (8, 400), (64, 400), (7, 333)] {
-        let did = share_out(&[credit; 4], packages);
-        let (least, most) = (did.iter().min().expect("four"), did.iter().max().expect("four"));
-        assert_eq!(did.iter().sum::<usize>(), packages);
-        assert!(most * 10 <= least * 11, "credit {credit}: {did:?}");
+        let completed = simulate(&[credit; 4], packages);
+        let (least, most) = (completed.iter().min().expect("four"), completed.iter().max().expect("four"));
+        assert_eq!(completed.iter().sum::<usize>(), packages);
+        assert!(most * 10 <= least * 11, "credit {credit}: {completed:?}");
     }
 }
 
-/// More credit is a longer queue of one's own, not faster work: at equal speed it gets no more
-/// than its share while everybody is busy.
+/// More credit means a larger prefetch, not faster work. At equal speed, a worker gets no more than its share while all
+/// are busy.
 #[test]
 fn workers_of_unequal_credit_share_by_credit() {
-    let did = share_out(&[2, 8], 10);
-    assert_eq!(did.iter().sum::<usize>(), 10);
-    assert!(did[0] >= 2 && did[1] >= did[0], "{did:?}");
+    let completed = simulate(&[2, 8], 10);
+    assert_eq!(completed.iter().sum::<usize>(), 10);
+    assert!(completed[0] >= 2 && completed[1] >= completed[0], "{completed:?}");
 }

@@ -1,8 +1,8 @@
-//! Stored bytes are a promise: a log entry that some version wrote must decode in every later one.
+//! Stored format compatibility: every version must decode the log entries of all earlier ones.
 //!
-//! `tests/fixtures/stored/NAME.hex` is a batch as the log holds it. `WHARF_BLESS=1 cargo test --test
-//! machine fixtures` writes those that are missing, never one that is there: a stored message that
-//! gains a field gains a fixture (`NAME.v2.hex`, and its sample below), the old one stays.
+//! `tests/fixtures/stored/NAME.hex` is an encoded batch. `WHARF_BLESS=1 cargo test --test machine fixtures` writes
+//! missing files and never overwrites one. When a stored message gains a field, add a sample below and a new fixture
+//! such as `NAME.v2.hex`, and keep the old one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -31,7 +31,7 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/stored")
 }
 
-/// A new command does not compile before it has a name here, and no name passes without a fixture.
+/// The match is exhaustive, so a new command needs a name here, and then a fixture.
 fn name(op: &Op) -> &'static str {
     match op {
         Op::Submit(_) => "submit",
@@ -93,7 +93,7 @@ fn name(op: &Op) -> &'static str {
     }
 }
 
-/// How many commands there are: the tags of `Command.op` in stored.proto.
+/// The number of variants of `Command.op` in stored.proto.
 const COMMANDS: usize = 56;
 
 fn access(change: Change) -> Op {
@@ -136,7 +136,7 @@ fn settings() -> QueueSettings {
     }
 }
 
-/// With rules at the door, among them empty ones, which are not absent ones.
+/// Settings with validation rules, including empty ones, which differ from absent ones.
 fn rules() -> QueueSettings {
     let names = |all: &[&str]| Some(Names { names: all.iter().map(|name| (*name).to_owned()).collect() });
     QueueSettings {
@@ -169,7 +169,7 @@ fn package() -> NewPackage {
     }
 }
 
-/// One batch for each command, every field set to something that a default could not hide.
+/// One sample of each command, with its fields set to non-default values.
 #[allow(clippy::too_many_lines)]
 fn samples() -> Vec<Op> {
     let (queue, id) = (|| "team/mail".to_owned(), || "p1".to_owned());
@@ -394,7 +394,7 @@ fn unhex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-/// What messages looked like once they had gained fields.
+/// Samples with fields that were added later, by the suffixes of their files.
 fn later_samples() -> Vec<(&'static str, Op)> {
     let call = OpenSession {
         session: "w1".into(),
@@ -419,14 +419,14 @@ fn later_samples() -> Vec<(&'static str, Op)> {
     let refused = alert(When::SubmitRefused(alert::SubmitRefused { queue: queue() }));
     let node = alert(When::NodeAlarm(alert::NodeAlarm { names: vec!["DISK_FULL".into()] }));
     let alarm = report::NodeAlarm { name: "DISK_FULL".into(), raised: true, detail: "node 2".into() };
-    let told = NewPackage { reply_to: "team/answers".into(), forward_to: "next".into(), ..package() };
+    let with_targets = NewPackage { reply_to: "team/answers".into(), forward_to: "next".into(), ..package() };
     let heard = NewPackage { forward_to: "data.eu:1".into(), forward_heard: true, ..package() };
     let idle = QueueSettings { expire_after_idle_ms: Some(60_000), ..QueueSettings::default() };
     let parent = Completion {
         queue: "team/mail".into(),
         id: "p1".into(),
         fence: 7,
-        children: vec![package(), told.clone()],
+        children: vec![package(), with_targets.clone()],
         ..Completion::default()
     };
     vec![
@@ -452,7 +452,7 @@ fn later_samples() -> Vec<(&'static str, Op)> {
         ("alarm", Op::CreateAlert(node)),
         ("alarm", Op::Report(Report { event: Some(report::Event::NodeAlarm(alarm)) })),
         ("test", Op::Report(Report { event: Some(report::Event::Test("team/dead".into())) })),
-        ("v2", Op::Submit(Submit { packages: vec![told], atomic: false })),
+        ("v2", Op::Submit(Submit { packages: vec![with_targets], atomic: false })),
         ("v3", Op::Submit(Submit { packages: vec![heard], atomic: false })),
         ("v2", Op::Publish(Publish { subject: "a".into(), unrouted_ok: true, ..Publish::default() })),
         ("v2", Op::CreateQueue(CreateQueue { name: "inbox".into(), settings: Some(idle) })),
@@ -563,7 +563,7 @@ pub fn in_rows(op: Op) -> Op {
     Batch::decode(framed.as_slice()).expect("a batch").commands.remove(0).op.expect("a known command")
 }
 
-/// Rows with every part, with none, and with all emptied again.
+/// Rows that set every optional part, keep the previous row's, and clear them all again.
 fn row_samples() -> [Op; 2] {
     let minted = NewPackage { id: "01890a5d-ac96-774b-bcce-b302099a8057".into(), ..package() };
     let packages = vec![package(), minted, NewPackage::default()];
@@ -577,7 +577,7 @@ fn row_samples() -> [Op; 2] {
 }
 
 #[test]
-fn stored_batches_decode_for_ever() {
+fn stored_batches_decode_and_encode_unchanged() {
     let bless = std::env::var("WHARF_BLESS").is_ok();
     let mut names = BTreeSet::new();
     let first = samples().into_iter().chain(row_samples()).map(|op| (name(&op).to_owned(), op));
@@ -599,7 +599,7 @@ fn stored_batches_decode_for_ever() {
         let bytes = unhex(&stored);
         let decoded = Batch::decode(bytes.as_slice()).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(decoded, batch, "{name} decodes to something else");
-        assert_eq!(hex(&batch.encode_to_vec()), stored, "{name} is written in other bytes");
+        assert_eq!(hex(&batch.encode_to_vec()), stored, "{name} encodes to different bytes");
     }
     let first = names.iter().filter(|name| name.matches('.').count() == 1).count();
     assert_eq!(first, COMMANDS, "every command has a sample");
@@ -610,7 +610,7 @@ fn stored_batches_decode_for_ever() {
     assert_eq!(files, names, "fixtures and samples differ");
 }
 
-/// Bytes of a later version halt the node before anything is applied.
+/// A batch from a later machine version halts the node before any of it is applied.
 #[test]
 fn a_later_version_halts() {
     use wharf_machine::{Machine, Meta};
@@ -622,7 +622,7 @@ fn a_later_version_halts() {
     assert!(machine.apply(meta, &later).is_err(), "a batch of a later version was applied");
     let unknown = Batch { commands: vec![Command { op: None }], ..batch(Op::Tick(Tick {})) };
     assert!(machine.apply(meta, &unknown).is_err(), "an unknown command was applied");
-    // Also behind a command that is known.
+    // The same when it follows a known command.
     let create = Op::CreateQueue(CreateQueue { name: "mail".into(), settings: None });
     let half = Batch { commands: vec![Command { op: Some(create) }, Command { op: None }], ..later };
     assert!(machine.apply(meta, &Batch { min_version: 1, ..half }).is_err(), "half a batch was applied");

@@ -1,4 +1,4 @@
-//! Changed settings reach a queue's many groups in several log entries.
+//! A change of group settings is applied to a queue's groups incrementally, over several log entries.
 
 use wharf_base::proto::internal::new_package::Schedule;
 use wharf_machine::command::{

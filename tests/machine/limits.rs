@@ -1,5 +1,5 @@
-//! Each limit of the machine (`types/limits.rs`, queue and cluster settings) is hit: the last value
-//! that fits is taken, one more answers by its name.
+//! Boundary tests for the limits in `types/limits.rs` and in queue and cluster settings. The largest valid value is
+//! accepted, and the next is rejected with the limit's own reason.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ mod beside;
 mod room;
 mod scheduling;
 
-/// A stage with the queue `mail`.
+/// A harness with the queue `mail`.
 fn stage() -> Stage {
     stage_with(QueueSettings::default())
 }
@@ -40,7 +40,7 @@ fn stage_with(settings: QueueSettings) -> Stage {
     stage
 }
 
-/// One command's answer.
+/// Applies one command and returns its result.
 fn one(stage: &mut Stage, op: Op) -> Result<Reply, Reject> {
     let mut applied = stage.apply(vec![op]).unwrap_or_else(|why| panic!("{why}"));
     applied.outcomes.remove(0).result
@@ -54,7 +54,7 @@ fn package(id: &str) -> NewPackage {
     NewPackage { queue: "mail".into(), id: id.into(), content_hash: 1, ..NewPackage::default() }
 }
 
-/// The answer to a submit of one package.
+/// Submits one package and returns its result.
 fn submit(stage: &mut Stage, package: NewPackage) -> Result<(), Reject> {
     match one(stage, Op::Submit(Submit { packages: vec![package], atomic: false }))? {
         Reply::Submitted(mut results) => results.remove(0).map(|_| ()),
@@ -74,7 +74,7 @@ fn hello(session: &str) -> OpenSession {
     }
 }
 
-/// Submits a package to a worker that waits for it; its fence.
+/// Opens a session and submits a package to it. Returns the fence.
 fn leased(stage: &mut Stage, id: &str) -> u64 {
     let submit = Op::Submit(Submit { packages: vec![package(id)], atomic: false });
     let applied = stage.apply(vec![Op::OpenSession(hello("w1")), submit]).unwrap_or_else(|why| panic!("{why}"));
@@ -92,8 +92,8 @@ fn speaker() -> Option<Speaker> {
 #[track_caller]
 fn assert_bad<T: std::fmt::Debug>(result: Result<T, Reject>, field: &str) {
     match result {
-        Err(Reject::BadField { field: told, problem }) => {
-            assert!(told.contains(field), "blames `{told}`, not `{field}`");
+        Err(Reject::BadField { field: got, problem }) => {
+            assert!(got.contains(field), "expected `{field}`, got `{got}`");
             assert!(!problem.is_empty());
         }
         other => panic!("expected BadField `{field}`, got {other:?}"),
@@ -122,7 +122,7 @@ fn principals_are_limited() {
 }
 
 #[test]
-fn names_of_queues() {
+fn queue_name_length() {
     let mut stage = stage();
     assert_ok(one(&mut stage, create(&long(MAX_NAME_BYTES), QueueSettings::default())));
     assert_bad(one(&mut stage, create(&long(MAX_NAME_BYTES + 1), QueueSettings::default())), "name");
@@ -131,7 +131,7 @@ fn names_of_queues() {
 }
 
 #[test]
-fn ids_and_words_of_packages() {
+fn package_id_kind_and_content_type_length() {
     let mut stage = stage();
     assert_ok(submit(&mut stage, package(&long(MAX_ID_BYTES))));
     assert_bad(submit(&mut stage, package(&long(MAX_ID_BYTES + 1))), "id");
@@ -144,9 +144,9 @@ fn ids_and_words_of_packages() {
     assert_bad(submit(&mut stage, NewPackage { id: "c2".into(), ..word(MAX_WORD_BYTES + 1) }), "content_type");
 }
 
-/// With the number of its last lease behind it, an id is no longer than others.
+/// A dead letter's id is truncated so that it fits the limit with its fence suffix.
 #[test]
-fn ids_of_dead_letters() {
+fn dead_letter_id_length() {
     let mut stage = Stage::new();
     assert_ok(one(&mut stage, create("dead", QueueSettings::default())));
     let settings = QueueSettings { dead_letter_queue: Some("dead".into()), ..QueueSettings::default() };
@@ -163,7 +163,7 @@ fn ids_of_dead_letters() {
 }
 
 #[test]
-fn labels_of_packages() {
+fn package_label_count_and_length() {
     let mut stage = stage();
     let labels = |count: usize, key: usize, value: usize| -> BTreeMap<String, String> {
         (0..count).map(|n| (format!("{n:0key$}"), long(value))).collect()
@@ -178,7 +178,7 @@ fn labels_of_packages() {
 }
 
 #[test]
-fn priorities_and_attempts() {
+fn priority_and_attempt_ranges() {
     let mut stage = stage();
     assert_ok(submit(&mut stage, NewPackage { priority: Some(MAX_PRIORITY), ..package("a") }));
     assert_bad(submit(&mut stage, NewPackage { priority: Some(MAX_PRIORITY + 1), ..package("b") }), "priority");
@@ -187,7 +187,7 @@ fn priorities_and_attempts() {
 }
 
 #[test]
-fn payloads() {
+fn payload_size() {
     let mut stage = stage_with(QueueSettings { max_payload: Some(100), ..QueueSettings::default() });
     let with = |id: &str, bytes| NewPackage { payload: Bytes::from(vec![0; bytes]), ..package(id) };
     assert_ok(submit(&mut stage, with("a", 100)));
@@ -202,7 +202,7 @@ fn payloads() {
 }
 
 #[test]
-fn results() {
+fn result_size() {
     let mut stage = stage_with(QueueSettings { max_result: Some(100), ..QueueSettings::default() });
     let fence = leased(&mut stage, "p1");
     let mut done = |bytes| {
@@ -223,7 +223,7 @@ fn results() {
 }
 
 #[test]
-fn checkpoints() {
+fn checkpoint_size() {
     let mut stage = stage();
     let fence = leased(&mut stage, "p1");
     let mut extend = |bytes| {
@@ -244,14 +244,14 @@ fn checkpoints() {
 }
 
 #[test]
-fn long_messages_and_codes_are_cut() {
+fn long_failure_messages_and_codes_are_truncated() {
     let mut stage = stage();
     let fence = leased(&mut stage, "p1");
     let failed = Failed {
         queue: "mail".into(),
         id: "p1".into(),
         fence,
-        // Cut between characters, never inside one.
+        // Truncation must respect character boundaries.
         message: format!("x{}", "ä".repeat(MAX_MESSAGE_BYTES)),
         code: format!("x{}", "ä".repeat(MAX_CODE_BYTES)),
         permanent: true,
@@ -265,7 +265,7 @@ fn long_messages_and_codes_are_cut() {
 }
 
 #[test]
-fn packages_in_a_submit() {
+fn packages_per_submit() {
     let mut stage = stage();
     let many = |count: usize, stem: &str| {
         let packages = (0..count).map(|n| package(&format!("{stem}{n}"))).collect();
@@ -276,7 +276,7 @@ fn packages_in_a_submit() {
 }
 
 #[test]
-fn settlements_in_a_message() {
+fn settlements_per_message() {
     let mut stage = stage();
     assert_ok(one(&mut stage, Op::OpenSession(hello("w1"))));
     let lease = || Lease { queue: "mail".into(), id: "none".into(), fence: 1 };
@@ -294,7 +294,7 @@ fn settlements_in_a_message() {
 }
 
 #[test]
-fn children_of_a_message() {
+fn children_per_message() {
     let mut stage = stage();
     let fence = leased(&mut stage, "parent");
     let complete = |counts: &[usize]| {
@@ -312,14 +312,14 @@ fn children_of_a_message() {
         other => panic!("{other:?}"),
     };
     assert_bad(answers(&mut stage, &[MAX_PACKAGES_A_SUBMIT + 1]).remove(0), "completions[0].children");
-    // What was refused takes no room from the next, and a repeat makes nothing.
+    // Rejected children do not count against the next completion, and a repeated completion creates none.
     let both = answers(&mut stage, &[MAX_PACKAGES_A_SUBMIT + 1, MAX_PACKAGES_A_SUBMIT, MAX_PACKAGES_A_SUBMIT]);
     assert!(matches!(both[..], [Err(_), Ok(()), Ok(())]), "{both:?}");
     assert_eq!(stage.machine.queue("mail").expect("there").submitted, 1 + MAX_PACKAGES_A_SUBMIT as u64);
 }
 
 #[test]
-fn rules_at_the_door() {
+fn validation_rule_sizes() {
     let mut stage = stage();
     let names = |count: usize, bytes: usize| Some(Names { names: vec![long(bytes); count] });
     for (field, longest) in [
@@ -344,7 +344,7 @@ fn rules_at_the_door() {
     assert_ok(one(&mut stage, create("schema", schema(MAX_SCHEMA_BYTES))));
     assert_bad(one(&mut stage, create("x", schema(MAX_SCHEMA_BYTES + 1))), "settings.payload_schema");
 
-    // No refusal tells more.
+    // A rejection lists at most `MAX_VIOLATIONS`.
     let labels = (0..MAX_VIOLATIONS + 3).map(|n| format!("l{n}")).collect();
     let settings = QueueSettings { required_labels: Some(Names { names: labels }), ..QueueSettings::default() };
     assert_ok(one(&mut stage, create("many", settings)));
@@ -355,7 +355,7 @@ fn rules_at_the_door() {
 }
 
 #[test]
-fn words_of_sessions() {
+fn session_field_sizes() {
     let mut stage = stage();
     assert_ok(one(&mut stage, Op::OpenSession(hello(&long(MAX_WORD_BYTES)))));
     assert_bad(one(&mut stage, Op::OpenSession(hello(&long(MAX_WORD_BYTES + 1)))), "session");
@@ -370,7 +370,7 @@ fn words_of_sessions() {
 }
 
 #[test]
-fn credit_of_a_session() {
+fn session_credit() {
     let mut stage = stage();
     let with = |max_in_flight| Op::OpenSession(OpenSession { max_in_flight, ..hello("w1") });
     assert_bad(one(&mut stage, with(MAX_IN_FLIGHT_CEILING + 1)), "max_in_flight");
@@ -381,13 +381,13 @@ fn credit_of_a_session() {
 }
 
 #[test]
-fn lanes_of_a_subscription() {
+fn lanes_per_subscription() {
     let mut stage = stage();
     let kinds = |count: usize| (0..count).map(|n| format!("kind{n}")).collect();
     let with = |session: &str, count| Op::OpenSession(OpenSession { kinds: kinds(count), ..hello(session) });
     assert_ok(one(&mut stage, with("a", MAX_LANES_A_CLASS)));
     assert_bad(one(&mut stage, with("b", MAX_LANES_A_CLASS + 1)), "");
-    // Queues times kinds.
+    // The number of lanes is queues times kinds.
     assert_ok(one(&mut stage, create("news", QueueSettings::default())));
     let both = OpenSession {
         queues: vec!["mail".into(), "news".into()],
@@ -398,7 +398,7 @@ fn lanes_of_a_subscription() {
 }
 
 #[test]
-fn different_subscriptions() {
+fn distinct_subscription_count() {
     let mut stage = stage();
     let with = |n: usize, session: &str| OpenSession { kinds: vec![format!("kind{n}")], ..hello(session) };
     for at in (0..MAX_CLASSES).step_by(250) {
@@ -406,31 +406,31 @@ fn different_subscriptions() {
         let applied = stage.apply(ops).unwrap_or_else(|why| panic!("{why}"));
         assert!(applied.outcomes.iter().all(|outcome| outcome.result.is_ok()));
     }
-    let refused = one(&mut stage, Op::OpenSession(with(MAX_CLASSES, "late")));
-    assert!(matches!(refused, Err(Reject::TooManyClasses { limit }) if limit == MAX_CLASSES as u64), "{refused:?}");
+    let rejected = one(&mut stage, Op::OpenSession(with(MAX_CLASSES, "late")));
+    assert!(matches!(rejected, Err(Reject::TooManyClasses { limit }) if limit == MAX_CLASSES as u64), "{rejected:?}");
     // The same subscription is the same class.
     assert_ok(one(&mut stage, Op::OpenSession(with(3, "another"))));
 }
 
 #[test]
-fn sessions_and_queues() {
+fn session_and_queue_counts() {
     let mut stage = stage();
     let settings = ClusterSettings { max_sessions: Some(1), max_queues: Some(2), ..ClusterSettings::default() };
     assert_ok(one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })));
     assert_ok(one(&mut stage, Op::OpenSession(hello("w1"))));
-    let refused = one(&mut stage, Op::OpenSession(hello("w2")));
-    assert!(matches!(refused, Err(Reject::TooManySessions { limit: 1 })), "{refused:?}");
-    // Coming back is not another one.
+    let rejected = one(&mut stage, Op::OpenSession(hello("w2")));
+    assert!(matches!(rejected, Err(Reject::TooManySessions { limit: 1 })), "{rejected:?}");
+    // A reconnect does not count as a new session.
     assert_ok(one(&mut stage, Op::OpenSession(hello("w1"))));
 
     assert_ok(one(&mut stage, create("two", QueueSettings::default())));
-    let refused = one(&mut stage, create("three", QueueSettings::default()));
-    assert!(matches!(refused, Err(Reject::TooManyQueues { limit: 2 })), "{refused:?}");
+    let rejected = one(&mut stage, create("three", QueueSettings::default()));
+    assert!(matches!(rejected, Err(Reject::TooManyQueues { limit: 2 })), "{rejected:?}");
     assert_ok(one(&mut stage, create("two", QueueSettings::default())));
 }
 
 #[test]
-fn kinds_of_a_queue() {
+fn kinds_per_queue() {
     let mut stage = stage();
     for at in (0..MAX_KINDS_A_QUEUE).step_by(MAX_PACKAGES_A_SUBMIT) {
         let packages = (at..at + MAX_PACKAGES_A_SUBMIT)
@@ -438,13 +438,13 @@ fn kinds_of_a_queue() {
             .collect();
         assert_ok(one(&mut stage, Op::Submit(Submit { packages, atomic: true })));
     }
-    let refused = submit(&mut stage, NewPackage { kind: "one more".into(), ..package("late") });
-    assert!(matches!(&refused, Err(Reject::TooManyKinds { queue, .. }) if queue == "mail"), "{refused:?}");
+    let rejected = submit(&mut stage, NewPackage { kind: "one more".into(), ..package("late") });
+    assert!(matches!(&rejected, Err(Reject::TooManyKinds { queue, .. }) if queue == "mail"), "{rejected:?}");
     assert_ok(submit(&mut stage, NewPackage { kind: "kind0".into(), ..package("known") }));
 }
 
 #[test]
-fn grants_of_a_batch() {
+fn grants_per_batch() {
     let mut stage = stage();
     for at in 0..5 {
         let packages = (0..MAX_PACKAGES_A_SUBMIT).map(|n| package(&format!("p{at}-{n}"))).collect();
@@ -466,9 +466,9 @@ fn grants_of_a_batch() {
     assert!(stage.machine.summary().needs_advance, "the rest is match debt");
 }
 
-/// A sweep looks at many packages, and at none for a queue that has none.
+/// Deleting an empty queue needs no sweep, however many packages other queues hold.
 #[test]
-fn an_empty_queue_goes_at_once() {
+fn an_empty_queue_is_deleted_at_once() {
     let mut stage = stage();
     assert_ok(one(&mut stage, create("empty", QueueSettings::default())));
     let many = |at: usize| {
@@ -477,11 +477,11 @@ fn an_empty_queue_goes_at_once() {
     };
     stage.apply((0..25).map(many).collect()).unwrap_or_else(|why| panic!("{why}"));
     assert_ok(one(&mut stage, Op::DeleteQueue(DeleteQueue { name: "empty".into(), force: false })));
-    assert!(!stage.machine.summary().needs_advance, "the sweep goes on");
+    assert!(!stage.machine.summary().needs_advance, "a sweep is still running");
 }
 
 #[test]
-fn a_step_of_the_ticks() {
+fn tick_step_size() {
     let mut stage = stage();
     assert_ok(one(&mut stage, Op::Tick(Tick {})));
     let before = stage.machine.summary().ticks.0;
@@ -497,7 +497,7 @@ fn no_session_holds_more_than_a_command_may_change() {
 }
 
 #[test]
-fn a_new_cluster_has_the_limits_by_default() {
+fn a_new_cluster_has_the_default_limits() {
     let settings = Stage::new().machine.cluster_settings();
     assert_eq!(settings.max_sessions, Some(DEFAULT_MAX_SESSIONS));
     assert_eq!(settings.max_queues, Some(DEFAULT_MAX_QUEUES));
@@ -516,7 +516,7 @@ fn deliveries(effects: &[Effect]) -> Vec<String> {
 }
 
 #[test]
-fn a_session_holds_so_many_packages_and_bytes_by_default() {
+fn default_session_credit_in_packages_and_bytes() {
     let mut stage = stage();
     let many = |count: u32, bytes: usize| {
         let payload = Bytes::from(vec![0; bytes]);
@@ -538,7 +538,7 @@ fn a_session_holds_so_many_packages_and_bytes_by_default() {
 }
 
 #[test]
-fn every_so_many_grants_the_oldest_goes_first() {
+fn the_oldest_package_periodically_overtakes_higher_priorities() {
     let mut stage = stage();
     assert_ok(submit(&mut stage, NewPackage { priority: Some(0), ..package("oldest") }));
     let urgent = |n| NewPackage { priority: Some(MAX_PRIORITY), ..package(&format!("urgent-{n}")) };

@@ -1,9 +1,9 @@
-//! Members of different programs apply one log: it must lead each to the states that it led an earlier one to.
+//! Replays recorded logs. Nodes of different releases apply the same log, so each must reach the recorded states.
 //!
-//! `tests/fixtures/logs/vN.zst` holds random runs under machine version N, each entry with the hash of the state behind it.
-//! `vN-scheduling.zst` adds scheduling, tokens and a tight memory budget.
-//! `WHARF_BLESS=1 cargo test --test machine logs` writes both for the current version if they are missing. It never overwrites one,
-//! and never records a released version again.
+//! `tests/fixtures/logs/vN.zst` holds random runs under machine version N, with the state hash after each entry.
+//! `vN-scheduling.zst` adds scheduling, tokens and a tight memory budget. `WHARF_BLESS=1 cargo test --test machine
+//! logs` writes both for the current version if they are missing. It never overwrites one, and never records a released
+//! version again.
 //!
 //! `tests/compat/ce2ef09/log.zst` is the log of a node of that release, with steps, signals, suspended packages and quotas.
 
@@ -19,7 +19,7 @@ use crate::{random, scheduling};
 
 type Log = Vec<(Meta, Option<Batch>)>;
 
-/// The first version of which logs were kept.
+/// The oldest version with recorded logs.
 const FIRST: u32 = 4;
 /// The version of the last release. Its rules are final, so a log of it that no longer replays is a bug in the machine.
 const RELEASED: u32 = 6;
@@ -39,16 +39,16 @@ struct Entry {
     index: u64,
     #[prost(uint64, tag = "2")]
     term: u64,
-    /// None: an entry without commands.
+    /// `None` for an entry without commands.
     #[prost(message, tag = "3")]
     batch: Option<Batch>,
-    /// The beginning of the state's hash. In a node's log, it is empty unless the node hashed its state at this entry.
+    /// A prefix of the state hash. In a node's log, it is empty unless the node hashed its state at this entry.
     #[prost(string, tag = "4")]
     state: String,
 }
 
 impl Entry {
-    /// What `state` is to hold.
+    /// Applies the entry and returns the hash prefix to compare with `state`.
     fn apply(&self, machine: &mut Machine) -> String {
         if self.index == 1 {
             *machine = Machine::new();
@@ -98,19 +98,19 @@ fn replay(suffix: &str, first: u32, runs: fn(u64) -> Log) {
             assert_eq!(
                 entry.apply(&mut machine),
                 entry.state,
-                "other rules need another version than {version}: {entry:?}"
+                "the behaviour of version {version} changed; gate it on a new version: {entry:?}"
             );
         }
     }
 }
 
 #[test]
-fn a_stored_log_gives_the_same_states_for_ever() {
+fn a_recorded_log_replays_to_the_same_states() {
     replay("", FIRST, |seed| random::log(seed, STEPS));
 }
 
 #[test]
-fn a_stored_log_with_scheduling_tokens_and_a_tight_budget_gives_the_same_states() {
+fn a_recorded_log_with_scheduling_tokens_and_a_tight_budget_replays_to_the_same_states() {
     replay("-scheduling", version::SCHEDULING, |seed| {
         let log = scheduling::log(seed);
         [log.clone(), pressure::rerun(log)].concat()
@@ -118,7 +118,7 @@ fn a_stored_log_with_scheduling_tokens_and_a_tight_budget_gives_the_same_states(
 }
 
 #[test]
-fn a_released_log_with_steps_signals_and_quotas_gives_the_same_states() {
+fn a_released_log_with_steps_signals_and_quotas_replays_to_the_same_states() {
     let entries = read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/ce2ef09/log.zst"));
     assert!(entries.iter().filter(|entry| !entry.state.is_empty()).count() > 20);
     let mut machine = Machine::new();

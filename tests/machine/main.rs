@@ -1,21 +1,20 @@
-//! The pure state machine from outside: stories, commands, laws, stored bytes.
+//! Black-box tests of the state machine.
 //!
 //! - `scripts/commands/*`: one golden script for each command.
-//! - `scripts/stories/*`: what users live through, from the promises in README.md.
-//! - `limits`: each limit of the machine is hit and answers by its name.
-//! - `random`: random operations against a reference model that scans everything.
-//! - `scheduling`: the scheduling features combined at random, against a model of their own.
-//! - `combined`: the same with restores, full queues and an upgrade; the advice of `explain` unblocks everything.
-//! - `teams`: quotas against the shared budgets, and owners through snapshots.
-//! - `alerts`: their limits, and that every event is told.
-//! - `fairness`: equal workers end equal.
+//! - `scripts/stories/*`: golden scripts for user scenarios and the guarantees in README.md.
+//! - `limits`: boundary tests for each limit.
+//! - `random`: random operations against a reference model (`model`).
+//! - `scheduling`: the scheduling features combined at random, against their own model.
+//! - `combined`: the same with restores, full queues and an upgrade. Following `explain` unblocks every package.
+//! - `teams`: quotas against the shared budgets, and owners across snapshots.
+//! - `alerts`: their limits, and that every event is reported.
+//! - `fairness`: equal workers get equal shares.
 //! - `memory`: the memory budget covers what packages allocate.
-//! - `fixtures`: bytes stored once must decode for ever.
-//! - `logs`: a log stored once must give the same states for ever.
+//! - `fixtures`: stored bytes must always decode.
+//! - `logs`: recorded logs must always replay to the same states.
 //!
-//! Every step of every script and of every random run is followed by the machine's own `check`,
-//! and every run ends with the law of replay: the log from scratch, and from a snapshot taken at
-//! many places of it, gives the same state hashes, answers and effects.
+//! `harness` runs the machine's own `check` after every step of a script or random run. At the end it replays the log
+//! from the start and from many snapshots, which must give the same state hashes, results and effects.
 
 mod alerts;
 mod build;

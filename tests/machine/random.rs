@@ -23,29 +23,29 @@ use crate::stage::Stage;
 
 const SEEDS: u64 = 12;
 const STEPS: usize = 400;
-/// Steps told when a run fails.
-const TOLD: usize = 12;
+/// The number of steps that a failure prints.
+const TRACE_STEPS: usize = 12;
 
 const QUEUES: [&str; 4] = ["plain", "short", "jobs", "dead"];
 const SESSIONS: [&str; 5] = ["w1", "w2", "w3", "w4", "w5"];
-/// Leads to two of the queues.
+/// Routed to two of the queues.
 const SUBJECT: &str = "results.eu";
 const KINDS: [&str; 3] = ["", "red", "blue"];
-/// Few ids, so that the same come again.
+/// Few ids, so that they collide.
 const IDS: u32 = 30;
 const SUBJECTS: [&str; 3] = ["news.eu", "news.us.ny", "news"];
 
-/// The run: a stage, the model beside it, and what the workers know.
+/// A random run: the machine, the model and the workers' view.
 struct Run {
     rng: StdRng,
     stage: Stage,
     model: Model,
     /// The highest fence that reached each session's worker.
     arrived: BTreeMap<String, u64>,
-    /// Every lease there ever was.
+    /// Every lease ever granted.
     granted: Vec<(String, Key, u64)>,
     attach: u64,
-    told: VecDeque<String>,
+    trace: VecDeque<String>,
 }
 
 impl Run {
@@ -57,12 +57,11 @@ impl Run {
             arrived: BTreeMap::new(),
             granted: Vec::new(),
             attach: 0,
-            told: VecDeque::new(),
+            trace: VecDeque::new(),
         }
     }
 
-    /// All of it; the error says what broke.
-    fn go(&mut self, steps: usize) -> Result<(), String> {
+    fn run_steps(&mut self, steps: usize) -> Result<(), String> {
         self.step(vec![Op::SetCluster(SetCluster {
             settings: Some(ClusterSettings {
                 session_grace_ms: Some(5_000),
@@ -93,13 +92,13 @@ impl Run {
     }
 
     fn step(&mut self, ops: Vec<Op>) -> Result<(), String> {
-        self.told.push_back(format!("ticks={} wall={} {ops:?}", self.stage.ticks, self.stage.wall));
-        if self.told.len() > TOLD {
-            self.told.pop_front();
+        self.trace.push_back(format!("ticks={} wall={} {ops:?}", self.stage.ticks, self.stage.wall));
+        if self.trace.len() > TRACE_STEPS {
+            self.trace.pop_front();
         }
         let applied = self.stage.apply(ops.clone())?;
-        if let Some(told) = self.told.back_mut() {
-            told.push_str(&format!("\n    {}", crate::render::effects(&applied.effects).join("\n    ")));
+        if let Some(trace) = self.trace.back_mut() {
+            trace.push_str(&format!("\n    {}", crate::render::effects(&applied.effects).join("\n    ")));
         }
         self.model.follow((self.stage.ticks, self.stage.wall), &ops, &applied, &self.stage.machine)?;
         for effect in &applied.effects {
@@ -118,7 +117,7 @@ impl Run {
         Ok(())
     }
 
-    /// One to four commands, a Tick last.
+    /// One to three commands, often followed by a `Tick`.
     fn batch(&mut self) -> Vec<Op> {
         let step = *[0, 10, 100, 500, 500, 1000].choose(&mut self.rng).expect("not empty");
         self.stage.ticks = self.model.ticks + step;
@@ -127,7 +126,7 @@ impl Run {
             self.stage.wall += 7_000;
         }
         let mut ops: Vec<Op> = (0..self.rng.random_range(1..4)).map(|_| self.op()).collect();
-        // A leader's first command is that it started.
+        // A leader's first command is `LeaderStarted`.
         ops.sort_by_key(|op| !matches!(op, Op::LeaderStarted(_)));
         if self.rng.random_bool(0.6) {
             ops.push(Op::Tick(Tick {}));
@@ -225,7 +224,7 @@ impl Run {
         package.content_hash = build::content_hash(&package);
         package.queue = self.any_queue();
         package.id = format!("p{}", self.rng.random_range(0..IDS));
-        // The client asks again for what it asked before.
+        // Sometimes repeat an earlier submit.
         if self.rng.random_bool(0.5)
             && let Some(known) = self.model.packages.get(&(package.queue.clone(), package.id.clone()))
         {
@@ -234,7 +233,7 @@ impl Run {
         package
     }
 
-    /// By routes that come and go, and to queues by name.
+    /// Publishes through the changing routes, and sometimes to named queues.
     fn publish(&mut self) -> Op {
         let id = format!("n{}", self.rng.random_range(0..IDS / 3));
         let mut package = NewPackage { queue: String::new(), id, ..self.package() };
@@ -274,7 +273,7 @@ impl Run {
         Op::CreateRoute(CreateRoute { route: Some(route) })
     }
 
-    /// By who believes, mostly rightly, that it is at some revision.
+    /// Sets or deletes an attribute, usually on condition of its current revision.
     fn attribute(&mut self) -> Op {
         let rng = &mut self.rng;
         let name = format!("a{}", rng.random_range(0..3));
@@ -288,7 +287,7 @@ impl Run {
         Op::SetAttribute(SetAttribute { attribute, if_revision })
     }
 
-    /// Mostly a lease that is in hand, sometimes any that ever was.
+    /// Mostly current leases, and sometimes ones that have ended.
     fn leases(&mut self) -> (Option<Speaker>, Vec<Lease>) {
         let mut speaker = self.speaker();
         let mut leases = Vec::new();
@@ -367,10 +366,10 @@ impl Run {
             }
         };
         let rng = &mut self.rng;
-        // Sometimes it was held up on its way: it speaks of an earlier time.
+        // Sometimes the `Hello` was delayed, so its `received_fence` is out of date.
         let received_fence = if rng.random_bool(0.1) { rng.random_range(0..=received_fence) } else { received_fence };
         let (queues, kinds, concurrency) = match &known {
-            // Mostly as before, sometimes with other hands.
+            // Mostly unchanged, and sometimes with another concurrency.
             Some(known) if rng.random_bool(0.8) => (known.queues.clone(), known.kinds.clone(), known.concurrency),
             Some(known) => (known.queues.clone(), known.kinds.clone(), rng.random_range(0..4)),
             None => {
@@ -380,7 +379,7 @@ impl Run {
                 (if rng.random_bool(0.7) { all } else { two }, kinds, rng.random_range(0..4))
             }
         };
-        // A new process under the old name has forgotten some.
+        // A restarted process that reuses the session name has lost some leases.
         let forgets = rng.random_bool(0.15);
         let held = known.iter().flat_map(|known| &known.leases).filter(|(fence, _)| **fence <= received_fence);
         let held: Vec<_> = held.filter(|_| !forgets || rng.random()).collect();
@@ -404,7 +403,7 @@ impl Run {
         })
     }
 
-    /// A call for work, which may have lost answers behind it.
+    /// A unary lease request, whose earlier responses may have been lost.
     fn lease_call(&mut self) -> Op {
         let mut op = match self.hello() {
             Op::OpenSession(op) => op,
@@ -421,7 +420,7 @@ impl Run {
     fn speaker(&mut self) -> Option<Speaker> {
         let session = (*SESSIONS.choose(&mut self.rng).expect("not empty")).to_owned();
         let mut speaker = self.speaker_of(session);
-        // An old stream speaks.
+        // Sometimes the message comes from an older stream.
         if self.rng.random_bool(0.1) && speaker.epoch > 1 {
             speaker.epoch -= 1;
         }
@@ -455,14 +454,14 @@ impl Run {
     }
 }
 
-/// Mostly none; now and then one that is not there.
+/// A reply or forward target: usually none, and rarely a queue that does not exist.
 fn target(rng: &mut StdRng, chance: f64) -> String {
     let there = rng.random_bool(0.98);
     let queue = if there { *QUEUES.choose(rng).expect("not empty") } else { "nowhere" };
     if rng.random_bool(chance) { queue.to_owned() } else { String::new() }
 }
 
-/// Four queues for four sorts of rules.
+/// Each queue exercises different settings.
 fn settings(queue: &str) -> QueueSettings {
     let mut settings = QueueSettings {
         lease_ms: Some(8_000),
@@ -493,23 +492,23 @@ pub fn number(name: &str) -> Option<u64> {
 
 fn run(seed: u64, steps: usize) -> Run {
     let mut run = Run::new(seed);
-    if let Err(why) = run.go(steps) {
-        let told: Vec<String> = run.told.iter().cloned().collect();
+    if let Err(why) = run.run_steps(steps) {
+        let trace: Vec<String> = run.trace.iter().cloned().collect();
         panic!(
-            "{}\n\n{why}\n\nseed {seed}, step {}; run it again:\n  WHARF_SEED={seed} cargo test --test machine random",
-            told.join("\n"),
+            "{}\n\n{why}\n\nseed {seed}, step {}; to rerun:\n  WHARF_SEED={seed} cargo test --test machine random",
+            trace.join("\n"),
             run.stage.steps(),
         );
     }
     run
 }
 
-/// `WHARF_SEED` runs one; `WHARF_SEEDS` and `WHARF_STEPS` run more.
 /// The entries of a run.
 pub fn log(seed: u64, steps: usize) -> Vec<(Meta, Option<Batch>)> {
     run(seed, steps).stage.log()
 }
 
+/// `WHARF_SEED` runs one seed. `WHARF_SEEDS` and `WHARF_STEPS` run more.
 #[test]
 fn random_operations_follow_the_model() {
     let steps = number("WHARF_STEPS").and_then(|steps| usize::try_from(steps).ok()).unwrap_or(STEPS);
@@ -522,8 +521,7 @@ fn random_operations_follow_the_model() {
     }
 }
 
-/// The same seed twice: the same log, the same state. The generator feeds on what the machine
-/// gives, so any difference grows.
+/// The generator's choices depend on the machine's output, so any nondeterminism grows into a different state.
 #[test]
 fn the_same_seed_gives_the_same_state() {
     let first = run(1_000, STEPS);
@@ -532,7 +530,7 @@ fn the_same_seed_gives_the_same_state() {
     assert_eq!(first.stage.steps(), second.stage.steps());
 }
 
-/// The runs reach what they are meant to reach: a generator that only refuses tests nothing.
+/// Guards the generator's coverage: runs whose commands are all rejected would test nothing.
 #[test]
 fn random_operations_reach_every_state_and_cause() {
     let mut states = std::collections::BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Outcomes, effects and views as short, stable lines.
+//! Formats outcomes, effects and views as short, stable lines for the golden scripts.
 
 use std::fmt::Write as _;
 
@@ -15,11 +15,11 @@ use wharf_machine::{Effect, Outcome, Reject};
 
 use crate::stage::WALL_BEGIN;
 
-/// Something with a number at its end, so that runs of it fold to `p1..p9@4..12`.
+/// An id that may end in a number, so that consecutive ones fold to `p1..p9@4..12`.
 struct Item {
     id: String,
     fence: Option<u64>,
-    /// Printed after the item; only equal tails fold.
+    /// Printed after the item. Only items with equal tails fold.
     tail: String,
 }
 
@@ -30,7 +30,7 @@ impl Item {
         (&self.id[..digits], self.id[digits..].parse::<u64>().ok().filter(|_| !self.id[digits..].starts_with('0')))
     }
 
-    /// Is it the next in a run that goes up (`step` 1) or down (-1)?
+    /// Whether it continues an ascending (`step` 1) or descending (-1) run.
     fn follows(&self, before: &Item, step: i64) -> bool {
         let ((stem, number), (before_stem, before_number)) = (self.split(), before.split());
         let ids =
@@ -44,7 +44,7 @@ impl Item {
     }
 }
 
-/// Folds runs of three and more.
+/// Folds runs of three or more.
 fn fold(items: &[Item]) -> String {
     let mut out = String::new();
     let mut at = 0;
@@ -80,21 +80,21 @@ fn fold(items: &[Item]) -> String {
     out
 }
 
-/// `ids`, folded, for the parts of an answer that went the same way.
-fn grouped(ids: &[String], ways: impl Iterator<Item = String>) -> String {
+/// Groups consecutive ids with the same result, and folds each group.
+fn grouped(ids: &[String], results: impl Iterator<Item = String>) -> String {
     let mut groups: Vec<(String, Vec<Item>)> = Vec::new();
-    for (way, id) in ways.zip(ids) {
+    for (result, id) in results.zip(ids) {
         let item = Item { id: id.clone(), fence: None, tail: String::new() };
         match groups.last_mut() {
-            Some((last, items)) if *last == way => items.push(item),
-            _ => groups.push((way, vec![item])),
+            Some((last, items)) if *last == result => items.push(item),
+            _ => groups.push((result, vec![item])),
         }
     }
-    let parts: Vec<String> = groups.iter().map(|(way, items)| format!("{} {way}", fold(items))).collect();
+    let parts: Vec<String> = groups.iter().map(|(result, items)| format!("{} {result}", fold(items))).collect();
     if parts.is_empty() { "nothing".into() } else { parts.join("; ") }
 }
 
-/// One outcome; `ids` names the parts of the command in order.
+/// Formats one outcome. `ids` labels the command's items in order.
 pub fn outcome(outcome: &Outcome, ids: &[String]) -> String {
     let what = match &outcome.result {
         Err(reject) => format!("refused: {}", self::reject(reject)),
@@ -153,7 +153,7 @@ pub fn outcome(outcome: &Outcome, ids: &[String]) -> String {
     format!("r{} {what}", outcome.revision)
 }
 
-/// A reject by its name and fields, without the newtypes' noise.
+/// A rejection's debug form, without newtype wrappers.
 pub fn reject(reject: &Reject) -> String {
     let mut text = format!("{reject:?}");
     for noise in ["Fence(", "Revision("] {
@@ -165,7 +165,6 @@ pub fn reject(reject: &Reject) -> String {
     text
 }
 
-/// A route.
 pub fn route(view: &RouteView) -> String {
     let Route { name, pattern, queue, kinds, labels, priority, ttl_ms, alternate } = &view.route;
     let mut line = match pattern {
@@ -189,7 +188,7 @@ pub fn route(view: &RouteView) -> String {
     line + if *alternate { " alternate" } else { "" }
 }
 
-/// What a topology changes.
+/// The changes that applying a topology makes.
 pub fn differences(all: &[Difference]) -> String {
     let all: Vec<String> = all.iter().map(difference).collect();
     if all.is_empty() { "nothing".into() } else { all.join(", ") }
@@ -257,7 +256,6 @@ fn inputs(inputs: &Inputs) -> String {
     inputs.iter().map(|all| format!("[{}]", all.iter().map(one).collect::<Vec<_>>().join(","))).collect()
 }
 
-/// An attribute.
 pub fn attribute(view: &AttributeView) -> String {
     let AttributeView { attribute, create_revision, revision, update, expire } = view;
     let mut line = format!("{} = {}", attribute.name, String::from_utf8_lossy(&attribute.value));
@@ -273,7 +271,6 @@ pub fn attribute(view: &AttributeView) -> String {
     line + &format!(" at={} revision={create_revision}/{revision}", when(*update))
 }
 
-/// An alert and how it stands.
 pub fn alert(view: &AlertView) -> String {
     let when = view.alert.when.as_ref().map_or_else(String::new, |when| format!("{when:?}"));
     let (_, when) = when.split_once('(').unwrap_or_default();
@@ -294,7 +291,7 @@ pub fn alert(view: &AlertView) -> String {
     line + if view.raised { " raised" } else { "" }
 }
 
-/// What keeps a package, without the newtypes' noise.
+/// The reasons that `explain` gives.
 pub fn whys(reasons: &[Why]) -> String {
     let one = |why: &Why| match why {
         Why::InHand { worker, until } => format!("InHand {worker} until={}", when(*until)),
@@ -308,7 +305,6 @@ pub fn whys(reasons: &[Why]) -> String {
     reasons.iter().map(one).collect::<Vec<_>>().join("; ")
 }
 
-/// Effects in their order.
 pub fn effects(effects: &[Effect]) -> Vec<String> {
     effects.iter().map(|effect| format!("-> {}", self::effect(effect))).collect()
 }
@@ -329,17 +325,17 @@ fn effect(effect: &Effect) -> String {
             line
         }
         Effect::Deliver { session, epoch, deliveries } => {
-            format!("{}deliver {}", whose(session, epoch.0), self::deliveries(deliveries))
+            format!("{}deliver {}", session_prefix(session, epoch.0), self::deliveries(deliveries))
         }
         Effect::Revoke { session, epoch, leases, reason } => {
-            format!("{}revoke {} ({reason})", whose(session, epoch.0), self::leases(leases))
+            format!("{}revoke {} ({reason})", session_prefix(session, epoch.0), self::leases(leases))
         }
         Effect::SessionClosed { session, epoch, reason } => {
-            format!("{}closed ({reason})", whose(session, epoch.0))
+            format!("{}closed ({reason})", session_prefix(session, epoch.0))
         }
-        Effect::SessionDraining { session, epoch } => format!("{}draining", whose(session, epoch.0)),
+        Effect::SessionDraining { session, epoch } => format!("{}draining", session_prefix(session, epoch.0)),
         Effect::EndOfWork { session, epoch, queue } => {
-            format!("{}end of work in {queue}", whose(session, epoch.0))
+            format!("{}end of work in {queue}", session_prefix(session, epoch.0))
         }
         Effect::QueueEnded { queue } => format!("{queue} ended"),
         Effect::SweepFinished { sweep, changed } => format!("sweep {sweep} finished, {changed} changed"),
@@ -347,12 +343,12 @@ fn effect(effect: &Effect) -> String {
     }
 }
 
-/// The session, with its epoch once it is not the first.
-fn whose(session: &str, epoch: u64) -> String {
+/// The session, with its epoch unless that is 1.
+fn session_prefix(session: &str, epoch: u64) -> String {
     if epoch == 1 { format!("{session} ") } else { format!("{session} e{epoch} ") }
 }
 
-/// `mail p1..p3@7..9`, a queue's name whenever it changes.
+/// Formats as `mail p1..p3@7..9`, repeating the queue name whenever it changes.
 pub fn deliveries(deliveries: &[Delivery]) -> String {
     let items = deliveries.iter().map(|delivery| {
         let mut tail = String::new();
@@ -388,51 +384,51 @@ fn by_queue(items: impl Iterator<Item = (String, Item)>) -> String {
     parts.join(", ")
 }
 
-/// A wall time as seconds since the stage began.
+/// A wall-clock time as seconds since the script began.
 fn when(wall: Wall) -> String {
     let since = wall.0 as i128 - i128::from(WALL_BEGIN);
     format!("{}{}.{:03}s", if since < 0 { "-" } else { "+" }, since.abs() / 1000, since.abs() % 1000)
 }
 
-/// What is not the default, in a fixed order.
+/// The package's non-default fields, in a fixed order.
 pub fn package(view: &PackageView) -> String {
     let mut line = format!("{}/{} {}", view.queue, view.id, view.state.as_str());
-    let mut say = |key: &str, value: String| {
+    let mut field = |key: &str, value: String| {
         let _ = write!(line, " {key}={value}");
     };
     if view.fence.0 != 0 {
-        say("fence", view.fence.to_string());
+        field("fence", view.fence.to_string());
     }
     let Some(body) = &view.body else { return line + " (tombstone)" };
     if !body.kind().is_empty() {
-        say("kind", body.kind().to_string());
+        field("kind", body.kind().to_string());
     }
-    say("attempts", format!("{}/{}", view.attempts, view.max_attempts));
-    say("priority", view.priority.to_string());
+    field("attempts", format!("{}/{}", view.attempts, view.max_attempts));
+    field("priority", view.priority.to_string());
     if !body.payload().is_empty() {
-        say("payload", blob(body.payload()));
+        field("payload", blob(body.payload()));
     }
     for (key, value) in body.labels() {
-        say(&format!("label.{key}"), value.to_string());
+        field(&format!("label.{key}"), value.to_string());
     }
     for (key, to) in [("reply_to", body.reply_to().map(|queue| queue.as_str())), ("forward_to", body.forward_to())] {
         if let Some(to) = to {
-            say(key, to.to_owned());
+            field(key, to.to_owned());
         }
     }
     for (key, text) in [("group", body.group()), ("unique", body.unique_key()), ("batch", body.batch())] {
         if let Some(text) = text {
-            say(key, text.to_string());
+            field(key, text.to_string());
         }
     }
     if view.inputs.is_some() {
-        say("inputs", inputs(&view.inputs));
+        field("inputs", inputs(&view.inputs));
     }
     if let Some(session) = &view.session {
-        say("session", session.to_string());
+        field("session", session.to_string());
     }
     if let Some(worker) = &view.worker {
-        say("worker", worker.to_string());
+        field("worker", worker.to_string());
     }
     for (key, time) in [
         ("until", view.lease_expire),
@@ -442,29 +438,29 @@ pub fn package(view: &PackageView) -> String {
         ("finish", view.finish),
     ] {
         if let Some(time) = time {
-            say(key, when(time));
+            field(key, when(time));
         }
     }
     if !view.checkpoint.is_empty() {
-        say("checkpoint", blob(&view.checkpoint));
+        field("checkpoint", blob(&view.checkpoint));
     }
     if !view.result.is_empty() {
-        say("result", blob(&view.result));
+        field("result", blob(&view.result));
     }
     if !view.result_content_type.is_empty() {
-        say("result_type", view.result_content_type.to_string());
+        field("result_type", view.result_content_type.to_string());
     }
     if view.result_evicted {
-        say("result", "evicted".into());
+        field("result", "evicted".into());
     }
     if let Some(moved_to) = &view.moved_to {
-        say("moved_to", moved_to.to_string());
+        field("moved_to", moved_to.to_string());
     }
     if let Some(failure) = &view.last_failure {
         let text = [&failure.code, &failure.message, &failure.worker].map(|part| part.to_string()).join("|");
-        say("last_failure", format!("{}({text}) at {}", failure.cause.as_str(), when(failure.time)));
+        field("last_failure", format!("{}({text}) at {}", failure.cause.as_str(), when(failure.time)));
     }
-    say("revision", format!("{}/{}", view.create_revision, view.revision));
+    field("revision", format!("{}/{}", view.create_revision, view.revision));
     line
 }
 
@@ -521,7 +517,7 @@ pub fn cluster(settings: &ClusterSettings) -> String {
     unwrapped(format!("{settings:?}"), "ClusterSettings ")
 }
 
-/// `Some(x)` is `x`: what is in force is always set.
+/// Strips `Some(..)`, because effective settings are always set.
 fn unwrapped(mut text: String, name: &str) -> String {
     while let Some(at) = text.find("Some(") {
         let close = at + text[at..].find(')').unwrap_or(0);
@@ -570,7 +566,7 @@ pub fn summary(summary: &Summary) -> String {
     )
 }
 
-/// The counts by state that `queue` tells, for checks.
+/// The queue's count for one state.
 pub fn live(view: &QueueView, state: State) -> u64 {
     match state {
         State::Scheduled => view.scheduled,

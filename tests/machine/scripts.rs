@@ -1,5 +1,5 @@
-//! Runs the golden scripts. `UPDATE_GOLDENFILES=1 cargo test --test machine` writes what the
-//! machine gives; read it against the promises before it is committed.
+//! Runs the golden scripts. `UPDATE_GOLDENFILES=1 cargo test --test machine` rewrites their expected output. Review the
+//! diff against the documented guarantees before committing it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

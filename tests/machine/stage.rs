@@ -1,5 +1,5 @@
-//! A machine on a stage: applies batches, keeps the log, recounts the invariants after each step
-//! and proves at the end that the log replays.
+//! The test harness around a [`Machine`]. It applies batches, checks the invariants after each, and keeps the log, so
+//! that a test can verify at its end that the log replays to the same results.
 
 use std::collections::BTreeMap;
 
@@ -11,34 +11,32 @@ use wharf_machine::payloads::Scan;
 use wharf_machine::{Applied, Effect, Machine, Meta, version};
 
 use crate::fixtures::in_rows;
-use crate::follower::Follower;
+use crate::follower::ChangeTracker;
 
-/// Snapshots taken along a log when its replay is proved.
+/// The number of snapshots from which the log is replayed.
 const SNAPSHOTS: usize = 24;
 
-/// One log entry and what came of it, as text that equals only if all of it equals.
+/// A log entry, and the debug text of everything that applying it returned.
 struct Entry {
     meta: Meta,
-    /// None: an entry without commands (blank, membership).
+    /// `None` for an entry without commands (blank or membership).
     batch: Option<Vec<u8>>,
-    gave: String,
+    output: String,
 }
 
-/// See the module.
 pub struct Stage {
     pub machine: Machine,
-    /// The stamps that the next batch gets.
+    /// The timestamps for the next batch.
     pub ticks: u64,
     pub wall: u64,
     pub term: u64,
     log: Vec<Entry>,
-    /// Who got which fence, by effects alone.
+    /// The session that got each fence, according to the effects.
     granted: BTreeMap<u64, String>,
-    /// Sees the changes only.
-    follower: Follower,
+    tracker: ChangeTracker,
 }
 
-/// Where the wall clock of every stage begins: 2026-01-01T00:00:00Z.
+/// The initial wall clock: 2026-01-01T00:00:00Z.
 pub const WALL_BEGIN: u64 = 1_767_225_600_000;
 
 impl Stage {
@@ -50,22 +48,22 @@ impl Stage {
             term: 1,
             log: Vec::new(),
             granted: BTreeMap::new(),
-            follower: Follower::default(),
+            tracker: ChangeTracker::default(),
         }
     }
 
-    /// Applies one batch with the stamps as they are. The error says which law broke.
+    /// Applies one batch with the current timestamps. The error names the violated invariant.
     pub fn apply(&mut self, ops: Vec<Op>) -> Result<Applied, String> {
         let commands: Vec<Command> = ops.into_iter().map(|op| Command { op: Some(op) }).collect();
         let count = commands.len();
         let batch = Batch { min_version: 1, ticks: self.ticks, wall: self.wall, commands };
         let meta = Meta { index: self.log.len() as u64 + 1, term: self.term };
-        // Through the stored bytes, as in life.
+        // Round-trip through the stored encoding, as a node does.
         let bytes = batch.encode_to_vec();
         let batch = Batch::decode(bytes.as_slice()).map_err(|e| format!("batch does not decode: {e}"))?;
         let before = self.machine.summary().revision;
         let applied = self.machine.apply(meta, &batch).map_err(|e| format!("the machine halted: {e}"))?;
-        self.log.push(Entry { meta, batch: Some(bytes), gave: text(&applied) });
+        self.log.push(Entry { meta, batch: Some(bytes), output: text(&applied) });
 
         let violations = self.machine.check();
         if !violations.is_empty() {
@@ -81,20 +79,20 @@ impl Stage {
             }
             last = outcome.revision;
         }
-        self.watch_fences(&applied.effects)?;
-        self.follower.follow(&applied, &self.machine)?;
+        self.check_fences(&applied.effects)?;
+        self.tracker.follow(&applied, &self.machine)?;
         Ok(applied)
     }
 
-    /// An entry without commands.
+    /// Applies an entry without commands.
     pub fn skip(&mut self) {
         let meta = Meta { index: self.log.len() as u64 + 1, term: self.term };
         self.machine.skip(meta);
-        self.log.push(Entry { meta, batch: None, gave: String::new() });
+        self.log.push(Entry { meta, batch: None, output: String::new() });
     }
 
-    /// Fences grow with each batch; one that is sent again goes to the session that holds it.
-    fn watch_fences(&mut self, effects: &[Effect]) -> Result<(), String> {
+    /// Checks that new fences increase, and that a resent one goes to the session that holds it.
+    fn check_fences(&mut self, effects: &[Effect]) -> Result<(), String> {
         let highest_before = self.granted.keys().next_back().copied().unwrap_or(0);
         for effect in effects {
             let Effect::Deliver { session, deliveries, .. } = effect else { continue };
@@ -120,39 +118,39 @@ impl Stage {
         Ok(())
     }
 
-    /// How many entries were applied.
+    /// The number of applied entries.
     pub fn steps(&self) -> usize {
         self.log.len()
     }
 
-    /// All of them. None: one without commands.
+    /// All entries, with `None` for those without commands.
     pub fn log(&self) -> Vec<(Meta, Option<Batch>)> {
         let decode = |bytes: &Vec<u8>| Batch::decode(bytes.as_slice()).expect("it was decoded before");
         self.log.iter().map(|entry| (entry.meta, entry.batch.as_ref().map(decode))).collect()
     }
 
-    /// Where a replay from a snapshot parts from the one from scratch, for the report.
-    fn parting(&self, at: usize, snapshot: &[u8]) -> String {
+    /// Describes where a replay from a snapshot first diverges from a replay from scratch.
+    fn first_divergence(&self, at: usize, snapshot: &[u8]) -> String {
         let mut scratch = Machine::new();
         for entry in &self.log[..at] {
-            if let Err(why) = again(&mut scratch, entry, "from scratch") {
+            if let Err(why) = replay(&mut scratch, entry, "from scratch") {
                 return why;
             }
         }
         let mut reader = snapshot;
         let Ok(mut restored) = Machine::restore(&mut reader) else { return "unreadable".into() };
         for entry in &self.log[at..] {
-            let (first, second) = (again(&mut scratch, entry, ""), again(&mut restored, entry, ""));
+            let (first, second) = (replay(&mut scratch, entry, ""), replay(&mut restored, entry, ""));
             if let Err(why) = first.and(second) {
                 return why;
             }
-            let (left, right) = (written(&scratch), written(&restored));
+            let (left, right) = (snapshot_bytes(&scratch), snapshot_bytes(&restored));
             if left != right {
                 let batch = entry.batch.as_ref().map(|bytes| Batch::decode(bytes.as_slice()));
                 let (left, right) = (records(&left), records(&right));
                 let place = left.iter().zip(&right).position(|(a, b)| a != b).unwrap_or(left.len().min(right.len()));
                 return format!(
-                    "\n  they part at index {}: {batch:?}\n  scratch  {:?}\n  restored {:?}",
+                    "\n  they diverge at index {}: {batch:?}\n  scratch  {:?}\n  restored {:?}",
                     entry.meta.index,
                     left.get(place),
                     right.get(place)
@@ -162,20 +160,20 @@ impl Stage {
         String::new()
     }
 
-    /// A node that delivers nothing comes to the same state, and gives all but the deliveries.
-    fn prove_without_deliveries(&self, end: &str) -> Result<(), String> {
+    /// Checks that a follower, which emits no deliveries or publications, has the same state and other output.
+    fn check_without_deliveries(&self, end: &str) -> Result<(), String> {
         let (mut leader, mut follower) = (Machine::new(), Machine::new());
         follower.deliver(false);
         follower.listen(false);
         for entry in &self.log {
-            let (Some(mut gives), Some(gave)) = (entry.apply(&mut leader)?, entry.apply(&mut follower)?) else {
+            let (Some(mut expected), Some(output)) = (entry.apply(&mut leader)?, entry.apply(&mut follower)?) else {
                 continue;
             };
-            gives.effects.retain(|effect| !matches!(effect, Effect::Deliver { .. }));
-            gives.publications.clear();
-            let (gives, gave) = (text(&gives), text(&gave));
-            if gives != gave {
-                return Err(format!("without deliveries: index {}\n  {gave}\n  {gives}", entry.meta.index));
+            expected.effects.retain(|effect| !matches!(effect, Effect::Deliver { .. }));
+            expected.publications.clear();
+            let (expected, output) = (text(&expected), text(&output));
+            if expected != output {
+                return Err(format!("without deliveries: index {}\n  {output}\n  {expected}", entry.meta.index));
             }
         }
         if follower.freeze().hash() != end {
@@ -184,11 +182,11 @@ impl Stage {
         Ok(())
     }
 
-    /// A node that moves every payload to disk at once gives the same results, and so does one restored from its snapshot.
-    fn prove_with_payloads_on_disk(&self, end: &str) -> Result<(), String> {
+    /// Checks that moving every payload to disk at once changes no result, even across a snapshot restore.
+    fn check_with_payloads_on_disk(&self, end: &str) -> Result<(), String> {
         let (mut machine, file) = (Machine::new(), PayloadFile::new(1, 0));
         for (at, entry) in self.log.iter().enumerate() {
-            again(&mut machine, entry, "with payloads on disk")?;
+            replay(&mut machine, entry, "with payloads on disk")?;
             let (mut scan, mut bytes, mut found) = (Scan::new(0..u64::MAX), usize::MAX, Vec::new());
             while machine.scan(&mut scan, &mut bytes, &mut found, |body| body.cached_bytes() > 0) {}
             for one in &found {
@@ -201,7 +199,7 @@ impl Stage {
             }
             if at == self.log.len() / 2 {
                 let mut resolve = |at| StoredPayload::new(file.clone(), at);
-                let restored = Machine::restore_with(&mut &written(&machine)[..], version::CURRENT, &mut resolve);
+                let restored = Machine::restore_with(&mut &snapshot_bytes(&machine)[..], version::CURRENT, &mut resolve);
                 machine = restored.map_err(|broken| broken.to_string())?;
             }
         }
@@ -214,16 +212,16 @@ impl Stage {
         Ok(())
     }
 
-    /// The law of replay: from scratch, and from snapshots at many places, the log gives the same
-    /// bytes, answers, effects and changes, so also the same next assignments.
+    /// Replays the log from scratch and from snapshots at many positions. Each replay must give the same snapshot
+    /// bytes, results, effects and changes, and therefore the same assignments.
     pub fn prove_replay(&self) -> Result<(), String> {
         self.prove_replay_every(self.log.len().div_ceil(SNAPSHOTS).max(1))
     }
 
-    /// The same with a snapshot after `every` so many entries.
+    /// The same with a snapshot every `every` entries.
     pub fn prove_replay_every(&self, every: usize) -> Result<(), String> {
         let end = self.machine.freeze().hash();
-        self.follower.knows(&written(&self.machine))?;
+        self.tracker.matches_snapshot(&snapshot_bytes(&self.machine))?;
         let mut scratch = Machine::new();
         let mut snapshots = Vec::new();
         for (at, entry) in self.log.iter().enumerate() {
@@ -233,13 +231,13 @@ impl Stage {
                 frozen.write(&mut bytes).map_err(|e| format!("snapshot at {at}: {e}"))?;
                 snapshots.push((at, frozen.hash(), bytes));
             }
-            again(&mut scratch, entry, "from scratch")?;
+            replay(&mut scratch, entry, "from scratch")?;
         }
         if scratch.freeze().hash() != end {
             return Err("a replay from scratch ends in another state".into());
         }
-        self.prove_without_deliveries(&end)?;
-        self.prove_with_payloads_on_disk(&end)?;
+        self.check_without_deliveries(&end)?;
+        self.check_with_payloads_on_disk(&end)?;
         for (at, hash, bytes) in snapshots {
             let from = format!("from the snapshot before index {}", at + 1);
             let mut reader = bytes.as_slice();
@@ -250,17 +248,17 @@ impl Stage {
             let mut rewritten = Vec::new();
             machine.freeze().write(&mut rewritten).map_err(|e| format!("{from}: {e}"))?;
             if rewritten != bytes {
-                return Err(format!("{from}: the restored state is written in other bytes"));
+                return Err(format!("{from}: the restored state serializes to different bytes"));
             }
             for entry in &self.log[at..] {
-                again(&mut machine, entry, &from)?;
+                replay(&mut machine, entry, &from)?;
             }
             let violations = machine.check();
             if !violations.is_empty() {
                 return Err(format!("{from}: invariants broken: {}", violations.join("; ")));
             }
             if machine.freeze().hash() != end {
-                return Err(format!("{from}: the replay ends in another state{}", self.parting(at, &bytes)));
+                return Err(format!("{from}: the replay ends in another state{}", self.first_divergence(at, &bytes)));
             }
         }
         Ok(())
@@ -283,8 +281,7 @@ fn records(bytes: &[u8]) -> Vec<String> {
     records
 }
 
-/// The state as written.
-fn written(machine: &Machine) -> Vec<u8> {
+fn snapshot_bytes(machine: &Machine) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Err(error) = machine.freeze().write(&mut bytes) {
         return error.to_string().into_bytes();
@@ -293,13 +290,13 @@ fn written(machine: &Machine) -> Vec<u8> {
 }
 
 impl Entry {
-    /// Applies it to another machine; nothing for an entry without commands.
+    /// Applies the entry to another machine. Returns `None` for an entry without commands.
     fn apply(&self, machine: &mut Machine) -> Result<Option<Applied>, String> {
         let Some(batch) = &self.batch else {
             machine.skip(self.meta);
             return Ok(None);
         };
-        // It was applied in its plain form first: in rows it must give the same.
+        // It was first applied in its plain form, so this checks that the row format gives the same results.
         let mut batch = Batch::decode(batch.as_slice()).map_err(|e| e.to_string())?;
         batch.commands.iter_mut().for_each(|command| command.op = command.op.take().map(in_rows));
         let applied = machine.apply(self.meta, &batch).map_err(|e| format!("index {}: {e}", self.meta.index))?;
@@ -307,13 +304,13 @@ impl Entry {
     }
 }
 
-fn again(machine: &mut Machine, entry: &Entry, from: &str) -> Result<(), String> {
+fn replay(machine: &mut Machine, entry: &Entry, from: &str) -> Result<(), String> {
     let Some(applied) = entry.apply(machine).map_err(|why| format!("{from}: {why}"))? else { return Ok(()) };
-    let gave = text(&applied);
-    if gave != entry.gave {
+    let output = text(&applied);
+    if output != entry.output {
         return Err(format!(
-            "{from}: index {} gives something else\n  first: {}\n  now:   {gave}",
-            entry.meta.index, entry.gave
+            "{from}: index {} has different output\n  first: {}\n  now:   {output}",
+            entry.meta.index, entry.output
         ));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Quotas against the shared budgets, and owners through snapshots.
+//! Quotas against the shared budgets, and owners across snapshots.
 
 use wharf_base::proto::internal::change_access::{Change, Create, Enable, Permit, Revoke};
 use wharf_base::proto::internal::route::Pattern;
@@ -20,7 +20,7 @@ fn create(name: &str) -> Op {
 }
 
 /// Three queues, a worker on `a/in`, and a quota on `a/*`.
-fn staged(settings: ClusterSettings, quota: Quota) -> Stage {
+fn with_quota(settings: ClusterSettings, quota: Quota) -> Stage {
     let mut stage = Stage::new();
     for op in [
         Op::RaiseVersion(RaiseVersion { version: version::CURRENT }),
@@ -64,7 +64,7 @@ fn complete(stage: &mut Stage, result: usize, children: Vec<NewPackage>) {
 }
 
 #[test]
-fn whatever_a_team_accumulates_its_quota_stops_it_before_others() {
+fn a_quota_stops_its_team_before_a_shared_budget_runs_out() {
     let packages = Quota { max_packages: Some(5), ..Default::default() };
     let bytes = Quota { max_bytes: Some(20_000), ..Default::default() };
     for (unit, quota, reply_to, has_child) in [
@@ -73,7 +73,7 @@ fn whatever_a_team_accumulates_its_quota_stops_it_before_others() {
         ("bytes", bytes, "a/out", false),
         ("ids", Quota::default(), "", false),
     ] {
-        let mut stage = staged(ClusterSettings { dedup_budget: Some(100), ..Default::default() }, quota);
+        let mut stage = with_quota(ClusterSettings { dedup_budget: Some(100), ..Default::default() }, quota);
         loop {
             let request = NewPackage { reply_to: reply_to.into(), ..package(&stage, "a/in") };
             if !submit(&mut stage, request) {
@@ -92,7 +92,7 @@ fn whatever_a_team_accumulates_its_quota_stops_it_before_others() {
 
 #[test]
 fn results_are_evicted_instead_of_blocking_submits() {
-    let mut stage = staged(ClusterSettings::default(), Quota { max_bytes: Some(20_000), ..Default::default() });
+    let mut stage = with_quota(ClusterSettings::default(), Quota { max_bytes: Some(20_000), ..Default::default() });
     for _ in 0..20 {
         let request = package(&stage, "a/in");
         assert!(submit(&mut stage, request));
@@ -104,7 +104,7 @@ fn results_are_evicted_instead_of_blocking_submits() {
 
 #[test]
 fn a_route_follows_its_owners_permissions() {
-    let mut stage = staged(ClusterSettings::default(), Quota::default());
+    let mut stage = with_quota(ClusterSettings::default(), Quota::default());
     let access = |name: &str, change| Op::ChangeAccess(ChangeAccess { name: name.into(), change: Some(change) });
     let by_a = |op| {
         Op::OnBehalf(Box::new(OnBehalf {
@@ -142,7 +142,7 @@ fn a_route_follows_its_owners_permissions() {
 
 #[test]
 fn the_number_of_quotas_is_limited() {
-    let mut stage = staged(ClusterSettings::default(), Quota::default());
+    let mut stage = with_quota(ClusterSettings::default(), Quota::default());
     let set = |n: usize| {
         Op::ChangeQuota(ChangeQuota {
             quota: Some(Quota { pattern: format!("t{n}/*"), ..Default::default() }),
@@ -156,7 +156,7 @@ fn the_number_of_quotas_is_limited() {
 
 #[test]
 fn a_pipeline_beyond_its_margin_still_feeds_an_idle_stage() {
-    let mut stage = staged(ClusterSettings::default(), Quota { max_packages: Some(2), ..Default::default() });
+    let mut stage = with_quota(ClusterSettings::default(), Quota { max_packages: Some(2), ..Default::default() });
     apply(&mut stage, create("a/last")).unwrap();
     for _ in 0..2 {
         let request = package(&stage, "a/in");
@@ -171,7 +171,7 @@ fn a_pipeline_beyond_its_margin_still_feeds_an_idle_stage() {
 
 #[test]
 fn a_subscribers_quota_refuses_submits_but_not_completions() {
-    let mut stage = staged(ClusterSettings::default(), Quota::default());
+    let mut stage = with_quota(ClusterSettings::default(), Quota::default());
     let quota = Some(Quota { pattern: "b/*".into(), max_packages: Some(1), ..Default::default() });
     let route = Route {
         name: "r".into(),
@@ -197,7 +197,7 @@ fn a_subscribers_quota_refuses_submits_but_not_completions() {
 #[test]
 fn the_results_of_dependencies_leave_memory_for_others() {
     let mut stage =
-        staged(ClusterSettings { memory_budget_bytes: Some(256 << 10), ..Default::default() }, Quota::default());
+        with_quota(ClusterSettings { memory_budget_bytes: Some(256 << 10), ..Default::default() }, Quota::default());
     for _ in 0..30 {
         let input = package(&stage, "a/in");
         let after = vec![PackageRef { queue: input.queue.clone(), id: input.id.clone(), completed: None }];

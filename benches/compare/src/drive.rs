@@ -15,9 +15,9 @@ use crate::mode::{KILL_AFTER_SECONDS, Workload};
 use crate::peer::{Consumer as _, Peer, Producer};
 use crate::servers::Cluster;
 
-/// A run in which nothing is delivered for so long has failed.
+/// A run fails if nothing is delivered for this long.
 const STALL: Duration = Duration::from_secs(60);
-/// After a kill a delivery may be late: NATS gives a package to another consumer after 30 s.
+/// After a kill a delivery may be late, because NATS redelivers after 30 s.
 const STALL_AFTER_KILL: Duration = Duration::from_secs(40);
 /// Time for flushes and compactions to finish after a backlog is published.
 const SETTLE: Duration = Duration::from_secs(3);
@@ -124,7 +124,7 @@ fn queue_of(number: u64, workload: Workload) -> usize {
     ((number / producers + number % producers) % queues) as usize
 }
 
-/// The consumers of a run; they end with it.
+/// The consumer tasks of a run, which are aborted on drop.
 #[derive(Default)]
 struct Consumers(Vec<AbortHandle>);
 

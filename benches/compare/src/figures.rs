@@ -1,4 +1,4 @@
-//! What one run gives, as `wharf bench --json` says it; the peers' drivers fill in the same.
+//! The results of one run, in the format of `wharf bench --json`. The peers' drivers fill in the same fields.
 
 use anyhow::{Result, anyhow};
 use hdrhistogram::Histogram;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::mode::Mode;
 
-/// A figure that a run does not have is absent, and shown as such.
+/// Figures that a run does not measure are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Figures {
@@ -18,7 +18,7 @@ pub struct Figures {
     pub cpu_us_per_package: Option<Cpu>,
     /// Resident memory of each node.
     pub rss_mb: Option<Vec<Option<f64>>>,
-    /// What the data directories of all nodes take.
+    /// The size of all nodes' data directories.
     pub disk_mb: Option<f64>,
     pub kill: Option<Kill>,
 }
@@ -37,21 +37,21 @@ pub struct Cpu {
     pub total: Option<f64>,
 }
 
-/// What the death of the leader did.
+/// The effects of killing the leader.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Kill {
     pub confirm_gap_ms: f64,
     pub delivery_gap_ms: f64,
     /// Confirmed, and never delivered.
     pub lost: u64,
-    /// Deliveries of what was delivered before.
+    /// Repeated deliveries.
     pub duplicates: u64,
-    /// Given up after many tries.
+    /// Publishes that were abandoned after many attempts.
     pub unconfirmed: Option<u64>,
 }
 
 impl Quantiles {
-    /// Of microseconds.
+    /// Converts a histogram of microseconds to milliseconds.
     pub fn of(histogram: &Histogram<u64>) -> Self {
         let ms = |us: u64| us as f64 / 1e3;
         let at = |quantile| ms(histogram.value_at_quantile(quantile));
@@ -60,7 +60,7 @@ impl Quantiles {
 }
 
 impl Figures {
-    /// Refuses a run that lacks what its mode is for.
+    /// Rejects a run that lacks the main metric of its mode.
     pub fn of_mode(self, mode: Mode) -> Result<Self> {
         let first = mode.metrics()[0];
         match first.of(&self) {
@@ -70,7 +70,7 @@ impl Figures {
     }
 }
 
-/// The middle, or the mean of the two in the middle.
+/// The middle value, or the mean of the two middle ones.
 pub fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);

@@ -1,4 +1,4 @@
-//! The signals that ask to end. A run hears them itself, so that it stops its servers first.
+//! Handles SIGINT and SIGTERM, so that a run can stop its servers before it exits.
 
 use std::io;
 
@@ -16,7 +16,7 @@ impl Interrupt {
         Ok(Self { interrupt, terminate, told: None })
     }
 
-    /// Waits for the first such signal, and remembers it.
+    /// Waits for the first signal and remembers it.
     pub async fn told(&mut self) -> &'static str {
         if let Some(told) = self.told {
             return told;

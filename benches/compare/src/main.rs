@@ -34,9 +34,8 @@ use wharf::Wharf;
 
 /// Compare Wharf with NATS JetStream, RabbitMQ and Redis Streams on this machine.
 ///
-/// Every mode runs on each system in turns (A B C A B C ...), on fresh servers of three nodes each, all on this
-/// machine. The table has the medians, and how many times better wharf was than each peer: the median of
-/// the ratios of neighbouring runs.
+/// Each mode runs on the systems in turn (A B C A B C ...), each time on three fresh nodes on this machine. The table
+/// shows the medians, and how many times better wharf was than each peer: the median of the ratios within a round.
 #[derive(Parser, Debug)]
 #[command(after_help = "\
 All nodes and the client share this machine's CPUs, so compare only ratios, on an otherwise idle machine.
@@ -49,13 +48,13 @@ Examples:
   compare --tree /var/tmp/peers --wharf target/dist/wharf --modes cycle --runs 1 --count 20000   a quick look
   compare --tree /var/tmp/peers --modes drain                                                    the peers alone")]
 struct Args {
-    /// The tree that `benches/compare/setup` made.
+    /// The directory that `benches/compare/setup` created.
     #[arg(long, value_name = "DIR")]
     tree: PathBuf,
     /// The wharf binary. Without it, the peers run alone.
     #[arg(long, value_name = "FILE")]
     wharf: Option<PathBuf>,
-    /// How often each system runs in each mode.
+    /// Runs per system and mode.
     #[arg(long, default_value_t = 5, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100))]
     runs: u32,
     /// What to measure.
@@ -76,7 +75,7 @@ struct Args {
         default_value = "nats,rabbitmq,rabbitmq-tuned,redis"
     )]
     peers: Vec<PeerName>,
-    /// Add NATS with an fsync for each write, which is what Wharf promises.
+    /// Add NATS with an fsync for each write, which matches Wharf's durability.
     #[arg(long)]
     nats_sync: bool,
     /// Packages per run [default: 200000, or 300000 for drain]
@@ -88,7 +87,7 @@ struct Args {
     /// The peers listen on loopback, on the 20 ports after this one.
     #[arg(long, default_value_t = 24_000, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=65_000))]
     base_port: u16,
-    /// Write versions, rows and every single run there.
+    /// Write the versions, the table's rows and every run to this file.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }

@@ -1,8 +1,8 @@
-//! Counts and times what is confirmed and what is delivered. A package's body begins with its number and
-//! with when it was due, so that both sides of a run speak of the same package.
+//! Counts and times confirmations and deliveries. A package's body begins with its number and due time, so that
+//! producers and consumers can identify it.
 //!
-//! Latency counts from when a package was due, not from when it could be sent: a peer that stands still
-//! does not stop the clock for those who wait behind (no coordinated omission).
+//! Latency is measured from the due time rather than the send time, which avoids coordinated omission when a peer
+//! stalls.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,14 +14,14 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::figures::Quantiles;
 use crate::peer::Headers;
 
-/// The number and the time follow.
+/// The start of every body, followed by the number and due time in hex.
 const HEAD: &str = r#"{"stamp":""#;
 /// Latencies up to ten minutes, in microseconds.
 const LONGEST_US: u64 = 600_000_000;
-/// How often the end of a run is looked for. The figures do not depend on it: they go by the last delivery.
+/// The polling interval for the end of a run. The figures use the time of the last delivery instead.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// A package as its body tells of it.
+/// The stamp in a package's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sent {
     pub number: u64,
@@ -55,13 +55,13 @@ impl Sent {
     }
 }
 
-/// What happened to packages on one side, confirms or deliveries.
+/// Statistics of either confirmations or deliveries.
 pub struct Side {
     latency_us: Histogram<u64>,
     seen: Vec<bool>,
     /// Packages seen at least once.
     pub distinct: u64,
-    /// Sights of what was seen before.
+    /// Events for packages that were already seen.
     pub repeats: u64,
     last_us: Option<u64>,
     longest_gap_us: u64,
@@ -96,7 +96,7 @@ impl Side {
         Quantiles::of(&self.latency_us)
     }
 
-    /// When the last sight was, in seconds of the run.
+    /// The time of the last event, in seconds since the run began.
     pub fn last_seconds(&self) -> f64 {
         self.last_us.unwrap_or(0) as f64 / 1e6
     }
@@ -105,13 +105,13 @@ impl Side {
         self.longest_gap_us as f64 / 1e3
     }
 
-    /// Packages that were seen here and never there.
+    /// Packages that were seen here but not in `other`.
     pub fn missing_in(&self, other: &Side) -> u64 {
         self.seen.iter().zip(&other.seen).filter(|(here, there)| **here && !**there).count() as u64
     }
 }
 
-/// See the module. Shared by all tasks of a run.
+/// The measurements of one run, shared by all its tasks.
 pub struct Meter {
     start: Instant,
     confirmed: Mutex<Side>,
@@ -132,7 +132,7 @@ impl Meter {
         self.start.elapsed().as_secs_f64()
     }
 
-    /// Waits until package `number` is due: at `rate` a second, or now.
+    /// Waits until package `number` is due at `rate` per second. With a rate of 0 it is due now.
     pub async fn due(&self, number: u64, rate: u64) -> Sent {
         if rate == 0 {
             return Sent { number, due_us: self.now_us() };
@@ -147,7 +147,7 @@ impl Meter {
         self.confirmed().note(sent, now_us);
     }
 
-    /// Something else's packages are passed over.
+    /// Ignores bodies without a stamp.
     pub fn deliver(&self, body: &[u8]) {
         let now_us = self.now_us();
         if let Some(sent) = Sent::of(body) {
@@ -163,7 +163,7 @@ impl Meter {
         self.delivered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until all that was confirmed is delivered; false if nothing comes any more for `patience`.
+    /// Waits until every confirmed package is delivered. Returns false if none arrives for `patience`.
     pub async fn all_delivered(&self, patience: Duration) -> bool {
         let (mut seen, mut since) = (0, Instant::now());
         loop {

@@ -216,7 +216,7 @@ impl Metric {
         }
     }
 
-    /// How many times better `ours` is than `theirs`; nothing if one of them is zero.
+    /// How many times better `ours` is than `theirs`, or `None` if either is zero.
     pub fn times_better(self, ours: f64, theirs: f64) -> Option<f64> {
         let (over, under) = if self.more_is_better() { (ours, theirs) } else { (theirs, ours) };
         (over > 0.0 && under > 0.0).then(|| over / under)

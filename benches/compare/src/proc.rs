@@ -1,4 +1,4 @@
-//! What the kernel tells of processes and files: CPU time, resident memory, disk.
+//! Reads CPU time, resident memory and disk use from the kernel.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,18 +7,18 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
-/// A process, as `/proc/PID/stat` tells of it.
+/// The fields of `/proc/PID/stat` that are used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stat {
     parent: u32,
-    /// Clock ticks in user and kernel.
+    /// User and system time, in clock ticks.
     cpu_ticks: u64,
     rss_pages: u64,
 }
 
 impl Stat {
     fn of(text: &str) -> Option<Self> {
-        // The program's name may hold anything, also spaces and parentheses.
+        // The program name may contain spaces and parentheses.
         let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
         let number = |at: usize| fields.get(at)?.parse::<u64>().ok();
         Some(Self {
@@ -29,7 +29,7 @@ impl Stat {
     }
 }
 
-/// All processes now. One that ends meanwhile is left out.
+/// All processes, except those that exit during the scan.
 fn processes() -> Result<BTreeMap<u32, Stat>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir("/proc").context("reading /proc")?.flatten() {
@@ -40,7 +40,7 @@ fn processes() -> Result<BTreeMap<u32, Stat>> {
     Ok(found)
 }
 
-/// `root`'s children, and theirs.
+/// All descendants of `root`.
 fn below(root: u32, all: &BTreeMap<u32, Stat>) -> Vec<u32> {
     let mut found = vec![root];
     let mut next = 0;
@@ -51,7 +51,7 @@ fn below(root: u32, all: &BTreeMap<u32, Stat>) -> Vec<u32> {
     found.split_off(1)
 }
 
-/// The processes that `pid` started itself.
+/// The direct children of `pid`.
 pub fn children(pid: u32) -> Result<Vec<u32>> {
     Ok(processes()?.into_iter().filter(|(_, stat)| stat.parent == pid).map(|(child, _)| child).collect())
 }
@@ -61,13 +61,13 @@ pub fn own_cpu_us(pid: u32) -> Result<f64> {
     Ok(processes()?.get(&pid).map_or(0.0, |stat| cpu_us(stat.cpu_ticks)))
 }
 
-/// CPU time of everything below `pid`.
+/// CPU time of all descendants of `pid`.
 pub fn cpu_us_below(pid: u32) -> Result<f64> {
     let all = processes()?;
     Ok(cpu_us(below(pid, &all).iter().map(|pid| all[pid].cpu_ticks).sum()))
 }
 
-/// Resident memory of everything below `pid`.
+/// Resident memory of all descendants of `pid`.
 pub fn rss_mb_below(pid: u32) -> Result<f64> {
     let all = processes()?;
     let pages: u64 = below(pid, &all).iter().map(|pid| all[pid].rss_pages).sum();
@@ -78,12 +78,12 @@ fn cpu_us(ticks: u64) -> f64 {
     ticks as f64 * 1e6 / rustix::param::clock_ticks_per_second() as f64
 }
 
-/// What the files below a directory take on disk, holes left out.
+/// The disk space that a directory tree uses, excluding holes.
 pub fn disk_mb(dir: &Path) -> Result<f64> {
     let mut folders = vec![dir.to_owned()];
     let mut blocks = 0;
     while let Some(folder) = folders.pop() {
-        // A server may remove what was just listed.
+        // A server may delete a directory during the scan.
         let Ok(entries) = fs::read_dir(&folder) else { continue };
         for entry in entries.flatten() {
             let Ok(meta) = entry.metadata() else { continue };

@@ -1,4 +1,4 @@
-//! What was measured, and the table and JSON that tell it.
+//! Formats the results as a table and as JSON.
 
 use comfy_table::{CellAlignment, Table, presets};
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::figures::{Figures, median};
 use crate::mode::{Metric, Mode};
 
-/// All systems in one mode, run in turns.
+/// One run of each system in one mode.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Round {
     pub mode: Mode,
@@ -16,7 +16,7 @@ pub struct Round {
 
 #[derive(Debug)]
 pub struct Report {
-    /// What each figure depends on: name and version.
+    /// The name and version of everything that the figures depend on.
     pub versions: Vec<(String, String)>,
     pub systems: Vec<&'static str>,
     pub rounds: Vec<Round>,
@@ -38,7 +38,7 @@ impl Report {
         self.systems.iter().position(|system| *system == "wharf")
     }
 
-    /// The peers, by place.
+    /// The peers' indexes in `systems`.
     fn peers(&self) -> Vec<usize> {
         (0..self.systems.len()).filter(|place| Some(*place) != self.wharf()).collect()
     }
@@ -58,7 +58,7 @@ impl Report {
         let rounds = || self.rounds.iter().filter(move |round| round.mode == mode);
         let of = |round: &Round, place: usize| round.figures.get(place).and_then(|figures| metric.of(figures));
         let medians = (0..self.systems.len()).map(|place| median(rounds().filter_map(|round| of(round, place))));
-        // Of one round each: what the machine did meanwhile, it did to both.
+        // Ratios are taken within a round, because drift in the machine's speed affects both runs.
         let ours = self.wharf();
         let ratio = |round: &Round, peer: usize| metric.times_better(of(round, ours?)?, of(round, peer)?);
         let ratios = (0..self.systems.len()).map(|place| match Some(place) == ours {
@@ -68,7 +68,7 @@ impl Report {
         Row { mode, metric, medians: medians.collect(), ratios: ratios.collect() }
     }
 
-    /// For people.
+    /// The Markdown table.
     pub fn table(&self) -> String {
         let mut table = Table::new();
         table.load_preset(presets::ASCII_MARKDOWN);
@@ -92,7 +92,7 @@ impl Report {
         format!("{table}\n\n{}\n", versions.join("; "))
     }
 
-    /// For programs: versions, the rows of the table, and every run.
+    /// The versions, the table's rows and every run.
     pub fn json(&self) -> Value {
         let named = |values: &[Option<f64>]| -> Value {
             let pairs = self.systems.iter().zip(values).filter(|(_, value)| value.is_some());
@@ -116,7 +116,7 @@ impl Report {
     }
 }
 
-/// Three digits that count, and thousands apart.
+/// At least three significant digits, with thousands separators.
 fn number(value: f64) -> String {
     match value {
         0.0 => "0".to_owned(),
@@ -150,7 +150,7 @@ mod tests {
         Report {
             versions: vec![("wharf".to_owned(), "0.1.0".to_owned())],
             systems: vec!["nats", "wharf"],
-            // The machine is slow in the second round, to both.
+            // The second round is slow for both systems.
             rounds: vec![round(100.0, 1000.0), round(10.0, 100.0), round(200.0, 1600.0)],
         }
     }

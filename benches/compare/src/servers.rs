@@ -15,7 +15,7 @@ use crate::proc;
 use crate::tree::{self, DataDir, Tree};
 
 const NODES: usize = 3;
-/// A server listens within this, and settles with those before it within that.
+/// The time for a server to start listening. `STAGGER` is the pause after that, in which it meets the earlier ones.
 const LISTENS_WITHIN: Duration = Duration::from_secs(30);
 const STAGGER: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -40,17 +40,17 @@ impl Ports {
         [1, 2, 3].map(|node| self.base + node)
     }
 
-    /// Where nodes speak to each other.
+    /// The ports for traffic between nodes.
     fn peers(self) -> [u16; NODES] {
         [11, 12, 13].map(|node| self.base + node)
     }
 
-    /// Erlang's name service.
+    /// The port of epmd, Erlang's name service.
     fn names(self) -> u16 {
         self.base + 20
     }
 
-    /// Refuses ports that something listens at.
+    /// Fails if any port is in use.
     pub fn check_free(self) -> Result<()> {
         for port in self.clients().into_iter().chain(self.peers()).chain([self.names()]) {
             TcpListener::bind(("127.0.0.1", port)).map_err(|error| {
@@ -65,13 +65,13 @@ struct Server {
     name: String,
     child: Child,
     log: PathBuf,
-    /// It is a node of the cluster, and no helper.
+    /// False for helper processes such as epmd.
     node: bool,
 }
 
-/// Running servers and their data. [`Cluster::stop`] ends them; so does dropping, less orderly.
+/// Running servers and their data. [`Cluster::stop`] kills them and waits, while dropping only kills them.
 pub struct Cluster {
-    // In this order: no server is left when its data goes.
+    // Declared first, so that the servers are dropped before their data.
     servers: Vec<Server>,
     data: DataDir,
 }
@@ -81,9 +81,8 @@ impl Cluster {
         Self { servers: Vec::new(), data }
     }
 
-    /// Three JetStream servers, as shipped, or with an fsync for each write. One after another: of servers that
-    /// start within milliseconds one now and then never learns what room the others have, and then no
-    /// stream can be placed.
+    /// Starts three JetStream servers, with default settings or an fsync for each write. They start one at a time,
+    /// because a server that starts with the others may never learn their free space, and then no stream can be placed.
     pub async fn start_nats(&mut self, tree: &Tree, ports: Ports, sync_always: bool) -> Result<()> {
         ports.check_free()?;
         for number in 0..NODES {
@@ -162,7 +161,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Why a run may have failed: a server that ended by itself, with the end of its log.
+    /// Describes a server that exited unexpectedly, with the end of its log.
     pub fn why(&mut self) -> Option<String> {
         self.servers.iter_mut().find_map(|server| {
             let status = server.child.try_wait().ok().flatten()?;
@@ -186,23 +185,23 @@ impl Cluster {
         Ok(sum)
     }
 
-    /// Of each node.
+    /// Resident memory of each node.
     pub fn rss_mb(&self) -> Result<Vec<Option<f64>>> {
         self.pids().map(|pid| proc::rss_mb_below(pid).map(Some)).collect()
     }
 
-    /// Of all nodes, logs included.
+    /// Disk use of all nodes, including their logs.
     pub fn disk_mb(&self) -> Result<f64> {
         proc::disk_mb(self.data.path())
     }
 
-    /// SIGKILL to a node, with all that it started.
+    /// Sends SIGKILL to a node and all its descendants.
     pub async fn kill_node(&mut self, number: usize) -> Result<()> {
         let node = self.servers.iter_mut().filter(|server| server.node).nth(number);
         tree::kill(&mut node.with_context(|| format!("there is no node {number}"))?.child).await
     }
 
-    /// Ends all servers and removes their data.
+    /// Kills all servers and removes their data.
     pub async fn stop(mut self) -> Result<()> {
         for server in &mut self.servers {
             tree::kill(&mut server.child).await.with_context(|| format!("stopping {}", server.name))?;
@@ -244,7 +243,7 @@ fn rabbit_config() -> String {
     lines.join("\n")
 }
 
-/// What Erlang nodes know each other by. Nobody but these nodes, on loopback, is meant to use it.
+/// Writes the Erlang cookie, which only these nodes on loopback use.
 fn write_secret(path: &std::path::Path) -> Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
     fs::write(path, "compare").context("writing the cookie")?;

@@ -1,4 +1,4 @@
-//! Who is compared, and one measurement of it: fresh servers, one run, nothing left behind.
+//! The systems that are compared, and one run of a system on fresh servers.
 
 use anyhow::{Context as _, Result, anyhow};
 
@@ -15,9 +15,9 @@ use crate::wharf::Wharf;
 
 #[derive(Clone, Debug)]
 pub enum System {
-    /// JetStream, three replicas, as shipped: it confirms what is not on disk yet.
+    /// JetStream with three replicas and default settings, which confirms before the data is on disk.
     Nats,
-    /// The same with `sync_interval: always`, which is what Wharf promises.
+    /// The same with `sync_interval: always`, which matches Wharf's durability.
     NatsSync,
     /// A quorum queue of three members.
     Rabbit,
@@ -28,7 +28,7 @@ pub enum System {
     Wharf(Wharf),
 }
 
-/// Where and how long systems are measured.
+/// The environment that all runs share.
 pub struct Place<'a> {
     pub tree: &'a Tree,
     pub ports: Ports,

@@ -1,7 +1,7 @@
-//! The conda environment that `setup` makes, and how programs run in it.
+//! The conda environment that `setup` creates, and how programs run in it.
 //!
-//! Each program is the first process of a namespace of its own: when it is killed, or when this program
-//! ends in whatever way, nothing of it is left.
+//! Each program is the init process of its own PID namespace. When it is killed, or this program exits for any reason,
+//! none of its processes remain.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,11 +15,11 @@ use tokio::time::timeout;
 
 use crate::proc;
 
-/// Written by `setup` when it is done: a line for each peer, name and version.
+/// Written by `setup` when it finishes, with each peer's name and version on a line.
 const MARK: &str = "wharf-peers";
 /// Where the servers of a run keep their data, within the tree.
 const DATA: &str = "var/tmp/compare";
-/// A killed program is gone within this.
+/// The timeout for a killed program to exit.
 const GONE_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug)]
@@ -28,7 +28,6 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// The error says what to do.
     pub fn open(root: &Path) -> Result<Self> {
         let make = format!("make one: benches/compare/setup {}", root.display());
         if !root.join(MARK).is_file() {
@@ -63,34 +62,33 @@ impl Tree {
     }
 }
 
-/// `program` of this machine, with the same guarantee that nothing of it is left.
+/// A program outside the environment, also in its own PID namespace.
 pub fn command_outside(program: &Path) -> Command {
     let mut command = alone();
     command.arg("--mount-proc").arg("--").arg(program);
     command
 }
 
-/// Does not outlive this program, nor what it starts itself. The death signal is that of the thread which
-/// spawns: `main`'s.
+/// A command that cannot outlive this process, and whose descendants cannot outlive it. The parent-death signal is tied
+/// to the spawning thread, which must be the main one.
 fn alone() -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig=KILL", "unshare", "--mount", "--pid", "--fork", "--kill-child=KILL"]);
-    // A group of its own: Ctrl-C is for this program, which then ends the others.
+    // Use a separate process group, so that Ctrl-C reaches only this program, which then stops the others.
     command.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
     command
 }
 
-/// Starts such a command.
 pub fn spawn(command: &mut Command) -> Result<Child> {
     command.spawn().context("starting a program needs setpriv and unshare, of util-linux")
 }
 
-/// Kills the first process of the namespace: the kernel ends the rest of it, and then `unshare` ends.
+/// Kills the namespace's init process. The kernel then kills the rest, and `unshare` exits.
 pub async fn kill(child: &mut Child) -> Result<()> {
     let Some(pid) = child.id() else { return Ok(()) };
     for first in proc::children(pid)? {
         if let Some(first) = i32::try_from(first).ok().and_then(Pid::from_raw) {
-            // It may have ended by itself.
+            // It may already have exited.
             let _ = kill_process(first, Signal::KILL);
         }
     }
@@ -100,7 +98,7 @@ pub async fn kill(child: &mut Child) -> Result<()> {
     }
 }
 
-/// Removed with what is in it when it is dropped.
+/// A directory that is removed on drop.
 pub struct DataDir {
     path: PathBuf,
 }
@@ -110,7 +108,7 @@ impl DataDir {
         &self.path
     }
 
-    /// A path below it, for a configuration.
+    /// A path inside the directory, as a string for configuration files.
     pub fn inside(&self, below: &str) -> String {
         self.path.join(below).display().to_string()
     }

@@ -1,4 +1,4 @@
-//! What a figure depends on, so that it can be read later: programs, kernel, processors, disk.
+//! Records the environment of a run: program versions, kernel, CPUs and load.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use crate::wharf::Wharf;
 
 const UNKNOWN: &str = "unknown";
 
-/// Name and version. What this machine does not tell is called unknown.
+/// Pairs of name and version. A value that cannot be determined is `unknown`.
 pub async fn all(tree: &Tree, wharf: Option<&Wharf>) -> Result<Vec<(String, String)>> {
     let mut found = Vec::new();
     if let Some(wharf) = wharf {
@@ -22,7 +22,7 @@ pub async fn all(tree: &Tree, wharf: Option<&Wharf>) -> Result<Vec<(String, Stri
     found.push(("kernel", read("/proc/sys/kernel/osrelease")));
     found.push(("cpus", std::thread::available_parallelism().map_or(UNKNOWN.to_owned(), |count| count.to_string())));
     found.push(("cpu model", cpu_model(&read("/proc/cpuinfo"))));
-    // Above zero: somebody else's work is in the figures.
+    // A nonzero load means that other work has affected the figures.
     found.push(("load before", read("/proc/loadavg").split(' ').next().unwrap_or(UNKNOWN).to_owned()));
     let peers = tree.versions()?;
     Ok(peers.into_iter().chain(found.into_iter().map(|(name, version)| (name.to_owned(), version))).collect())

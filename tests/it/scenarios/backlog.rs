@@ -1,4 +1,4 @@
-//! A large backlog of one kind waits while packages of another kind are submitted and worked.
+//! Measures the cost of packages of one kind while a large backlog of another kind waits in the same queue.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,20 +15,20 @@ use wharf_testkit::wait;
 use crate::harness::{OPTIMIZED, QUEUE, SOON, Scene};
 
 const PAYLOAD_BYTES: usize = 256;
-/// What the measured workers take, and what waits before it.
+/// The kind that the measured workers accept. The backlog has the other kind.
 const RARE: &str = "rare";
 const COMMON: &str = "common";
-/// Packages of a measured round; some rounds count together, in turns with those of a cluster where nothing waits, for how
-/// many packages share an entry varies, and so does what else the machine does.
+/// Packages per round. Batching and machine load vary, so several rounds are summed, alternating with rounds on a
+/// cluster without a backlog.
 const ROUND: u64 = if OPTIMIZED { 20_000 } else { 2_000 };
-/// Packages that are timed one by one, in turns as well.
+/// Packages whose latency is measured individually, also alternating between the clusters.
 const TIMED: usize = if OPTIMIZED { 300 } else { 20 };
 
 #[derive(Debug)]
 pub struct Cost {
     pub submit: Duration,
     pub complete: Duration,
-    /// From submit to delivery, the median.
+    /// The median time from submit to delivery.
     pub delivery: Duration,
 }
 
@@ -47,13 +47,13 @@ pub async fn behind_a_backlog(waiting: u64, rounds: usize) -> Measured {
     let empty = Scene::new().await;
     let mut scene = Scene::new().await;
     for scene in [&empty, &scene] {
-        // With what a queue keeps of finished packages by default.
+        // Use the default retention of finished packages.
         scene.client.create_queue(QUEUE, QueueSettings::default()).await.expect("the queue is made");
-        // Whatever is measured below also lets go of finished packages: first there must be some.
+        // Warm up, so that the measured rounds also pay for removing finished packages.
         round(scene).await;
     }
     submit(&scene, COMMON, waiting).await;
-    // Their log is long: what it brings about is not part of what follows.
+    // Take snapshots now, so that the long log does not trigger them during the measurement.
     for node in scene.cluster.ids() {
         scene.client.take_snapshot(scene.cluster.addr(node).unwrap()).await.expect("a snapshot is written");
     }
@@ -73,7 +73,7 @@ pub async fn behind_a_backlog(waiting: u64, rounds: usize) -> Measured {
     Measured { alone, behind, restart, memory_bytes }
 }
 
-/// What packages of the rare kind cost in each: CPU of all nodes for the rounds together, and time.
+/// Measures the CPU time of all nodes and the delivery latency for the rare kind, in both clusters.
 async fn costs(scenes: [&Scene; 2], count: usize) -> [Cost; 2] {
     let mut rounds = [Vec::new(), Vec::new()];
     for _ in 0..count {
@@ -83,15 +83,15 @@ async fn costs(scenes: [&Scene; 2], count: usize) -> [Cost; 2] {
     }
     let [alone, behind] = deliveries(scenes).await;
     let cost = |rounds: &[(Duration, Duration)], delivered| Cost {
-        submit: together(rounds.iter().map(|(submit, _)| *submit)),
-        complete: together(rounds.iter().map(|(_, complete)| *complete)),
+        submit: trimmed_sum(rounds.iter().map(|(submit, _)| *submit)),
+        complete: trimmed_sum(rounds.iter().map(|(_, complete)| *complete)),
         delivery: median(delivered),
     };
     [cost(&rounds[0], alone), cost(&rounds[1], behind)]
 }
 
-/// The sum, without the dearest third: then the machine was busy with something else, too.
-fn together(costs: impl Iterator<Item = Duration>) -> Duration {
+/// Sums the costs without the highest third, which other load on the machine has inflated.
+fn trimmed_sum(costs: impl Iterator<Item = Duration>) -> Duration {
     let mut costs: Vec<Duration> = costs.collect();
     costs.sort();
     costs.truncate(costs.len() - costs.len() / 3);
@@ -103,7 +103,7 @@ fn median(mut times: Vec<Duration>) -> Duration {
     times[times.len() / 2]
 }
 
-/// CPU of all nodes for the submits of a round, and for the completions.
+/// Runs one round. Returns the CPU time of all nodes for its submits and for its completions.
 async fn round(scene: &Scene) -> (Duration, Duration) {
     let cpu = || -> Duration {
         let ids = scene.cluster.ids().into_iter();
@@ -112,7 +112,7 @@ async fn round(scene: &Scene) -> (Duration, Duration) {
     let begin = cpu();
     submit(scene, RARE, ROUND).await;
     let submitted = cpu();
-    let worker = Rare::start(scene);
+    let worker = RareWorker::start(scene);
     worker.wait_done(scene, ROUND).await;
     worker.stop().await;
     (submitted - begin, cpu() - submitted)
@@ -131,10 +131,10 @@ async fn submit(scene: &Scene, kind: &str, count: u64) {
     }
 }
 
-/// The times from submit to delivery of packages that come one by one, to one cluster and the other: what slows the machine down
-/// slows both.
+/// Measures submit-to-delivery latencies one package at a time, alternating between the clusters so that noise affects
+/// both.
 async fn deliveries(scenes: [&Scene; 2]) -> [Vec<Duration>; 2] {
-    let mut workers = scenes.map(Rare::start);
+    let mut workers = scenes.map(RareWorker::start);
     let mut times = [Vec::new(), Vec::new()];
     for _ in 0..TIMED {
         for ((scene, worker), times) in scenes.iter().zip(&mut workers).zip(&mut times) {
@@ -150,26 +150,26 @@ async fn deliveries(scenes: [&Scene; 2]) -> [Vec<Duration>; 2] {
     times
 }
 
-/// A worker that takes the rare kind and does nothing with it.
-struct Rare {
+/// A worker that immediately completes packages of the rare kind.
+struct RareWorker {
     completed: Arc<AtomicU64>,
     delivered: mpsc::Receiver<Instant>,
     stop: CancellationToken,
     task: JoinHandle<Result<Summary, Error>>,
 }
 
-impl Rare {
+impl RareWorker {
     fn start(scene: &Scene) -> Self {
         let stop = CancellationToken::new();
         let completed = Arc::new(AtomicU64::new(0));
-        let (tell, delivered) = mpsc::channel(1024);
+        let (sender, delivered) = mpsc::channel(1024);
         let worker = scene.cluster.client().expect("the cluster has addresses").worker([QUEUE]);
         let worker = worker.kind(RARE).concurrency(256).max_in_flight(1_000).drain_on(stop.clone().cancelled_owned());
         let count = completed.clone();
         let task = tokio::spawn(worker.run(move |_| {
             count.fetch_add(1, Ordering::Relaxed);
-            // Whoever counts does not listen.
-            let _ = tell.try_send(Instant::now());
+            // The channel fills up in rounds that only count completions.
+            let _ = sender.try_send(Instant::now());
             async { Ok::<_, Failure>(Vec::new()) }
         }));
         Self { completed, delivered, stop, task }

@@ -1,4 +1,4 @@
-//! A slow worker among fast ones, and the path from submit to delivery.
+//! Dispatch scenarios: a slow worker among fast ones, and the latency from submit to delivery.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,8 +24,8 @@ pub async fn slow_worker(prefetch: u32) -> (Duration, usize) {
         workers.push(scene.start(fast));
     }
     let attached = |history: &History| {
-        let so = |who: &str, event: &Event| who.ends_with(queue) && matches!(event, Event::Attached { .. });
-        let attached = history.records().iter().filter(|record| so(&record.who, &record.event));
+        let is_attached = |who: &str, event: &Event| who.ends_with(queue) && matches!(event, Event::Attached { .. });
+        let attached = history.records().iter().filter(|record| is_attached(&record.who, &record.event));
         (attached.count() >= 4).then_some(())
     };
     scene.wait_history("four workers", SOON, attached).await;
@@ -40,7 +40,7 @@ pub async fn slow_worker(prefetch: u32) -> (Duration, usize) {
     (took, count_of(&history, &format!("slow-{queue}"), |event| matches!(event, Event::Begin { .. })))
 }
 
-/// What a package takes to its delivery, and to its confirm: the medians.
+/// Returns the median times from submit to delivery and from submit to confirmation.
 pub async fn submit_to_delivery(packages: u64) -> (Duration, Duration) {
     const RATE: u32 = 1_000;
     let scene = Scene::new().await;
@@ -65,7 +65,7 @@ pub async fn submit_to_delivery(packages: u64) -> (Duration, Duration) {
     (delivered, confirmed)
 }
 
-/// The median time from the first submit of each package to such an event; the first second warms up.
+/// The median time from each package's first submit to the event that `ends` selects. Skips one second of warm-up.
 fn median(history: &History, rate: u32, ends: fn(&Event) -> Option<&Key>) -> Duration {
     let mut submitted: BTreeMap<&Key, u64> = BTreeMap::new();
     let mut times: Vec<(u64, Duration)> = Vec::new();

@@ -15,31 +15,31 @@ use crate::harness::{OPTIMIZED, QUEUE, SOON, Scene, binary};
 
 pub const RATE: u32 = if OPTIMIZED { 1_000 } else { 300 };
 
-/// Four workers that keep a few packages in hand and some in prefetch.
-pub fn team(scene: &Scene) -> Vec<WorkerSpec> {
+/// Four workers, each with several running and several prefetched packages.
+pub fn worker_specs(scene: &Scene) -> Vec<WorkerSpec> {
     let member = |n: u32| WorkerSpec { concurrency: 8, work_ms: 5, ..scene.worker(&format!("worker-{n}")) };
     (1..=4).map(member).collect()
 }
 
-/// Whether the leader's end met workers: without a reattached one nothing was shown.
+/// Counts worker reconnects. A run without any did not test the failover of sessions.
 pub fn reattached(history: &History) -> usize {
     let again = |event: &Event| matches!(event, Event::Attached { again: true, .. });
     history.records().iter().filter(|record| again(&record.event)).count()
 }
 
-/// How far the followers are when their leader dies.
+/// The state of the followers when the leader dies.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Followers {
-    Alike,
-    /// One lies frozen until that moment.
+    UpToDate,
+    /// One is frozen until just before the kill.
     OneFrozen,
 }
 
-/// Kills the leader under load. Returns the time without a confirm.
+/// Kills the leader under load. Returns the gap in confirmations.
 pub async fn kill_leader(followers: Followers) -> Duration {
     let mut scene = Scene::new().await;
     scene.queue(QUEUE, QueueSettings::default()).await;
-    let workers: Vec<_> = team(&scene).into_iter().map(|worker| scene.start(worker)).collect();
+    let workers: Vec<_> = worker_specs(&scene).into_iter().map(|worker| scene.start(worker)).collect();
     let production = Producer::new(QUEUE, RATE).start(scene.cluster.client().unwrap(), scene.recorder.named("load"));
     production.wait_confirmed(u64::from(RATE), SOON).await.unwrap();
 
@@ -66,20 +66,20 @@ pub async fn kill_leader(followers: Followers) -> Duration {
     gap_at(&history, killed_us)
 }
 
-/// The longest time without a confirm that began by then, or within a moment, and was not over.
+/// The longest gap in confirmations that spans `at_us`, or begins within 100 ms after it.
 fn gap_at(history: &History, at_us: u64) -> Duration {
     const MOMENT_US: u64 = 100_000;
     let gaps = history.confirm_gaps().into_iter();
-    let there = gaps.filter(|(gap_us, began_us)| *began_us < at_us + MOMENT_US && began_us + gap_us > at_us);
-    Duration::from_micros(there.max().expect("packages were confirmed before and after").0)
+    let spanning = gaps.filter(|(gap_us, began_us)| *began_us < at_us + MOMENT_US && began_us + gap_us > at_us);
+    Duration::from_micros(spanning.max().expect("packages were confirmed before and after").0)
 }
 
-/// The times that a configuration has which says nothing of them.
-fn shipped(config: &mut Config) {
+/// Restores the default Raft settings, in place of the harness's longer election timeout.
+fn default_raft_timing(config: &mut Config) {
     config.raft = Config::default().raft;
 }
 
-/// How a producer submits. At a follower it stays, as a client does that knows one address.
+/// How the producer submits. With a follower, it knows only that node's address.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Via {
     Leader,
@@ -87,11 +87,11 @@ pub enum Via {
     CallsAtFollower,
 }
 
-/// Freezes the leader under load. Returns the time without a confirm.
+/// Freezes the leader under load. Returns the gap in confirmations.
 pub async fn freeze_leader(via: Via) -> Duration {
-    let mut scene = Scene::with(Options { configure: Arc::new(shipped), ..Options::new(binary()) }).await;
+    let mut scene = Scene::with(Options { configure: Arc::new(default_raft_timing), ..Options::new(binary()) }).await;
     scene.queue(QUEUE, QueueSettings::default()).await;
-    let workers: Vec<_> = team(&scene).into_iter().map(|worker| scene.start(worker)).collect();
+    let workers: Vec<_> = worker_specs(&scene).into_iter().map(|worker| scene.start(worker)).collect();
     let follower = scene.cluster.follower().await.unwrap();
     let client = if via == Via::Leader { scene.cluster.client() } else { scene.cluster.client_of(&[follower]) };
     let producer = Producer { pipelined: via != Via::CallsAtFollower, ..Producer::new(QUEUE, RATE / 2) };
@@ -119,13 +119,13 @@ pub async fn freeze_leader(via: Via) -> Duration {
 
 /// Freezes both followers. Returns the time until the leader steps down.
 pub async fn isolate_leader() -> Duration {
-    let mut scene = Scene::with(Options { configure: Arc::new(shipped), ..Options::new(binary()) }).await;
+    let mut scene = Scene::with(Options { configure: Arc::new(default_raft_timing), ..Options::new(binary()) }).await;
     let leader = scene.cluster.leader().await.unwrap();
     for node in scene.cluster.ids().into_iter().filter(|node| *node != leader) {
         scene.cluster.freeze(node).unwrap();
     }
     let began = Instant::now();
     let left = || async { scene.cluster.log(leader).unwrap().contains("no longer leader").then_some(()) };
-    wait::until("the end of its office", SOON, left).await.unwrap();
+    wait::until("the leader to step down", SOON, left).await.unwrap();
     began.elapsed()
 }

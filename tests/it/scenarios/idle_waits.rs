@@ -1,4 +1,4 @@
-//! Many calls that wait and have nothing to wait for soon: what they cost the nodes.
+//! Measures the memory and CPU cost of many idle `WaitPackage` calls.
 
 use std::time::Duration;
 
@@ -10,9 +10,10 @@ use wharf::proto::v1::package_service_client::PackageServiceClient;
 
 use crate::harness::{QUEUE, SOON, Scene, submit};
 
-/// So many are sent at once: a burst of all of them leaves more in the nodes' allocators than calls that wait keep.
-const AT_ONCE: usize = 500;
-/// What the nodes together use. Of memory that which no file is behind: pages of their program come and go.
+/// Calls are sent in groups of this size, because one large burst would leave more in the allocators than the waits
+/// use.
+const GROUP_SIZE: usize = 500;
+/// Resource use of all nodes. Memory counts only anonymous pages, because file-backed ones come and go.
 #[derive(Clone, Copy, Debug, Default)]
 struct Used {
     memory_bytes: u64,
@@ -31,7 +32,7 @@ fn used(scene: &Scene) -> Used {
 
 /// The share of a CPU that the nodes use during `window`.
 async fn idle(scene: &Scene, window: Duration) -> f64 {
-    // Earlier work comes to an end first.
+    // Let earlier work finish first.
     tokio::time::sleep(window / 2).await;
     let before = used(scene).cpu;
     tokio::time::sleep(window).await;
@@ -53,14 +54,14 @@ pub async fn idle_waits(count: usize, window: Duration) -> (u64, f64) {
         nodes.push(PackageServiceClient::new(Channel::from_shared(addr).unwrap().connect().await.unwrap()));
     }
     let mut calls = JoinSet::new();
-    for group in keys.chunks(AT_ONCE) {
+    for group in keys.chunks(GROUP_SIZE) {
         for (n, key) in group.iter().enumerate() {
-            // Two of three ask a node that does not lead, and are passed on.
+            // Two thirds of the calls go to followers.
             let mut node = nodes[n % nodes.len()].clone();
             let request = v1::WaitPackageRequest { queue: key.queue.clone(), id: key.id.clone() };
             calls.spawn(async move { node.wait_package(request).await });
         }
-        // What is over is answered in its turn: by then those before it wait.
+        // A wait for a finished package acts as a barrier: once it returns, the earlier calls are waiting.
         for node in &mut nodes {
             let over = v1::WaitPackageRequest { queue: QUEUE.into(), id: "over".into() };
             node.wait_package(over).await.expect("it is over");
@@ -69,9 +70,9 @@ pub async fn idle_waits(count: usize, window: Duration) -> (u64, f64) {
 
     let cpu = idle(&scene, window).await - alone.0;
     let memory = used(&scene).memory_bytes.saturating_sub(alone.1);
-    assert!(calls.try_join_next().is_none(), "a call was answered before its time");
+    assert!(calls.try_join_next().is_none(), "a call returned early");
 
-    // All of them hear of the end all the same.
+    // Every call returns once its package is purged.
     assert_eq!(scene.client.purge_packages(QUEUE, &[State::Ready], false).await.unwrap(), count as u64);
     for _ in 0..count {
         let answer = tokio::time::timeout(SOON, calls.join_next()).await.expect("an answer in time");

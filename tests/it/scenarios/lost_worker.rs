@@ -11,7 +11,7 @@ use crate::harness::{QUEUE, SOON, Scene, duration, submit};
 
 pub const SESSION_GRACE: Duration = Duration::from_secs(1);
 
-/// When the last of these was delivered to one of `workers`. None: not all were.
+/// The time by which all `keys` had been delivered to one of `workers`, or `None` if some have not been.
 pub fn all_delivered_to(history: &History, keys: &[Key], workers: &[&str]) -> Option<u64> {
     let mut first: std::collections::BTreeMap<&Key, u64> = Default::default();
     for record in history.records() {
@@ -30,7 +30,7 @@ pub async fn with_short_grace(scene: Scene) -> Scene {
     scene
 }
 
-/// Returns the time from the kill until other workers have all that it held.
+/// Kills a worker. Returns the time until other workers have received all its packages.
 pub async fn kill_worker() -> Duration {
     let scene = with_short_grace(Scene::new().await).await;
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -41,22 +41,22 @@ pub async fn kill_worker() -> Duration {
 
     let killed_us = scene.recorder.now_us();
     doomed.kill().await.unwrap();
-    let heirs = ["heir-1", "heir-2"];
-    let running = heirs.map(|name| scene.start(WorkerSpec { concurrency: 16, ..scene.worker(name) }));
+    let successors = ["heir-1", "heir-2"];
+    let running = successors.map(|name| scene.start(WorkerSpec { concurrency: 16, ..scene.worker(name) }));
     let delivered_us =
-        scene.wait_history("all elsewhere", SOON, |history| all_delivered_to(history, &keys, &heirs)).await;
+        scene.wait_history("the redeliveries", SOON, |history| all_delivered_to(history, &keys, &successors)).await;
 
     scene.wait_ended(QUEUE, SOON).await;
-    for heir in running {
-        heir.finish(SOON).await.expect("workers end with the work");
+    for successor in running {
+        successor.finish(SOON).await.expect("workers end with the work");
     }
     let history = scene.judge_to_the_end(keys).await;
     let charged = |record: &&Record| matches!(record.event, Event::Delivered { attempt, .. } if attempt > 1);
-    assert_eq!(history.records().iter().filter(charged).count(), 0, "the first death of a worker charges nobody");
+    assert_eq!(history.records().iter().filter(charged).count(), 0, "a worker's first crash costs no attempts");
     Duration::from_micros(delivered_us - killed_us)
 }
 
-/// Returns the time from the cut until another worker has all that it held.
+/// Partitions a worker from the cluster. Returns the time until another worker has received all its packages.
 pub async fn cut_off(direction: Direction) -> Duration {
     let scene = with_short_grace(Scene::proxied().await).await;
     scene.queue(QUEUE, QueueSettings::default()).await;
@@ -73,14 +73,14 @@ pub async fn cut_off(direction: Direction) -> Duration {
     let cut_us = scene.recorder.now_us();
     cut.cut_off();
     scene.cluster.cut_all(direction);
-    // Not by way of the leader's proxy.
-    let heir = scene.start(WorkerSpec { follow_leader: false, concurrency: 16, ..scene.worker("heir") });
+    // Do not follow the leader's advertised address, which is the proxy.
+    let successor = scene.start(WorkerSpec { follow_leader: false, concurrency: 16, ..scene.worker("heir") });
     let delivered_us =
-        scene.wait_history("all elsewhere", SOON, |history| all_delivered_to(history, &keys, &["heir"])).await;
+        scene.wait_history("the redeliveries", SOON, |history| all_delivered_to(history, &keys, &["heir"])).await;
 
     scene.cluster.heal_all();
     scene.wait_ended(QUEUE, SOON).await;
-    heir.finish(SOON).await.expect("the heir ends with the work");
+    successor.finish(SOON).await.expect("the heir ends with the work");
     scene.judge_to_the_end(keys).await;
     Duration::from_micros(delivered_us - cut_us)
 }

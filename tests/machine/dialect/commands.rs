@@ -1,4 +1,4 @@
-//! Lines that are commands of the machine.
+//! Script lines that are machine commands.
 
 use bytes::Bytes;
 use wharf_base::proto::internal::report::{Event, NodeAlarm, SubmitsRefused};
@@ -16,11 +16,11 @@ use crate::build::{self, Args};
 
 fn access(args: &mut Args) -> Result<ChangeAccess> {
     use wharf_base::proto::internal::change_access::{Change, Create, Disable, Enable, Permit, Revoke, Rotate};
-    let (verb, name) = (args.word("change")?, args.word("principal")?);
+    let (action, name) = (args.word("change")?, args.word("principal")?);
     let hash = Bytes::from(args.text("hash").unwrap_or_default());
     let allow = args.text("allow").unwrap_or_default().split_whitespace().map(str::to_owned).collect();
     let lifetime_ms = args.millis("expires")?;
-    let change = match verb.as_str() {
+    let change = match action.as_str() {
         "enable" => Change::Enable(Enable { hash, only_first: args.flag("only_first")? }),
         "disable" => Change::Disable(Disable {}),
         "create" => Change::Create(Create { allow, hash, lifetime_ms: lifetime_ms.unwrap_or(0) }),
@@ -42,7 +42,7 @@ impl Runner {
         })
     }
 
-    /// `p1`, `queue/p1`, `p1@12`, as the worker knows them.
+    /// Resolves `p1`, `queue/p1` or `p1@12` to leases, by default with the fence that the worker remembers.
     fn leases(&self, session: &str, words: Vec<String>) -> Result<Vec<Lease>> {
         words.iter().map(|word| self.lease(session, word)).collect()
     }
@@ -74,7 +74,7 @@ impl Runner {
         Ok(Lease { queue, id, fence })
     }
 
-    /// The command of a line, and the names of its parts; `None`: the line is no command.
+    /// Parses a line into a command, or returns `None` if it is not one.
     pub(super) fn command(&mut self, name: &str, args: &mut Args) -> Result<Option<Pending>> {
         let principal = args.text("on_behalf");
         let mut ids = Vec::new();
@@ -123,7 +123,7 @@ impl Runner {
                         raised: raised == "raised",
                         detail: args.text("detail").unwrap_or_default(),
                     }),
-                    other => return Err(format!("`{other}` is no event").into()),
+                    other => return Err(format!("unknown event `{other}`").into()),
                 };
                 Op::Report(Report { event: Some(event) })
             }
@@ -254,7 +254,7 @@ impl Runner {
                 self.stage.machine.freeze().write(&mut self.backup)?;
                 Op::NoteBackup(NoteBackup {})
             }
-            "step" | "suspend" | "progress" => self.of_handler(name, args, &mut ids)?,
+            "step" | "suspend" | "progress" => self.handler_command(name, args, &mut ids)?,
             "signal" => self.signal(args)?,
             "change" => self.change_packages(args)?,
             "schedule" => self.change_schedule(args)?,
@@ -294,7 +294,7 @@ impl Runner {
         let leases = self.leases(&session, args.rest())?;
         ids.extend(leases.iter().map(|lease| lease.id.clone()));
         let speaker = self.speaker(&session, args)?;
-        // Said by a single call, which has no stream.
+        // A unary call has no stream, and so no speaker.
         let speaker = (!args.flag("alone")?).then_some(speaker);
         let parts = leases.into_iter();
         Ok(match name {
@@ -353,8 +353,8 @@ impl Runner {
         })
     }
 
-    /// `children=a,queue/b`, alike but for their names: `child_payload`, `child_ttl`,
-    /// `child_reply`, `child_unique` and the rest of a flow.
+    /// Parses `children=a,queue/b`. All children share `child_payload`, `child_ttl`, `child_reply`, and the flow
+    /// arguments such as `child_unique`.
     pub(super) fn children(&self, args: &mut Args) -> Result<Vec<NewPackage>> {
         use wharf_base::proto::internal::new_package::Expiry;
         let template = NewPackage {
@@ -411,11 +411,11 @@ impl Runner {
         Ok(Op::OpenSession(op))
     }
 
-    /// A call for work, by a client without a stream.
+    /// A unary lease request, which opens a session without a stream.
     fn lease_call(&mut self, args: &mut Args) -> Result<Op> {
         let mut op = match self.hello(args)? {
             Op::OpenSession(op) => op,
-            _ => return Err("a Hello is a Hello".into()),
+            _ => return Err("expected OpenSession".into()),
         };
         op.unary = true;
         op.concurrency = 0;

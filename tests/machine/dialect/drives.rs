@@ -1,4 +1,4 @@
-//! Lines that move the clock, and loops of what workers and leaders do.
+//! Script lines that advance the clock, or simulate workers and the leader in a loop.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,15 +10,15 @@ use super::{Pending, Result, Runner};
 use crate::build::{self, Args};
 use crate::render;
 
-/// `Advance` is proposed at most so often in a row: more means that a sweep does not end.
+/// The most consecutive `Advance` commands. More than this means that a sweep never ends.
 const MAX_ADVANCES: usize = 10_000;
 
 impl Runner {
-    /// Steps of the clock and loops; `None`: no such line.
+    /// Runs such a line, or returns `None` if it is not one.
     pub(super) fn drive(&mut self, name: &str, args: &mut Args) -> Result<Option<String>> {
         match name {
             "use" => self.queue = args.word("queue")?,
-            // The stamps of the next batch move; nothing is applied.
+            // Moves the timestamps of the next batch without applying anything.
             "pass" => {
                 if let Some(both) = args.next() {
                     self.stage.ticks += build::millis(&both)?;
@@ -32,14 +32,14 @@ impl Runner {
                 let time = build::millis(&args.word("time")?)?;
                 return self.wait(time).map(Some);
             }
-            "settle" => return self.settle_debts().map(Some),
+            "settle" => return self.advance_until_idle().map(Some),
             "work" => return self.work(args).map(Some),
             _ => return Ok(None),
         }
         Ok(Some(String::new()))
     }
 
-    /// Lets time pass as a leader does: a `Tick` every 500 ms, `Advance` while it is needed.
+    /// Advances time as a leader does: a `Tick` every 500 ms, and `Advance` while it is needed.
     fn wait(&mut self, time_ms: u64) -> Result<String> {
         let end = self.stage.ticks + time_ms;
         let mut out = String::new();
@@ -53,7 +53,7 @@ impl Runner {
                 for line in render::effects(&applied.effects) {
                     writeln!(out, "{}.{:03}s {line}", self.stage.ticks / 1000, self.stage.ticks % 1000)?;
                 }
-                self.learn(&[], &applied, true);
+                self.update_workers(&[], &applied, true);
                 if !self.stage.machine.summary().needs_advance {
                     break;
                 }
@@ -63,28 +63,27 @@ impl Runner {
         Ok(out)
     }
 
-    /// `Advance` until nothing is left, as a leader does.
-    fn settle_debts(&mut self) -> Result<String> {
+    /// Applies `Advance` until no deferred work is left.
+    fn advance_until_idle(&mut self) -> Result<String> {
         let mut out = String::new();
         let mut advances = 0;
         while self.stage.machine.summary().needs_advance {
             advances += 1;
             if advances > MAX_ADVANCES {
-                return Err("the debts do not end".into());
+                return Err("the deferred work does not end".into());
             }
             let applied = self.stage.apply(vec![Op::Advance(Advance {})])?;
             for line in render::effects(&applied.effects) {
                 writeln!(out, "{line}")?;
             }
-            self.learn(&[], &applied, true);
+            self.update_workers(&[], &applied, true);
         }
         writeln!(out, "{advances} advances")?;
         Ok(out)
     }
 
-    /// Workers at work, in rounds: each completes the oldest `take` of what it has in hand. One
-    /// that has `poison` in hand dies instead, silently, and comes back under a new session. Without
-    /// names: all.
+    /// Runs the named workers, or all, in rounds. Each completes the oldest `take` of its running packages. A worker
+    /// that runs `poison` crashes instead, and returns with a new session.
     fn work(&mut self, args: &mut Args) -> Result<String> {
         let mut names = args.rest();
         if names.is_empty() {
@@ -99,20 +98,20 @@ impl Runner {
             let mut idle = true;
             for name in &mut names {
                 let Some(worker) = self.workers.get(name) else { return Err(format!("no worker {name}").into()) };
-                let hands = if worker.concurrency == 0 { usize::MAX } else { worker.concurrency };
-                let in_hand: Vec<Lease> = worker.held.iter().take(hands).cloned().collect();
-                if in_hand.is_empty() {
+                let concurrency_limit = if worker.concurrency == 0 { usize::MAX } else { worker.concurrency };
+                let running: Vec<Lease> = worker.held.iter().take(concurrency_limit).cloned().collect();
+                if running.is_empty() {
                     continue;
                 }
                 idle = false;
-                if in_hand.iter().any(|lease| Some(&lease.id) == poison.as_ref()) {
-                    let ids: Vec<&str> = in_hand.iter().map(|lease| lease.id.as_str()).collect();
+                if running.iter().any(|lease| Some(&lease.id) == poison.as_ref()) {
+                    let ids: Vec<&str> = running.iter().map(|lease| lease.id.as_str()).collect();
                     writeln!(out, "{name} dies with {} in hand", ids.join(" "))?;
                     *name = self.die(name)?;
                     done.insert(name.clone(), 0);
                     continue;
                 }
-                let completions = in_hand.into_iter().take(take);
+                let completions = running.into_iter().take(take);
                 let completions: Vec<Completion> = completions
                     .map(|lease| Completion { queue: lease.queue, id: lease.id, fence: lease.fence, ..<_>::default() })
                     .collect();
@@ -135,7 +134,7 @@ impl Runner {
         Ok(out)
     }
 
-    /// Kills a worker: its stream breaks, its grace passes, and a new process says Hello.
+    /// Kills a worker: detaches its session, waits out the grace period and opens a new session, whose name it returns.
     fn die(&mut self, name: &str) -> Result<String> {
         let Some(worker) = self.workers.get(name) else { return Err(format!("no worker {name}").into()) };
         let hello = worker.hello.clone();

@@ -1,4 +1,4 @@
-//! Lines that look at the state.
+//! Script lines that query the state.
 
 use std::fmt::Write as _;
 
@@ -10,12 +10,12 @@ use crate::build::{self, Args};
 use crate::render;
 
 impl Runner {
-    /// A look at the state; `None`: no such line.
-    pub(super) fn look(&mut self, name: &str, args: &mut Args) -> Result<Option<String>> {
+    /// Runs a query, or returns `None` if the line is not one.
+    pub(super) fn query(&mut self, name: &str, args: &mut Args) -> Result<Option<String>> {
         let mut out = String::new();
         let machine = &self.stage.machine;
         match name {
-            // What the next `apply` or `compare` declares.
+            // Collects declarations for the next `apply` or `compare`.
             "declare" => {
                 let name = args.word("queue")?;
                 self.declared.queues.push(CreateQueue { name, settings: Some(build::queue_settings(args)?) });
@@ -52,7 +52,7 @@ impl Runner {
                     }
                 }
             }
-            // Who paid: more attempts than a completion at the first lease explains.
+            // Lists the packages that were charged any attempt besides the one that completed them.
             "charged" => {
                 for word in args.rest() {
                     let (queue, id) = self.split(&word);
@@ -111,7 +111,7 @@ impl Runner {
                 let most = args.number("most")?.unwrap_or(usize::MAX);
                 let looks = args.number("looks")?.unwrap_or(usize::MAX);
                 let (from, end) = match args.text("next") {
-                    Some(next) if next == "last" => self.list.ok_or("the list before has no more")?,
+                    Some(next) if next == "last" => self.list.ok_or("the previous list has no more pages")?,
                     _ => (0, machine.list_end()),
                 };
                 match machine.list(&queue, &wanted, from, end, looks, most) {
@@ -140,7 +140,7 @@ impl Runner {
                     writeln!(out, "{}", render::alert(&view))?;
                 }
             }
-            // The payloads that wait in a queue, oldest first.
+            // The payloads of a queue's unfinished packages, oldest first.
             "told" => {
                 let queue = args.next().unwrap_or_else(|| self.queue.clone());
                 let wanted = Wanted { states: 0b1110, ..Wanted::default() };
@@ -154,8 +154,8 @@ impl Runner {
                 for word in args.rest() {
                     let (queue, id) = self.split(&word);
                     match machine.explain(&queue, &id) {
-                        Ok(told) => {
-                            writeln!(out, "{queue}/{id} {} {}", told.state.as_str(), render::whys(&told.reasons))?
+                        Ok(explanation) => {
+                            writeln!(out, "{queue}/{id} {} {}", explanation.state.as_str(), render::whys(&explanation.reasons))?
                         }
                         Err(reject) => writeln!(out, "{queue}/{id} refused: {}", render::reject(&reject))?,
                     }

@@ -1,4 +1,4 @@
-//! The commands of schedules and batches.
+//! Script lines for schedules and batches.
 
 use wharf_base::proto::internal::fire_schedules::Firing;
 use wharf_base::proto::internal::{change_batch, change_schedule};
@@ -11,14 +11,14 @@ use crate::stage::WALL_BEGIN;
 impl Runner {
     pub(super) fn change_schedule(&self, args: &mut Args) -> Result<Op> {
         use change_schedule::{Change, Create};
-        let (verb, name) = (args.word("change")?, args.word("schedule")?);
-        let change = match verb.as_str() {
+        let (action, name) = (args.word("change")?, args.word("schedule")?);
+        let change = match action.as_str() {
             "create" | "replace" => {
                 let schedule = Some(build::schedule(name.clone(), args, self.stage.wall)?);
-                Change::Create(Create { schedule, replace: verb == "replace" })
+                Change::Create(Create { schedule, replace: action == "replace" })
             }
             "delete" => Change::Delete(true),
-            "pause" | "resume" => Change::Pause(verb == "pause"),
+            "pause" | "resume" => Change::Pause(action == "pause"),
             "trigger" => Change::Trigger("now".into()),
             other => return Err(format!("unknown change `{other}`").into()),
         };
@@ -43,8 +43,8 @@ impl Runner {
 
     pub(super) fn change_batch(&self, args: &mut Args) -> Result<Op> {
         use change_batch::{Change, Open};
-        let (verb, name) = (args.word("change")?, args.word("batch")?);
-        let change = match verb.as_str() {
+        let (action, name) = (args.word("change")?, args.word("batch")?);
+        let change = match action.as_str() {
             "open" => {
                 let (id, idle_ms) = (args.text("id").unwrap_or_default(), args.millis("idle")?.unwrap_or(86_400_000));
                 Change::Open(Open {

@@ -17,7 +17,7 @@ fn value(args: &mut Args) -> Result<Bytes> {
 }
 
 impl Runner {
-    pub(super) fn of_handler(&mut self, line: &str, args: &mut Args, ids: &mut Vec<String>) -> Result<Op> {
+    pub(super) fn handler_command(&mut self, line: &str, args: &mut Args, ids: &mut Vec<String>) -> Result<Op> {
         let lease = Some(self.lease(&args.word("session")?, &args.word("package")?)?);
         Ok(match line {
             "step" => {

@@ -1,4 +1,4 @@
-//! Limits of what stands beside the queues: routes, topologies, attributes.
+//! Limits of routes, topologies, publishes and attributes.
 
 use wharf_base::proto::internal::alert::{PackageDied, When};
 use wharf_base::types::limits::MAX_ALERTS;
@@ -8,7 +8,7 @@ use wharf_machine::command::{Alert, Batch, Command};
 use super::*;
 
 #[test]
-fn what_a_topology_declares() {
+fn declarations_per_topology() {
     let mut stage = stage();
     let queues = |count: usize| (0..count).map(|n| CreateQueue { name: format!("d{n}"), settings: None }).collect();
     let declare = |count: usize, routes| {
@@ -16,7 +16,7 @@ fn what_a_topology_declares() {
     };
     let one_route = vec![route("r", Pattern::Exact("x".into()))];
     assert_bad(one(&mut stage, declare(MAX_DECLARED, one_route)), "topology");
-    // One is there already, and so many queues may be.
+    // With `mail`, this is one more than `max_queues`.
     assert!(matches!(one(&mut stage, declare(MAX_DECLARED, Vec::new())), Err(Reject::TooManyQueues { .. })));
     assert_ok(one(&mut stage, declare(MAX_DECLARED - 1, Vec::new())));
 
@@ -31,13 +31,13 @@ fn what_a_topology_declares() {
     };
     assert_ok(one(&mut stage, alerts(0, MAX_ALERTS)));
     assert_ok(one(&mut stage, alerts(0, MAX_ALERTS)));
-    let refused = one(&mut stage, alerts(MAX_ALERTS, MAX_ALERTS + 1));
-    assert!(matches!(refused, Err(Reject::TooManyAlerts { .. })), "{refused:?}");
+    let rejected = one(&mut stage, alerts(MAX_ALERTS, MAX_ALERTS + 1));
+    assert!(matches!(rejected, Err(Reject::TooManyAlerts { .. })), "{rejected:?}");
 }
 
-/// Each names the next as its dead-letter queue. `benches/machine.rs` measures it.
+/// Each queue names the previous one as its dead-letter queue. `benches/machine.rs` measures the time.
 #[test]
-fn a_chain_of_all_that_a_topology_declares() {
+fn the_longest_dead_letter_chain_is_accepted() {
     let stage = stage();
     let queue = |n: usize| {
         let next = if n > 0 { format!("d{}", n - 1) } else { String::new() };
@@ -49,9 +49,9 @@ fn a_chain_of_all_that_a_topology_declares() {
     assert_eq!(differences.len(), MAX_DECLARED - 1);
 }
 
-/// Each has a route of its own. `benches/machine.rs` measures it.
+/// Each queue has its own route. `benches/machine.rs` measures the time.
 #[test]
-fn queues_that_expire_together() {
+fn many_queues_expire_together() {
     const HALF: usize = 4_900;
     let mut stage = stage();
     for begin in [0, HALF] {
@@ -81,7 +81,7 @@ fn set(attribute: Attribute) -> Op {
 }
 
 #[test]
-fn words_of_attributes() {
+fn attribute_field_sizes() {
     let mut stage = stage();
     assert_ok(one(&mut stage, set(attribute(long(MAX_ATTRIBUTE_NAME_BYTES), MAX_ATTRIBUTE_BYTES))));
     assert_bad(one(&mut stage, set(attribute(long(MAX_ATTRIBUTE_NAME_BYTES + 1), 0))), "name");
@@ -100,7 +100,7 @@ fn words_of_attributes() {
 }
 
 #[test]
-fn attributes_of_a_cluster() {
+fn attribute_count_and_total_size() {
     let full = |answer| assert!(matches!(answer, Err(Reject::AttributesFull { .. })), "{answer:?}");
     let mut stage = stage();
     let all = |bytes: usize, count: usize| (0..count).map(move |n| set(attribute(format!("a{n:05}"), bytes))).collect();
@@ -116,7 +116,7 @@ fn attributes_of_a_cluster() {
     let applied = stage.apply(all(MAX_ATTRIBUTE_BYTES, most)).unwrap_or_else(|why| panic!("{why}"));
     assert!(applied.outcomes.iter().all(|outcome| outcome.result.is_ok()));
     full(one(&mut stage, set(attribute("b".into(), MAX_ATTRIBUTE_BYTES))));
-    // What takes another's place counts once.
+    // Overwriting an attribute frees its old size.
     assert_ok(one(&mut stage, set(attribute("a00003".into(), MAX_ATTRIBUTE_BYTES))));
 }
 
@@ -129,7 +129,7 @@ fn create_route(stage: &mut Stage, route: Route) -> Result<Reply, Reject> {
 }
 
 #[test]
-fn words_of_routes() {
+fn route_field_sizes() {
     let mut stage = stage();
     let exact = |bytes| Pattern::Exact(long(bytes));
     assert_ok(create_route(&mut stage, route("a", exact(MAX_SUBJECT_BYTES))));
@@ -150,7 +150,7 @@ fn words_of_routes() {
 }
 
 #[test]
-fn routes_of_a_cluster() {
+fn route_count() {
     let mut stage = stage();
     let create = |n: usize| {
         let regex = n < MAX_REGEX_ROUTES;
@@ -160,15 +160,15 @@ fn routes_of_a_cluster() {
     let applied = stage.apply((0..MAX_ROUTES).map(create).collect()).unwrap_or_else(|why| panic!("{why}"));
     assert!(applied.outcomes.iter().all(|outcome| outcome.result.is_ok()));
     for (pattern, limit) in [(Pattern::Regex("a".into()), MAX_REGEX_ROUTES), (Pattern::Exact("a".into()), MAX_ROUTES)] {
-        let refused = create_route(&mut stage, route("more", pattern));
-        assert!(matches!(refused, Err(Reject::TooManyRoutes { .. })), "{limit}: {refused:?}");
+        let rejected = create_route(&mut stage, route("more", pattern));
+        assert!(matches!(rejected, Err(Reject::TooManyRoutes { .. })), "{limit}: {rejected:?}");
     }
     let publish = Publish { subject: "r7".into(), package: Some(package("p")), queues: Vec::new(), unrouted_ok: false };
     assert_ok(one(&mut stage, Op::Publish(publish)));
 }
 
 #[test]
-fn queues_of_a_publish() {
+fn queues_per_publish() {
     let mut stage = stage();
     let names: Vec<String> = (0..=MAX_PACKAGES_A_SUBMIT).map(|n| format!("q{n}")).collect();
     let ops = names.iter().map(|name| create(name, QueueSettings::default())).collect();
@@ -197,9 +197,10 @@ fn queues_of_a_publish() {
     assert_ok(one(&mut stage, publish("b", &names[1..])));
 }
 
-/// Each result goes to many queues: as many in one message as one step takes, and the others when they are sent again.
+/// Results forwarded to many queues. Completions past one command's limit are rejected, and succeed when they are
+/// resent.
 #[test]
-fn queues_of_results() {
+fn copies_of_forwarded_results() {
     let mut stage = stage();
     let names: Vec<String> = (0..=MAX_PACKAGES_A_SUBMIT).map(|n| format!("q{n}")).collect();
     let queues = names.iter().map(|name| create(name, QueueSettings::default()));
@@ -224,15 +225,15 @@ fn queues_of_results() {
             other => panic!("{other:?}"),
         }
     };
-    let refused = complete(&mut stage, &ids, 1);
+    let rejected = complete(&mut stage, &ids, 1);
     assert!(
-        matches!(&refused[0], Err(Reject::BadField { field, .. }) if field == "completions[0].result"),
-        "{refused:?}"
+        matches!(&rejected[0], Err(Reject::BadField { field, .. }) if field == "completions[0].result"),
+        "{rejected:?}"
     );
     assert_ok(one(&mut stage, Op::DeleteRoute(DeleteRoute { name: names[0].clone(), if_revision: None })));
-    let refused = complete(&mut stage, &ids[..1], MAX_PUBLISH_BYTES / MAX_PACKAGES_A_SUBMIT + 1);
-    assert!(matches!(refused[0], Err(Reject::BadField { .. })), "{refused:?}");
-    // The second goes a little beyond.
+    let rejected = complete(&mut stage, &ids[..1], MAX_PUBLISH_BYTES / MAX_PACKAGES_A_SUBMIT + 1);
+    assert!(matches!(rejected[0], Err(Reject::BadField { .. })), "{rejected:?}");
+    // The second completion may overshoot the limit, and the third is rejected.
     assert!(matches!(complete(&mut stage, &ids, 1)[..], [Ok(()), Ok(()), Err(Reject::TooManyCopies)]));
     assert!(matches!(complete(&mut stage, &ids[2..], 1)[..], [Ok(())]));
     assert_eq!(stage.machine.queue(&names[1]).expect("it is there").ready, 3);

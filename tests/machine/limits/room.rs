@@ -1,4 +1,4 @@
-//! Limits of room: in a queue, and in the memory of all.
+//! Capacity limits: queue size and the memory budget.
 
 use wharf_base::types::limits::{COMPLETION_HEADROOM_DIVISOR, NODE_BASE_MEMORY_BYTES};
 use wharf_machine::command::{RaiseVersion, SetNodeMemory};
@@ -7,45 +7,45 @@ use wharf_machine::version;
 use super::*;
 
 #[test]
-fn a_full_queue() {
+fn a_full_queue_rejects_new_packages() {
     let mut stage = stage_with(QueueSettings { max_packages: Some(2), ..QueueSettings::default() });
     assert_ok(submit(&mut stage, package("a")));
     assert_ok(submit(&mut stage, package("b")));
-    let refused = submit(&mut stage, package("c"));
-    assert!(matches!(&refused, Err(Reject::QueueFull { limit: 2, .. })), "{refused:?}");
-    // A repeat is answered also when it is full.
+    let rejected = submit(&mut stage, package("c"));
+    assert!(matches!(&rejected, Err(Reject::QueueFull { limit: 2, .. })), "{rejected:?}");
+    // A duplicate succeeds even when the queue is full.
     assert_ok(submit(&mut stage, package("a")));
-    // All or nothing: the one that does not fit refuses the others.
+    // One package that does not fit rejects the whole atomic submit.
     let atomic = Op::Submit(Submit { packages: vec![package("a"), package("d")], atomic: true });
-    let refused = one(&mut stage, atomic);
-    assert!(matches!(&refused, Err(Reject::AtomicRefused { index: 1, .. })), "{refused:?}");
+    let rejected = one(&mut stage, atomic);
+    assert!(matches!(&rejected, Err(Reject::AtomicRefused { index: 1, .. })), "{rejected:?}");
 
     let mut stage = stage_with(QueueSettings { max_bytes: Some(10_000), ..QueueSettings::default() });
     let with = |id: &str| NewPackage { payload: Bytes::from(vec![0; 6_000]), ..package(id) };
     assert_ok(submit(&mut stage, with("a")));
-    let refused = submit(&mut stage, with("b"));
-    assert!(matches!(&refused, Err(Reject::QueueFull { limit: 10_000, .. })), "{refused:?}");
+    let rejected = submit(&mut stage, with("b"));
+    assert!(matches!(&rejected, Err(Reject::QueueFull { limit: 10_000, .. })), "{rejected:?}");
 }
 
-/// Atomic submits count their own packages against the limits: 3 do not fit where 2 do.
+/// An atomic submit's earlier packages count against the limit for its later ones.
 #[test]
-fn an_atomic_submit_counts_itself() {
+fn an_atomic_submit_counts_its_own_packages() {
     let mut stage = stage_with(QueueSettings { max_packages: Some(2), ..QueueSettings::default() });
     let packages = vec![package("a"), package("b"), package("c")];
-    let refused = one(&mut stage, Op::Submit(Submit { packages, atomic: true }));
-    assert!(matches!(&refused, Err(Reject::AtomicRefused { index: 2, .. })), "{refused:?}");
+    let rejected = one(&mut stage, Op::Submit(Submit { packages, atomic: true }));
+    assert!(matches!(&rejected, Err(Reject::AtomicRefused { index: 2, .. })), "{rejected:?}");
     assert!(stage.machine.package("mail", "a").is_err(), "a refused atomic submit left a package");
 }
 
 #[test]
-fn memory() {
+fn submits_past_the_memory_budget_are_rejected() {
     let mut stage = stage();
     let settings = ClusterSettings { memory_budget_bytes: Some(1 << 20), ..ClusterSettings::default() };
     assert_ok(one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })));
     let with = |id: &str| NewPackage { payload: Bytes::from(vec![0; 600 << 10]), ..package(id) };
     assert_ok(submit(&mut stage, with("a")));
-    let refused = submit(&mut stage, with("b"));
-    assert!(matches!(&refused, Err(Reject::MemoryBudget { limit_bytes }) if *limit_bytes == 1 << 20), "{refused:?}");
+    let rejected = submit(&mut stage, with("b"));
+    assert!(matches!(&rejected, Err(Reject::MemoryBudget { limit_bytes }) if *limit_bytes == 1 << 20), "{rejected:?}");
 }
 
 fn current_stage() -> Stage {
@@ -88,7 +88,7 @@ fn children_may_exceed_the_memory_budget_by_its_headroom() {
 }
 
 #[test]
-fn labels_take_memory() {
+fn labels_count_against_the_memory_budget() {
     let mut stage = stage();
     let settings = ClusterSettings { memory_budget_bytes: Some(64 << 10), ..ClusterSettings::default() };
     assert_ok(one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })));
@@ -97,13 +97,12 @@ fn labels_take_memory() {
     for id in ["a", "b", "c", "d", "e", "f"] {
         assert_ok(submit(&mut stage, with(id)));
     }
-    let refused = submit(&mut stage, with("g"));
-    assert!(matches!(&refused, Err(Reject::MemoryBudget { .. })), "{refused:?}");
+    let rejected = submit(&mut stage, with("g"));
+    assert!(matches!(&rejected, Err(Reject::MemoryBudget { .. })), "{rejected:?}");
 }
 
-/// Finished packages go first under memory pressure: their results make room.
 #[test]
-fn memory_pressure_evicts_what_is_finished() {
+fn memory_pressure_evicts_finished_packages() {
     let mut stage = stage();
     let fence = leased(&mut stage, "done");
     let completion = Completion {

@@ -10,7 +10,7 @@ use wharf_machine::{Machine, Meta, version};
 
 use super::*;
 
-/// A machine with the queue `mail`. Unlike a `Stage`, it keeps no log and checks nothing, so that it is quick to fill.
+/// A machine with the queue `mail`. Unlike a `Stage`, it keeps no log and checks nothing, so it is fast to fill.
 struct Bare(Machine);
 
 impl Bare {
@@ -158,7 +158,7 @@ fn schedule_count() {
 }
 
 #[test]
-fn an_ended_batch_makes_room_for_a_new_one() {
+fn an_ended_batch_is_evicted_for_a_new_one() {
     let mut bare = Bare::new();
     (0..MAX_BATCHES).for_each(|n| assert_ok(bare.one(batch(&format!("b{n}"), 0))));
     let full = Reject::TooManyBatches { limit: MAX_BATCHES as u64, unit: "batches" };

@@ -1,4 +1,4 @@
-//! What stands beside the queues: routes, what is published, and attributes.
+//! The model's routes, publishes and attributes.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ impl Model {
         if *known == route { "ok" } else { "RouteExists" }
     }
 
-    /// The queues that got it, each with whether it had it before; all of them or none.
+    /// Publishes to all target queues or none. Returns each queue, and whether the package was a duplicate there.
     pub(super) fn publish(&mut self, op: &Publish) -> Result<Vec<(String, bool)>, &'static str> {
         let package = op.package.clone().expect("the generator gives one");
         let copies = self.copies(op, &package);
@@ -41,7 +41,7 @@ impl Model {
         Ok(published)
     }
 
-    /// One for each queue: by the first of its routes, else as its publisher made it.
+    /// One copy per target queue, with the overrides of the first matching route, if any.
     fn copies(&self, op: &Publish, package: &NewPackage) -> Vec<NewPackage> {
         let wanted = |alternate: bool| {
             let takes = move |route: &&Route| {
@@ -51,19 +51,19 @@ impl Model {
             };
             self.routes.values().filter(takes).map(|route| (&route.queue, Some(route)))
         };
-        let mut places: Vec<_> = wanted(false).chain(op.queues.iter().map(|queue| (queue, None))).collect();
-        if places.is_empty() {
-            places = wanted(true).collect();
+        let mut targets: Vec<_> = wanted(false).chain(op.queues.iter().map(|queue| (queue, None))).collect();
+        if targets.is_empty() {
+            targets = wanted(true).collect();
         }
         let mut queues = BTreeSet::new();
-        places.retain(|(queue, _)| queues.insert(*queue));
+        targets.retain(|(queue, _)| queues.insert(*queue));
         let copy = |(queue, route): (&String, Option<&Route>)| NewPackage {
             queue: queue.clone(),
             priority: route.and_then(|route| route.priority).or(package.priority),
             expiry: route.and_then(|route| route.ttl_ms).map(Expiry::TtlMs).or(package.expiry),
             ..package.clone()
         };
-        places.into_iter().map(copy).collect()
+        targets.into_iter().map(copy).collect()
     }
 
     pub(super) fn set_attribute(&mut self, op: &SetAttribute, outcome: &Outcome) -> Check {
@@ -90,22 +90,22 @@ impl Model {
         expect_one(expected, result)
     }
 
-    pub(super) fn compare_beside(&self, machine: &Machine) -> Check {
-        let told: Vec<Route> = machine.routes_after("", None, usize::MAX).into_iter().map(|view| view.route).collect();
-        ensure!(told.iter().eq(self.routes.values()), "routes told {told:?}, are {:?}", self.routes);
-        let told = machine.attributes_after("", None, usize::MAX);
-        let plain = told.iter().map(|view| (&*view.attribute.name, &*view.attribute.value, view.revision.0));
-        let are = self.attributes.iter().map(|(name, (value, revision))| (name.as_str(), value.as_slice(), *revision));
-        ensure!(plain.eq(are), "attributes told {told:?}, are {:?}", self.attributes);
+    pub(super) fn compare_routes_and_attributes(&self, machine: &Machine) -> Check {
+        let actual: Vec<Route> = machine.routes_after("", None, usize::MAX).into_iter().map(|view| view.route).collect();
+        ensure!(actual.iter().eq(self.routes.values()), "routes: machine {actual:?}, model {:?}", self.routes);
+        let actual = machine.attributes_after("", None, usize::MAX);
+        let plain = actual.iter().map(|view| (&*view.attribute.name, &*view.attribute.value, view.revision.0));
+        let expected_values = self.attributes.iter().map(|(name, (value, revision))| (name.as_str(), value.as_slice(), *revision));
+        ensure!(plain.eq(expected_values), "attributes: machine {actual:?}, model {:?}", self.attributes);
         Ok(())
     }
 }
 
-/// Word by word; of expressions only those that ask for a beginning.
+/// Matches globs word by word. Supports only regular expressions of the form `^PREFIX`.
 fn matches(pattern: &Pattern, subject: &str) -> bool {
     let glob = match pattern {
         Pattern::Exact(text) => return text == subject,
-        Pattern::Regex(text) => return subject.starts_with(text.strip_prefix('^').expect("a beginning")),
+        Pattern::Regex(text) => return subject.starts_with(text.strip_prefix('^').expect("a `^PREFIX` expression")),
         Pattern::Glob(text) => text,
     };
     let (mut wanted, words): (Vec<&str>, Vec<&str>) = (glob.split('.').collect(), subject.split('.').collect());

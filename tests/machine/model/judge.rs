@@ -1,4 +1,4 @@
-//! Judges what the machine chose and what it shows: grants, hints, states, counters.
+//! Checks the machine's choices and its visible state against the model: grants, notifications, states and counters.
 
 use std::collections::BTreeSet;
 
@@ -9,13 +9,13 @@ use wharf_machine::{Applied, Effect, Machine};
 use super::{Check, Key, Model, Package, Session, ensure};
 
 impl Model {
-    /// Judges the grants of a batch, in their order, which is that of the fences.
+    /// Checks a batch's grants in fence order.
     pub(super) fn grants(&mut self, applied: &Applied) -> Check {
         let mut grants = Vec::new();
         for effect in &applied.effects {
             let Effect::Deliver { session, epoch, deliveries } = effect else { continue };
             let known =
-                self.sessions.get(&**session).ok_or_else(|| format!("a delivery to {session}, which is not"))?;
+                self.sessions.get(&**session).ok_or_else(|| format!("a delivery to the unknown session {session}"))?;
             ensure!(known.epoch >= epoch.0, "a delivery to {session} in epoch {}, it is in {}", epoch.0, known.epoch);
             for delivery in deliveries {
                 let key = (delivery.body.queue().to_string(), delivery.body.id().to_string());
@@ -26,20 +26,20 @@ impl Model {
         let mut resent = BTreeSet::new();
         for (fence, session, key, attempt, epoch) in grants {
             let why = |text: &str| format!("{key:?} to {session} under {fence}: {text}");
-            // Sent again after a Hello; another command of the batch may have settled it since.
+            // Resent after a `Hello`. Another command in the batch may have settled it since.
             if self.unreceived.contains(&fence) {
                 resent.insert(fence);
                 continue;
             }
             ensure!(epoch == self.sessions[&session].epoch, "{}", why("of an older epoch"));
-            ensure!(fence > self.highest_fence, "{}", why("the fence does not grow"));
+            ensure!(fence > self.highest_fence, "{}", why("the fence did not increase"));
             self.highest_fence = fence;
             let package = self.packages.get(&key).ok_or_else(|| why("there is no such package"))?;
             ensure!(package.gone.is_none() && package.state == State::Ready, "{}", why(&format!("it is {package:?}")));
             ensure!(attempt == package.attempts + 1, "{}", why(&format!("attempt {attempt}, {package:?}")));
             ensure!(self.eligible(&session, &key), "{}", why(&format!("not allowed: {:?}", self.sessions[&session])));
-            self.first_in_line(&session, &key).map_err(|text| why(&text))?;
-            self.fairest(&session, &key).map_err(|text| why(&text))?;
+            self.check_order(&session, &key).map_err(|text| why(&text))?;
+            self.check_fairness(&session, &key).map_err(|text| why(&text))?;
             let package = self.package(&key);
             package.state = State::Leased;
             package.fence = fence;
@@ -50,11 +50,11 @@ impl Model {
         let held: BTreeSet<u64> = self.sessions.values().flat_map(|session| session.leases.keys().copied()).collect();
         let unreceived = std::mem::take(&mut self.unreceived);
         let missing: Vec<&u64> = unreceived.difference(&resent).filter(|fence| held.contains(fence)).collect();
-        ensure!(missing.is_empty(), "never received and not sent again: {missing:?}");
+        ensure!(missing.is_empty(), "not resent, although the worker never received them: {missing:?}");
         Ok(())
     }
 
-    /// May this session have this package now?
+    /// Whether the package may be granted to this session now.
     pub(super) fn eligible(&self, name: &str, key: &Key) -> bool {
         let (session, package, queue) = (&self.sessions[name], &self.packages[key], &self.queues[&key.0]);
         let cap = queue.settings.max_in_flight.unwrap_or(0) as usize;
@@ -73,8 +73,9 @@ impl Model {
         session.leases.values().any(|key| self.packages[key].suspect)
     }
 
-    /// In its queue it has the highest priority and is the oldest of that, or the oldest of all.
-    pub(super) fn first_in_line(&self, session: &str, key: &Key) -> Check {
+    /// The package must be the oldest of the highest priority among the eligible ones in its queue, or the oldest of
+    /// them all.
+    pub(super) fn check_order(&self, session: &str, key: &Key) -> Check {
         let package = &self.packages[key];
         let others = || self.packages.iter().filter(|(other, _)| other.0 == key.0 && self.eligible(session, other));
         let before = others().find(|(_, p)| {
@@ -83,14 +84,14 @@ impl Model {
         let older = others().find(|(_, p)| p.place < package.place);
         match (before, older) {
             (Some((before, _)), Some((older, _))) => {
-                Err(format!("{} goes before it, and {} is older", before.1, older.1))
+                Err(format!("{} has precedence, and {} is older", before.1, older.1))
             }
             _ => Ok(()),
         }
     }
 
-    /// No session of the same subscription that may have it has a lower share.
-    pub(super) fn fairest(&self, name: &str, key: &Key) -> Check {
+    /// No eligible session with the same subscription may be using a smaller share of its credit.
+    pub(super) fn check_fairness(&self, name: &str, key: &Key) -> Check {
         let chosen = &self.sessions[name];
         for (other_name, other) in &self.sessions {
             let same = other.queues == chosen.queues && other.kinds == chosen.kinds;
@@ -103,13 +104,13 @@ impl Model {
         Ok(())
     }
 
-    /// No ready package beside credit that may have it.
-    pub(super) fn nothing_left(&self) -> Check {
+    /// No READY package may be left that a session is eligible for.
+    pub(super) fn check_nothing_grantable(&self) -> Check {
         for name in self.sessions.keys() {
             for key in self.packages.keys() {
                 ensure!(
                     !self.eligible(name, key),
-                    "{key:?} is ready and {name} may have it: {:?}",
+                    "{key:?} is ready and {name} is eligible: {:?}",
                     self.sessions[name]
                 );
             }
@@ -129,8 +130,8 @@ impl Model {
         }
     }
 
-    /// Who waits for a package or a queue is told, once.
-    pub(super) fn hints(&self, applied: &Applied) -> Check {
+    /// Each finished package and each ended queue must be reported exactly once.
+    pub(super) fn check_notifications(&self, applied: &Applied) -> Check {
         let mut finished = BTreeSet::new();
         for change in applied.changes.iter().filter(|change| change.to.is_finished()) {
             let key = (change.queue().to_string(), change.id.to_string());
@@ -142,79 +143,79 @@ impl Model {
                 ensure!(ended.insert(queue.to_string()), "{queue} ends twice");
             }
         }
-        ensure!(finished == self.finished_now, "finished: told {finished:?}, are {:?}", self.finished_now);
+        ensure!(finished == self.finished_now, "finished: machine {finished:?}, model {:?}", self.finished_now);
         ended.retain(|name| self.ended_now.contains(name) || !self.revived_now.contains(name));
-        ensure!(ended == self.ended_now, "ended: told {ended:?}, are {:?}", self.ended_now);
+        ensure!(ended == self.ended_now, "ended: machine {ended:?}, model {:?}", self.ended_now);
         Ok(())
     }
 
-    /// State by state, counter by counter.
+    /// Compares every package, queue and session with the machine's.
     pub(super) fn compare(&mut self, machine: &Machine) -> Check {
-        for (key, mine) in &self.packages {
-            let view = machine.package(&key.0, &key.1).map_err(|reject| format!("{key:?}: {reject:?}, {mine:?}"))?;
-            let why = || format!("{key:?}:\n  model   {mine:?}\n  machine {view:?}");
-            if mine.gone.is_some() {
+        for (key, model) in &self.packages {
+            let view = machine.package(&key.0, &key.1).map_err(|reject| format!("{key:?}: {reject:?}, {model:?}"))?;
+            let why = || format!("{key:?}:\n  model   {model:?}\n  machine {view:?}");
+            if model.gone.is_some() {
                 ensure!(view.body.is_none(), "should be a tombstone: {}", why());
                 continue;
             }
-            ensure!(view.body.is_some(), "should be there: {}", why());
-            ensure!(view.state == mine.state, "state of {}", why());
-            ensure!(view.attempts == mine.attempts, "attempts of {}", why());
-            ensure!(view.fence.0 == mine.fence, "fence of {}", why());
-            ensure!(view.priority == mine.priority, "priority of {}", why());
-            ensure!(view.session.as_deref() == mine.holder.as_deref(), "holder of {}", why());
-            ensure!(view.moved_to.is_some() == mine.moved, "moved_to of {}", why());
-            let until = mine.deadline.map(|deadline| self.wall + deadline.saturating_sub(self.ticks));
+            ensure!(view.body.is_some(), "should exist: {}", why());
+            ensure!(view.state == model.state, "state of {}", why());
+            ensure!(view.attempts == model.attempts, "attempts of {}", why());
+            ensure!(view.fence.0 == model.fence, "fence of {}", why());
+            ensure!(view.priority == model.priority, "priority of {}", why());
+            ensure!(view.session.as_deref() == model.holder.as_deref(), "holder of {}", why());
+            ensure!(view.moved_to.is_some() == model.moved, "moved_to of {}", why());
+            let until = model.deadline.map(|deadline| self.wall + deadline.saturating_sub(self.ticks));
             ensure!(view.lease_expire.map(|wall| wall.0) == until, "lease of {}", why());
         }
-        for (name, mine) in &self.queues {
+        for (name, model) in &self.queues {
             let view = machine.queue(name).map_err(|reject| format!("{name}: {reject:?}"))?;
             let count = |state| {
-                // A DEAD package with a copy among the dead letters is no longer this queue's sorrow.
+                // A DEAD package that was moved to the dead-letter queue no longer counts here.
                 let here =
                     |(key, p): &(&Key, &Package)| key.0 == *name && p.gone.is_none() && p.state == state && !p.moved;
                 self.packages.iter().filter(here).count() as u64
             };
             for state in [State::Scheduled, State::Ready, State::Leased, State::Dead] {
-                let (told, are) = (crate::render::live(&view, state), count(state));
-                ensure!(told == are, "{name}: {told} {} told, {are} are", state.as_str());
+                let (actual, expected) = (crate::render::live(&view, state), count(state));
+                ensure!(actual == expected, "{name}: {}: machine {actual}, model {expected}", state.as_str());
             }
             let lifetime = [
-                ("completed", view.completed, mine.completed),
-                ("cancelled", view.cancelled, mine.cancelled),
-                ("expired", view.expired, mine.expired),
-                ("submitted", view.submitted, mine.submitted),
+                ("completed", view.completed, model.completed),
+                ("cancelled", view.cancelled, model.cancelled),
+                ("expired", view.expired, model.expired),
+                ("submitted", view.submitted, model.submitted),
             ];
-            for (what, told, are) in lifetime {
-                ensure!(told == are, "{name}: {what} told {told}, are {are}");
+            for (what, actual, expected) in lifetime {
+                ensure!(actual == expected, "{name}: {what}: machine {actual}, model {expected}");
             }
             for cause in [Cause::Failed, Cause::TimedOut, Cause::Reclaimed] {
-                let (told, are) = (view.lease_ends[cause as usize], mine.lease_ends[cause as usize]);
-                ensure!(told == are, "{name}: {} {told} told, {are} are", cause.as_str());
+                let (actual, expected) = (view.lease_ends[cause as usize], model.lease_ends[cause as usize]);
+                ensure!(actual == expected, "{name}: {}: machine {actual}, model {expected}", cause.as_str());
             }
             ensure!(
-                (view.paused, view.sealed, view.ended) == (mine.paused, mine.sealed, mine.ended),
-                "{name}: {view:?}, {mine:?}"
+                (view.paused, view.sealed, view.ended) == (model.paused, model.sealed, model.ended),
+                "{name}: {view:?}, {model:?}"
             );
         }
-        self.compare_beside(machine)?;
-        let told: Vec<String> = machine.sessions(None).iter().map(|view| view.session.to_string()).collect();
-        let are: Vec<String> = self.sessions.keys().cloned().collect();
-        ensure!(told == are, "sessions told {told:?}, are {are:?}");
-        for (name, mine) in &self.sessions {
+        self.compare_routes_and_attributes(machine)?;
+        let actual: Vec<String> = machine.sessions(None).iter().map(|view| view.session.to_string()).collect();
+        let expected: Vec<String> = self.sessions.keys().cloned().collect();
+        ensure!(actual == expected, "sessions: machine {actual:?}, model {expected:?}");
+        for (name, model) in &self.sessions {
             let view = machine.session(name).map_err(|reject| format!("{name}: {reject:?}"))?;
-            let why = || format!("{name}:\n  model   {mine:?}\n  machine {view:?}");
-            ensure!(view.epoch.0 == mine.epoch, "epoch of {}", why());
-            ensure!(view.leased as usize == mine.leases.len(), "leases of {}", why());
-            ensure!(view.prefetched as usize == mine.prefetch().len(), "prefetch of {}", why());
+            let why = || format!("{name}:\n  model   {model:?}\n  machine {view:?}");
+            ensure!(view.epoch.0 == model.epoch, "epoch of {}", why());
+            ensure!(view.leased as usize == model.leases.len(), "leases of {}", why());
+            ensure!(view.prefetched as usize == model.prefetch().len(), "prefetch of {}", why());
             let held: Vec<u64> = machine.held(name).iter().map(|delivery| delivery.fence.0).collect();
-            let are: Vec<u64> = mine.leases.keys().copied().collect();
-            ensure!(held == are, "held {held:?} of {}", why());
+            let expected: Vec<u64> = model.leases.keys().copied().collect();
+            ensure!(held == expected, "held {held:?} of {}", why());
             let status = match view.status {
-                SessionStatus::Attached => !mine.silent && !mine.draining && mine.detached.is_none(),
-                SessionStatus::Detached => mine.detached.is_some(),
-                SessionStatus::Draining => mine.draining,
-                SessionStatus::Silent => mine.silent,
+                SessionStatus::Attached => !model.silent && !model.draining && model.detached.is_none(),
+                SessionStatus::Detached => model.detached.is_some(),
+                SessionStatus::Draining => model.draining,
+                SessionStatus::Silent => model.silent,
             };
             ensure!(status, "status of {}", why());
         }

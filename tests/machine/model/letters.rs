@@ -1,5 +1,5 @@
-//! What the end of a package sends elsewhere. Which id a letter gets where its own is taken, the machine
-//! chooses; that each is sent, once, and as what, the model says.
+//! The model's derived packages: replies, forwarded results and dead letters. The model predicts that each is created
+//! once, and its contents. The machine chooses the id if the original's is in use.
 
 use std::collections::BTreeSet;
 
@@ -11,17 +11,17 @@ use wharf_machine::view::Profile;
 
 use super::{Check, Key, Model, Package, ensure};
 
-/// A new package that tells of another's end.
+/// A reply or forwarded result that the machine created in this batch.
 #[derive(Debug)]
-pub(super) struct Letter {
+pub(super) struct Derived {
     profile: Profile,
     id: String,
 }
 
-impl Letter {
+impl Derived {
     pub(super) fn of(change: Change<'_>) -> Option<Self> {
-        let letter = Self { profile: Profile::clone(change.profile), id: change.id.to_string() };
-        (change.from.is_none() && letter.label("wharf.state").is_some()).then_some(letter)
+        let candidate = Self { profile: Profile::clone(change.profile), id: change.id.to_string() };
+        (change.from.is_none() && candidate.label("wharf.state").is_some()).then_some(candidate)
     }
 
     fn label(&self, key: &str) -> Option<&str> {
@@ -30,7 +30,7 @@ impl Letter {
 }
 
 impl Model {
-    /// A package ended, and tells of it.
+    /// Expects the reply and forwarded results of a package that has finished.
     pub(super) fn send_outcome(&mut self, key: &Key) -> Check {
         let package = self.packages[key].clone();
         if !package.reply_to.is_empty() {
@@ -38,7 +38,7 @@ impl Model {
         }
         if package.state == State::Completed {
             let to = &package.forward_to;
-            for queue in self.onward(to) {
+            for queue in self.forward_targets(to) {
                 self.claim(key, &package, &queue)?;
             }
             if !to.is_empty() && !self.queues.contains_key(to) {
@@ -48,52 +48,52 @@ impl Model {
         Ok(())
     }
 
-    /// The queues that get a result which goes there.
-    pub(super) fn onward(&self, to: &str) -> Vec<String> {
+    /// The queues that receive a result forwarded to `to`.
+    pub(super) fn forward_targets(&self, to: &str) -> Vec<String> {
         if self.queues.contains_key(to) {
             return vec![to.to_owned()];
         }
-        // The generator sends results only where exact routes lead, which change nothing.
+        // The generator forwards only to subjects with exact routes that override nothing.
         let leads = |route: &&Route| matches!(&route.pattern, Some(Pattern::Exact(subject)) if subject == to);
         self.routes.values().filter(leads).map(|route| route.queue.clone()).collect()
     }
 
     fn claim(&mut self, key: &Key, package: &Package, target: &str) -> Check {
-        let tells = |letter: &Letter| {
-            letter.profile.queue.as_str() == target
-                && letter.label("wharf.origin-queue") == Some(&key.0)
-                && letter.label("wharf.origin-id") == Some(&key.1)
-                && letter.label("wharf.state") == Some(package.state.as_str())
-                && *letter.profile.kind == *package.kind
+        let is_match = |candidate: &Derived| {
+            candidate.profile.queue.as_str() == target
+                && candidate.label("wharf.origin-queue") == Some(&key.0)
+                && candidate.label("wharf.origin-id") == Some(&key.1)
+                && candidate.label("wharf.state") == Some(package.state.as_str())
+                && *candidate.profile.kind == *package.kind
         };
-        let place = self.letters.iter().position(tells);
-        let place = place.ok_or_else(|| format!("{key:?} ended, and {target} was not told: {:?}", self.letters))?;
-        let id = self.letters.remove(place).id;
+        let place = self.derived.iter().position(is_match);
+        let place = place.ok_or_else(|| format!("{key:?} finished, but {target} received nothing: {:?}", self.derived))?;
+        let id = self.derived.remove(place).id;
         let own = (target.to_owned(), key.1.clone());
         if id == key.1 {
-            ensure!(!self.packages.contains_key(&own), "a letter took the id of {own:?}");
+            ensure!(!self.packages.contains_key(&own), "a derived package overwrote {own:?}");
         } else {
-            ensure!(id.starts_with(&format!("{}#", key.1)), "a letter of {key:?} is called {id}");
-            self.taken.push(own);
+            ensure!(id.starts_with(&format!("{}#", key.1)), "a package derived from {key:?} has the id {id}");
+            self.conflicting_ids.push(own);
         }
-        // One who waits there gets it, also if the queue had ended.
+        // The target accepts it even if the queue had ended.
         self.revived_now.insert(target.to_owned());
-        let letter = Package { reply_to: String::new(), forward_to: String::new(), ..package.clone() };
-        self.arrive(target, id, letter);
+        let candidate = Package { reply_to: String::new(), forward_to: String::new(), ..package.clone() };
+        self.add_copy(target, id, candidate);
         Ok(())
     }
 
-    /// Nothing was told of that did not happen, and no id was avoided that was free.
+    /// Checks that the machine derived nothing unexpected, and changed an id only on a conflict.
     pub(super) fn all_claimed(&self) -> Check {
-        ensure!(self.letters.is_empty(), "told of what did not happen: {:?}", self.letters);
-        for key in &self.taken {
-            ensure!(self.packages.contains_key(key), "{key:?} was free, and a letter got another id");
+        ensure!(self.derived.is_empty(), "unexpected derived packages: {:?}", self.derived);
+        for key in &self.conflicting_ids {
+            ensure!(self.packages.contains_key(key), "{key:?} was free, but a derived package got another id");
         }
         Ok(())
     }
 
-    /// A copy of a package in another queue, as if new.
-    pub(super) fn arrive(&mut self, queue: &str, id: String, original: Package) {
+    /// Adds a copy of a package to another queue, as a new READY package.
+    pub(super) fn add_copy(&mut self, queue: &str, id: String, original: Package) {
         let target = self.queue(queue);
         target.places += 1;
         target.submitted += 1;
@@ -116,17 +116,17 @@ impl Model {
             ..original
         };
         let key = (queue.to_owned(), id);
-        self.arrived.push(key.clone());
+        self.copies.push(key.clone());
         self.packages.insert(key, copy);
     }
 
-    /// In which order the ends of one command came, and with them their letters, is the machine's to choose.
-    pub(super) fn sort_arrivals(&mut self) {
-        let mut arrived = std::mem::take(&mut self.arrived);
-        arrived.sort_by_key(|key| self.came.get(key));
-        // Of each queue in its own order: places of one queue are only compared with each other.
-        for queue in arrived.iter().map(|key| key.0.clone()).collect::<BTreeSet<_>>() {
-            let keys: Vec<&Key> = arrived.iter().filter(|key| key.0 == queue).collect();
+    /// Adopts the machine's order for the copies that one command created, because that order is unspecified.
+    pub(super) fn order_copies(&mut self) {
+        let mut copies = std::mem::take(&mut self.copies);
+        copies.sort_by_key(|key| self.create_revisions.get(key));
+        // Positions are compared only within a queue.
+        for queue in copies.iter().map(|key| key.0.clone()).collect::<BTreeSet<_>>() {
+            let keys: Vec<&Key> = copies.iter().filter(|key| key.0 == queue).collect();
             let mut places: Vec<u64> = keys.iter().map(|key| self.packages[*key].place).collect();
             places.sort_unstable();
             for (key, place) in keys.into_iter().zip(places) {

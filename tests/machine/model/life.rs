@@ -1,4 +1,4 @@
-//! What time does, and how a package moves from state to state.
+//! The model's timers and package state transitions.
 
 use wharf_base::types::{Cause, State};
 use wharf_machine::Machine;
@@ -8,12 +8,12 @@ use super::{Check, Due, Key, Model, Package, ensure};
 impl Model {
     pub(super) fn tick(&mut self, machine: &Machine) -> Check {
         let (ticks, wall) = (self.ticks, self.wall);
-        // Graces. What is held without a stream outlives them, and its end is told apart below.
-        for name in self.over(false) {
+        // Grace periods. Unary sessions keep their leases past the grace, and are handled below.
+        for name in self.past_grace(false) {
             let free = self.sessions[&name].by_failover;
             self.close(&name, !free, machine)?;
         }
-        // Leases.
+        // Expired leases.
         let late: Vec<Key> = self
             .packages
             .iter()
@@ -26,27 +26,27 @@ impl Model {
             .collect();
         for key in late {
             let holder = self.package(&key).holder.clone().unwrap_or_default();
-            // First what is prefetched goes back, so that it does not move up into the hand.
+            // Take back the prefetched packages first, so that none of them starts running.
             let session = &self.sessions[&holder];
             let prefetch: Vec<Key> = session.prefetch().iter().map(|fence| session.leases[fence].clone()).collect();
             for key in prefetch {
-                self.take_away(&key, Some(Cause::Reclaimed));
-                self.back(&key)?;
+                self.end_lease(&key, Some(Cause::Reclaimed));
+                self.requeue(&key)?;
             }
             let fence = self.packages[&key].fence;
             let session = self.sessions.get_mut(&holder).expect("it holds a package");
             session.silent = !session.unary;
             if session.unary && fence > session.received {
-                // Nobody ever got it.
-                self.take_away(&key, Some(Cause::Released));
-                self.back(&key)?;
+                // The worker never received it.
+                self.end_lease(&key, Some(Cause::Released));
+                self.requeue(&key)?;
                 continue;
             }
-            self.take_away(&key, Some(Cause::TimedOut));
+            self.end_lease(&key, Some(Cause::TimedOut));
             self.charge(&key, false, None, machine)?;
         }
-        self.close_the_drained();
-        for name in self.over(true) {
+        self.close_drained();
+        for name in self.past_grace(true) {
             let session = self.sessions.get_mut(&name).expect("just looked at");
             if session.leases.is_empty() {
                 self.sessions.remove(&name);
@@ -55,7 +55,7 @@ impl Model {
                 session.by_failover = false;
             }
         }
-        // What is due, and what is over.
+        // Due and expired packages.
         for package in self.packages.values_mut().filter(|package| package.gone.is_none()) {
             let due = match package.due {
                 Some(Due::Wall(at)) => wall >= at,
@@ -77,10 +77,10 @@ impl Model {
         for key in expired {
             self.finish(&key, State::Expired)?;
         }
-        // What was kept long enough, and remembered long enough.
+        // Retention and the deduplication window.
         for (key, package) in &mut self.packages {
             let settings = &self.queues[&key.0].settings;
-            if package.leaves() && ticks >= package.finish + settings.keep_finished_ms.unwrap_or(0) {
+            if package.is_retained() && ticks >= package.finish + settings.keep_finished_ms.unwrap_or(0) {
                 package.gone = Some(ticks);
             }
         }
@@ -88,15 +88,15 @@ impl Model {
         Ok(())
     }
 
-    /// Sessions whose grace is over.
-    fn over(&self, unary: bool) -> Vec<String> {
-        let over = self.sessions.iter().filter(|(_, session)| {
+    /// The sessions whose grace period has ended.
+    fn past_grace(&self, unary: bool) -> Vec<String> {
+        let past_grace = self.sessions.iter().filter(|(_, session)| {
             session.unary == unary && session.detached.is_some_and(|(since, grace)| self.ticks >= since + grace)
         });
-        over.map(|(name, _)| name.clone()).collect()
+        past_grace.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Ids whose window is over are new again, at that very tick.
+    /// An id can be reused from the tick at which its deduplication window ends.
     pub(super) fn forget_tombstones(&mut self) {
         let (queues, ticks) = (&self.queues, self.ticks);
         self.packages.retain(|key, package| {
@@ -113,14 +113,13 @@ impl Model {
         self.queues[queue].settings.lease_ms.unwrap_or(0)
     }
 
-    /// Takes a package out of its holder's hands, and the next moves up; where it goes says the
-    /// caller.
+    /// Ends a lease and starts the holder's next prefetched package. The caller sets the new state.
     pub(super) fn unlease(&mut self, key: &Key, cause: Option<Cause>) {
-        self.take_away(key, cause);
-        self.move_up();
+        self.end_lease(key, cause);
+        self.start_prefetched();
     }
 
-    pub(super) fn take_away(&mut self, key: &Key, cause: Option<Cause>) {
+    pub(super) fn end_lease(&mut self, key: &Key, cause: Option<Cause>) {
         if let Some(cause) = cause {
             self.queue(&key.0).lease_ends[cause as usize] += 1;
         }
@@ -132,10 +131,10 @@ impl Model {
         }
     }
 
-    /// Whatever moved up into a hand has its lease from now.
-    pub(super) fn move_up(&mut self) {
+    /// Starts the lease timer of every package that has begun to run.
+    pub(super) fn start_prefetched(&mut self) {
         for session in self.sessions.values() {
-            for fence in session.in_hand() {
+            for fence in session.running() {
                 let key = &session.leases[&fence];
                 let lease = self.queues[&key.0].settings.lease_ms.unwrap_or(0);
                 let package = self.packages.get_mut(key).expect("leased packages are there");
@@ -144,8 +143,8 @@ impl Model {
         }
     }
 
-    /// Back to its old place, unless its time is over.
-    pub(super) fn back(&mut self, key: &Key) -> Check {
+    /// Makes the package READY at its old position, unless it has expired.
+    pub(super) fn requeue(&mut self, key: &Key) -> Check {
         let wall = self.wall;
         let package = self.package(key);
         package.state = State::Ready;
@@ -155,7 +154,7 @@ impl Model {
         }
     }
 
-    /// An attempt is counted: again later, or DEAD.
+    /// Charges an attempt, and schedules a retry or makes the package DEAD.
     pub(super) fn charge(&mut self, key: &Key, permanent: bool, delay: Option<u64>, machine: &Machine) -> Check {
         let (ticks, wall) = (self.ticks, self.wall);
         let settings = self.queues[&key.0].settings.clone();
@@ -167,7 +166,7 @@ impl Model {
             package.moved = !dead_letters.is_empty();
             if !dead_letters.is_empty() {
                 let copy = Package { reply_to: String::new(), forward_to: String::new(), ..copy };
-                self.arrive(&dead_letters, format!("{}#{fence}", key.1), copy);
+                self.add_copy(&dead_letters, format!("{}#{fence}", key.1), copy);
             }
             return self.finish(key, State::Dead);
         }
@@ -190,7 +189,7 @@ impl Model {
         package.state = if most == 0 { State::Ready } else { State::Scheduled };
         package.due = Some(Due::Ticks(ticks + least));
         if least != most {
-            // The jitter is the machine's own; a second look shows what it chose.
+            // The machine chooses the jitter, so read it back and check its range.
             let view = machine.package(&key.0, &key.1).map_err(|reject| format!("{key:?}: {reject:?}"))?;
             if let (State::Scheduled, Some(due)) = (view.state, view.due) {
                 let chosen = due.0.saturating_sub(wall);
@@ -207,7 +206,7 @@ impl Model {
         Ok(())
     }
 
-    /// Finished, and nobody else goes for it.
+    /// Finishes a package without applying `keep_finished_count`.
     pub(super) fn end(&mut self, key: &Key, state: State) -> Check {
         let ticks = self.ticks;
         let package = self.package(key);
@@ -228,15 +227,15 @@ impl Model {
 
     fn trim(&mut self, queue: &str) {
         let (ticks, keep) = (self.ticks, self.queues[queue].settings.keep_finished_count.unwrap_or(u64::MAX));
-        // By count: the first finished go first.
+        // Remove the earliest finished first.
         let mut kept: Vec<(u64, u64, Key)> = self
             .packages
             .iter()
-            .filter(|(other, package)| other.0 == queue && package.leaves())
+            .filter(|(other, package)| other.0 == queue && package.is_retained())
             .map(|(other, package)| (package.finish, package.place, other.clone()))
             .collect();
         kept.sort();
-        // Which of those that finished at one instant went first, `compare` leaves open.
+        // `compare` does not check the order among packages that finished at the same time.
         let surplus = kept.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX));
         for (_, _, other) in kept.into_iter().take(surplus) {
             self.package(&other).gone = Some(ticks);

@@ -1,9 +1,9 @@
-//! What the machine must do, written to be obviously right: no index, no timer, every rule a scan.
+//! A reference model of the state machine, written to be obviously correct: it has no indexes or timers, and every rule
+//! is a scan.
 //!
-//! The model predicts replies, states, attempts, sessions and counters. Who gets what it does not
-//! predict but judge: each grant must be one that the rules allow, and when the machine says that
-//! nothing is left to match, nothing may be. Where the rules leave a span (jitter of a backoff),
-//! the model looks at what the machine chose, checks that it lies in the span, and goes on from it.
+//! The model predicts replies, states, attempts, sessions and counters. It does not predict grants but validates them:
+//! the rules must allow each one, and no grant may be possible once the machine reports no deferred work. Where the
+//! rules allow a range, such as backoff jitter, the model checks the machine's choice and adopts it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,21 +14,21 @@ use wharf_machine::{Applied, Machine, Outcome, Reject};
 /// Queue and id.
 pub type Key = (String, String);
 
-/// A package, present or gone.
+/// A package or its tombstone.
 #[derive(Clone, Debug)]
 pub struct Package {
     pub state: State,
     pub kind: String,
     pub priority: u32,
-    /// Its place in the queue's order of arrival; it never changes.
+    /// Its position in the queue's arrival order, which never changes.
     pub place: u64,
     pub hash: u64,
     pub max_attempts: u32,
     pub attempts: u32,
-    /// The last one granted; 0: none yet.
+    /// The fence of its last grant, or 0.
     pub fence: u64,
     pub holder: Option<String>,
-    /// In hand: when the lease ends, in ticks.
+    /// The lease deadline in ticks, while it is running.
     pub deadline: Option<u64>,
     pub suspect: bool,
     /// Reconnects that renewed the current lease since it was last extended.
@@ -37,19 +37,19 @@ pub struct Package {
     pub losses: u8,
     pub due: Option<Due>,
     pub expire: Option<u64>,
-    /// The last lease that its worker ended, and how.
-    pub settled: Option<(u64, How)>,
+    /// The fence and kind of the last settlement.
+    pub settled: Option<(u64, Settlement)>,
     pub moved: bool,
     pub reply_to: String,
     pub forward_to: String,
     /// Ticks when it finished.
     pub finish: u64,
-    /// Ticks when it left a tombstone.
+    /// Ticks when it was replaced by a tombstone.
     pub gone: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum How {
+pub enum Settlement {
     Done,
     Failed,
     Released,
@@ -88,17 +88,16 @@ pub struct Session {
     pub withheld: u32,
     pub draining: bool,
     pub silent: bool,
-    /// Since when (ticks) it has no stream, and the grace it has.
+    /// While it has no stream: the ticks when it detached, and its grace period.
     pub detached: Option<(u64, u64)>,
-    /// Detached by a change of leader: free of charge.
+    /// Detached by a failover, which costs no attempts.
     pub by_failover: bool,
-    /// Works by single calls: what it holds runs on without a stream.
+    /// Uses unary calls, so its leases keep running without a stream.
     pub unary: bool,
-    /// Fence to package, so oldest first.
+    /// By fence, and so oldest first.
     pub leases: BTreeMap<u64, Key>,
 }
 
-/// See the module.
 #[derive(Default)]
 pub struct Model {
     pub ticks: u64,
@@ -108,32 +107,32 @@ pub struct Model {
     pub sessions: BTreeMap<String, Session>,
     /// By name.
     pub routes: BTreeMap<String, Route>,
-    /// By name: the value, and its revision.
+    /// The value and revision, by name.
     pub attributes: BTreeMap<String, (Vec<u8>, u64)>,
     pub session_grace: u64,
     pub failover_grace: u64,
     highest_fence: u64,
-    /// Leases that a returning worker never received: to be sent again in this batch.
+    /// Leases that a reconnecting worker never received, which this batch must resend.
     unreceived: BTreeSet<u64>,
     finished_now: BTreeSet<Key>,
-    /// Queues that had work again in this batch: whether they ended anew in it, is not followed.
+    /// Queues that got new work in this batch. The model does not track whether they ended again within it.
     revived_now: BTreeSet<String>,
     ended_now: BTreeSet<String>,
-    /// New packages of this batch that nobody submitted: letters, not yet claimed.
-    letters: Vec<letters::Letter>,
-    /// Ids that letters of this batch did not get, so somebody must have them.
-    taken: Vec<Key>,
-    /// Copies that the command under way made.
-    arrived: Vec<Key>,
-    /// The revisions of this batch at which packages came.
-    came: BTreeMap<Key, u64>,
-    /// What listeners are to hear of this batch: subjects and ids.
+    /// Derived packages of this batch that the model has not yet matched to a cause.
+    derived: Vec<derived::Derived>,
+    /// Ids that derived packages of this batch did not get, and that must therefore be in use.
+    conflicting_ids: Vec<Key>,
+    /// Copies that the current command created.
+    copies: Vec<Key>,
+    /// The revision at which each of this batch's new packages was created.
+    create_revisions: BTreeMap<Key, u64>,
+    /// The subjects and ids that listeners must receive from this batch.
     published_now: Vec<(String, String)>,
 }
 
 mod exchange;
 mod judge;
-mod letters;
+mod derived;
 mod life;
 mod rules;
 
@@ -149,7 +148,7 @@ macro_rules! ensure {
 use ensure;
 
 impl Model {
-    /// Follows one batch: `ops` went in, `applied` came out, `machine` is the state after.
+    /// Applies one batch to the model, and checks it against the machine's output (`applied`) and resulting state.
     pub fn follow(&mut self, stamps: (u64, u64), ops: &[Op], applied: &Applied, machine: &Machine) -> Check {
         self.ticks = stamps.0.clamp(self.ticks, self.ticks + limits::MAX_TICK_STEP_MS);
         self.wall = self.wall.max(stamps.1);
@@ -162,27 +161,27 @@ impl Model {
         let moved: Vec<_> = applied.changes.iter().filter_map(|change| change.carried?.moved_to.clone()).collect();
         let is_new =
             |change: &wharf_machine::Change<'_>| !moved.contains(&format!("{}/{}", change.queue(), change.id).into());
-        self.letters = applied.changes.iter().filter(is_new).filter_map(letters::Letter::of).collect();
-        self.taken.clear();
-        let news = applied.changes.iter().filter(|change| change.from.is_none());
-        self.came =
-            news.map(|change| ((change.queue().to_string(), change.id.to_string()), change.revision.0)).collect();
+        self.derived = applied.changes.iter().filter(is_new).filter_map(derived::Derived::of).collect();
+        self.conflicting_ids.clear();
+        let created = applied.changes.iter().filter(|change| change.from.is_none());
+        self.create_revisions =
+            created.map(|change| ((change.queue().to_string(), change.id.to_string()), change.revision.0)).collect();
         for (at, (op, outcome)) in ops.iter().zip(&applied.outcomes).enumerate() {
             self.step(op, outcome, machine)
                 .map_err(|why| format!("command {at} {op:?}\n  gave {outcome:?}\n  {why}"))?;
-            self.sort_arrivals();
+            self.order_copies();
         }
         self.all_claimed()?;
         let heard = applied.publications.iter().map(|heard| (heard.subject.clone(), heard.package.id.clone()));
-        ensure!(heard.eq(self.published_now.iter().cloned()), "listeners hear {:?}", applied.publications);
+        ensure!(heard.eq(self.published_now.iter().cloned()), "unexpected publications: {:?}", applied.publications);
         self.grants(applied)?;
-        self.move_up();
+        self.start_prefetched();
         let summary = machine.summary();
         if !summary.needs_advance {
-            self.nothing_left()?;
+            self.check_nothing_grantable()?;
         }
         self.note_ended();
-        self.hints(applied)?;
+        self.check_notifications(applied)?;
         self.compare(machine)
     }
 
@@ -191,12 +190,12 @@ impl Model {
         match op {
             Op::Submit(submit) => {
                 let Ok(Reply::Submitted(answers)) = result else { return Err("no answers".into()) };
-                ensure!(answers.len() == submit.packages.len(), "a number of answers of its own");
+                ensure!(answers.len() == submit.packages.len(), "wrong number of results");
                 for (package, answer) in submit.packages.iter().zip(answers) {
                     let expected = self.submit(package);
                     let same = match (&expected, answer) {
                         (Ok(duplicate), Ok(submitted)) => *duplicate == submitted.duplicate,
-                        (Err(name), Err(reject)) => named(reject) == *name,
+                        (Err(name), Err(reject)) => reject_name(reject) == *name,
                         _ => false,
                     };
                     ensure!(same, "{}: expected {expected:?}, got {answer:?}", package.id);
@@ -222,10 +221,10 @@ impl Model {
                 Ok(())
             }
             Op::Extend(op) => {
-                // A call names no speaker, and means whoever holds it.
+                // A unary call has no speaker, and acts for whichever session holds the lease.
                 let session = match &op.speaker {
                     None => None,
-                    speaker => match self.speaks(speaker.as_ref(), result)? {
+                    speaker => match self.current_speaker(speaker.as_ref(), result)? {
                         Some(session) => Some(session),
                         None => return Ok(()),
                     },
@@ -240,7 +239,7 @@ impl Model {
             Op::Release(op) => {
                 let session = match &op.speaker {
                     None => None,
-                    speaker => match self.speaks(speaker.as_ref(), result)? {
+                    speaker => match self.current_speaker(speaker.as_ref(), result)? {
                         Some(session) => Some(session),
                         None => return Ok(()),
                     },
@@ -249,7 +248,7 @@ impl Model {
                 self.settle(parts, result, |model, key, fence| model.release(session.as_deref(), key, fence))
             }
             Op::SetCredit(op) => {
-                let Some(session) = self.speaks(op.speaker.as_ref(), result)? else { return Ok(()) };
+                let Some(session) = self.current_speaker(op.speaker.as_ref(), result)? else { return Ok(()) };
                 ensure!(result.is_ok(), "credit refused");
                 if let Some(session) = self.sessions.get_mut(&session) {
                     session.max = op.max_in_flight;
@@ -258,34 +257,34 @@ impl Model {
                 Ok(())
             }
             Op::Heard(op) => {
-                self.speaks(op.speaker.as_ref(), result)?;
+                self.current_speaker(op.speaker.as_ref(), result)?;
                 Ok(())
             }
             Op::OpenSession(op) => self.open(op, result, machine),
             Op::DetachSession(op) => {
-                let Some(name) = self.speaks(op.speaker.as_ref(), result)? else { return Ok(()) };
+                let Some(name) = self.current_speaker(op.speaker.as_ref(), result)? else { return Ok(()) };
                 let since = (self.ticks, self.session_grace);
                 let Some(session) = self.sessions.get_mut(&name) else { return Ok(()) };
                 session.detached.get_or_insert(since);
                 if session.unary {
-                    self.give_back(&name)?;
+                    self.release_unreceived(&name)?;
                 }
                 Ok(())
             }
             Op::DrainSession(op) => {
-                let Some(name) = self.addressed(&op.session, op.epoch, result)? else { return Ok(()) };
+                let Some(name) = self.check_session(&op.session, op.epoch, result)? else { return Ok(()) };
                 if let Some(session) = self.sessions.get_mut(&name) {
                     session.draining = true;
                 }
-                self.close_the_drained();
+                self.close_drained();
                 Ok(())
             }
             Op::CloseSession(op) => {
-                let Some(name) = self.addressed(&op.session, op.epoch, result)? else { return Ok(()) };
+                let Some(name) = self.check_session(&op.session, op.epoch, result)? else { return Ok(()) };
                 self.close(&name, false, machine)
             }
             Op::Reclaim(op) => {
-                let Some(name) = self.addressed(&op.session, op.epoch, result)? else { return Ok(()) };
+                let Some(name) = self.check_session(&op.session, op.epoch, result)? else { return Ok(()) };
                 self.reclaim(&name, op.count)
             }
             Op::Cancel(op) => {
@@ -323,7 +322,7 @@ impl Model {
                 Ok(())
             }
             Op::LeaderStarted(_) => {
-                // Also who was away before: it could not come back while there was no leader.
+                // This includes sessions that were already detached, because they could not reconnect without a leader.
                 for session in self.sessions.values_mut() {
                     session.detached = Some((self.ticks, self.failover_grace));
                     session.by_failover = true;
@@ -337,8 +336,8 @@ impl Model {
             }
             Op::Publish(op) => match (self.publish(op), result) {
                 (Ok(expected), Ok(Reply::Published(published))) => {
-                    let told = published.iter().map(|one| (one.queue.clone(), one.duplicate));
-                    ensure!(told.eq(expected.iter().cloned()), "expected {expected:?}");
+                    let actual = published.iter().map(|one| (one.queue.clone(), one.duplicate));
+                    ensure!(actual.eq(expected.iter().cloned()), "expected {expected:?}");
                     Ok(())
                 }
                 (expected, result) => expect_one(expected.err().unwrap_or("published"), result),
@@ -346,7 +345,7 @@ impl Model {
             Op::SetAttribute(op) => self.set_attribute(op, outcome),
             Op::DeleteAttribute(op) => self.delete_attribute(op, result),
             Op::Tick(_) => self.tick(machine),
-            // What it follows are the rules of the highest version.
+            // The model follows only the rules of the current machine version.
             Op::Advance(_) | Op::Fingerprint(_) | Op::CheckState(_) | Op::RaiseVersion(_) => Ok(()),
             Op::Redrive(_)
             | Op::ResolveDead(_)
@@ -381,7 +380,7 @@ impl Model {
         self.queues.get_mut(name).expect("the generator names queues that are")
     }
 
-    /// The words of a speaker whose settlements stand on the fence alone.
+    /// Records a message from a session. A stale epoch is ignored, because settlements depend only on the fence.
     fn heard(&mut self, speaker: Option<&Speaker>, gives_credit: bool) {
         let Some(speaker) = speaker else { return };
         let Some(session) = self.sessions.get_mut(&speaker.session) else { return };
@@ -395,26 +394,26 @@ impl Model {
         }
     }
 
-    /// The same where the epoch must be the current one; `None`: rightly refused.
-    fn speaks(&mut self, speaker: Option<&Speaker>, result: &Result<Reply, Reject>) -> Result<Option<String>, String> {
-        let name = self.speaks_quietly(speaker, result)?;
+    /// The same for commands that need the current epoch. Returns `None` if the command was correctly rejected.
+    fn current_speaker(&mut self, speaker: Option<&Speaker>, result: &Result<Reply, Reject>) -> Result<Option<String>, String> {
+        let name = self.check_speaker(speaker, result)?;
         if name.is_some() {
             self.heard(speaker, false);
         }
         Ok(name)
     }
 
-    fn speaks_quietly(
+    fn check_speaker(
         &mut self,
         speaker: Option<&Speaker>,
         result: &Result<Reply, Reject>,
     ) -> Result<Option<String>, String> {
         let speaker = speaker.ok_or("the generator names a speaker")?;
-        self.addressed(&speaker.session, speaker.epoch.max(1), result)
+        self.check_session(&speaker.session, speaker.epoch.max(1), result)
     }
 
-    fn addressed(&self, name: &str, epoch: u64, result: &Result<Reply, Reject>) -> Result<Option<String>, String> {
-        let refused = result.as_ref().err().map(named);
+    fn check_session(&self, name: &str, epoch: u64, result: &Result<Reply, Reject>) -> Result<Option<String>, String> {
+        let refused = result.as_ref().err().map(reject_name);
         let expected = match self.sessions.get(name) {
             None => Some("SessionNotFound"),
             Some(session) if epoch != 0 && session.epoch != epoch => Some("EpochOver"),
@@ -442,22 +441,23 @@ impl Model {
 }
 
 impl Package {
-    /// Finished, and on its way out: DEAD ones stay until somebody decides, or a copy is elsewhere.
-    fn leaves(&self) -> bool {
+    /// Whether it is finished and subject to retention. DEAD packages are not, unless they were moved to a dead-letter
+    /// queue.
+    fn is_retained(&self) -> bool {
         self.gone.is_none() && self.state.is_finished() && (self.state != State::Dead || self.moved)
     }
 }
 
 impl Session {
-    /// The fences in hand, oldest first.
-    pub fn in_hand(&self) -> Vec<u64> {
-        let hands = if self.concurrency == 0 { usize::MAX } else { self.concurrency };
-        self.leases.keys().copied().take(hands).collect()
+    /// The fences of the running packages, oldest first.
+    pub fn running(&self) -> Vec<u64> {
+        let limit = if self.concurrency == 0 { usize::MAX } else { self.concurrency };
+        self.leases.keys().copied().take(limit).collect()
     }
 
-    /// The rest, oldest first.
+    /// The fences of the prefetched packages, oldest first.
     pub fn prefetch(&self) -> Vec<u64> {
-        self.leases.keys().copied().skip(self.in_hand().len()).collect()
+        self.leases.keys().copied().skip(self.running().len()).collect()
     }
 
     fn credit(&self) -> u64 {
@@ -467,7 +467,7 @@ impl Session {
         u64::from(self.max).saturating_sub(self.used())
     }
 
-    /// Credit in use: what it holds, and what it gave back since it last ended something.
+    /// Credit in use: its leases, plus those that it has returned since it last completed or failed a package.
     fn used(&self) -> u64 {
         self.leases.len() as u64 + u64::from(self.withheld)
     }
@@ -476,24 +476,23 @@ impl Session {
 fn settled(result: &Result<Reply, Reject>) -> Result<&[Result<(), Reject>], String> {
     match result {
         Ok(Reply::Settled(answers)) => Ok(answers),
-        other => Err(format!("no settlements but {other:?}")),
+        other => Err(format!("expected settlements, got {other:?}")),
     }
 }
 
 fn expect(key: &Key, expected: &[&str], answer: &Result<(), Reject>) -> Check {
-    let got = answer.as_ref().map_or_else(named, |()| "ok");
+    let got = answer.as_ref().map_or_else(reject_name, |()| "ok");
     ensure!(expected.contains(&got), "{key:?}: expected {expected:?}, got {answer:?}");
     Ok(())
 }
 
 fn expect_one(expected: &str, result: &Result<Reply, Reject>) -> Check {
-    let got = result.as_ref().map_or_else(named, |_| "ok");
+    let got = result.as_ref().map_or_else(reject_name, |_| "ok");
     ensure!(expected == got, "expected {expected}, got {got}");
     Ok(())
 }
 
-/// The reject's name.
-fn named(reject: &Reject) -> &'static str {
+fn reject_name(reject: &Reject) -> &'static str {
     match reject {
         Reject::QueueNotFound { .. } => "QueueNotFound",
         Reject::PackageNotFound { .. } => "PackageNotFound",

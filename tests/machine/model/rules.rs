@@ -1,4 +1,4 @@
-//! What each command does, by the book.
+//! The model's rule for each command.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use wharf_base::types::{Cause, State, limits};
 use wharf_machine::command::{NewPackage, OpenSession, Reply};
 use wharf_machine::{Machine, Reject};
 
-use super::{Check, Due, How, Key, Model, Package, Session, ensure};
+use super::{Check, Due, Settlement, Key, Model, Package, Session, ensure};
 
 impl Model {
-    /// `Ok(duplicate)` or the reject's name.
+    /// Returns whether the package was a duplicate, or the name of the rejection.
     pub(super) fn submit(&mut self, new: &NewPackage) -> Result<bool, &'static str> {
         self.submit_from(None, new)
     }
@@ -27,7 +27,7 @@ impl Model {
         if !new.reply_to.is_empty() && !self.queues.contains_key(&new.reply_to) {
             return Err("QueueNotFound");
         }
-        if !new.forward_to.is_empty() && self.onward(&new.forward_to).is_empty() {
+        if !new.forward_to.is_empty() && self.forward_targets(&new.forward_to).is_empty() {
             return Err("ForwardToNobody");
         }
         let (ticks, wall) = (self.ticks, self.wall);
@@ -78,8 +78,8 @@ impl Model {
         Ok(false)
     }
 
-    /// The answers allowed to a settlement that does not meet its lease; empty: it does.
-    pub(super) fn without_lease(&self, key: &Key, fence: u64, how: How) -> Vec<&'static str> {
+    /// The allowed results of a settlement whose lease is not current. Empty if the lease is current.
+    pub(super) fn without_lease(&self, key: &Key, fence: u64, how: Settlement) -> Vec<&'static str> {
         if !self.queues.contains_key(&key.0) {
             return vec!["QueueNotFound"];
         }
@@ -88,17 +88,17 @@ impl Model {
             return Vec::new();
         }
         if package.settled == Some((fence, how)) {
-            // A tombstone knows the outcome and the last fence, not how an earlier lease ended.
-            let plain = matches!((how, package.state), (How::Done, State::Completed) | (How::Failed, State::Dead));
+            // A tombstone stores the outcome and the last fence, but not how an earlier lease ended.
+            let plain = matches!((how, package.state), (Settlement::Done, State::Completed) | (Settlement::Failed, State::Dead));
             return if package.gone.is_none() || plain { vec!["ok"] } else { vec!["ok", "AlreadyFinished"] };
         }
-        // Nor whether that fence was settled otherwise, if the package then came to the end that is told of.
-        let same_end = matches!((how, package.state), (How::Done, State::Completed) | (How::Failed, State::Dead));
+        // Nor does it store how that fence was settled, if the package later reached the same outcome anyway.
+        let same_end = matches!((how, package.state), (Settlement::Done, State::Completed) | (Settlement::Failed, State::Dead));
         if package.gone.is_some() && same_end && package.settled.is_some_and(|(settled, _)| settled == fence) {
             return vec!["ok", "AlreadyFinished"];
         }
-        // What was released may be remembered or not; said twice it is harmless.
-        if how == How::Released {
+        // The machine may or may not remember a release. Repeating one is harmless.
+        if how == Settlement::Released {
             return vec!["ok", "LeaseLost", "AlreadyFinished"];
         }
         if package.gone.is_some() || package.state.is_finished() { vec!["AlreadyFinished"] } else { vec!["LeaseLost"] }
@@ -110,9 +110,9 @@ impl Model {
         fence: u64,
         children: &[NewPackage],
     ) -> Result<Vec<&'static str>, String> {
-        let refusal = self.without_lease(key, fence, How::Done);
+        let refusal = self.without_lease(key, fence, Settlement::Done);
         if refusal.is_empty() {
-            // All of them or none, and then nothing has happened.
+            // If any child is rejected, nothing changes.
             let before = (self.packages.clone(), self.queues.clone());
             if children.iter().any(|child| self.submit_from(Some(&key.0), child).is_err()) {
                 (self.packages, self.queues) = before;
@@ -121,10 +121,10 @@ impl Model {
             self.unlease(key, None);
             let package = self.package(key);
             package.attempts += 1;
-            package.settled = Some((fence, How::Done));
+            package.settled = Some((fence, Settlement::Done));
             (package.suspect, package.losses) = (false, 0);
             self.finish(key, State::Completed)?;
-            self.close_the_drained();
+            self.close_drained();
             return Ok(vec!["ok"]);
         }
         Ok(refusal)
@@ -138,16 +138,16 @@ impl Model {
         delay: Option<u64>,
         machine: &Machine,
     ) -> Result<Vec<&'static str>, String> {
-        let refusal = self.without_lease(key, fence, How::Failed);
+        let refusal = self.without_lease(key, fence, Settlement::Failed);
         if !refusal.is_empty() {
             return Ok(refusal);
         }
         self.unlease(key, Some(Cause::Failed));
         let package = self.package(key);
-        package.settled = Some((fence, How::Failed));
+        package.settled = Some((fence, Settlement::Failed));
         (package.suspect, package.losses) = (false, 0);
         self.charge(key, permanent, delay, machine)?;
-        self.close_the_drained();
+        self.close_drained();
         Ok(vec!["ok"])
     }
 
@@ -158,8 +158,8 @@ impl Model {
         fence: u64,
         by: Option<u64>,
     ) -> Vec<&'static str> {
-        // A lease that was completed cannot be extended, so no answer is recorded.
-        let refusal = self.without_lease(key, fence, How::Extended);
+        // `Extended` is never recorded, so an extension never counts as a repeat.
+        let refusal = self.without_lease(key, fence, Settlement::Extended);
         if !refusal.is_empty() {
             return refusal;
         }
@@ -169,7 +169,7 @@ impl Model {
         let lease = self.lease_ms(&key.0);
         let until = self.ticks + by.unwrap_or(lease);
         let package = self.package(key);
-        // It never shortens.
+        // An extension never shortens the lease.
         package.deadline = package.deadline.map(|deadline| deadline.max(until));
         package.renewals = 0;
         vec!["ok"]
@@ -181,22 +181,22 @@ impl Model {
         key: &Key,
         fence: u64,
     ) -> Result<Vec<&'static str>, String> {
-        let refusal = self.without_lease(key, fence, How::Released);
+        let refusal = self.without_lease(key, fence, Settlement::Released);
         if !refusal.is_empty() {
             return Ok(refusal);
         }
         let holder = self.packages[key].holder.clone();
         if session.is_some() && holder.as_deref() != session {
-            // A drained session is gone with the last lease that this very message gave back.
+            // A draining session closes with its last lease, which this same message may have released.
             return Ok(vec!["LeaseLost", "SessionNotFound"]);
         }
         self.unlease(key, Some(Cause::Released));
-        self.package(key).settled = Some((fence, How::Released));
-        self.back(key)?;
+        self.package(key).settled = Some((fence, Settlement::Released));
+        self.requeue(key)?;
         if let Some(session) = holder.and_then(|holder| self.sessions.get_mut(&holder)) {
             session.withheld += 1;
         }
-        self.close_the_drained();
+        self.close_drained();
         Ok(vec!["ok"])
     }
 
@@ -211,12 +211,12 @@ impl Model {
             .collect();
         for key in &youngest {
             self.unlease(key, Some(Cause::Reclaimed));
-            self.back(key)?;
+            self.requeue(key)?;
         }
         if let Some(session) = self.sessions.get_mut(name) {
             session.withheld += u32::try_from(youngest.len()).unwrap_or(u32::MAX);
         }
-        self.close_the_drained();
+        self.close_drained();
         Ok(())
     }
 
@@ -234,7 +234,7 @@ impl Model {
                     self.unlease(key, None);
                 }
                 self.finish(key, State::Cancelled)?;
-                self.close_the_drained();
+                self.close_drained();
             }
         }
         Ok("ok")
@@ -252,7 +252,7 @@ impl Model {
         package.attempts = 0;
         (package.suspect, package.losses) = (false, 0);
         package.state = State::Ready;
-        // Who tries again means it: a time that has passed is dropped.
+        // A retry drops an expiry time that has passed.
         package.expire = package.expire.filter(|at| *at > wall);
         self.revived_now.insert(key.0.clone());
         "ok"
@@ -260,14 +260,14 @@ impl Model {
 
     pub(super) fn purge(&mut self, queue: &str, states: &[u32]) -> Check {
         let ticks = self.ticks;
-        let meant = |(key, package): &(&Key, &Package)| {
+        let is_selected = |(key, package): &(&Key, &Package)| {
             let state = package.state;
-            let meant = if states.is_empty() { state != State::Leased } else { states.contains(&(state as u32)) };
-            key.0 == queue && package.gone.is_none() && meant
+            let is_selected = if states.is_empty() { state != State::Leased } else { states.contains(&(state as u32)) };
+            key.0 == queue && package.gone.is_none() && is_selected
         };
-        let keys: Vec<Key> = self.packages.iter().filter(meant).map(|(key, _)| key.clone()).collect();
+        let keys: Vec<Key> = self.packages.iter().filter(is_selected).map(|(key, _)| key.clone()).collect();
         for key in keys {
-            // What still waited ends first, so that whoever waits for it is told.
+            // Cancel an unfinished package first, so that its waiters are notified.
             if !self.packages[&key].state.is_finished() {
                 self.end(&key, State::Cancelled)?;
             }
@@ -307,7 +307,7 @@ impl Model {
         session.by_failover = false;
         if op.unary {
             self.readmit(op, ran_on);
-            self.close_the_drained();
+            self.close_drained();
             return Ok(());
         }
         let concurrency = session.concurrency;
@@ -322,30 +322,30 @@ impl Model {
             if fence > op.received_fence {
                 self.unreceived.insert(fence);
             } else {
-                // It came, and the worker has it no more: a new process under the old name.
+                // The worker received it but no longer holds it, so a new process is using the old session name.
                 let package = self.package(&key);
                 let ran = package.deadline.is_some();
                 if ran && package.losses > limits::MAX_UNCOUNTED_LOSSES {
-                    self.take_away(&key, Some(Cause::WorkerLost));
+                    self.end_lease(&key, Some(Cause::WorkerLost));
                     self.charge(&key, false, None, machine)?;
                     continue;
                 }
                 package.losses += u8::from(ran);
-                self.take_away(&key, Some(Cause::Released));
-                self.back(&key)?;
+                self.end_lease(&key, Some(Cause::Released));
+                self.requeue(&key)?;
             }
         }
-        let hands = if concurrency == 0 { usize::MAX } else { concurrency };
+        let limit = if concurrency == 0 { usize::MAX } else { concurrency };
         let leases: Vec<Key> = self.sessions[&op.session].leases.values().cloned().collect();
         for (place, key) in leases.iter().enumerate() {
-            if place < hands {
+            if place < limit {
                 self.renew(key);
             } else {
                 let package = self.package(key);
                 (package.deadline, package.renewals) = (None, 0);
             }
         }
-        self.close_the_drained();
+        self.close_drained();
         Ok(())
     }
 
@@ -363,7 +363,7 @@ impl Model {
         }
     }
 
-    /// A call for work: what never came is sent again, with credit for what else it wants.
+    /// A unary lease request resends what the worker never received, and gets credit for the rest of what it asks.
     fn readmit(&mut self, op: &OpenSession, ran_on: bool) {
         let session = self.sessions.get_mut(&op.session).expect("just opened");
         let leases: Vec<(u64, Key)> = session.leases.iter().map(|(fence, key)| (*fence, key.clone())).collect();
@@ -379,48 +379,49 @@ impl Model {
         }
     }
 
-    /// What was granted to a call and not given to its caller goes back.
-    pub(super) fn give_back(&mut self, name: &str) -> Check {
+    /// Releases the packages that were granted to a unary call but never returned to its caller.
+    pub(super) fn release_unreceived(&mut self, name: &str) -> Check {
         let session = &self.sessions[name];
         let beyond: Vec<Key> =
             session.leases.iter().filter(|(fence, _)| **fence > session.received).map(|(_, key)| key.clone()).collect();
         for key in beyond {
             self.unlease(&key, Some(Cause::Released));
-            self.back(&key)?;
+            self.requeue(&key)?;
         }
         Ok(())
     }
 
-    /// Ends a session. `lost`: its worker died, as far as one can tell.
+    /// Closes a session. `lost` means that its worker is presumed dead.
     pub(super) fn close(&mut self, name: &str, lost: bool, machine: &Machine) -> Check {
         let Some(session) = self.sessions.get(name).cloned() else { return Ok(()) };
-        let in_hand = session.in_hand();
+        let running = session.running();
         let begun = |fence: &u64| {
             *fence <= session.received || self.packages[&session.leases[fence]].losses >= limits::MAX_UNCOUNTED_LOSSES
         };
-        let begun: Vec<u64> = in_hand.iter().copied().filter(begun).collect();
-        let guilty = begun.iter().copied().find(|fence| self.packages[&session.leases[fence]].suspect);
+        let begun: Vec<u64> = running.iter().copied().filter(begun).collect();
+        let culprit = begun.iter().copied().find(|fence| self.packages[&session.leases[fence]].suspect);
         for (fence, key) in &session.leases {
-            self.take_away(key, Some(Cause::WorkerLost));
+            self.end_lease(key, Some(Cause::WorkerLost));
             let known = lost && begun.contains(fence);
-            if lost && in_hand.contains(fence) && *fence > session.received && guilty != Some(*fence) {
+            if lost && running.contains(fence) && *fence > session.received && culprit != Some(*fence) {
                 self.package(key).losses += 1;
             }
-            match guilty {
-                Some(guilty) if known && guilty == *fence => self.charge(key, false, None, machine)?,
+            match culprit {
+                Some(culprit) if known && culprit == *fence => self.charge(key, false, None, machine)?,
                 None if known => {
                     self.package(key).suspect = true;
-                    self.back(key)?;
+                    self.requeue(key)?;
                 }
-                _ => self.back(key)?,
+                _ => self.requeue(key)?,
             }
         }
         self.sessions.remove(name);
         Ok(())
     }
 
-    /// Draining sessions without leases are gone; who works by calls hears of it by the next one.
-    pub(super) fn close_the_drained(&mut self) {
+    /// Closes draining sessions without leases. A detached unary session stays, so that its next call learns of the
+    /// drain.
+    pub(super) fn close_drained(&mut self) {
         let waits = |session: &Session| session.unary && session.detached.is_some();
         self.sessions.retain(|_, session| !session.draining || !session.leases.is_empty() || waits(session));
     }

@@ -1,5 +1,5 @@
-//! Groups, rate limits, unique keys, dependencies, batches, schedules and attribute TTLs, combined at random and judged by
-//! a reference model. The stage checks the machine's invariants after each entry, and replays the log from snapshots.
+//! Groups, rate limits, unique keys, dependencies, batches, schedules and attribute TTLs, combined at random and
+//! checked against a reference model.
 
 mod model;
 
@@ -31,13 +31,13 @@ const SEEDS: u64 = 6;
 const FULL_SEEDS: u64 = 200;
 const STEPS: usize = 200;
 const CREDIT: u32 = 5;
-/// So many situations does the model distinguish in `Model::seen`.
+/// The number of situations that `Model::seen` distinguishes.
 const SITUATIONS: usize = 25;
 
 /// `a` has a dead-letter queue. `c` keeps no finished package, and is deleted now and then.
 const QUEUES: [&str; 3] = ["a", "b", "c"];
 const ALL_QUEUES: [&str; 4] = [LETTERS, "a", "b", "c"];
-/// With their queues.
+/// Each schedule's name and queue.
 const SCHEDULES: [(&str, &str); 2] = [("first", "a"), ("second", "b")];
 
 struct Run {
@@ -48,7 +48,7 @@ struct Run {
     counter: u64,
     /// Every firing that a leader has computed.
     firings: Vec<Firing>,
-    /// For the report of a failure.
+    /// Printed on failure.
     trace: Vec<String>,
 }
 
@@ -87,7 +87,7 @@ impl Run {
         self.model.follow(self.stage.wall, &ops, &applied, &self.stage.machine);
     }
 
-    /// With a worker for everything and no operator in the way, every package and every batch finishes.
+    /// Removes all limits and adds a worker for every queue. Every package and every batch must then finish.
     fn drain(&mut self) {
         let mut ops = vec![Op::OpenSession(OpenSession { concurrency: 100, max_in_flight: 100, ..self.worker() })];
         for name in ALL_QUEUES {
@@ -199,7 +199,7 @@ impl Run {
         Op::CreateQueue(CreateQueue { name: name.into(), settings: Some(self.settings(name)) })
     }
 
-    /// A package as a schedule or a publisher may have it.
+    /// A package with only the options that schedules and publishes allow.
     fn template(&mut self, queue: &str) -> NewPackage {
         let unique = self.pick(&["", "", "", "", "k1", "k2"]).to_owned();
         let debounce_ms = if unique.is_empty() { 0 } else { self.pick(&[0, 200, 1_500]) };
@@ -372,7 +372,7 @@ fn run(seed: u64) -> Run {
     let mut run = Run { rng, stage, model, counter: 0, firings: Vec::new(), trace: Vec::new() };
     if catch_unwind(AssertUnwindSafe(|| run.go())).is_err() {
         let last = run.trace[run.trace.len().saturating_sub(8)..].join("\n");
-        panic!("{last}\n\nrun it again:\n  WHARF_SEED={seed} cargo test -p wharf-machine features_combined");
+        panic!("{last}\n\nto rerun:\n  WHARF_SEED={seed} cargo test -p wharf-machine features_combined");
     }
     run
 }

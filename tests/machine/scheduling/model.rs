@@ -1,5 +1,5 @@
-//! A reference model of the scheduling features, written from the API's documentation. It has no indexes. It follows the
-//! commands and the stream of changes, and judges each change by scanning all packages.
+//! A reference model of the scheduling features, written from the API's documentation. It has no indexes. It follows
+//! the commands and the stream of changes, and checks each change by scanning all packages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ pub type Key = (String, String);
 /// Receives replies and dead letters, which have no keys of their own.
 pub const LETTERS: &str = "letters";
 const OUTCOMES: [State; 4] = [State::Completed, State::Dead, State::Cancelled, State::Expired];
-/// Of a rate limit without a burst.
+/// The tolerance of a rate limit without a burst.
 const TOLERANCE_MS: u64 = 25;
 
 pub struct Package {
@@ -28,7 +28,7 @@ pub struct Package {
     kind: String,
     flow: Flow,
     order: usize,
-    /// Of its delay or backoff.
+    /// When its delay or backoff ends.
     due: u64,
     deadline: Option<u64>,
     /// Unfinished packages that it waits for, and whether they must be completed.
@@ -94,7 +94,7 @@ pub struct Model {
 }
 
 impl Model {
-    /// Panics if the machine has done something that it must not, or has left something undone.
+    /// Applies one entry to the model. Panics if the machine made a forbidden change or omitted a required one.
     pub fn follow(&mut self, now: u64, ops: &[Op], applied: &Applied, machine: &Machine) {
         (self.now, self.workers) = (now, machine.sessions(None));
         let mut changes = applied.changes.iter().peekable();
@@ -229,7 +229,7 @@ impl Model {
         is_free
     }
 
-    /// `unfinished`: which packages were so before the command.
+    /// `unfinished` marks the packages that were unfinished before the command.
     fn end(&mut self, op: &Op, reply: &Reply, unfinished: &[bool]) {
         assert_eq!((&self.occurrence, self.replaced), (&None, None), "a package was not created");
         match (op, reply) {
@@ -268,7 +268,7 @@ impl Model {
         dead.for_each(|package| package.gone = true);
     }
 
-    /// `op`: None for the grants at the end of an entry.
+    /// `op` is `None` for the grants at the end of an entry.
     fn change(&mut self, op: Option<&Op>, change: Change<'_>) {
         let (key, view) = ((change.queue().to_string(), change.id.to_string()), change.package());
         let Some(from) = change.from else { return self.create(op.unwrap(), key, &view) };
@@ -440,7 +440,7 @@ impl Model {
         }
     }
 
-    /// The number of a batch's unfinished packages, and those of its outcomes.
+    /// The number of a batch's unfinished packages, and its count for each outcome.
     fn counts(&self, batch: &str) -> (u64, [u64; 4]) {
         let states = || self.packages.iter().filter(|package| package.flow.batch == batch).map(|package| package.state);
         let outcomes = OUTCOMES.map(|outcome| states().filter(|state| *state == outcome).count() as u64);
@@ -471,7 +471,7 @@ impl Model {
         let earlier = |state| peers.clone().any(|other| other.state == state && other.order < package.order);
         let (leased, cap) =
             (peers.clone().filter(|other| other.state == State::Leased).count(), settings.group_concurrency());
-        // In every window that ends now, the starts so far must have had their intervals.
+        // Throttled if, in any window that ends now, the starts so far need more time than the window has.
         let is_throttled = |key: &str| {
             let (limit, starts) = (limit(settings, key), queue.starts.get(key).map_or(&[][..], Vec::as_slice));
             let interval = limit.period_ms / u64::from(limit.count.max(1));
@@ -526,7 +526,7 @@ impl Model {
         self.packages[at].session = session;
     }
 
-    /// Time acts only in a `Tick`.
+    /// Checks that no package waits without a reason. Timers fire only in a `Tick`.
     fn check_nothing_waits(&mut self) {
         for package in &self.packages {
             if package.state == State::Scheduled {

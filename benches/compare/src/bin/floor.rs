@@ -1,8 +1,8 @@
-//! What latency this machine allows to any durable cycle: the hops and syncs of one, and nothing else.
+//! Measures this machine's latency floor for a durable cycle: only its network hops and fsyncs.
 //!
-//! A package is two rounds, its submit and its completion. In each a client writes to a leader, that to a follower, both write a page past
-//! the system's cache and sync it, and the answers come back. What has arrived goes together. There is no Raft, no gRPC, no third node, and
-//! no thread beside those that wait for a socket.
+//! A package takes two rounds, its submit and its completion. In each, the client writes to a leader and the leader to
+//! a follower. Both write and sync one page with O_DIRECT, and the responses return. Messages that arrive together are
+//! batched. There is no Raft, no gRPC, no third node, and only one thread per node.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -18,31 +18,31 @@ use comfy_table::{CellAlignment, Table, presets};
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::time::{ClockId, clock_gettime};
 
-/// Measure the latency of a cycle that does nothing but its hops over loopback and its syncs, and of one that also works for a while.
+/// Measure the latency of a cycle that consists only of loopback hops and fsyncs, with and without added CPU work.
 ///
-/// Where a little work makes the p99 jump, with stolen time, the host holds this machine back: that is no figure of any program.
+/// If a little work makes p99 and steal time jump, the host is throttling this machine, and no program is the cause.
 #[derive(Parser, Debug)]
 struct Args {
-    /// Packages a second.
+    /// Packages per second.
     #[arg(long, default_value_t = 1_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// Microseconds for which leader and follower together keep a processor busy, for each package; a row for each.
+    /// CPU microseconds per package, for leader and follower together. Each value gets a row.
     #[arg(long, value_delimiter = ',', value_name = "MICROS,...", default_value = "0,100,200,400")]
     work: Vec<u64>,
     /// How long each run sends.
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=600))]
     seconds: u32,
-    /// Runs of each row, in turns; the medians count.
+    /// Interleaved runs of each row. The medians are reported.
     #[arg(long, default_value_t = 5, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100))]
     runs: u32,
-    /// On the disk to be measured; nothing stays there.
+    /// A directory on the disk to measure. No files are left there.
     #[arg(long, default_value = "/var/tmp", value_name = "DIR")]
     dir: PathBuf,
 }
 
 const PAGE_BYTES: usize = 4096;
 const LOG_PAGES: usize = 256;
-/// About a submit of 256 bytes. The first byte says what it is.
+/// About the size of a submit with a 256-byte payload. The content gives the message type.
 const MESSAGE_BYTES: usize = 320;
 const SUBMIT: [u8; MESSAGE_BYTES] = [1; MESSAGE_BYTES];
 const COMPLETION: [u8; MESSAGE_BYTES] = [2; MESSAGE_BYTES];
@@ -75,7 +75,7 @@ fn main() -> Result<()> {
 fn measure(args: &Args, work: Duration) -> Result<Figures> {
     let (mut leaders, mut followers) = (Log::new(&args.dir)?, Log::new(&args.dir)?);
     let ((client, from_client), (to_follower, from_leader)) = (connected()?, connected()?);
-    // Three times in each of two rounds.
+    // The work is split into three parts in each of the two rounds.
     let work = move |messages: &[u8]| spin(work / 6 * (messages.len() / MESSAGE_BYTES) as u32);
     let follow = move || {
         each_batch(&from_leader, |messages| {
@@ -108,12 +108,13 @@ fn measure(args: &Args, work: Duration) -> Result<Figures> {
     Ok([cpu / f64::from(count), p50, p99, stolen / f64::from(args.seconds)])
 }
 
-/// Submits so many, one after each `pause`, and completes each as it comes back: the milliseconds from when it was due until then.
+/// Submits `count` packages, one per `pause`, and completes each when it returns. Returns the ms from due time to
+/// return.
 fn drive(mut leader: &TcpStream, pause: Duration, count: u32) -> Result<Vec<f64>> {
     let begin = Instant::now() + pause;
     let (mut latencies, mut completed) = (Vec::new(), 0);
     thread::scope(|scope| {
-        // Should the leader fail, who reads learns of it too.
+        // A write error can be ignored, because the reader fails too.
         scope.spawn(move || {
             (0..count).try_for_each(|number| {
                 thread::sleep((begin + pause * number).saturating_duration_since(Instant::now()));
@@ -133,7 +134,7 @@ fn drive(mut leader: &TcpStream, pause: Duration, count: u32) -> Result<Vec<f64>
     Ok(latencies)
 }
 
-/// Calls `take` with the whole messages that have arrived, until the other side has no more to say.
+/// Calls `take` with each batch of complete messages, until the connection closes.
 fn each_batch(mut from: &TcpStream, mut take: impl FnMut(&mut [u8]) -> io::Result<()>) -> io::Result<()> {
     let mut buffer = vec![0; 256 * MESSAGE_BYTES];
     loop {
@@ -155,7 +156,7 @@ fn connected() -> io::Result<(TcpStream, TcpStream)> {
     Ok((near, far))
 }
 
-/// A file without a name, all of which was written before: a sync has only its page to think of.
+/// An unnamed, prewritten file, so that a sync has no metadata to update.
 struct Log {
     file: File,
     page: Box<Page>,
@@ -168,7 +169,7 @@ struct Page([u8; PAGE_BYTES]);
 impl Log {
     fn new(dir: &Path) -> Result<Self> {
         let file = tempfile::tempfile_in(dir).with_context(|| format!("making a file in {}", dir.display()))?;
-        // Where that is refused, Wharf writes through the cache too.
+        // If O_DIRECT is unsupported, Wharf also falls back to the page cache.
         let _ = fcntl_setfl(&file, OFlags::DIRECT);
         let mut log = Self { file, page: Box::new(Page([7; PAGE_BYTES])), next: 0 };
         (0..LOG_PAGES).try_for_each(|_| log.sync())?;
@@ -192,7 +193,7 @@ fn cpu_us() -> f64 {
     time.tv_sec as f64 * 1e6 + time.tv_nsec as f64 / 1e3
 }
 
-/// Of all processors together.
+/// The steal time of all CPUs.
 fn stolen_ms() -> Result<f64> {
     let stat = fs::read_to_string("/proc/stat")?;
     let ticks: f64 = stat.split_whitespace().nth(8).context("/proc/stat tells of no stolen time")?.parse()?;

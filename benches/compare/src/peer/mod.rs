@@ -1,4 +1,4 @@
-//! The peers, each as the workload sees it: somebody who takes packages, confirms them and delivers them.
+//! A common interface to the systems that Wharf is compared with.
 //!
 //! A peer's client is used as its documentation shows, with explicit acks, one for each package.
 
@@ -15,15 +15,15 @@ pub trait Peer: Clone + Send + Sync + 'static {
     type Producer: Producer;
     type Consumer: Consumer;
 
-    /// Makes the queues, durable on three nodes, and says which node leads the first.
+    /// Creates the queues, durable on three nodes. Returns the node that leads the first.
     fn declare(&self, queues: usize) -> impl Future<Output = Result<usize>> + Send;
 
-    /// The same peer for clients that were told of all nodes but one.
+    /// The same peer, for clients that do not connect to `node`.
     fn without(&self, node: usize) -> Self;
 
     fn producer(&self, number: usize) -> impl Future<Output = Result<Self::Producer>> + Send;
 
-    /// Consumes one queue, with at most `prefetch` packages in hand.
+    /// Consumes one queue, with at most `prefetch` unacknowledged packages.
     fn consumer(
         &self,
         number: usize,
@@ -32,18 +32,18 @@ pub trait Peer: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Self::Consumer>> + Send;
 }
 
-/// Resolves when a package is confirmed, or certainly will not be.
+/// Resolves when a publish is confirmed or has failed.
 pub type Confirm = BoxFuture<'static, Result<()>>;
 
 pub type Headers = Vec<(&'static str, String)>;
 
 pub trait Producer: Clone + Send + Sync + 'static {
-    /// Sends a package on its way.
+    /// Sends a package without waiting for its confirmation.
     fn publish(&self, queue: usize, body: Bytes, headers: Headers) -> impl Future<Output = Result<Confirm>> + Send;
 }
 
 pub trait Consumer: Send + 'static {
-    /// Takes the next package, shows its body and acks it. False: there will be none.
+    /// Receives the next package, passes its body to `seen` and acks it. Returns false when the stream has ended.
     fn work_one(&mut self, seen: impl FnOnce(&[u8]) + Send) -> impl Future<Output = Result<bool>> + Send;
 }
 

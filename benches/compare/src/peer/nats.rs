@@ -12,18 +12,18 @@ use tokio::time::{Instant, sleep};
 
 use super::{Confirm, Headers, queue_name};
 
-/// A new cluster places a stream once it has its leader and has heard what room each node has. A node says so
-/// at its start and then rarely: now and then this takes a while.
+/// A new cluster can place a stream only once it has a leader and knows each node's free space. Nodes report that at
+/// startup and then rarely, so this can take a while.
 const READY_WITHIN: Duration = Duration::from_secs(120);
 const RETRY_EVERY: Duration = Duration::from_millis(200);
-/// Packages that a stream lets be under way without an ack: never what holds this workload back.
+/// The limit on a stream's unacknowledged packages, high enough never to throttle this workload.
 const MAX_ACK_PENDING: i64 = 100_000;
 /// With an fsync for each write, a full window takes longer than the client's default of 5 s.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub struct Nats {
-    /// `host:port` of each node, by number; clients know those that are named.
+    /// The URL of each node, or `None` for one that clients must not use.
     urls: Vec<Option<String>>,
 }
 
@@ -118,7 +118,7 @@ impl super::Peer for Nats {
 
     async fn consumer(&self, _: usize, queue: usize, prefetch: usize) -> Result<Consumer> {
         let stream = self.connect().await?.get_stream(queue_name(queue)).await?;
-        // Its error is no `std::error::Error`.
+        // Its error type does not implement `std::error::Error`.
         let consumer: PullConsumer = stream.get_consumer(CONSUMER).await.map_err(|error| anyhow!("{error}"))?;
         let messages = consumer.stream().max_messages_per_batch(prefetch).messages().await?;
         Ok(Consumer { messages })

@@ -13,19 +13,19 @@ use tokio::time::{Instant, sleep};
 
 use super::{Confirm, Headers, queue_name};
 
-/// Three Erlang nodes that boot at once on few cores and find each other.
+/// Three Erlang nodes are slow to boot and form a cluster on a few cores.
 const READY_WITHIN: Duration = Duration::from_secs(120);
 const RETRY_EVERY: Duration = Duration::from_millis(200);
-/// AMQP's delivery mode of what must survive a restart.
+/// AMQP's delivery mode for messages that must survive a restart.
 const PERSISTENT: u8 = 2;
 
 #[derive(Clone)]
 pub struct Rabbit {
-    /// The AMQP address of each node, by number; clients know those that are named.
+    /// The AMQP URL of each node, or `None` for one that clients must not use.
     urls: Vec<Option<String>>,
 }
 
-/// A channel and the connection that it lives on.
+/// A channel and its connection.
 #[derive(Clone)]
 pub struct Line {
     channel: Channel,
@@ -42,7 +42,7 @@ impl Rabbit {
         Ok(Line { channel: connection.create_channel().await?, _connection: Arc::new(connection) })
     }
 
-    /// The first node that clients know: a client of the leader's node saves RabbitMQ a hop.
+    /// Connects to the first usable node. It hosts the queue leaders, which saves RabbitMQ a hop.
     async fn connect(&self) -> Result<Line> {
         let url = self.urls.iter().flatten().next().context("no node is left")?;
         Self::open(url).await.with_context(|| format!("connecting to {url}"))
@@ -53,7 +53,7 @@ impl super::Peer for Rabbit {
     type Producer = Line;
     type Consumer = Consumer;
 
-    /// A node listens once it has joined its cluster; whoever declares a queue hosts its leader.
+    /// A node listens once it has joined its cluster. The node that declares a queue hosts its leader.
     async fn declare(&self, queues: usize) -> Result<usize> {
         let began = Instant::now();
         for url in self.urls.iter().flatten() {

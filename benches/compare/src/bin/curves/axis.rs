@@ -1,13 +1,13 @@
-//! What is varied, and the places that are measured.
+//! The parameters that are varied, and the values at which each is measured.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-/// Of the latency runs, where payloads are small.
+/// Packages per second in the latency runs with small payloads.
 const RATE: u64 = 1_000;
-/// Larger payloads come at a rate that makes no more than this.
+/// Caps the rate of the latency runs with large payloads.
 const BYTES_A_SECOND: u64 = 8 << 20;
-/// A consumer of `wharf bench` takes from no more queues.
+/// The most queues that a `wharf bench` consumer subscribes to.
 const QUEUES_A_CONSUMER: u64 = 64;
 const CONSUMERS: u64 = 4;
 const PAYLOAD: u64 = 256;
@@ -22,7 +22,7 @@ pub enum Axis {
     Nodes,
 }
 
-/// One place on an axis: the flags of `wharf bench` for it, and the rate of its latency run.
+/// One value on an axis: its `wharf bench` flags, and the rate of its latency run.
 pub struct Place {
     pub at: u64,
     pub flags: Vec<String>,
@@ -74,7 +74,7 @@ impl Axis {
         Place { at, flags, rate: RATE.min(BYTES_A_SECOND / payload.max(1)) }
     }
 
-    /// As it stands below the axis.
+    /// The tick label for a value.
     pub fn label(self, at: u64) -> String {
         match (self, at) {
             (Self::Payload, 1_024..) => format!("{} KiB", at >> 10),

@@ -1,7 +1,7 @@
-//! How the cost of a package grows: `wharf bench` along one axis after the other, a plot for each.
+//! Scaling curves: runs `wharf bench` along each axis and plots the results.
 //!
-//! At each place there are two runs on fresh nodes: as fast as it goes, and at a steady rate that leaves the
-//! machine idle for the most part. The figures are what `wharf bench` says.
+//! Each value gets two runs on fresh nodes: one at full speed, and one at a steady rate that leaves the machine mostly
+//! idle. All figures come from the `wharf bench` report.
 
 mod axis;
 mod plot;
@@ -17,16 +17,16 @@ use serde::{Deserialize, Serialize};
 
 use axis::{Axis, Place};
 
-/// Measure how cycles a second and latency change with payload, queues, workers, waiting packages and nodes.
+/// Measure how throughput and latency change with payload size, queues, workers, waiting packages and nodes.
 ///
-/// Writes one SVG for each axis and `curves.json` with every figure. Nothing else should run meanwhile. An axis that is
-/// measured alone leaves the figures of the others as they are.
+/// Writes one SVG for each axis, and `curves.json` with every figure. Run it on an otherwise idle machine. Figures of
+/// axes that are not measured again are kept.
 #[derive(Parser, Debug)]
 struct Args {
-    /// The wharf program, as `cargo build --profile dist` makes it.
+    /// The wharf binary, built with `cargo build --profile dist`.
     #[arg(long, value_name = "FILE")]
     wharf: PathBuf,
-    /// What to vary.
+    /// The parameters to vary.
     #[arg(
         long,
         value_enum,
@@ -38,21 +38,21 @@ struct Args {
     /// How long each run publishes.
     #[arg(long, default_value_t = 5, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Runs at each place, of which the medians count.
+    /// Runs per value. The medians are reported.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100))]
     runs: u32,
-    /// Where the plots and figures go.
+    /// The output directory.
     #[arg(long, default_value = "target/curves", value_name = "DIR")]
     out: PathBuf,
 }
 
-/// What one place on an axis gave: medians.
+/// The medians measured at one value of an axis.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Point {
     pub at: u64,
     pub cycles_per_s: f64,
     pub cpu_us: f64,
-    /// The steady rate of the latencies.
+    /// The rate of the latency run.
     pub rate: u64,
     pub p50_ms: f64,
     pub p99_ms: f64,

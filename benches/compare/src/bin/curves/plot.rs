@@ -1,4 +1,4 @@
-//! A plot of an axis: cycles a second to the left, latencies to the right.
+//! Plots one axis, with throughput on the left and latency on the right.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ const RED_LINE: RGBColor = RGBColor(0xb3, 0x3a, 0x3a);
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-/// A line: its name, its colour, its height at each place.
+/// A series: its name, colour and y values.
 type Line<'a> = (&'a str, RGBColor, Vec<f64>);
 
 pub fn draw(path: &Path, axis: Axis, points: &[Point]) -> Result<()> {
@@ -37,7 +37,7 @@ pub fn draw(path: &Path, axis: Axis, points: &[Point]) -> Result<()> {
 fn panel(area: &Area<'_>, axis: Axis, points: &[Point], title: &str, lines: &[Line<'_>]) -> Result<()> {
     let highest = lines.iter().flat_map(|(.., heights)| heights).copied().fold(0.0, f64::max);
     let last = points.len().saturating_sub(1) as f64;
-    // Places stand at even distances: most axes are logarithmic and begin at nought.
+    // Values are spaced evenly, because most axes are logarithmic but begin at zero.
     let mut chart = ChartBuilder::on(area)
         .caption(title, TITLE)
         .margin(12)
