@@ -54,11 +54,11 @@ struct Fixture {
 impl Fixture {
     fn new(bytes: usize) -> Self {
         let tmp: PathBuf = env!("CARGO_TARGET_TMPDIR").into();
-        let dir = tempfile::tempdir_in(tmp).expect("target is writable");
+        let dir = tempfile::tempdir_in(tmp).expect("create a temporary directory");
         let log = dir.path().join("log");
         let options = Options::default();
-        Wal::create(&RealDisk, &log, INCARNATION, &options).expect("a log can be made");
-        let wal = Wal::open(Arc::new(RealDisk), &log, INCARNATION, options).expect("it opens");
+        Wal::create(&RealDisk, &log, INCARNATION, &options).expect("create the log");
+        let wal = Wal::open(Arc::new(RealDisk), &log, INCARNATION, options).expect("open the log");
         let fixture = Self { wal, next: AtomicU64::new(1), payload: vec![7; bytes].into(), _dir: dir };
         fixture.append(1);
         fixture
@@ -68,7 +68,7 @@ impl Fixture {
     fn append(&self, count: usize) {
         let done: Vec<Receiver<()>> = (0..count).map(|_| self.start_append()).collect();
         for done in done {
-            done.recv().expect("the log lives");
+            done.recv().expect("the append completes");
         }
     }
 
@@ -78,13 +78,13 @@ impl Fixture {
         let id = LogId { term: 1, index };
         let entry = Entry { id, kind: Kind::Normal, payload: self.payload.clone() };
         let on_disk = move |result: std::io::Result<()>| {
-            result.expect("the disk takes it");
+            result.expect("write to disk");
             // The receiver may have been dropped.
             let _ = sender.send(());
         };
-        self.wal.append(vec![entry], Box::new(on_disk)).expect("the log takes it");
+        self.wal.append(vec![entry], Box::new(on_disk)).expect("append to the log");
         if index.is_multiple_of(KEPT) && index > KEPT {
-            self.wal.purge(LogId { term: 1, index: index - KEPT }).expect("the log takes it");
+            self.wal.purge(LogId { term: 1, index: index - KEPT }).expect("purge the log");
         }
         done
     }

@@ -251,14 +251,14 @@ impl Fixture {
     /// Only applies the batch. This is the timed part.
     fn apply_batch(&mut self, batch: &Batch) -> Applied {
         self.index += 1;
-        self.machine.apply(Meta { index: self.index, term: 1 }, batch).expect("the machine goes on")
+        self.machine.apply(Meta { index: self.index, term: 1 }, batch).expect("apply the batch")
     }
 
     /// Applies the commands, asserts that all succeed, and records the session's leases.
     fn apply(&mut self, ops: Vec<Op>) -> Applied {
         let applied = self.apply_batch(&self.batch(ops));
         for outcome in &applied.outcomes {
-            match outcome.result.as_ref().expect("the command is taken") {
+            match outcome.result.as_ref().expect("the command succeeds") {
                 Reply::Submitted(each) => assert!(each.iter().all(Result::is_ok), "a package was refused"),
                 Reply::Settled(each) => assert!(each.iter().all(Result::is_ok), "a completion was refused"),
                 _ => {}

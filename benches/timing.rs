@@ -19,7 +19,7 @@ use wharf::client::{NewPackage, NodeStatus};
 use wharf_testkit::proxy::Direction;
 use wharf_testkit::{wait, workload};
 
-use self::harness::{SOON, Scene};
+use self::harness::{SOON, TestContext};
 use self::scenarios::failover::{self, Followers, Via};
 use self::scenarios::lost_worker::{self, SESSION_GRACE};
 use self::scenarios::{backlog, dispatch, idle_waits};
@@ -33,7 +33,7 @@ macro_rules! scenarios {
 }
 
 const SCENARIOS: &[Scenario] = scenarios! {
-    "leader-killed" => confirm_gap(failover::kill_leader(Followers::Alike).await, 200.0),
+    "leader-killed" => confirm_gap(failover::kill_leader(Followers::UpToDate).await, 200.0),
     "leader-killed-lagging" => confirm_gap(failover::kill_leader(Followers::OneFrozen).await, 200.0),
     "leader-frozen" => confirm_gap(failover::freeze_leader(Via::Leader).await, 2_500.0),
     "leader-frozen-stream" => confirm_gap(failover::freeze_leader(Via::StreamAtFollower).await, 2_500.0),
@@ -116,10 +116,10 @@ async fn waiting_calls() -> Figures {
 
 /// Before it rejects an unroutable publish, the leader asks every node for subscribers, including a frozen one.
 async fn silent_node() -> Figures {
-    let mut scene = Scene::new().await;
-    let (leader, silent) = (scene.cluster.leader().await.unwrap(), scene.cluster.follower().await.unwrap());
-    let client = scene.cluster.client_of(&[leader]).unwrap();
-    scene.cluster.freeze(silent).unwrap();
+    let mut ctx = TestContext::new().await;
+    let (leader, silent) = (ctx.cluster.leader().await.unwrap(), ctx.cluster.follower().await.unwrap());
+    let client = ctx.cluster.client_of(&[leader]).unwrap();
+    ctx.cluster.freeze(silent).unwrap();
     let missed = |status: &NodeStatus| status.members.iter().any(|member| !member.reachable);
     wait::until("an unreachable member", SOON, || async { client.status().await.ok().filter(missed) }).await.unwrap();
     let began = Instant::now();

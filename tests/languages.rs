@@ -17,7 +17,7 @@ use wharf::cli::local::Process;
 use wharf::client::{NewPackage, QueueSettings, State};
 use wharf_testkit::{skip, wait};
 
-use self::harness::{QUEUE, SOON, Scene, binary, duration};
+use self::harness::{QUEUE, SOON, TestContext, binary, duration};
 
 const PACKAGES: u64 = 1_500;
 /// Workers extend after a third of the lease, so this tolerates a brief stall.
@@ -45,7 +45,7 @@ fn program(language: &str, file: &str) -> Command {
 /// Whether the language's runtime works here. If not, reports a skip.
 async fn has(language: &str, probe: [&str; 2]) -> bool {
     let mut command = Command::new(examples().join(language).join("run"));
-    let output = command.args(probe).stdin(Stdio::null()).output().await.expect("the script is there");
+    let output = command.args(probe).stdin(Stdio::null()).output().await.expect("run the script");
     if !output.status.success() {
         let why = String::from_utf8_lossy(&output.stderr);
         skip::because(&format!("{language} is unavailable:\n{why}"));
@@ -69,10 +69,10 @@ struct Program {
 }
 
 impl Program {
-    fn start(scene: &Scene, name: &'static str, mut command: Command, args: &[&str]) -> Self {
-        let log = scene.cluster.dir().join(format!("{name}.log"));
-        command.args(["--addr", &scene.cluster.addrs(), "--queue", QUEUE]).args(args);
-        let process = Process::start(command, &log).expect("it starts");
+    fn start(ctx: &TestContext, name: &'static str, mut command: Command, args: &[&str]) -> Self {
+        let log = ctx.cluster.dir().join(format!("{name}.log"));
+        command.args(["--addr", &ctx.cluster.addrs(), "--queue", QUEUE]).args(args);
+        let process = Process::start(command, &log).expect("start the process");
         Self { name, process, log }
     }
 
@@ -95,34 +95,34 @@ fn last_lines(text: &str) -> String {
 }
 
 /// A cluster with the queue [`QUEUE`].
-async fn scene() -> Scene {
-    let scene = Scene::new().await;
-    scene.queue(QUEUE, QueueSettings { lease: duration(LEASE), ..Default::default() }).await;
-    scene
+async fn setup() -> TestContext {
+    let ctx = TestContext::new().await;
+    ctx.queue(QUEUE, QueueSettings { lease: duration(LEASE), ..Default::default() }).await;
+    ctx
 }
 
 /// Waits until both workers are connected, so that the leader kills affect them. The runtimes start slowly.
-async fn wait_attached(scene: &Scene) {
-    let both = || async { (scene.client.list_workers(QUEUE).await.ok()?.len() == 2).then_some(()) };
+async fn wait_attached(ctx: &TestContext) {
+    let both = || async { (ctx.client.list_workers(QUEUE).await.ok()?.len() == 2).then_some(()) };
     wait::until("both workers", 4 * SOON, both).await.unwrap();
 }
 
 /// Kills and restarts the leader while packages are being completed.
-async fn kill_leaders(scene: &mut Scene) {
+async fn kill_leaders(ctx: &mut TestContext) {
     for kill in 1..=KILLS {
-        wait_completed(scene, kill * PACKAGES / (KILLS + 2)).await;
-        let leader = scene.cluster.leader().await.unwrap();
-        scene.cluster.kill(leader).await.unwrap();
-        let successor = scene.cluster.successor(leader).await.unwrap();
+        wait_completed(ctx, kill * PACKAGES / (KILLS + 2)).await;
+        let leader = ctx.cluster.leader().await.unwrap();
+        ctx.cluster.kill(leader).await.unwrap();
+        let successor = ctx.cluster.successor(leader).await.unwrap();
         println!("node {successor} leads after the death of node {leader}");
-        scene.cluster.restart(leader).await.unwrap();
+        ctx.cluster.restart(leader).await.unwrap();
     }
-    wait_completed(scene, (KILLS + 1) * PACKAGES / (KILLS + 2)).await;
+    wait_completed(ctx, (KILLS + 1) * PACKAGES / (KILLS + 2)).await;
 }
 
-async fn wait_completed(scene: &Scene, count: u64) {
+async fn wait_completed(ctx: &TestContext, count: u64) {
     let is_reached = || async {
-        let queue = scene.client.get_queue(QUEUE).await.unwrap();
+        let queue = ctx.client.get_queue(QUEUE).await.unwrap();
         (queue.stats.unwrap_or_default().completed >= count).then_some(())
     };
     wait::until(format!("{count} completed packages"), 4 * SOON, is_reached).await.unwrap();
@@ -130,20 +130,20 @@ async fn wait_completed(scene: &Scene, count: u64) {
 
 /// Checks that every package ran once and has the right result, so failovers caused no redeliveries and cost no
 /// attempts. `output` is the workers' output.
-async fn check_completed_once(scene: &Scene, output: &str) {
+async fn check_completed_once(ctx: &TestContext, output: &str) {
     let mut runs: BTreeMap<&str, u64> = BTreeMap::new();
     for line in output.lines().filter_map(|line| line.strip_prefix("working on ")) {
         *runs.entry(line.split(',').next().unwrap_or_default()).or_default() += 1;
     }
     for number in 0..PACKAGES {
         let id = format!("p-{number}");
-        let package = scene.client.get_package(QUEUE, &id).await.unwrap();
+        let package = ctx.client.get_package(QUEUE, &id).await.unwrap();
         assert_eq!(package.state(), State::Completed, "{package:?}");
         assert_eq!(package.result, format!("HELLO {number}"), "{package:?}");
         assert_eq!((package.attempts, &package.last_failure), (1, &None), "{package:?}");
         assert_eq!(runs.get(&*id), Some(&1), "the package did not run exactly once: {package:?}");
     }
-    scene.cluster.check_agreement().await.expect("the nodes agree");
+    ctx.cluster.check_agreement().await.expect("the nodes agree");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -151,26 +151,26 @@ async fn python_worker_and_client_survive_leader_kills() {
     if !has_python().await {
         return;
     }
-    let mut scene = scene().await;
+    let mut ctx = setup().await;
     let work = || program("python", "python/work.py");
-    let worker = Program::start(&scene, "worker", work(), &[]);
-    let leaver = Program::start(&scene, "leaver", work(), SLOW);
-    wait_attached(&scene).await;
+    let worker = Program::start(&ctx, "worker", work(), &[]);
+    let leaver = Program::start(&ctx, "leaver", work(), SLOW);
+    wait_attached(&ctx).await;
     let count = PACKAGES.to_string();
     let client = program("python", "python/submit.py");
-    let client = Program::start(&scene, "client", client, &["--count", &count, "--prefix", "p"]);
-    kill_leaders(&mut scene).await;
+    let client = Program::start(&ctx, "client", client, &["--count", &count, "--prefix", "p"]);
+    kill_leaders(&mut ctx).await;
     leaver.process.terminate().unwrap();
     let leaver_output = leaver.end(SOON).await;
 
     let output = client.end(4 * SOON).await;
     assert_eq!(output.matches("is finished: HELLO").count() as u64, PACKAGES, "{}", last_lines(&output));
-    scene.wait_ended(QUEUE, SOON).await;
+    ctx.wait_ended(QUEUE, SOON).await;
     let output = worker.end(SOON).await;
     for output in [&output, &leaver_output] {
         assert!(output.contains("epoch 2"), "inconclusive: this worker never reconnected\n{}", last_lines(output));
     }
-    check_completed_once(&scene, &(output + &leaver_output)).await;
+    check_completed_once(&ctx, &(output + &leaver_output)).await;
 }
 
 /// A mock node that returns UNAVAILABLE and then RESOURCE_EXHAUSTED. The first attempt may have been applied.
@@ -213,7 +213,8 @@ async fn python_client_reports_no_rejection_after_an_unknown_outcome() {
         return;
     }
     let mut command = Command::new(examples().join("python/run"));
-    let output = command.args(["-c", UNAVAILABLE_THEN_FULL]).stdin(Stdio::null()).output().await.expect("it starts");
+    let output =
+        command.args(["-c", UNAVAILABLE_THEN_FULL]).stdin(Stdio::null()).output().await.expect("run the script");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -222,28 +223,28 @@ async fn node_worker_survives_leader_kills() {
     if !has_node().await {
         return;
     }
-    let mut scene = scene().await;
-    let worker = Program::start(&scene, "worker", program("node", "node/work.js"), &[]);
-    let leaver = Program::start(&scene, "leaver", program("node", "node/work.js"), SLOW);
-    wait_attached(&scene).await;
-    let client = scene.cluster.client().unwrap();
+    let mut ctx = setup().await;
+    let worker = Program::start(&ctx, "worker", program("node", "node/work.js"), &[]);
+    let leaver = Program::start(&ctx, "leaver", program("node", "node/work.js"), SLOW);
+    wait_attached(&ctx).await;
+    let client = ctx.cluster.client().unwrap();
     let submitting = tokio::spawn(async move {
         for number in 0..PACKAGES {
             let package = NewPackage::new(QUEUE, format!("hello {number}")).with_id(format!("p-{number}"));
-            client.submit(package).await.expect("it is taken, through every change of leader");
+            client.submit(package).await.expect("submit");
         }
     });
-    kill_leaders(&mut scene).await;
+    kill_leaders(&mut ctx).await;
     leaver.process.terminate().unwrap();
     let leaver_output = leaver.end(SOON).await;
 
     submitting.await.unwrap();
-    scene.wait_ended(QUEUE, SOON).await;
+    ctx.wait_ended(QUEUE, SOON).await;
     let output = worker.end(SOON).await;
     for output in [&output, &leaver_output] {
         assert!(output.contains("epoch 2"), "inconclusive: this worker never reconnected\n{}", last_lines(output));
     }
-    check_completed_once(&scene, &(output + &leaver_output)).await;
+    check_completed_once(&ctx, &(output + &leaver_output)).await;
 }
 
 /// A worker whose handler ends in the way that the package id names.
@@ -292,19 +293,19 @@ await new Worker(addrs.split(","), queue, async ({ package: { id } }) => {
 
 /// Each package in `failures` must fail with a message that contains the given text, and the worker must continue.
 async fn check_failures(command: Command, failures: &[(&str, &str)]) {
-    let scene = Scene::new().await;
-    scene.queue(QUEUE, QueueSettings { max_attempts: Some(1), ..Default::default() }).await;
+    let ctx = TestContext::new().await;
+    ctx.queue(QUEUE, QueueSettings { max_attempts: Some(1), ..Default::default() }).await;
     for id in failures.iter().map(|failure| failure.0).chain(["huge", "good"]) {
-        scene.client.submit(NewPackage::new(QUEUE, id.to_owned()).with_id(id.to_owned())).await.unwrap();
+        ctx.client.submit(NewPackage::new(QUEUE, id.to_owned()).with_id(id.to_owned())).await.unwrap();
     }
-    let worker = Program::start(&scene, "worker", command, &[]);
-    scene.wait_ended(QUEUE, 4 * SOON).await;
+    let worker = Program::start(&ctx, "worker", command, &[]);
+    ctx.wait_ended(QUEUE, 4 * SOON).await;
     worker.end(SOON).await;
 
-    assert_eq!(scene.client.get_package(QUEUE, "good").await.unwrap().state(), State::Completed);
+    assert_eq!(ctx.client.get_package(QUEUE, "good").await.unwrap().state(), State::Completed);
     for &(id, text) in failures.iter().chain(&[("huge", "head€"), ("huge", "€ ... €"), ("huge", "€tail")]) {
-        let package = scene.client.get_package(QUEUE, id).await.unwrap();
-        let message = package.last_failure.expect("it failed").message;
+        let package = ctx.client.get_package(QUEUE, id).await.unwrap();
+        let message = package.last_failure.expect("a recorded failure").message;
         assert!(message.contains(text), "{id}: `{text}` is missing: {message}");
     }
 }
@@ -357,7 +358,10 @@ async fn run_example(name: &str) -> Option<String> {
     let mut command = Command::new(examples().join("../sdk/python/run"));
     command.arg(examples().join(name)).env("WHARF_BIN", binary()).env("PYTHONUNBUFFERED", "1");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let output = tokio::time::timeout(EXAMPLE_TIMEOUT, command.output()).await.expect("it ends").expect("it starts");
+    let output = tokio::time::timeout(EXAMPLE_TIMEOUT, command.output())
+        .await
+        .expect("the process exits")
+        .expect("start the process");
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     println!("{out}");
     assert!(output.status.success(), "{name}: {}\n{out}\n{err}", output.status);

@@ -44,8 +44,8 @@ fn reads_without_history(release: &str) -> Vec<Value> {
 async fn assert_reads_match(node: &Node, reads: &[Value]) {
     assert!(reads.len() > 20);
     for read in reads {
-        let args = read["args"].as_str().expect("it has arguments");
-        let actual = serde_json::from_str(&node.run(&format!("{args} -o json")).await).expect("it prints JSON");
+        let args = read["args"].as_str().expect("an `args` field");
+        let actual = serde_json::from_str(&node.run(&format!("{args} -o json")).await).expect("JSON output");
         assert_contains(&actual, &read["output"], args);
     }
     // `check` calls the address in the membership, which the leader updates in the background.

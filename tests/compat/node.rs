@@ -18,7 +18,7 @@ pub fn fixture(name: &str) -> PathBuf {
 }
 
 pub fn read_fixture(name: &str) -> String {
-    fs::read_to_string(fixture(name)).expect("the fixture is in the repository").trim().to_owned()
+    fs::read_to_string(fixture(name)).expect("read the file").trim().to_owned()
 }
 
 pub struct Node {
@@ -89,12 +89,12 @@ impl Node {
         let mut command = Command::new(BINARY);
         command.env("WHARF_ADDR", self.addr()).envs(self.token.iter().map(|token| ("WHARF_TOKEN", token)));
         command.current_dir(self.dir.path()).kill_on_drop(true).args(["--timeout", "60s"]).args(args.split(' '));
-        command.output().await.expect("it starts")
+        command.output().await.expect("run the script")
     }
 
     pub async fn run(&self, args: &str) -> String {
         let output = self.attempt(args).await;
         assert!(output.status.success(), "{args}: {}\n{}", String::from_utf8_lossy(&output.stderr), self.log());
-        String::from_utf8(output.stdout).expect("it prints text")
+        String::from_utf8(output.stdout).expect("valid UTF-8")
     }
 }

@@ -14,7 +14,7 @@ const RELEASES: &[&[u8]] = &[
 /// One line for each RPC, message, field and enum value, with all that generated code and the wire format depend on.
 fn declarations(descriptors: &[u8]) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
-    for file in FileDescriptorSet::decode(descriptors).expect("it is a descriptor set").file {
+    for file in FileDescriptorSet::decode(descriptors).expect("decode the descriptor set").file {
         // Generated modules are named after their file.
         let scope = format!("{} {}", file.name(), file.package());
         for service in &file.service {

@@ -21,22 +21,22 @@ impl Background {
     /// Starts the process. Its output replaces the contents of the file `log`.
     pub fn start(addrs: &str, args: &[&str], log: impl Into<PathBuf>) -> Self {
         let log = log.into();
-        let file = File::create(&log).expect("the log can be written");
+        let file = File::create(&log).expect("create the log file");
         let mut command = Command::new(binary());
         command.args(args).env("WHARF_ADDR", addrs).stdin(Stdio::null()).kill_on_drop(true);
-        command.stdout(file.try_clone().expect("a file can be had twice")).stderr(file);
-        Self { child: command.spawn().expect("the binary is there"), log }
+        command.stdout(file.try_clone().expect("duplicate the file handle")).stderr(file);
+        Self { child: command.spawn().expect("start the binary"), log }
     }
 
     pub fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).expect("the log can be read")
+        std::fs::read_to_string(&self.log).expect("read the file")
     }
 
     /// Waits until the output contains `what`.
-    pub async fn says(&self, what: &str) {
+    pub async fn wait_for_log(&self, what: &str) {
         let said = || async { self.log().contains(what).then_some(()) };
         let found = wait::until(format!("`{what}`"), SOON, said).await;
-        found.unwrap_or_else(|late| panic!("{late}: {}", self.log()));
+        found.unwrap_or_else(|error| panic!("{error}: {}", self.log()));
     }
 
     pub fn terminate(&self) {
@@ -49,8 +49,8 @@ impl Background {
     }
 
     fn signal(&self, signal: Signal) {
-        let pid = self.child.id().and_then(|pid| Pid::from_raw(pid as i32)).expect("it runs");
-        kill_process(pid, signal).expect("it can be told");
+        let pid = self.child.id().and_then(|pid| Pid::from_raw(pid as i32)).expect("the process is running");
+        kill_process(pid, signal).expect("send the signal");
     }
 
     /// Waits for the process to exit and returns its exit code.
@@ -60,13 +60,14 @@ impl Background {
 
     pub async fn ended_within(&mut self, within: Duration) -> i32 {
         let ended = tokio::time::timeout(within, self.child.wait()).await;
-        let status = ended.unwrap_or_else(|_| panic!("the process did not exit: {}", self.log())).expect("it can be waited for");
+        let status =
+            ended.unwrap_or_else(|_| panic!("the process did not exit: {}", self.log())).expect("wait for the process");
         status.code().unwrap_or(-1)
     }
 
     /// Sends SIGKILL and waits for the process to exit.
     pub async fn kill(&mut self) {
-        self.child.kill().await.expect("it can be killed");
+        self.child.kill().await.expect("kill the process");
     }
 }
 
@@ -76,7 +77,7 @@ pub async fn gone(pid: &str) {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         (stat.is_empty() || stat.contains(") Z ")).then_some(())
     };
-    wait::until(format!("the end of process {pid}"), SOON, gone).await.unwrap_or_else(|late| panic!("{late}"));
+    wait::until(format!("the end of process {pid}"), SOON, gone).await.unwrap_or_else(|error| panic!("{error}"));
 }
 
 /// Waits for a complete line that starts with `prefix`, and returns the rest of it.
@@ -87,5 +88,5 @@ pub async fn line_of(file: &Path, prefix: &str) -> String {
         line.map(str::to_owned)
     };
     let what = format!("`{prefix}` in {}", file.display());
-    wait::until(what, SOON, look).await.unwrap_or_else(|late| panic!("{late}"))
+    wait::until(what, SOON, look).await.unwrap_or_else(|error| panic!("{error}"))
 }

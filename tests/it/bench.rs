@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::cli::wharf;
-use super::harness::{Claim, Scene};
+use super::harness::{Claim, TestContext};
 
 const FIELDS: &[&str] = &[
     "count",
@@ -84,10 +84,10 @@ async fn throughput_in_each_mode() {
     let alone = ["rate", "cycle_per_s", "drain_per_s", "e2e_ms", "kill"];
     let report = bench(&["--count", "500", "--unary", "16"], &alone).await;
     assert!(number(&report["publish_per_s"]) > 10.0, "{report}");
-    let dir = tempfile::tempdir().expect("a directory");
-    let below = dir.path().to_str().expect("its name is text");
+    let dir = tempfile::tempdir().expect("create a temporary directory");
+    let below = dir.path().to_str().expect("a UTF-8 path");
     bench(&["--count", "1000", "--publish-only", "--window", "10", "--dir", below], &alone).await;
-    assert_eq!(dir.path().read_dir().expect("it stays").count(), 0, "the nodes' files were not removed");
+    assert_eq!(dir.path().read_dir().expect("read the directory").count(), 0, "the nodes' files were not removed");
     wharf("127.0.0.1:9", &["bench", "--dir", "/nowhere"]).await.fails(1);
 }
 
@@ -143,8 +143,8 @@ async fn leader_kill_at_a_steady_rate() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_cluster_is_left_as_it_was() {
     let _claim = Claim::exclusive();
-    let scene = Scene::new().await;
-    let addrs = scene.cluster.addrs();
+    let ctx = TestContext::new().await;
+    let addrs = ctx.cluster.addrs();
     let args = ["--addr", addrs.as_str(), "--count", "1000", "--rate", "2000"];
     let report = bench(&args, &["drain_per_s", "rss_mb", "disk_mb", "kill"]).await;
     assert!(report["cpu_us_per_package"]["total"].is_null() && number(&report["cpu_us_per_package"]["client"]) >= 0.0);
@@ -152,8 +152,8 @@ async fn a_running_cluster_is_left_as_it_was() {
     assert_eq!(wharf(&addrs, &waiting).await.json()["waiting"], 700);
     let copies = ["bench", "--addr", &addrs, "--json", "--count", "100", "--fanout", "2", "--backlog"];
     assert!(wharf(&addrs, &copies).await.json()["drain_per_s"].is_number());
-    assert_eq!(scene.client.list_queues("").await.expect("a list").len(), 0, "queues were left behind");
-    assert_eq!(scene.client.list_routes("").await.expect("a list").len(), 0, "routes were left behind");
+    assert_eq!(ctx.client.list_queues("").await.expect("list the queues").len(), 0, "queues were left behind");
+    assert_eq!(ctx.client.list_routes("").await.expect("list the routes").len(), 0, "routes were left behind");
 
     let refused = wharf(&addrs, &["bench", "--addr", &addrs, "--kill-leader"]).await;
     assert!(refused.fails(2).contains("--addr"));

@@ -11,20 +11,20 @@ use wharf::client::QueueSettings;
 use wharf::env::Env;
 use wharf_testkit::cluster::Options;
 
-use super::harness::{QUEUE, Scene, binary};
+use super::harness::{QUEUE, TestContext, binary};
 
 /// The timeout for one command.
 const WITHIN: Duration = Duration::from_secs(60);
 
 /// The exit code and output of a finished command.
-pub struct Ran {
+pub struct CommandOutput {
     command_line: String,
     exit: i32,
     pub out: String,
     pub err: String,
 }
 
-impl Ran {
+impl CommandOutput {
     pub fn exit(&self) -> i32 {
         self.exit
     }
@@ -48,36 +48,36 @@ impl Ran {
     }
 }
 
-pub async fn wharf(addrs: &str, args: &[&str]) -> Ran {
+pub async fn wharf(addrs: &str, args: &[&str]) -> CommandOutput {
     wharf_with_stdin(addrs, args, "").await
 }
 
-async fn wharf_with_stdin(addrs: &str, args: &[&str], input: &str) -> Ran {
+async fn wharf_with_stdin(addrs: &str, args: &[&str], input: &str) -> CommandOutput {
     let mut command = Command::new(binary());
     command.args(args).env("WHARF_ADDR", addrs);
     run(command, args, input).await
 }
 
 /// Runs a shell script in `dir`, with the binary under test on its `PATH`.
-pub async fn shell(addrs: &str, dir: &Path, script: &str) -> Ran {
+pub async fn shell(addrs: &str, dir: &Path, script: &str) -> CommandOutput {
     let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap_or_default());
     let mut command = Command::new("sh");
     command.args(["-c", script]).current_dir(dir).env("PATH", path).env("WHARF_ADDR", addrs);
     run(command, &[script], "").await
 }
 
-async fn run(mut command: Command, args: &[&str], input: &str) -> Ran {
+async fn run(mut command: Command, args: &[&str], input: &str) -> CommandOutput {
     command.kill_on_drop(true).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("the binary is there");
-    let mut stdin = child.stdin.take().expect("its input is piped");
+    let mut child = command.spawn().expect("start the binary");
+    let mut stdin = child.stdin.take().expect("a piped stream");
     // A command that reads no input may already have exited.
     let _ = stdin.write_all(input.as_bytes()).await;
     drop(stdin);
     let Output { status, stdout, stderr } = tokio::time::timeout(WITHIN, child.wait_with_output())
         .await
         .unwrap_or_else(|_| panic!("{args:?} did not end within {WITHIN:?}"))
-        .expect("its output can be read");
-    Ran {
+        .expect("read the output");
+    CommandOutput {
         command_line: args.join(" "),
         exit: status.code().unwrap_or(-1),
         out: String::from_utf8_lossy(&stdout).into_owned(),
@@ -87,8 +87,8 @@ async fn run(mut command: Command, args: &[&str], input: &str) -> Ran {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn package_commands() {
-    let scene = Scene::new().await;
-    let addrs = &scene.cluster.addrs();
+    let ctx = TestContext::new().await;
+    let addrs = &ctx.cluster.addrs();
     wharf(addrs, &["queue", "create", QUEUE]).await.ok();
 
     let id = wharf(addrs, &["submit", QUEUE, "--payload", "hello", "--priority", "9", "--label", "a=b"]).await;
@@ -107,10 +107,11 @@ async fn package_commands() {
     assert_eq!(again["duplicate"], true);
     wharf(addrs, &["submit", QUEUE, "--payload", "other", "--id", "mine"]).await.fails(1);
 
-    let lines = wharf_with_stdin(addrs, &["submit", QUEUE, "--lines", "--id-prefix", "row", "-o", "json"], "one\ntwo\n").await;
+    let lines =
+        wharf_with_stdin(addrs, &["submit", QUEUE, "--lines", "--id-prefix", "row", "-o", "json"], "one\ntwo\n").await;
     assert_eq!(lines.json()["submitted"], 2);
     assert_eq!(wharf(addrs, &["get", QUEUE, "row-2", "--payload"]).await.ok(), "two");
-    let file = scene.cluster.dir().join("payload");
+    let file = ctx.cluster.dir().join("payload");
     std::fs::write(&file, "from a file").unwrap();
     let id = wharf(addrs, &["submit", QUEUE, "--file", file.to_str().unwrap()]).await.ok().to_owned();
     assert_eq!(wharf(addrs, &["get", QUEUE, &id, "--payload"]).await.ok(), "from a file");
@@ -140,7 +141,10 @@ async fn package_commands() {
     let alert =
         ["alert", "create", "late", "--on", "queue-age", "--of", QUEUE, "--above", "1h", "--to", "ops", "-o", "json"];
     let created = wharf(addrs, &alert).await.json();
-    assert_eq!((&created["on"], &created["above"], &created["raised"]), (&"queue-age".into(), &"3600s".into(), &false.into()));
+    assert_eq!(
+        (&created["on"], &created["above"], &created["raised"]),
+        (&"queue-age".into(), &"3600s".into(), &false.into())
+    );
     assert_eq!(wharf(addrs, &["alert", "test", "late", "-o", "json"]).await.json()["fired"], 1);
     assert!(wharf(addrs, &["get", "ops", "late#1", "--payload"]).await.ok().contains("\"event\":\"test\""));
     assert!(wharf(addrs, &["alert", "list"]).await.ok().contains("above 1h"));
@@ -168,8 +172,8 @@ async fn package_commands() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queue_and_work_commands() {
-    let scene = Scene::new().await;
-    let addrs = &scene.cluster.addrs();
+    let ctx = TestContext::new().await;
+    let addrs = &ctx.cluster.addrs();
     wharf(addrs, &["queue", "create", QUEUE, "--lease", "30s", "--max-attempts", "2"]).await.ok();
     let queue = wharf(addrs, &["queue", "show", QUEUE, "-o", "json"]).await.json();
     assert_eq!((&queue["name"], &queue["sealed"]), (&QUEUE.into(), &false.into()));
@@ -210,21 +214,21 @@ async fn queue_and_work_commands() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_line_is_submitted_after_stdout_closes() {
     const LINES: u64 = 10_000;
-    let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
+    let ctx = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
     let pipeline = format!("seq {LINES} | {} submit {QUEUE} --lines | head -n 1", binary().display());
     let mut shell = Command::new("sh");
-    shell.args(["-c", &pipeline]).env("WHARF_ADDR", scene.cluster.addrs()).stdin(Stdio::null());
-    assert!(shell.status().await.expect("there is a shell").success());
-    let stats = scene.client.get_queue(QUEUE).await.unwrap().stats.unwrap();
+    shell.args(["-c", &pipeline]).env("WHARF_ADDR", ctx.cluster.addrs()).stdin(Stdio::null());
+    assert!(shell.status().await.expect("run the shell").success());
+    let stats = ctx.client.get_queue(QUEUE).await.unwrap().stats.unwrap();
     assert_eq!(stats.ready, LINES);
 }
 
 /// `wharf call` prints the result or the worker's error, and cancels its package on timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_returns_the_result_or_the_error() {
-    let scene = Scene::new().await;
-    let addrs = &scene.cluster.addrs();
+    let ctx = TestContext::new().await;
+    let addrs = &ctx.cluster.addrs();
     wharf(addrs, &["queue", "create", QUEUE, "--max-attempts", "1"]).await.ok();
     wharf(addrs, &["call", "no-queue", "x"]).await.fails(4);
     let late = wharf(addrs, &["call", QUEUE, "late", "--id", "late", "--within", "3s"]).await;
@@ -247,8 +251,8 @@ async fn a_call_returns_the_result_or_the_error() {
 /// A pipeline of shell handlers that create children and forward results.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn handlers_create_child_packages() {
-    let scene = Scene::new().await;
-    let addrs = &scene.cluster.addrs();
+    let ctx = TestContext::new().await;
+    let addrs = &ctx.cluster.addrs();
     for queue in ["books", "pages", "index", "answers"] {
         wharf(addrs, &["queue", "create", queue]).await.ok();
     }
@@ -291,9 +295,9 @@ async fn handlers_create_child_packages() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_commands() {
-    let mut scene = Scene::new().await;
-    let addrs = &scene.cluster.addrs();
-    scene.queue(QUEUE, QueueSettings::default()).await;
+    let mut ctx = TestContext::new().await;
+    let addrs = &ctx.cluster.addrs();
+    ctx.queue(QUEUE, QueueSettings::default()).await;
     let status = wharf(addrs, &["cluster", "status", "-o", "json"]).await.json();
     assert_eq!(status.as_array().map(Vec::len), Some(3), "{status}");
     let leads =
@@ -303,10 +307,14 @@ async fn cluster_commands() {
     let set = ["cluster", "set", "--auto-create-queues", "true", "--session-grace", "4s", "-o", "json"];
     let settings = wharf(addrs, &set).await.json();
     assert_eq!((&settings["auto_create_queues"], &settings["session_grace"]), (&true.into(), &"4s".into()));
-    assert_eq!(wharf(addrs, &["cluster", "set", "-o", "json"]).await.json(), settings, "omitted settings are unchanged");
+    assert_eq!(
+        wharf(addrs, &["cluster", "set", "-o", "json"]).await.json(),
+        settings,
+        "omitted settings are unchanged"
+    );
     wharf(addrs, &["submit", "new", "--payload", "x"]).await.ok();
 
-    let leader = scene.cluster.leader().await.unwrap();
+    let leader = ctx.cluster.leader().await.unwrap();
     let successor: u64 = wharf(addrs, &["cluster", "transfer"]).await.ok().parse().expect("a node's number");
     assert_ne!(successor, leader);
     let back = wharf(addrs, &["cluster", "transfer", "--to", &leader.to_string()]).await;
@@ -316,24 +324,24 @@ async fn cluster_commands() {
     let hashes: Vec<_> = check.as_array().into_iter().flatten().map(|node| node["hash"].clone()).collect();
     assert!(hashes.len() == 3 && hashes.iter().all(|hash| hash.is_string() && *hash == hashes[0]), "{check}");
 
-    let down = scene.cluster.follower().await.unwrap();
-    scene.cluster.kill(down).await.unwrap();
+    let down = ctx.cluster.follower().await.unwrap();
+    ctx.cluster.kill(down).await.unwrap();
     assert!(wharf(addrs, &["cluster", "status", "--timeout", "2s"]).await.fails(3).contains(&format!("node {down}")));
     wharf(addrs, &["check", "--timeout", "2s"]).await.fails(3);
 
-    let other = scene.cluster.follower().await.unwrap();
-    scene.cluster.kill(other).await.unwrap();
+    let other = ctx.cluster.follower().await.unwrap();
+    ctx.cluster.kill(other).await.unwrap();
     wharf(addrs, &["queue", "show", QUEUE, "--timeout", "2s"]).await.fails(75);
-    scene.cluster.restart_all().await.unwrap();
+    ctx.cluster.restart_all().await.unwrap();
     wharf(addrs, &["check"]).await.ok();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unreachable_cluster_fails_fast_unless_a_timeout_is_given() {
-    let mut scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
-    let addrs = &scene.cluster.addrs();
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    scene.cluster.kill_all().await.unwrap();
+    let mut ctx = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+    let addrs = &ctx.cluster.addrs();
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    ctx.cluster.kill_all().await.unwrap();
     let ran = wharf(addrs, &["queue", "list"]).await;
     let ran = ran.fails(69);
     for part in [addrs, "wharf dev", "--addr"] {
@@ -343,7 +351,7 @@ async fn an_unreachable_cluster_fails_fast_unless_a_timeout_is_given() {
     let patient = wharf(addrs, &["queue", "show", QUEUE, "--timeout", "15s"]);
     let restart = async {
         tokio::time::sleep(Duration::from_millis(1_500)).await;
-        scene.cluster.restart_all().await.unwrap();
+        ctx.cluster.restart_all().await.unwrap();
     };
     let (shown, ()) = tokio::join!(patient, restart);
     assert!(shown.ok().contains(QUEUE));
@@ -376,15 +384,15 @@ async fn the_example_in_the_help_of_config_show_works() {
     let dir = tempfile::tempdir().unwrap();
     let typed = example.replace("wharf config", &format!("{} config", binary().display()));
     let typed = Command::new("sh").args(["-c", &typed]).current_dir(dir.path()).status().await;
-    assert!(typed.expect("there is a shell").success(), "{example}");
+    assert!(typed.expect("run the shell").success(), "{example}");
     let file = dir.path().join("wharf.toml");
     wharf("127.0.0.1:9", &["config", "check", "--config", file.to_str().unwrap()]).await.ok();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_first_start_names_the_flag_to_change() {
-    let other = Env::real().net.bind("127.0.0.1:0").await.expect("a free port");
-    let in_use = other.local_addr().expect("it is bound").to_string();
+    let other = Env::real().net.bind("127.0.0.1:0").await.expect("bind a free port");
+    let in_use = other.local_addr().expect("get the local address").to_string();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     for (client, data, flag) in [
@@ -400,8 +408,8 @@ async fn a_failed_first_start_names_the_flag_to_change() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listing_and_destructive_commands() {
-    let scene = Scene::new().await;
-    let addrs = &scene.cluster.addrs();
+    let ctx = TestContext::new().await;
+    let addrs = &ctx.cluster.addrs();
     wharf(addrs, &["queue", "create", QUEUE]).await.ok();
     let input = "1\n2\n3\n4\n5\n";
     wharf_with_stdin(addrs, &["submit", QUEUE, "--lines", "--id-prefix", "n"], input).await.ok();
@@ -461,11 +469,11 @@ async fn listing_and_destructive_commands() {
 /// Validation rules are set from a file and flags, shown, enforced with clear errors, and removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queue_validation_rules() {
-    let scene = Scene::new().await;
-    let addrs = &scene.cluster.addrs();
-    let folder = tempfile::tempdir().expect("a folder");
+    let ctx = TestContext::new().await;
+    let addrs = &ctx.cluster.addrs();
+    let folder = tempfile::tempdir().expect("create a temporary directory");
     let file = folder.path().join("order.json");
-    std::fs::write(&file, r#"{"type": "object", "required": ["price"]}"#).expect("it is writable");
+    std::fs::write(&file, r#"{"type": "object", "required": ["price"]}"#).expect("write the file");
     let file = file.display().to_string();
     let create =
         ["queue", "create", QUEUE, "--payload-schema", &file, "--allow-kind", "order", "--require-label", "user"];
@@ -484,7 +492,7 @@ async fn queue_validation_rules() {
     let refused = wharf(addrs, &["submit", QUEUE, "--payload", r#"{"price": 1}"#]).await;
     assert!(refused.fails(2).contains("must have `user`"));
 
-    std::fs::write(folder.path().join("order.json"), r#"{"$ref": "other.json"}"#).expect("it is writable");
+    std::fs::write(folder.path().join("order.json"), r#"{"$ref": "other.json"}"#).expect("write the file");
     let update = wharf(addrs, &["queue", "update", QUEUE, "--payload-schema", &file]).await;
     assert!(update.fails(2).contains("is an external reference"));
     let none = ["queue", "update", QUEUE, "--any-payload", "--any-kind", "--no-required-labels"];

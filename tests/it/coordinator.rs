@@ -16,27 +16,27 @@ use tokio::process::Command;
 use wharf::cli::local::Process;
 use wharf_testkit::skip;
 
-use super::harness::{SOON, Scene, binary};
+use super::harness::{SOON, TestContext, binary};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_coordinator_example_survives_a_leader_kill() {
     const ORDERS: usize = 300;
-    let mut scene = Scene::new().await;
-    let client = scene.cluster.client().unwrap();
+    let mut ctx = TestContext::new().await;
+    let client = ctx.cluster.client().unwrap();
     let running = tokio::spawn(async move { coordinator::run(&client, ORDERS).await });
     let half = || async {
-        let stats = scene.client.get_queue("parcels").await.ok()?.stats?;
+        let stats = ctx.client.get_queue("parcels").await.ok()?.stats?;
         (stats.completed > 20).then_some(())
     };
     wharf_testkit::wait::until("some completed parcels", SOON, half).await.unwrap();
-    let leader = scene.cluster.leader().await.unwrap();
-    scene.cluster.kill(leader).await.unwrap();
-    let report = running.await.unwrap().expect("the day ends well");
+    let leader = ctx.cluster.leader().await.unwrap();
+    ctx.cluster.kill(leader).await.unwrap();
+    let report = running.await.unwrap().expect("the coordinator succeeds");
     println!("{report}");
     assert!(report.is_good(), "{report:?}");
     assert_eq!((report.orders, report.failed), (ORDERS, ORDERS / 25));
-    scene.cluster.restart(leader).await.unwrap();
-    scene.cluster.check_agreement().await.unwrap();
+    ctx.cluster.restart(leader).await.unwrap();
+    ctx.cluster.check_agreement().await.unwrap();
 }
 
 /// `cargo test` builds the examples next to the binary. With `--test it` alone they may be missing.
@@ -47,12 +47,12 @@ async fn the_short_examples_work() {
         skip::because("the examples are not built; run `cargo build --release --examples`");
         return;
     }
-    let scene = Scene::new().await;
+    let ctx = TestContext::new().await;
     let start = |name: &str| -> (Process, PathBuf) {
         let mut command = Command::new(examples.join(name));
-        command.arg(scene.cluster.addrs());
-        let log = scene.cluster.dir().join(format!("{name}.log"));
-        (Process::start(command, &log).expect("it starts"), log)
+        command.arg(ctx.cluster.addrs());
+        let log = ctx.cluster.dir().join(format!("{name}.log"));
+        (Process::start(command, &log).expect("start the process"), log)
     };
 
     let (submit, log) = start("submit");
@@ -64,7 +64,7 @@ async fn the_short_examples_work() {
     let output = wait_for_success(request, &log).await;
     assert_eq!(output.trim(), "sent 14 bytes");
 
-    scene.wait_ended("mails", SOON).await;
+    ctx.wait_ended("mails", SOON).await;
     let output = wait_for_success(worker, &worker_log).await;
     assert!(output.contains("completed: 1003") && output.contains("end_of_work: true"), "{output}");
 }

@@ -26,7 +26,7 @@ fn start(dir: &Path, notify: &Path) -> Child {
     let mut command = Command::new(binary());
     command.arg("serve").args(free).args(nodes).arg("--data-dir").arg(dir.join("data"));
     command.env("NOTIFY_SOCKET", notify).stderr(Stdio::null()).kill_on_drop(true);
-    command.spawn().expect("the binary is there")
+    command.spawn().expect("start the binary")
 }
 
 /// Receives the next `sd_notify` message.
@@ -44,11 +44,15 @@ async fn the_service_manager_is_notified() {
     let mut node = start(dir.path(), &notify);
 
     assert_eq!(notification(&socket, SOON).await.as_deref(), Some("READY=1"), "ready even without a leader");
-    assert_eq!(notification(&socket, Duration::from_millis(300)).await, None, "no message while the state is unchanged");
+    assert_eq!(
+        notification(&socket, Duration::from_millis(300)).await,
+        None,
+        "no message while the state is unchanged"
+    );
     let pid = rustix::process::Pid::from_raw(node.id().unwrap() as i32).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     assert_eq!(notification(&socket, SOON).await.as_deref(), Some("STOPPING=1"));
-    let ended = tokio::time::timeout(SOON, node.wait()).await.expect("the node ends").unwrap();
+    let ended = tokio::time::timeout(SOON, node.wait()).await.expect("the node exits").unwrap();
     assert!(ended.success(), "{ended}");
 }
 
@@ -60,7 +64,7 @@ async fn a_node_that_cannot_start_never_reports_ready() {
     // A file occupies the path of the data directory.
     std::fs::write(dir.path().join("data"), "").unwrap();
     let mut node = start(dir.path(), &notify);
-    let ended = tokio::time::timeout(SOON, node.wait()).await.expect("the node ends").unwrap();
+    let ended = tokio::time::timeout(SOON, node.wait()).await.expect("the node exits").unwrap();
     assert_eq!(ended.code(), Some(1));
     assert_eq!(notification(&socket, Duration::from_millis(1)).await, None);
 }

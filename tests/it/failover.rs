@@ -5,13 +5,15 @@ use std::time::Duration;
 use wharf::client::QueueSettings;
 use wharf_testkit::workload::Producer;
 
-use super::harness::{Claim, QUEUE, SOON, Scene, runs};
-use super::scenarios::failover::{Followers, RATE, Via, freeze_leader, isolate_leader, kill_leader, reattached, team};
+use super::harness::{Claim, QUEUE, SOON, TestContext, runs};
+use super::scenarios::failover::{
+    Followers, RATE, Via, freeze_leader, isolate_leader, kill_leader, reattached, worker_specs,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_killed_under_load() {
     for _ in 0..runs() {
-        kill_leader(Followers::Alike).await;
+        kill_leader(Followers::UpToDate).await;
     }
 }
 
@@ -48,23 +50,22 @@ async fn a_leader_without_a_quorum_steps_down() {
 /// A leadership transfer causes no redeliveries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transferred_under_load() {
-    let scene = Scene::new().await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    let workers: Vec<_> = team(&scene).into_iter().map(|worker| scene.start(worker)).collect();
-    let production =
-        Producer::new(QUEUE, RATE / 2).start(scene.cluster.client().unwrap(), scene.recorder.named("load"));
+    let ctx = TestContext::new().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    let workers: Vec<_> = worker_specs(&ctx).into_iter().map(|worker| ctx.start(worker)).collect();
+    let production = Producer::new(QUEUE, RATE / 2).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
     production.wait_confirmed(200, SOON).await.unwrap();
-    let leader = scene.cluster.leader().await.unwrap();
-    let successor = scene.client.transfer_leadership(0).await.unwrap();
+    let leader = ctx.cluster.leader().await.unwrap();
+    let successor = ctx.client.transfer_leadership(0).await.unwrap();
     assert_ne!(successor, leader);
     production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
 
     let produced = production.stop().await;
-    scene.wait_ended(QUEUE, SOON).await;
+    ctx.wait_ended(QUEUE, SOON).await;
     for worker in workers {
-        worker.finish(SOON).await.expect("workers end with the work");
+        worker.finish(SOON).await.expect("the worker exits");
     }
-    let history = scene.judge_to_the_end(produced.keys).await;
+    let history = ctx.verify_finished(produced.keys).await;
     assert!(reattached(&history) > 0, "inconclusive: no worker reattached");
 }
 
@@ -75,11 +76,11 @@ async fn a_killed_leader_is_replaced_without_waiting_for_the_election_timeout() 
     options.configure = std::sync::Arc::new(|config| {
         (config.raft.election_min, config.raft.election_max) = (Duration::from_secs(2), Duration::from_secs(3));
     });
-    let mut scene = Scene::with(options).await;
-    scene.cluster.check_agreement().await.unwrap();
-    let leader = scene.cluster.leader().await.unwrap();
-    scene.cluster.kill(leader).await.unwrap();
-    scene.cluster.successor(leader).await.unwrap();
-    let logs: String = scene.cluster.ids().into_iter().map(|node| scene.cluster.log(node).unwrap()).collect();
+    let mut ctx = TestContext::with(options).await;
+    ctx.cluster.check_agreement().await.unwrap();
+    let leader = ctx.cluster.leader().await.unwrap();
+    ctx.cluster.kill(leader).await.unwrap();
+    ctx.cluster.successor(leader).await.unwrap();
+    let logs: String = ctx.cluster.ids().into_iter().map(|node| ctx.cluster.log(node).unwrap()).collect();
     assert!(logs.contains("the leader is unreachable; starting an election"), "{logs}");
 }

@@ -15,7 +15,7 @@ use wharf_testkit::cluster::Options;
 use wharf_testkit::workload::WorkerSpec;
 use wharf_testkit::{skip, wait};
 
-use super::harness::{QUEUE, SOON, Scene, binary, submit};
+use super::harness::{QUEUE, SOON, TestContext, binary, submit};
 
 /// The disk reserve plus 128 MiB.
 const DISK_BYTES: u64 = limits::DISK_RESERVE_BYTES + (128 << 20);
@@ -30,7 +30,7 @@ pub struct SmallDisk {
 impl SmallDisk {
     /// Returns `None` if this user may not mount file systems.
     pub fn mount() -> Option<Self> {
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = tempfile::tempdir().expect("create a temporary directory");
         let options = format!("size={DISK_BYTES},mode=700");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(dir.path()).status();
         mounted.is_ok_and(|status| status.success()).then_some(Self { dir })
@@ -41,7 +41,7 @@ impl SmallDisk {
     }
 
     pub fn free_bytes(&self) -> u64 {
-        let stat = statvfs(self.path()).expect("it is mounted");
+        let stat = statvfs(self.path()).expect("stat the file system");
         stat.f_bavail * stat.f_frsize
     }
 
@@ -49,7 +49,7 @@ impl SmallDisk {
     pub fn fill(&self, left: u64) -> PathBuf {
         let file = self.path().join(format!("filler-{left}"));
         let bytes = self.free_bytes().saturating_sub(left) as usize;
-        std::fs::write(&file, vec![1; bytes]).expect("there is room for that");
+        std::fs::write(&file, vec![1; bytes]).expect("write the file");
         file
     }
 }
@@ -73,75 +73,75 @@ async fn a_full_disk_rejects_only_submits_and_recovers() {
             config.data_dir = root.join(format!("node-{}", config.node));
         }
     };
-    let mut scene = Scene::with(Options { configure: Arc::new(configure), ..Options::new(binary()) }).await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
+    let mut ctx = TestContext::with(Options { configure: Arc::new(configure), ..Options::new(binary()) }).await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
     // For packages that the history checkers do not track.
-    scene.queue("spare", QueueSettings::default()).await;
-    let keys = submit(&scene, QUEUE, 100).await;
-    let leader = scene.cluster.leader().await.unwrap();
+    ctx.queue("spare", QueueSettings::default()).await;
+    let keys = submit(&ctx, QUEUE, 100).await;
+    let leader = ctx.cluster.leader().await.unwrap();
     if !ON_SMALL_DISK.contains(&leader) {
-        scene.client.transfer_leadership(ON_SMALL_DISK[0]).await.expect("a node on the small disk leads");
+        ctx.client.transfer_leadership(ON_SMALL_DISK[0]).await.expect("transfer leadership");
     }
 
     // Two of three nodes are now inside their reserve, so no quorum has free space.
     let filler = disk.fill(limits::DISK_RESERVE_BYTES - (16 << 20));
     // A submit may still succeed or time out before the nodes notice.
     let refused = || async {
-        let refusal = try_submit(&scene, "refused").await.err()?;
+        let refusal = try_submit(&ctx, "refused").await.err()?;
         (refusal.reason() == "DISK_FULL").then_some(refusal)
     };
-    let refusal = wait::until("DISK_FULL", SOON, refused).await.unwrap_or_else(|late| panic!("{late}"));
+    let refusal = wait::until("DISK_FULL", SOON, refused).await.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!((refusal.code(), refusal.reason()), (Code::ResourceExhausted, "DISK_FULL"), "{refusal}");
     assert!(refusal.retry_after().is_some() && !refusal.is_unknown());
     let alarm = || async {
-        let status = scene.cluster.status(ON_SMALL_DISK[0]).await.ok()?;
+        let status = ctx.cluster.status(ON_SMALL_DISK[0]).await.ok()?;
         status.alarms.iter().any(|alarm| alarm.name == "DISK_FULL").then_some(())
     };
-    wait::until("the alarm", SOON, alarm).await.unwrap_or_else(|late| panic!("{late}"));
+    wait::until("the alarm", SOON, alarm).await.unwrap_or_else(|error| panic!("{error}"));
 
     // Deliveries, completions, ticks and reads continue.
-    let worker = scene.start(WorkerSpec { concurrency: 8, work_ms: 10, ..scene.worker("worker") });
-    wait_completed(&scene, 40).await;
+    let worker = ctx.start(WorkerSpec { concurrency: 8, work_ms: 10, ..ctx.worker("worker") });
+    wait_completed(&ctx, 40).await;
     // With the reserve nearly used up, the leader transfers leadership and work continues.
     let more = disk.fill(limits::SEGMENT_BYTES / 2);
-    let away = || async { scene.cluster.leader().await.ok().filter(|leader| !ON_SMALL_DISK.contains(leader)) };
+    let away = || async { ctx.cluster.leader().await.ok().filter(|leader| !ON_SMALL_DISK.contains(leader)) };
     wait::until("a leader with room", SOON, away).await.unwrap_or_else(|late| panic!("a leader with free space"));
-    wait_completed(&scene, 100).await;
+    wait_completed(&ctx, 100).await;
     let still = || async {
-        let refusal = try_submit(&scene, "refused").await.expect_err("there is no room yet");
+        let refusal = try_submit(&ctx, "refused").await.expect_err("the disk is still full");
         (refusal.reason() == "DISK_FULL").then_some(())
     };
-    wait::until("DISK_FULL still", SOON, still).await.unwrap_or_else(|late| panic!("{late}"));
+    wait::until("DISK_FULL still", SOON, still).await.unwrap_or_else(|error| panic!("{error}"));
 
     // Freeing the space is enough to recover.
     std::fs::remove_file(filler).unwrap();
     std::fs::remove_file(more).unwrap();
-    wait::until("submits", SOON, || async { try_submit(&scene, "late").await.ok() })
+    wait::until("submits", SOON, || async { try_submit(&ctx, "late").await.ok() })
         .await
-        .unwrap_or_else(|late| panic!("{late}"));
+        .unwrap_or_else(|error| panic!("{error}"));
     let no_alarm = || async {
-        let status = scene.cluster.status(ON_SMALL_DISK[0]).await.ok()?;
+        let status = ctx.cluster.status(ON_SMALL_DISK[0]).await.ok()?;
         status.alarms.is_empty().then_some(())
     };
     wait::until("the alarm's end", SOON, no_alarm).await.unwrap_or_else(|late| panic!("the alarm to clear"));
-    scene.wait_ended(QUEUE, SOON).await;
-    worker.finish(SOON).await.expect("the worker ends with the work");
-    scene.judge_to_the_end(keys).await;
+    ctx.wait_ended(QUEUE, SOON).await;
+    worker.finish(SOON).await.expect("the worker exits");
+    ctx.verify_finished(keys).await;
     // Stop the nodes before their disk is unmounted.
-    scene.cluster.kill_all().await.unwrap();
+    ctx.cluster.kill_all().await.unwrap();
 }
 
-async fn try_submit(scene: &Scene, id: &str) -> Result<(), Error> {
-    let client = scene.client.with_timeout(Duration::from_secs(2));
+async fn try_submit(ctx: &TestContext, id: &str) -> Result<(), Error> {
+    let client = ctx.client.with_timeout(Duration::from_secs(2));
     client.submit(NewPackage::new("spare", "x").with_id(id)).await.map(drop)
 }
 
-async fn wait_completed(scene: &Scene, count: u64) {
+async fn wait_completed(ctx: &TestContext, count: u64) {
     let completed = || async {
-        let stats = scene.client.get_queue(QUEUE).await.ok()?.stats?;
+        let stats = ctx.client.get_queue(QUEUE).await.ok()?.stats?;
         (stats.completed >= count).then_some(())
     };
-    wait::until(format!("{count} completions"), SOON, completed).await.unwrap_or_else(|late| panic!("{late}"));
+    wait::until(format!("{count} completions"), SOON, completed).await.unwrap_or_else(|error| panic!("{error}"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -153,16 +153,16 @@ async fn a_drained_disk_accepts_submits_again() {
     disk.fill(limits::DISK_RESERVE_BYTES + (48 << 20));
     let dir = disk.path().join("data");
     let configure = Arc::new(move |config: &mut wharf::config::Config| config.data_dir = dir.clone());
-    let mut scene = Scene::with(Options { nodes: 1, configure, ..Options::new(binary()) }).await;
-    scene.queue("spare", QueueSettings::default()).await;
-    let client = scene.client.with_timeout(Duration::from_secs(2));
+    let mut ctx = TestContext::with(Options { nodes: 1, configure, ..Options::new(binary()) }).await;
+    ctx.queue("spare", QueueSettings::default()).await;
+    let client = ctx.client.with_timeout(Duration::from_secs(2));
     let is_refused = async || {
         let refusal = client.submit(NewPackage::new("spare", vec![1; 500_000])).await.err()?;
         (refusal.reason() == "DISK_FULL").then_some(())
     };
     wait::until("a full disk", SOON, is_refused).await.unwrap();
-    super::payloads::sh(&scene, "wharf purge spare --state ready --yes").await.ok();
+    super::payloads::sh(&ctx, "wharf purge spare --state ready --yes").await.ok();
     let is_accepted = async || client.submit(NewPackage::new("spare", "x")).await.ok();
     wait::until("an accepted submit", SOON, is_accepted).await.unwrap();
-    scene.cluster.kill_all().await.unwrap();
+    ctx.cluster.kill_all().await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! The shared fixture: [`Scene`] starts a cluster of real processes, records a history and runs the checkers on it.
+//! The shared fixture: [`TestContext`] starts a cluster of real processes, records a history and runs the checkers on it.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -35,7 +35,7 @@ thread_local! {
     static IS_EXCLUSIVE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// A file lock on the test machine's CPUs. Every [`Scene`] holds it in shared mode.
+/// A file lock on the test machine's CPUs. Every [`TestContext`] holds it in shared mode.
 pub struct Claim {
     _lock: Option<File>,
     exclusive: bool,
@@ -54,8 +54,9 @@ impl Claim {
     }
 
     fn lock(operation: FlockOperation) -> File {
-        let file = File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("machine.lock")).expect("the lock opens");
-        flock(&file, operation).expect("the lock can be waited for");
+        let file =
+            File::create(Path::new(env!("CARGO_TARGET_TMPDIR")).join("machine.lock")).expect("create the lock file");
+        flock(&file, operation).expect("lock the file");
         file
     }
 }
@@ -67,7 +68,7 @@ impl Drop for Claim {
 }
 
 /// A cluster under test, with its history.
-pub struct Scene {
+pub struct TestContext {
     pub cluster: Cluster,
     pub client: Client,
     pub recorder: Recorder,
@@ -81,7 +82,7 @@ pub fn binary() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_wharf"))
 }
 
-impl Scene {
+impl TestContext {
     /// Three nodes.
     pub async fn new() -> Self {
         Self::with(Options::new(binary())).await
@@ -99,7 +100,7 @@ impl Scene {
         let mut cluster = Cluster::start(with_election_timeout(options)).await.expect("the cluster starts");
         eprintln!("files: {} (kept if the test fails)", cluster.dir().display());
         let history = cluster.dir().join("history.jsonl");
-        let recorder = Recorder::open(&history, "test", &Env::real()).expect("the history can be written");
+        let recorder = Recorder::open(&history, "test", &Env::real()).expect("open the history");
         cluster.record_to(recorder.clone());
         let client = cluster.client().expect("the cluster has addresses");
         Self { cluster, client, recorder, history, _claim }
@@ -108,7 +109,7 @@ impl Scene {
     /// Creates a queue that keeps its finished packages for the whole test.
     pub async fn queue(&self, name: &str, settings: QueueSettings) -> Queue {
         let settings = QueueSettings { keep_finished_count: Some(1_000_000), ..settings };
-        self.client.create_queue(name, settings).await.expect("the queue is made")
+        self.client.create_queue(name, settings).await.expect("create the queue")
     }
 
     /// The default specification of a worker for [`QUEUE`].
@@ -127,19 +128,19 @@ impl Scene {
 
     /// Starts the worker as a separate process.
     pub fn start_process(&self, worker: WorkerSpec) -> WorkerProcess {
-        let program = std::env::current_exe().expect("this program has a file");
-        worker.spawn_process(&program, AS_WORKER).expect("the worker starts")
+        let program = std::env::current_exe().expect("find the test binary");
+        worker.spawn_process(&program, AS_WORKER).expect("start the worker")
     }
 
     /// The history recorded so far.
     pub fn history(&self) -> History {
-        History::load(&self.history).expect("the history can be read")
+        History::load(&self.history).expect("read the history")
     }
 
     /// Polls the history until `find` returns a value.
     pub async fn wait_history<T>(&self, what: &str, within: Duration, find: impl Fn(&History) -> Option<T>) -> T {
         let found = wait::until(what, within, || async { find(&self.history()) }).await;
-        found.unwrap_or_else(|late| panic!("{late}"))
+        found.unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Waits until `worker` has started `count` packages, including finished ones.
@@ -158,26 +159,26 @@ impl Scene {
 
     /// Seals the queue and waits until all its packages have finished.
     pub async fn wait_ended(&self, queue: &str, within: Duration) -> Queue {
-        self.client.seal_queue(queue, None).await.expect("the queue can be sealed");
+        self.client.seal_queue(queue, None).await.expect("seal the queue");
         self.client.wait_queue(queue, within).await.expect("the queue ends")
     }
 
     /// Reads every package, checks that the replicas agree, and runs the history checkers. All work must have finished.
-    pub async fn judge_to_the_end(&self, keys: impl IntoIterator<Item = Key>) -> History {
+    pub async fn verify_finished(&self, keys: impl IntoIterator<Item = Key>) -> History {
         let history = self.final_history(keys).await;
         self.assert_no_violations(checkers::check_to_the_end(&history));
         history
     }
 
     /// The same for tests that leave work unfinished.
-    pub async fn judge(&self, keys: impl IntoIterator<Item = Key>) -> History {
+    pub async fn verify(&self, keys: impl IntoIterator<Item = Key>) -> History {
         let history = self.final_history(keys).await;
         self.assert_no_violations(checkers::check(&history));
         history
     }
 
     async fn final_history(&self, keys: impl IntoIterator<Item = Key>) -> History {
-        workload::read_all(&self.client, &self.recorder, keys, true).await.expect("all can be read at the end");
+        workload::read_all(&self.client, &self.recorder, keys, true).await.expect("read all packages");
         self.cluster.check_agreement().await.expect("the nodes agree");
         self.history()
     }
@@ -199,15 +200,15 @@ fn with_election_timeout(options: Options) -> Options {
 }
 
 /// Submits `count` packages and records them in the history.
-pub async fn submit(scene: &Scene, queue: &str, count: usize) -> Vec<Key> {
+pub async fn submit(ctx: &TestContext, queue: &str, count: usize) -> Vec<Key> {
     let keys: Vec<Key> = (0..count).map(|n| Key::new(queue, format!("p-{n:04}"))).collect();
-    keys.iter().for_each(|key| scene.recorder.record(Event::submit(key.clone())));
+    keys.iter().for_each(|key| ctx.recorder.record(Event::submit(key.clone())));
     let packages = keys.iter().map(|key| NewPackage::new(queue, "work").with_id(&key.id)).collect();
-    let results = scene.client.submit_many(packages).await;
+    let results = ctx.client.submit_many(packages).await;
     for (key, result) in keys.iter().zip(results) {
-        let submitted = result.expect("the submit is taken");
+        let submitted = result.expect("submit");
         let answer = if submitted.duplicate { Answer::Duplicate } else { Answer::Ok };
-        scene.recorder.record(Event::Submitted { key: key.clone(), answer, reason: String::new() });
+        ctx.recorder.record(Event::Submitted { key: key.clone(), answer, reason: String::new() });
     }
     keys
 }

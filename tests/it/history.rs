@@ -9,25 +9,25 @@ use wharf_testkit::cluster::Options;
 use wharf_testkit::wait;
 use wharf_testkit::workload::{Producer, WorkerSpec};
 
-use super::harness::{QUEUE, SOON, Scene, binary, runs};
+use super::harness::{QUEUE, SOON, TestContext, binary, runs};
 
 const RATE: u32 = 300;
 
 /// One node is enough, because each node has its own history store.
-async fn scene() -> Scene {
-    let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
-    scene.queue(QUEUE, QueueSettings { history: History::All as i32, ..QueueSettings::default() }).await;
-    scene
+async fn setup() -> TestContext {
+    let ctx = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+    ctx.queue(QUEUE, QueueSettings { history: History::All as i32, ..QueueSettings::default() }).await;
+    ctx
 }
 
 /// Reads all pages, once the history covers revision `until`.
-async fn history(scene: &Scene, until: u64) -> HistoryPage {
+async fn history(ctx: &TestContext, until: u64) -> HistoryPage {
     let read = || async {
         let mut query = HistoryQuery { queue: QUEUE.into(), page_size: 1_000, ..HistoryQuery::default() };
         let mut whole = HistoryPage::default();
         loop {
             // The call can fail briefly while a corrupt store is moved aside.
-            let page = scene.client.list_history(query.clone()).await.ok()?;
+            let page = ctx.client.list_history(query.clone()).await.ok()?;
             whole.entries.extend(page.entries);
             query.page_token = page.next_page_token;
             if query.page_token.is_empty() {
@@ -42,21 +42,21 @@ async fn history(scene: &Scene, until: u64) -> HistoryPage {
 /// The node is killed while it writes, and then replays its log. No entry is duplicated or missing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_survives_kill_9() {
-    let mut scene = scene().await;
-    let worker = WorkerSpec { concurrency: 16, ..scene.worker("worker") };
-    let worker = scene.start(worker);
-    let production = Producer::new(QUEUE, RATE).start(scene.cluster.client().unwrap(), scene.recorder.named("load"));
+    let mut ctx = setup().await;
+    let worker = WorkerSpec { concurrency: 16, ..ctx.worker("worker") };
+    let worker = ctx.start(worker);
+    let production = Producer::new(QUEUE, RATE).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
     for _ in 0..runs() {
         production.wait_confirmed(u64::from(RATE), SOON).await.unwrap();
-        scene.cluster.kill(1).await.unwrap();
-        scene.cluster.restart(1).await.unwrap();
+        ctx.cluster.kill(1).await.unwrap();
+        ctx.cluster.restart(1).await.unwrap();
     }
     production.wait_confirmed(u64::from(RATE), SOON).await.unwrap();
     let produced = production.stop().await;
-    let queue = scene.wait_ended(QUEUE, SOON).await;
-    worker.finish(SOON).await.expect("workers end with the work");
+    let queue = ctx.wait_ended(QUEUE, SOON).await;
+    worker.finish(SOON).await.expect("the worker exits");
 
-    let page = history(&scene, queue.revision).await;
+    let page = history(&ctx, queue.revision).await;
     let found: Vec<_> = page.entries.iter().map(|entry| entry.package.as_ref().unwrap().id.clone()).collect();
     let once: BTreeSet<_> = found.iter().cloned().collect();
     assert_eq!(found.len(), once.len(), "a package is recorded twice");
@@ -69,7 +69,7 @@ async fn history_survives_kill_9() {
         assert_eq!(fences.len(), entry.attempts.len(), "an attempt is recorded twice: {entry:?}");
     }
     println!("{} kills, {} packages in history, none twice, none missing", runs(), found.len());
-    scene.judge_to_the_end(produced.keys).await;
+    ctx.verify_finished(produced.keys).await;
 }
 
 /// Corrupts every file in the directory in the given way.
@@ -96,32 +96,32 @@ fn damage(dir: &PathBuf, how: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_history_is_set_aside_and_the_node_serves() {
-    let mut scene = scene().await;
-    let data = scene.cluster.dir().join("node-1").join("data");
+    let mut ctx = setup().await;
+    let data = ctx.cluster.dir().join("node-1").join("data");
     let aside = || {
         let names = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned());
         names.filter(|name| name.starts_with("history.damaged-")).count()
     };
     let mut ended = 0;
-    let mut finish_packages = async |scene: &Scene, how: &str| {
+    let mut finish_packages = async |ctx: &TestContext, how: &str| {
         let mut revision = 0;
         for n in 0..200 {
             let package = NewPackage::new(QUEUE, "x").with_id(format!("{how}-{n}"));
-            scene.client.submit(package).await.unwrap();
-            revision = scene.client.cancel_package(QUEUE, &format!("{how}-{n}"), "over", None).await.unwrap().revision;
+            ctx.client.submit(package).await.unwrap();
+            revision = ctx.client.cancel_package(QUEUE, &format!("{how}-{n}"), "over", None).await.unwrap().revision;
             ended += 1;
         }
         (revision, ended)
     };
-    let (revision, count) = finish_packages(&scene, "before").await;
-    assert_eq!(history(&scene, revision).await.entries.len(), count);
+    let (revision, count) = finish_packages(&ctx, "before").await;
+    assert_eq!(history(&ctx, revision).await.entries.len(), count);
 
     for how in ["flipped", "one flip", "cut", "garbage", "zeros", "empty"] {
-        scene.cluster.stop(1).await.unwrap();
+        ctx.cluster.stop(1).await.unwrap();
         damage(&data.join("history"), how);
-        scene.cluster.restart(1).await.unwrap();
-        let (revision, all) = finish_packages(&scene, how).await;
-        let page = history(&scene, revision).await;
+        ctx.cluster.restart(1).await.unwrap();
+        let (revision, all) = finish_packages(&ctx, how).await;
+        let page = history(&ctx, revision).await;
         // The log is replayed into the new store, which restores the entries.
         let known = page.entries.len();
         println!("{how}: {known} of {all} known, {} set aside, gaps {:?}", aside(), page.gaps);
@@ -130,6 +130,9 @@ async fn damaged_history_is_set_aside_and_the_node_serves() {
         assert!(known == all || !page.gaps.is_empty(), "{how}: entries are missing without a reported gap");
     }
     assert!((1..=2).contains(&aside()), "only the latest damaged stores are kept: {}", aside());
-    assert!(scene.cluster.log(1).unwrap().contains("history store is corrupt; moved it aside"), "the damage is not logged");
-    scene.cluster.check_agreement().await.unwrap();
+    assert!(
+        ctx.cluster.log(1).unwrap().contains("history store is corrupt; moved it aside"),
+        "the damage is not logged"
+    );
+    ctx.cluster.check_agreement().await.unwrap();
 }

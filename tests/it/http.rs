@@ -11,7 +11,7 @@ use wharf::client::NewPackage;
 use wharf::types::limits;
 use wharf_testkit::cluster::Options;
 
-use super::harness::{QUEUE, SOON, Scene, binary};
+use super::harness::{QUEUE, SOON, TestContext, binary};
 use super::secured::{self, until};
 
 struct Response {
@@ -40,12 +40,12 @@ impl Response {
 }
 
 /// curl, pointed at one node.
-struct Curl<'a>(&'a Scene, String);
+struct Curl<'a>(&'a TestContext, String);
 
 impl<'a> Curl<'a> {
-    fn at(scene: &'a Scene, node: u64) -> Self {
-        let scheme = if scene.path("tls").exists() { "https" } else { "http" };
-        Self(scene, format!("{scheme}://{}", scene.cluster.admin_addr(node).unwrap()))
+    fn at(ctx: &'a TestContext, node: u64) -> Self {
+        let scheme = if ctx.path("tls").exists() { "https" } else { "http" };
+        Self(ctx, format!("{scheme}://{}", ctx.cluster.admin_addr(node).unwrap()))
     }
 
     fn command(&self, path: &str, args: &[&str]) -> Command {
@@ -97,16 +97,16 @@ impl Events {
     }
 }
 
-async fn start(nodes: u64) -> Scene {
-    let scene = Scene::with(Options { nodes, ..Options::new(binary()) }).await;
-    scene.queue(QUEUE, Default::default()).await;
-    scene
+async fn start(nodes: u64) -> TestContext {
+    let ctx = TestContext::with(Options { nodes, ..Options::new(binary()) }).await;
+    ctx.queue(QUEUE, Default::default()).await;
+    ctx
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_documented_rpc_is_served_and_forwarded() {
-    let scene = start(3).await;
-    let curl = Curl::at(&scene, scene.cluster.follower().await.unwrap());
+    let ctx = start(3).await;
+    let curl = Curl::at(&ctx, ctx.cluster.follower().await.unwrap());
     let created = curl.rpc(
         "QueueService/CreateQueue",
         json!({"name": "a/b", "settings": {"max_attempts": 2, "lease": "1.5s"}}),
@@ -121,7 +121,7 @@ async fn every_documented_rpc_is_served_and_forwarded() {
     let packages = json!({"packages": [{"queue": "a/b", "id": "p", "payload": "aGk="}, {"queue": "nowhere"}]});
     let results = &curl.rpc("PackageService/Submit", packages, &[]).await.json(200)["results"];
     assert!(results[1]["error"]["details"].as_array().unwrap().iter().any(|info| info["reason"] == "QUEUE_NOT_FOUND"));
-    assert_eq!(scene.client.get_package("a/b", "p").await.unwrap().payload, "hi");
+    assert_eq!(ctx.client.get_package("a/b", "p").await.unwrap().payload, "hi");
 
     curl.rpc("QueueService/GetQueue", json!({"name": "nowhere"}), &[]).await.fails(404, "QUEUE_NOT_FOUND");
     curl.rpc("QueueService/CreateQueue", json!({"name": "a/b"}), &[]).await.fails(409, "QUEUE_EXISTS");
@@ -168,28 +168,28 @@ async fn every_documented_rpc_is_served_and_forwarded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_raw_body_is_submitted_once_and_its_result_returned() {
-    let mut scene = start(3).await;
-    scene.queue("a/b", Default::default()).await;
-    let follower = scene.cluster.follower().await.unwrap();
-    let curl = Curl::at(&scene, follower);
-    std::fs::write(scene.path("payload"), b"\xff\x00\r\n").unwrap();
+    let mut ctx = start(3).await;
+    ctx.queue("a/b", Default::default()).await;
+    let follower = ctx.cluster.follower().await.unwrap();
+    let curl = Curl::at(&ctx, follower);
+    std::fs::write(ctx.path("payload"), b"\xff\x00\r\n").unwrap();
     let args = ["--data-binary", "@payload", "-H", "Idempotency-Key: k/1", "-H", "Content-Type: image/png"];
     for (queue, status, duplicate) in [("a/b", 201, false), ("a%2Fb", 200, true)] {
         let response = curl.send(&format!("/v1/queues/{queue}/packages?kind=k&label=x=1&priority=7"), &args).await;
         assert_eq!(response.json(status), json!({"queue": "a/b", "id": "k/1", "duplicate": duplicate}));
     }
-    let package = scene.client.get_package("a/b", "k/1").await.unwrap();
+    let package = ctx.client.get_package("a/b", "k/1").await.unwrap();
     assert!(package.payload == b"\xff\x00\r\n"[..] && package.content_type == "image/png" && package.priority == 7);
     curl.send("/v1/queues/a/b/packages", &args).await.fails(409, "ID_CONFLICT");
     curl.send("/v1/queues/nowhere/packages", &args).await.fails(404, "QUEUE_NOT_FOUND");
     curl.send("/v1/queues/jobs/packages?wiat=1s", &args).await.fails(400, "BAD_FIELD");
     let late = curl.send("/v1/queues/a/b/packages?wait=1ms", &["-d", "x"]).await.json(202);
     assert_eq!(
-        scene.client.get_package("a/b", late["id"].as_str().unwrap()).await.unwrap().state().as_str_name(),
+        ctx.client.get_package("a/b", late["id"].as_str().unwrap()).await.unwrap().state().as_str_name(),
         "READY"
     );
 
-    let worker = tokio::spawn(scene.client.worker([QUEUE]).run(async |delivery| match &delivery.package.payload[..] {
+    let worker = tokio::spawn(ctx.client.worker([QUEUE]).run(async |delivery| match &delivery.package.payload[..] {
         b"bad" => Err(wharf::client::Failure::permanent("boom")),
         text => Ok(wharf::client::Completion::new(text.to_ascii_uppercase()).with_content_type("text/html")),
     }));
@@ -199,15 +199,15 @@ async fn a_raw_body_is_submitted_once_and_its_result_returned() {
     let dead = curl.send("/v1/queues/jobs/packages?wait=40s", &["-d", "bad"]).await.fails(422, "NOT_COMPLETED");
     assert_eq!(dead["message"], "the package is DEAD: boom");
     worker.abort();
-    assert_eq!(scene.sh("wharf failures list -o json").await.json()[0]["pattern"], "boom");
-    scene.sh("wharf failures purge jobs --pattern boom").await.fails(2);
-    assert_eq!(scene.sh("wharf failures purge jobs --pattern boom --yes").await.ok(), "1");
+    assert_eq!(ctx.sh("wharf failures list -o json").await.json()[0]["pattern"], "boom");
+    ctx.sh("wharf failures purge jobs --pattern boom").await.fails(2);
+    assert_eq!(ctx.sh("wharf failures purge jobs --pattern boom --yes").await.ok(), "1");
 
     // Without a quorum nothing is acknowledged, and the node still reports its own state.
     for node in (1..=3).filter(|node| *node != follower) {
-        scene.cluster.kill(node).await.unwrap();
+        ctx.cluster.kill(node).await.unwrap();
     }
-    let curl = Curl::at(&scene, follower);
+    let curl = Curl::at(&ctx, follower);
     let lost = curl.send("/v1/queues/jobs/packages?wait=50ms", &["-d", "x", "-H", "Request-Timeout: 50ms"]).await;
     assert!(lost.status == 503 || lost.status == 504, "{}", lost.body);
     let nodes = &curl.rpc("InspectService/ListNodes", "", &[]).await.json(200)["nodes"];
@@ -216,25 +216,25 @@ async fn a_raw_body_is_submitted_once_and_its_result_returned() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn events_resume_on_another_node() {
-    let scene = start(3).await;
-    let mut events = Curl::at(&scene, 1).watch("queue=jobs&states=ready,dead", &[]);
+    let ctx = start(3).await;
+    let mut events = Curl::at(&ctx, 1).watch("queue=jobs&states=ready,dead", &[]);
     events.next("bookmark").await;
     for id in ["a", "b\u{2028}data: x"] {
-        scene.client.submit(NewPackage::new(QUEUE, "x").with_id(id)).await.unwrap();
+        ctx.client.submit(NewPackage::new(QUEUE, "x").with_id(id)).await.unwrap();
     }
     let (id, first) = events.next("message").await;
     assert!(first["event"]["package"]["id"] == "a" && first["revision"] == id, "{first}");
-    let mut resumed = Curl::at(&scene, 2).watch("start_revision=1", &["-H", &format!("Last-Event-ID: {id}")]);
+    let mut resumed = Curl::at(&ctx, 2).watch("start_revision=1", &["-H", &format!("Last-Event-ID: {id}")]);
     assert_eq!(resumed.next("message").await, events.next("message").await);
-    Curl::at(&scene, 1).send("/v1/watch?states=lost", &[]).await.fails(400, "BAD_FIELD");
+    Curl::at(&ctx, 1).send("/v1/watch?states=lost", &[]).await.fails(400, "BAD_FIELD");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn permissions_apply_as_over_grpc() {
-    let scene = secured::start(3).await;
-    scene.token("app", "submit,read:jobs").await;
-    let curl = Curl::at(&scene, scene.cluster.follower().await.unwrap());
-    let token = format!("Authorization: Bearer {}", scene.read("app.token").trim());
+    let ctx = secured::start(3).await;
+    ctx.token("app", "submit,read:jobs").await;
+    let curl = Curl::at(&ctx, ctx.cluster.follower().await.unwrap());
+    let token = format!("Authorization: Bearer {}", ctx.read("app.token").trim());
     let app = ["-H", token.as_str(), "-d", "{}"];
     assert_eq!(curl.send("/", &[]).await.status, 200);
     for path in ["/wharf.v1.QueueService/ListQueues", "/v1/queues/jobs/packages"] {
@@ -245,14 +245,14 @@ async fn permissions_apply_as_over_grpc() {
     curl.send("/v1/queues/jobs/packages?wait=1s", &app).await.fails(403, "DENIED");
     curl.send("/v1/queues/jobs/packages", &app).await.json(201);
     curl.rpc("QueueService/DeleteQueue", json!({"name": QUEUE}), &app[..2]).await.fails(403, "DENIED");
-    assert_eq!(scene.client.get_queue(QUEUE).await.unwrap().stats.unwrap().ready, 1);
+    assert_eq!(ctx.client.get_queue(QUEUE).await.unwrap().stats.unwrap().ready, 1);
 
-    scene.sh("wharf tls issue --client app").await.ok();
+    ctx.sh("wharf tls issue --client app").await.ok();
     let certificate = ["--cert", "tls/client-app/tls.crt", "--key", "tls/client-app/tls.key"];
     assert_eq!(curl.rpc("AuthService/GetAuth", "", &certificate).await.json(200)["principal"], "app");
     let mut events = curl.watch("", &app[..2]);
     events.next("bookmark").await;
-    scene.client.revoke_token("app").await.unwrap();
+    ctx.client.revoke_token("app").await.unwrap();
     assert_eq!(events.next("error").await.1["reason"], "UNAUTHENTICATED");
 }
 
@@ -260,8 +260,8 @@ async fn permissions_apply_as_over_grpc() {
 async fn other_sites_and_host_names_are_refused() {
     let configure =
         Arc::new(|config: &mut wharf::config::Config| config.http.allowed_hosts = vec!["wharf.test".into()]);
-    let scene = Scene::with(Options { nodes: 1, configure, ..Options::new(binary()) }).await;
-    let curl = Curl::at(&scene, 1);
+    let ctx = TestContext::with(Options { nodes: 1, configure, ..Options::new(binary()) }).await;
+    let curl = Curl::at(&ctx, 1);
     let own = format!("Origin: {}", curl.1);
     for (headers, refusal) in [
         (&["Host: rebound.test", "Origin: http://rebound.test"][..], "HOST_NOT_ALLOWED"),
@@ -297,17 +297,17 @@ async fn a_listener_beyond_loopback_needs_authentication_or_a_setting() {
         config.listen.admin = format!("0.0.0.0:{}", config.listen.admin.rsplit(':').next().unwrap());
         config.insecure = true;
     });
-    let scene = Scene::with(Options { nodes: 3, configure, ..Options::new(binary()) }).await;
+    let ctx = TestContext::with(Options { nodes: 3, configure, ..Options::new(binary()) }).await;
     let statuses = async |path: &str, args: &[&str]| {
-        let curls = [1, 2, 3].map(|node| Curl::at(&scene, node));
+        let curls = [1, 2, 3].map(|node| Curl::at(&ctx, node));
         futures::future::join_all(curls.iter().map(async |curl| curl.send(path, args).await.status)).await
     };
     let list = "/wharf.v1.QueueService/ListQueues";
     assert_eq!([statuses("/", &[]).await, statuses(list, &["-d", ""]).await], [[404, 200, 404]; 2]);
     assert_eq!(statuses("/metrics", &[]).await, [200; 3]);
-    scene.sh("wharf auth enable > admin.token").await.ok();
+    ctx.sh("wharf auth enable > admin.token").await.ok();
     until("the API", || async { (statuses(list, &["-d", ""]).await == [401, 401, 404]).then_some(()) }).await;
-    scene.sh("wharf auth disable --token-file admin.token").await.ok();
+    ctx.sh("wharf auth disable --token-file admin.token").await.ok();
     until("no API", || async { (statuses(list, &["-d", ""]).await == [404, 200, 404]).then_some(()) }).await;
 }
 
@@ -340,8 +340,8 @@ async fn the_console_demo_prints_its_address_and_keeps_working() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn json_errors_give_the_valid_form() {
-    let scene = start(1).await;
-    let curl = Curl::at(&scene, 1);
+    let ctx = start(1).await;
+    let curl = Curl::at(&ctx, 1);
     let purge = |filter| ("SelectionService/ChangePackages", json!({"action": "PURGE", "filter": filter}));
     let create = |settings| ("QueueService/CreateQueue", json!({"name": "a", "settings": settings}));
     for ((method, body), form) in [
@@ -361,14 +361,14 @@ async fn json_errors_give_the_valid_form() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn submits_keep_valid_trace_headers() {
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-    let scene = start(1).await;
-    let curl = Curl::at(&scene, 1);
+    let ctx = start(1).await;
+    let curl = Curl::at(&ctx, 1);
     for (id, parent) in [("valid", PARENT), ("invalid", "00-0")] {
         let headers = ["-H", &format!("traceparent: {parent}"), "-H", "tracestate: a=1", "-H", "tracestate: b=2"];
         let raw = curl.send("/v1/queues/jobs/packages", &[&headers[..], &["-d", "x"]].concat()).await.json(201);
         curl.rpc("PackageService/Submit", json!({"packages": [{"queue": QUEUE, "id": id}]}), &headers).await.json(200);
         for id in [raw["id"].as_str().unwrap(), id] {
-            let context = scene.client.get_package(QUEUE, id).await.unwrap().trace_context();
+            let context = ctx.client.get_package(QUEUE, id).await.unwrap().trace_context();
             let expected =
                 wharf::client::TraceContext { traceparent: PARENT.into(), tracestate: Some("a=1,b=2".into()) };
             assert_eq!(context, (parent == PARENT).then_some(expected));
@@ -378,11 +378,11 @@ async fn submits_keep_valid_trace_headers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_signal_takes_the_body_and_a_token_beside_basic_credentials() {
-    let scene = secured::start(1).await;
-    scene.sh_as("admin", "wharf queue create a/packages; wharf submit a/packages x --id 'x/signals/#1'").await.ok();
-    scene.token("hook", "signal:a/*").await;
-    let curl = Curl::at(&scene, 1);
-    let token = format!("Wharf-Token: {}", scene.read("hook.token").trim());
+    let ctx = secured::start(1).await;
+    ctx.sh_as("admin", "wharf queue create a/packages; wharf submit a/packages x --id 'x/signals/#1'").await.ok();
+    ctx.token("hook", "signal:a/*").await;
+    let curl = Curl::at(&ctx, 1);
+    let token = format!("Wharf-Token: {}", ctx.read("hook.token").trim());
     let path = |queue: &str| format!("/v1/queues/{queue}/packages/x%2Fsignals%2F%231/signals/ok");
     let send = async |queue, flag, value| curl.send(&path(queue), &["-u", "proxy:x", "-H", &token, flag, value]).await;
     curl.send(&path("a/packages"), &["-u", "proxy:x", "-d", "yes"]).await.fails(401, "UNAUTHENTICATED");
@@ -391,7 +391,7 @@ async fn a_signal_takes_the_body_and_a_token_beside_basic_credentials() {
     assert_eq!(send("a%2Fpackages", "-d", "yes").await.json(200)["duplicate"], true);
     send("a/packages", "-d", "no").await.fails(409, "STEP_CONFLICT");
     send(QUEUE, "-d", "yes").await.fails(403, "DENIED");
-    let signal = &scene.client.steps("a/packages", "x/signals/#1").await.unwrap().steps[0];
+    let signal = &ctx.client.steps("a/packages", "x/signals/#1").await.unwrap().steps[0];
     assert!(signal.name == "ok" && signal.value == "yes" && signal.content_type == "text/plain", "{signal:?}");
 
     let paths = &curl.send("/openapi.json", &[]).await.json(200)["paths"];

@@ -5,31 +5,31 @@ use std::path::Path;
 use serde_json::Value;
 use wharf_testkit::cluster::Options;
 
-use super::cli::{Ran, shell};
-use super::harness::{Scene, binary};
+use super::cli::{CommandOutput, shell};
+use super::harness::{TestContext, binary};
 
 /// One node with the queue `q`, and a directory for files.
 struct Shell {
-    scene: Scene,
+    ctx: TestContext,
 }
 
 impl Shell {
     async fn new() -> Self {
-        let sh = Self { scene: Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await };
+        let sh = Self { ctx: TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await };
         sh.run("wharf queue create q").await.ok();
         sh
     }
 
     fn dir(&self) -> &Path {
-        self.scene.cluster.dir()
+        self.ctx.cluster.dir()
     }
 
     fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         std::fs::write(self.dir().join(name), content).unwrap();
     }
 
-    async fn run(&self, script: &str) -> Ran {
-        shell(&self.scene.cluster.addrs(), self.dir(), script).await
+    async fn run(&self, script: &str) -> CommandOutput {
+        shell(&self.ctx.cluster.addrs(), self.dir(), script).await
     }
 
     /// Asserts the exit code, and that the error contains each of `parts` exactly once.
@@ -142,7 +142,7 @@ async fn flags_take_ordinary_durations_times_and_addresses() {
     for to in ["http://$WHARF_ADDR/copy", "$WHARF_ADDR/copy"] {
         sh.rejects(&format!("wharf persist --queue q --until-idle --to {to}"), 2, &["wharf://HOST:PORT/QUEUE"]).await;
     }
-    let admin = sh.scene.cluster.status(1).await.unwrap().members.remove(0).admin_addr;
+    let admin = sh.ctx.cluster.status(1).await.unwrap().members.remove(0).admin_addr;
     sh.rejects(&format!("wharf queue list --addr {admin}"), 69, &["wrong port", "admin port"]).await;
 }
 

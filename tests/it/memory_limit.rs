@@ -5,36 +5,36 @@ use wharf::client::{NewPackage, QueueSettings};
 use wharf_testkit::wait;
 
 use super::cli::shell;
-use super::harness::{QUEUE, SOON, Scene};
+use super::harness::{QUEUE, SOON, TestContext};
 
-async fn budget(scene: &Scene, node: u64) -> u64 {
-    let command = format!("curl -sf --noproxy '*' http://{}/metrics", scene.cluster.admin_addr(node).unwrap());
-    let metrics = shell("", scene.cluster.dir(), &command).await.out;
+async fn budget(ctx: &TestContext, node: u64) -> u64 {
+    let command = format!("curl -sf --noproxy '*' http://{}/metrics", ctx.cluster.admin_addr(node).unwrap());
+    let metrics = shell("", ctx.cluster.dir(), &command).await.out;
     metrics.lines().find_map(|line| line.strip_prefix("wharf_memory_budget_bytes ")).unwrap().parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_budget_follows_the_limit_of_a_running_follower() {
     const LIMIT: u64 = 1 << 30;
-    let scene = Scene::new().await;
-    let (leader, follower) = (scene.cluster.leader().await.unwrap(), scene.cluster.follower().await.unwrap());
-    let pid = Pid::from_raw(scene.cluster.pid(follower).unwrap() as i32).unwrap();
+    let ctx = TestContext::new().await;
+    let (leader, follower) = (ctx.cluster.leader().await.unwrap(), ctx.cluster.follower().await.unwrap());
+    let pid = Pid::from_raw(ctx.cluster.pid(follower).unwrap() as i32).unwrap();
     let (original, capped) = (getrlimit(Resource::Data), (LIMIT - (160 << 20)) / 3);
-    assert!(budget(&scene, leader).await > capped);
+    assert!(budget(&ctx, leader).await > capped);
 
     prlimit(Some(pid), Resource::Data, Rlimit { current: Some(LIMIT), ..original }).unwrap();
-    let is_capped = || async { (budget(&scene, leader).await == capped).then_some(()) };
+    let is_capped = || async { (budget(&ctx, leader).await == capped).then_some(()) };
     wait::until("a lower budget", SOON, is_capped).await.unwrap();
     // The allocator must not have reserved the whole limit, because the log maps its own buffers.
     let status = std::fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap();
     let reserved_kib = status.split_whitespace().skip_while(|word| *word != "VmData:").nth(1).unwrap();
     assert!(reserved_kib.parse::<u64>().unwrap() << 10 < LIMIT, "{reserved_kib} KiB");
-    scene.queue(QUEUE, QueueSettings::default()).await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
     for _ in 0..16 {
-        scene.client.submit(NewPackage::new(QUEUE, vec![0_u8; 512 << 10])).await.unwrap();
+        ctx.client.submit(NewPackage::new(QUEUE, vec![0_u8; 512 << 10])).await.unwrap();
     }
 
     prlimit(Some(pid), Resource::Data, original).unwrap();
-    let is_restored = || async { (budget(&scene, leader).await > capped).then_some(()) };
+    let is_restored = || async { (budget(&ctx, leader).await > capped).then_some(()) };
     wait::until("a higher budget", SOON, is_restored).await.unwrap();
 }

@@ -12,24 +12,24 @@ use wharf::client::{NewPackage, QueueSettings};
 use wharf::env::Env;
 use wharf_testkit::{skip, wait};
 
-use super::harness::{QUEUE, SOON, Scene};
+use super::harness::{QUEUE, SOON, TestContext};
 
 /// The documented type and labels of each metric.
 type Documented = BTreeMap<String, (String, BTreeSet<String>)>;
 
 /// Returns a cluster with two packages, and its nodes' admin addresses.
-async fn scene() -> (Scene, Vec<String>) {
-    let scene = Scene::new().await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
+async fn setup() -> (TestContext, Vec<String>) {
+    let ctx = TestContext::new().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
     for payload in ["one", "two"] {
         let package = NewPackage { queue: QUEUE.into(), payload: payload.into(), ..Default::default() };
-        scene.client.submit(package).await.expect("it is taken");
+        ctx.client.submit(package).await.expect("submit");
     }
     // Each node reports its own state, and a follower may lag.
-    scene.cluster.check_agreement().await.expect("all nodes have it");
-    let status = scene.cluster.status(scene.cluster.leader().await.unwrap()).await.unwrap();
+    ctx.cluster.check_agreement().await.expect("the nodes agree");
+    let status = ctx.cluster.status(ctx.cluster.leader().await.unwrap()).await.unwrap();
     let admins = status.members.into_iter().map(|member| member.admin_addr).collect();
-    (scene, admins)
+    (ctx, admins)
 }
 
 /// Returns the body of a 200 response.
@@ -94,7 +94,7 @@ fn exposed(texts: &[String]) -> BTreeMap<String, (String, Option<BTreeSet<String
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_metric_matches_its_documentation() {
-    let (_scene, admins) = scene().await;
+    let (_scene, admins) = setup().await;
     let mut texts = Vec::new();
     for admin in &admins {
         texts.push(get(admin, "/metrics").await);
@@ -122,7 +122,7 @@ async fn every_metric_matches_its_documentation() {
 fn every_alarm_is_documented() {
     let raised: BTreeSet<String> = wharf::types::alarms::NAMES.iter().map(|name| (*name).to_owned()).collect();
     let text = documentation();
-    let row = text.lines().find(|line| line.starts_with("| `wharf_alarm`")).expect("the row is there");
+    let row = text.lines().find(|line| line.starts_with("| `wharf_alarm`")).expect("the `wharf_alarm` row");
     let listed: BTreeSet<String> =
         quoted(row).into_iter().filter(|word| word.bytes().all(|b| b.is_ascii_uppercase() || b == b'_')).collect();
     assert_eq!(raised, listed);
@@ -150,21 +150,24 @@ fn leaves(value: &Value, path: &str, found: &mut BTreeSet<String>, empty: &mut B
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_statistic_is_documented() {
-    let (_scene, admins) = scene().await;
+    let (_scene, admins) = setup().await;
     let stats: Value = serde_json::from_str(&get(&admins[0], "/stats.json").await).unwrap();
     assert_eq!((&stats["queues"][0]["name"], &stats["queues"][0]["ready"]), (&QUEUE.into(), &2.into()), "{stats}");
     let (mut exposed, mut empty) = (BTreeSet::new(), BTreeSet::new());
     leaves(&stats, "", &mut exposed, &mut empty);
 
     let text = documentation();
-    let section = text.split("\n## /stats.json\n").nth(1).expect("the section is there");
+    let section = text.split("\n## /stats.json\n").nth(1).expect("the /stats.json section");
     let section = section.split("\n## ").next().unwrap();
     let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split_once(" |"));
     let documented: BTreeSet<String> = rows.flat_map(|(keys, _)| quoted(&format!("`{keys}"))).collect();
     let is_hidden = |key: &String| empty.iter().any(|path| key.starts_with(path.as_str()));
     let undocumented: Vec<_> = exposed.difference(&documented).collect();
     let gone: Vec<_> = documented.difference(&exposed).filter(|key| !is_hidden(key)).collect();
-    assert!(undocumented.is_empty() && gone.is_empty(), "docs/metrics.md lacks {undocumented:?}, and has obsolete keys {gone:?}");
+    assert!(
+        undocumented.is_empty() && gone.is_empty(),
+        "docs/metrics.md lacks {undocumented:?}, and has obsolete keys {gone:?}"
+    );
 }
 
 /// Whether the program is installed. If not, reports a skip.
@@ -181,13 +184,13 @@ async fn promtool_accepts_the_metrics() {
     if !is_installed("promtool") {
         return;
     }
-    let (_scene, admins) = scene().await;
+    let (_scene, admins) = setup().await;
     let text = get(&admins[0], "/metrics").await;
     let mut command = Command::new("promtool");
     command.args(["check", "metrics"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.kill_on_drop(true).spawn().unwrap();
     child.stdin.take().unwrap().write_all(text.as_bytes()).await.unwrap();
-    let done = tokio::time::timeout(SOON, child.wait_with_output()).await.expect("it ends").unwrap();
+    let done = tokio::time::timeout(SOON, child.wait_with_output()).await.expect("the process exits").unwrap();
     let output = [done.stdout, done.stderr].concat();
     assert!(done.status.success() && output.is_empty(), "{}", String::from_utf8_lossy(&output));
 }
@@ -197,8 +200,8 @@ async fn prometheus_scrapes_the_cluster() {
     if !is_installed("prometheus") {
         return;
     }
-    let (scene, admins) = scene().await;
-    let dir = scene.cluster.dir().join("prometheus");
+    let (ctx, admins) = setup().await;
+    let dir = ctx.cluster.dir().join("prometheus");
     std::fs::create_dir(&dir).unwrap();
     let config = dir.join("prometheus.yml");
     let scrape = "{ scrape_interval: 500ms, scrape_timeout: 500ms }";
@@ -230,6 +233,6 @@ async fn prometheus_scrapes_the_cluster() {
             let answer: Value = serde_json::from_str(&try_get(&addr, &path).await?).ok()?;
             (answer["data"]["result"][0]["value"][1] == expected).then_some(())
         };
-        wait::until(query, SOON, has_value).await.unwrap_or_else(|late| panic!("{late}"));
+        wait::until(query, SOON, has_value).await.unwrap_or_else(|error| panic!("{error}"));
     }
 }

@@ -10,36 +10,36 @@ use wharf_testkit::{skip, wait};
 
 use super::full_disk::SmallDisk;
 use super::harness::{QUEUE, SOON, binary};
-use super::payloads::{configure, corrupt, data_dir, drain, payload, scene, sh, start, submit};
+use super::payloads::{configure, corrupt, data_dir, drain, payload, setup, sh, start, submit};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn verify_and_a_dry_run_report_damage_and_change_nothing() {
-    let mut scene = scene(1).await;
-    submit(&scene, 0..100).await;
-    let dir = data_dir(&scene, 1).await.display().to_string();
+    let mut ctx = setup(1).await;
+    submit(&ctx, 0..100).await;
+    let dir = data_dir(&ctx, 1).await.display().to_string();
     let verify = format!("wharf verify --data-dir {dir}");
-    assert!(sh(&scene, &verify).await.fails(1).contains("in use"));
-    scene.cluster.kill_all().await.unwrap();
-    sh(&scene, &verify).await.ok();
+    assert!(sh(&ctx, &verify).await.fails(1).contains("in use"));
+    ctx.cluster.kill_all().await.unwrap();
+    sh(&ctx, &verify).await.ok();
 
-    scene.cluster.restart_all().await.unwrap();
-    let has_one_copy = async || (scene.cluster.status(1).await.ok()?.disk?.payload_bytes < 1 << 20).then_some(());
+    ctx.cluster.restart_all().await.unwrap();
+    let has_one_copy = async || (ctx.cluster.status(1).await.ok()?.disk?.payload_bytes < 1 << 20).then_some(());
     wait::until("the payloads from before the restart to be removed", SOON, has_one_copy).await.unwrap();
-    corrupt(&scene, 1, 5).await;
-    sh(&scene, "wharf cluster snapshot").await.ok();
-    scene.cluster.kill_all().await.unwrap();
+    corrupt(&ctx, 1, 5).await;
+    sh(&ctx, "wharf cluster snapshot").await.ok();
+    ctx.cluster.kill_all().await.unwrap();
     let checksums = format!("find {dir} -type f | sort | xargs cksum");
-    let before = sh(&scene, &checksums).await.ok().to_owned();
-    let report: Value = serde_json::from_str(sh(&scene, &format!("{verify} -o json; test $? = 3")).await.ok()).unwrap();
+    let before = sh(&ctx, &checksums).await.ok().to_owned();
+    let report: Value = serde_json::from_str(sh(&ctx, &format!("{verify} -o json; test $? = 3")).await.ok()).unwrap();
     assert_eq!(
         report["damaged_packages"],
         serde_json::json!([{"queue": QUEUE, "id": "5", "payload_bytes": payload(5).len()}])
     );
-    let dry_run = sh(&scene, &format!("wharf cluster recover --data-dir {dir} --dry-run 2>&1")).await;
+    let dry_run = sh(&ctx, &format!("wharf cluster recover --data-dir {dir} --dry-run 2>&1")).await;
     assert!(dry_run.ok().contains("the payloads of 1 package (7.9 KiB) will be lost"), "{}", dry_run.ok());
-    assert_eq!(sh(&scene, &checksums).await.ok(), before);
+    assert_eq!(sh(&ctx, &checksums).await.ok(), before);
 
-    assert!(sh(&scene, &format!("rm {dir}/log/* && {verify}")).await.fails(3).contains("the node cannot start"));
+    assert!(sh(&ctx, &format!("rm {dir}/log/* && {verify}")).await.fails(3).contains("the node cannot start"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -55,94 +55,94 @@ async fn a_recovery_reuses_the_payload_files_and_a_restore_checks_for_space() {
         configure(config);
         config.data_dir = path.clone();
     };
-    let mut scene = start(Options { nodes: 1, configure: Arc::new(configure), ..Options::new(binary()) }).await;
-    submit(&scene, 0..COUNT).await;
-    sh(&scene, "wharf cluster snapshot && wharf backup create b").await.ok();
-    scene.cluster.kill_all().await.unwrap();
+    let mut ctx = start(Options { nodes: 1, configure: Arc::new(configure), ..Options::new(binary()) }).await;
+    submit(&ctx, 0..COUNT).await;
+    sh(&ctx, "wharf cluster snapshot && wharf backup create b").await.ok();
+    ctx.cluster.kill_all().await.unwrap();
     // About half of the backlog.
     disk.fill(22 << 20);
-    let restore = sh(&scene, &format!("wharf backup restore b --data-dir {dir}-new")).await;
+    let restore = sh(&ctx, &format!("wharf backup restore b --data-dir {dir}-new")).await;
     assert!(restore.fails(1).contains("of free disk space to start"));
     assert!(!disk.path().join("data-new").exists());
-    sh(&scene, &format!("wharf cluster recover --data-dir {dir} --yes")).await.ok();
-    scene.cluster.restart_all().await.unwrap();
-    assert_eq!(drain(&scene, QUEUE, COUNT).await, (0..COUNT).collect());
-    sh(&scene, &format!("wharf verify --data-dir {dir}/before-recovery-*")).await.ok();
-    scene.cluster.kill_all().await.unwrap();
+    sh(&ctx, &format!("wharf cluster recover --data-dir {dir} --yes")).await.ok();
+    ctx.cluster.restart_all().await.unwrap();
+    assert_eq!(drain(&ctx, QUEUE, COUNT).await, (0..COUNT).collect());
+    sh(&ctx, &format!("wharf verify --data-dir {dir}/before-recovery-*")).await.ok();
+    ctx.cluster.kill_all().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_restore_leaves_no_payloads_behind() {
-    let scene = scene(1).await;
+    let ctx = setup(1).await;
     let fill = format!("head -c 4000000 /dev/urandom | base64 -w 50000 | wharf submit {QUEUE} --lines");
-    sh(&scene, &format!("{fill} && wharf backup create b && mkdir scratch && mkfifo pipe")).await.ok();
+    sh(&ctx, &format!("{fill} && wharf backup create b && mkdir scratch && mkfifo pipe")).await.ok();
     for into in [format!("--queue {QUEUE}"), "--data-dir scratch/data".to_owned()] {
         // The pipe stays open, so the restore has read all but a buffer of the backup and is waiting for its end.
         let script = format!(
             "TMPDIR=scratch {} backup restore pipe {into} & exec 3>pipe; cat b >&3 && kill -9 $! && ! wait $!",
             binary().display()
         );
-        sh(&scene, &script).await.ok();
-        assert_eq!(sh(&scene, "find scratch -type f -size +0").await.ok(), "");
+        sh(&ctx, &script).await.ok();
+        assert_eq!(sh(&ctx, "find scratch -type f -size +0").await.ok(), "");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn published_copies_stay_shared_through_a_backup_and_a_recovery() {
-    let mut scene = scene(1).await;
+    let mut ctx = setup(1).await;
     for n in 0..20 {
-        scene.queue(&format!("q{n}"), QueueSettings::default()).await;
+        ctx.queue(&format!("q{n}"), QueueSettings::default()).await;
     }
     let routes = "for n in $(seq 0 19); do wharf route create r$n --glob news --queue q$n; done";
-    sh(&scene, &format!("{routes}; head -c 900000 /dev/urandom >p && wharf publish news --id a --file p")).await.ok();
-    sh(&scene, "wharf cluster snapshot && wharf backup create b && test $(wc -c <b) -lt 1000000").await.ok();
+    sh(&ctx, &format!("{routes}; head -c 900000 /dev/urandom >p && wharf publish news --id a --file p")).await.ok();
+    sh(&ctx, "wharf cluster snapshot && wharf backup create b && test $(wc -c <b) -lt 1000000").await.ok();
     let (dir, expected) =
-        (data_dir(&scene, 1).await.display().to_string(), std::fs::read(scene.cluster.dir().join("p")).unwrap());
+        (data_dir(&ctx, 1).await.display().to_string(), std::fs::read(ctx.cluster.dir().join("p")).unwrap());
     for command in [
         format!("rm -r {dir} && wharf backup restore b --data-dir {dir}"),
         format!("wharf cluster recover --data-dir {dir} --yes"),
     ] {
-        scene.cluster.kill_all().await.unwrap();
-        sh(&scene, &command).await.ok();
-        scene.cluster.restart_all().await.unwrap();
-        assert!(scene.client.with_timeout(SOON).get_package("q7", "a").await.unwrap().payload == expected);
-        assert!(scene.cluster.status(1).await.unwrap().disk.unwrap().payload_bytes < 1_000_000);
+        ctx.cluster.kill_all().await.unwrap();
+        sh(&ctx, &command).await.ok();
+        ctx.cluster.restart_all().await.unwrap();
+        assert!(ctx.client.with_timeout(SOON).get_package("q7", "a").await.unwrap().payload == expected);
+        assert!(ctx.cluster.status(1).await.unwrap().disk.unwrap().payload_bytes < 1_000_000);
     }
-    sh(&scene, "wharf backup restore b --queue q7 --to copy").await.ok();
-    assert!(scene.client.get_package("copy", "a").await.unwrap().payload == expected);
+    sh(&ctx, "wharf backup restore b --queue q7 --to copy").await.ok();
+    assert!(ctx.client.get_package("copy", "a").await.unwrap().payload == expected);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_that_is_larger_than_memory_is_verified_and_recovered() {
     const COUNT: u8 = 250;
-    let mut scene = start(Options { nodes: 1, ..Options::new(binary()) }).await;
+    let mut ctx = start(Options { nodes: 1, ..Options::new(binary()) }).await;
     for n in 0..COUNT {
-        scene.client.submit(NewPackage::new(QUEUE, vec![n; 1_000_000]).with_id(n.to_string())).await.unwrap();
+        ctx.client.submit(NewPackage::new(QUEUE, vec![n; 1_000_000]).with_id(n.to_string())).await.unwrap();
     }
-    let dir = data_dir(&scene, 1).await.display().to_string();
-    scene.cluster.kill_all().await.unwrap();
+    let dir = data_dir(&ctx, 1).await.display().to_string();
+    ctx.cluster.kill_all().await.unwrap();
     let limited = |command| format!("ulimit -d {}; wharf {command} --data-dir {dir}", 256 << 10);
-    sh(&scene, &limited("verify")).await.ok();
-    sh(&scene, &limited("cluster recover --yes")).await.ok();
-    scene.cluster.restart_all().await.unwrap();
+    sh(&ctx, &limited("verify")).await.ok();
+    sh(&ctx, &limited("cluster recover --yes")).await.ok();
+    ctx.cluster.restart_all().await.unwrap();
     for n in 0..COUNT {
-        let package = scene.client.with_timeout(SOON).get_package(QUEUE, &n.to_string()).await.unwrap();
+        let package = ctx.client.with_timeout(SOON).get_package(QUEUE, &n.to_string()).await.unwrap();
         assert!(package.payload == vec![n; 1_000_000], "package {n}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovery_salvages_the_log_up_to_its_damage_and_says_what_is_lost() {
-    let mut scene = start(Options { nodes: 1, ..Options::new(binary()) }).await;
+    let mut ctx = start(Options { nodes: 1, ..Options::new(binary()) }).await;
     for n in 0..30 {
         let package = NewPackage::new(QUEUE, format!("payload number {n}.")).with_id(n.to_string());
-        scene.client.submit(package).await.unwrap();
+        ctx.client.submit(package).await.unwrap();
         if n == 9 {
-            sh(&scene, "wharf cluster snapshot").await.ok();
+            sh(&ctx, "wharf cluster snapshot").await.ok();
         }
     }
-    let dir = data_dir(&scene, 1).await;
-    scene.cluster.kill_all().await.unwrap();
+    let dir = data_dir(&ctx, 1).await;
+    ctx.cluster.kill_all().await.unwrap();
     let (segment, wanted) = (dir.join("log/0000000001.wal"), b"payload number 20.");
     let mut bytes = std::fs::read(&segment).unwrap();
     let at = bytes.windows(wanted.len()).position(|window| window == wanted).unwrap();
@@ -150,13 +150,13 @@ async fn a_recovery_salvages_the_log_up_to_its_damage_and_says_what_is_lost() {
     std::fs::write(&segment, bytes).unwrap();
 
     let dir = dir.display();
-    assert!(sh(&scene, &format!("wharf verify --data-dir {dir}")).await.fails(3).contains("wharf cluster recover"));
-    let dry_run = sh(&scene, &format!("wharf cluster recover --data-dir {dir} --dry-run 2>&1")).await;
+    assert!(sh(&ctx, &format!("wharf verify --data-dir {dir}")).await.fails(3).contains("wharf cluster recover"));
+    let dry_run = sh(&ctx, &format!("wharf cluster recover --data-dir {dir} --dry-run 2>&1")).await;
     assert!(dry_run.ok().contains("fails its checksum") && dry_run.ok().contains("will be lost"), "{}", dry_run.ok());
-    sh(&scene, &format!("wharf cluster recover --data-dir {dir} --yes")).await.ok();
-    scene.cluster.restart_all().await.unwrap();
+    sh(&ctx, &format!("wharf cluster recover --data-dir {dir} --yes")).await.ok();
+    ctx.cluster.restart_all().await.unwrap();
     for n in 0..30 {
-        let found = scene.client.with_timeout(SOON).get_package(QUEUE, &n.to_string()).await;
+        let found = ctx.client.with_timeout(SOON).get_package(QUEUE, &n.to_string()).await;
         assert_eq!(found.is_ok(), n < 20, "package {n}");
     }
 }

@@ -20,28 +20,28 @@ use wharf_testkit::{skip, wait};
 
 use super::background::Background;
 use super::cli::wharf;
-use super::harness::{QUEUE, SOON, Scene, binary, duration};
+use super::harness::{QUEUE, SOON, TestContext, binary, duration};
 
 /// How long a killed persister keeps its leases.
 const SESSION_GRACE: Duration = Duration::from_millis(500);
 /// Concurrent publishes.
 const CONCURRENCY: usize = 16;
 
-async fn one_node() -> Scene {
-    let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
-    short_grace(&scene).await;
-    scene
+async fn one_node() -> TestContext {
+    let ctx = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+    short_grace(&ctx).await;
+    ctx
 }
 
-async fn short_grace(scene: &Scene) {
+async fn short_grace(ctx: &TestContext) {
     let settings = ClusterSettings { session_grace: duration(SESSION_GRACE), ..Default::default() };
-    scene.client.set_cluster(settings).await.expect("the grace can be set");
+    ctx.client.set_cluster(settings).await.expect("set the session grace");
 }
 
 /// A path inside the cluster's directory, which is kept if the test fails. Returns it also as a string.
-fn path_in(scene: &Scene, name: &str) -> (PathBuf, String) {
-    let path = scene.cluster.dir().join(name);
-    let text = path.to_str().expect("it is text").to_owned();
+fn path_in(ctx: &TestContext, name: &str) -> (PathBuf, String) {
+    let path = ctx.cluster.dir().join(name);
+    let text = path.to_str().expect("a UTF-8 path").to_owned();
     (path, text)
 }
 
@@ -61,7 +61,7 @@ async fn publish(client: &Client, numbers: std::ops::Range<usize>) {
     };
     let mut all = futures::stream::iter(numbers.map(one)).buffer_unordered(CONCURRENCY);
     while let Some(published) = all.next().await {
-        published.expect("it is published");
+        published.expect("publish");
     }
 }
 
@@ -87,8 +87,8 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 fn lines(dir: &Path) -> Vec<Value> {
     let mut all = Vec::new();
     for file in files(dir) {
-        for line in BufReader::new(fs::File::open(&file).expect("it is there")).lines() {
-            let line = line.expect("it is text");
+        for line in BufReader::new(fs::File::open(&file).expect("open the file")).lines() {
+            let line = line.expect("read a line");
             all.push(serde_json::from_str(&line).unwrap_or_else(|error| panic!("{}: {error}: {line}", file.display())));
         }
     }
@@ -98,18 +98,18 @@ fn lines(dir: &Path) -> Vec<Value> {
 /// Asserts that the files hold exactly the first `count` packages, once each and unchanged.
 fn assert_once(dir: &Path, count: usize, payload: impl Fn(usize) -> String) {
     let published = (0..count).map(|n| (id(n), payload(n))).collect();
-    let wrong = Kept::read(dir).expect("its lines are whole").check(&published);
+    let wrong = Kept::read(dir).expect("parse the persisted files").check(&published);
     assert!(wrong.is_empty(), "{} wrong: {:?}", wrong.len(), &wrong[..wrong.len().min(10)]);
 }
 
 /// Asserts that every completed package of the queue has a line in the files.
-async fn assert_kept(scene: &Scene, queue: &str, dir: &Path) {
-    let mut list = scene.client.list_packages(queue).states([State::Completed]).page_size(1000);
+async fn assert_kept(ctx: &TestContext, queue: &str, dir: &Path) {
+    let mut list = ctx.client.list_packages(queue).states([State::Completed]).page_size(1000);
     let mut completed = Vec::new();
-    while let Some(page) = list.page().await.expect("the queue can be listed") {
+    while let Some(page) = list.page().await.expect("list the queue") {
         completed.extend(page.into_iter().map(|package| package.id));
     }
-    let lacks = Kept::read(dir).expect("its lines are whole").lacks(&completed);
+    let lacks = Kept::read(dir).expect("parse the persisted files").lacks(&completed);
     assert!(lacks.is_empty(), "{} of {} have no line: {lacks:?}", lacks.len(), completed.len());
 }
 
@@ -119,15 +119,15 @@ async fn wait_lines(dir: &Path, count: usize) {
         let ends = |file: &PathBuf| fs::read(file).unwrap_or_default().iter().filter(|byte| **byte == b'\n').count();
         (files(dir).iter().map(ends).sum::<usize>() >= count).then_some(())
     };
-    wait::until(format!("{count} lines"), SOON, enough).await.unwrap_or_else(|late| panic!("{late}"));
+    wait::until(format!("{count} lines"), SOON, enough).await.unwrap_or_else(|error| panic!("{error}"));
 }
 
-async fn wait_completed(scene: &Scene, queue: &str, count: u64) {
+async fn wait_completed(ctx: &TestContext, queue: &str, count: u64) {
     let completed = || async {
-        let stats = scene.client.get_queue(queue).await.ok()?.stats?;
+        let stats = ctx.client.get_queue(queue).await.ok()?.stats?;
         (stats.completed >= count && stats.leased == 0).then_some(())
     };
-    wait::until(format!("{count} completions"), 4 * SOON, completed).await.unwrap_or_else(|late| panic!("{late}"));
+    wait::until(format!("{count} completions"), 4 * SOON, completed).await.unwrap_or_else(|error| panic!("{error}"));
 }
 
 fn part(dir: &Path) -> PathBuf {
@@ -141,16 +141,16 @@ fn part(dir: &Path) -> PathBuf {
 async fn every_package_is_written_once_despite_persister_and_leader_kills() {
     const PACKAGES: usize = 3_000;
     const KEPT: &str = "persist-news-all";
-    let mut scene = Scene::new().await;
-    short_grace(&scene).await;
-    let addrs = scene.cluster.addrs();
-    let (dir, to) = path_in(&scene, "kept");
-    let log = scene.cluster.dir().join("persist.log");
+    let mut ctx = TestContext::new().await;
+    short_grace(&ctx).await;
+    let addrs = ctx.cluster.addrs();
+    let (dir, to) = path_in(&ctx, "kept");
+    let log = ctx.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", "news.>", "--to", &to, "--rotate-size", "40KiB"];
     let mut persister = Background::start(&addrs, &args, &log);
-    persister.says(&format!("through queue {KEPT}")).await;
+    persister.wait_for_log(&format!("through queue {KEPT}")).await;
 
-    let (client, recorder) = (scene.client.clone(), scene.recorder.clone());
+    let (client, recorder) = (ctx.client.clone(), ctx.recorder.clone());
     let publishing = tokio::spawn(async move { publish_to(KEPT, &client, &recorder, 0..PACKAGES).await });
     wait_lines(&dir, PACKAGES / 10).await;
     persister.kill().await;
@@ -161,17 +161,17 @@ async fn every_package_is_written_once_despite_persister_and_leader_kills() {
     }
     let mut persister = Background::start(&addrs, &args, &log);
     if open.is_some() {
-        persister.says("removed a partial line").await;
+        persister.wait_for_log("removed a partial line").await;
     }
     wait_lines(&dir, PACKAGES / 5).await;
-    let leader = scene.cluster.leader().await.unwrap();
-    scene.cluster.kill(leader).await.unwrap();
+    let leader = ctx.cluster.leader().await.unwrap();
+    ctx.cluster.kill(leader).await.unwrap();
     wait_lines(&dir, PACKAGES / 3).await;
     persister.kill().await;
-    scene.cluster.restart(leader).await.unwrap();
+    ctx.cluster.restart(leader).await.unwrap();
     let mut persister = Background::start(&addrs, &args, &log);
-    tokio::time::timeout(4 * SOON, publishing).await.expect("all are published").unwrap();
-    wait_completed(&scene, KEPT, PACKAGES as u64).await;
+    tokio::time::timeout(4 * SOON, publishing).await.expect("all publishes finish").unwrap();
+    wait_completed(&ctx, KEPT, PACKAGES as u64).await;
     persister.terminate();
     assert_eq!(persister.ended().await, 0, "{}", persister.log());
     assert!(persister.log().contains("drained"), "{}", persister.log());
@@ -183,9 +183,9 @@ async fn every_package_is_written_once_despite_persister_and_leader_kills() {
     assert_eq!((&first["subject"], &first["kind"]), (&"news.eu".into(), &"flash".into()));
     assert_eq!((&first["labels"]["a"], &first["queue"]), (&"b".into(), &KEPT.into()));
     assert!(first["payload"].as_str().unwrap().starts_with("news "), "{first}");
-    let lines = Kept::read(&dir).expect("its lines are whole").lines();
-    scene.recorder.named("persister").record(Event::Kept { queue: KEPT.to_owned(), lines });
-    scene.judge([]).await;
+    let lines = Kept::read(&dir).expect("parse the persisted files").lines();
+    ctx.recorder.named("persister").record(Event::Kept { queue: KEPT.to_owned(), lines });
+    ctx.verify([]).await;
 }
 
 /// After each kill at a random time, every completed package has a line. At the end, every package has exactly one.
@@ -198,49 +198,49 @@ async fn completed_packages_are_on_disk_after_random_kills() {
     let seed: u64 = given.unwrap_or_else(|| Env::real().random.next());
     eprintln!("rerun with WHARF_SEED={seed}");
     let mut dice = Dice::new(seed);
-    let mut scene = Scene::new().await;
-    short_grace(&scene).await;
-    let addrs = scene.cluster.addrs();
-    let (dir, to) = path_in(&scene, "kept");
-    let log = scene.cluster.dir().join("persist.log");
+    let mut ctx = TestContext::new().await;
+    short_grace(&ctx).await;
+    let addrs = ctx.cluster.addrs();
+    let (dir, to) = path_in(&ctx, "kept");
+    let log = ctx.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", "news.*", "--name", "news", "--to", &to, "--rotate-size", "40KiB"];
     let mut persister = Background::start(&addrs, &args, &log);
-    persister.says("through queue news").await;
+    persister.wait_for_log("through queue news").await;
     let mut publishing = Vec::new();
     for kill in 0..KILLS {
-        let client = scene.client.clone();
+        let client = ctx.client.clone();
         publishing.push(tokio::spawn(async move { publish(&client, kill * EACH..(kill + 1) * EACH).await }));
         tokio::time::sleep(dice.ms(1, 400)).await;
-        let leader = scene.cluster.leader().await.unwrap();
+        let leader = ctx.cluster.leader().await.unwrap();
         let both = dice.coin();
         if both {
-            scene.cluster.kill(leader).await.unwrap();
+            ctx.cluster.kill(leader).await.unwrap();
         }
         persister.kill().await;
         if both {
-            scene.cluster.restart(leader).await.unwrap();
+            ctx.cluster.restart(leader).await.unwrap();
         }
-        assert_kept(&scene, "news", &dir).await;
+        assert_kept(&ctx, "news", &dir).await;
         persister = Background::start(&addrs, &args, &log);
-        persister.says("through queue news").await;
+        persister.wait_for_log("through queue news").await;
     }
     for published in publishing {
-        tokio::time::timeout(4 * SOON, published).await.expect("all are published").unwrap();
+        tokio::time::timeout(4 * SOON, published).await.expect("all publishes finish").unwrap();
     }
-    wait_completed(&scene, "news", (KILLS * EACH) as u64).await;
+    wait_completed(&ctx, "news", (KILLS * EACH) as u64).await;
     persister.terminate();
     assert_eq!(persister.ended().await, 0, "{}", persister.log());
     assert_once(&dir, KILLS * EACH, news);
-    scene.cluster.check_agreement().await.expect("the nodes agree");
+    ctx.cluster.check_agreement().await.expect("the nodes agree");
 }
 
 /// After a power loss, every completed package is on disk, and the next run writes the rest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn completed_packages_survive_a_power_loss() {
     const PACKAGES: usize = 2_000;
-    let scene = one_node().await;
-    let (disk, mounted) = path_in(&scene, "disk");
-    let (image, file) = path_in(&scene, "disk.img");
+    let ctx = one_node().await;
+    let (disk, mounted) = path_in(&ctx, "disk");
+    let (image, file) = path_in(&ctx, "disk.img");
     fs::create_dir(&disk).unwrap();
     fs::File::create(&image).unwrap().set_len(64 << 20).unwrap();
     let run = |program: &str, args: &[&str]| {
@@ -251,22 +251,22 @@ async fn completed_packages_survive_a_power_loss() {
         skip::because("mounting a loop device requires root");
         return;
     }
-    let (dir, to) = path_in(&scene, "disk/kept");
-    let addrs = scene.cluster.addrs();
-    let log = scene.cluster.dir().join("persist.log");
+    let (dir, to) = path_in(&ctx, "disk/kept");
+    let addrs = ctx.cluster.addrs();
+    let log = ctx.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", "news.*", "--name", "news", "--to", &to, "--rotate-size", "40KiB"];
     let mut persister = Background::start(&addrs, &args, &log);
-    persister.says("through queue news").await;
-    let client = scene.client.clone();
+    persister.wait_for_log("through queue news").await;
+    let client = ctx.client.clone();
     let publishing = tokio::spawn(async move { publish(&client, 0..PACKAGES).await });
     wait_lines(&dir, PACKAGES / 5).await;
     persister.freeze();
-    power::cut(&disk).expect("it is ext4, and we are root");
+    power::cut(&disk).expect("cut the disk's power");
     persister.kill().await;
     assert!(run("umount", &[&mounted]) && mount(), "failed to remount the disk");
-    assert_kept(&scene, "news", &dir).await;
+    assert_kept(&ctx, "news", &dir).await;
 
-    tokio::time::timeout(4 * SOON, publishing).await.expect("all are published").unwrap();
+    tokio::time::timeout(4 * SOON, publishing).await.expect("all publishes finish").unwrap();
     let mut persister = Background::start(&addrs, &[&args[..], &["--until-idle"]].concat(), &log);
     assert_eq!(persister.ended_within(4 * SOON).await, 0, "{}", persister.log());
     assert_once(&dir, PACKAGES, news);
@@ -277,25 +277,25 @@ async fn completed_packages_survive_a_power_loss() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redelivered_packages_are_not_written_twice() {
     const PACKAGES: usize = 100;
-    let scene = Scene::with(Options { nodes: 1, proxied: true, ..Options::new(binary()) }).await;
-    short_grace(&scene).await;
-    let (dir, to) = path_in(&scene, "kept");
-    let log = scene.cluster.dir().join("persist.log");
+    let ctx = TestContext::with(Options { nodes: 1, proxied: true, ..Options::new(binary()) }).await;
+    short_grace(&ctx).await;
+    let (dir, to) = path_in(&ctx, "kept");
+    let log = ctx.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", "news.*", "--name", "news", "--to", &to];
-    let proxied = scene.cluster.proxied_addrs();
-    let direct = &scene.client;
+    let proxied = ctx.cluster.proxied_addrs();
+    let direct = &ctx.client;
     let mut persister = Background::start(&proxied, &args, &log);
     let attached = || async { direct.list_workers("news").await.ok().filter(|workers| !workers.is_empty()).map(drop) };
-    wait::until("its session", SOON, attached).await.unwrap_or_else(|late| panic!("{late}"));
+    wait::until("its session", SOON, attached).await.unwrap_or_else(|error| panic!("{error}"));
 
     // Deliveries arrive; completions do not.
-    scene.cluster.cut_all(Direction::ToServer);
+    ctx.cluster.cut_all(Direction::ToServer);
     publish(direct, 0..PACKAGES).await;
     wait_lines(&dir, PACKAGES).await;
     persister.kill().await;
     // Discard the completions that the proxy has buffered.
-    scene.cluster.proxy(1).unwrap().reset();
-    scene.cluster.heal_all();
+    ctx.cluster.proxy(1).unwrap().reset();
+    ctx.cluster.heal_all();
     let stats = direct.get_queue("news").await.unwrap().stats.unwrap();
     assert_eq!((stats.completed, stats.ready + stats.leased), (0, PACKAGES as u64));
 
@@ -303,24 +303,24 @@ async fn redelivered_packages_are_not_written_twice() {
     assert_eq!(again.ended_within(4 * SOON).await, 0, "{}", again.log());
     assert!(again.log().contains("recovered 100 lines"), "{}", again.log());
     assert!(again.log().contains("0 written, 0 files closed, 100 duplicates skipped"), "{}", again.log());
-    wait_completed(&scene, "news", PACKAGES as u64).await;
+    wait_completed(&ctx, "news", PACKAGES as u64).await;
     assert_once(&dir, PACKAGES, news);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compressed_files_have_checksums_and_corrupt_ones_are_kept() {
-    let scene = one_node().await;
-    let (dir, to) = path_in(&scene, "checksums");
+    let ctx = one_node().await;
+    let (dir, to) = path_in(&ctx, "checksums");
     let persist = async |step: &str, status: i32| {
         let args = ["persist", "--exact", "news.eu", "--to", &to, "--zstd", "--until-idle"];
-        let mut persister = Background::start(&scene.cluster.addrs(), &args, scene.cluster.dir().join(step));
+        let mut persister = Background::start(&ctx.cluster.addrs(), &args, ctx.cluster.dir().join(step));
         assert_eq!(persister.ended().await, status, "{}", persister.log());
         persister.log()
     };
     // Content_Checksum_flag of the frame header.
     let has_checksum = |frame: &[u8]| frame[4] & 0b100 != 0;
     persist("create.log", 0).await;
-    publish(&scene.client, 0..50).await;
+    publish(&ctx.client, 0..50).await;
     persist("write.log", 0).await;
     let closed = files(&dir).pop().unwrap();
     let open = closed.with_extension("zst.part");
@@ -358,10 +358,10 @@ async fn compressed_files_have_checksums_and_corrupt_ones_are_kept() {
 /// Covers recovery of a compressed file, `--count`, `--until-idle`, `--queue` and `--rotate-every`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compression_stop_conditions_and_rotation_by_age() {
-    let scene = one_node().await;
-    let addrs = scene.cluster.addrs();
-    let (dir, to) = path_in(&scene, "packed");
-    let log = scene.cluster.dir().join("persist.log");
+    let ctx = one_node().await;
+    let addrs = ctx.cluster.addrs();
+    let (dir, to) = path_in(&ctx, "packed");
+    let log = ctx.cluster.dir().join("persist.log");
     let args = ["persist", "--exact", "news.eu", "--to", &to, "--zstd"];
     let unpacked = |file: &Path| {
         let mut text = Vec::new();
@@ -372,15 +372,15 @@ async fn compression_stop_conditions_and_rotation_by_age() {
     let all = || files(&dir).iter().map(|file| unpacked(file)).sum::<usize>();
 
     let mut persister = Background::start(&addrs, &args, &log);
-    persister.says("through queue persist-news-eu").await;
-    publish(&scene.client, 0..50).await;
+    persister.wait_for_log("through queue persist-news-eu").await;
+    publish(&ctx.client, 0..50).await;
     let written = || async { (all() == 50).then_some(()) };
-    wait::until("50 lines", SOON, written).await.unwrap_or_else(|late| panic!("{late}"));
+    wait::until("50 lines", SOON, written).await.unwrap_or_else(|error| panic!("{error}"));
     let open = part(&dir);
     persister.kill().await;
     fs::OpenOptions::new().append(true).open(&open).unwrap().write_all(b"torn").unwrap();
 
-    publish(&scene.client, 50..100).await;
+    publish(&ctx.client, 50..100).await;
     let mut persister = Background::start(&addrs, &[&args[..], &["--count", "30"]].concat(), &log);
     assert_eq!(persister.ended().await, 0, "{}", persister.log());
     assert!(persister.log().contains("recovered 50 lines"), "{}", persister.log());
@@ -392,9 +392,9 @@ async fn compression_stop_conditions_and_rotation_by_age() {
     assert!(files(&dir).iter().all(|file| file.to_str().unwrap().ends_with(".jsonl.zst")), "{:?}", files(&dir));
 
     // Persist an existing queue, with a very short rotation period.
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    scene.client.submit(NewPackage::new(QUEUE, vec![0xff, 0]).with_id("bytes")).await.unwrap();
-    let (dir, to) = path_in(&scene, "held");
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    ctx.client.submit(NewPackage::new(QUEUE, vec![0xff, 0]).with_id("bytes")).await.unwrap();
+    let (dir, to) = path_in(&ctx, "held");
     let persister =
         Background::start(&addrs, &["persist", "--queue", QUEUE, "--to", &to, "--rotate-every", "50ms"], &log);
     let closed = || async { files(&dir).iter().any(|file| file.extension().unwrap() == "jsonl").then_some(()) };
@@ -402,24 +402,24 @@ async fn compression_stop_conditions_and_rotation_by_age() {
     assert_eq!(lines(&dir)[0]["payload_base64"], "/wA=");
     assert!(lines(&dir)[0].get("subject").is_none());
     drop(persister);
-    assert_eq!(scene.client.list_routes("").await.unwrap().len(), 1, "--queue creates no route");
+    assert_eq!(ctx.client.list_routes("").await.unwrap().len(), 1, "--queue creates no route");
 }
 
 /// Copies keep their ids, so kills cause no duplicates. A package whose id conflicts in the destination fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_cluster_gets_a_copy_under_the_same_ids() {
     const PACKAGES: usize = 1_000;
-    let scene = one_node().await;
-    let mut other = Scene::new().await;
+    let ctx = one_node().await;
+    let mut other = TestContext::new().await;
     other.queue("archive", QueueSettings::default()).await;
     other.client.submit(NewPackage::new("archive", "another").with_id(id(7))).await.unwrap();
-    let addrs = scene.cluster.addrs();
-    let log = scene.cluster.dir().join("persist.log");
+    let addrs = ctx.cluster.addrs();
+    let log = ctx.cluster.dir().join("persist.log");
     let to = format!("wharf://{}/archive", other.cluster.addrs());
     let args = ["persist", "--regex", "^news", "--name", "copy", "--to", &to];
     let mut persister = Background::start(&addrs, &args, &log);
-    persister.says("through queue copy").await;
-    let client = scene.client.clone();
+    persister.wait_for_log("through queue copy").await;
+    let client = ctx.client.clone();
     let publishing = tokio::spawn(async move { publish(&client, 0..PACKAGES).await });
     let copied = |count: u64| {
         let client = other.client.clone();
@@ -428,7 +428,7 @@ async fn another_cluster_gets_a_copy_under_the_same_ids() {
             async move { (client.get_queue("archive").await.ok()?.stats?.ready >= count).then_some(()) }
         };
         async move {
-            wait::until(format!("{count} copies"), SOON, enough).await.unwrap_or_else(|late| panic!("{late}"));
+            wait::until(format!("{count} copies"), SOON, enough).await.unwrap_or_else(|error| panic!("{error}"));
         }
     };
     copied(PACKAGES as u64 / 5).await;
@@ -440,7 +440,7 @@ async fn another_cluster_gets_a_copy_under_the_same_ids() {
     other.cluster.restart(leader).await.unwrap();
     publishing.await.unwrap();
     copied(PACKAGES as u64).await;
-    wait_completed(&scene, "copy", PACKAGES as u64 - 1).await;
+    wait_completed(&ctx, "copy", PACKAGES as u64 - 1).await;
     persister.terminate();
     assert_eq!(persister.ended().await, 0, "{}", persister.log());
 
@@ -450,8 +450,8 @@ async fn another_cluster_gets_a_copy_under_the_same_ids() {
         assert_eq!((&*copy.labels["wharf.subject"], &*copy.labels["a"]), ("news.eu", "b"));
     }
     assert_eq!(other.client.get_queue("archive").await.unwrap().stats.unwrap().ready, PACKAGES as u64);
-    let dead = scene.client.get_package("copy", &id(7)).await.unwrap();
-    let failure = dead.last_failure.clone().expect("it failed");
+    let dead = ctx.client.get_package("copy", &id(7)).await.unwrap();
+    let failure = dead.last_failure.clone().expect("a recorded failure");
     assert_eq!((dead.state(), &*failure.code), (State::Dead, "ID_CONFLICT"), "{failure:?}");
     assert!(failure.message.contains("archive"), "{failure:?}");
     assert_eq!(&*other.client.get_package("archive", &id(7)).await.unwrap().payload, b"another");
@@ -460,29 +460,29 @@ async fn another_cluster_gets_a_copy_under_the_same_ids() {
 /// SIGTERM stops a persister that has leased its `--count` and is waiting for the destination cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_stops_a_persister_that_waits_for_its_destination() {
-    let scene = one_node().await;
-    let mut other = Scene::new().await;
+    let ctx = one_node().await;
+    let mut other = TestContext::new().await;
     other.queue("archive", QueueSettings::default()).await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    let log = scene.cluster.dir().join("persist.log");
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    let log = ctx.cluster.dir().join("persist.log");
     let to = format!("wharf://{}/archive", other.cluster.addrs());
     let args = ["persist", "--queue", QUEUE, "--to", &to, "--count", "1", "--timeout", "1s"];
-    let mut persister = Background::start(&scene.cluster.addrs(), &args, &log);
-    persister.says("through queue jobs").await;
+    let mut persister = Background::start(&ctx.cluster.addrs(), &args, &log);
+    persister.wait_for_log("through queue jobs").await;
     other.cluster.kill_all().await.unwrap();
-    scene.client.submit(NewPackage::new(QUEUE, "x")).await.unwrap();
-    persister.says("waiting for the destination cluster").await;
+    ctx.client.submit(NewPackage::new(QUEUE, "x")).await.unwrap();
+    persister.wait_for_log("waiting for the destination cluster").await;
     persister.terminate();
     assert_eq!(persister.ended().await, 0, "{}", persister.log());
-    assert_eq!(scene.client.get_queue(QUEUE).await.unwrap().stats.unwrap().ready, 1, "the package was not released");
+    assert_eq!(ctx.client.get_queue(QUEUE).await.unwrap().stats.unwrap().ready, 1, "the package was not released");
 }
 
 /// Only packages that reached the disk are completed. Once there is free space, the next run writes the rest once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_stops_the_persister_and_loses_nothing() {
     const PACKAGES: usize = 100;
-    let scene = one_node().await;
-    let (dir, to) = path_in(&scene, "small");
+    let ctx = one_node().await;
+    let (dir, to) = path_in(&ctx, "small");
     fs::create_dir(&dir).unwrap();
     let mount = |options: &str| {
         let mut mount = std::process::Command::new("mount");
@@ -492,22 +492,22 @@ async fn a_full_disk_stops_the_persister_and_loses_nothing() {
         skip::because("mounting a tmpfs requires root");
         return;
     }
-    let addrs = scene.cluster.addrs();
-    let log = scene.cluster.dir().join("persist.log");
+    let addrs = ctx.cluster.addrs();
+    let log = ctx.cluster.dir().join("persist.log");
     let args = ["persist", "--subject", ">", "--name", "all", "--to", &to, "--rotate-size", "100KiB"];
     let mut persister = Background::start(&addrs, &args, &log);
-    persister.says("through queue all").await;
+    persister.wait_for_log("through queue all").await;
     let large = |_| "x".repeat(8 << 10);
     for n in 0..PACKAGES {
-        scene.client.publish("news", NewPackage::new("", large(n)).with_id(id(n))).await.unwrap();
+        ctx.client.publish("news", NewPackage::new("", large(n)).with_id(id(n))).await.unwrap();
     }
     assert_eq!(persister.ended().await, 1, "{}", persister.log());
     assert!(persister.log().contains("No space left on device"), "{}", persister.log());
     let on_disk = lines(&dir).len();
-    let stats = scene.client.get_queue("all").await.unwrap().stats.unwrap();
+    let stats = ctx.client.get_queue("all").await.unwrap().stats.unwrap();
     assert!(stats.completed as usize <= on_disk && on_disk < PACKAGES, "{stats:?}");
     assert_eq!(stats.ready + stats.leased + stats.completed, PACKAGES as u64, "packages were lost: {stats:?}");
-    assert_kept(&scene, "all", &dir).await;
+    assert_kept(&ctx, "all", &dir).await;
 
     assert!(mount("remount,size=64m"));
     let mut persister = Background::start(&addrs, &[&args[..], &["--until-idle"]].concat(), &log);
@@ -518,10 +518,10 @@ async fn a_full_disk_stops_the_persister_and_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn invalid_sources_and_destinations_fail_immediately() {
-    let scene = one_node().await;
-    let addrs = &scene.cluster.addrs();
-    let (_, to) = path_in(&scene, "kept");
-    let log = scene.cluster.dir().join("persist.log");
+    let ctx = one_node().await;
+    let addrs = &ctx.cluster.addrs();
+    let (_, to) = path_in(&ctx, "kept");
+    let log = ctx.cluster.dir().join("persist.log");
     let persist = |args: &[&'static str]| {
         let args: Vec<String> = ["persist"].iter().chain(args).map(|arg| (*arg).replace("DIR", &to)).collect();
         async move { wharf(addrs, &args.iter().map(String::as_str).collect::<Vec<_>>()).await }
@@ -530,14 +530,14 @@ async fn invalid_sources_and_destinations_fail_immediately() {
     persist(&["--subject", "a", "--queue", "q", "--to", "DIR"]).await.fails(2);
     persist(&["--subject", "a", "--to", "wharf://nowhere"]).await.fails(2);
     persist(&["--subject", "a.>.b", "--to", "DIR"]).await.fails(2);
-    assert!(scene.client.list_queues("").await.unwrap().is_empty(), "a rejected route left its queue behind");
+    assert!(ctx.client.list_queues("").await.unwrap().is_empty(), "a rejected route left its queue behind");
     assert!(persist(&["--queue", "nobody", "--to", "DIR"]).await.fails(4).contains("nobody"));
     assert!(persist(&["--subject", "a", "--to", "/proc/nowhere"]).await.fails(1).contains("/proc/nowhere"));
     let help = persist(&["--help"]).await;
     assert!(help.ok().contains("Examples") && help.ok().contains(&limits::PERSIST_IN_FLIGHT.to_string()));
 
     let first = Background::start(addrs, &["persist", "--subject", "a", "--name", "n", "--to", &to], &log);
-    first.says("through queue n").await;
+    first.wait_for_log("through queue n").await;
     assert!(persist(&["--subject", "b", "--to", "DIR"]).await.fails(1).contains("another persister"));
     assert!(persist(&["--subject", "b", "--name", "n", "--to", "DIR-2"]).await.fails(1).contains("--name"));
     let itself = format!("wharf://{addrs}/n");

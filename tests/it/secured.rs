@@ -8,26 +8,26 @@ use wharf::env::Env;
 use wharf_testkit::cluster::Options;
 use wharf_testkit::wait;
 
-use super::cli::{Ran, shell};
-use super::harness::{QUEUE, SOON, Scene, binary};
+use super::cli::{CommandOutput, shell};
+use super::harness::{QUEUE, SOON, TestContext, binary};
 
 pub fn options(nodes: u64) -> Options {
     Options { nodes, secure: true, ..Options::new(binary()) }
 }
 
 /// A secured cluster with the queue [`QUEUE`]. Its directory holds `tls/` and `admin.token`.
-pub async fn start(nodes: u64) -> Scene {
-    let scene = Scene::with(options(nodes)).await;
-    scene.queue(QUEUE, Default::default()).await;
-    scene
+pub async fn start(nodes: u64) -> TestContext {
+    let ctx = TestContext::with(options(nodes)).await;
+    ctx.queue(QUEUE, Default::default()).await;
+    ctx
 }
 
 /// Polls until `poll` returns a value.
 pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, poll: impl FnMut() -> F) -> T {
-    wait::until(what, SOON, poll).await.unwrap_or_else(|late| panic!("{late}"))
+    wait::until(what, SOON, poll).await.unwrap_or_else(|error| panic!("{error}"))
 }
 
-impl Scene {
+impl TestContext {
     pub fn path(&self, name: &str) -> PathBuf {
         self.cluster.dir().join(name)
     }
@@ -42,12 +42,12 @@ impl Scene {
     }
 
     /// Runs a script in the cluster's directory, without TLS settings or credentials.
-    pub async fn sh(&self, script: &str) -> Ran {
+    pub async fn sh(&self, script: &str) -> CommandOutput {
         shell(&self.cluster.addrs(), self.cluster.dir(), &format!("set -e\n{script}")).await
     }
 
     /// The same with TLS and the token in `NAME.token`.
-    pub async fn sh_as(&self, name: &str, script: &str) -> Ran {
+    pub async fn sh_as(&self, name: &str, script: &str) -> CommandOutput {
         self.sh(&format!("export WHARF_CA=tls/ca.crt WHARF_TOKEN=$(cat {name}.token)\n{script}")).await
     }
 
@@ -98,6 +98,6 @@ pub fn client_at(addr: &str, security: Security) -> Client {
 
 /// Asserts that a command failed with this exit code, and that its error contains `cause`.
 #[track_caller]
-pub fn fails(ran: Ran, exit: i32, cause: &str) {
+pub fn fails(ran: CommandOutput, exit: i32, cause: &str) {
     assert!(ran.fails(exit).contains(cause), "expected `{cause}` in: {}", ran.err);
 }

@@ -7,23 +7,23 @@ use wharf::client::NewPackage;
 use wharf::client::selection::{Action, Filter};
 use wharf_testkit::cluster::Options;
 
-use super::harness::{SOON, Scene, binary};
+use super::harness::{SOON, TestContext, binary};
 use super::secured::{fails, until};
 
-async fn start(script: &str) -> Scene {
-    let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
-    scene.sh(script).await.ok();
-    scene
+async fn start(script: &str) -> TestContext {
+    let ctx = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+    ctx.sh(script).await.ok();
+    ctx
 }
 
-async fn ids(scene: &Scene, filter: &str) -> String {
-    let listed = scene.sh(&format!("wharf list {filter} -o json")).await.json();
+async fn ids(ctx: &TestContext, filter: &str) -> String {
+    let listed = ctx.sh(&format!("wharf list {filter} -o json")).await.json();
     listed.as_array().unwrap().iter().map(|row| row["id"].as_str().unwrap()).collect::<Vec<_>>().join(" ")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_letters_are_selected_by_origin_error_and_id() {
-    let scene = start(
+    let ctx = start(
         r"wharf queue create dead
         for queue in thumbs pay; do
             wharf queue create $queue --max-attempts 1 --dead-letter-queue dead
@@ -32,38 +32,38 @@ async fn dead_letters_are_selected_by_origin_error_and_id() {
             wharf work $queue --concurrency 1 --exec 'cat >&2; exit 1'
         done",
     ).await;
-    let groups = scene.sh("wharf failures list --dead -o json").await.json();
+    let groups = ctx.sh("wharf failures list --dead -o json").await.json();
     assert_eq!(groups.as_array().unwrap().iter().map(|group| &group["count"]).collect::<Vec<_>>(), [2; 4]);
-    let own = scene.sh("wharf failures list pay").await;
+    let own = ctx.sh("wharf failures list pay").await;
     assert!(own.ok().contains("HTTP 503 for #") && !own.out.contains("thumbs"), "{}", own.out);
-    assert!(scene.sh("wharf retry pay --error 503 --yes").await.err.contains("2 packages in the dead-letter queue"));
+    assert!(ctx.sh("wharf retry pay --error 503 --yes").await.err.contains("2 packages in the dead-letter queue"));
 
-    let listed = ids(&scene, "--origin pay --dead --error 503").await;
-    fails(scene.sh("wharf retry --origin pay --error 503").await, 2, "retry 2 packages");
-    assert_eq!(scene.sh("wharf retry --origin pay --error 'http 503' --failed-since 1h --yes").await.ok(), "2");
-    assert_eq!(ids(&scene, "pay --state ready").await, listed);
-    assert_eq!(scene.sh("wharf failures purge dead --origin thumbs --pattern 'HTTP 402' --yes").await.ok(), "2");
-    assert_eq!(scene.sh("wharf purge --origin pay --dead --id pay-4 --yes").await.ok(), "1");
+    let listed = ids(&ctx, "--origin pay --dead --error 503").await;
+    fails(ctx.sh("wharf retry --origin pay --error 503").await, 2, "retry 2 packages");
+    assert_eq!(ctx.sh("wharf retry --origin pay --error 'http 503' --failed-since 1h --yes").await.ok(), "2");
+    assert_eq!(ids(&ctx, "pay --state ready").await, listed);
+    assert_eq!(ctx.sh("wharf failures purge dead --origin thumbs --pattern 'HTTP 402' --yes").await.ok(), "2");
+    assert_eq!(ctx.sh("wharf purge --origin pay --dead --id pay-4 --yes").await.ok(), "1");
 
     // By the original's id, by the dead letter's id, and after the original was removed.
-    let letter = ids(&scene, "dead --origin thumbs --id thumbs-1").await;
-    assert_eq!(scene.sh("wharf purge thumbs --state dead --yes").await.ok(), "4");
-    assert_eq!(scene.sh("wharf get thumbs thumbs-2 -o json").await.json()["removed"], true);
+    let letter = ids(&ctx, "dead --origin thumbs --id thumbs-1").await;
+    assert_eq!(ctx.sh("wharf purge thumbs --state dead --yes").await.ok(), "4");
+    assert_eq!(ctx.sh("wharf get thumbs thumbs-2 -o json").await.json()["removed"], true);
     for (named, id) in
         [("pay pay-3", "pay-3"), (&format!("dead '{letter}'"), "thumbs-1"), ("thumbs thumbs-2", "thumbs-2")]
     {
-        let package = scene.sh(&format!("wharf retry {named} -o json")).await.json();
+        let package = ctx.sh(&format!("wharf retry {named} -o json")).await.json();
         assert!(package["id"].as_str().unwrap().starts_with(&format!("{id}#")), "{package}");
         assert!(package["state"] == "READY" && package["max_attempts"] == 1, "{package}");
     }
-    assert_eq!(scene.sh("wharf count --all-queues --dead").await.ok(), "0");
-    fails(scene.sh("wharf retry pay pay-3").await, 1, "NOT_DEAD");
-    scene.sh("wharf retry pay nobody").await.fails(4);
+    assert_eq!(ctx.sh("wharf count --all-queues --dead").await.ok(), "0");
+    fails(ctx.sh("wharf retry pay pay-3").await, 1, "NOT_DEAD");
+    ctx.sh("wharf retry pay nobody").await.fails(4);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_now_ends_backoffs_and_leaves_delays() {
-    let scene = start(
+    let ctx = start(
         "wharf queue create jobs --backoff-initial 1h --backoff-max 1h
         seq 3 | wharf submit jobs --lines --id-prefix p
         wharf submit jobs x --id later --delay 1d
@@ -72,21 +72,21 @@ async fn retry_now_ends_backoffs_and_leaves_delays() {
         kill $!; wait",
     )
     .await;
-    assert!(scene.sh("wharf failures list").await.ok().contains("RETRYING"));
-    assert_eq!(scene.sh("wharf failures list -o json").await.ok(), "[]");
+    assert!(ctx.sh("wharf failures list").await.ok().contains("RETRYING"));
+    assert_eq!(ctx.sh("wharf failures list -o json").await.ok(), "[]");
     for command in ["wharf retry jobs --all --yes", "wharf failures retry jobs --yes"] {
-        assert!(scene.sh(command).await.err.contains("3 packages in a backoff"), "{command}");
+        assert!(ctx.sh(command).await.err.contains("3 packages in a backoff"), "{command}");
     }
-    fails(scene.sh("wharf retry jobs p-1").await, 1, "wharf retry jobs p-1 --now");
-    assert_eq!(scene.sh("wharf retry --now jobs p-1 -o json").await.json()["state"], "READY");
-    assert_eq!(scene.sh("wharf retry --now jobs --yes").await.ok(), "2");
-    assert_eq!(ids(&scene, "jobs --state ready --newest-first").await, "p-3 p-2 p-1");
-    assert_eq!(scene.sh("wharf retry --now jobs later -o json").await.json()["state"], "READY");
+    fails(ctx.sh("wharf retry jobs p-1").await, 1, "wharf retry jobs p-1 --now");
+    assert_eq!(ctx.sh("wharf retry --now jobs p-1 -o json").await.json()["state"], "READY");
+    assert_eq!(ctx.sh("wharf retry --now jobs --yes").await.ok(), "2");
+    assert_eq!(ids(&ctx, "jobs --state ready --newest-first").await, "p-3 p-2 p-1");
+    assert_eq!(ctx.sh("wharf retry --now jobs later -o json").await.json()["state"], "READY");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_action_never_affects_more_than_was_selected() {
-    let scene =
+    let ctx =
         start("wharf queue create jobs; seq 3 | wharf submit jobs --lines --id-prefix p --kind k --group g").await;
     for command in ["purge", "cancel", "retry"] {
         for filter in [
@@ -99,52 +99,51 @@ async fn an_action_never_affects_more_than_was_selected() {
             "jobs --error ''",
             "jobs --label a=1 --label a=2",
         ] {
-            scene.sh(&format!("wharf {command} {filter} --yes")).await.fails(2);
+            ctx.sh(&format!("wharf {command} {filter} --yes")).await.fails(2);
         }
     }
     let jobs = || Filter::queue("jobs");
     for filter in [jobs().ids([""; 0]), jobs().kind(""), jobs().states([]), jobs().origin_queue("")] {
-        let error = scene.client.change_packages(&filter, &Action::Purge).await.unwrap_err();
+        let error = ctx.client.change_packages(&filter, &Action::Purge).await.unwrap_err();
         assert!(error.message().contains("must not be empty"), "{error}");
     }
-    scene.sh("wharf purge jobs --id nobody --yes").await.fails(4);
-    assert_eq!(scene.sh("wharf cancel jobs p-3 --group g --reason twice --yes").await.ok(), "1");
+    ctx.sh("wharf purge jobs --id nobody --yes").await.fails(4);
+    assert_eq!(ctx.sh("wharf cancel jobs p-3 --group g --reason twice --yes").await.ok(), "1");
 
-    fails(scene.sh("wharf cancel jobs --all").await, 2, "dependents");
+    fails(ctx.sh("wharf cancel jobs --all").await, 2, "dependents");
     for flag in ["--until", "--failed-until"] {
-        fails(scene.sh(&format!("wharf purge jobs {flag} 1h --max-revision 9 --yes")).await, 2, flag);
-        let hint = scene.sh(&format!("wharf purge jobs {flag} 1h --dry-run")).await.err;
+        fails(ctx.sh(&format!("wharf purge jobs {flag} 1h --max-revision 9 --yes")).await, 2, flag);
+        let hint = ctx.sh(&format!("wharf purge jobs {flag} 1h --dry-run")).await.err;
         let flags = hint.split_once(" pass ").unwrap().1;
-        assert_eq!(scene.sh(&format!("wharf purge jobs --yes {flags}")).await.ok(), "0");
+        assert_eq!(ctx.sh(&format!("wharf purge jobs --yes {flags}")).await.ok(), "0");
     }
 
-    let preview = scene.sh("wharf purge jobs --state ready --dry-run -o json").await.json();
-    let counted = scene.client.count_packages(&jobs()).await.unwrap();
-    scene.client.submit(NewPackage::new("jobs", "x").with_id("new")).await.unwrap();
+    let preview = ctx.sh("wharf purge jobs --state ready --dry-run -o json").await.json();
+    let counted = ctx.client.count_packages(&jobs()).await.unwrap();
+    ctx.client.submit(NewPackage::new("jobs", "x").with_id("new")).await.unwrap();
     let purge = format!("wharf purge jobs --state ready --max-revision {} --yes", preview["revision"]);
-    assert_eq!(scene.sh(&purge).await.ok(), "2");
-    assert_eq!(scene.client.change_packages(&counted.filter, &Action::Purge).await.unwrap().count, 1);
-    assert_eq!(ids(&scene, "jobs --kind ''").await, "new");
+    assert_eq!(ctx.sh(&purge).await.ok(), "2");
+    assert_eq!(ctx.client.change_packages(&counted.filter, &Action::Purge).await.unwrap().count, 1);
+    assert_eq!(ids(&ctx, "jobs --kind ''").await, "new");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn signals_steps_and_progress_are_shown() {
-    let scene = start("wharf queue create jobs; wharf submit jobs x --id a; wharf signal jobs a approved yes").await;
-    assert_eq!(scene.sh("wharf signal jobs a approved yes -o json").await.json()["duplicate"], true);
-    fails(scene.sh("wharf signal jobs a approved no").await, 1, "STEP_CONFLICT");
-    fails(scene.sh("wharf signal jobs a paid --json yes").await, 2, "not valid JSON");
-    let steps = scene.sh("wharf signal jobs a paid --json -12; wharf steps jobs a -o json").await.json();
+    let ctx = start("wharf queue create jobs; wharf submit jobs x --id a; wharf signal jobs a approved yes").await;
+    assert_eq!(ctx.sh("wharf signal jobs a approved yes -o json").await.json()["duplicate"], true);
+    fails(ctx.sh("wharf signal jobs a approved no").await, 1, "STEP_CONFLICT");
+    fails(ctx.sh("wharf signal jobs a paid --json yes").await, 2, "not valid JSON");
+    let steps = ctx.sh("wharf signal jobs a paid --json -12; wharf steps jobs a -o json").await.json();
     assert_eq!([&steps[0]["type"], &steps[0]["value"], &steps[0]["content_type"]], ["SIGNAL", "yes", "text/plain"]);
     assert_eq!([&steps[1]["value"], &steps[1]["content_type"]], ["-12", "application/json"]);
 
-    let worker = tokio::spawn(scene.client.worker(["jobs"]).run(|delivery: wharf::client::Delivery| async move {
+    let worker = tokio::spawn(ctx.client.worker(["jobs"]).run(|delivery: wharf::client::Delivery| async move {
         delivery.progress(0.25, "page 1");
         std::future::pending::<Result<wharf::client::Completion, wharf::client::Failure>>().await
     }));
-    until("the report", || async { scene.sh("wharf get jobs a").await.ok().contains("25% page 1").then_some(()) })
-        .await;
+    until("the report", || async { ctx.sh("wharf get jobs a").await.ok().contains("25% page 1").then_some(()) }).await;
     let mut wait = tokio::process::Command::new(binary());
-    wait.args(["wait", "jobs", "a", "--addr", &scene.cluster.addrs()]).stderr(Stdio::piped()).kill_on_drop(true);
+    wait.args(["wait", "jobs", "a", "--addr", &ctx.cluster.addrs()]).stderr(Stdio::piped()).kill_on_drop(true);
     let mut wait = wait.spawn().unwrap();
     let mut notes = BufReader::new(wait.stderr.take().unwrap()).lines();
     assert_eq!(tokio::time::timeout(SOON, notes.next_line()).await.unwrap().unwrap().unwrap(), "progress: 25% page 1");
@@ -159,46 +158,46 @@ const DEAD_LETTERS: &str = "wharf queue create dead --max-attempts 1
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_id_follows_its_job_to_the_dead_letter_queue() {
-    let scene = start(DEAD_LETTERS).await;
-    assert!(scene.sh("wharf list dead").await.ok().contains("declined"));
-    scene.sh("wharf purge jobs --id p-4 --state ready --yes").await.fails(4);
-    assert_eq!(scene.sh("wharf purge jobs --id p-4 --yes").await.ok(), "1");
-    assert_eq!(scene.sh("wharf count dead --dead").await.ok(), "3");
-    assert_eq!(ids(&scene, "jobs").await, "p-1 p-2 p-3");
-    assert_eq!(scene.sh("wharf retry jobs p-1 --dry-run").await.ok(), "1");
-    fails(scene.sh("wharf retry jobs p-1 p-2 typo --yes").await, 4, "typo: not a matching");
-    assert_eq!(scene.sh("wharf count jobs --state ready").await.ok(), "2");
+    let ctx = start(DEAD_LETTERS).await;
+    assert!(ctx.sh("wharf list dead").await.ok().contains("declined"));
+    ctx.sh("wharf purge jobs --id p-4 --state ready --yes").await.fails(4);
+    assert_eq!(ctx.sh("wharf purge jobs --id p-4 --yes").await.ok(), "1");
+    assert_eq!(ctx.sh("wharf count dead --dead").await.ok(), "3");
+    assert_eq!(ids(&ctx, "jobs").await, "p-1 p-2 p-3");
+    assert_eq!(ctx.sh("wharf retry jobs p-1 --dry-run").await.ok(), "1");
+    fails(ctx.sh("wharf retry jobs p-1 p-2 typo --yes").await, 4, "typo: not a matching");
+    assert_eq!(ctx.sh("wharf count jobs --state ready").await.ok(), "2");
 
     // After a second death.
-    scene.sh("wharf work jobs --exec 'exit 1'").await.ok();
-    assert_eq!(scene.sh("wharf retry jobs p-1 -o json").await.json()["state"], "READY");
-    assert_eq!(scene.sh("wharf purge jobs --id p-2 --yes").await.ok(), "1");
+    ctx.sh("wharf work jobs --exec 'exit 1'").await.ok();
+    assert_eq!(ctx.sh("wharf retry jobs p-1 -o json").await.json()["state"], "READY");
+    assert_eq!(ctx.sh("wharf purge jobs --id p-2 --yes").await.ok(), "1");
 
     // After a death in the dead-letter queue.
-    scene.sh("wharf work jobs --exec true; wharf queue seal dead; wharf work dead --exec 'exit 1'").await.ok();
-    let retry = format!("wharf retry dead --id '{}' --yes", ids(&scene, "dead --dead").await);
-    fails(scene.sh(&retry).await, 2, "--origin jobs");
-    assert_eq!(scene.sh(&format!("{retry} --origin jobs")).await.ok(), "1");
+    ctx.sh("wharf work jobs --exec true; wharf queue seal dead; wharf work dead --exec 'exit 1'").await.ok();
+    let retry = format!("wharf retry dead --id '{}' --yes", ids(&ctx, "dead --dead").await);
+    fails(ctx.sh(&retry).await, 2, "--origin jobs");
+    assert_eq!(ctx.sh(&format!("{retry} --origin jobs")).await.ok(), "1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packages_that_a_token_cannot_reach_are_reported() {
-    let scene = Scene::with(Options { nodes: 1, secure: true, ..Options::new(binary()) }).await;
-    scene.sh_as("admin", DEAD_LETTERS).await.ok();
-    scene.token("ops", "manage:dead").await;
-    assert_eq!(scene.sh_as("ops", "wharf retry dead --all --dry-run -o json").await.json()["skipped"], 4);
-    fails(scene.sh_as("ops", "wharf retry dead --all --yes").await, 77, "skipped 4 packages");
+    let ctx = TestContext::with(Options { nodes: 1, secure: true, ..Options::new(binary()) }).await;
+    ctx.sh_as("admin", DEAD_LETTERS).await.ok();
+    ctx.token("ops", "manage:dead").await;
+    assert_eq!(ctx.sh_as("ops", "wharf retry dead --all --dry-run -o json").await.json()["skipped"], 4);
+    fails(ctx.sh_as("ops", "wharf retry dead --all --yes").await, 77, "skipped 4 packages");
 
-    scene.token("team", "manage:jobs").await;
+    ctx.token("team", "manage:jobs").await;
     for command in ["failures list --origin", "count --origin", "retry --all --yes --origin", "retry --all --yes"] {
-        let notes = scene.sh_as("team", &format!("wharf {command} jobs")).await.err;
+        let notes = ctx.sh_as("team", &format!("wharf {command} jobs")).await.err;
         assert!(notes.contains("needs `read:dead`"), "{command}: {notes}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_package_with_a_signal_is_retried_under_its_own_id() {
-    let scene = start(DEAD_LETTERS).await;
-    scene.sh("wharf signal jobs p-1 go").await.ok();
-    assert_eq!(scene.sh("wharf retry jobs p-1 -o json").await.json()["id"], "p-1");
+    let ctx = start(DEAD_LETTERS).await;
+    ctx.sh("wharf signal jobs p-1 go").await.ok();
+    assert_eq!(ctx.sh("wharf retry jobs p-1 -o json").await.json()["id"], "p-1");
 }

@@ -8,22 +8,22 @@ use wharf::proto::v1::GetPackageRequest;
 use wharf::proto::v1::package_service_client::PackageServiceClient;
 use wharf_testkit::cluster::Options;
 
-use super::harness::{Scene, binary};
+use super::harness::{TestContext, binary};
 use super::secured::{self, client_at, until};
 
-async fn teams() -> Scene {
-    let scene = secured::start(1).await;
+async fn teams() -> TestContext {
+    let ctx = secured::start(1).await;
     let script = r#"for team in a b; do
         wharf token create $team --allow "submit,work,manage,read-payload:$team/*" --allow 'submit,work,manage:private/*' \
             --allow 'subscribe:news.>' --allow submit:shared > $team.token
         wharf queue create $team/q
     done; wharf queue create shared"#;
-    scene.sh_as("admin", script).await.ok();
-    scene
+    ctx.sh_as("admin", script).await.ok();
+    ctx
 }
 
-async fn refused(scene: &Scene, team: &str, command: &str, reason: &str) {
-    let ran = scene.sh_as(team, &format!("wharf {command}")).await;
+async fn refused(ctx: &TestContext, team: &str, command: &str, reason: &str) {
+    let ran = ctx.sh_as(team, &format!("wharf {command}")).await;
     assert!(
         ran.exit() != 0 && (ran.err.contains(reason) || ran.out.contains(reason)),
         "{command}: {}{}",
@@ -32,75 +32,73 @@ async fn refused(scene: &Scene, team: &str, command: &str, reason: &str) {
     );
 }
 
-async fn count(scene: &Scene, queue: &str) -> usize {
-    scene.sh_as("admin", &format!("wharf list {queue} -o json")).await.json().as_array().unwrap().len()
+async fn count(ctx: &TestContext, queue: &str) -> usize {
+    ctx.sh_as("admin", &format!("wharf list {queue} -o json")).await.json().as_array().unwrap().len()
 }
 
 #[tokio::test]
 async fn a_team_cannot_access_the_resources_of_another() {
-    let scene = teams().await;
-    let inbox = scene.sh_as("b", "wharf queue create --private -o json").await.json();
+    let ctx = teams().await;
+    let inbox = ctx.sh_as("b", "wharf queue create --private -o json").await.json();
     let inbox = inbox["name"].as_str().unwrap();
-    refused(&scene, "a", &format!("work {inbox} --exec cat"), "DENIED").await;
-    assert!(!scene.sh_as("a", "wharf queue list").await.ok().contains(inbox));
-    assert!(scene.sh_as("b", "wharf queue list").await.ok().contains(inbox));
+    refused(&ctx, "a", &format!("work {inbox} --exec cat"), "DENIED").await;
+    assert!(!ctx.sh_as("a", "wharf queue list").await.ok().contains(inbox));
+    assert!(ctx.sh_as("b", "wharf queue list").await.ok().contains(inbox));
 
-    refused(&scene, "a", "batch open b/nightly --queue a/q", "DENIED").await;
-    scene.sh_as("b", "wharf batch open b/nightly --queue b/q; wharf submit shared x --unique-key k").await.ok();
-    refused(&scene, "a", "submit shared y --unique-key k --debounce 1s", "DENIED").await;
-    scene.sh_as("b", "wharf submit shared y --unique-key k --debounce 1s").await.ok();
+    refused(&ctx, "a", "batch open b/nightly --queue a/q", "DENIED").await;
+    ctx.sh_as("b", "wharf batch open b/nightly --queue b/q; wharf submit shared x --unique-key k").await.ok();
+    refused(&ctx, "a", "submit shared y --unique-key k --debounce 1s", "DENIED").await;
+    ctx.sh_as("b", "wharf submit shared y --unique-key k --debounce 1s").await.ok();
 }
 
 #[tokio::test]
 async fn dead_letter_labels_from_a_user_have_no_effect() {
-    let scene = teams().await;
+    let ctx = teams().await;
     let script = "wharf queue create a/second
         wharf submit a/q x --max-attempts 1 --label wharf.reply-to=b/q --label wharf.attempts=1 --label wharf.origin-queue=a/second
         wharf queue seal a/q; wharf work a/q --exec false || true
         wharf queue redrive a/q --to a/second; wharf queue seal a/second; wharf work a/second --exec cat";
-    scene.sh_as("a", script).await.ok();
-    assert_eq!((count(&scene, "a/second").await, count(&scene, "b/q").await), (1, 0));
+    ctx.sh_as("a", script).await.ok();
+    assert_eq!((count(&ctx, "a/second").await, count(&ctx, "b/q").await), (1, 0));
 }
 
 #[tokio::test]
 async fn a_route_is_suspended_with_its_owners_permission_until_it_is_adopted() {
-    let scene = teams().await;
-    scene.sh_as("a", "wharf route create a/feed --glob 'news.>' --queue a/q").await.ok();
+    let ctx = teams().await;
+    ctx.sh_as("a", "wharf route create a/feed --glob 'news.>' --queue a/q").await.ok();
     let update =
-        scene.sh_as("admin", "wharf token update a --allow 'manage:a/*' 2>&1; wharf publish news.x x || true").await;
+        ctx.sh_as("admin", "wharf token update a --allow 'manage:a/*' 2>&1; wharf publish news.x x || true").await;
     assert!(update.ok().contains("a/feed"));
-    assert_eq!(count(&scene, "a/q").await, 0);
-    scene
-        .sh_as("admin", "wharf token adopt a; wharf token update a --allow 'manage:a/*' --allow 'subscribe:news.>'")
+    assert_eq!(count(&ctx, "a/q").await, 0);
+    ctx.sh_as("admin", "wharf token adopt a; wharf token update a --allow 'manage:a/*' --allow 'subscribe:news.>'")
         .await
         .ok();
-    scene.sh_as("a", "wharf route create a/feed --glob 'news.>' --queue a/q").await.ok();
-    scene.sh_as("admin", "wharf token revoke a; wharf publish news.x x").await.ok();
-    assert_eq!(count(&scene, "a/q").await, 1);
+    ctx.sh_as("a", "wharf route create a/feed --glob 'news.>' --queue a/q").await.ok();
+    ctx.sh_as("admin", "wharf token revoke a; wharf publish news.x x").await.ok();
+    assert_eq!(count(&ctx, "a/q").await, 1);
 
-    scene.sh_as("admin", "wharf route create other --exact x --queue b/q").await.ok();
-    assert!(scene.sh_as("b", "wharf queue references b/q").await.ok().contains("other"));
-    scene.sh_as("b", "wharf queue references b/q --remove route:other; wharf queue delete b/q --yes").await.ok();
+    ctx.sh_as("admin", "wharf route create other --exact x --queue b/q").await.ok();
+    assert!(ctx.sh_as("b", "wharf queue references b/q").await.ok().contains("other"));
+    ctx.sh_as("b", "wharf queue references b/q --remove route:other; wharf queue delete b/q --yes").await.ok();
 }
 
 #[tokio::test]
 async fn a_quota_stops_one_team_until_it_drains_and_is_audited() {
-    let scene = teams().await;
-    scene.sh_as("admin", r#"printf '[quota."a/*"]\npackages = 2\nqueues = 1\n' | wharf apply -f -"#).await.ok();
-    scene.sh_as("a", "wharf submit a/q 1; wharf submit a/q 2").await.ok();
+    let ctx = teams().await;
+    ctx.sh_as("admin", r#"printf '[quota."a/*"]\npackages = 2\nqueues = 1\n' | wharf apply -f -"#).await.ok();
+    ctx.sh_as("a", "wharf submit a/q 1; wharf submit a/q 2").await.ok();
     for command in ["submit a/q 3", "queue create a/more", "queue create --private"] {
-        refused(&scene, "a", command, "QUOTA_EXCEEDED").await;
+        refused(&ctx, "a", command, "QUOTA_EXCEEDED").await;
     }
-    refused(&scene, "a", "quota set 'a/*' --packages 9", "DENIED").await;
-    assert!(!scene.sh_as("b", "wharf submit b/q 1; wharf quota list").await.ok().contains("a/*"));
-    scene
-        .sh_as("a", "wharf queue seal a/q; wharf work a/q --exec cat; wharf queue unseal a/q; wharf submit a/q 3")
+    refused(&ctx, "a", "quota set 'a/*' --packages 9", "DENIED").await;
+    assert!(!ctx.sh_as("b", "wharf submit b/q 1; wharf quota list").await.ok().contains("a/*"));
+    ctx.sh_as("a", "wharf queue seal a/q; wharf work a/q --exec cat; wharf queue unseal a/q; wharf submit a/q 3")
         .await
         .ok();
 
-    scene.sh_as("admin", r#"printf '[queue."a/q"]\n[queue."b/q"]\n' | wharf apply -f - --prune"#).await.ok();
+    ctx.sh_as("admin", r#"printf '[queue."a/q"]\n[queue."b/q"]\n' | wharf apply -f - --prune"#).await.ok();
     let change = async |name: &str| {
-        let log = scene.read("node-1/data/audit.log");
+        let log = ctx.read("node-1/data/audit.log");
         let records = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         records
             .filter_map(|record| record["changes"].as_array().cloned())
@@ -114,24 +112,24 @@ async fn a_quota_stops_one_team_until_it_drains_and_is_audited() {
 async fn certificates_name_only_the_configured_principals_and_are_reloaded() {
     let mut options = secured::options(1);
     options.configure = Arc::new(|config| config.tls.client_names = vec!["app*".into()]);
-    let scene = Scene::with(options).await;
+    let ctx = TestContext::with(options).await;
     let script = "wharf tls issue --client admin; wharf tls issue --client app; wharf token create app --certificate-only --allow 'read:*'";
-    scene.sh_as("admin", script).await.ok();
-    let client = client_at(scene.cluster.addr(1).unwrap(), scene.presenting("tls/client-admin"));
+    ctx.sh_as("admin", script).await.ok();
+    let client = client_at(ctx.cluster.addr(1).unwrap(), ctx.presenting("tls/client-admin"));
     assert_eq!(client.list_quotas().await.unwrap_err().reason(), "UNAUTHENTICATED");
-    scene.sh("cp tls/client-app/tls.* tls/client-admin/").await.ok();
+    ctx.sh("cp tls/client-app/tls.* tls/client-admin/").await.ok();
     until("a connection with the new certificate", || async { client.list_quotas().await.ok() }).await;
 }
 
 #[tokio::test]
 async fn a_joining_node_serves_no_payload_before_it_knows_the_permissions() {
-    let mut scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+    let mut ctx = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     let script = "wharf queue create q; wharf submit q secret --id x
         seq -f %02000g 10000 | wharf submit q --lines; wharf auth enable > admin.token";
-    scene.sh(script).await.ok();
-    scene.cluster.join(2).await.unwrap();
+    ctx.sh(script).await.ok();
+    ctx.cluster.join(2).await.unwrap();
     let (first, second, peer) =
-        (scene.cluster.addr(1).unwrap(), scene.cluster.addr(2).unwrap(), scene.cluster.peer_addr(2).unwrap());
+        (ctx.cluster.addr(1).unwrap(), ctx.cluster.addr(2).unwrap(), ctx.cluster.peer_addr(2).unwrap());
     let add = format!("WHARF_ADDR={first} WHARF_TOKEN=$(cat admin.token) wharf cluster add-node 2 --peer {peer}");
     let read = until("the new node to ask for a token", || async {
         let request = GetPackageRequest { queue: "q".into(), id: "x".into(), with_payload: true, stale_ok: true };
@@ -140,5 +138,5 @@ async fn a_joining_node_serves_no_payload_before_it_knows_the_permissions() {
             PackageServiceClient::new(channel).get_package(request).await.expect_err("a payload without a token");
         (status.code() == tonic::Code::Unauthenticated).then_some(())
     });
-    tokio::join!(scene.sh(&add), read).0.ok();
+    tokio::join!(ctx.sh(&add), read).0.ok();
 }

@@ -25,34 +25,34 @@ use wharf_testkit::cluster::Options;
 use wharf_testkit::skip;
 
 use super::cli::shell;
-use super::harness::{QUEUE, SOON, Scene, binary};
+use super::harness::{QUEUE, SOON, TestContext, binary};
 use super::secured::{self, client_at, fails, until};
 
 const RELOADED: &str = "reloaded the certificates";
 
 /// Writes a certificate of the cluster's CA to `dir`. It has no extended key usage.
-fn sign(scene: &Scene, dir: &str, change: impl FnOnce(&mut CertificateParams)) {
-    let ca_key = KeyPair::from_pem(&scene.read("tls/ca.key")).unwrap();
-    let issuer = Issuer::from_ca_cert_pem(&scene.read("tls/ca.crt"), ca_key).unwrap();
+fn sign(ctx: &TestContext, dir: &str, change: impl FnOnce(&mut CertificateParams)) {
+    let ca_key = KeyPair::from_pem(&ctx.read("tls/ca.key")).unwrap();
+    let issuer = Issuer::from_ca_cert_pem(&ctx.read("tls/ca.crt"), ca_key).unwrap();
     let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new(["localhost".to_owned()]).unwrap());
     params.distinguished_name.push(DnType::CommonName, "admin");
     change(&mut params);
-    std::fs::create_dir(scene.path(dir)).unwrap();
-    let contents = [scene.read("tls/ca.crt"), params.signed_by(&key, &issuer).unwrap().pem(), key.serialize_pem()];
+    std::fs::create_dir(ctx.path(dir)).unwrap();
+    let contents = [ctx.read("tls/ca.crt"), params.signed_by(&key, &issuer).unwrap().pem(), key.serialize_pem()];
     for (file, text) in tls::FILES.iter().zip(contents) {
-        std::fs::write(scene.path(dir).join(file), text).unwrap();
+        std::fs::write(ctx.path(dir).join(file), text).unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_listener_requires_tls_and_each_failure_names_its_cause() {
-    let scene = secured::start(1).await;
-    let (admin, peer) = (scene.cluster.admin_addr(1).unwrap(), scene.cluster.peer_addr(1).unwrap());
-    assert_eq!(scene.sh(&format!("wharf health --ca tls/ca.crt --admin {admin}")).await.ok(), "ready");
+    let ctx = secured::start(1).await;
+    let (admin, peer) = (ctx.cluster.admin_addr(1).unwrap(), ctx.cluster.peer_addr(1).unwrap());
+    assert_eq!(ctx.sh(&format!("wharf health --ca tls/ca.crt --admin {admin}")).await.ok(), "ready");
     let system_roots = "SSL_CERT_FILE=tls/ca.crt wharf queue list --token-file admin.token";
-    scene.sh(&format!("{system_roots} --addr https://$WHARF_ADDR; WHARF_TLS=1 {system_roots}")).await.ok();
-    scene.sh("wharf tls init localhost --dir other; wharf tls issue --client admin --dir other").await.ok();
-    sign(&scene, "old", |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1));
+    ctx.sh(&format!("{system_roots} --addr https://$WHARF_ADDR; WHARF_TLS=1 {system_roots}")).await.ok();
+    ctx.sh("wharf tls init localhost --dir other; wharf tls issue --client admin --dir other").await.ok();
+    sign(&ctx, "old", |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1));
 
     // The timeout is longer than the test waits, so none of these may be retried.
     let list = "wharf queue list --timeout 1h";
@@ -74,15 +74,15 @@ async fn every_listener_requires_tls_and_each_failure_names_its_cause() {
         ("wharf serve --tls-dir missing --data-dir unused".to_owned(), 78, "missing/ca.crt"),
         ("wharf serve --cert old/tls.crt".to_owned(), 2, "--tls-dir"),
     ] {
-        fails(scene.sh(&script).await, exit, cause);
+        fails(ctx.sh(&script).await, exit, cause);
     }
     let huge = format!("head -c {} /dev/zero > huge; {list} --ca huge", limits::MAX_SECRET_FILE_BYTES + 1);
-    fails(scene.sh(&huge).await, 2, "larger than");
+    fails(ctx.sh(&huge).await, 2, "larger than");
 
     // A node refuses to load an expired certificate, so a mock presents it.
     let config = ServerConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions().unwrap();
-    let chain = tls::certificates(&scene.path("old/tls.crt")).unwrap();
-    let config = config.with_no_client_auth().with_single_cert(chain, tls::key(&scene.path("old/tls.key")).unwrap());
+    let chain = tls::certificates(&ctx.path("old/tls.crt")).unwrap();
+    let config = config.with_no_client_auth().with_single_cert(chain, tls::key(&ctx.path("old/tls.key")).unwrap());
     let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
     let mut listener = Env::real().net.bind("127.0.0.1:0").await.unwrap();
     let mock = listener.local_addr().unwrap();
@@ -91,25 +91,25 @@ async fn every_listener_requires_tls_and_each_failure_names_its_cause() {
             tokio::spawn(acceptor.accept(stream));
         }
     });
-    fails(scene.sh(&format!("{list} --ca tls/ca.crt --addr {mock}")).await, 69, "has expired");
+    fails(ctx.sh(&format!("{list} --ca tls/ca.crt --addr {mock}")).await, 69, "has expired");
 
-    scene.sh("wharf tls issue --node 1 other.example").await.ok();
-    scene.reload(1, RELOADED).await;
-    fails(scene.sh_as("admin", list).await, 69, "wrong name");
+    ctx.sh("wharf tls issue --node 1 other.example").await.ok();
+    ctx.reload(1, RELOADED).await;
+    fails(ctx.sh_as("admin", list).await, 69, "wrong name");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_node_certificate_opens_the_peer_port() {
-    let scene = secured::start(1).await;
-    scene.sh("wharf tls issue --client admin").await.ok();
-    sign(&scene, "no-usage", |_| {});
-    sign(&scene, "disguised", |params| {
+    let ctx = secured::start(1).await;
+    ctx.sh("wharf tls issue --client admin").await.ok();
+    sign(&ctx, "no-usage", |_| {});
+    sign(&ctx, "disguised", |params| {
         params.distinguished_name.push(DnType::OrganizationalUnitName, tls::NODE_UNIT);
-        params.subject_alt_names = CertificateParams::new([scene.ip().to_owned()]).unwrap().subject_alt_names;
+        params.subject_alt_names = CertificateParams::new([ctx.ip().to_owned()]).unwrap().subject_alt_names;
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
     });
-    let (client, peer) = (scene.cluster.addr(1).unwrap(), scene.cluster.peer_addr(1).unwrap());
-    let status = async |addr, dir| client_at(addr, scene.presenting(dir)).auth_status().await;
+    let (client, peer) = (ctx.cluster.addr(1).unwrap(), ctx.cluster.peer_addr(1).unwrap());
+    let status = async |addr, dir| client_at(addr, ctx.presenting(dir)).auth_status().await;
     for dir in ["tls/client-admin", "no-usage", "disguised"] {
         let principal = until("the admin principal", || async { status(client, dir).await.ok() }).await.principal;
         assert_eq!(principal, "admin", "{dir}");
@@ -118,15 +118,15 @@ async fn only_a_node_certificate_opens_the_peer_port() {
     }
     // A node's certificate passes the handshake, but is no principal.
     for addr in [client, peer] {
-        let error = client_at(addr, scene.presenting("tls/node-1")).list_queues("").await.unwrap_err();
+        let error = client_at(addr, ctx.presenting("tls/node-1")).list_queues("").await.unwrap_err();
         assert_eq!(error.reason(), "UNAUTHENTICATED", "{error}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_that_does_not_finish_its_handshake_is_closed() {
-    let scene = secured::start(1).await;
-    let cluster = &scene.cluster;
+    let ctx = secured::start(1).await;
+    let cluster = &ctx.cluster;
     let addrs = [cluster.addr(1), cluster.peer_addr(1), cluster.admin_addr(1)].map(Result::unwrap);
     // Silence, part of a TLS record, and part of a plaintext request.
     let stalled = addrs.iter().flat_map(|addr| [&b""[..], &[0x16, 3, 1], b"GET /"].map(|start| (addr, start)));
@@ -137,28 +137,28 @@ async fn a_connection_that_does_not_finish_its_handshake_is_closed() {
     });
     let within = SOON + std::time::Duration::from_millis(limits::TLS_HANDSHAKE_MS);
     let (closed, served) = tokio::join!(timeout(within, futures::future::join_all(closed)), async {
-        scene.sh_as("admin", "wharf queue list").await
+        ctx.sh_as("admin", "wharf queue list").await
     });
-    assert_eq!(closed.expect("the node closes them"), [0; 9]);
+    assert_eq!(closed.expect("stalled connections are closed"), [0; 9]);
     served.ok();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reload_keeps_connections_and_a_bad_one_keeps_the_certificates() {
-    let scene = secured::start(1).await;
+    let ctx = secured::start(1).await;
     let expiry = async || {
-        let metrics = scene.https("/metrics", None).await;
+        let metrics = ctx.https("/metrics", None).await;
         let value = metrics.lines().find_map(|line| line.strip_prefix("wharf_tls_certificate_expiry_seconds "));
-        value.expect("the metric is there").parse::<u64>().unwrap()
+        value.expect("the metric exists").parse::<u64>().unwrap()
     };
     let alarm = async |is_raised| {
         let raised =
-            async || scene.client.status().await.unwrap().alarms.iter().any(|a| a.name == "CERTIFICATE_EXPIRING");
+            async || ctx.client.status().await.unwrap().alarms.iter().any(|a| a.name == "CERTIFICATE_EXPIRING");
         until("the alarm", || async { (raised().await == is_raised).then_some(()) }).await;
     };
     // A raw stream, because the client would hide a reconnect.
-    scene.sh("wharf tls issue --client admin").await.ok();
-    let admin = client_at(scene.cluster.addr(1).unwrap(), scene.presenting("tls/client-admin"));
+    ctx.sh("wharf tls issue --client admin").await.ok();
+    let admin = client_at(ctx.cluster.addr(1).unwrap(), ctx.presenting("tls/client-admin"));
     until("the admin principal", || async { admin.auth_status().await.ok() }).await;
     let request = WatchRequest { queue: QUEUE.into(), ..WatchRequest::default() };
     let mut events =
@@ -166,9 +166,9 @@ async fn a_reload_keeps_connections_and_a_bad_one_keeps_the_certificates() {
     let first = expiry().await;
     alarm(false).await;
 
-    let issue = format!("wharf tls issue --node 1 {}", scene.ip());
-    scene.sh(&format!("{issue} --expires 70s")).await.ok();
-    scene.reload(1, RELOADED).await;
+    let issue = format!("wharf tls issue --node 1 {}", ctx.ip());
+    ctx.sh(&format!("{issue} --expires 70s")).await.ok();
+    ctx.reload(1, RELOADED).await;
     let second = expiry().await;
     assert!(second < first && second <= Env::real().clock.wall().0 / 1_000 + 70);
     alarm(true).await;
@@ -178,16 +178,16 @@ async fn a_reload_keeps_connections_and_a_bad_one_keeps_the_certificates() {
         ("truncate -s 300 tls/node-1/tls.crt", "may be truncated"),
         ("rm tls/node-1/ca.crt", "cannot read"),
     ] {
-        scene.sh(damage).await.ok();
-        scene.reload(1, cause).await;
+        ctx.sh(damage).await.ok();
+        ctx.reload(1, cause).await;
         assert_eq!(expiry().await, second, "{damage}");
     }
 
     // Without a signal.
-    scene.sh(&issue).await.ok();
+    ctx.sh(&issue).await.ok();
     until("the renewed certificate", || async { (expiry().await > first).then_some(()) }).await;
     alarm(false).await;
-    scene.client.submit(NewPackage::new(QUEUE, "x").with_id("after")).await.unwrap();
+    ctx.client.submit(NewPackage::new(QUEUE, "x").with_id("after")).await.unwrap();
     while !format!("{:?}", timeout(SOON, events.message()).await.unwrap().unwrap().unwrap()).contains("after") {}
 }
 
@@ -229,21 +229,21 @@ async fn a_running_cluster_moves_to_a_ca_made_by_openssl() {
     if std::process::Command::new("openssl").arg("version").output().is_err() {
         return skip::because("openssl is not installed");
     }
-    let mut scene = secured::start(3).await;
+    let mut ctx = secured::start(3).await;
     let verify = "openssl verify -x509_strict -CAfile tls/ca.crt -purpose";
-    scene.sh(&format!("wharf tls issue --client app; {verify} sslclient tls/client-app/tls.crt")).await.ok();
-    scene.sh(&format!("{verify} sslserver -verify_ip {} tls/node-1/tls.crt", scene.ip())).await.ok();
-    scene.sh(&format!("IP={}\n{OPENSSL}", scene.ip())).await.ok();
+    ctx.sh(&format!("wharf tls issue --client app; {verify} sslclient tls/client-app/tls.crt")).await.ok();
+    ctx.sh(&format!("{verify} sslserver -verify_ip {} tls/node-1/tls.crt", ctx.ip())).await.ok();
+    ctx.sh(&format!("IP={}\n{OPENSSL}", ctx.ip())).await.ok();
 
     let check = |cert: &str, key: &str| {
         format!("cd company; WHARF_TLS_CA=root.crt WHARF_TLS_CERT={cert} WHARF_TLS_KEY={key} wharf config check")
     };
-    fails(scene.sh(&check("root.crt", "root.key")).await, 78, "is a CA certificate");
-    fails(scene.sh(&check("1.crt", "1.key")).await, 78, "intermediate");
-    fails(scene.sh(&check("3.crt", "encrypted.key")).await, 78, "passphrase");
+    fails(ctx.sh(&check("root.crt", "root.key")).await, 78, "is a CA certificate");
+    fails(ctx.sh(&check("1.crt", "1.key")).await, 78, "intermediate");
+    fails(ctx.sh(&check("3.crt", "encrypted.key")).await, 78, "passphrase");
     // Before 3.2, openssl writes version 1 if there are no extensions.
-    if scene.sh("openssl x509 -in company/bare.crt -text").await.ok().contains("Version: 1") {
-        fails(scene.sh(&check("bare.crt", "bare.key")).await, 78, "version 1");
+    if ctx.sh("openssl x509 -in company/bare.crt -text").await.ok().contains("Version: 1") {
+        fails(ctx.sh(&check("bare.crt", "bare.key")).await, 78, "version 1");
     }
 
     for step in [
@@ -252,16 +252,16 @@ async fn a_running_cluster_moves_to_a_ca_made_by_openssl() {
         "cp company/root.crt $dir/ca.crt",
     ] {
         for node in 1..=3 {
-            scene.sh(&format!("n={node}; dir=tls/node-{node}; {step}")).await.ok();
-            scene.reload(node, RELOADED).await;
+            ctx.sh(&format!("n={node}; dir=tls/node-{node}; {step}")).await.ok();
+            ctx.reload(node, RELOADED).await;
         }
     }
-    fails(scene.sh_as("admin", "wharf queue list").await, 69, "unknown CA");
-    scene.sh("cp company/root.crt tls/ca.crt").await.ok();
+    fails(ctx.sh_as("admin", "wharf queue list").await, 69, "unknown CA");
+    ctx.sh("cp company/root.crt tls/ca.crt").await.ok();
     // Peers connect again, now with the new certificates.
-    scene.cluster.kill_all().await.unwrap();
-    scene.cluster.restart_all().await.unwrap();
-    scene.sh_as("admin", &format!("wharf submit {QUEUE} x; wharf check")).await.ok();
+    ctx.cluster.kill_all().await.unwrap();
+    ctx.cluster.restart_all().await.unwrap();
+    ctx.sh_as("admin", &format!("wharf submit {QUEUE} x; wharf check")).await.ok();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -274,13 +274,13 @@ async fn a_plaintext_cluster_moves_to_tls_without_a_failed_submit() {
             vec!["--tls-dir".into(), dir.join(format!("node-{node}")).into(), "--tls-mode".into(), mode.into()]
         }
     };
-    let mut scene = Scene::with(Options { flags: Arc::new(flags), ..Options::new(binary()) }).await;
-    scene.queue(QUEUE, Default::default()).await;
-    scene.sh(&format!("wharf tls init {0} {0} {0}", scene.ip())).await.ok();
-    fails(scene.sh("wharf queue list --ca tls/ca.crt --timeout 1h").await, 69, "does not use TLS");
+    let mut ctx = TestContext::with(Options { flags: Arc::new(flags), ..Options::new(binary()) }).await;
+    ctx.queue(QUEUE, Default::default()).await;
+    ctx.sh(&format!("wharf tls init {0} {0} {0}", ctx.ip())).await.ok();
+    fails(ctx.sh("wharf queue list --ca tls/ca.crt --timeout 1h").await, 69, "does not use TLS");
 
-    let encrypted = Client::builder(&scene.cluster.addrs()).security(scene.trusting()).build().unwrap();
-    let (client, count) = (Arc::new(Mutex::new(scene.client.clone())), Arc::new(AtomicU64::new(0)));
+    let encrypted = Client::builder(&ctx.cluster.addrs()).security(ctx.trusting()).build().unwrap();
+    let (client, count) = (Arc::new(Mutex::new(ctx.client.clone())), Arc::new(AtomicU64::new(0)));
     let stop = CancellationToken::new();
     let load = tokio::spawn({
         let (client, count, stop) = (client.clone(), count.clone(), stop.clone());
@@ -293,13 +293,13 @@ async fn a_plaintext_cluster_moves_to_tls_without_a_failed_submit() {
         }
     });
     for mode in ["accept", "dial", "require"] {
-        *stage.lock() = Some((scene.path("tls"), mode));
+        *stage.lock() = Some((ctx.path("tls"), mode));
         for node in 1..=3 {
-            scene.cluster.stop(node).await.unwrap();
-            scene.cluster.spawn(node).unwrap();
-            let (addr, before) = (scene.cluster.addr(node).unwrap(), count.load(SeqCst));
+            ctx.cluster.stop(node).await.unwrap();
+            ctx.cluster.spawn(node).unwrap();
+            let (addr, before) = (ctx.cluster.addr(node).unwrap(), count.load(SeqCst));
             // Through this node, so that it has reached the leader.
-            client_at(addr, scene.trusting()).list_queues("").await.unwrap();
+            client_at(addr, ctx.trusting()).list_queues("").await.unwrap();
             until("a submit", || async { (count.load(SeqCst) > before + 1 || load.is_finished()).then_some(()) }).await;
         }
         *client.lock() = encrypted.clone();
@@ -308,8 +308,8 @@ async fn a_plaintext_cluster_moves_to_tls_without_a_failed_submit() {
     load.await.unwrap();
     assert_eq!(encrypted.get_queue(QUEUE).await.unwrap().stats.unwrap().ready, count.load(SeqCst));
     assert!(encrypted.auth_status().await.unwrap().peers_authenticated);
-    scene.sh("wharf check --ca tls/ca.crt").await.ok();
-    fails(scene.sh("wharf queue list").await, 77, "requires TLS");
+    ctx.sh("wharf check --ca tls/ca.crt").await.ok();
+    fails(ctx.sh("wharf queue list").await, 77, "requires TLS");
 }
 
 #[tokio::test]
@@ -342,12 +342,12 @@ async fn init_protects_its_keys_and_never_replaces_a_ca() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_keeps_a_slow_handshake_instead_of_repeating_it() {
     use wharf_testkit::proxy::{Direction, Proxy};
-    let scene = secured::start(1).await;
-    scene.sh(&format!("wharf tls issue --node 1 {} 127.0.0.1", scene.ip())).await.ok();
-    scene.reload(1, RELOADED).await;
-    let proxy = Proxy::start(scene.cluster.addr(1).unwrap()).await.unwrap();
+    let ctx = secured::start(1).await;
+    ctx.sh(&format!("wharf tls issue --node 1 {} 127.0.0.1", ctx.ip())).await.ok();
+    ctx.reload(1, RELOADED).await;
+    let proxy = Proxy::start(ctx.cluster.addr(1).unwrap()).await.unwrap();
     proxy.cut(Direction::ToClient);
-    let client = client_at(&proxy.addr(), scene.cluster.security());
+    let client = client_at(&proxy.addr(), ctx.cluster.security());
     for _ in 0..2 {
         assert_eq!(client.status_of(&proxy.addr(), SOON).await.unwrap_err().reason(), "UNREACHABLE");
     }

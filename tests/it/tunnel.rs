@@ -5,13 +5,13 @@ use wharf::cli::local::Process;
 use wharf::client::{Client, NewPackage, QueueSettings};
 use wharf_testkit::cluster::Options;
 
-use super::harness::{QUEUE, SOON, Scene, binary};
+use super::harness::{QUEUE, SOON, TestContext, binary};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_hint_to_another_cluster_is_not_followed() {
     /// The loopback address is this test's own.
     const ADDR: &str = "127.251.0.2:27511";
-    let other = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+    let other = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     other.queue(QUEUE, QueueSettings::default()).await;
     let dir = other.cluster.dir();
     let mut serve = Command::new(binary());

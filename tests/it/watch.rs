@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use wharf::client::{Cause, Client, Error, Event, QueueSettings, State};
 use wharf_testkit::workload::{Handling, Producer, WorkerSpec};
 
-use super::harness::{QUEUE, SOON, Scene, no_backoff, runs};
+use super::harness::{QUEUE, SOON, TestContext, no_backoff, runs};
 
 const RATE: u32 = 200;
 /// The timeout for a watcher to catch up.
@@ -40,9 +40,9 @@ impl Watcher {
     }
 
     async fn received(self, until: u64) -> Vec<Event> {
-        self.until.send(Some(until)).expect("it listens");
-        let received = tokio::time::timeout(CATCH_UP, self.task).await.expect("it hears all in time");
-        received.expect("it does not panic").expect("the watch goes on over every break")
+        self.until.send(Some(until)).expect("the channel is open");
+        let received = tokio::time::timeout(CATCH_UP, self.task).await.expect("the watcher catches up");
+        received.expect("the watcher does not panic").expect("the watch survives reconnects")
     }
 }
 
@@ -74,40 +74,40 @@ fn check_chain(events: &[Event]) -> BTreeMap<String, Event> {
 /// `WHARF_RUNS` leaders are killed, one after another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watchers_see_every_event_once_across_leader_kills() {
-    let mut scene = Scene::new().await;
+    let mut ctx = TestContext::new().await;
     let backoff = no_backoff();
-    scene.queue(QUEUE, QueueSettings { backoff, ..QueueSettings::default() }).await;
-    let begin = scene.client.get_queue(QUEUE).await.unwrap().revision + 1;
-    let watchers: Vec<Watcher> = (0..2).map(|_| Watcher::start(scene.cluster.client().unwrap(), begin)).collect();
+    ctx.queue(QUEUE, QueueSettings { backoff, ..QueueSettings::default() }).await;
+    let begin = ctx.client.get_queue(QUEUE).await.unwrap().revision + 1;
+    let watchers: Vec<Watcher> = (0..2).map(|_| Watcher::start(ctx.cluster.client().unwrap(), begin)).collect();
     // This watcher is pinned to one node, which is killed and restarted.
-    let first = Client::builder(scene.cluster.addr(1).unwrap()).follow_leader(false).build().unwrap();
+    let first = Client::builder(ctx.cluster.addr(1).unwrap()).follow_leader(false).build().unwrap();
     let pinned = Watcher::start(first, begin);
 
     let member = |n: u32| {
         let handling = if n == 1 { Handling::FailFirst { retry_ms: 1 } } else { Handling::Complete };
-        WorkerSpec { concurrency: 8, work_ms: 5, handling, ..scene.worker(&format!("worker-{n}")) }
+        WorkerSpec { concurrency: 8, work_ms: 5, handling, ..ctx.worker(&format!("worker-{n}")) }
     };
     let workers: Vec<_> = (1..=3).map(member).collect();
-    let workers: Vec<_> = workers.into_iter().map(|worker| scene.start(worker)).collect();
-    let production = Producer::new(QUEUE, RATE).start(scene.cluster.client().unwrap(), scene.recorder.named("load"));
+    let workers: Vec<_> = workers.into_iter().map(|worker| ctx.start(worker)).collect();
+    let production = Producer::new(QUEUE, RATE).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
     for _ in 0..runs() {
         production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
-        let leader = scene.cluster.leader().await.unwrap();
-        scene.cluster.kill(leader).await.unwrap();
+        let leader = ctx.cluster.leader().await.unwrap();
+        ctx.cluster.kill(leader).await.unwrap();
         production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
-        scene.cluster.restart(leader).await.unwrap();
-        scene.cluster.wait_ready().await.unwrap();
+        ctx.cluster.restart(leader).await.unwrap();
+        ctx.cluster.wait_ready().await.unwrap();
     }
     let produced = production.stop().await;
-    let queue = scene.wait_ended(QUEUE, SOON).await;
+    let queue = ctx.wait_ended(QUEUE, SOON).await;
     for worker in workers {
-        worker.finish(SOON).await.expect("workers end with the work");
+        worker.finish(SOON).await.expect("the worker exits");
     }
 
     // Read the final states directly, without a watch.
     let mut expected = BTreeMap::new();
     for key in &produced.keys {
-        expected.insert(key.id.clone(), scene.client.get_package(&key.queue, &key.id).await.unwrap());
+        expected.insert(key.id.clone(), ctx.client.get_package(&key.queue, &key.id).await.unwrap());
     }
     let end = expected.values().map(|package| package.revision).max().expect("something was done");
     let mut all = Vec::new();
@@ -115,8 +115,8 @@ async fn watchers_see_every_event_once_across_leader_kills() {
         all.push(watcher.received(end).await);
     }
     // Replay each node's own change buffer afterwards.
-    for node in scene.cluster.ids() {
-        let one = Client::builder(scene.cluster.addr(node).unwrap()).follow_leader(false).build().unwrap();
+    for node in ctx.cluster.ids() {
+        let one = Client::builder(ctx.cluster.addr(node).unwrap()).follow_leader(false).build().unwrap();
         all.push(Watcher::start(one, begin).received(end).await);
     }
     let events = &all[0];
@@ -138,24 +138,24 @@ async fn watchers_see_every_event_once_across_leader_kills() {
     let completed = events.iter().filter(|event| event.package.as_ref().unwrap().state() == State::Completed);
     assert_eq!(completed.count() as u64, queue.stats.unwrap().completed, "each completion has one event");
     println!("{} leaders killed, {} packages, {} events: 0 gaps, 0 repeats", runs(), expected.len(), events.len());
-    scene.judge_to_the_end(produced.keys).await;
+    ctx.verify_finished(produced.keys).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_watch_command_prints_tables_and_json_and_filters_events() {
-    let scene = Scene::new().await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    let begin = scene.client.get_queue(QUEUE).await.unwrap().revision + 1;
+    let ctx = TestContext::new().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    let begin = ctx.client.get_queue(QUEUE).await.unwrap().revision + 1;
     for n in 0..3 {
         let package = wharf::client::NewPackage::new(QUEUE, "x").with_id(format!("p{n}"));
-        scene.client.submit(package).await.unwrap();
+        ctx.client.submit(package).await.unwrap();
     }
-    scene.client.cancel_package(QUEUE, "p1", "not needed", None).await.unwrap();
+    ctx.client.cancel_package(QUEUE, "p1", "not needed", None).await.unwrap();
     let run = async |args: &[&str]| {
-        let (addrs, begin) = (scene.cluster.addrs(), begin.to_string());
+        let (addrs, begin) = (ctx.cluster.addrs(), begin.to_string());
         let mut command = tokio::process::Command::new(super::harness::binary());
         let output = command.args(["watch", "--addr", &addrs, "--from", &begin]).args(args).output();
-        let output = tokio::time::timeout(SOON, output).await.expect("it ends").unwrap();
+        let output = tokio::time::timeout(SOON, output).await.expect("the process exits").unwrap();
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         (output.status.code(), text(output.stdout), text(output.stderr))
     };

@@ -7,7 +7,7 @@ use wharf_testkit::history::{Event, History, Verdict};
 use wharf_testkit::workload::WorkerSpec;
 
 use super::cli::shell;
-use super::harness::{QUEUE, SOON, Scene, count_of, duration, no_backoff, submit};
+use super::harness::{QUEUE, SOON, TestContext, count_of, duration, no_backoff, submit};
 use super::scenarios::lost_worker::{all_delivered_to, kill_worker};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -17,29 +17,29 @@ async fn killed_workers_packages_go_to_others() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_frozen_past_its_lease_is_rejected_when_it_resumes() {
-    let scene = Scene::new().await;
+    let ctx = TestContext::new().await;
     // The worker extends after a third of the lease, so this tolerates a brief stall before the freeze.
     let settings =
         QueueSettings { lease: duration(Duration::from_secs(3)), backoff: no_backoff(), ..Default::default() };
-    scene.queue(QUEUE, settings).await;
+    ctx.queue(QUEUE, settings).await;
     // Long enough that no package is settled before the freeze.
-    let spec = WorkerSpec { concurrency: 4, max_in_flight: 16, work_ms: 7_000, ..scene.worker("frozen") };
-    let frozen = scene.start_process(spec);
-    let keys = submit(&scene, QUEUE, 16).await;
-    scene.wait_delivered("frozen", 16).await;
-    scene.wait_begun("frozen", 4).await;
+    let spec = WorkerSpec { concurrency: 4, max_in_flight: 16, work_ms: 7_000, ..ctx.worker("frozen") };
+    let frozen = ctx.start_process(spec);
+    let keys = submit(&ctx, QUEUE, 16).await;
+    ctx.wait_delivered("frozen", 16).await;
+    ctx.wait_begun("frozen", 4).await;
     frozen.freeze().unwrap();
-    let successor = scene.start(WorkerSpec { concurrency: 16, ..scene.worker("heir") });
-    scene.wait_history("the redeliveries", SOON, |history| all_delivered_to(history, &keys, &["heir"])).await;
+    let successor = ctx.start(WorkerSpec { concurrency: 16, ..ctx.worker("heir") });
+    ctx.wait_history("the redeliveries", SOON, |history| all_delivered_to(history, &keys, &["heir"])).await;
     frozen.thaw().unwrap();
 
     // Its completions are rejected, unless it learns first that it has lost the leases.
     let stale = |event: &Event| matches!(event, Event::Lost { .. } | Event::Settled { verdict: Verdict::Refused, .. });
     let has_lost_leases = |history: &History| (count_of(history, "frozen", stale) >= 4).then_some(());
-    scene.wait_history("the lost leases", SOON, has_lost_leases).await;
-    scene.wait_ended(QUEUE, SOON).await;
-    successor.finish(SOON).await.expect("the heir ends with the work");
-    let history = scene.judge_to_the_end(keys).await;
+    ctx.wait_history("the lost leases", SOON, has_lost_leases).await;
+    ctx.wait_ended(QUEUE, SOON).await;
+    successor.finish(SOON).await.expect("the worker exits");
+    let history = ctx.verify_finished(keys).await;
     let charged = |event: &Event| matches!(event, Event::Delivered { attempt, .. } if *attempt > 1);
     let charged = count_of(&history, "heir", charged);
     assert!((1..=4).contains(&charged), "only running packages are charged an attempt, not {charged}");
@@ -48,26 +48,26 @@ async fn a_worker_frozen_past_its_lease_is_rejected_when_it_resumes() {
 /// A slow worker keeps its lease by extending it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn work_longer_than_its_lease_is_done_once() {
-    let scene = Scene::new().await;
+    let ctx = TestContext::new().await;
     // The worker extends three times per lease period, which tolerates a brief stall.
-    scene.queue(QUEUE, QueueSettings { lease: duration(Duration::from_secs(4)), ..Default::default() }).await;
-    let worker = scene.start(WorkerSpec { concurrency: 4, work_ms: 9_000, ..scene.worker("worker") });
-    let keys = submit(&scene, QUEUE, 4).await;
-    scene.wait_ended(QUEUE, SOON).await;
-    worker.finish(SOON).await.expect("the worker ends with the work");
-    let history = scene.judge_to_the_end(keys).await;
+    ctx.queue(QUEUE, QueueSettings { lease: duration(Duration::from_secs(4)), ..Default::default() }).await;
+    let worker = ctx.start(WorkerSpec { concurrency: 4, work_ms: 9_000, ..ctx.worker("worker") });
+    let keys = submit(&ctx, QUEUE, 4).await;
+    ctx.wait_ended(QUEUE, SOON).await;
+    worker.finish(SOON).await.expect("the worker exits");
+    let history = ctx.verify_finished(keys).await;
     assert_eq!(count_of(&history, "worker", |event| matches!(event, Event::Delivered { .. })), 4);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handler_that_blocks_its_runtime_runs_once_and_an_oversized_result_fails_one_package() {
-    let scene = Scene::new().await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
+    let ctx = TestContext::new().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
     for id in ["oversized", "blocks"] {
-        scene.client.submit(NewPackage::new(QUEUE, "").with_id(id)).await.unwrap();
+        ctx.client.submit(NewPackage::new(QUEUE, "").with_id(id)).await.unwrap();
     }
-    scene.client.seal_queue(QUEUE, None).await.unwrap();
-    let addrs = scene.cluster.addrs();
+    ctx.client.seal_queue(QUEUE, None).await.unwrap();
+    let addrs = ctx.cluster.addrs();
     let work = async move {
         let (client, mut calls) = (wharf::client::Client::builder(&addrs).build().unwrap(), 0);
         let handler = move |delivery: Delivery| {
@@ -84,30 +84,30 @@ async fn a_handler_that_blocks_its_runtime_runs_once_and_an_oversized_result_fai
     };
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     tokio::task::spawn_blocking(move || runtime().block_on(work)).await.unwrap();
-    let blocks = scene.client.get_package(QUEUE, "blocks").await.unwrap();
+    let blocks = ctx.client.get_package(QUEUE, "blocks").await.unwrap();
     assert_eq!((blocks.state(), &blocks.result[..]), (State::Completed, &b"2"[..]));
-    let oversized = scene.client.get_package(QUEUE, "oversized").await.unwrap();
+    let oversized = ctx.client.get_package(QUEUE, "oversized").await.unwrap();
     assert_eq!((oversized.state(), &*oversized.last_failure.unwrap().code), (State::Dead, "RESULT_TOO_LARGE"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trace_context_travels_from_the_environment_to_the_children() {
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-    let scene = Scene::new().await;
+    let ctx = TestContext::new().await;
     for queue in [QUEUE, "children"] {
-        scene.queue(queue, QueueSettings::default()).await;
+        ctx.queue(queue, QueueSettings::default()).await;
     }
     let script = format!(
         "TRACEPARENT={PARENT} wharf submit {QUEUE} a --id traced && TRACEPARENT=x wharf submit {QUEUE} b --id plain"
     );
-    shell(&scene.cluster.addrs(), scene.cluster.dir(), &script).await.ok();
-    scene.client.seal_queue(QUEUE, None).await.unwrap();
+    shell(&ctx.cluster.addrs(), ctx.cluster.dir(), &script).await.ok();
+    ctx.client.seal_queue(QUEUE, None).await.unwrap();
     let handler = async |delivery: Delivery| {
         Ok::<_, Failure>(Completion::default().with_child(NewPackage::new("children", "").with_id(&delivery.id)))
     };
-    scene.client.worker([QUEUE]).build().run(handler).await.unwrap();
+    ctx.client.worker([QUEUE]).build().run(handler).await.unwrap();
     for (id, expected) in [("traced", Some(PARENT)), ("plain", None)] {
-        let context = scene.client.get_package("children", id).await.unwrap().trace_context();
+        let context = ctx.client.get_package("children", id).await.unwrap().trace_context();
         assert_eq!(context.map(|context| context.traceparent).as_deref(), expected);
     }
 }

@@ -24,19 +24,19 @@ use wharf_machine::command::{
 };
 use wharf_machine::{Effect, Reject, Wanted};
 
-use crate::stage::Stage;
+use crate::harness::Harness;
 
-fn one(stage: &mut Stage, op: Op) -> Result<Reply, Reject> {
-    let mut applied = stage.apply(vec![op]).unwrap_or_else(|why| panic!("{why}"));
+fn one(harness: &mut Harness, op: Op) -> Result<Reply, Reject> {
+    let mut applied = harness.apply(vec![op]).unwrap_or_else(|why| panic!("{why}"));
     applied.outcomes.remove(0).result
 }
 
-fn stage() -> Stage {
-    let mut stage = Stage::new();
+fn setup() -> Harness {
+    let mut harness = Harness::new();
     for name in ["ops", "mail"] {
-        one(&mut stage, create(name, QueueSettings::default())).expect("the queue is created");
+        one(&mut harness, create(name, QueueSettings::default())).expect("create the queue");
     }
-    stage
+    harness
 }
 
 fn create(name: &str, settings: QueueSettings) -> Op {
@@ -47,8 +47,8 @@ fn alert(name: &str, when: When) -> Alert {
     Alert { name: name.into(), when: Some(when), queue: "ops".into(), ..Alert::default() }
 }
 
-fn create_alert(stage: &mut Stage, alert: Alert) -> Result<Reply, Reject> {
-    one(stage, Op::CreateAlert(CreateAlert { alert: Some(alert) }))
+fn create_alert(harness: &mut Harness, alert: Alert) -> Result<Reply, Reject> {
+    one(harness, Op::CreateAlert(CreateAlert { alert: Some(alert) }))
 }
 
 fn died(queue: &str) -> When {
@@ -63,52 +63,58 @@ fn assert_bad(result: Result<Reply, Reject>, field: &str) {
     }
 }
 
-fn report_rejection(stage: &mut Stage, queue: &str, count: u64, detail: String) {
+fn report_rejection(harness: &mut Harness, queue: &str, count: u64, detail: String) {
     let event = Event::SubmitsRefused(SubmitsRefused { queue: queue.into(), count, detail });
-    one(stage, Op::Report(Report { event: Some(event) })).expect("reports are taken");
+    one(harness, Op::Report(Report { event: Some(event) })).expect("report the event");
 }
 
 /// The payloads in a queue, oldest first.
-fn firings(stage: &Stage, queue: &str) -> Vec<Value> {
-    let end = stage.machine.list_end();
-    let listed = stage.machine.list(queue, &Wanted::default(), 0, end, usize::MAX, usize::MAX).expect("it is there");
+fn firings(harness: &Harness, queue: &str) -> Vec<Value> {
+    let end = harness.machine.list_end();
+    let listed =
+        harness.machine.list(queue, &Wanted::default(), 0, end, usize::MAX, usize::MAX).expect("list the queue");
     let bodies = listed.packages.into_iter().filter_map(|view| view.body);
     bodies.map(|body| serde_json::from_slice(body.payload()).expect("a payload is JSON")).collect()
 }
 
 #[test]
 fn alert_count_is_limited() {
-    let mut stage = Stage::new();
-    one(&mut stage, create("ops", QueueSettings::default())).expect("the queue is created");
+    let mut harness = Harness::new();
+    one(&mut harness, create("ops", QueueSettings::default())).expect("create the queue");
     for n in 0..MAX_ALERTS {
-        create_alert(&mut stage, alert(&format!("a{n}"), died(""))).expect("it fits");
+        create_alert(&mut harness, alert(&format!("a{n}"), died(""))).expect("create the alert");
     }
-    let more = create_alert(&mut stage, alert("more", died("")));
+    let more = create_alert(&mut harness, alert("more", died("")));
     assert!(matches!(more, Err(Reject::TooManyAlerts { limit }) if limit == MAX_ALERTS as u64), "{more:?}");
 }
 
 #[test]
 fn alert_filters_and_urls_are_limited() {
-    let mut stage = stage();
+    let mut harness = setup();
     let kinds = |count: usize, bytes: usize| {
         let kinds = vec!["k".repeat(bytes); count];
         When::PackageDied(PackageDied { queue: String::new(), kinds })
     };
-    create_alert(&mut stage, alert("a", kinds(MAX_NAMES_AN_ALERT, MAX_WORD_BYTES))).expect("it fits");
-    assert_bad(create_alert(&mut stage, alert("b", kinds(MAX_NAMES_AN_ALERT + 1, 1))), "package_died.kinds");
-    assert_bad(create_alert(&mut stage, alert("b", kinds(1, MAX_WORD_BYTES + 1))), "package_died.kinds");
+    create_alert(&mut harness, alert("a", kinds(MAX_NAMES_AN_ALERT, MAX_WORD_BYTES))).expect("create the alert");
+    assert_bad(create_alert(&mut harness, alert("b", kinds(MAX_NAMES_AN_ALERT + 1, 1))), "package_died.kinds");
+    assert_bad(create_alert(&mut harness, alert("b", kinds(1, MAX_WORD_BYTES + 1))), "package_died.kinds");
     let names = vec!["N".to_owned(); MAX_NAMES_AN_ALERT + 1];
-    assert_bad(create_alert(&mut stage, alert("b", When::NodeAlarm(NodeAlarm { names }))), "node_alarm.names");
+    assert_bad(create_alert(&mut harness, alert("b", When::NodeAlarm(NodeAlarm { names }))), "node_alarm.names");
     let url = |bytes: usize| format!("http://host/{}", "x".repeat(bytes - "http://host/".len()));
-    create_alert(&mut stage, Alert { webhook: url(MAX_WEBHOOK_BYTES), ..alert("c", died("")) }).expect("it fits");
-    assert_bad(create_alert(&mut stage, Alert { webhook: url(MAX_WEBHOOK_BYTES + 1), ..alert("d", died("")) }), "webhook");
+    create_alert(&mut harness, Alert { webhook: url(MAX_WEBHOOK_BYTES), ..alert("c", died("")) })
+        .expect("create the alert");
+    assert_bad(
+        create_alert(&mut harness, Alert { webhook: url(MAX_WEBHOOK_BYTES + 1), ..alert("d", died("")) }),
+        "webhook",
+    );
 }
 
 #[test]
 fn the_webhook_queue_has_its_default_settings() {
-    let mut stage = stage();
-    create_alert(&mut stage, Alert { webhook: "http://host".into(), ..alert("a", died("")) }).expect("it is made");
-    let settings = stage.machine.queue(WEBHOOKS).expect("it is there").settings;
+    let mut harness = setup();
+    create_alert(&mut harness, Alert { webhook: "http://host".into(), ..alert("a", died("")) })
+        .expect("create the alert");
+    let settings = harness.machine.queue(WEBHOOKS).expect("the queue exists").settings;
     assert_eq!(settings.lease_ms, Some(WEBHOOK_LEASE_MS));
     assert_eq!(settings.max_attempts, Some(WEBHOOK_ATTEMPTS));
     assert_eq!(settings.max_packages, Some(WEBHOOKS_WAITING));
@@ -117,29 +123,31 @@ fn the_webhook_queue_has_its_default_settings() {
 
 #[test]
 fn a_failing_webhook_leaves_a_reserve_for_the_others() {
-    let mut stage = stage();
-    one(&mut stage, Op::RaiseVersion(RaiseVersion { version: 6 })).expect("raised");
+    let mut harness = setup();
+    one(&mut harness, Op::RaiseVersion(RaiseVersion { version: 6 })).expect("raise the version");
     for name in ["failing", "healthy"] {
         let hook = Alert { queue: String::new(), webhook: "http://host/hook".into(), ..alert(name, died("")) };
-        create_alert(&mut stage, hook).expect("created");
+        create_alert(&mut harness, hook).expect("create the alert");
     }
     let settings = ClusterSettings { memory_budget_bytes: Some(1), ..Default::default() };
-    one(&mut stage, Op::SetCluster(SetCluster { settings: Some(settings) })).expect("set");
-    let mut fires = |name: &str| one(&mut stage, Op::Report(Report { event: Some(Event::Test(name.into())) })).is_ok();
+    one(&mut harness, Op::SetCluster(SetCluster { settings: Some(settings) })).expect("set the budget");
+    let mut fires =
+        |name: &str| one(&mut harness, Op::Report(Report { event: Some(Event::Test(name.into())) })).is_ok();
     assert!((2..200).contains(&(0..200).filter(|_| fires("failing")).count()));
     assert_eq!([fires("healthy"), fires("healthy")], [true, false]);
 }
 
 #[test]
 fn firings_are_rate_limited_and_details_are_truncated() {
-    let mut stage = stage();
-    create_alert(&mut stage, alert("a", When::SubmitRefused(SubmitRefused { queue: String::new() }))).expect("it is made");
+    let mut harness = setup();
+    create_alert(&mut harness, alert("a", When::SubmitRefused(SubmitRefused { queue: String::new() })))
+        .expect("create the alert");
     let long = "ä".repeat(MAX_ALERT_DETAIL_BYTES);
     for pass in [0, ALERT_PAUSE_MS - 1, 1] {
-        (stage.ticks, stage.wall) = (stage.ticks + pass, stage.wall + pass);
-        report_rejection(&mut stage, "mail", 1, long.clone());
+        (harness.ticks, harness.wall) = (harness.ticks + pass, harness.wall + pass);
+        report_rejection(&mut harness, "mail", 1, long.clone());
     }
-    let firings = firings(&stage, "ops");
+    let firings = firings(&harness, "ops");
     let counts: Vec<_> = firings.iter().map(|firing| firing["count"].as_u64().expect("a count")).collect();
     assert_eq!(counts, [1, 2], "the second waits for the pause");
     assert!(firings.iter().all(|firing| firing["detail"].as_str().expect("a detail").len() == MAX_ALERT_DETAIL_BYTES));
@@ -147,77 +155,78 @@ fn firings_are_rate_limited_and_details_are_truncated() {
 
 #[test]
 fn a_rejected_submit_without_a_queue_is_counted_once() {
-    let mut stage = stage();
-    create_alert(&mut stage, alert("a", When::SubmitRefused(SubmitRefused::default()))).expect("it is made");
-    report_rejection(&mut stage, "", 1, String::new());
-    assert_eq!(firings(&stage, "ops")[0]["count"], 1);
+    let mut harness = setup();
+    create_alert(&mut harness, alert("a", When::SubmitRefused(SubmitRefused::default()))).expect("create the alert");
+    report_rejection(&mut harness, "", 1, String::new());
+    assert_eq!(firings(&harness, "ops")[0]["count"], 1);
 }
 
 /// The package at the head of the queue became ready after the one behind it.
 #[test]
 fn a_delayed_package_does_not_hide_an_older_one_from_an_age_alert() {
-    let mut stage = stage();
+    let mut harness = setup();
     let age = QueueAge { queue: "mail".into(), above_ms: 5_000 };
-    create_alert(&mut stage, alert("late", When::QueueAge(age))).expect("it is made");
+    create_alert(&mut harness, alert("late", When::QueueAge(age))).expect("create the alert");
     let package = |id: &str| NewPackage { queue: "mail".into(), id: id.into(), ..NewPackage::default() };
     let waits = NewPackage { schedule: Some(Schedule::DelayMs(20_000)), ..package("a") };
-    one(&mut stage, Op::Submit(Submit { packages: vec![waits, package("b")], atomic: true })).expect("both are taken");
+    one(&mut harness, Op::Submit(Submit { packages: vec![waits, package("b")], atomic: true })).expect("submit");
     for _ in 0..22 {
-        (stage.ticks, stage.wall) = (stage.ticks + 1_000, stage.wall + 1_000);
-        one(&mut stage, Op::Tick(Tick {})).expect("time passes");
+        (harness.ticks, harness.wall) = (harness.ticks + 1_000, harness.wall + 1_000);
+        one(&mut harness, Op::Tick(Tick {})).expect("tick");
     }
-    assert_eq!(stage.machine.queue("mail").expect("it is there").ready, 2);
-    let firings = firings(&stage, "ops");
+    assert_eq!(harness.machine.queue("mail").expect("the queue exists").ready, 2);
+    let firings = firings(&harness, "ops");
     assert!(firings.len() == 1 && firings[0]["state"] == "raised", "{firings:?}");
 }
 
 /// Age alerts use the queue's `oldest_ready_age_ms`.
 #[test]
 fn a_delayed_package_ages_from_when_it_became_ready() {
-    let mut stage = stage();
+    let mut harness = setup();
     let schedule = Some(Schedule::DelayMs(20_000));
     let package = NewPackage { queue: "mail".into(), id: "a".into(), schedule, ..NewPackage::default() };
-    one(&mut stage, Op::Submit(Submit { packages: vec![package], atomic: true })).expect("it is taken");
+    one(&mut harness, Op::Submit(Submit { packages: vec![package], atomic: true })).expect("submit");
     for _ in 0..22 {
-        (stage.ticks, stage.wall) = (stage.ticks + 1_000, stage.wall + 1_000);
-        one(&mut stage, Op::Tick(Tick {})).expect("time passes");
+        (harness.ticks, harness.wall) = (harness.ticks + 1_000, harness.wall + 1_000);
+        one(&mut harness, Op::Tick(Tick {})).expect("tick");
     }
-    let mail = stage.machine.queue("mail").expect("it is there");
+    let mail = harness.machine.queue("mail").expect("the queue exists");
     assert_eq!((mail.ready, mail.oldest_ready_age_ms), (1, 2_000));
 }
 
 /// The worker's stream ended with the leader, so no node saw it break. The next leader still reports the loss, once.
 #[test]
 fn a_worker_lost_during_a_failover_is_reported() {
-    let mut stage = stage();
-    create_alert(&mut stage, alert("lost", When::WorkerLost(WorkerLost { queue: "mail".into() }))).expect("it is made");
+    let mut harness = setup();
+    create_alert(&mut harness, alert("lost", When::WorkerLost(WorkerLost { queue: "mail".into() })))
+        .expect("create the alert");
     let hello = |worker: &str| {
         let (session, worker, queues) = (worker.to_owned(), worker.to_owned(), vec!["mail".to_owned()]);
         Op::OpenSession(OpenSession { session, worker, queues, ..OpenSession::default() })
     };
     for worker in ["lost", "faithful"] {
-        one(&mut stage, hello(worker)).expect("it is there");
+        one(&mut harness, hello(worker)).expect("open the session");
     }
-    one(&mut stage, Op::LeaderStarted(LeaderStarted { term: 2, node: 2 })).expect("it leads");
-    one(&mut stage, hello("faithful")).expect("it is back");
+    one(&mut harness, Op::LeaderStarted(LeaderStarted { term: 2, node: 2 })).expect("start the leader");
+    one(&mut harness, hello("faithful")).expect("reopen the session");
     for _ in 0..=DEFAULT_FAILOVER_GRACE_MS / 1_000 {
-        (stage.ticks, stage.wall) = (stage.ticks + 1_000, stage.wall + 1_000);
-        one(&mut stage, Op::Tick(Tick {})).expect("time passes");
+        (harness.ticks, harness.wall) = (harness.ticks + 1_000, harness.wall + 1_000);
+        one(&mut harness, Op::Tick(Tick {})).expect("tick");
     }
-    let firings = firings(&stage, "ops");
+    let firings = firings(&harness, "ops");
     assert_eq!(firings.len(), 1, "{firings:?}");
     assert_eq!((&firings[0]["event"], &firings[0]["detail"]), (&"worker_lost".into(), &"lost".into()));
 }
 
 #[test]
 fn node_alarm_count_is_limited() {
-    let mut stage = stage();
-    create_alert(&mut stage, alert("a", When::NodeAlarm(NodeAlarm::default()))).expect("it is made");
+    let mut harness = setup();
+    create_alert(&mut harness, alert("a", When::NodeAlarm(NodeAlarm::default()))).expect("create the alert");
     for n in 0..=MAX_NODE_ALARMS {
         let alarm = report::NodeAlarm { name: format!("A{n}"), raised: true, detail: String::new() };
-        one(&mut stage, Op::Report(Report { event: Some(Event::NodeAlarm(alarm)) })).expect("reports are taken");
+        one(&mut harness, Op::Report(Report { event: Some(Event::NodeAlarm(alarm)) })).expect("report the event");
     }
-    assert_eq!(stage.machine.node_alarms().expect("somebody minds").len(), MAX_NODE_ALARMS);
+    assert_eq!(harness.machine.node_alarms().expect("the alarms are tracked").len(), MAX_NODE_ALARMS);
 }
 
 const SEEDS: u64 = 16;
@@ -227,7 +236,7 @@ const QUEUES: [&str; 3] = ["mail", "jobs", "tight"];
 /// A random run, which counts the events independently of the machine.
 struct Run {
     rng: StdRng,
-    stage: Stage,
+    harness: Harness,
     /// The number of events that each alert must report.
     due: BTreeMap<&'static str, u64>,
     leases: Vec<(String, String, u64)>,
@@ -236,7 +245,7 @@ struct Run {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        Self { rng: StdRng::seed_from_u64(seed), stage: stage(), due: BTreeMap::new(), leases: Vec::new(), next: 0 }
+        Self { rng: StdRng::seed_from_u64(seed), harness: setup(), due: BTreeMap::new(), leases: Vec::new(), next: 0 }
     }
 
     fn run(&mut self) -> Result<(), String> {
@@ -263,22 +272,22 @@ impl Run {
         }
         for _ in 0..STEPS {
             let step = *[0, 10, 100, 500, 1000].choose(&mut self.rng).expect("not empty");
-            (self.stage.ticks, self.stage.wall) = (self.stage.ticks + step, self.stage.wall + step);
+            (self.harness.ticks, self.harness.wall) = (self.harness.ticks + step, self.harness.wall + step);
             let mut ops: Vec<Op> = (0..self.rng.random_range(1..4)).map(|_| self.op()).collect();
             // A leader's first command is `LeaderStarted`.
             ops.sort_by_key(|op| !matches!(op, Op::LeaderStarted(_)));
             ops.push(Op::Tick(Tick {}));
             self.apply(ops)?;
-            while self.stage.machine.summary().needs_advance {
+            while self.harness.machine.summary().needs_advance {
                 self.apply(vec![Op::Advance(Advance {})])?;
             }
         }
         self.verify()?;
-        self.stage.prove_replay()
+        self.harness.check_replay()
     }
 
     fn apply(&mut self, ops: Vec<Op>) -> Result<(), String> {
-        let applied = self.stage.apply(ops)?;
+        let applied = self.harness.apply(ops)?;
         for change in applied.changes.iter() {
             let died = change.to == wharf_base::types::State::Dead && change.from != Some(change.to);
             if died && *change.profile.kind != *"wharf.alert" {
@@ -337,7 +346,7 @@ impl Run {
             }),
             90..93 => {
                 let session = (*["w1", "w2"].choose(&mut self.rng).expect("not empty")).to_owned();
-                let epoch = self.stage.machine.session(&session).map_or(1, |view| view.epoch.0);
+                let epoch = self.harness.machine.session(&session).map_or(1, |view| view.epoch.0);
                 Op::DetachSession(DetachSession { speaker: Some(Speaker { session, epoch, received_fence: 0 }) })
             }
             93..95 => Op::DeleteQueue(DeleteQueue { name: "brief".into(), force: true }),
@@ -363,7 +372,7 @@ impl Run {
             }
         }
         for (name, due) in self.due.iter().filter(|(name, _)| **name != "died-jobs") {
-            let waiting = self.stage.machine.alert_named(name).map_or(0, |view| view.waiting);
+            let waiting = self.harness.machine.alert_named(name).map_or(0, |view| view.waiting);
             let reported = counts.get(*name).copied().unwrap_or(0);
             if reported + waiting != *due {
                 return Err(format!("{name}: {due} occurred, {reported} reported, {waiting} pending"));
@@ -379,9 +388,9 @@ impl Run {
     }
 
     fn payloads(&self, queue: &str) -> Vec<Value> {
-        let end = self.stage.machine.list_end();
+        let end = self.harness.machine.list_end();
         let wanted = Wanted { kind: "wharf.alert".into(), ..Wanted::default() };
-        let listed = self.stage.machine.list(queue, &wanted, 0, end, usize::MAX, usize::MAX).expect("it is there");
+        let listed = self.harness.machine.list(queue, &wanted, 0, end, usize::MAX, usize::MAX).expect("list the queue");
         let bodies = listed.packages.into_iter().filter_map(|view| view.body);
         bodies.filter_map(|body| serde_json::from_slice(body.payload()).ok()).collect()
     }

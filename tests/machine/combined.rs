@@ -17,15 +17,15 @@ use wharf_machine::steps::DurableStep;
 use wharf_machine::view::PackageView;
 use wharf_machine::{Machine, Wanted, version};
 
+use crate::harness::Harness;
 use crate::random::number;
-use crate::stage::Stage;
 
 const QUEUES: [&str; 2] = ["a", "b"];
 const STEPS: usize = 120;
 
 struct Run {
     rng: StdRng,
-    stage: Stage,
+    harness: Harness,
     backup: Machine,
     ids: u32,
 }
@@ -36,14 +36,14 @@ impl Run {
     }
 
     fn apply(&mut self, mut ops: Vec<Op>) {
-        (self.stage.ticks, self.stage.wall) = (self.stage.ticks + 100, self.stage.wall + 100);
+        (self.harness.ticks, self.harness.wall) = (self.harness.ticks + 100, self.harness.wall + 100);
         ops.push(Op::Tick(Tick {}));
-        self.stage.apply(ops.clone()).unwrap_or_else(|why| panic!("{why} after {ops:?}"));
+        self.harness.apply(ops.clone()).unwrap_or_else(|why| panic!("{why} after {ops:?}"));
     }
 
     fn packages(&self, wanted: fn(State) -> bool) -> Vec<PackageView> {
         let list = |queue| {
-            self.stage.machine.list(queue, &Wanted::default(), 0, u64::MAX, usize::MAX, usize::MAX).unwrap().packages
+            self.harness.machine.list(queue, &Wanted::default(), 0, u64::MAX, usize::MAX, usize::MAX).unwrap().packages
         };
         QUEUES.into_iter().flat_map(list).filter(|view| wanted(view.state)).collect()
     }
@@ -107,7 +107,7 @@ impl Run {
             6 => Op::ReportProgress(ReportProgress { lease, millionths: 1, message: "m".into() }),
             7 => go(queue, id),
             _ => {
-                let seqs = vec![self.stage.machine.package(&queue, &id).ok()?.seq];
+                let seqs = vec![self.harness.machine.package(&queue, &id).ok()?.seq];
                 Op::ChangePackages(ChangePackages {
                     queue,
                     seqs,
@@ -120,7 +120,7 @@ impl Run {
     }
 
     fn op(&mut self) -> Option<Op> {
-        if self.stage.machine.version() >= version::STEPS && self.rng.random_bool(0.3) {
+        if self.harness.machine.version() >= version::STEPS && self.rng.random_bool(0.3) {
             return self.durable_op();
         }
         let (queue, other) = self.pick(&[("a", "b"), ("b", "a")]);
@@ -157,7 +157,7 @@ impl Run {
             }),
             18 => {
                 let mut bytes = Vec::new();
-                self.stage.machine.freeze().write(&mut bytes).unwrap();
+                self.harness.machine.freeze().write(&mut bytes).unwrap();
                 self.backup = Machine::restore(&mut &bytes[..]).unwrap();
                 return None;
             }
@@ -180,7 +180,7 @@ impl Run {
                 };
                 Op::UpdateQueue(UpdateQueue { name: queue.into(), settings: Some(settings), if_revision: None })
             }
-            23.. if self.stage.machine.version() < version::ISOLATION => hello(self.pick(&[None, Some("x")])),
+            23.. if self.harness.machine.version() < version::ISOLATION => hello(self.pick(&[None, Some("x")])),
             23 | 24 => {
                 let (max_packages, max_bytes) =
                     (self.pick(&[None, Some(3), Some(15)]), self.pick(&[None, Some(4_000)]));
@@ -204,7 +204,7 @@ impl Run {
     /// Completes what runs, and retries the DEAD packages that `explain` names.
     fn advice(&self, view: &PackageView) -> Option<Op> {
         let (queue, id) = (view.queue.to_string(), view.id.to_string());
-        self.stage.machine.explain(&queue, &id).unwrap().reasons.into_iter().find_map(|why| match why {
+        self.harness.machine.explain(&queue, &id).unwrap().reasons.into_iter().find_map(|why| match why {
             Why::InHand { .. } => Some(complete(Completion {
                 queue: queue.clone(),
                 id: id.clone(),
@@ -243,7 +243,7 @@ fn hello(kind: Option<&str>) -> Op {
 
 fn run(seed: u64) {
     println!("WHARF_SEED={seed} cargo test -p wharf-machine combined::");
-    let mut run = Run { rng: StdRng::seed_from_u64(seed), stage: Stage::new(), backup: Machine::new(), ids: 0 };
+    let mut run = Run { rng: StdRng::seed_from_u64(seed), harness: Harness::new(), backup: Machine::new(), ids: 0 };
     let raise = |version| Op::RaiseVersion(RaiseVersion { version });
     let batch = |change| Op::ChangeBatch(ChangeBatch { name: "batch".into(), change: Some(change) });
     let [a, b] = QUEUES.map(|name| Op::CreateQueue(CreateQueue { name: name.into(), settings: None }));
@@ -266,12 +266,12 @@ fn run(seed: u64) {
             break;
         }
         let why =
-            unfinished.iter().map(|view| (&view.id, run.stage.machine.explain(view.queue.as_str(), &view.id.text())));
+            unfinished.iter().map(|view| (&view.id, run.harness.machine.explain(view.queue.as_str(), &view.id.text())));
         assert!(step < STEPS, "stuck: {:?}", why.collect::<Vec<_>>());
         run.apply(unfinished.iter().filter_map(|view| run.advice(view)).collect());
     }
-    assert_eq!(run.stage.machine.batch("batch").unwrap().callback_id, "batch");
-    run.stage.prove_replay_every(STEPS / 2).unwrap_or_else(|why| panic!("{why}"));
+    assert_eq!(run.harness.machine.batch("batch").unwrap().callback_id, "batch");
+    run.harness.check_replay_every(STEPS / 2).unwrap_or_else(|why| panic!("{why}"));
 }
 
 #[test]

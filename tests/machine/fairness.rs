@@ -7,14 +7,14 @@ use wharf_machine::command::{
     Advance, Complete, Completion, CreateQueue, NewPackage, Op, OpenSession, Speaker, Submit,
 };
 
-use crate::stage::Stage;
+use crate::harness::Harness;
 
 /// Simulates workers with these credits, each completing one package per round. Returns how many each completed.
 fn simulate(credits: &[u32], packages: usize) -> Vec<usize> {
-    let mut stage = Stage::new();
+    let mut harness = Harness::new();
     let mut held: BTreeMap<String, Vec<Completion>> = BTreeMap::new();
     let mut apply = |ops: Vec<Op>, held: &mut BTreeMap<String, Vec<Completion>>| {
-        let applied = stage.apply(ops).unwrap_or_else(|why| panic!("{why}"));
+        let applied = harness.apply(ops).unwrap_or_else(|why| panic!("{why}"));
         for effect in applied.effects {
             let Effect::Deliver { session, deliveries, .. } = effect else { continue };
             let part = |delivery: wharf_machine::effect::Delivery| Completion {
@@ -25,7 +25,7 @@ fn simulate(credits: &[u32], packages: usize) -> Vec<usize> {
             };
             held.entry(session.to_string()).or_default().extend(deliveries.into_iter().map(part));
         }
-        stage.machine.summary().needs_advance
+        harness.machine.summary().needs_advance
     };
     apply(vec![Op::CreateQueue(CreateQueue { name: "mail".into(), settings: None })], &mut held);
     for (at, credit) in credits.iter().enumerate() {

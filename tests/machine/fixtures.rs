@@ -591,7 +591,7 @@ fn stored_batches_decode_and_encode_unchanged() {
         let path = folder().join(format!("{name}.hex"));
         let batch = batch(op);
         if bless && !path.exists() {
-            std::fs::write(&path, hex(&batch.encode_to_vec())).expect("the fixtures' folder is writable");
+            std::fs::write(&path, hex(&batch.encode_to_vec())).expect("write the file");
         }
         let stored = std::fs::read_to_string(&path).unwrap_or_else(|error| {
             panic!("{}: {error}; `WHARF_BLESS=1 cargo test --test machine fixtures` writes it", path.display())
@@ -604,8 +604,8 @@ fn stored_batches_decode_and_encode_unchanged() {
     let first = names.iter().filter(|name| name.matches('.').count() == 1).count();
     assert_eq!(first, COMMANDS, "every command has a sample");
     let files: BTreeSet<String> = std::fs::read_dir(folder())
-        .expect("the fixtures are in the repository")
-        .map(|entry| entry.expect("readable folder").file_name().to_string_lossy().into_owned())
+        .expect("read the directory")
+        .map(|entry| entry.expect("read the directory").file_name().to_string_lossy().into_owned())
         .collect();
     assert_eq!(files, names, "fixtures and samples differ");
 }

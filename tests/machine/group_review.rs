@@ -6,7 +6,7 @@ use wharf_machine::command::{
 };
 use wharf_machine::version;
 
-use crate::stage::Stage;
+use crate::harness::Harness;
 
 const GROUPS: u64 = 2_500;
 
@@ -29,8 +29,8 @@ fn leases_after_change(from: u32, to: u32) -> Vec<u64> {
         Op::CreateQueue(CreateQueue { name: "q".into(), settings: concurrency(from) }),
     ];
     setup.extend((0..2 * GROUPS).map(|n| Op::Submit(Submit { packages: vec![package(n)], atomic: true })));
-    let mut stage = Stage::new();
-    stage.apply(setup).unwrap();
+    let mut harness = Harness::new();
+    harness.apply(setup).unwrap();
 
     let update = UpdateQueue { name: "q".into(), settings: concurrency(to), ..UpdateQueue::default() };
     let worker = |name: &str| {
@@ -41,14 +41,14 @@ fn leases_after_change(from: u32, to: u32) -> Vec<u64> {
             ..OpenSession::default()
         })
     };
-    let applied = stage.apply(vec![Op::UpdateQueue(update), worker("a"), worker("b"), worker("c")]).unwrap();
+    let applied = harness.apply(vec![Op::UpdateQueue(update), worker("a"), worker("b"), worker("c")]).unwrap();
     assert!(applied.outcomes.iter().all(|outcome| outcome.result.is_ok()), "{:?}", applied.outcomes);
-    let mut leases = vec![stage.machine.summary().leases];
-    while stage.machine.summary().needs_advance {
-        stage.apply(vec![Op::Advance(Advance {})]).unwrap();
-        leases.push(stage.machine.summary().leases);
+    let mut leases = vec![harness.machine.summary().leases];
+    while harness.machine.summary().needs_advance {
+        harness.apply(vec![Op::Advance(Advance {})]).unwrap();
+        leases.push(harness.machine.summary().leases);
     }
-    stage.prove_replay().unwrap();
+    harness.check_replay().unwrap();
     leases
 }
 

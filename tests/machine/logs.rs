@@ -55,7 +55,7 @@ impl Entry {
         }
         let meta = Meta { index: self.index, term: self.term };
         match &self.batch {
-            Some(batch) => drop(machine.apply(meta, batch).expect("the machine goes on")),
+            Some(batch) => drop(machine.apply(meta, batch).expect("apply the batch")),
             None => machine.skip(meta),
         }
         machine.freeze().hash()[..8].to_owned()
@@ -72,14 +72,14 @@ fn record(runs: fn(u64) -> Log) -> Vec<u8> {
         let entry = Entry { index, term, batch, state: String::new() };
         Entry { state: entry.apply(&mut machine), ..entry }
     });
-    zstd::encode_all(&Logs { entries: entries.collect() }.encode_to_vec()[..], 19).expect("it is in memory")
+    zstd::encode_all(&Logs { entries: entries.collect() }.encode_to_vec()[..], 19).expect("compress the log")
 }
 
 fn read(path: &Path) -> Vec<Entry> {
     let stored = std::fs::read(path).unwrap_or_else(|error| {
         panic!("{}: {error}; restore a released log from git, or record a new one with WHARF_BLESS=1", path.display())
     });
-    Logs::decode(&zstd::decode_all(&stored[..]).expect("it is whole")[..]).expect("it decodes").entries
+    Logs::decode(&zstd::decode_all(&stored[..]).expect("decompress the log")[..]).expect("decode the log").entries
 }
 
 /// Replays the log of every version since `first`. With `WHARF_BLESS`, `runs` provides a missing one for the current version.
@@ -88,7 +88,7 @@ fn replay(suffix: &str, first: u32, runs: fn(u64) -> Log) {
     if std::env::var("WHARF_BLESS").is_ok() && !current.exists() {
         let is_released = (FIRST..=RELEASED).contains(&version::CURRENT);
         assert!(!is_released, "{} is released: restore it from git, and raise the machine version", current.display());
-        std::fs::write(current, record(runs)).expect("the fixtures' folder is writable");
+        std::fs::write(current, record(runs)).expect("write the file");
     }
     for version in first..=version::CURRENT {
         let entries = read(&path(version, suffix));

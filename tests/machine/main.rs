@@ -17,20 +17,20 @@
 //! from the start and from many snapshots, which must give the same state hashes, results and effects.
 
 mod alerts;
-mod build;
+mod change_tracker;
 mod combined;
-mod dialect;
 mod fairness;
 mod fixtures;
-mod follower;
 mod group_review;
+mod harness;
+mod interpreter;
 mod limits;
 mod logs;
 mod memory;
 mod model;
+mod parse;
 mod random;
 mod render;
 mod scheduling;
 mod scripts;
-mod stage;
 mod teams;

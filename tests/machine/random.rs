@@ -17,9 +17,9 @@ use wharf_machine::command::{
 };
 use wharf_machine::{Effect, Meta, version};
 
-use crate::build;
+use crate::harness::Harness;
 use crate::model::{Key, Model};
-use crate::stage::Stage;
+use crate::parse;
 
 const SEEDS: u64 = 12;
 const STEPS: usize = 400;
@@ -38,7 +38,7 @@ const SUBJECTS: [&str; 3] = ["news.eu", "news.us.ny", "news"];
 /// A random run: the machine, the model and the workers' view.
 struct Run {
     rng: StdRng,
-    stage: Stage,
+    harness: Harness,
     model: Model,
     /// The highest fence that reached each session's worker.
     arrived: BTreeMap<String, u64>,
@@ -52,7 +52,7 @@ impl Run {
     fn new(seed: u64) -> Self {
         Self {
             rng: StdRng::seed_from_u64(seed),
-            stage: Stage::new(),
+            harness: Harness::new(),
             model: Model::default(),
             arrived: BTreeMap::new(),
             granted: Vec::new(),
@@ -80,27 +80,27 @@ impl Run {
         }
         for _ in 0..steps {
             if self.rng.random_bool(0.03) {
-                self.stage.skip();
+                self.harness.skip();
             }
             let ops = self.batch();
             self.step(ops)?;
-            while self.stage.machine.summary().needs_advance {
+            while self.harness.machine.summary().needs_advance {
                 self.step(vec![Op::Advance(Advance {})])?;
             }
         }
-        self.stage.prove_replay()
+        self.harness.check_replay()
     }
 
     fn step(&mut self, ops: Vec<Op>) -> Result<(), String> {
-        self.trace.push_back(format!("ticks={} wall={} {ops:?}", self.stage.ticks, self.stage.wall));
+        self.trace.push_back(format!("ticks={} wall={} {ops:?}", self.harness.ticks, self.harness.wall));
         if self.trace.len() > TRACE_STEPS {
             self.trace.pop_front();
         }
-        let applied = self.stage.apply(ops.clone())?;
+        let applied = self.harness.apply(ops.clone())?;
         if let Some(trace) = self.trace.back_mut() {
             trace.push_str(&format!("\n    {}", crate::render::effects(&applied.effects).join("\n    ")));
         }
-        self.model.follow((self.stage.ticks, self.stage.wall), &ops, &applied, &self.stage.machine)?;
+        self.model.follow((self.harness.ticks, self.harness.wall), &ops, &applied, &self.harness.machine)?;
         for effect in &applied.effects {
             let Effect::Deliver { session, deliveries, .. } = effect else { continue };
             // Some messages never arrive.
@@ -120,10 +120,10 @@ impl Run {
     /// One to three commands, often followed by a `Tick`.
     fn batch(&mut self) -> Vec<Op> {
         let step = *[0, 10, 100, 500, 500, 1000].choose(&mut self.rng).expect("not empty");
-        self.stage.ticks = self.model.ticks + step;
-        self.stage.wall += step;
+        self.harness.ticks = self.model.ticks + step;
+        self.harness.wall += step;
         if self.rng.random_bool(0.02) {
-            self.stage.wall += 7_000;
+            self.harness.wall += 7_000;
         }
         let mut ops: Vec<Op> = (0..self.rng.random_range(1..4)).map(|_| self.op()).collect();
         // A leader's first command is `LeaderStarted`.
@@ -184,8 +184,8 @@ impl Run {
             103..105 => self.route(),
             105..109 => self.attribute(),
             _ => {
-                self.stage.term += 1;
-                Op::LeaderStarted(LeaderStarted { term: self.stage.term, node: 1 })
+                self.harness.term += 1;
+                Op::LeaderStarted(LeaderStarted { term: self.harness.term, node: 1 })
             }
         }
     }
@@ -204,12 +204,12 @@ impl Run {
             max_attempts: rng.random_bool(0.2).then(|| rng.random_range(1..4)),
             schedule: match rng.random_range(0..10) {
                 0 => Some(Schedule::DelayMs(rng.random_range(0..5_000))),
-                1 => Some(Schedule::NotBeforeWall(self.stage.wall + rng.random_range(0..5_000))),
+                1 => Some(Schedule::NotBeforeWall(self.harness.wall + rng.random_range(0..5_000))),
                 _ => None,
             },
             expiry: match rng.random_range(0..10) {
                 0 => Some(Expiry::TtlMs(rng.random_range(1..20_000))),
-                1 => Some(Expiry::ExpireWall(self.stage.wall + rng.random_range(1..20_000))),
+                1 => Some(Expiry::ExpireWall(self.harness.wall + rng.random_range(1..20_000))),
                 _ => None,
             },
             reply_to: target(rng, 0.15),
@@ -221,7 +221,7 @@ impl Run {
             .priority
             .map_or(0, |priority| wharf_base::types::limits::INLINE_PAYLOAD_BYTES + priority as usize - 2);
         package.payload = vec![b'p'; len].into();
-        package.content_hash = build::content_hash(&package);
+        package.content_hash = parse::content_hash(&package);
         package.queue = self.any_queue();
         package.id = format!("p{}", self.rng.random_range(0..IDS));
         // Sometimes repeat an earlier submit.
@@ -435,7 +435,7 @@ impl Run {
 
     /// From the worker's current stream, an older one, or an operator.
     fn addressee(&mut self) -> (String, u64) {
-        let speaker = self.speaker().expect("always some");
+        let speaker = self.speaker().expect("a speaker");
         if self.rng.random_bool(0.3) { (speaker.session, 0) } else { (speaker.session, speaker.epoch) }
     }
 
@@ -497,7 +497,7 @@ fn run(seed: u64, steps: usize) -> Run {
         panic!(
             "{}\n\n{why}\n\nseed {seed}, step {}; to rerun:\n  WHARF_SEED={seed} cargo test --test machine random",
             trace.join("\n"),
-            run.stage.steps(),
+            run.harness.steps(),
         );
     }
     run
@@ -505,7 +505,7 @@ fn run(seed: u64, steps: usize) -> Run {
 
 /// The entries of a run.
 pub fn log(seed: u64, steps: usize) -> Vec<(Meta, Option<Batch>)> {
-    run(seed, steps).stage.log()
+    run(seed, steps).harness.log()
 }
 
 /// `WHARF_SEED` runs one seed. `WHARF_SEEDS` and `WHARF_STEPS` run more.
@@ -526,8 +526,8 @@ fn random_operations_follow_the_model() {
 fn the_same_seed_gives_the_same_state() {
     let first = run(1_000, STEPS);
     let second = run(1_000, STEPS);
-    assert_eq!(first.stage.machine.freeze().hash(), second.stage.machine.freeze().hash());
-    assert_eq!(first.stage.steps(), second.stage.steps());
+    assert_eq!(first.harness.machine.freeze().hash(), second.harness.machine.freeze().hash());
+    assert_eq!(first.harness.steps(), second.harness.steps());
 }
 
 /// Guards the generator's coverage: runs whose commands are all rejected would test nothing.
@@ -541,7 +541,7 @@ fn random_operations_reach_every_state_and_cause() {
         published += run.model.packages.keys().filter(|(_, id)| id.starts_with('n')).count();
         attributes += run.model.attributes.len();
         for queue in QUEUES {
-            let view = run.stage.machine.queue(queue).expect("created at the start");
+            let view = run.harness.machine.queue(queue).expect("the queue exists");
             for state in State::ALL {
                 if crate::render::live(&view, state) > 0 {
                     states.insert(state);

@@ -13,7 +13,7 @@ use wharf_machine::view::{
 };
 use wharf_machine::{Effect, Outcome, Reject};
 
-use crate::stage::WALL_BEGIN;
+use crate::harness::WALL_BEGIN;
 
 /// An id that may end in a number, so that consecutive ones fold to `p1..p9@4..12`.
 struct Item {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use crate::dialect::Runner;
+use crate::interpreter::Runner;
 
 fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/machine/scripts").join(name)
@@ -36,8 +36,8 @@ macro_rules! scripts {
 
 fn assert_listed(kind: &str, listed: &[&str]) {
     let files: BTreeSet<String> = std::fs::read_dir(folder(kind))
-        .expect("the scripts' folder is in the repository")
-        .map(|entry| entry.expect("readable folder").file_name().to_string_lossy().into_owned())
+        .expect("read the directory")
+        .map(|entry| entry.expect("read the directory").file_name().to_string_lossy().into_owned())
         .collect();
     let listed: BTreeSet<String> = listed.iter().map(|name| (*name).to_owned()).collect();
     assert_eq!(files, listed, "files in scripts/{kind} and the list in scripts.rs differ");

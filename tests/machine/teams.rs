@@ -7,11 +7,11 @@ use wharf_machine::access::Referrer;
 use wharf_machine::command::*;
 use wharf_machine::{Reject, Wanted, version};
 
-use crate::stage::Stage;
+use crate::harness::Harness;
 
-fn apply(stage: &mut Stage, op: Op) -> Result<Reply, Reject> {
-    stage.ticks += 100;
-    stage.apply(vec![op]).unwrap_or_else(|why| panic!("{why}")).outcomes.remove(0).result
+fn apply(harness: &mut Harness, op: Op) -> Result<Reply, Reject> {
+    harness.ticks += 100;
+    harness.apply(vec![op]).unwrap_or_else(|why| panic!("{why}")).outcomes.remove(0).result
 }
 
 fn create(name: &str) -> Op {
@@ -20,8 +20,8 @@ fn create(name: &str) -> Op {
 }
 
 /// Three queues, a worker on `a/in`, and a quota on `a/*`.
-fn with_quota(settings: ClusterSettings, quota: Quota) -> Stage {
-    let mut stage = Stage::new();
+fn with_quota(settings: ClusterSettings, quota: Quota) -> Harness {
+    let mut harness = Harness::new();
     for op in [
         Op::RaiseVersion(RaiseVersion { version: version::CURRENT }),
         Op::SetCluster(SetCluster { settings: Some(settings) }),
@@ -31,25 +31,26 @@ fn with_quota(settings: ClusterSettings, quota: Quota) -> Stage {
         Op::ChangeQuota(ChangeQuota { quota: Some(Quota { pattern: "a/*".into(), ..quota }), delete: false }),
         Op::OpenSession(OpenSession { session: "w".into(), queues: vec!["a/in".into()], ..Default::default() }),
     ] {
-        apply(&mut stage, op).unwrap();
+        apply(&mut harness, op).unwrap();
     }
-    stage
+    harness
 }
 
-fn package(stage: &Stage, queue: &str) -> NewPackage {
-    NewPackage { queue: queue.into(), id: format!("p{}", stage.steps()), ..Default::default() }
+fn package(harness: &Harness, queue: &str) -> NewPackage {
+    NewPackage { queue: queue.into(), id: format!("p{}", harness.steps()), ..Default::default() }
 }
 
-fn submit(stage: &mut Stage, package: NewPackage) -> bool {
+fn submit(harness: &mut Harness, package: NewPackage) -> bool {
     let (queue, id) = (package.queue.clone(), package.id.clone());
-    let reply = format!("{:?}", apply(stage, Op::Submit(Submit { packages: vec![package], atomic: true })));
-    let is_stored = stage.machine.explain(&queue, &id).is_ok();
+    let reply = format!("{:?}", apply(harness, Op::Submit(Submit { packages: vec![package], atomic: true })));
+    let is_stored = harness.machine.explain(&queue, &id).is_ok();
     assert!(is_stored || reply.contains("QuotaExceeded"), "{reply}");
     is_stored
 }
 
-fn complete(stage: &mut Stage, result: usize, children: Vec<NewPackage>) {
-    let listed = stage.machine.list("a/in", &Wanted::default(), 0, u64::MAX, usize::MAX, usize::MAX).unwrap().packages;
+fn complete(harness: &mut Harness, result: usize, children: Vec<NewPackage>) {
+    let listed =
+        harness.machine.list("a/in", &Wanted::default(), 0, u64::MAX, usize::MAX, usize::MAX).unwrap().packages;
     let leased = listed.iter().find(|view| view.state == State::Leased).unwrap();
     let completion = Completion {
         queue: "a/in".into(),
@@ -59,7 +60,8 @@ fn complete(stage: &mut Stage, result: usize, children: Vec<NewPackage>) {
         children,
         ..Default::default()
     };
-    let reply = format!("{:?}", apply(stage, Op::Complete(Complete { speaker: None, completions: vec![completion] })));
+    let reply =
+        format!("{:?}", apply(harness, Op::Complete(Complete { speaker: None, completions: vec![completion] })));
     assert!(!reply.contains("Err"), "{reply}");
 }
 
@@ -73,38 +75,38 @@ fn a_quota_stops_its_team_before_a_shared_budget_runs_out() {
         ("bytes", bytes, "a/out", false),
         ("ids", Quota::default(), "", false),
     ] {
-        let mut stage = with_quota(ClusterSettings { dedup_budget: Some(100), ..Default::default() }, quota);
+        let mut harness = with_quota(ClusterSettings { dedup_budget: Some(100), ..Default::default() }, quota);
         loop {
-            let request = NewPackage { reply_to: reply_to.into(), ..package(&stage, "a/in") };
-            if !submit(&mut stage, request) {
+            let request = NewPackage { reply_to: reply_to.into(), ..package(&harness, "a/in") };
+            if !submit(&mut harness, request) {
                 break;
             }
-            assert!(stage.steps() < 300, "{unit} are not limited");
-            let child = has_child.then(|| package(&stage, "a/out"));
-            complete(&mut stage, 3_000, child.into_iter().collect());
+            assert!(harness.steps() < 300, "{unit} are not limited");
+            let child = has_child.then(|| package(&harness, "a/out"));
+            complete(&mut harness, 3_000, child.into_iter().collect());
         }
-        assert_eq!(stage.machine.quotas().next().unwrap().exhausted, Some(unit));
-        let other = package(&stage, "b/in");
-        assert!(submit(&mut stage, other));
-        stage.prove_replay().unwrap();
+        assert_eq!(harness.machine.quotas().next().unwrap().exhausted, Some(unit));
+        let other = package(&harness, "b/in");
+        assert!(submit(&mut harness, other));
+        harness.check_replay().unwrap();
     }
 }
 
 #[test]
 fn results_are_evicted_instead_of_blocking_submits() {
-    let mut stage = with_quota(ClusterSettings::default(), Quota { max_bytes: Some(20_000), ..Default::default() });
+    let mut harness = with_quota(ClusterSettings::default(), Quota { max_bytes: Some(20_000), ..Default::default() });
     for _ in 0..20 {
-        let request = package(&stage, "a/in");
-        assert!(submit(&mut stage, request));
-        complete(&mut stage, 6_000, Vec::new());
-        assert!((6_000..=20_000).contains(&stage.machine.quotas().next().unwrap().finished_bytes));
+        let request = package(&harness, "a/in");
+        assert!(submit(&mut harness, request));
+        complete(&mut harness, 6_000, Vec::new());
+        assert!((6_000..=20_000).contains(&harness.machine.quotas().next().unwrap().finished_bytes));
     }
-    stage.prove_replay().unwrap();
+    harness.check_replay().unwrap();
 }
 
 #[test]
 fn a_route_follows_its_owners_permissions() {
-    let mut stage = with_quota(ClusterSettings::default(), Quota::default());
+    let mut harness = with_quota(ClusterSettings::default(), Quota::default());
     let access = |name: &str, change| Op::ChangeAccess(ChangeAccess { name: name.into(), change: Some(change) });
     let by_a = |op| {
         Op::OnBehalf(Box::new(OnBehalf {
@@ -130,48 +132,48 @@ fn a_route_follows_its_owners_permissions() {
         (access("a", Change::Revoke(Revoke {})), Some(true)),
         (Op::Adopt(Adopt { from: "a".into(), to: "admin".into() }), Some(false)),
     ] {
-        apply(&mut stage, op).unwrap();
+        apply(&mut harness, op).unwrap();
         assert_eq!(
-            stage.machine.reference(Referrer::Route, "a/feed").map(|found| found.owner.unwrap().suspended),
+            harness.machine.reference(Referrer::Route, "a/feed").map(|found| found.owner.unwrap().suspended),
             suspended
         );
     }
-    assert_eq!(stage.machine.quotas().next().unwrap().queues, 3, "the private queue counts for its owner");
-    stage.prove_replay_every(1).unwrap();
+    assert_eq!(harness.machine.quotas().next().unwrap().queues, 3, "the private queue counts for its owner");
+    harness.check_replay_every(1).unwrap();
 }
 
 #[test]
 fn the_number_of_quotas_is_limited() {
-    let mut stage = with_quota(ClusterSettings::default(), Quota::default());
+    let mut harness = with_quota(ClusterSettings::default(), Quota::default());
     let set = |n: usize| {
         Op::ChangeQuota(ChangeQuota {
             quota: Some(Quota { pattern: format!("t{n}/*"), ..Default::default() }),
             delete: false,
         })
     };
-    stage.apply((1..limits::MAX_QUOTAS).map(set).collect()).unwrap();
-    assert!(matches!(apply(&mut stage, set(0)), Err(Reject::BadField { .. })));
-    assert!(apply(&mut stage, set(1)).is_ok());
+    harness.apply((1..limits::MAX_QUOTAS).map(set).collect()).unwrap();
+    assert!(matches!(apply(&mut harness, set(0)), Err(Reject::BadField { .. })));
+    assert!(apply(&mut harness, set(1)).is_ok());
 }
 
 #[test]
 fn a_pipeline_beyond_its_margin_still_feeds_an_idle_stage() {
-    let mut stage = with_quota(ClusterSettings::default(), Quota { max_packages: Some(2), ..Default::default() });
-    apply(&mut stage, create("a/last")).unwrap();
+    let mut harness = with_quota(ClusterSettings::default(), Quota { max_packages: Some(2), ..Default::default() });
+    apply(&mut harness, create("a/last")).unwrap();
     for _ in 0..2 {
-        let request = package(&stage, "a/in");
-        assert!(submit(&mut stage, request));
+        let request = package(&harness, "a/in");
+        assert!(submit(&mut harness, request));
     }
     for queue in ["a/out", "a/last"] {
-        let children = (0..10).map(|n| NewPackage { id: n.to_string(), ..package(&stage, queue) }).collect();
-        complete(&mut stage, 0, children);
+        let children = (0..10).map(|n| NewPackage { id: n.to_string(), ..package(&harness, queue) }).collect();
+        complete(&mut harness, 0, children);
     }
-    assert_eq!(stage.machine.quotas().next().unwrap().packages, 20);
+    assert_eq!(harness.machine.quotas().next().unwrap().packages, 20);
 }
 
 #[test]
 fn a_subscribers_quota_refuses_submits_but_not_completions() {
-    let mut stage = with_quota(ClusterSettings::default(), Quota::default());
+    let mut harness = with_quota(ClusterSettings::default(), Quota::default());
     let quota = Some(Quota { pattern: "b/*".into(), max_packages: Some(1), ..Default::default() });
     let route = Route {
         name: "r".into(),
@@ -179,36 +181,36 @@ fn a_subscribers_quota_refuses_submits_but_not_completions() {
         pattern: Some(Pattern::Exact("a.done".into())),
         ..Default::default()
     };
-    stage
+    harness
         .apply(vec![
             Op::ChangeQuota(ChangeQuota { quota, delete: false }),
             Op::CreateRoute(CreateRoute { route: Some(route) }),
         ])
         .unwrap();
-    let forwarded = |stage: &mut Stage| {
-        let request = NewPackage { forward_to: "a.done".into(), ..package(stage, "a/in") };
-        submit(stage, request)
+    let forwarded = |harness: &mut Harness| {
+        let request = NewPackage { forward_to: "a.done".into(), ..package(harness, "a/in") };
+        submit(harness, request)
     };
-    assert!((0..5).all(|_| forwarded(&mut stage)));
-    (0..5).for_each(|_| complete(&mut stage, 1, Vec::new()));
-    assert!(!forwarded(&mut stage));
+    assert!((0..5).all(|_| forwarded(&mut harness)));
+    (0..5).for_each(|_| complete(&mut harness, 1, Vec::new()));
+    assert!(!forwarded(&mut harness));
 }
 
 #[test]
 fn the_results_of_dependencies_leave_memory_for_others() {
-    let mut stage =
+    let mut harness =
         with_quota(ClusterSettings { memory_budget_bytes: Some(256 << 10), ..Default::default() }, Quota::default());
     for _ in 0..30 {
-        let input = package(&stage, "a/in");
+        let input = package(&harness, "a/in");
         let after = vec![PackageRef { queue: input.queue.clone(), id: input.id.clone(), completed: None }];
         let join =
-            NewPackage { flow: Some(Box::new(Flow { after, ..Default::default() })), ..package(&stage, "a/out") };
-        assert!(submit(&mut stage, input) && submit(&mut stage, join));
+            NewPackage { flow: Some(Box::new(Flow { after, ..Default::default() })), ..package(&harness, "a/out") };
+        assert!(submit(&mut harness, input) && submit(&mut harness, join));
     }
-    (0..30).for_each(|n| complete(&mut stage, 10_000 + n, Vec::new()));
+    (0..30).for_each(|n| complete(&mut harness, 10_000 + n, Vec::new()));
     for _ in 0..60 {
-        let other = package(&stage, "b/in");
-        assert!(submit(&mut stage, other));
+        let other = package(&harness, "b/in");
+        assert!(submit(&mut harness, other));
     }
-    stage.prove_replay().unwrap();
+    harness.check_replay().unwrap();
 }

@@ -12,7 +12,7 @@ use wharf::client::worker::Summary;
 use wharf::client::{Error, Failure, NewPackage, QueueSettings};
 use wharf_testkit::wait;
 
-use crate::harness::{OPTIMIZED, QUEUE, SOON, Scene};
+use crate::harness::{OPTIMIZED, QUEUE, SOON, TestContext};
 
 const PAYLOAD_BYTES: usize = 256;
 /// The kind that the measured workers accept. The backlog has the other kind.
@@ -44,44 +44,44 @@ pub struct Measured {
 }
 
 pub async fn behind_a_backlog(waiting: u64, rounds: usize) -> Measured {
-    let empty = Scene::new().await;
-    let mut scene = Scene::new().await;
-    for scene in [&empty, &scene] {
+    let empty = TestContext::new().await;
+    let mut ctx = TestContext::new().await;
+    for ctx in [&empty, &ctx] {
         // Use the default retention of finished packages.
-        scene.client.create_queue(QUEUE, QueueSettings::default()).await.expect("the queue is made");
+        ctx.client.create_queue(QUEUE, QueueSettings::default()).await.expect("create the queue");
         // Warm up, so that the measured rounds also pay for removing finished packages.
-        round(scene).await;
+        round(ctx).await;
     }
-    submit(&scene, COMMON, waiting).await;
+    submit(&ctx, COMMON, waiting).await;
     // Take snapshots now, so that the long log does not trigger them during the measurement.
-    for node in scene.cluster.ids() {
-        scene.client.take_snapshot(scene.cluster.addr(node).unwrap()).await.expect("a snapshot is written");
+    for node in ctx.cluster.ids() {
+        ctx.client.take_snapshot(ctx.cluster.addr(node).unwrap()).await.expect("take a snapshot");
     }
-    let memory = |node| scene.cluster.usage(node).expect("every node runs").memory_bytes;
-    let memory_bytes = scene.cluster.ids().into_iter().map(memory).max().unwrap_or_default();
-    let [alone, behind] = costs([&empty, &scene], rounds).await;
+    let memory = |node| ctx.cluster.usage(node).expect("read the node's resource use").memory_bytes;
+    let memory_bytes = ctx.cluster.ids().into_iter().map(memory).max().unwrap_or_default();
+    let [alone, behind] = costs([&empty, &ctx], rounds).await;
     drop(empty);
 
-    let follower = scene.cluster.follower().await.unwrap();
-    scene.cluster.kill(follower).await.unwrap();
+    let follower = ctx.cluster.follower().await.unwrap();
+    ctx.cluster.kill(follower).await.unwrap();
     let begin = Instant::now();
-    scene.cluster.restart(follower).await.unwrap();
+    ctx.cluster.restart(follower).await.unwrap();
     let restart = begin.elapsed();
-    scene.cluster.check_agreement().await.expect("the nodes agree");
-    let stats = scene.client.get_queue(QUEUE).await.expect("the queue is there").stats.unwrap_or_default();
+    ctx.cluster.check_agreement().await.expect("the nodes agree");
+    let stats = ctx.client.get_queue(QUEUE).await.expect("get the queue").stats.unwrap_or_default();
     assert_eq!(stats.ready, waiting, "the backlog is untouched");
     Measured { alone, behind, restart, memory_bytes }
 }
 
 /// Measures the CPU time of all nodes and the delivery latency for the rare kind, in both clusters.
-async fn costs(scenes: [&Scene; 2], count: usize) -> [Cost; 2] {
+async fn costs(contexts: [&TestContext; 2], count: usize) -> [Cost; 2] {
     let mut rounds = [Vec::new(), Vec::new()];
     for _ in 0..count {
-        for (scene, rounds) in scenes.iter().zip(&mut rounds) {
-            rounds.push(round(scene).await);
+        for (ctx, rounds) in contexts.iter().zip(&mut rounds) {
+            rounds.push(round(ctx).await);
         }
     }
-    let [alone, behind] = deliveries(scenes).await;
+    let [alone, behind] = deliveries(contexts).await;
     let cost = |rounds: &[(Duration, Duration)], delivered| Cost {
         submit: trimmed_sum(rounds.iter().map(|(submit, _)| *submit)),
         complete: trimmed_sum(rounds.iter().map(|(_, complete)| *complete)),
@@ -104,44 +104,44 @@ fn median(mut times: Vec<Duration>) -> Duration {
 }
 
 /// Runs one round. Returns the CPU time of all nodes for its submits and for its completions.
-async fn round(scene: &Scene) -> (Duration, Duration) {
+async fn round(ctx: &TestContext) -> (Duration, Duration) {
     let cpu = || -> Duration {
-        let ids = scene.cluster.ids().into_iter();
-        ids.map(|node| scene.cluster.usage(node).expect("every node runs").cpu).sum()
+        let ids = ctx.cluster.ids().into_iter();
+        ids.map(|node| ctx.cluster.usage(node).expect("read the node's resource use").cpu).sum()
     };
     let begin = cpu();
-    submit(scene, RARE, ROUND).await;
+    submit(ctx, RARE, ROUND).await;
     let submitted = cpu();
-    let worker = RareWorker::start(scene);
-    worker.wait_done(scene, ROUND).await;
+    let worker = RareWorker::start(ctx);
+    worker.wait_done(ctx, ROUND).await;
     worker.stop().await;
     (submitted - begin, cpu() - submitted)
 }
 
-async fn submit(scene: &Scene, kind: &str, count: u64) {
-    let submitter = scene.client.submitter().timeout(Duration::from_secs(120)).build();
+async fn submit(ctx: &TestContext, kind: &str, count: u64) {
+    let submitter = ctx.client.submitter().timeout(Duration::from_secs(120)).build();
     let mut last = None;
     for _ in 0..count {
         let package = NewPackage::new(QUEUE, vec![b'x'; PAYLOAD_BYTES]).with_kind(kind);
-        last = Some(submitter.submit(package).await.expect("the submitter takes it"));
+        last = Some(submitter.submit(package).await.expect("submit"));
     }
     submitter.flush().await;
     if let Some(last) = last {
-        last.await.expect("the last one is taken");
+        last.await.expect("submit the last package");
     }
 }
 
 /// Measures submit-to-delivery latencies one package at a time, alternating between the clusters so that noise affects
 /// both.
-async fn deliveries(scenes: [&Scene; 2]) -> [Vec<Duration>; 2] {
-    let mut workers = scenes.map(RareWorker::start);
+async fn deliveries(contexts: [&TestContext; 2]) -> [Vec<Duration>; 2] {
+    let mut workers = contexts.map(RareWorker::start);
     let mut times = [Vec::new(), Vec::new()];
     for _ in 0..TIMED {
-        for ((scene, worker), times) in scenes.iter().zip(&mut workers).zip(&mut times) {
+        for ((ctx, worker), times) in contexts.iter().zip(&mut workers).zip(&mut times) {
             let begin = Instant::now();
-            submit(scene, RARE, 1).await;
+            submit(ctx, RARE, 1).await;
             let delivered = tokio::time::timeout(SOON, worker.delivered.recv()).await;
-            times.push(delivered.expect("it is delivered soon").expect("the worker runs") - begin);
+            times.push(delivered.expect("a timely delivery").expect("the worker runs") - begin);
         }
     }
     for worker in workers {
@@ -159,11 +159,11 @@ struct RareWorker {
 }
 
 impl RareWorker {
-    fn start(scene: &Scene) -> Self {
+    fn start(ctx: &TestContext) -> Self {
         let stop = CancellationToken::new();
         let completed = Arc::new(AtomicU64::new(0));
         let (sender, delivered) = mpsc::channel(1024);
-        let worker = scene.cluster.client().expect("the cluster has addresses").worker([QUEUE]);
+        let worker = ctx.cluster.client().expect("the cluster has addresses").worker([QUEUE]);
         let worker = worker.kind(RARE).concurrency(256).max_in_flight(1_000).drain_on(stop.clone().cancelled_owned());
         let count = completed.clone();
         let task = tokio::spawn(worker.run(move |_| {
@@ -175,11 +175,11 @@ impl RareWorker {
         Self { completed, delivered, stop, task }
     }
 
-    async fn wait_done(&self, scene: &Scene, count: u64) {
+    async fn wait_done(&self, ctx: &TestContext, count: u64) {
         let handled = || async { (self.completed.load(Ordering::Relaxed) >= count).then_some(()) };
         wait::until("the last delivery", 4 * SOON, handled).await.unwrap();
         let settled = || async {
-            let queue = scene.client.get_queue(QUEUE).await.expect("the queue is there");
+            let queue = ctx.client.get_queue(QUEUE).await.expect("get the queue");
             (queue.stats.unwrap_or_default().leased == 0).then_some(())
         };
         wait::until("the last completion", SOON, settled).await.unwrap();
@@ -187,6 +187,6 @@ impl RareWorker {
 
     async fn stop(self) {
         self.stop.cancel();
-        self.task.await.expect("the worker does not panic").expect("it ends in good order");
+        self.task.await.expect("the worker does not panic").expect("the worker stops cleanly");
     }
 }

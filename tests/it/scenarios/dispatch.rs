@@ -7,52 +7,51 @@ use wharf::client::QueueSettings;
 use wharf_testkit::history::{Event, History, Key};
 use wharf_testkit::workload::{Producer, WorkerSpec};
 
-use crate::harness::{QUEUE, SOON, Scene, count_of, submit};
+use crate::harness::{QUEUE, SOON, TestContext, count_of, submit};
 
 const PACKAGES: usize = 1_000;
 
 /// Three fast workers and one that takes a second per package and prefetches this many. Returns the time until all
 /// packages are done, and how many of them the slow worker ran.
 pub async fn slow_worker(prefetch: u32) -> (Duration, usize) {
-    let (scene, queue) = (Scene::new().await, QUEUE);
-    scene.queue(queue, QueueSettings::default()).await;
-    let slow =
-        WorkerSpec { max_in_flight: prefetch, work_ms: 1_000, ..scene.worker_of(&format!("slow-{queue}"), queue) };
-    let mut workers = vec![scene.start(slow)];
+    let (ctx, queue) = (TestContext::new().await, QUEUE);
+    ctx.queue(queue, QueueSettings::default()).await;
+    let slow = WorkerSpec { max_in_flight: prefetch, work_ms: 1_000, ..ctx.worker_of(&format!("slow-{queue}"), queue) };
+    let mut workers = vec![ctx.start(slow)];
     for n in 1..=3 {
-        let fast = WorkerSpec { work_ms: 10, ..scene.worker_of(&format!("fast-{n}-{queue}"), queue) };
-        workers.push(scene.start(fast));
+        let fast = WorkerSpec { work_ms: 10, ..ctx.worker_of(&format!("fast-{n}-{queue}"), queue) };
+        workers.push(ctx.start(fast));
     }
     let attached = |history: &History| {
         let is_attached = |who: &str, event: &Event| who.ends_with(queue) && matches!(event, Event::Attached { .. });
         let attached = history.records().iter().filter(|record| is_attached(&record.who, &record.event));
         (attached.count() >= 4).then_some(())
     };
-    scene.wait_history("four workers", SOON, attached).await;
+    ctx.wait_history("four workers", SOON, attached).await;
     let begin = tokio::time::Instant::now();
-    let keys = submit(&scene, queue, PACKAGES).await;
-    scene.wait_ended(queue, SOON).await;
+    let keys = submit(&ctx, queue, PACKAGES).await;
+    ctx.wait_ended(queue, SOON).await;
     let took = begin.elapsed();
     for worker in workers {
-        worker.finish(SOON).await.expect("workers end with the work");
+        worker.finish(SOON).await.expect("the worker exits");
     }
-    let history = scene.judge_to_the_end(keys).await;
+    let history = ctx.verify_finished(keys).await;
     (took, count_of(&history, &format!("slow-{queue}"), |event| matches!(event, Event::Begin { .. })))
 }
 
 /// Returns the median times from submit to delivery and from submit to confirmation.
 pub async fn submit_to_delivery(packages: u64) -> (Duration, Duration) {
     const RATE: u32 = 1_000;
-    let scene = Scene::new().await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    let spec = WorkerSpec { concurrency: 64, max_in_flight: 256, ..scene.worker("worker") };
-    let worker = scene.start(spec);
-    let production = Producer::new(QUEUE, RATE).start(scene.cluster.client().unwrap(), scene.recorder.named("load"));
+    let ctx = TestContext::new().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    let spec = WorkerSpec { concurrency: 64, max_in_flight: 256, ..ctx.worker("worker") };
+    let worker = ctx.start(spec);
+    let production = Producer::new(QUEUE, RATE).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
     production.wait_confirmed(packages, SOON).await.unwrap();
     let produced = production.stop().await;
-    scene.wait_ended(QUEUE, SOON).await;
-    worker.finish(SOON).await.expect("the worker ends with the work");
-    let history = scene.judge_to_the_end(produced.keys).await;
+    ctx.wait_ended(QUEUE, SOON).await;
+    worker.finish(SOON).await.expect("the worker exits");
+    let history = ctx.verify_finished(produced.keys).await;
 
     let delivered = median(&history, RATE, |event| match event {
         Event::Delivered { key, .. } => Some(key),

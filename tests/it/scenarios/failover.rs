@@ -11,13 +11,13 @@ use wharf_testkit::history::{Event, History};
 use wharf_testkit::wait;
 use wharf_testkit::workload::{Producer, WorkerSpec};
 
-use crate::harness::{OPTIMIZED, QUEUE, SOON, Scene, binary};
+use crate::harness::{OPTIMIZED, QUEUE, SOON, TestContext, binary};
 
 pub const RATE: u32 = if OPTIMIZED { 1_000 } else { 300 };
 
 /// Four workers, each with several running and several prefetched packages.
-pub fn worker_specs(scene: &Scene) -> Vec<WorkerSpec> {
-    let member = |n: u32| WorkerSpec { concurrency: 8, work_ms: 5, ..scene.worker(&format!("worker-{n}")) };
+pub fn worker_specs(ctx: &TestContext) -> Vec<WorkerSpec> {
+    let member = |n: u32| WorkerSpec { concurrency: 8, work_ms: 5, ..ctx.worker(&format!("worker-{n}")) };
     (1..=4).map(member).collect()
 }
 
@@ -37,31 +37,31 @@ pub enum Followers {
 
 /// Kills the leader under load. Returns the gap in confirmations.
 pub async fn kill_leader(followers: Followers) -> Duration {
-    let mut scene = Scene::new().await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    let workers: Vec<_> = worker_specs(&scene).into_iter().map(|worker| scene.start(worker)).collect();
-    let production = Producer::new(QUEUE, RATE).start(scene.cluster.client().unwrap(), scene.recorder.named("load"));
+    let mut ctx = TestContext::new().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    let workers: Vec<_> = worker_specs(&ctx).into_iter().map(|worker| ctx.start(worker)).collect();
+    let production = Producer::new(QUEUE, RATE).start(ctx.cluster.client().unwrap(), ctx.recorder.named("load"));
     production.wait_confirmed(u64::from(RATE), SOON).await.unwrap();
 
-    let leader = scene.cluster.leader().await.unwrap();
+    let leader = ctx.cluster.leader().await.unwrap();
     if followers == Followers::OneFrozen {
-        let behind = scene.cluster.follower().await.unwrap();
-        scene.cluster.freeze(behind).unwrap();
+        let behind = ctx.cluster.follower().await.unwrap();
+        ctx.cluster.freeze(behind).unwrap();
         production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
-        scene.cluster.thaw(behind).unwrap();
+        ctx.cluster.thaw(behind).unwrap();
     }
-    let killed_us = scene.recorder.now_us();
-    scene.cluster.kill(leader).await.unwrap();
+    let killed_us = ctx.recorder.now_us();
+    ctx.cluster.kill(leader).await.unwrap();
     production.wait_confirmed(u64::from(RATE), SOON).await.unwrap();
-    scene.cluster.restart(leader).await.unwrap();
+    ctx.cluster.restart(leader).await.unwrap();
     production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
 
     let produced = production.stop().await;
-    scene.wait_ended(QUEUE, SOON).await;
+    ctx.wait_ended(QUEUE, SOON).await;
     for worker in workers {
-        worker.finish(SOON).await.expect("workers end with the work");
+        worker.finish(SOON).await.expect("the worker exits");
     }
-    let history = scene.judge_to_the_end(produced.keys).await;
+    let history = ctx.verify_finished(produced.keys).await;
     assert!(reattached(&history) > 0, "inconclusive: no worker reattached");
     gap_at(&history, killed_us)
 }
@@ -89,43 +89,45 @@ pub enum Via {
 
 /// Freezes the leader under load. Returns the gap in confirmations.
 pub async fn freeze_leader(via: Via) -> Duration {
-    let mut scene = Scene::with(Options { configure: Arc::new(default_raft_timing), ..Options::new(binary()) }).await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    let workers: Vec<_> = worker_specs(&scene).into_iter().map(|worker| scene.start(worker)).collect();
-    let follower = scene.cluster.follower().await.unwrap();
-    let client = if via == Via::Leader { scene.cluster.client() } else { scene.cluster.client_of(&[follower]) };
+    let mut ctx =
+        TestContext::with(Options { configure: Arc::new(default_raft_timing), ..Options::new(binary()) }).await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    let workers: Vec<_> = worker_specs(&ctx).into_iter().map(|worker| ctx.start(worker)).collect();
+    let follower = ctx.cluster.follower().await.unwrap();
+    let client = if via == Via::Leader { ctx.cluster.client() } else { ctx.cluster.client_of(&[follower]) };
     let producer = Producer { pipelined: via != Via::CallsAtFollower, ..Producer::new(QUEUE, RATE / 2) };
-    let production = producer.start(client.unwrap(), scene.recorder.named("load"));
+    let production = producer.start(client.unwrap(), ctx.recorder.named("load"));
     production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
 
-    let leader = scene.cluster.leader().await.unwrap();
-    let frozen_us = scene.recorder.now_us();
-    scene.cluster.freeze(leader).unwrap();
-    scene.cluster.successor(leader).await.unwrap();
+    let leader = ctx.cluster.leader().await.unwrap();
+    let frozen_us = ctx.recorder.now_us();
+    ctx.cluster.freeze(leader).unwrap();
+    ctx.cluster.successor(leader).await.unwrap();
     production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
-    scene.wait_history("a worker at the new leader", SOON, |history| (reattached(history) > 0).then_some(())).await;
-    scene.cluster.thaw(leader).unwrap();
+    ctx.wait_history("a worker at the new leader", SOON, |history| (reattached(history) > 0).then_some(())).await;
+    ctx.cluster.thaw(leader).unwrap();
     production.wait_confirmed(u64::from(RATE) / 2, SOON).await.unwrap();
 
     let produced = production.stop().await;
-    scene.wait_ended(QUEUE, SOON).await;
+    ctx.wait_ended(QUEUE, SOON).await;
     for worker in workers {
-        worker.finish(SOON).await.expect("workers end with the work");
+        worker.finish(SOON).await.expect("the worker exits");
     }
-    scene.cluster.wait_ready().await.unwrap();
-    let history = scene.judge_to_the_end(produced.keys).await;
+    ctx.cluster.wait_ready().await.unwrap();
+    let history = ctx.verify_finished(produced.keys).await;
     gap_at(&history, frozen_us)
 }
 
 /// Freezes both followers. Returns the time until the leader steps down.
 pub async fn isolate_leader() -> Duration {
-    let mut scene = Scene::with(Options { configure: Arc::new(default_raft_timing), ..Options::new(binary()) }).await;
-    let leader = scene.cluster.leader().await.unwrap();
-    for node in scene.cluster.ids().into_iter().filter(|node| *node != leader) {
-        scene.cluster.freeze(node).unwrap();
+    let mut ctx =
+        TestContext::with(Options { configure: Arc::new(default_raft_timing), ..Options::new(binary()) }).await;
+    let leader = ctx.cluster.leader().await.unwrap();
+    for node in ctx.cluster.ids().into_iter().filter(|node| *node != leader) {
+        ctx.cluster.freeze(node).unwrap();
     }
     let began = Instant::now();
-    let left = || async { scene.cluster.log(leader).unwrap().contains("no longer leader").then_some(()) };
+    let left = || async { ctx.cluster.log(leader).unwrap().contains("no longer leader").then_some(()) };
     wait::until("the leader to step down", SOON, left).await.unwrap();
     began.elapsed()
 }

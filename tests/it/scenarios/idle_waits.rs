@@ -8,7 +8,7 @@ use wharf::client::{NewPackage, QueueSettings, State};
 use wharf::proto::v1;
 use wharf::proto::v1::package_service_client::PackageServiceClient;
 
-use crate::harness::{QUEUE, SOON, Scene, submit};
+use crate::harness::{QUEUE, SOON, TestContext, submit};
 
 /// Calls are sent in groups of this size, because one large burst would leave more in the allocators than the waits
 /// use.
@@ -20,10 +20,10 @@ struct Used {
     cpu: Duration,
 }
 
-fn used(scene: &Scene) -> Used {
+fn used(ctx: &TestContext) -> Used {
     let mut sum = Used::default();
-    for node in scene.cluster.ids() {
-        let usage = scene.cluster.usage(node).expect("the node runs");
+    for node in ctx.cluster.ids() {
+        let usage = ctx.cluster.usage(node).expect("read the node's resource use");
         sum.memory_bytes += usage.anonymous_bytes;
         sum.cpu += usage.cpu;
     }
@@ -31,26 +31,26 @@ fn used(scene: &Scene) -> Used {
 }
 
 /// The share of a CPU that the nodes use during `window`.
-async fn idle(scene: &Scene, window: Duration) -> f64 {
+async fn idle(ctx: &TestContext, window: Duration) -> f64 {
     // Let earlier work finish first.
     tokio::time::sleep(window / 2).await;
-    let before = used(scene).cpu;
+    let before = used(ctx).cpu;
     tokio::time::sleep(window).await;
-    (used(scene).cpu - before).as_secs_f64() / window.as_secs_f64()
+    (used(ctx).cpu - before).as_secs_f64() / window.as_secs_f64()
 }
 
 /// Returns the memory that `count` waiting calls add on all nodes, and the share of a CPU that they add during `window`.
 pub async fn idle_waits(count: usize, window: Duration) -> (u64, f64) {
-    let scene = Scene::new().await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    let keys = submit(&scene, QUEUE, count).await;
-    scene.client.submit(NewPackage::new(QUEUE, "").with_id("over")).await.unwrap();
-    scene.client.cancel_package(QUEUE, "over", "", None).await.unwrap();
-    let alone = (idle(&scene, window).await, used(&scene).memory_bytes);
+    let ctx = TestContext::new().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    let keys = submit(&ctx, QUEUE, count).await;
+    ctx.client.submit(NewPackage::new(QUEUE, "").with_id("over")).await.unwrap();
+    ctx.client.cancel_package(QUEUE, "over", "", None).await.unwrap();
+    let alone = (idle(&ctx, window).await, used(&ctx).memory_bytes);
 
     let mut nodes = Vec::new();
-    for node in scene.cluster.ids() {
-        let addr = format!("http://{}", scene.cluster.addr(node).unwrap());
+    for node in ctx.cluster.ids() {
+        let addr = format!("http://{}", ctx.cluster.addr(node).unwrap());
         nodes.push(PackageServiceClient::new(Channel::from_shared(addr).unwrap().connect().await.unwrap()));
     }
     let mut calls = JoinSet::new();
@@ -64,18 +64,18 @@ pub async fn idle_waits(count: usize, window: Duration) -> (u64, f64) {
         // A wait for a finished package acts as a barrier: once it returns, the earlier calls are waiting.
         for node in &mut nodes {
             let over = v1::WaitPackageRequest { queue: QUEUE.into(), id: "over".into() };
-            node.wait_package(over).await.expect("it is over");
+            node.wait_package(over).await.expect("wait for a finished package");
         }
     }
 
-    let cpu = idle(&scene, window).await - alone.0;
-    let memory = used(&scene).memory_bytes.saturating_sub(alone.1);
+    let cpu = idle(&ctx, window).await - alone.0;
+    let memory = used(&ctx).memory_bytes.saturating_sub(alone.1);
     assert!(calls.try_join_next().is_none(), "a call returned early");
 
     // Every call returns once its package is purged.
-    assert_eq!(scene.client.purge_packages(QUEUE, &[State::Ready], false).await.unwrap(), count as u64);
+    assert_eq!(ctx.client.purge_packages(QUEUE, &[State::Ready], false).await.unwrap(), count as u64);
     for _ in 0..count {
-        let answer = tokio::time::timeout(SOON, calls.join_next()).await.expect("an answer in time");
+        let answer = tokio::time::timeout(SOON, calls.join_next()).await.expect("a timely response");
         let answer = answer.expect("a call").expect("a task").expect("the finished package").into_inner();
         assert_eq!(answer.package.expect("a package").state(), State::Cancelled);
     }

@@ -7,7 +7,7 @@ use wharf_testkit::history::{Event, History, Key, Record};
 use wharf_testkit::proxy::Direction;
 use wharf_testkit::workload::WorkerSpec;
 
-use crate::harness::{QUEUE, SOON, Scene, duration, submit};
+use crate::harness::{QUEUE, SOON, TestContext, duration, submit};
 
 pub const SESSION_GRACE: Duration = Duration::from_secs(1);
 
@@ -24,33 +24,33 @@ pub fn all_delivered_to(history: &History, keys: &[Key], workers: &[&str]) -> Op
     keys.iter().map(|key| first.get(key).copied()).collect::<Option<Vec<_>>>()?.into_iter().max()
 }
 
-pub async fn with_short_grace(scene: Scene) -> Scene {
+pub async fn with_short_grace(ctx: TestContext) -> TestContext {
     let settings = ClusterSettings { session_grace: duration(SESSION_GRACE), ..Default::default() };
-    scene.client.set_cluster(settings).await.expect("the grace can be set");
-    scene
+    ctx.client.set_cluster(settings).await.expect("set the session grace");
+    ctx
 }
 
 /// Kills a worker. Returns the time until other workers have received all its packages.
 pub async fn kill_worker() -> Duration {
-    let scene = with_short_grace(Scene::new().await).await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    let mut doomed = scene.start_process(WorkerSpec { concurrency: 4, work_ms: 60_000, ..scene.worker("doomed") });
-    let keys = submit(&scene, QUEUE, 64).await;
-    scene.wait_delivered("doomed", 64).await;
-    scene.wait_begun("doomed", 4).await;
+    let ctx = with_short_grace(TestContext::new().await).await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    let mut doomed = ctx.start_process(WorkerSpec { concurrency: 4, work_ms: 60_000, ..ctx.worker("doomed") });
+    let keys = submit(&ctx, QUEUE, 64).await;
+    ctx.wait_delivered("doomed", 64).await;
+    ctx.wait_begun("doomed", 4).await;
 
-    let killed_us = scene.recorder.now_us();
+    let killed_us = ctx.recorder.now_us();
     doomed.kill().await.unwrap();
     let successors = ["heir-1", "heir-2"];
-    let running = successors.map(|name| scene.start(WorkerSpec { concurrency: 16, ..scene.worker(name) }));
+    let running = successors.map(|name| ctx.start(WorkerSpec { concurrency: 16, ..ctx.worker(name) }));
     let delivered_us =
-        scene.wait_history("the redeliveries", SOON, |history| all_delivered_to(history, &keys, &successors)).await;
+        ctx.wait_history("the redeliveries", SOON, |history| all_delivered_to(history, &keys, &successors)).await;
 
-    scene.wait_ended(QUEUE, SOON).await;
+    ctx.wait_ended(QUEUE, SOON).await;
     for successor in running {
-        successor.finish(SOON).await.expect("workers end with the work");
+        successor.finish(SOON).await.expect("the worker exits");
     }
-    let history = scene.judge_to_the_end(keys).await;
+    let history = ctx.verify_finished(keys).await;
     let charged = |record: &&Record| matches!(record.event, Event::Delivered { attempt, .. } if attempt > 1);
     assert_eq!(history.records().iter().filter(charged).count(), 0, "a worker's first crash costs no attempts");
     Duration::from_micros(delivered_us - killed_us)
@@ -58,29 +58,29 @@ pub async fn kill_worker() -> Duration {
 
 /// Partitions a worker from the cluster. Returns the time until another worker has received all its packages.
 pub async fn cut_off(direction: Direction) -> Duration {
-    let scene = with_short_grace(Scene::proxied().await).await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    let cut = scene.start(WorkerSpec {
-        addrs: scene.cluster.proxied_addrs(),
+    let ctx = with_short_grace(TestContext::proxied().await).await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    let cut = ctx.start(WorkerSpec {
+        addrs: ctx.cluster.proxied_addrs(),
         concurrency: 4,
         max_in_flight: 32,
         work_ms: 60_000,
-        ..scene.worker("lonely")
+        ..ctx.worker("lonely")
     });
-    let keys = submit(&scene, QUEUE, 32).await;
-    scene.wait_delivered("lonely", 32).await;
+    let keys = submit(&ctx, QUEUE, 32).await;
+    ctx.wait_delivered("lonely", 32).await;
 
-    let cut_us = scene.recorder.now_us();
+    let cut_us = ctx.recorder.now_us();
     cut.cut_off();
-    scene.cluster.cut_all(direction);
+    ctx.cluster.cut_all(direction);
     // Do not follow the leader's advertised address, which is the proxy.
-    let successor = scene.start(WorkerSpec { follow_leader: false, concurrency: 16, ..scene.worker("heir") });
+    let successor = ctx.start(WorkerSpec { follow_leader: false, concurrency: 16, ..ctx.worker("heir") });
     let delivered_us =
-        scene.wait_history("the redeliveries", SOON, |history| all_delivered_to(history, &keys, &["heir"])).await;
+        ctx.wait_history("the redeliveries", SOON, |history| all_delivered_to(history, &keys, &["heir"])).await;
 
-    scene.cluster.heal_all();
-    scene.wait_ended(QUEUE, SOON).await;
-    successor.finish(SOON).await.expect("the heir ends with the work");
-    scene.judge_to_the_end(keys).await;
+    ctx.cluster.heal_all();
+    ctx.wait_ended(QUEUE, SOON).await;
+    successor.finish(SOON).await.expect("the worker exits");
+    ctx.verify_finished(keys).await;
     Duration::from_micros(delivered_us - cut_us)
 }

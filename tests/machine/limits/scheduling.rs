@@ -10,7 +10,7 @@ use wharf_machine::{Machine, Meta, version};
 
 use super::*;
 
-/// A machine with the queue `mail`. Unlike a `Stage`, it keeps no log and checks nothing, so it is fast to fill.
+/// A machine with the queue `mail`. Unlike a `Harness`, it keeps no log and checks nothing, so it is fast to fill.
 struct Bare(Machine);
 
 impl Bare {
@@ -23,7 +23,7 @@ impl Bare {
 
     fn at(&mut self, ticks: u64, op: Op) -> Result<Reply, Reject> {
         let batch = Batch { min_version: 1, ticks, wall: 1, commands: vec![Command { op: Some(op) }] };
-        self.0.apply(Meta { index: 1, term: 1 }, &batch).expect("it is applied").outcomes.remove(0).result
+        self.0.apply(Meta { index: 1, term: 1 }, &batch).expect("apply the batch").outcomes.remove(0).result
     }
 
     fn one(&mut self, op: Op) -> Result<Reply, Reject> {
@@ -39,7 +39,7 @@ impl Bare {
     }
 
     fn complete(&mut self, id: &str, result_bytes: usize) {
-        let fence = self.0.package("mail", id).expect("it exists").fence.0;
+        let fence = self.0.package("mail", id).expect("the package exists").fence.0;
         let result = vec![0; result_bytes].into();
         let completion = Completion { queue: "mail".into(), id: id.into(), fence, result, ..Completion::default() };
         let reply = self.one(Op::Complete(Complete { speaker: None, completions: vec![completion] }));
@@ -108,7 +108,7 @@ fn results_beyond_the_input_limit_are_omitted() {
     ids.iter().zip(sizes).for_each(|(id, size)| bare.complete(id, size));
     assert_ok(bare.submit("late", after(&ids)));
     for id in ["early", "late"] {
-        let inputs = bare.0.package("mail", id).expect("it exists").inputs.expect("it has inputs");
+        let inputs = bare.0.package("mail", id).expect("the package exists").inputs.expect("inputs");
         assert_eq!(inputs.iter().map(|input| input.result.len()).sum::<usize>(), MAX_INPUT_BYTES);
         assert_eq!(inputs.iter().map(|input| input.omitted).collect::<Vec<_>>(), [false, false, false, false, true]);
     }
@@ -132,7 +132,7 @@ fn bytes_of_all_templates() {
     let most = MAX_TEMPLATES_BYTES as usize / MAX_TEMPLATE_PAYLOAD_BYTES;
     let mut fill = |create: fn(&str, usize) -> Op| {
         let refusal = |n| Some((n, bare.one(create(&format!("n{n}"), MAX_TEMPLATE_PAYLOAD_BYTES)).err()?));
-        let (count, reject) = (0..=most).find_map(refusal).expect("one is refused");
+        let (count, reject) = (0..=most).find_map(refusal).expect("a rejection");
         assert!(count > most * 99 / 100, "only {count} fit");
         reject
     };

@@ -5,21 +5,21 @@ use wharf_machine::command::{ChangeAccess, NewPackage, Op, SetNodeMemory};
 use wharf_machine::{Effect, Machine};
 
 use super::Log;
-use crate::stage::Stage;
+use crate::harness::Harness;
 
 /// Queue, id and fence of each delivery that has not been settled.
 type Leases = Vec<(String, String, u64)>;
 
 pub fn rerun(log: Log) -> Log {
-    let (mut stage, mut leases) = (Stage::new(), Leases::new());
+    let (mut harness, mut leases) = (Harness::new(), Leases::new());
     let (mut refusals, mut deliveries) = (0, 0);
     for (meta, batch) in log {
         let Some(batch) = batch else { continue };
-        (stage.ticks, stage.wall, stage.term) = (batch.ticks, batch.wall, meta.term);
+        (harness.ticks, harness.wall, harness.term) = (batch.ticks, batch.wall, meta.term);
         let mut ops: Vec<Op> = batch.commands.into_iter().filter_map(|command| command.op).collect();
-        ops.iter_mut().for_each(|op| adapt(op, meta.index, &stage.machine, &mut leases));
+        ops.iter_mut().for_each(|op| adapt(op, meta.index, &harness.machine, &mut leases));
         for ops in [ops, administer(meta.index)].into_iter().filter(|ops| !ops.is_empty()) {
-            let applied = stage.apply(ops).unwrap_or_else(|why| panic!("{why}"));
+            let applied = harness.apply(ops).unwrap_or_else(|why| panic!("{why}"));
             refusals += format!("{:?}", applied.outcomes).matches("MemoryBudget").count();
             for effect in &applied.effects {
                 let Effect::Deliver { deliveries: sent, .. } = effect else { continue };
@@ -31,7 +31,7 @@ pub fn rerun(log: Log) -> Log {
         }
     }
     assert!(refusals >= 10 && deliveries >= 10, "adjust the budget: {refusals} refusals, {deliveries} deliveries");
-    stage.log()
+    harness.log()
 }
 
 /// Adds payloads and session owners, and replaces the fences and revisions of the original run.

@@ -130,10 +130,10 @@ pub struct Model {
     published_now: Vec<(String, String)>,
 }
 
-mod exchange;
-mod judge;
+mod checks;
 mod derived;
-mod life;
+mod lifecycle;
+mod resources;
 mod rules;
 
 type Check = Result<(), String>;
@@ -377,7 +377,7 @@ impl Model {
     }
 
     fn queue(&mut self, name: &str) -> &mut Queue {
-        self.queues.get_mut(name).expect("the generator names queues that are")
+        self.queues.get_mut(name).expect("the generator uses existing queues")
     }
 
     /// Records a message from a session. A stale epoch is ignored, because settlements depend only on the fence.
@@ -395,7 +395,11 @@ impl Model {
     }
 
     /// The same for commands that need the current epoch. Returns `None` if the command was correctly rejected.
-    fn current_speaker(&mut self, speaker: Option<&Speaker>, result: &Result<Reply, Reject>) -> Result<Option<String>, String> {
+    fn current_speaker(
+        &mut self,
+        speaker: Option<&Speaker>,
+        result: &Result<Reply, Reject>,
+    ) -> Result<Option<String>, String> {
         let name = self.check_speaker(speaker, result)?;
         if name.is_some() {
             self.heard(speaker, false);

@@ -7,7 +7,7 @@ use wharf_base::types::{Cause, State, limits};
 use wharf_machine::command::{NewPackage, OpenSession, Reply};
 use wharf_machine::{Machine, Reject};
 
-use super::{Check, Due, Settlement, Key, Model, Package, Session, ensure};
+use super::{Check, Due, Key, Model, Package, Session, Settlement, ensure};
 
 impl Model {
     /// Returns whether the package was a duplicate, or the name of the rejection.
@@ -89,11 +89,15 @@ impl Model {
         }
         if package.settled == Some((fence, how)) {
             // A tombstone stores the outcome and the last fence, but not how an earlier lease ended.
-            let plain = matches!((how, package.state), (Settlement::Done, State::Completed) | (Settlement::Failed, State::Dead));
+            let plain = matches!(
+                (how, package.state),
+                (Settlement::Done, State::Completed) | (Settlement::Failed, State::Dead)
+            );
             return if package.gone.is_none() || plain { vec!["ok"] } else { vec!["ok", "AlreadyFinished"] };
         }
         // Nor does it store how that fence was settled, if the package later reached the same outcome anyway.
-        let same_end = matches!((how, package.state), (Settlement::Done, State::Completed) | (Settlement::Failed, State::Dead));
+        let same_end =
+            matches!((how, package.state), (Settlement::Done, State::Completed) | (Settlement::Failed, State::Dead));
         if package.gone.is_some() && same_end && package.settled.is_some_and(|(settled, _)| settled == fence) {
             return vec!["ok", "AlreadyFinished"];
         }
@@ -365,7 +369,7 @@ impl Model {
 
     /// A unary lease request resends what the worker never received, and gets credit for the rest of what it asks.
     fn readmit(&mut self, op: &OpenSession, ran_on: bool) {
-        let session = self.sessions.get_mut(&op.session).expect("just opened");
+        let session = self.sessions.get_mut(&op.session).expect("the session exists");
         let leases: Vec<(u64, Key)> = session.leases.iter().map(|(fence, key)| (*fence, key.clone())).collect();
         let unseen = leases.iter().filter(|(fence, _)| *fence > op.received_fence).count() as u32;
         session.max = (leases.len() as u32 + op.max_in_flight.saturating_sub(unseen)).min(1_000);

@@ -23,9 +23,9 @@ use wharf_machine::view::BatchStatus;
 use wharf_machine::{Meta, version};
 
 use self::model::{Key, LETTERS, Model, Package};
+use crate::harness::Harness;
 use crate::random::number;
 use crate::render;
-use crate::stage::Stage;
 
 const SEEDS: u64 = 6;
 const FULL_SEEDS: u64 = 200;
@@ -42,7 +42,7 @@ const SCHEDULES: [(&str, &str); 2] = [("first", "a"), ("second", "b")];
 
 struct Run {
     rng: StdRng,
-    stage: Stage,
+    harness: Harness,
     model: Model,
     /// Makes names unique.
     counter: u64,
@@ -75,16 +75,16 @@ impl Run {
         }
         self.drain();
         let every = self.rng.random_range(STEPS / 5..STEPS / 2);
-        self.stage.prove_replay_every(every).unwrap_or_else(|why| panic!("{why}"));
+        self.harness.check_replay_every(every).unwrap_or_else(|why| panic!("{why}"));
     }
 
     fn step(&mut self, pause: u64, ops: Vec<Op>) {
-        self.stage.ticks += pause;
-        self.stage.wall += pause;
-        self.trace.push(format!("at {}ms: {ops:?}", self.stage.ticks));
-        let applied = self.stage.apply(ops.clone()).unwrap_or_else(|why| panic!("{why}"));
+        self.harness.ticks += pause;
+        self.harness.wall += pause;
+        self.trace.push(format!("at {}ms: {ops:?}", self.harness.ticks));
+        let applied = self.harness.apply(ops.clone()).unwrap_or_else(|why| panic!("{why}"));
         self.trace.extend(render::effects(&applied.effects));
-        self.model.follow(self.stage.wall, &ops, &applied, &self.stage.machine);
+        self.model.follow(self.harness.wall, &ops, &applied, &self.harness.machine);
     }
 
     /// Removes all limits and adds a worker for every queue. Every package and every batch must then finish.
@@ -116,10 +116,10 @@ impl Run {
             0,
             ALL_QUEUES.map(|queue| Op::Purge(Purge { queue: queue.into(), states: vec![State::Dead as u32] })).into(),
         );
-        for view in self.stage.machine.queues("") {
+        for view in self.harness.machine.queues("") {
             assert_eq!((view.scheduled, view.ready, view.leased, view.groups), (0, 0, 0, 0), "{} is stuck", view.name);
         }
-        assert_eq!(self.stage.machine.scheduling_counts(), (SCHEDULES.len(), 0));
+        assert_eq!(self.harness.machine.scheduling_counts(), (SCHEDULES.len(), 0));
     }
 
     fn ops(&mut self) -> Vec<Op> {
@@ -280,8 +280,8 @@ impl Run {
 
     fn change_schedule(&mut self) -> Op {
         let (name, queue) = self.pick(&SCHEDULES);
-        let view = self.stage.machine.schedule(name).unwrap();
-        let (from, until) = (view.handled.0, self.stage.wall);
+        let view = self.harness.machine.schedule(name).unwrap();
+        let (from, until) = (view.handled.0, self.harness.wall);
         let occurrences = until / 1_000 - from / 1_000;
         match self.rng.random_range(0..10) {
             0 => self.put_schedule(name, queue),
@@ -318,20 +318,20 @@ impl Run {
     fn speaker(&mut self, wanted: fn(&Model, &String) -> bool) -> Option<Speaker> {
         let sessions = self.model.sessions.iter().filter(|(session, _)| wanted(&self.model, session));
         let (session, (_, epoch)) = sessions.choose(&mut self.rng)?;
-        Some(Speaker { session: session.clone(), epoch: *epoch, received_fence: self.stage.machine.revision().0 })
+        Some(Speaker { session: session.clone(), epoch: *epoch, received_fence: self.harness.machine.revision().0 })
     }
 
     /// The attached workers reconnect at once, with all that they hold.
     fn new_leader(&mut self) -> Vec<Op> {
-        self.stage.term += 1;
+        self.harness.term += 1;
         self.counter += 1;
         let hellos = self.model.sessions.values().map(|(hello, _)| {
             let lease = |held: &Package| Lease { queue: held.key.0.clone(), id: held.key.1.clone(), fence: held.fence };
             let (held, received_fence) =
-                (self.model.held_by(&hello.session).map(lease).collect(), self.stage.machine.revision().0);
+                (self.model.held_by(&hello.session).map(lease).collect(), self.harness.machine.revision().0);
             Op::OpenSession(OpenSession { held, received_fence, attach: self.counter, ..hello.clone() })
         });
-        [Op::LeaderStarted(LeaderStarted { term: self.stage.term, node: 1 })].into_iter().chain(hellos).collect()
+        [Op::LeaderStarted(LeaderStarted { term: self.harness.term, node: 1 })].into_iter().chain(hellos).collect()
     }
 
     /// A random package among the wanted ones.
@@ -368,8 +368,8 @@ fn of_schedule(name: &str, change: change_schedule::Change) -> Op {
 }
 
 fn run(seed: u64) -> Run {
-    let (rng, stage, model) = (StdRng::seed_from_u64(seed), Stage::new(), Model::default());
-    let mut run = Run { rng, stage, model, counter: 0, firings: Vec::new(), trace: Vec::new() };
+    let (rng, harness, model) = (StdRng::seed_from_u64(seed), Harness::new(), Model::default());
+    let mut run = Run { rng, harness, model, counter: 0, firings: Vec::new(), trace: Vec::new() };
     if catch_unwind(AssertUnwindSafe(|| run.go())).is_err() {
         let last = run.trace[run.trace.len().saturating_sub(8)..].join("\n");
         panic!("{last}\n\nto rerun:\n  WHARF_SEED={seed} cargo test -p wharf-machine features_combined");
@@ -379,7 +379,7 @@ fn run(seed: u64) -> Run {
 
 /// The entries of a run.
 pub fn log(seed: u64) -> Vec<(Meta, Option<Batch>)> {
-    run(seed).stage.log()
+    run(seed).harness.log()
 }
 
 /// `WHARF_SEED` runs one seed. `WHARF_FULL` and `WHARF_SEEDS` run more.

@@ -7,7 +7,7 @@ use wharf_base::types::limits;
 use wharf_machine::command::{Advance, Complete, Completion, DetachSession, Lease, Op, OpenSession, Speaker, Tick};
 
 use super::{Pending, Result, Runner};
-use crate::build::{self, Args};
+use crate::parse::{self, Args};
 use crate::render;
 
 /// The most consecutive `Advance` commands. More than this means that a sweep never ends.
@@ -21,15 +21,15 @@ impl Runner {
             // Moves the timestamps of the next batch without applying anything.
             "pass" => {
                 if let Some(both) = args.next() {
-                    self.stage.ticks += build::millis(&both)?;
-                    self.stage.wall += build::millis(&both)?;
+                    self.harness.ticks += parse::millis(&both)?;
+                    self.harness.wall += parse::millis(&both)?;
                 }
-                self.stage.ticks += args.millis("ticks")?.unwrap_or(0);
-                self.stage.wall += args.millis("wall")?.unwrap_or(0);
-                self.stage.wall -= args.millis("wall_back")?.unwrap_or(0);
+                self.harness.ticks += args.millis("ticks")?.unwrap_or(0);
+                self.harness.wall += args.millis("wall")?.unwrap_or(0);
+                self.harness.wall -= args.millis("wall_back")?.unwrap_or(0);
             }
             "wait" => {
-                let time = build::millis(&args.word("time")?)?;
+                let time = parse::millis(&args.word("time")?)?;
                 return self.wait(time).map(Some);
             }
             "settle" => return self.advance_until_idle().map(Some),
@@ -41,20 +41,20 @@ impl Runner {
 
     /// Advances time as a leader does: a `Tick` every 500 ms, and `Advance` while it is needed.
     fn wait(&mut self, time_ms: u64) -> Result<String> {
-        let end = self.stage.ticks + time_ms;
+        let end = self.harness.ticks + time_ms;
         let mut out = String::new();
-        while self.stage.ticks < end {
-            let step = limits::TICK_EVERY_MS.min(end - self.stage.ticks);
-            self.stage.ticks += step;
-            self.stage.wall += step;
+        while self.harness.ticks < end {
+            let step = limits::TICK_EVERY_MS.min(end - self.harness.ticks);
+            self.harness.ticks += step;
+            self.harness.wall += step;
             let mut op = Op::Tick(Tick {});
             for _ in 0..MAX_ADVANCES {
-                let applied = self.stage.apply(vec![op])?;
+                let applied = self.harness.apply(vec![op])?;
                 for line in render::effects(&applied.effects) {
-                    writeln!(out, "{}.{:03}s {line}", self.stage.ticks / 1000, self.stage.ticks % 1000)?;
+                    writeln!(out, "{}.{:03}s {line}", self.harness.ticks / 1000, self.harness.ticks % 1000)?;
                 }
                 self.update_workers(&[], &applied, true);
-                if !self.stage.machine.summary().needs_advance {
+                if !self.harness.machine.summary().needs_advance {
                     break;
                 }
                 op = Op::Advance(Advance {});
@@ -67,12 +67,12 @@ impl Runner {
     fn advance_until_idle(&mut self) -> Result<String> {
         let mut out = String::new();
         let mut advances = 0;
-        while self.stage.machine.summary().needs_advance {
+        while self.harness.machine.summary().needs_advance {
             advances += 1;
             if advances > MAX_ADVANCES {
                 return Err("the deferred work does not end".into());
             }
-            let applied = self.stage.apply(vec![Op::Advance(Advance {})])?;
+            let applied = self.harness.apply(vec![Op::Advance(Advance {})])?;
             for line in render::effects(&applied.effects) {
                 writeln!(out, "{line}")?;
             }
@@ -87,7 +87,7 @@ impl Runner {
     fn work(&mut self, args: &mut Args) -> Result<String> {
         let mut names = args.rest();
         if names.is_empty() {
-            names.extend(self.stage.machine.sessions(None).iter().map(|view| view.session.to_string()));
+            names.extend(self.harness.machine.sessions(None).iter().map(|view| view.session.to_string()));
         }
         let rounds: usize = args.number("rounds")?.unwrap_or(usize::MAX);
         let take: usize = args.number("take")?.unwrap_or(1);
@@ -141,7 +141,7 @@ impl Runner {
         let speaker = Some(Speaker { session: name.into(), epoch: worker.epoch, received_fence: worker.received });
         self.pending.push(Pending { op: Op::DetachSession(DetachSession { speaker }), ids: Vec::new() });
         self.flush(true)?;
-        let grace = self.stage.machine.cluster_settings().session_grace_ms.unwrap_or(0);
+        let grace = self.harness.machine.cluster_settings().session_grace_ms.unwrap_or(0);
         self.wait(grace + limits::TICK_EVERY_MS)?;
         let next = match name.rsplit_once('.') {
             Some((stem, life)) => format!("{stem}.{}", life.parse::<u64>()? + 1),

@@ -10,8 +10,8 @@ use wharf_machine::command::{Batch, Command, Op};
 use wharf_machine::payloads::Scan;
 use wharf_machine::{Applied, Effect, Machine, Meta, version};
 
+use crate::change_tracker::ChangeTracker;
 use crate::fixtures::in_rows;
-use crate::follower::ChangeTracker;
 
 /// The number of snapshots from which the log is replayed.
 const SNAPSHOTS: usize = 24;
@@ -24,7 +24,7 @@ struct Entry {
     output: String,
 }
 
-pub struct Stage {
+pub struct Harness {
     pub machine: Machine,
     /// The timestamps for the next batch.
     pub ticks: u64,
@@ -39,7 +39,7 @@ pub struct Stage {
 /// The initial wall clock: 2026-01-01T00:00:00Z.
 pub const WALL_BEGIN: u64 = 1_767_225_600_000;
 
-impl Stage {
+impl Harness {
     pub fn new() -> Self {
         Self {
             machine: Machine::new(),
@@ -125,7 +125,7 @@ impl Stage {
 
     /// All entries, with `None` for those without commands.
     pub fn log(&self) -> Vec<(Meta, Option<Batch>)> {
-        let decode = |bytes: &Vec<u8>| Batch::decode(bytes.as_slice()).expect("it was decoded before");
+        let decode = |bytes: &Vec<u8>| Batch::decode(bytes.as_slice()).expect("decode the batch");
         self.log.iter().map(|entry| (entry.meta, entry.batch.as_ref().map(decode))).collect()
     }
 
@@ -199,7 +199,8 @@ impl Stage {
             }
             if at == self.log.len() / 2 {
                 let mut resolve = |at| StoredPayload::new(file.clone(), at);
-                let restored = Machine::restore_with(&mut &snapshot_bytes(&machine)[..], version::CURRENT, &mut resolve);
+                let restored =
+                    Machine::restore_with(&mut &snapshot_bytes(&machine)[..], version::CURRENT, &mut resolve);
                 machine = restored.map_err(|broken| broken.to_string())?;
             }
         }
@@ -214,12 +215,12 @@ impl Stage {
 
     /// Replays the log from scratch and from snapshots at many positions. Each replay must give the same snapshot
     /// bytes, results, effects and changes, and therefore the same assignments.
-    pub fn prove_replay(&self) -> Result<(), String> {
-        self.prove_replay_every(self.log.len().div_ceil(SNAPSHOTS).max(1))
+    pub fn check_replay(&self) -> Result<(), String> {
+        self.check_replay_every(self.log.len().div_ceil(SNAPSHOTS).max(1))
     }
 
     /// The same with a snapshot every `every` entries.
-    pub fn prove_replay_every(&self, every: usize) -> Result<(), String> {
+    pub fn check_replay_every(&self, every: usize) -> Result<(), String> {
         let end = self.machine.freeze().hash();
         self.tracker.matches_snapshot(&snapshot_bytes(&self.machine))?;
         let mut scratch = Machine::new();

@@ -5,9 +5,9 @@
 //! delivery, even after the lease has ended.
 
 mod commands;
-mod drives;
-mod looks;
+mod queries;
 mod scheduling;
+mod simulation;
 mod steps;
 
 use std::collections::BTreeMap;
@@ -18,9 +18,9 @@ use wharf_machine::command::{ApplyTopology, Lease, Op, OpenSession, Reply};
 use wharf_machine::effect::VerdictKind;
 use wharf_machine::{Applied, Effect};
 
-use crate::build::Args;
+use crate::harness::Harness;
+use crate::parse::Args;
 use crate::render;
-use crate::stage::Stage;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -45,7 +45,7 @@ struct Pending {
 
 /// Runs one script.
 pub struct Runner {
-    stage: Stage,
+    harness: Harness,
     workers: BTreeMap<String, Worker>,
     pending: Vec<Pending>,
     /// The queue that `submit p1` means, set by `create` and `use`.
@@ -62,7 +62,7 @@ pub struct Runner {
 impl Runner {
     pub fn new() -> Self {
         Self {
-            stage: Stage::new(),
+            harness: Harness::new(),
             workers: BTreeMap::new(),
             pending: Vec::new(),
             queue: String::new(),
@@ -77,7 +77,7 @@ impl Runner {
     fn flush(&mut self, sent: bool) -> Result<String> {
         let pending = std::mem::take(&mut self.pending);
         let ops = pending.iter().map(|command| command.op.clone()).collect();
-        let applied = self.stage.apply(ops)?;
+        let applied = self.harness.apply(ops)?;
         let mut out = String::new();
         for (outcome, command) in applied.outcomes.iter().zip(&pending) {
             writeln!(out, "{}", render::outcome(outcome, &command.ids))?;
@@ -177,7 +177,7 @@ impl goldenscript::Runner for Runner {
         if !self.pending.is_empty() {
             return Err("[and] must be followed by a command".into());
         }
-        Ok(self.stage.prove_replay()?)
+        Ok(self.harness.check_replay()?)
     }
 }
 

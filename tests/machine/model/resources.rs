@@ -11,7 +11,7 @@ use super::{Check, Model, ensure, expect_one};
 
 impl Model {
     pub(super) fn create_route(&mut self, op: &CreateRoute) -> &'static str {
-        let route = op.route.clone().expect("the generator gives one");
+        let route = op.route.clone().expect("set by the generator");
         if !self.queues.contains_key(&route.queue) {
             return "QueueNotFound";
         }
@@ -21,7 +21,7 @@ impl Model {
 
     /// Publishes to all target queues or none. Returns each queue, and whether the package was a duplicate there.
     pub(super) fn publish(&mut self, op: &Publish) -> Result<Vec<(String, bool)>, &'static str> {
-        let package = op.package.clone().expect("the generator gives one");
+        let package = op.package.clone().expect("set by the generator");
         let copies = self.copies(op, &package);
         if copies.is_empty() && !op.unrouted_ok {
             return Err("Unroutable");
@@ -45,7 +45,7 @@ impl Model {
     fn copies(&self, op: &Publish, package: &NewPackage) -> Vec<NewPackage> {
         let wanted = |alternate: bool| {
             let takes = move |route: &&Route| {
-                let pattern = route.pattern.as_ref().expect("the generator gives one");
+                let pattern = route.pattern.as_ref().expect("set by the generator");
                 let kind = route.kinds.is_empty() || route.kinds.contains(&package.kind);
                 route.alternate == alternate && kind && matches(pattern, &op.subject)
             };
@@ -67,7 +67,7 @@ impl Model {
     }
 
     pub(super) fn set_attribute(&mut self, op: &SetAttribute, outcome: &Outcome) -> Check {
-        let wanted = op.attribute.clone().expect("the generator gives one");
+        let wanted = op.attribute.clone().expect("set by the generator");
         let at = self.attributes.get(&wanted.name).map_or(0, |(_, revision)| *revision);
         let meets = op.if_revision.is_none_or(|expected| expected == at);
         expect_one(if meets { "ok" } else { "RevisionMismatch" }, &outcome.result)?;
@@ -91,11 +91,13 @@ impl Model {
     }
 
     pub(super) fn compare_routes_and_attributes(&self, machine: &Machine) -> Check {
-        let actual: Vec<Route> = machine.routes_after("", None, usize::MAX).into_iter().map(|view| view.route).collect();
+        let actual: Vec<Route> =
+            machine.routes_after("", None, usize::MAX).into_iter().map(|view| view.route).collect();
         ensure!(actual.iter().eq(self.routes.values()), "routes: machine {actual:?}, model {:?}", self.routes);
         let actual = machine.attributes_after("", None, usize::MAX);
         let plain = actual.iter().map(|view| (&*view.attribute.name, &*view.attribute.value, view.revision.0));
-        let expected_values = self.attributes.iter().map(|(name, (value, revision))| (name.as_str(), value.as_slice(), *revision));
+        let expected_values =
+            self.attributes.iter().map(|(name, (value, revision))| (name.as_str(), value.as_slice(), *revision));
         ensure!(plain.eq(expected_values), "attributes: machine {actual:?}, model {:?}", self.attributes);
         Ok(())
     }

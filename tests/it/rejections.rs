@@ -22,13 +22,13 @@ use wharf_testkit::workload::WorkerSpec;
 
 use super::background::Background;
 use super::cli::wharf;
-use super::harness::{QUEUE, SOON, Scene, binary, count_of, submit};
+use super::harness::{QUEUE, SOON, TestContext, binary, count_of, submit};
 
 /// One node is enough to test rejections.
-async fn scene() -> Scene {
-    let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    scene
+async fn setup() -> TestContext {
+    let ctx = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    ctx
 }
 
 fn long(bytes: usize) -> String {
@@ -66,13 +66,13 @@ fn exhausted<T: Debug>(result: Result<T, Error>, reason: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fields_have_bounds() {
-    let scene = scene().await;
-    let client = &scene.client;
+    let ctx = setup().await;
+    let client = &ctx.client;
     let submit = |package: NewPackage| client.submit(package);
     let label = |key: String, value: String| NewPackage { labels: BTreeMap::from([(key, value)]), ..package("l") };
 
     rejected_field(submit(package(&long(limits::MAX_ID_BYTES + 1))).await, "id");
-    submit(package(&long(limits::MAX_ID_BYTES))).await.expect("the bound itself is allowed");
+    submit(package(&long(limits::MAX_ID_BYTES))).await.expect("the limit itself is allowed");
     rejected_field(submit(package("k").with_kind(long(limits::MAX_WORD_BYTES + 1))).await, "kind");
     rejected_field(submit(package("c").with_content_type(long(limits::MAX_WORD_BYTES + 1))).await, "content_type");
     rejected_field(submit(package("p").with_priority(limits::MAX_PRIORITY + 1)).await, "priority");
@@ -108,8 +108,8 @@ async fn fields_have_bounds() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queues_have_limits() {
-    let scene = scene().await;
-    let client = &scene.client;
+    let ctx = setup().await;
+    let client = &ctx.client;
     let settings = QueueSettings { max_packages: Some(2), max_payload: Some(10), ..Default::default() };
     client.create_queue("few", settings).await.unwrap();
     let to = |queue: &str, id: &str, bytes: usize| client.submit(NewPackage::new(queue, vec![0; bytes]).with_id(id));
@@ -135,8 +135,8 @@ async fn queues_have_limits() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_has_limits() {
-    let scene = scene().await;
-    let client = &scene.client;
+    let ctx = setup().await;
+    let client = &ctx.client;
     let set = |settings: ClusterSettings| client.set_cluster(settings);
     let default = set(ClusterSettings::default()).await.unwrap();
 
@@ -148,56 +148,56 @@ async fn the_cluster_has_limits() {
     set(ClusterSettings { dedup_budget: Some(0), ..default }).await.unwrap();
     exhausted(client.submit(large.clone()).await, "DEDUP_BUDGET");
     set(default).await.unwrap();
-    client.submit(large).await.expect("what was refused may be taken later");
+    client.submit(large).await.expect("a retry succeeds");
 
     set(ClusterSettings { max_sessions: Some(1), ..Default::default() }).await.unwrap();
-    let channel = channel(&scene);
-    let _one = Stream::open(&channel, hello("one")).await.expect("the first session is taken");
-    let (code, reason) = Stream::open(&channel, hello("two")).await.expect_err("one is the limit");
+    let channel = channel(&ctx);
+    let _one = Stream::open(&channel, hello("one")).await.expect("open a session");
+    let (code, reason) = Stream::open(&channel, hello("two")).await.expect_err("a rejected session");
     assert_eq!((code, &*reason), (Code::ResourceExhausted, "TOO_MANY_SESSIONS"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_logs_a_refused_completion_and_retries_it() {
-    let scene = scene().await;
-    let client = &scene.client;
+    let ctx = setup().await;
+    let client = &ctx.client;
     // The copies of the result need more memory than the completion frees.
     for queue in ["a", "b", "c", "d", "e"] {
-        scene.queue(queue, QueueSettings::default()).await;
-        wharf(&scene.cluster.addrs(), &["route", "create", queue, "--exact", "next", "--queue", queue]).await.ok();
+        ctx.queue(queue, QueueSettings::default()).await;
+        wharf(&ctx.cluster.addrs(), &["route", "create", queue, "--exact", "next", "--queue", queue]).await.ok();
     }
     client.submit(NewPackage { forward_to: "next".into(), ..package("stuck") }).await.unwrap();
     let default = client.set_cluster(ClusterSettings::default()).await.unwrap();
     client.set_cluster(ClusterSettings { memory_budget_bytes: Some(1), ..Default::default() }).await.unwrap();
 
     let args = ["work", "--queue", QUEUE, "--verbose", "--exec", "seq 1000"];
-    let worker = Background::start(&scene.cluster.addrs(), &args, scene.cluster.dir().join("work.log"));
-    worker.says("MEMORY_BUDGET").await;
+    let worker = Background::start(&ctx.cluster.addrs(), &args, ctx.cluster.dir().join("work.log"));
+    worker.wait_for_log("MEMORY_BUDGET").await;
     client.set_cluster(default).await.unwrap();
-    worker.says(": completed").await;
+    worker.wait_for_log(": completed").await;
     let log = worker.log();
     assert!(log.contains(&format!("the completion of {QUEUE}/stuck#")) && log.contains("refused; retrying"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscriptions_have_a_limit() {
-    let scene = scene().await;
-    let channel = channel(&scene);
+    let ctx = setup().await;
+    let channel = channel(&ctx);
     let subscribe = |n: usize| {
         let hello = v1::Hello { kinds: vec![format!("kind-{n}")], ..hello(&format!("session-{n}")) };
         Stream::open(&channel, hello)
     };
     // Open them concurrently, which is much faster.
     let opened = futures::future::join_all((0..limits::MAX_CLASSES).map(subscribe)).await;
-    let _streams: Vec<Stream> = opened.into_iter().map(|opened| opened.expect("one of those that may be")).collect();
-    let (code, reason) = subscribe(limits::MAX_CLASSES).await.expect_err("one too many");
+    let _streams: Vec<Stream> = opened.into_iter().map(|opened| opened.expect("open a session")).collect();
+    let (code, reason) = subscribe(limits::MAX_CLASSES).await.expect_err("too many subscriptions");
     assert_eq!((code, &*reason), (Code::ResourceExhausted, "TOO_MANY_CLASSES"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn missing_resources_and_conflicts_have_their_own_reasons() {
-    let scene = scene().await;
-    let client = &scene.client;
+    let ctx = setup().await;
+    let client = &ctx.client;
     rejected(client.submit(NewPackage::new("nowhere", "p")).await, Code::NotFound, "QUEUE_NOT_FOUND");
     rejected(client.get_queue("nowhere").await, Code::NotFound, "QUEUE_NOT_FOUND");
     rejected(client.get_package(QUEUE, "nobody").await, Code::NotFound, "PACKAGE_NOT_FOUND");
@@ -213,7 +213,7 @@ async fn missing_resources_and_conflicts_have_their_own_reasons() {
     rejected(client.cancel_package(QUEUE, "1", "", Some(stale)).await, Code::Aborted, "REVISION_MISMATCH");
     rejected(client.retry_package(QUEUE, "1", None).await, Code::FailedPrecondition, "NOT_DEAD");
     client.cancel_package(QUEUE, "1", "", None).await.unwrap();
-    client.cancel_package(QUEUE, "1", "", None).await.expect("the same again is the same");
+    client.cancel_package(QUEUE, "1", "", None).await.expect("cancelling is idempotent");
 
     let settings = QueueSettings { max_attempts: Some(9), ..Default::default() };
     rejected(client.create_queue(QUEUE, settings).await, Code::AlreadyExists, "QUEUE_EXISTS");
@@ -231,8 +231,8 @@ async fn missing_resources_and_conflicts_have_their_own_reasons() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hellos_have_bounds() {
-    let scene = scene().await;
-    let channel = channel(&scene);
+    let ctx = setup().await;
+    let channel = channel(&ctx);
     let word = limits::MAX_WORD_BYTES + 1;
     let lanes = limits::MAX_LANES_A_CLASS + 1;
     for (field, hello) in [
@@ -249,18 +249,18 @@ async fn hellos_have_bounds() {
         assert_eq!((code, &*reason), (Code::InvalidArgument, "BAD_FIELD"), "{field}");
     }
     let nowhere = v1::Hello { queues: vec!["nowhere".into()], ..hello("s") };
-    let (code, reason) = Stream::open(&channel, nowhere).await.expect_err("no such queue");
+    let (code, reason) = Stream::open(&channel, nowhere).await.expect_err("a rejected session");
     assert_eq!((code, &*reason), (Code::NotFound, "QUEUE_NOT_FOUND"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn settlements_are_rejected_individually() {
-    let scene = scene().await;
-    let channel = channel(&scene);
+    let ctx = setup().await;
+    let channel = channel(&ctx);
     let settings = QueueSettings { max_result: Some(10), ..Default::default() };
-    scene.client.update_queue(QUEUE, settings, &["max_result"], None).await.unwrap();
-    scene.client.submit(package("1")).await.unwrap();
-    scene.client.submit(package("2")).await.unwrap();
+    ctx.client.update_queue(QUEUE, settings, &["max_result"], None).await.unwrap();
+    ctx.client.submit(package("1")).await.unwrap();
+    ctx.client.submit(package("2")).await.unwrap();
     let mut stream = Stream::open(&channel, hello("s")).await.unwrap();
     let deliveries = stream.deliveries(2).await;
     let fence =
@@ -306,7 +306,7 @@ async fn settlements_are_rejected_individually() {
     stream.send(Request::Done(v1::Done { completions: vec![done("1", fence("1"), 1)] })).await;
     assert_eq!(stream.outcomes(1).await[0].1, Code::Ok as i32);
 
-    let cancelled = scene.client.cancel_package(QUEUE, "1", "", None).await;
+    let cancelled = ctx.client.cancel_package(QUEUE, "1", "", None).await;
     rejected(cancelled, Code::FailedPrecondition, "ALREADY_FINISHED");
 
     let completions = (0..=limits::MAX_SETTLEMENTS_A_MESSAGE).map(|n| done(&n.to_string(), 1, 0)).collect();
@@ -316,41 +316,41 @@ async fn settlements_are_rejected_individually() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newer_stream_takes_the_session_over() {
-    let scene = scene().await;
-    let channel = channel(&scene);
+    let ctx = setup().await;
+    let channel = channel(&ctx);
     let mut old = Stream::open(&channel, hello("s")).await.unwrap();
     let _new = Stream::open(&channel, hello("s")).await.unwrap();
     let (code, reason) = old.end().await;
     assert!(matches!(code, Code::FailedPrecondition | Code::Ok), "the old stream ends: {code:?} {reason}");
-    assert_eq!(scene.client.list_workers(QUEUE).await.unwrap().len(), 1);
+    assert_eq!(ctx.client.list_workers(QUEUE).await.unwrap().len(), 1);
 }
 
 /// A delayed `Hello` takes over the stream, but does not revoke packages that the worker has received since sending it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delayed_hello_revokes_no_packages() {
-    let scene = scene().await;
+    let ctx = setup().await;
     let in_force =
-        || async { scene.client.status().await.ok().filter(|status| status.machine_version >= HELLO_OF_ITS_TIME) };
+        || async { ctx.client.status().await.ok().filter(|status| status.machine_version >= HELLO_OF_ITS_TIME) };
     wait::until("the machine version", SOON, in_force).await.unwrap();
-    let worker = scene.start(WorkerSpec { concurrency: 4, max_in_flight: 16, work_ms: 500, ..scene.worker("worker") });
-    let keys = submit(&scene, QUEUE, 32).await;
+    let worker = ctx.start(WorkerSpec { concurrency: 4, max_in_flight: 16, work_ms: 500, ..ctx.worker("worker") });
+    let keys = submit(&ctx, QUEUE, 32).await;
     // The worker's first completions acknowledge the deliveries that it has received.
-    scene.wait_begun("worker", 8).await;
-    let session = scene.client.list_workers(QUEUE).await.unwrap().remove(0).session;
+    ctx.wait_begun("worker", 8).await;
+    let session = ctx.client.list_workers(QUEUE).await.unwrap().remove(0).session;
     let late = v1::Hello { max_in_flight: 16, concurrency: 4, ..hello(&session) };
-    let mut late = Stream::open(&channel(&scene), late).await.expect("it is taken");
+    let mut late = Stream::open(&channel(&ctx), late).await.expect("open a session");
     late.end().await;
 
-    scene.wait_ended(QUEUE, SOON).await;
-    worker.finish(SOON).await.expect("the worker ends with the work");
-    let history = scene.judge_to_the_end(keys).await;
+    ctx.wait_ended(QUEUE, SOON).await;
+    worker.finish(SOON).await.expect("the worker exits");
+    let history = ctx.verify_finished(keys).await;
     assert_eq!(count_of(&history, "worker", |event| matches!(event, Event::Delivered { .. })), 32);
 }
 
 /// A connection to the only node.
-fn channel(scene: &Scene) -> Channel {
-    let uri = format!("http://{}", scene.cluster.addrs());
-    Channel::from_shared(uri).expect("an address makes a URI").connect_lazy()
+fn channel(ctx: &TestContext) -> Channel {
+    let uri = format!("http://{}", ctx.cluster.addrs());
+    Channel::from_shared(uri).expect("a valid URI").connect_lazy()
 }
 
 pub fn hello(session: &str) -> v1::Hello {
@@ -381,13 +381,13 @@ impl Stream {
 
     async fn send(&self, request: Request) {
         let request = v1::WorkRequest { received_fence: 0, request: Some(request) };
-        self.requests.send(request).await.expect("the stream is open");
+        self.requests.send(request).await.expect("the channel is open");
     }
 
     async fn next(&mut self) -> Result<Response, (Code, String)> {
-        let next = tokio::time::timeout(SOON, self.responses.message()).await.expect("an answer comes soon");
+        let next = tokio::time::timeout(SOON, self.responses.message()).await.expect("a timely response");
         match next {
-            Ok(Some(response)) => Ok(response.response.expect("every response says something")),
+            Ok(Some(response)) => Ok(response.response.expect("a non-empty response")),
             Ok(None) => Err((Code::Ok, String::new())),
             Err(status) => Err(code_and_reason(&status)),
         }
@@ -396,7 +396,7 @@ impl Stream {
     async fn deliveries(&mut self, count: usize) -> Vec<v1::Delivery> {
         let mut deliveries = Vec::new();
         while deliveries.len() < count {
-            if let Response::Deliver(deliver) = self.next().await.expect("the stream goes on") {
+            if let Response::Deliver(deliver) = self.next().await.expect("the stream stays open") {
                 deliveries.extend(deliver.deliveries);
             }
         }
@@ -407,7 +407,7 @@ impl Stream {
     async fn outcomes(&mut self, count: usize) -> Vec<(String, i32, String)> {
         let mut outcomes = Vec::new();
         while outcomes.len() < count {
-            if let Response::Settled(settled) = self.next().await.expect("the stream goes on") {
+            if let Response::Settled(settled) = self.next().await.expect("the stream stays open") {
                 outcomes.extend(settled.outcomes.into_iter().map(|outcome| {
                     let status = outcome.status.unwrap_or_default();
                     let reason = status.get_details_error_info().map(|info| info.reason).unwrap_or_default();

@@ -12,42 +12,42 @@ use wharf_testkit::wait;
 
 use super::background::{Background, gone, line_of};
 use super::cli::wharf;
-use super::harness::{QUEUE, SOON, Scene, binary, count_of, duration};
+use super::harness::{QUEUE, SOON, TestContext, binary, count_of, duration};
 
-async fn one_node() -> Scene {
-    let scene = Scene::with(Options { nodes: 1, ..Options::new(binary()) }).await;
+async fn one_node() -> TestContext {
+    let ctx = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     let grace = duration(Duration::from_millis(500));
     let settings = ClusterSettings { session_grace: grace, ..Default::default() };
-    scene.client.set_cluster(settings).await.expect("the grace can be set");
-    scene
+    ctx.client.set_cluster(settings).await.expect("set the session grace");
+    ctx
 }
 
 /// Writes the manifest to a new directory inside the cluster's. Returns the directory and the file's path.
-fn manifest(scene: &Scene, text: &str) -> (PathBuf, String) {
-    let dir = scene.cluster.dir().join("components");
-    fs::create_dir_all(&dir).expect("it can be made");
+fn manifest(ctx: &TestContext, text: &str) -> (PathBuf, String) {
+    let dir = ctx.cluster.dir().join("components");
+    fs::create_dir_all(&dir).expect("create the directory");
     let file = dir.join("workers.toml");
-    fs::write(&file, text).expect("it can be written");
-    (dir, file.to_str().expect("it is text").to_owned())
+    fs::write(&file, text).expect("write the file");
+    (dir, file.to_str().expect("a UTF-8 path").to_owned())
 }
 
 /// Writes an executable shell script.
 fn script(dir: &Path, name: &str, text: &str) {
     use std::os::unix::fs::PermissionsExt;
-    fs::write(dir.join(name), format!("#!/bin/sh\n{text}")).expect("it can be written");
-    fs::set_permissions(dir.join(name), fs::Permissions::from_mode(0o755)).expect("it can be run");
+    fs::write(dir.join(name), format!("#!/bin/sh\n{text}")).expect("write the file");
+    fs::set_permissions(dir.join(name), fs::Permissions::from_mode(0o755)).expect("make the script executable");
 }
 
-async fn submit(scene: &Scene, queue: &str, count: usize) {
+async fn submit(ctx: &TestContext, queue: &str, count: usize) {
     let packages = (0..count).map(|n| NewPackage::new(queue, format!("{n}")).with_id(format!("p{n}")));
-    for result in scene.client.submit_many(packages.collect()).await {
-        result.expect("it is taken");
+    for result in ctx.client.submit_many(packages.collect()).await {
+        result.expect("submit");
     }
 }
 
-async fn wait_completed(scene: &Scene, queue: &str, count: u64) {
-    let completed = || async { (scene.client.get_queue(queue).await.ok()?.stats?.completed >= count).then_some(()) };
-    wait::until(format!("{count} completions"), SOON, completed).await.unwrap_or_else(|late| panic!("{late}"));
+async fn wait_completed(ctx: &TestContext, queue: &str, count: u64) {
+    let completed = || async { (ctx.client.get_queue(queue).await.ok()?.stats?.completed >= count).then_some(()) };
+    wait::until(format!("{count} completions"), SOON, completed).await.unwrap_or_else(|error| panic!("{error}"));
 }
 
 /// Counts each word in a file.
@@ -64,11 +64,11 @@ fn counts(file: &Path) -> BTreeMap<String, usize> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn components_restart_drain_and_exit_at_end_of_work() {
     const PACKAGES: usize = 300;
-    let scene = one_node().await;
-    let addrs = &scene.cluster.addrs();
-    scene.queue(QUEUE, QueueSettings::default()).await;
+    let ctx = one_node().await;
+    let addrs = &ctx.cluster.addrs();
+    ctx.queue(QUEUE, QueueSettings::default()).await;
     let (dir, file) = manifest(
-        &scene,
+        &ctx,
         r#"
         [[worker]]
         name = "fetcher"
@@ -94,37 +94,38 @@ async fn components_restart_drain_and_exit_at_end_of_work() {
          echo \"serving $1 $KEY $WHARF_WORKER $WHARF_ADDR\"\n\
          while :; do sleep 0.01; [ $((n += 1)) != 200 ] || echo recovered; done\n",
     );
-    submit(&scene, QUEUE, PACKAGES).await;
+    submit(&ctx, QUEUE, PACKAGES).await;
     let mut supervisor = Background::start(addrs, &["work", "--manifest", &file], dir.join("log"));
-    supervisor.says("proxy | no luck").await;
-    supervisor.says("proxy: exit 3; restarting in 500ms").await;
-    supervisor.says(&format!("proxy | serving a b value proxy {addrs}")).await;
-    wait_completed(&scene, QUEUE, 20).await;
-    let workers = scene.client.list_workers("").await.unwrap();
+    supervisor.wait_for_log("proxy | no luck").await;
+    supervisor.wait_for_log("proxy: exit 3; restarting in 500ms").await;
+    supervisor.wait_for_log(&format!("proxy | serving a b value proxy {addrs}")).await;
+    wait_completed(&ctx, QUEUE, 20).await;
+    let workers = ctx.client.list_workers("").await.unwrap();
     let names: Vec<_> = workers.iter().map(|worker| (&*worker.worker, worker.labels["component"].as_str())).collect();
     assert_eq!(names, [("fetcher", "fetcher")]);
-    supervisor.says("proxy | recovered").await;
+    supervisor.wait_for_log("proxy | recovered").await;
     supervisor.terminate();
-    supervisor.says("draining").await;
+    supervisor.wait_for_log("draining").await;
     fs::remove_file(hold).unwrap();
     assert_eq!(supervisor.ended().await, 0, "{}", supervisor.log());
-    for message in ["proxy | told", "proxy: stopped", "fetcher: drained", "2 of 2 components stopped cleanly, 1 restarts"]
+    for message in
+        ["proxy | told", "proxy: stopped", "fetcher: drained", "2 of 2 components stopped cleanly, 1 restarts"]
     {
         assert!(supervisor.log().contains(message), "{message}: {}", supervisor.log());
     }
-    let stats = scene.client.get_queue(QUEUE).await.unwrap().stats.unwrap();
+    let stats = ctx.client.get_queue(QUEUE).await.unwrap().stats.unwrap();
     assert!(stats.completed < PACKAGES as u64 && stats.leased == 0, "drained, and all settled: {stats:?}");
     assert_eq!(counts(&dir.join("done")).len() as u64, stats.completed, "a started package was not finished");
 
     fs::write(dir.join("last"), "").unwrap();
-    scene.client.seal_queue(QUEUE, None).await.unwrap();
+    ctx.client.seal_queue(QUEUE, None).await.unwrap();
     let mut supervisor = Background::start(addrs, &["work", "--manifest", &file], dir.join("log"));
     assert_eq!(supervisor.ended_within(2 * SOON).await, 0, "{}", supervisor.log());
     assert!(supervisor.log().contains("fetcher: end of work"), "{}", supervisor.log());
     assert!(supervisor.log().contains("proxy: exit 0"), "{}", supervisor.log());
     let done = counts(&dir.join("done"));
     assert!(done.len() == PACKAGES && done.values().all(|times| *times == 1), "each once: {}", done.len());
-    let ended = scene.client.get_queue(QUEUE).await.unwrap();
+    let ended = ctx.client.get_queue(QUEUE).await.unwrap();
     assert_eq!((ended.ended, ended.stats.unwrap().completed), (true, PACKAGES as u64));
 }
 
@@ -159,11 +160,11 @@ exit $code
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn components_keep_working_while_the_leader_is_killed() {
     const PACKAGES: usize = 400;
-    let mut scene = Scene::new().await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    let history = scene.recorder.path().display();
+    let mut ctx = TestContext::new().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    let history = ctx.recorder.path().display();
     let (dir, file) = manifest(
-        &scene,
+        &ctx,
         &format!(
             r#"
             [[worker]]
@@ -182,17 +183,17 @@ async fn components_keep_working_while_the_leader_is_killed() {
     );
     script(&dir, "run", RUN);
     script(&dir, "frail", FLAKY);
-    let keys = super::harness::submit(&scene, QUEUE, PACKAGES).await;
-    let mut supervisor = Background::start(&scene.cluster.addrs(), &["work", "--manifest", &file], dir.join("log"));
-    wait_completed(&scene, QUEUE, PACKAGES as u64 / 5).await;
-    let leader = scene.cluster.leader().await.unwrap();
-    scene.cluster.kill(leader).await.unwrap();
-    let state = || async { scene.client.list_attributes("wharf/monitors/", &[]).await.ok()?.pop() };
-    wait::until("the supervisor's state", SOON, state).await.unwrap_or_else(|late| panic!("{late}"));
-    scene.client.seal_queue(QUEUE, None).await.unwrap();
+    let keys = super::harness::submit(&ctx, QUEUE, PACKAGES).await;
+    let mut supervisor = Background::start(&ctx.cluster.addrs(), &["work", "--manifest", &file], dir.join("log"));
+    wait_completed(&ctx, QUEUE, PACKAGES as u64 / 5).await;
+    let leader = ctx.cluster.leader().await.unwrap();
+    ctx.cluster.kill(leader).await.unwrap();
+    let state = || async { ctx.client.list_attributes("wharf/monitors/", &[]).await.ok()?.pop() };
+    wait::until("the supervisor's state", SOON, state).await.unwrap_or_else(|error| panic!("{error}"));
+    ctx.client.seal_queue(QUEUE, None).await.unwrap();
     assert_eq!(supervisor.ended_within(4 * SOON).await, 0, "{}", supervisor.log());
-    scene.cluster.restart(leader).await.unwrap();
-    let history = scene.judge_to_the_end(keys).await;
+    ctx.cluster.restart(leader).await.unwrap();
+    let history = ctx.verify_finished(keys).await;
     assert_eq!(count_of(&history, "frail", |event| *event == Event::Up), 3, "{}", supervisor.log());
 }
 
@@ -200,12 +201,12 @@ async fn components_keep_working_while_the_leader_is_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_worker_is_restarted() {
     const PACKAGES: usize = 200;
-    let scene = one_node().await;
-    let addrs = &scene.cluster.addrs();
-    scene.queue(QUEUE, QueueSettings::default()).await;
+    let ctx = one_node().await;
+    let addrs = &ctx.cluster.addrs();
+    ctx.queue(QUEUE, QueueSettings::default()).await;
     let worker = binary().display();
     let (dir, file) = manifest(
-        &scene,
+        &ctx,
         &format!(
             r#"
             [[worker]]
@@ -215,26 +216,26 @@ async fn a_killed_worker_is_restarted() {
             "#
         ),
     );
-    submit(&scene, QUEUE, PACKAGES).await;
+    submit(&ctx, QUEUE, PACKAGES).await;
     let logs = dir.join("logs");
     let args = ["work", "--manifest", &file, "--logs", logs.to_str().unwrap()];
     let mut supervisor = Background::start(addrs, &args, dir.join("log"));
     let pid = line_of(&logs.join("own.log"), "pid ").await;
-    wait_completed(&scene, QUEUE, 20).await;
+    wait_completed(&ctx, QUEUE, 20).await;
     let killed = rustix::process::Pid::from_raw(pid.parse().unwrap()).unwrap();
-    rustix::process::kill_process(killed, rustix::process::Signal::KILL).expect("it runs");
-    supervisor.says("signal 9; restarting in").await;
+    rustix::process::kill_process(killed, rustix::process::Signal::KILL).expect("send the signal");
+    supervisor.wait_for_log("signal 9; restarting in").await;
     let both = || async {
-        let workers = scene.client.list_workers(QUEUE).await.ok()?;
+        let workers = ctx.client.list_workers(QUEUE).await.ok()?;
         let mut names: Vec<_> = workers.into_iter().map(|worker| worker.worker).collect();
         names.sort();
         names.dedup();
         (names == ["own-1", "own-2"]).then_some(())
     };
-    wait::until("both workers", SOON, both).await.unwrap_or_else(|late| panic!("{late}"));
-    scene.client.seal_queue(QUEUE, None).await.unwrap();
+    wait::until("both workers", SOON, both).await.unwrap_or_else(|error| panic!("{error}"));
+    ctx.client.seal_queue(QUEUE, None).await.unwrap();
     assert_eq!(supervisor.ended_within(2 * SOON).await, 0, "{}", supervisor.log());
-    let ended = scene.client.get_queue(QUEUE).await.unwrap();
+    let ended = ctx.client.get_queue(QUEUE).await.unwrap();
     assert_eq!((ended.ended, ended.stats.unwrap().completed), (true, PACKAGES as u64));
     assert!(!supervisor.log().contains("pid "), "the output belongs in the component's own log: {}", supervisor.log());
 }
@@ -242,11 +243,11 @@ async fn a_killed_worker_is_restarted() {
 /// Child processes exit even if the supervisor gets SIGKILL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn components_die_with_their_supervisor() {
-    let scene = one_node().await;
-    let addrs = &scene.cluster.addrs();
-    scene.queue(QUEUE, QueueSettings::default()).await;
+    let ctx = one_node().await;
+    let addrs = &ctx.cluster.addrs();
+    ctx.queue(QUEUE, QueueSettings::default()).await;
     let (dir, file) = manifest(
-        &scene,
+        &ctx,
         r#"
         [[worker]]
         name = "a"
@@ -257,7 +258,7 @@ async fn components_die_with_their_supervisor() {
         exec = 'sleep 600 & echo pid $! > short; wait'
         "#,
     );
-    submit(&scene, QUEUE, 1).await;
+    submit(&ctx, QUEUE, 1).await;
     let mut supervisor = Background::start(addrs, &["work", "--manifest", &file], dir.join("log"));
     let pids = [line_of(&dir.join("long"), "pid ").await, line_of(&dir.join("short"), "pid ").await];
     supervisor.kill().await;
@@ -269,16 +270,16 @@ async fn components_die_with_their_supervisor() {
 /// A second signal stops the worker and its handler, which must not keep running after the package is redelivered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handler_dies_with_its_worker() {
-    let scene = one_node().await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    submit(&scene, QUEUE, 1).await;
-    let file = scene.cluster.dir().join("program");
+    let ctx = one_node().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    submit(&ctx, QUEUE, 1).await;
+    let file = ctx.cluster.dir().join("program");
     let exec = format!("sleep 600 & echo pid $! > {}; wait", file.display());
     let args = ["work", "--queue", QUEUE, "--exec", &exec];
-    let mut worker = Background::start(&scene.cluster.addrs(), &args, scene.cluster.dir().join("work.log"));
+    let mut worker = Background::start(&ctx.cluster.addrs(), &args, ctx.cluster.dir().join("work.log"));
     let pid = line_of(&file, "pid ").await;
     worker.terminate();
-    worker.says("draining").await;
+    worker.wait_for_log("draining").await;
     worker.terminate();
     assert_eq!(worker.ended().await, 1, "{}", worker.log());
     gone(&pid).await;
@@ -286,21 +287,21 @@ async fn a_handler_dies_with_its_worker() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_to_the_worker_and_its_handler_releases_the_package() {
-    let scene = one_node().await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
-    submit(&scene, QUEUE, 1).await;
+    let ctx = one_node().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
+    submit(&ctx, QUEUE, 1).await;
     let args = ["work", "--queue", QUEUE, "--exec", "kill -TERM $PPID $$"];
-    let mut worker = Background::start(&scene.cluster.addrs(), &args, scene.cluster.dir().join("work.log"));
+    let mut worker = Background::start(&ctx.cluster.addrs(), &args, ctx.cluster.dir().join("work.log"));
     assert_eq!(worker.ended().await, 0, "{}", worker.log());
     assert!(worker.log().contains("0 completed, 0 failed, 1 released"), "{}", worker.log());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_and_killed_components_are_reported_and_set_the_exit_code() {
-    let scene = one_node().await;
-    let addrs = &scene.cluster.addrs();
+    let ctx = one_node().await;
+    let addrs = &ctx.cluster.addrs();
     let (dir, file) = manifest(
-        &scene,
+        &ctx,
         r#"
         [[worker]]
         name = "once"
@@ -331,7 +332,7 @@ async fn failed_and_killed_components_are_reported_and_set_the_exit_code() {
         "absent: given up: exit 127",
         "nowhere: given up: queue `nobody` does not exist",
     ] {
-        supervisor.says(message).await;
+        supervisor.wait_for_log(message).await;
     }
     // `wharf worker list` shows the same states until the supervisor exits.
     let listed = || async {
@@ -351,7 +352,7 @@ async fn failed_and_killed_components_are_reported_and_set_the_exit_code() {
         assert!(supervisor.log().contains(message), "{message}: {}", supervisor.log());
     }
     gone(&pid).await;
-    assert!(scene.client.list_attributes("", &[]).await.unwrap().is_empty(), "the supervisor left its state behind");
+    assert!(ctx.client.list_attributes("", &[]).await.unwrap().is_empty(), "the supervisor left its state behind");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,8 +5,8 @@ use wharf_base::proto::internal::{change_batch, change_schedule};
 use wharf_machine::command::{ChangeBatch, ChangeSchedule, FireSchedules, NewPackage, Op};
 
 use super::{Result, Runner};
-use crate::build::{self, Args};
-use crate::stage::WALL_BEGIN;
+use crate::harness::WALL_BEGIN;
+use crate::parse::{self, Args};
 
 impl Runner {
     pub(super) fn change_schedule(&self, args: &mut Args) -> Result<Op> {
@@ -14,7 +14,7 @@ impl Runner {
         let (action, name) = (args.word("change")?, args.word("schedule")?);
         let change = match action.as_str() {
             "create" | "replace" => {
-                let schedule = Some(build::schedule(name.clone(), args, self.stage.wall)?);
+                let schedule = Some(parse::schedule(name.clone(), args, self.harness.wall)?);
                 Change::Create(Create { schedule, replace: action == "replace" })
             }
             "delete" => Change::Delete(true),
@@ -29,10 +29,10 @@ impl Runner {
     pub(super) fn fire_schedules(&self, args: &mut Args) -> Result<Op> {
         let (revision, missed) = (args.number("revision")?, args.number("missed")?.unwrap_or(0));
         let from = args.millis("from")?.map(|from| WALL_BEGIN + from);
-        let until = args.millis("until")?.map_or(self.stage.wall, |until| WALL_BEGIN + until);
+        let until = args.millis("until")?.map_or(self.harness.wall, |until| WALL_BEGIN + until);
         let time = if args.flag("nothing")? { String::new() } else { format!("T{}", (until - WALL_BEGIN) / 1_000) };
         let firing = |name: String| {
-            let known = self.stage.machine.schedule(&name).ok();
+            let known = self.harness.machine.schedule(&name).ok();
             let (current, handled, every) =
                 known.map_or((0, 0, 0), |view| (view.revision.0, view.handled.0, view.stored.every_ms));
             let (revision, from) = (revision.unwrap_or(current), from.unwrap_or(handled));
@@ -48,7 +48,7 @@ impl Runner {
             "open" => {
                 let (id, idle_ms) = (args.text("id").unwrap_or_default(), args.millis("idle")?.unwrap_or(86_400_000));
                 Change::Open(Open {
-                    callback: Some(NewPackage { id, ..build::template(args, self.stage.wall)? }),
+                    callback: Some(NewPackage { id, ..parse::template(args, self.harness.wall)? }),
                     idle_ms,
                 })
             }

@@ -34,7 +34,7 @@ impl Model {
                 self.requeue(&key)?;
             }
             let fence = self.packages[&key].fence;
-            let session = self.sessions.get_mut(&holder).expect("it holds a package");
+            let session = self.sessions.get_mut(&holder).expect("the holder exists");
             session.silent = !session.unary;
             if session.unary && fence > session.received {
                 // The worker never received it.
@@ -47,7 +47,7 @@ impl Model {
         }
         self.close_drained();
         for name in self.past_grace(true) {
-            let session = self.sessions.get_mut(&name).expect("just looked at");
+            let session = self.sessions.get_mut(&name).expect("the session exists");
             if session.leases.is_empty() {
                 self.sessions.remove(&name);
             } else if session.by_failover {
@@ -106,7 +106,7 @@ impl Model {
     }
 
     pub(super) fn package(&mut self, key: &Key) -> &mut Package {
-        self.packages.get_mut(key).expect("looked up before")
+        self.packages.get_mut(key).expect("the package exists")
     }
 
     pub(super) fn lease_ms(&self, queue: &str) -> u64 {
@@ -137,7 +137,7 @@ impl Model {
             for fence in session.running() {
                 let key = &session.leases[&fence];
                 let lease = self.queues[&key.0].settings.lease_ms.unwrap_or(0);
-                let package = self.packages.get_mut(key).expect("leased packages are there");
+                let package = self.packages.get_mut(key).expect("the leased package exists");
                 package.deadline.get_or_insert(self.ticks + lease);
             }
         }

@@ -12,7 +12,7 @@ use wharf_testkit::wait::until;
 use wharf_testkit::workload::declare;
 
 use super::cli::wharf;
-use super::harness::{QUEUE, SOON, Scene, duration};
+use super::harness::{QUEUE, SOON, TestContext, duration};
 
 const CHANGES: usize = 200;
 
@@ -40,15 +40,15 @@ kinds = ["page"]
 /// A watcher sees every change exactly once and in order, and the last value is stored.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn attribute_changes_are_watched_once_and_in_order_across_a_leader_kill() {
-    let mut scene = Scene::new().await;
-    let client = scene.client.clone();
+    let mut ctx = TestContext::new().await;
+    let client = ctx.client.clone();
     let begin = client.set_attribute(Attribute::new("begin", ""), Some(0)).await.unwrap().revision;
     let watcher = tokio::spawn({
         let mut watch = client.watch_attributes("n").from_revision(begin);
         async move {
             let mut values: Vec<String> = Vec::new();
             while values.last().is_none_or(|last| *last != (CHANGES - 1).to_string()) {
-                let event = watch.next().await.expect("it goes on");
+                let event = watch.next().await.expect("the stream stays open");
                 values.push(String::from_utf8(event.attribute.unwrap().value.to_vec()).unwrap());
             }
             values
@@ -63,7 +63,7 @@ async fn attribute_changes_are_watched_once_and_in_order_across_a_leader_kill() 
                     Ok(set) => break set.revision,
                     Err(error) if error.is_unknown() || error.reason() == "REVISION_MISMATCH" => {
                         // An earlier attempt may have succeeded although its response was lost.
-                        let found = client.get_attribute("n").await.expect("it can be read");
+                        let found = client.get_attribute("n").await.expect("read the attribute");
                         if found.value == n.to_string() {
                             break found.revision;
                         }
@@ -74,26 +74,26 @@ async fn attribute_changes_are_watched_once_and_in_order_across_a_leader_kill() 
         }
     });
     let begun = || async {
-        let found = scene.client.get_attribute("n").await.ok()?;
+        let found = ctx.client.get_attribute("n").await.ok()?;
         let at: usize = std::str::from_utf8(&found.value).ok()?.parse().ok()?;
         (at > CHANGES / 5).then_some(())
     };
     until("some of the changes", SOON, begun).await.unwrap();
-    let leader = scene.cluster.leader().await.unwrap();
-    scene.cluster.kill(leader).await.unwrap();
-    tokio::time::timeout(SOON * 2, setting).await.expect("all are set").unwrap();
-    scene.cluster.restart(leader).await.unwrap();
-    let values = tokio::time::timeout(SOON, watcher).await.expect("all are told").unwrap();
+    let leader = ctx.cluster.leader().await.unwrap();
+    ctx.cluster.kill(leader).await.unwrap();
+    tokio::time::timeout(SOON * 2, setting).await.expect("all changes are made").unwrap();
+    ctx.cluster.restart(leader).await.unwrap();
+    let values = tokio::time::timeout(SOON, watcher).await.expect("the watcher sees all changes").unwrap();
     assert_eq!(values, (0..CHANGES).map(|n| n.to_string()).collect::<Vec<_>>());
-    assert_eq!(scene.client.get_attribute("n").await.unwrap().value, (CHANGES - 1).to_string());
-    scene.cluster.check_agreement().await.expect("the nodes agree");
+    assert_eq!(ctx.client.get_attribute("n").await.unwrap().value, (CHANGES - 1).to_string());
+    ctx.cluster.check_agreement().await.expect("the nodes agree");
 }
 
 /// Waits until the subscription is established.
 async fn wait_listening(client: &Client, subscription: &mut wharf::client::Subscription, subject: &str) {
     let heard = async {
         loop {
-            if let Heard::Listening { .. } = subscription.next().await.expect("it goes on") {
+            if let Heard::Listening { .. } = subscription.next().await.expect("the stream stays open") {
                 return;
             }
         }
@@ -105,8 +105,8 @@ async fn wait_listening(client: &Client, subscription: &mut wharf::client::Subsc
 /// restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listeners_receive_matching_packages_and_resubscribe_after_a_restart() {
-    let mut scene = Scene::new().await;
-    let client = scene.client.clone();
+    let mut ctx = TestContext::new().await;
+    let client = ctx.client.clone();
     let mut all = client.subscribe(Pattern::Glob("news.>".into()));
     let mut red = client.subscribe(Pattern::Regex("^news\\.eu".into())).with_kind("red");
     wait_listening(&client, &mut all, "all").await;
@@ -126,54 +126,57 @@ async fn listeners_receive_matching_packages_and_resubscribe_after_a_restart() {
     for (subscription, expected) in [(&mut all, CHANGES), (&mut red, CHANGES / 10)] {
         let mut heard = BTreeSet::new();
         while heard.len() < expected {
-            let event = tokio::time::timeout(SOON, subscription.next()).await.expect("in time").expect("it goes on");
+            let event = tokio::time::timeout(SOON, subscription.next())
+                .await
+                .expect("an event")
+                .expect("the stream stays open");
             assert!(ids(event).is_none_or(|id| heard.insert(id)), "received twice");
         }
     }
-    for node in scene.cluster.ids() {
-        scene.cluster.kill(node).await.unwrap();
-        scene.cluster.restart(node).await.unwrap();
-        scene.cluster.wait_ready().await.unwrap();
+    for node in ctx.cluster.ids() {
+        ctx.cluster.kill(node).await.unwrap();
+        ctx.cluster.restart(node).await.unwrap();
+        ctx.cluster.wait_ready().await.unwrap();
     }
     wait_listening(&client, &mut all, "again").await;
     client.publish("news.late", NewPackage::new("", "x").with_id("late")).await.unwrap();
     let late = async {
         loop {
-            if let Heard::Package { package, .. } = all.next().await.expect("it goes on")
+            if let Heard::Package { package, .. } = all.next().await.expect("the stream stays open")
                 && package.id == "late"
             {
                 return;
             }
         }
     };
-    tokio::time::timeout(SOON, late).await.expect("it is heard");
+    tokio::time::timeout(SOON, late).await.expect("the listener receives the package");
 }
 
 /// A private queue receives replies across a failover, and is deleted with its contents once it is idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_private_queue_receives_replies_and_expires() {
-    let mut scene = Scene::new().await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
+    let mut ctx = TestContext::new().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
     // Long enough for the steps before the listener's lease and its completions. The test waits for both periods to
     // expire.
     let long = duration(Duration::from_secs(10));
     let settings = QueueSettings { expire_after_idle: long, lease: long, ..QueueSettings::default() };
-    let inbox = scene.client.create_private_queue(settings).await.unwrap().name;
-    let mut listener = scene.client.call_worker("listener", [inbox.as_str()]);
+    let inbox = ctx.client.create_private_queue(settings).await.unwrap().name;
+    let mut listener = ctx.client.call_worker("listener", [inbox.as_str()]);
     for n in 0..3 {
         let ask = NewPackage::new(QUEUE, "?").with_id(format!("q{n}")).with_reply_to(&inbox);
-        scene.client.submit(ask).await.unwrap();
+        ctx.client.submit(ask).await.unwrap();
     }
-    let mut answerer = scene.client.call_worker("answerer", [QUEUE]);
+    let mut answerer = ctx.client.call_worker("answerer", [QUEUE]);
     let asked = answerer.lease(3, SOON).await.unwrap();
     for lease in &asked.leases {
         answerer.settle(lease, Ok(wharf::client::Completion::new("!"))).await.unwrap();
     }
-    let leader = scene.cluster.leader().await.unwrap();
-    scene.cluster.kill(leader).await.unwrap();
+    let leader = ctx.cluster.leader().await.unwrap();
+    ctx.cluster.kill(leader).await.unwrap();
     let mut answers = BTreeSet::new();
     while answers.len() < 3 {
-        for lease in listener.lease(3, SOON).await.expect("whoever leads").leases {
+        for lease in listener.lease(3, SOON).await.expect("lease packages").leases {
             assert_eq!(lease.package.payload, "!");
             answers.insert(lease.package.id.clone());
             // The last reply stays leased, and is deleted with the queue.
@@ -183,58 +186,58 @@ async fn a_private_queue_receives_replies_and_expires() {
         }
     }
     drop(listener);
-    let client = scene.client.clone();
+    let client = ctx.client.clone();
     let gone = || async { client.get_queue(&inbox).await.is_err_and(|error| error.is_not_found()).then_some(()) };
     until("the queue is gone", Duration::from_secs(120), gone).await.unwrap();
-    scene.cluster.restart(leader).await.unwrap();
-    scene.cluster.check_agreement().await.expect("the nodes agree");
+    ctx.cluster.restart(leader).await.unwrap();
+    ctx.cluster.check_agreement().await.expect("the nodes agree");
 }
 
 /// The next leader rejects invalid packages with the same violations, and accepts valid ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn validation_rules_survive_a_failover() {
     const GOOD: &str = r#"{"price": 1}"#;
-    let mut scene = Scene::new().await;
+    let mut ctx = TestContext::new().await;
     let settings = QueueSettings {
         payload_schema: Some(r#"{"type": "object", "required": ["price"]}"#.to_owned()),
         allowed_kinds: Some(Names { names: vec!["offer".to_owned()] }),
         ..QueueSettings::default()
     };
-    scene.queue(QUEUE, settings).await;
+    ctx.queue(QUEUE, settings).await;
     let rejections = async |client: &Client| {
         let mut violations = Vec::new();
         for (kind, payload) in [("offer", "{}"), ("rumour", GOOD)] {
             let error =
-                client.submit(NewPackage::new(QUEUE, payload).with_kind(kind)).await.expect_err("it is refused");
+                client.submit(NewPackage::new(QUEUE, payload).with_kind(kind)).await.expect_err("a rejected submit");
             assert_eq!(error.reason(), "VALIDATION_FAILED", "{error}");
             violations.push(error.violations().to_vec());
         }
         violations
     };
-    let before = rejections(&scene.client).await;
-    let leader = scene.cluster.leader().await.unwrap();
-    scene.cluster.kill(leader).await.unwrap();
-    assert_eq!(rejections(&scene.client).await, before);
-    scene.client.submit(NewPackage::new(QUEUE, GOOD).with_kind("offer")).await.expect("it is taken");
+    let before = rejections(&ctx.client).await;
+    let leader = ctx.cluster.leader().await.unwrap();
+    ctx.cluster.kill(leader).await.unwrap();
+    assert_eq!(rejections(&ctx.client).await, before);
+    ctx.client.submit(NewPackage::new(QUEUE, GOOD).with_kind("offer")).await.expect("submit");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn explanations_survive_a_failover() {
-    let mut scene = Scene::new().await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
+    let mut ctx = TestContext::new().await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
     for id in ["first", "second"] {
-        scene.client.submit(NewPackage::new(QUEUE, "").with_id(id).with_kind("rare")).await.unwrap();
+        ctx.client.submit(NewPackage::new(QUEUE, "").with_id(id).with_kind("rare")).await.unwrap();
     }
     // A worker exists, but it does not accept this kind.
-    let mut other = scene.client.call_worker("other", [QUEUE]).with_kinds(["common"]);
+    let mut other = ctx.client.call_worker("other", [QUEUE]).with_kinds(["common"]);
     assert!(other.lease(1, Duration::ZERO).await.unwrap().leases.is_empty());
-    scene.client.pause_queue(QUEUE, None).await.unwrap();
-    let before = scene.client.explain_package(QUEUE, "second").await.unwrap();
+    ctx.client.pause_queue(QUEUE, None).await.unwrap();
+    let before = ctx.client.explain_package(QUEUE, "second").await.unwrap();
     let codes: Vec<Code> = before.reasons.iter().map(|reason| reason.code()).collect();
     assert_eq!(codes, [Code::QueuePaused, Code::KindNotTaken, Code::Behind]);
-    let leader = scene.cluster.leader().await.unwrap();
-    scene.cluster.kill(leader).await.unwrap();
-    let after = scene.client.explain_package(QUEUE, "second").await.unwrap();
+    let leader = ctx.cluster.leader().await.unwrap();
+    ctx.cluster.kill(leader).await.unwrap();
+    let after = ctx.client.explain_package(QUEUE, "second").await.unwrap();
     assert_eq!((after.state, after.reasons), (before.state, before.reasons));
 }
 
@@ -242,32 +245,32 @@ async fn explanations_survive_a_failover() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_topologies_are_atomic_across_a_leader_kill() {
     const APPLIES: usize = 10;
-    let mut scene = Scene::new().await;
+    let mut ctx = TestContext::new().await;
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let declarers = ["declarer-1", "declarer-2"]
-        .map(|name| tokio::spawn(declare(scene.client.clone(), scene.recorder.named(name), stopped.clone())));
+        .map(|name| tokio::spawn(declare(ctx.client.clone(), ctx.recorder.named(name), stopped.clone())));
     let applied = |history: &History| {
         let accepted = |event: &Event| matches!(event, Event::Applied { verdict: Verdict::Accepted, .. });
         history.records().iter().filter(|record| accepted(&record.event)).count()
     };
-    scene.wait_history("topologies", SOON, |history| (applied(history) >= APPLIES).then_some(())).await;
-    let leader = scene.cluster.leader().await.unwrap();
-    scene.cluster.kill(leader).await.unwrap();
-    let more = applied(&scene.history()) + APPLIES;
-    scene.wait_history("topologies of the next leader", SOON, |history| (applied(history) >= more).then_some(())).await;
-    scene.cluster.restart(leader).await.unwrap();
-    stop.send(true).expect("they declare");
+    ctx.wait_history("topologies", SOON, |history| (applied(history) >= APPLIES).then_some(())).await;
+    let leader = ctx.cluster.leader().await.unwrap();
+    ctx.cluster.kill(leader).await.unwrap();
+    let more = applied(&ctx.history()) + APPLIES;
+    ctx.wait_history("topologies of the next leader", SOON, |history| (applied(history) >= more).then_some(())).await;
+    ctx.cluster.restart(leader).await.unwrap();
+    stop.send(true).expect("the channel is open");
     for declarer in declarers {
-        tokio::time::timeout(SOON, declarer).await.expect("the last read is answered").unwrap();
+        tokio::time::timeout(SOON, declarer).await.expect("the last read returns").unwrap();
     }
-    scene.judge([]).await;
+    ctx.verify([]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topology_in_a_file_is_compared_applied_exported_and_pruned() {
-    let scene = Scene::new().await;
-    let addrs = &scene.cluster.addrs();
-    let file = scene.cluster.dir().join("topology.toml");
+    let ctx = TestContext::new().await;
+    let addrs = &ctx.cluster.addrs();
+    let file = ctx.cluster.dir().join("topology.toml");
     std::fs::write(&file, TOPOLOGY).unwrap();
     let file = file.to_str().unwrap();
     let dry = wharf(addrs, &["apply", "-f", file, "--dry-run"]).await;
@@ -279,11 +282,11 @@ async fn a_topology_in_a_file_is_compared_applied_exported_and_pruned() {
     assert_eq!(wharf(addrs, &["apply", "-f", file]).await.ok(), "");
 
     // Applying the export changes nothing. It omits the private queue and its route, which survive `--prune`.
-    let private_queue = scene.client.create_private_queue(QueueSettings::default()).await.unwrap().name;
+    let private_queue = ctx.client.create_private_queue(QueueSettings::default()).await.unwrap().name;
     wharf(addrs, &["route", "create", "ear", "--glob", ">", "--queue", &private_queue]).await.ok();
     let exported = wharf(addrs, &["export"]).await.ok().to_owned();
     assert!(exported.contains("expire_after_idle") && !exported.contains("private/"), "{exported}");
-    let copy = scene.cluster.dir().join("exported.toml");
+    let copy = ctx.cluster.dir().join("exported.toml");
     std::fs::write(&copy, &exported).unwrap();
     assert_eq!(wharf(addrs, &["apply", "-f", copy.to_str().unwrap(), "--prune"]).await.ok(), "", "{exported}");
 
@@ -295,7 +298,10 @@ async fn a_topology_in_a_file_is_compared_applied_exported_and_pruned() {
     let output = wharf(addrs, &["apply", "-f", file, "-o", "jsonl"]).await;
     let output: Value = serde_json::from_str(output.ok()).unwrap();
     assert_eq!((&output["action"], &output["name"]), (&"update".into(), &"fetch".into()));
-    assert_eq!((&output["fields"]["lease"]["before"], &output["fields"]["lease"]["after"]), (&"30s".into(), &"5s".into()));
+    assert_eq!(
+        (&output["fields"]["lease"]["before"], &output["fields"]["lease"]["after"]),
+        (&"30s".into(), &"5s".into())
+    );
     assert_eq!(wharf(addrs, &["apply", "-f", file, "--prune"]).await.ok(), "- route rest");
     // An empty file usually means that the command that generates it has failed.
     assert!(wharf(addrs, &["apply", "-f", "/dev/null", "--prune"]).await.fails(2).contains("declares nothing"));
@@ -307,8 +313,8 @@ async fn a_topology_in_a_file_is_compared_applied_exported_and_pruned() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn attribute_and_listener_commands() {
-    let scene = Scene::new().await;
-    let addrs = &scene.cluster.addrs();
+    let ctx = TestContext::new().await;
+    let addrs = &ctx.cluster.addrs();
     let set = wharf(addrs, &["attr", "set", "a/x", "1", "--label", "k=v", "-o", "json"]).await.json();
     assert_eq!((&set["value"], &set["labels"]["k"]), (&"1".into(), &"v".into()));
     wharf(addrs, &["attr", "set", "a/x", "2", "--if-absent"]).await.fails(1);

@@ -9,7 +9,7 @@ use wharf_machine::select::Action;
 use wharf_machine::steps::{DurableStep, Status};
 
 use super::{Result, Runner};
-use crate::build::Args;
+use crate::parse::Args;
 
 fn value(args: &mut Args) -> Result<Bytes> {
     let size = args.size("size")?.unwrap_or(0);
@@ -74,7 +74,7 @@ impl Runner {
         let seqs = args
             .rest()
             .iter()
-            .map(|id| self.stage.machine.package(&queue, id).map_or(u64::MAX, |view| view.seq))
+            .map(|id| self.harness.machine.package(&queue, id).map_or(u64::MAX, |view| view.seq))
             .collect();
         let max_revision = args.number("max_revision")?.unwrap_or(u64::MAX);
         Ok(Op::ChangePackages(ChangePackages {
@@ -88,7 +88,7 @@ impl Runner {
 
     pub(super) fn steps(&self, args: &mut Args) -> Result<String> {
         let (queue, id) = self.package_name(args)?;
-        let view = self.stage.machine.package(&queue, &id).map_err(|reject| format!("{reject:?}"))?;
+        let view = self.harness.machine.package(&queue, &id).map_err(|reject| format!("{reject:?}"))?;
         let run = view.run.unwrap_or_default();
         let line =
             |words: &[&str]| words.iter().copied().filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ") + "\n";

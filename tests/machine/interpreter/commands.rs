@@ -12,7 +12,7 @@ use wharf_machine::command::{
 };
 
 use super::{Pending, Result, Runner};
-use crate::build::{self, Args};
+use crate::parse::{self, Args};
 
 fn access(args: &mut Args) -> Result<ChangeAccess> {
     use wharf_base::proto::internal::change_access::{Change, Create, Disable, Enable, Permit, Revoke, Rotate};
@@ -80,7 +80,7 @@ impl Runner {
         let mut ids = Vec::new();
         let op = match name {
             "submit" => self.submit(args, &mut ids)?,
-            "route" => Op::CreateRoute(CreateRoute { route: Some(build::route(args)?) }),
+            "route" => Op::CreateRoute(CreateRoute { route: Some(parse::route(args)?) }),
             "delete_route" => {
                 Op::DeleteRoute(DeleteRoute { name: args.word("route")?, if_revision: args.number("if_revision")? })
             }
@@ -106,7 +106,7 @@ impl Runner {
                 let name = args.word("attribute")?;
                 Op::DeleteAttribute(DeleteAttribute { name, if_revision: args.number("if_revision")? })
             }
-            "alert" => Op::CreateAlert(CreateAlert { alert: Some(build::alert(args)?) }),
+            "alert" => Op::CreateAlert(CreateAlert { alert: Some(parse::alert(args)?) }),
             "delete_alert" => {
                 Op::DeleteAlert(DeleteAlert { name: args.word("alert")?, if_revision: args.number("if_revision")? })
             }
@@ -132,8 +132,8 @@ impl Runner {
                 let id = args.word("package")?;
                 let queues = args.text("to").unwrap_or_default();
                 let queues = queues.split(',').filter(|queue| !queue.is_empty()).map(str::to_owned).collect();
-                let mut package = build::package(args, self.stage.wall)?;
-                package.content_hash = build::content_hash(&package);
+                let mut package = parse::package(args, self.harness.wall)?;
+                package.content_hash = parse::content_hash(&package);
                 package.id = id;
                 let unrouted_ok = args.flag("unrouted_ok")?;
                 Op::Publish(Publish { subject, package: Some(package), queues, unrouted_ok })
@@ -181,7 +181,7 @@ impl Runner {
                 ids.push(id.clone());
                 Op::Retry(Retry { queue, id, if_revision: args.number("if_revision")? })
             }
-            "purge" => Op::Purge(Purge { queue: args.word("queue")?, states: build::states(args.rest())? }),
+            "purge" => Op::Purge(Purge { queue: args.word("queue")?, states: parse::states(args.rest())? }),
             "redrive" => Op::Redrive(Redrive {
                 from: args.word("from")?,
                 to: args.word("to")?,
@@ -196,11 +196,11 @@ impl Runner {
             "create" => {
                 let name = args.word("queue")?;
                 self.queue.clone_from(&name);
-                Op::CreateQueue(CreateQueue { name, settings: Some(build::queue_settings(args)?) })
+                Op::CreateQueue(CreateQueue { name, settings: Some(parse::queue_settings(args)?) })
             }
             "update" => Op::UpdateQueue(UpdateQueue {
                 name: args.word("queue")?,
-                settings: Some(build::queue_settings(args)?),
+                settings: Some(parse::queue_settings(args)?),
                 if_revision: args.number("if_revision")?,
             }),
             "delete" => Op::DeleteQueue(DeleteQueue { name: args.word("queue")?, force: args.flag("force")? }),
@@ -214,11 +214,11 @@ impl Runner {
                 sealed: name == "seal",
                 if_revision: args.number("if_revision")?,
             }),
-            "cluster" => Op::SetCluster(SetCluster { settings: Some(build::cluster_settings(args)?) }),
+            "cluster" => Op::SetCluster(SetCluster { settings: Some(parse::cluster_settings(args)?) }),
             "raise" => Op::RaiseVersion(RaiseVersion { version: args.word("version")?.parse()? }),
             "leader" => {
-                self.stage.term += 1;
-                Op::LeaderStarted(LeaderStarted { term: self.stage.term, node: args.number("node")?.unwrap_or(1) })
+                self.harness.term += 1;
+                Op::LeaderStarted(LeaderStarted { term: self.harness.term, node: args.number("node")?.unwrap_or(1) })
             }
             "node_memory" => Op::SetNodeMemory(SetNodeMemory { bytes: args.size("bytes")?.unwrap_or(0) }),
             "rewind" => Op::RewindClock(RewindClock {}),
@@ -251,7 +251,7 @@ impl Runner {
             }
             "note_backup" => {
                 self.backup.clear();
-                self.stage.machine.freeze().write(&mut self.backup)?;
+                self.harness.machine.freeze().write(&mut self.backup)?;
                 Op::NoteBackup(NoteBackup {})
             }
             "step" | "suspend" | "progress" => self.handler_command(name, args, &mut ids)?,
@@ -277,13 +277,13 @@ impl Runner {
     }
 
     fn submit(&mut self, args: &mut Args, ids: &mut Vec<String>) -> Result<Op> {
-        let template = build::package(args, self.stage.wall)?;
+        let template = parse::package(args, self.harness.wall)?;
         let atomic = args.flag("atomic")?;
         let mut packages = Vec::new();
         for word in args.rest() {
             let (queue, id) = self.split(&word);
             ids.push(id.clone());
-            let content_hash = build::content_hash(&template);
+            let content_hash = parse::content_hash(&template);
             packages.push(NewPackage { queue, id, content_hash, ..template.clone() });
         }
         Ok(Op::Submit(Submit { packages, atomic }))
@@ -361,10 +361,10 @@ impl Runner {
             payload: Bytes::from(args.text("child_payload").unwrap_or_default()),
             reply_to: args.text("child_reply").unwrap_or_default(),
             expiry: args.millis("child_ttl")?.map(Expiry::TtlMs),
-            flow: build::flow(args, "child_")?,
+            flow: parse::flow(args, "child_")?,
             ..NewPackage::default()
         };
-        let content_hash = build::content_hash(&template);
+        let content_hash = parse::content_hash(&template);
         let words = args.text("children").unwrap_or_default();
         let named = words.split(',').filter(|word| !word.is_empty()).map(|word| {
             let (queue, id) = self.split(word);

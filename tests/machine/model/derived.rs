@@ -67,7 +67,8 @@ impl Model {
                 && *candidate.profile.kind == *package.kind
         };
         let place = self.derived.iter().position(is_match);
-        let place = place.ok_or_else(|| format!("{key:?} finished, but {target} received nothing: {:?}", self.derived))?;
+        let place =
+            place.ok_or_else(|| format!("{key:?} finished, but {target} received nothing: {:?}", self.derived))?;
         let id = self.derived.remove(place).id;
         let own = (target.to_owned(), key.1.clone());
         if id == key.1 {
@@ -78,8 +79,8 @@ impl Model {
         }
         // The target accepts it even if the queue had ended.
         self.revived_now.insert(target.to_owned());
-        let candidate = Package { reply_to: String::new(), forward_to: String::new(), ..package.clone() };
-        self.add_copy(target, id, candidate);
+        let copy = Package { reply_to: String::new(), forward_to: String::new(), ..package.clone() };
+        self.add_copy(target, id, copy);
         Ok(())
     }
 
@@ -130,7 +131,7 @@ impl Model {
             let mut places: Vec<u64> = keys.iter().map(|key| self.packages[*key].place).collect();
             places.sort_unstable();
             for (key, place) in keys.into_iter().zip(places) {
-                self.packages.get_mut(key).expect("it arrived").place = place;
+                self.packages.get_mut(key).expect("the copy exists").place = place;
             }
         }
     }

@@ -29,7 +29,9 @@ impl ChangeTracker {
                 return invalid(&format!("after revision {}", self.last));
             }
             match change.from {
-                None if before.is_some_and(|state| !state.is_finished()) => return invalid("the package already exists"),
+                None if before.is_some_and(|state| !state.is_finished()) => {
+                    return invalid("the package already exists");
+                }
                 Some(_) if change.from != before => return invalid(&format!("it was {before:?}")),
                 _ => {}
             }

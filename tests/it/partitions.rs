@@ -6,8 +6,8 @@ use wharf::proto::v1;
 use wharf_testkit::proxy::Direction;
 use wharf_testkit::wait;
 
-use super::harness::{QUEUE, SOON, Scene, submit};
-use super::refusals::{Stream, hello};
+use super::harness::{QUEUE, SOON, TestContext, submit};
+use super::rejections::{Stream, hello};
 use super::scenarios::lost_worker::{cut_off, with_short_grace};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -29,25 +29,25 @@ async fn traffic_in_both_directions_is_dropped() {
 /// follower.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_worker_that_never_pings_loses_its_session() {
-    let scene = with_short_grace(Scene::proxied().await).await;
-    scene.queue(QUEUE, QueueSettings::default()).await;
+    let ctx = with_short_grace(TestContext::proxied().await).await;
+    ctx.queue(QUEUE, QueueSettings::default()).await;
     let mut workers = Vec::new();
-    for addr in scene.cluster.proxied_addrs().split(',') {
-        let channel = Channel::from_shared(format!("http://{addr}")).expect("an address makes a URI").connect_lazy();
+    for addr in ctx.cluster.proxied_addrs().split(',') {
+        let channel = Channel::from_shared(format!("http://{addr}")).expect("a valid URI").connect_lazy();
         let hello = v1::Hello { max_in_flight: 1, ..hello(addr) };
-        let stream = Stream::open(&channel, hello).await.expect("it is welcome");
+        let stream = Stream::open(&channel, hello).await.expect("open a session");
         workers.push((channel, stream));
     }
-    submit(&scene, QUEUE, workers.len()).await;
-    let all = || async { leased(&scene).await.filter(|leased| *leased == workers.len() as u64) };
+    submit(&ctx, QUEUE, workers.len()).await;
+    let all = || async { leased(&ctx).await.filter(|leased| *leased == workers.len() as u64) };
     wait::until("a lease for each worker", SOON, all).await.unwrap();
-    scene.cluster.cut_all(Direction::Both);
+    ctx.cluster.cut_all(Direction::Both);
     // The sessions expire long before the leases would.
-    let none = || async { leased(&scene).await.filter(|leased| *leased == 0) };
+    let none = || async { leased(&ctx).await.filter(|leased| *leased == 0) };
     wait::until("the end of their sessions", SOON, none).await.unwrap();
 }
 
 /// The number of leased packages, or `None` if the request fails.
-async fn leased(scene: &Scene) -> Option<u64> {
-    Some(scene.client.get_queue(QUEUE).await.ok()?.stats?.leased)
+async fn leased(ctx: &TestContext) -> Option<u64> {
+    Some(ctx.client.get_queue(QUEUE).await.ok()?.stats?.leased)
 }

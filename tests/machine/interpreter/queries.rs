@@ -6,24 +6,24 @@ use wharf_machine::Wanted;
 use wharf_machine::command::{ApplyTopology, CreateQueue};
 
 use super::{Result, Runner};
-use crate::build::{self, Args};
+use crate::parse::{self, Args};
 use crate::render;
 
 impl Runner {
     /// Runs a query, or returns `None` if the line is not one.
     pub(super) fn query(&mut self, name: &str, args: &mut Args) -> Result<Option<String>> {
         let mut out = String::new();
-        let machine = &self.stage.machine;
+        let machine = &self.harness.machine;
         match name {
             // Collects declarations for the next `apply` or `compare`.
             "declare" => {
                 let name = args.word("queue")?;
-                self.declared.queues.push(CreateQueue { name, settings: Some(build::queue_settings(args)?) });
+                self.declared.queues.push(CreateQueue { name, settings: Some(parse::queue_settings(args)?) });
             }
-            "declare_route" => self.declared.routes.push(build::route(args)?),
-            "declare_alert" => self.declared.alerts.push(build::alert(args)?),
+            "declare_route" => self.declared.routes.push(parse::route(args)?),
+            "declare_alert" => self.declared.alerts.push(parse::alert(args)?),
             "declare_schedule" => {
-                self.declared.schedules.push(build::schedule(args.word("schedule")?, args, self.stage.wall)?);
+                self.declared.schedules.push(parse::schedule(args.word("schedule")?, args, self.harness.wall)?);
             }
             "schedules" => {
                 for view in machine.schedules_after("", None, usize::MAX) {
@@ -104,7 +104,7 @@ impl Runner {
             "list" => {
                 let queue = args.word("queue")?;
                 let wanted = Wanted {
-                    states: build::states(args.rest())?.into_iter().fold(0, |bits, state| bits | 1 << state),
+                    states: parse::states(args.rest())?.into_iter().fold(0, |bits, state| bits | 1 << state),
                     labels: args.labels(),
                     kind: args.text("kind").unwrap_or_default(),
                 };
@@ -154,16 +154,19 @@ impl Runner {
                 for word in args.rest() {
                     let (queue, id) = self.split(&word);
                     match machine.explain(&queue, &id) {
-                        Ok(explanation) => {
-                            writeln!(out, "{queue}/{id} {} {}", explanation.state.as_str(), render::whys(&explanation.reasons))?
-                        }
+                        Ok(explanation) => writeln!(
+                            out,
+                            "{queue}/{id} {} {}",
+                            explanation.state.as_str(),
+                            render::whys(&explanation.reasons)
+                        )?,
                         Err(reject) => writeln!(out, "{queue}/{id} refused: {}", render::reject(&reject))?,
                     }
                 }
             }
             "purgeable" => {
                 let queue = args.word("queue")?;
-                match machine.count_purgeable(&queue, &build::states(args.rest())?) {
+                match machine.count_purgeable(&queue, &parse::states(args.rest())?) {
                     Ok(count) => writeln!(out, "{count}")?,
                     Err(reject) => writeln!(out, "refused: {}", render::reject(&reject))?,
                 }
