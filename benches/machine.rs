@@ -1,7 +1,6 @@
 //! Benchmarks `apply` with backlogs of different sizes.
 //!
-//! Each measured call applies one batch that touches [`GROUP`] packages. Untimed setup restores the backlog before
-//! each.
+//! Each measured call applies one batch that touches [`GROUP`] packages. Untimed setup restores the backlog before each.
 
 use std::cell::RefCell;
 
@@ -33,8 +32,7 @@ const TTL_MS: u64 = 500;
 const PAST_TTL_MS: u64 = 600;
 /// The number of queues that a publish reaches, each through its own route.
 const FANOUT: usize = 100;
-/// The number of routes that do not match. `ROUTE_KINDS` lists their forms: regexes with and without literals, and
-/// globs.
+/// The number of routes that do not match. `ROUTE_KINDS` lists their forms: regexes with and without literals, and globs.
 const OTHERS: usize = 1_000;
 const ROUTE_KINDS: [&str; 7] = ["none", "anchored", "unanchored", "within", "same_head", "no_text", "glob"];
 

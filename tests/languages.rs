@@ -1,5 +1,4 @@
-//! Runs the Python and Node.js examples, which use only `proto/`, through their own launch scripts while leaders are
-//! killed.
+//! Runs the Python and Node.js examples, which use only `proto/`, through their own launch scripts while leaders are killed.
 //!
 //! The tests report a skip if python3, node or their registries are unavailable. With `WHARF_CI=1` a skip is a failure.
 

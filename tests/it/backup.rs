@@ -191,7 +191,7 @@ async fn a_learner_or_a_node_in_a_membership_change_can_be_recovered() {
     }
     ctx.cluster.check_agreement().await.unwrap();
     let dirs = data_dirs(&ctx).await;
-    // Node 2 never sees the change. On node 1 it is cut off at any stage.
+    // Node 2 never sees the change. On node 1 the kill interrupts it at an arbitrary point.
     ctx.cluster.freeze(2).unwrap();
     let _ = client.with_timeout(Duration::from_millis(20)).promote_members(&[3]).await;
     ctx.cluster.kill_all().await.unwrap();

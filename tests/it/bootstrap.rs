@@ -42,9 +42,7 @@ fn write_files(folder: &Path, lease: &str) {
 async fn wait_for_bootstrap(ctx: &TestContext, times: usize) {
     let has_logged = |node| ctx.cluster.log(node).is_ok_and(|log| log.matches("--bootstrap").count() >= times);
     let all = || async { ctx.cluster.ids().into_iter().all(has_logged).then_some(()) };
-    until("each node tells what became of its file", SOON, all)
-        .await
-        .unwrap_or_else(|late| panic!("each node to log its bootstrap outcome"));
+    until("each node to log its bootstrap outcome", SOON, all).await.unwrap_or_else(|error| panic!("{error}"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,6 +130,6 @@ async fn topologies_are_applied_atomically_while_the_leader_is_killed() {
     ctx.cluster.restart(leader).await.expect("restart the node");
     // The threshold rose above the queue depth, so the alert fired twice: raised, then cleared.
     let over = || async { client.get_alert("deep").await.ok().filter(|alert| !alert.raised && alert.fired == 2) };
-    until("the alert is over", SOON, over).await.unwrap_or_else(|late| panic!("the alert to clear"));
+    until("the alert to clear", SOON, over).await.unwrap_or_else(|error| panic!("{error}"));
     ctx.cluster.check_agreement().await.expect("the nodes agree");
 }

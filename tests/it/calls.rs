@@ -72,7 +72,7 @@ async fn unary_workers_keep_their_leases_when_the_leader_is_killed() {
     let workers = spawn_workers(&ctx, &deliveries);
     let keys = submit(&ctx, QUEUE, PACKAGES).await;
     let half = || async { (deliveries.lock().len() > PACKAGES / 4).then_some(()) };
-    wharf_testkit::wait::until("a part of the work", SOON, half).await.unwrap();
+    wharf_testkit::wait::until("some progress", SOON, half).await.unwrap();
     let leader = ctx.cluster.leader().await.unwrap();
     ctx.cluster.kill(leader).await.unwrap();
     ctx.wait_ended(QUEUE, WITHIN).await;

@@ -105,7 +105,7 @@ async fn a_full_disk_rejects_only_submits_and_recovers() {
     // With the reserve nearly used up, the leader transfers leadership and work continues.
     let more = disk.fill(limits::SEGMENT_BYTES / 2);
     let away = || async { ctx.cluster.leader().await.ok().filter(|leader| !ON_SMALL_DISK.contains(leader)) };
-    wait::until("a leader with room", SOON, away).await.unwrap_or_else(|late| panic!("a leader with free space"));
+    wait::until("a leader with free space", SOON, away).await.unwrap_or_else(|error| panic!("{error}"));
     wait_completed(&ctx, 100).await;
     let still = || async {
         let refusal = try_submit(&ctx, "refused").await.expect_err("the disk is still full");
@@ -123,7 +123,7 @@ async fn a_full_disk_rejects_only_submits_and_recovers() {
         let status = ctx.cluster.status(ON_SMALL_DISK[0]).await.ok()?;
         status.alarms.is_empty().then_some(())
     };
-    wait::until("the alarm's end", SOON, no_alarm).await.unwrap_or_else(|late| panic!("the alarm to clear"));
+    wait::until("the alarm to clear", SOON, no_alarm).await.unwrap_or_else(|error| panic!("{error}"));
     ctx.wait_ended(QUEUE, SOON).await;
     worker.finish(SOON).await.expect("the worker exits");
     ctx.verify_finished(keys).await;

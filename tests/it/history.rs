@@ -36,7 +36,7 @@ async fn history(ctx: &TestContext, until: u64) -> HistoryPage {
             }
         }
     };
-    wait::until("history up to the present", SOON, read).await.unwrap_or_else(|late| panic!("the history to catch up"))
+    wait::until("the history to catch up", SOON, read).await.unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// The node is killed while it writes, and then replays its log. No entry is duplicated or missing.

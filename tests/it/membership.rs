@@ -173,8 +173,7 @@ async fn wiped_nodes_replaced_by_one_command_each_under_load() {
     wharf(&addrs, &args).await.ok();
     production.wait_confirmed(100, SOON).await.unwrap();
 
-    // The replaced node leads, and the next wiped node replays its log from the start, where it still has its old
-    // identity.
+    // The replaced node leads, and the next wiped node replays its log from the start, where it still has its old identity.
     ctx.client.transfer_leadership(wiped).await.unwrap();
     let next = ctx.cluster.ids().into_iter().find(|node| *node != wiped).unwrap();
     ctx.cluster.wipe(next).await.unwrap();

@@ -25,8 +25,7 @@ async fn traffic_in_both_directions_is_dropped() {
     cut_off(Direction::Both).await;
 }
 
-/// A worker that never pings is detected through its connection alone, whether it is connected to the leader or to a
-/// follower.
+/// A worker that never pings is detected through its connection alone, whether it is connected to the leader or to a follower.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_worker_that_never_pings_loses_its_session() {
     let ctx = with_short_grace(TestContext::proxied().await).await;

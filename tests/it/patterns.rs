@@ -39,7 +39,7 @@ async fn kill_leader_midway(ctx: &mut TestContext, queue: &str) {
         let queue = client.get_queue(queue).await.ok()?;
         (queue.stats?.completed as usize > PACKAGES / 5).then_some(())
     };
-    wharf_testkit::wait::until("a part of the work", SOON, begun).await.unwrap();
+    wharf_testkit::wait::until("some progress", SOON, begun).await.unwrap();
     let leader = ctx.cluster.leader().await.unwrap();
     ctx.cluster.kill(leader).await.unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;

@@ -398,7 +398,7 @@ async fn compression_stop_conditions_and_rotation_by_age() {
     let persister =
         Background::start(&addrs, &["persist", "--queue", QUEUE, "--to", &to, "--rotate-every", "50ms"], &log);
     let closed = || async { files(&dir).iter().any(|file| file.extension().unwrap() == "jsonl").then_some(()) };
-    wait::until("a file of its age", SOON, closed).await.unwrap_or_else(|late| panic!("a rotated file"));
+    wait::until("a rotated file", SOON, closed).await.unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(lines(&dir)[0]["payload_base64"], "/wA=");
     assert!(lines(&dir)[0].get("subject").is_none());
     drop(persister);

@@ -1,5 +1,4 @@
-//! Attributes, listeners, private queues, validation rules and topology files, through the CLI and across a leader
-//! kill.
+//! Attributes, listeners, private queues, validation rules and topology files, through the CLI and across a leader kill.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -101,8 +100,7 @@ async fn wait_listening(client: &Client, subscription: &mut wharf::client::Subsc
     tokio::time::timeout(SOON, heard).await.unwrap_or_else(|_| panic!("{subject}: {:?}", client.addresses()));
 }
 
-/// Each listener receives the packages that match its filter, and reports when it has resubscribed after a node
-/// restart.
+/// Each listener receives the packages that match its filter, and reports when it has resubscribed after a node restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn listeners_receive_matching_packages_and_resubscribe_after_a_restart() {
     let mut ctx = TestContext::new().await;
@@ -157,8 +155,7 @@ async fn listeners_receive_matching_packages_and_resubscribe_after_a_restart() {
 async fn a_private_queue_receives_replies_and_expires() {
     let mut ctx = TestContext::new().await;
     ctx.queue(QUEUE, QueueSettings::default()).await;
-    // Long enough for the steps before the listener's lease and its completions. The test waits for both periods to
-    // expire.
+    // Long enough for the steps before the listener's lease and its completions. The test waits for both periods to expire.
     let long = duration(Duration::from_secs(10));
     let settings = QueueSettings { expire_after_idle: long, lease: long, ..QueueSettings::default() };
     let inbox = ctx.client.create_private_queue(settings).await.unwrap().name;
@@ -188,7 +185,7 @@ async fn a_private_queue_receives_replies_and_expires() {
     drop(listener);
     let client = ctx.client.clone();
     let gone = || async { client.get_queue(&inbox).await.is_err_and(|error| error.is_not_found()).then_some(()) };
-    until("the queue is gone", Duration::from_secs(120), gone).await.unwrap();
+    until("the queue to expire", Duration::from_secs(120), gone).await.unwrap();
     ctx.cluster.restart(leader).await.unwrap();
     ctx.cluster.check_agreement().await.expect("the nodes agree");
 }

@@ -116,7 +116,7 @@ async fn a_second_ctrl_c_exits_without_waiting_for_the_cluster() {
         let mask = u64::from_str_radix(mask.trim(), 16).expect("a number");
         (mask & (1 << (Signal::INT.as_raw() - 1)) != 0).then_some(())
     };
-    wait::until("its hearing", SOON, catches).await.unwrap_or_else(|late| panic!("the SIGINT handler"));
+    wait::until("the SIGINT handler", SOON, catches).await.unwrap_or_else(|error| panic!("{error}"));
     interrupt(&call);
     let mut notes = BufReader::new(call.stderr.take().expect("a piped stream")).lines();
     let note = timeout(SOON, notes.next_line()).await.expect("a note on stderr").unwrap();

@@ -340,7 +340,7 @@ async fn failed_and_killed_components_are_reported_and_set_the_exit_code() {
         let states = ["given up: exit 3", "given up: exit 1 ", "given up: exit 127", "running"];
         states.iter().all(|state| list.ok().contains(state)).then_some(())
     };
-    wait::until("how each component stands", SOON, listed).await.unwrap_or_else(|late| panic!("the component states"));
+    wait::until("the component states", SOON, listed).await.unwrap_or_else(|error| panic!("{error}"));
     let all = wharf(addrs, &["worker", "list", "-o", "json"]).await.json();
     let once = all.as_array().expect("a list").iter().find(|one| one["component"] == "once");
     let once = once.unwrap_or_else(|| panic!("the component is not listed: {all}"));

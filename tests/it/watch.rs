@@ -50,8 +50,7 @@ fn id(event: &Event) -> &str {
     &event.package.as_ref().expect("an event has its package").id
 }
 
-/// Checks that revisions increase and that each event starts from its package's previous state. Returns each package's
-/// last event.
+/// Checks that revisions increase and that each event starts from its package's previous state. Returns each package's last event.
 fn check_chain(events: &[Event]) -> BTreeMap<String, Event> {
     let mut last: BTreeMap<String, Event> = BTreeMap::new();
     let mut revision = 0;

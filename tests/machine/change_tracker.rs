@@ -1,5 +1,4 @@
-//! Rebuilds package states from the change stream alone and compares them with the machine. `Watch` and history rely on
-//! this.
+//! Rebuilds package states from the change stream alone and compares them with the machine. `Watch` and history rely on this.
 
 use std::collections::BTreeMap;
 
@@ -64,8 +63,7 @@ impl ChangeTracker {
             return Ok(());
         }
         let reported = change.package();
-        // Times are not compared, because a later command in the batch may have moved the clocks' base or the lease
-        // deadline.
+        // Times are not compared, because a later command in the batch may have moved the clocks' base or the lease deadline.
         let same = reported.state == view.state
             && reported.fence == view.fence
             && reported.attempts == view.attempts
@@ -79,8 +77,7 @@ impl ChangeTracker {
         if same { Ok(()) } else { Err(format!("the change has {reported:?}\nbut the state has {view:?}")) }
     }
 
-    /// Checks that every package in the snapshot has the tracked state, and that every other tracked package is
-    /// finished.
+    /// Checks that every package in the snapshot has the tracked state, and that every other tracked package is finished.
     pub fn matches_snapshot(&self, snapshot: &[u8]) -> Result<(), String> {
         let mut queues = Vec::new();
         let mut stored = BTreeMap::new();

@@ -1,6 +1,5 @@
-//! Random runs that combine scheduling (with few keys, so that features collide) with steps, restores, redrives between
-//! queues, quotas, limits and an upgrade from the previous machine version. At the end, following the advice of
-//! `explain` must finish every package.
+//! Random runs that combine scheduling (with few keys, so that features collide) with steps, restores, redrives between queues, quotas,
+//! limits and an upgrade from the previous machine version. At the end, following the advice of `explain` must finish every package.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

@@ -77,8 +77,7 @@ fn four_equal_workers_end_within_a_tenth_of_each_other() {
     }
 }
 
-/// More credit means a larger prefetch, not faster work. At equal speed, a worker gets no more than its share while all
-/// are busy.
+/// More credit means a larger prefetch, not faster work. At equal speed, a worker gets no more than its share while all are busy.
 #[test]
 fn workers_of_unequal_credit_share_by_credit() {
     let completed = simulate(&[2, 8], 10);

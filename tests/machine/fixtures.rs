@@ -1,8 +1,7 @@
 //! Stored format compatibility: every version must decode the log entries of all earlier ones.
 //!
-//! `tests/fixtures/stored/NAME.hex` is an encoded batch. `WHARF_BLESS=1 cargo test --test machine fixtures` writes
-//! missing files and never overwrites one. When a stored message gains a field, add a sample below and a new fixture
-//! such as `NAME.v2.hex`, and keep the old one.
+//! `tests/fixtures/stored/NAME.hex` is an encoded batch. `WHARF_BLESS=1 cargo test --test machine fixtures` writes missing files and never
+//! overwrites one. When a stored message gains a field, add a sample below and a new fixture such as `NAME.v2.hex`, and keep the old one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

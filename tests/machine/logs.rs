@@ -1,9 +1,8 @@
 //! Replays recorded logs. Nodes of different releases apply the same log, so each must reach the recorded states.
 //!
-//! `tests/fixtures/logs/vN.zst` holds random runs under machine version N, with the state hash after each entry.
-//! `vN-scheduling.zst` adds scheduling, tokens and a tight memory budget. `WHARF_BLESS=1 cargo test --test machine
-//! logs` writes both for the current version if they are missing. It never overwrites one, and never records a released
-//! version again.
+//! `tests/fixtures/logs/vN.zst` holds random runs under machine version N, with the state hash after each entry. `vN-scheduling.zst` adds
+//! scheduling, tokens and a tight memory budget. `WHARF_BLESS=1 cargo test --test machine logs` writes both for the current version if they
+//! are missing. It never overwrites one, and never records a released version again.
 //!
 //! `tests/compat/ce2ef09/log.zst` is the log of a node of that release, with steps, signals, suspended packages and quotas.
 

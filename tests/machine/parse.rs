@@ -16,8 +16,7 @@ use wharf_machine::command::{
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// The positional and named arguments of a script line. An unread argument is an error, so that a typo cannot silently
-/// weaken a test.
+/// The positional and named arguments of a script line. An unread argument is an error, so that a typo cannot silently weaken a test.
 pub struct Args {
     positional: VecDeque<String>,
     named: BTreeMap<String, String>,

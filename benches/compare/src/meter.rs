@@ -1,8 +1,7 @@
 //! Counts and times confirmations and deliveries. A package's body begins with its number and due time, so that
 //! producers and consumers can identify it.
 //!
-//! Latency is measured from the due time rather than the send time, which avoids coordinated omission when a peer
-//! stalls.
+//! Latency is measured from the due time rather than the send time, which avoids coordinated omission when a peer stalls.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -131,8 +131,7 @@ async fn submit(ctx: &TestContext, kind: &str, count: u64) {
     }
 }
 
-/// Measures submit-to-delivery latencies one package at a time, alternating between the clusters so that noise affects
-/// both.
+/// Measures submit-to-delivery latencies one package at a time, alternating between the clusters so that noise affects both.
 async fn deliveries(contexts: [&TestContext; 2]) -> [Vec<Duration>; 2] {
     let mut workers = contexts.map(RareWorker::start);
     let mut times = [Vec::new(), Vec::new()];

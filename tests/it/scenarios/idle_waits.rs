@@ -10,8 +10,7 @@ use wharf::proto::v1::package_service_client::PackageServiceClient;
 
 use crate::harness::{QUEUE, SOON, TestContext, submit};
 
-/// Calls are sent in groups of this size, because one large burst would leave more in the allocators than the waits
-/// use.
+/// Calls are sent in groups of this size, because one large burst would leave more in the allocators than the waits use.
 const GROUP_SIZE: usize = 500;
 /// Resource use of all nodes. Memory counts only anonymous pages, because file-backed ones come and go.
 #[derive(Clone, Copy, Debug, Default)]

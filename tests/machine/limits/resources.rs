@@ -197,8 +197,7 @@ fn queues_per_publish() {
     assert_ok(one(&mut harness, publish("b", &names[1..])));
 }
 
-/// Results forwarded to many queues. Completions past one command's limit are rejected, and succeed when they are
-/// resent.
+/// Results forwarded to many queues. Completions past one command's limit are rejected, and succeed when they are resent.
 #[test]
 fn copies_of_forwarded_results() {
     let mut harness = setup();

@@ -73,8 +73,7 @@ impl Model {
         session.leases.values().any(|key| self.packages[key].suspect)
     }
 
-    /// The package must be the oldest of the highest priority among the eligible ones in its queue, or the oldest of
-    /// them all.
+    /// The package must be the oldest of the highest priority among the eligible ones in its queue, or the oldest of them all.
     pub(super) fn check_order(&self, session: &str, key: &Key) -> Check {
         let package = &self.packages[key];
         let others = || self.packages.iter().filter(|(other, _)| other.0 == key.0 && self.eligible(session, other));

@@ -1,5 +1,4 @@
-//! A reference model of the state machine, written to be obviously correct: it has no indexes or timers, and every rule
-//! is a scan.
+//! A reference model of the state machine, written to be obviously correct: it has no indexes or timers, and every rule is a scan.
 //!
 //! The model predicts replies, states, attempts, sessions and counters. It does not predict grants but validates them:
 //! the rules must allow each one, and no grant may be possible once the machine reports no deferred work. Where the
@@ -445,8 +444,7 @@ impl Model {
 }
 
 impl Package {
-    /// Whether it is finished and subject to retention. DEAD packages are not, unless they were moved to a dead-letter
-    /// queue.
+    /// Whether it is finished and subject to retention. DEAD packages are not, unless they were moved to a dead-letter queue.
     fn is_retained(&self) -> bool {
         self.gone.is_none() && self.state.is_finished() && (self.state != State::Dead || self.moved)
     }

@@ -423,8 +423,7 @@ impl Model {
         Ok(())
     }
 
-    /// Closes draining sessions without leases. A detached unary session stays, so that its next call learns of the
-    /// drain.
+    /// Closes draining sessions without leases. A detached unary session stays, so that its next call learns of the drain.
     pub(super) fn close_drained(&mut self) {
         let waits = |session: &Session| session.unary && session.detached.is_some();
         self.sessions.retain(|_, session| !session.draining || !session.leases.is_empty() || waits(session));

@@ -108,8 +108,7 @@ fn measure(args: &Args, work: Duration) -> Result<Figures> {
     Ok([cpu / f64::from(count), p50, p99, stolen / f64::from(args.seconds)])
 }
 
-/// Submits `count` packages, one per `pause`, and completes each when it returns. Returns the ms from due time to
-/// return.
+/// Submits `count` packages, one per `pause`, and completes each when it returns. Returns the ms from due time to return.
 fn drive(mut leader: &TcpStream, pause: Duration, count: u32) -> Result<Vec<f64>> {
     let begin = Instant::now() + pause;
     let (mut latencies, mut completed) = (Vec::new(), 0);
