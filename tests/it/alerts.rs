@@ -146,10 +146,7 @@ async fn every_firing_arrives_despite_webhook_failures_and_a_leader_kill() {
     }
     worker.abort();
     for node in ctx.cluster.ids() {
-        assert!(
-            !ctx.cluster.log(node).expect("read the node's log").contains("secret"),
-            "the log leaks the webhook's key"
-        );
+        assert!(!ctx.cluster.log(node).expect("read the node's log").contains("secret"), "a secret is logged");
     }
     ctx.cluster.check_agreement().await.expect("the nodes agree");
 }

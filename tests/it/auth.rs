@@ -196,13 +196,7 @@ async fn a_worker_follows_its_token_file_and_stops_when_it_is_revoked() {
     until("the handler", || async { ctx.path("started").exists().then_some(()) }).await;
 
     ctx.sh_as("admin", "wharf token rotate worker --overlap 3s > next && mv next worker.token").await.ok();
-    while !timeout(SOON, notes.next_line())
-        .await
-        .unwrap()
-        .unwrap()
-        .expect("the worker keeps running")
-        .contains("reconnected")
-    {}
+    while !timeout(SOON, notes.next_line()).await.unwrap().unwrap().expect("a log line").contains("reconnected") {}
     ctx.sh("touch finish").await.ok();
     let package = ctx.client.wait_package(QUEUE, "a", SOON).await.unwrap();
     assert_eq!((package.state(), package.attempts), (wharf::client::State::Completed, 1));

@@ -31,14 +31,7 @@ async fn submit(client: &Client, ids: impl IntoIterator<Item = u32>) {
 }
 
 async fn lease(client: &Client) -> CallLease {
-    client
-        .call_worker("test", [QUEUE])
-        .lease(1, SOON / 2)
-        .await
-        .expect("lease packages")
-        .leases
-        .pop()
-        .expect("a package")
+    client.call_worker("test", [QUEUE]).lease(1, SOON / 2).await.expect("a lease").leases.pop().expect("a package")
 }
 
 async fn ready(client: &Client) -> u64 {

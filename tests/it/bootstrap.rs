@@ -122,9 +122,7 @@ async fn topologies_are_applied_atomically_while_the_leader_is_killed() {
     let leader = ctx.cluster.leader().await.expect("find the leader");
     ctx.cluster.kill(leader).await.expect("kill the process");
     let later = seen + ROUNDS;
-    tokio::time::timeout(SOON, watch(&client, &mut seen, later))
-        .await
-        .expect("topologies are applied after the failover");
+    tokio::time::timeout(SOON, watch(&client, &mut seen, later)).await.expect("more topologies");
     stop.store(true, Ordering::SeqCst);
     applying.await.expect("apply every topology");
     ctx.cluster.restart(leader).await.expect("restart the node");

@@ -140,11 +140,8 @@ async fn package_commands() {
     wharf(addrs, &["queue", "create", "ops"]).await.ok();
     let alert =
         ["alert", "create", "late", "--on", "queue-age", "--of", QUEUE, "--above", "1h", "--to", "ops", "-o", "json"];
-    let created = wharf(addrs, &alert).await.json();
-    assert_eq!(
-        (&created["on"], &created["above"], &created["raised"]),
-        (&"queue-age".into(), &"3600s".into(), &false.into())
-    );
+    let late = wharf(addrs, &alert).await.json();
+    assert_eq!((&late["on"], &late["above"], &late["raised"]), (&"queue-age".into(), &"3600s".into(), &false.into()));
     assert_eq!(wharf(addrs, &["alert", "test", "late", "-o", "json"]).await.json()["fired"], 1);
     assert!(wharf(addrs, &["get", "ops", "late#1", "--payload"]).await.ok().contains("\"event\":\"test\""));
     assert!(wharf(addrs, &["alert", "list"]).await.ok().contains("above 1h"));
@@ -307,11 +304,7 @@ async fn cluster_commands() {
     let set = ["cluster", "set", "--auto-create-queues", "true", "--session-grace", "4s", "-o", "json"];
     let settings = wharf(addrs, &set).await.json();
     assert_eq!((&settings["auto_create_queues"], &settings["session_grace"]), (&true.into(), &"4s".into()));
-    assert_eq!(
-        wharf(addrs, &["cluster", "set", "-o", "json"]).await.json(),
-        settings,
-        "omitted settings are unchanged"
-    );
+    assert_eq!(wharf(addrs, &["cluster", "set", "-o", "json"]).await.json(), settings, "nothing is reset");
     wharf(addrs, &["submit", "new", "--payload", "x"]).await.ok();
 
     let leader = ctx.cluster.leader().await.unwrap();

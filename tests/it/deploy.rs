@@ -44,11 +44,7 @@ async fn the_service_manager_is_notified() {
     let mut node = start(dir.path(), &notify);
 
     assert_eq!(notification(&socket, SOON).await.as_deref(), Some("READY=1"), "ready even without a leader");
-    assert_eq!(
-        notification(&socket, Duration::from_millis(300)).await,
-        None,
-        "no message while the state is unchanged"
-    );
+    assert_eq!(notification(&socket, Duration::from_millis(300)).await, None, "no further message");
     let pid = rustix::process::Pid::from_raw(node.id().unwrap() as i32).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     assert_eq!(notification(&socket, SOON).await.as_deref(), Some("STOPPING=1"));

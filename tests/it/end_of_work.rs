@@ -53,13 +53,8 @@ async fn work_ends_after_the_last_retry() {
     let history = ctx.verify_finished(keys).await;
     // Compare with the end of the handler, because one worker's acknowledgement may arrive after another's end of work.
     let done = |event: &Event| matches!(event, Event::End { settlement: Settlement::Done, .. });
-    let at = |predicate: &dyn Fn(&Event) -> bool| {
-        history
-            .records()
-            .iter()
-            .filter(|record| predicate(&record.event))
-            .map(|record| record.at_us)
-            .collect::<Vec<_>>()
+    let at = |test: &dyn Fn(&Event) -> bool| {
+        history.records().iter().filter(|record| test(&record.event)).map(|record| record.at_us).collect::<Vec<_>>()
     };
     let first_end = at(&|event| matches!(event, Event::EndOfWork { .. })).into_iter().min().expect("work ended");
     assert!(at(&done).into_iter().all(|at_us| at_us <= first_end), "end of work was announced too early");

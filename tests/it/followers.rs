@@ -96,12 +96,8 @@ async fn the_leader_logs_an_unreachable_member_and_its_return_once() {
     let (gone, back) = (format!("is unreachable peer={follower}"), format!("is reachable again peer={follower}"));
     let times_logged = |ctx: &TestContext, what: &str| ctx.cluster.log(leader).unwrap().matches(what).count();
     ctx.cluster.kill(follower).await.unwrap();
-    wait::until("the member to be unreachable", SOON, || async { (times_logged(&ctx, &gone) > 0).then_some(()) })
-        .await
-        .unwrap();
+    wait::until("the outage", SOON, || async { (times_logged(&ctx, &gone) > 0).then_some(()) }).await.unwrap();
     ctx.cluster.restart(follower).await.unwrap();
-    wait::until("the member to be reachable", SOON, || async { (times_logged(&ctx, &back) > 0).then_some(()) })
-        .await
-        .unwrap();
+    wait::until("the recovery", SOON, || async { (times_logged(&ctx, &back) > 0).then_some(()) }).await.unwrap();
     assert_eq!((times_logged(&ctx, &gone), times_logged(&ctx, &back)), (1, 1));
 }

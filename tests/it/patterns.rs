@@ -226,12 +226,10 @@ async fn bad_children_fail_their_parents() {
     }
     ctx.wait_ended(QUEUE, SOON).await;
     end(run).await;
-    for (id, expected_text) in
-        [("lost", "nowhere"), ("many", "the limit is 1000"), ("large", "exceed the message limit")]
-    {
+    for (id, text) in [("lost", "nowhere"), ("many", "the limit is 1000"), ("large", "exceed the message limit")] {
         let package = ctx.client.get_package(QUEUE, id).await.unwrap();
         let failure = package.last_failure.clone().expect("a recorded failure");
-        assert!(package.state() == State::Dead && failure.message.contains(expected_text), "{package:?}");
+        assert!(package.state() == State::Dead && failure.message.contains(text), "{package:?}");
     }
     let parent = ctx.client.get_package(QUEUE, "good").await.unwrap();
     let ids: Vec<String> = (0..3).map(|n| format!("good#{}.{n}", parent.fence)).collect();

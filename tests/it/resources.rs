@@ -47,7 +47,7 @@ async fn attribute_changes_are_watched_once_and_in_order_across_a_leader_kill() 
         async move {
             let mut values: Vec<String> = Vec::new();
             while values.last().is_none_or(|last| *last != (CHANGES - 1).to_string()) {
-                let event = watch.next().await.expect("the stream stays open");
+                let event = watch.next().await.expect("no error");
                 values.push(String::from_utf8(event.attribute.unwrap().value.to_vec()).unwrap());
             }
             values
@@ -124,10 +124,7 @@ async fn listeners_receive_matching_packages_and_resubscribe_after_a_restart() {
     for (subscription, expected) in [(&mut all, CHANGES), (&mut red, CHANGES / 10)] {
         let mut heard = BTreeSet::new();
         while heard.len() < expected {
-            let event = tokio::time::timeout(SOON, subscription.next())
-                .await
-                .expect("an event")
-                .expect("the stream stays open");
+            let event = tokio::time::timeout(SOON, subscription.next()).await.expect("an event").expect("no error");
             assert!(ids(event).is_none_or(|id| heard.insert(id)), "received twice");
         }
     }

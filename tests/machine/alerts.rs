@@ -47,7 +47,7 @@ fn alert(name: &str, when: When) -> Alert {
     Alert { name: name.into(), when: Some(when), queue: "ops".into(), ..Alert::default() }
 }
 
-fn create_alert(harness: &mut Harness, alert: Alert) -> Result<Reply, Reject> {
+fn add_alert(harness: &mut Harness, alert: Alert) -> Result<Reply, Reject> {
     one(harness, Op::CreateAlert(CreateAlert { alert: Some(alert) }))
 }
 
@@ -82,9 +82,9 @@ fn alert_count_is_limited() {
     let mut harness = Harness::new();
     one(&mut harness, create("ops", QueueSettings::default())).expect("create the queue");
     for n in 0..MAX_ALERTS {
-        create_alert(&mut harness, alert(&format!("a{n}"), died(""))).expect("create the alert");
+        add_alert(&mut harness, alert(&format!("a{n}"), died(""))).expect("create the alert");
     }
-    let more = create_alert(&mut harness, alert("more", died("")));
+    let more = add_alert(&mut harness, alert("more", died("")));
     assert!(matches!(more, Err(Reject::TooManyAlerts { limit }) if limit == MAX_ALERTS as u64), "{more:?}");
 }
 
@@ -95,16 +95,16 @@ fn alert_filters_and_urls_are_limited() {
         let kinds = vec!["k".repeat(bytes); count];
         When::PackageDied(PackageDied { queue: String::new(), kinds })
     };
-    create_alert(&mut harness, alert("a", kinds(MAX_NAMES_AN_ALERT, MAX_WORD_BYTES))).expect("create the alert");
-    assert_bad(create_alert(&mut harness, alert("b", kinds(MAX_NAMES_AN_ALERT + 1, 1))), "package_died.kinds");
-    assert_bad(create_alert(&mut harness, alert("b", kinds(1, MAX_WORD_BYTES + 1))), "package_died.kinds");
+    add_alert(&mut harness, alert("a", kinds(MAX_NAMES_AN_ALERT, MAX_WORD_BYTES))).expect("create the alert");
+    assert_bad(add_alert(&mut harness, alert("b", kinds(MAX_NAMES_AN_ALERT + 1, 1))), "package_died.kinds");
+    assert_bad(add_alert(&mut harness, alert("b", kinds(1, MAX_WORD_BYTES + 1))), "package_died.kinds");
     let names = vec!["N".to_owned(); MAX_NAMES_AN_ALERT + 1];
-    assert_bad(create_alert(&mut harness, alert("b", When::NodeAlarm(NodeAlarm { names }))), "node_alarm.names");
+    assert_bad(add_alert(&mut harness, alert("b", When::NodeAlarm(NodeAlarm { names }))), "node_alarm.names");
     let url = |bytes: usize| format!("http://host/{}", "x".repeat(bytes - "http://host/".len()));
-    create_alert(&mut harness, Alert { webhook: url(MAX_WEBHOOK_BYTES), ..alert("c", died("")) })
+    add_alert(&mut harness, Alert { webhook: url(MAX_WEBHOOK_BYTES), ..alert("c", died("")) })
         .expect("create the alert");
     assert_bad(
-        create_alert(&mut harness, Alert { webhook: url(MAX_WEBHOOK_BYTES + 1), ..alert("d", died("")) }),
+        add_alert(&mut harness, Alert { webhook: url(MAX_WEBHOOK_BYTES + 1), ..alert("d", died("")) }),
         "webhook",
     );
 }
@@ -112,8 +112,7 @@ fn alert_filters_and_urls_are_limited() {
 #[test]
 fn the_webhook_queue_has_its_default_settings() {
     let mut harness = setup();
-    create_alert(&mut harness, Alert { webhook: "http://host".into(), ..alert("a", died("")) })
-        .expect("create the alert");
+    add_alert(&mut harness, Alert { webhook: "http://host".into(), ..alert("a", died("")) }).expect("create the alert");
     let settings = harness.machine.queue(WEBHOOKS).expect("the queue exists").settings;
     assert_eq!(settings.lease_ms, Some(WEBHOOK_LEASE_MS));
     assert_eq!(settings.max_attempts, Some(WEBHOOK_ATTEMPTS));
@@ -127,7 +126,7 @@ fn a_failing_webhook_leaves_a_reserve_for_the_others() {
     one(&mut harness, Op::RaiseVersion(RaiseVersion { version: 6 })).expect("raise the version");
     for name in ["failing", "healthy"] {
         let hook = Alert { queue: String::new(), webhook: "http://host/hook".into(), ..alert(name, died("")) };
-        create_alert(&mut harness, hook).expect("create the alert");
+        add_alert(&mut harness, hook).expect("create the alert");
     }
     let settings = ClusterSettings { memory_budget_bytes: Some(1), ..Default::default() };
     one(&mut harness, Op::SetCluster(SetCluster { settings: Some(settings) })).expect("set the budget");
@@ -140,7 +139,7 @@ fn a_failing_webhook_leaves_a_reserve_for_the_others() {
 #[test]
 fn firings_are_rate_limited_and_details_are_truncated() {
     let mut harness = setup();
-    create_alert(&mut harness, alert("a", When::SubmitRefused(SubmitRefused { queue: String::new() })))
+    add_alert(&mut harness, alert("a", When::SubmitRefused(SubmitRefused { queue: String::new() })))
         .expect("create the alert");
     let long = "ä".repeat(MAX_ALERT_DETAIL_BYTES);
     for pass in [0, ALERT_PAUSE_MS - 1, 1] {
@@ -156,7 +155,7 @@ fn firings_are_rate_limited_and_details_are_truncated() {
 #[test]
 fn a_rejected_submit_without_a_queue_is_counted_once() {
     let mut harness = setup();
-    create_alert(&mut harness, alert("a", When::SubmitRefused(SubmitRefused::default()))).expect("create the alert");
+    add_alert(&mut harness, alert("a", When::SubmitRefused(SubmitRefused::default()))).expect("create the alert");
     report_rejection(&mut harness, "", 1, String::new());
     assert_eq!(firings(&harness, "ops")[0]["count"], 1);
 }
@@ -166,7 +165,7 @@ fn a_rejected_submit_without_a_queue_is_counted_once() {
 fn a_delayed_package_does_not_hide_an_older_one_from_an_age_alert() {
     let mut harness = setup();
     let age = QueueAge { queue: "mail".into(), above_ms: 5_000 };
-    create_alert(&mut harness, alert("late", When::QueueAge(age))).expect("create the alert");
+    add_alert(&mut harness, alert("late", When::QueueAge(age))).expect("create the alert");
     let package = |id: &str| NewPackage { queue: "mail".into(), id: id.into(), ..NewPackage::default() };
     let waits = NewPackage { schedule: Some(Schedule::DelayMs(20_000)), ..package("a") };
     one(&mut harness, Op::Submit(Submit { packages: vec![waits, package("b")], atomic: true })).expect("submit");
@@ -198,7 +197,7 @@ fn a_delayed_package_ages_from_when_it_became_ready() {
 #[test]
 fn a_worker_lost_during_a_failover_is_reported() {
     let mut harness = setup();
-    create_alert(&mut harness, alert("lost", When::WorkerLost(WorkerLost { queue: "mail".into() })))
+    add_alert(&mut harness, alert("lost", When::WorkerLost(WorkerLost { queue: "mail".into() })))
         .expect("create the alert");
     let hello = |worker: &str| {
         let (session, worker, queues) = (worker.to_owned(), worker.to_owned(), vec!["mail".to_owned()]);
@@ -221,7 +220,7 @@ fn a_worker_lost_during_a_failover_is_reported() {
 #[test]
 fn node_alarm_count_is_limited() {
     let mut harness = setup();
-    create_alert(&mut harness, alert("a", When::NodeAlarm(NodeAlarm::default()))).expect("create the alert");
+    add_alert(&mut harness, alert("a", When::NodeAlarm(NodeAlarm::default()))).expect("create the alert");
     for n in 0..=MAX_NODE_ALARMS {
         let alarm = report::NodeAlarm { name: format!("A{n}"), raised: true, detail: String::new() };
         one(&mut harness, Op::Report(Report { event: Some(Event::NodeAlarm(alarm)) })).expect("report the event");

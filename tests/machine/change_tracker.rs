@@ -29,7 +29,7 @@ impl ChangeTracker {
             }
             match change.from {
                 None if before.is_some_and(|state| !state.is_finished()) => {
-                    return invalid("the package already exists");
+                    return invalid("it is not new");
                 }
                 Some(_) if change.from != before => return invalid(&format!("it was {before:?}")),
                 _ => {}

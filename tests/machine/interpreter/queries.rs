@@ -154,12 +154,9 @@ impl Runner {
                 for word in args.rest() {
                     let (queue, id) = self.split(&word);
                     match machine.explain(&queue, &id) {
-                        Ok(explanation) => writeln!(
-                            out,
-                            "{queue}/{id} {} {}",
-                            explanation.state.as_str(),
-                            render::whys(&explanation.reasons)
-                        )?,
+                        Ok(found) => {
+                            writeln!(out, "{queue}/{id} {} {}", found.state.as_str(), render::whys(&found.reasons))?
+                        }
                         Err(reject) => writeln!(out, "{queue}/{id} refused: {}", render::reject(&reject))?,
                     }
                 }

@@ -96,9 +96,9 @@ impl Model {
         ensure!(actual.iter().eq(self.routes.values()), "routes: machine {actual:?}, model {:?}", self.routes);
         let actual = machine.attributes_after("", None, usize::MAX);
         let plain = actual.iter().map(|view| (&*view.attribute.name, &*view.attribute.value, view.revision.0));
-        let expected_values =
+        let expected =
             self.attributes.iter().map(|(name, (value, revision))| (name.as_str(), value.as_slice(), *revision));
-        ensure!(plain.eq(expected_values), "attributes: machine {actual:?}, model {:?}", self.attributes);
+        ensure!(plain.eq(expected), "attributes: machine {actual:?}, model {:?}", self.attributes);
         Ok(())
     }
 }
