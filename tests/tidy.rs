@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 /// What each module of `wharf-server` may use of the others. The compiler enforces the layers between crates.
 const IMPORTS: &[(&str, &[&str])] = &[
     ("config", &[]),
+    ("compat", &["config", "history", "node"]),
     ("telemetry", &[]),
     ("backup", &[]),
     ("raft", &["backup"]),
@@ -88,15 +89,15 @@ const PACES: &[(&str, &[&str])] = &[
             "ACCESS_SYNC_MS",
             "LOG_RETRY_MS",
             "HISTORY_FLUSH_MS",
-            "HISTORY_COVER_MS",
+            "HISTORY_CHECKPOINT_MS",
             "HISTORY_RETRY_MS",
             "CLIENT_RESEND_MS",
             "BOOTSTRAP_RETRY_MS",
             "FAILOVER_STAGGER_MS",
             "WAIT_CHECK_MS",
             "CLIENT_LIST_PAUSE_MS",
-            "NOTIFY_LOOK_MS",
-            "NOTIFY_TRUST_MS",
+            "NOTIFY_POLL_MS",
+            "NOTIFY_CA_RELOAD_MS",
             "NOTIFY_RESEND_MS",
             "WATCH_BOOKMARK_MS",
         ],
@@ -105,12 +106,12 @@ const PACES: &[(&str, &[&str])] = &[
         "how long a dead connection may look alive: the tests that cut links and freeze nodes see it noticed",
         &[
             "KEEPALIVE_EVERY_MS",
-            "KEEPALIVE_ANSWER_MS",
+            "KEEPALIVE_TIMEOUT_MS",
             "PEER_KEEPALIVE_MS",
             "PEER_KEEPALIVE_TIMEOUT_MS",
-            "PEER_ANSWER_MS",
-            "LEADER_UNHEARD_MS",
-            "CLIENT_DOUBT_AGAIN_MS",
+            "PEER_APPEND_TIMEOUT_MS",
+            "LEADER_SILENCE_MS",
+            "CLIENT_PROBE_INTERVAL_MS",
             "CLIENT_WATCH_SILENCE_MS",
             "BACKUP_STALL_MS",
         ],
@@ -131,11 +132,17 @@ const PACES: &[(&str, &[&str])] = &[
     ),
     (
         "defaults of the SDK that minutes pass in: tests set shorter ones, and hit those",
-        &["CLIENT_ATTACH_MS", "CLIENT_REATTACH_MS", "CLIENT_CANCEL_GRACE_MS", "CLIENT_DRAIN_MS", "CLIENT_GOODBYE_MS"],
+        &[
+            "CLIENT_ATTACH_MS",
+            "CLIENT_REATTACH_MS",
+            "CLIENT_CANCEL_GRACE_MS",
+            "CLIENT_DRAIN_MS",
+            "CLIENT_CLOSE_TIMEOUT_MS",
+        ],
     ),
     (
         "how long an end in good order waits for others; tests see the end",
-        &["SHUTDOWN_TRANSFER_MS", "SHUTDOWN_CALLS_MS", "SNAPSHOT_TRANSFER_MS", "MONITOR_LAST_WORDS_MS"],
+        &["SHUTDOWN_TRANSFER_MS", "SHUTDOWN_CALLS_MS", "SNAPSHOT_TRANSFER_MS", "MONITOR_OUTPUT_DRAIN_MS"],
     ),
     (
         "windows and frames: past them the transport waits, which nobody sees",
@@ -460,7 +467,7 @@ fn every_command_has_its_script() {
     let scripts = root().join("tests/machine/scripts/commands");
     let missing: Vec<_> = commands
         .into_iter()
-        // Every script is replayed in rows (`tests/machine/stage.rs`).
+        // Every script is replayed in rows (`tests/machine/harness.rs`).
         .filter(|command| !scripts.join(command.trim_end_matches("_rows")).exists())
         .map(|command| format!("tests/machine/scripts/commands/{command} is missing"))
         .collect();
@@ -469,7 +476,7 @@ fn every_command_has_its_script() {
 
 #[test]
 fn every_pattern_has_its_tests() {
-    let page = fs::read_to_string(root().join("docs/TESTING.md")).expect("the page is there");
+    let page = fs::read_to_string(root().join("docs/development/testing.md")).expect("the page is there");
     let (_, rows) = page.split_once("| pattern |").expect("the page has the table");
     let folders = ["tests/machine/scripts", "tests/it", "tests/testkit"];
     let mut missing = Vec::new();
@@ -477,7 +484,7 @@ fn every_pattern_has_its_tests() {
         for (folder, cell) in folders.iter().zip(row.split('|').skip(2)) {
             let mut files = cell.split('`').skip(1).step_by(2).peekable();
             if files.peek().is_none() || !files.all(|file| root().join(folder).join(file).exists()) {
-                missing.push(format!("docs/TESTING.md names what is not in {folder}: {row}"));
+                missing.push(format!("docs/development/testing.md names what is not in {folder}: {row}"));
             }
         }
     }

@@ -127,3 +127,8 @@ pub use wharf_base::proto::v1::{
 pub use worker::{Completion, Delivery, Failure, StepValue, Worker};
 // Crates and modules whose types appear in this API.
 pub use {bytes, prost_types, tonic, wharf_base::env, wharf_base::proto, wharf_base::types};
+
+/// Compiles the code in the Rust guide.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/guides/rust.md")]
+struct RustGuide;

@@ -1,6 +1,6 @@
 //! A Wharf node: Raft, the gRPC and HTTP APIs, delivery to workers, history, alerts and the admin listener.
 //!
-//! Start reading at [`node`], which assembles the other modules. `docs/ARCHITECTURE.md` says what each of them contains.
+//! Start reading at [`node`], which assembles the other modules. `docs/development/architecture.md` says what each of them contains.
 //!
 //! Invariants: the modules import each other only as the table in `tests/tidy.rs` allows, and only `raft` uses openraft.
 

@@ -114,10 +114,10 @@ pub fn remove_slowly(
     file: Arc<dyn File>,
     mut pause: impl FnMut() -> bool,
 ) -> io::Result<()> {
-    let steps = if Arc::strong_count(&file) == 1 { file.size()? / limits::REMOVED_AT_ONCE_BYTES } else { 0 };
+    let steps = if Arc::strong_count(&file) == 1 { file.size()? / limits::REMOVAL_STEP_BYTES } else { 0 };
     for left in (1..steps).rev() {
         // If truncating fails, still try to remove the file.
-        if !pause() || file.shorten(left * limits::REMOVED_AT_ONCE_BYTES).is_err() {
+        if !pause() || file.shorten(left * limits::REMOVAL_STEP_BYTES).is_err() {
             break;
         }
     }

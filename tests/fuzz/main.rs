@@ -47,7 +47,7 @@ fn protobuf(input: &[u8]) {
     let input = Bytes::copy_from_slice(input);
     agrees::<v1::SubmitStreamRequest>(&input);
     agrees::<v1::WorkRequest>(&input);
-    read::heard(&input);
+    read::work_response(&input);
 }
 
 /// The row format inside a log entry.

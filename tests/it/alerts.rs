@@ -163,7 +163,7 @@ async fn a_rejected_submit_fires_its_alert_despite_a_leader_kill() {
     client.create_alert(alert).await.expect("create the alert");
     let mut reported = BTreeMap::new();
     for refusals in 1..=3 {
-        let long = "x".repeat(limits::MAX_WORD_BYTES + 1);
+        let long = "x".repeat(limits::MAX_IDENTIFIER_BYTES + 1);
         let refused = client.submit(NewPackage::new(QUEUE, "").with_kind(long)).await;
         assert_eq!(refused.expect_err("a rejected submit").code(), Code::InvalidArgument);
         let leader = ctx.cluster.leader().await.expect("find the leader");

@@ -116,7 +116,7 @@ async fn ready(ctx: &TestContext) -> Option<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_leader_finishes_a_purge() {
     /// Enough for ten purge steps.
-    const WAITING: usize = 10 * limits::MAX_CHANGES_A_COMMAND;
+    const WAITING: usize = 10 * limits::MAX_CHANGES_PER_COMMAND;
     let mut ctx = TestContext::new().await;
     // Keep the tombstones until the final read.
     let settings = QueueSettings { dedup_window: duration(Duration::from_secs(3600)), ..QueueSettings::default() };

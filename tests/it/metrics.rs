@@ -1,4 +1,4 @@
-//! Compares `docs/metrics.md` with a live node in both directions, and runs Prometheus against a live cluster.
+//! Compares `docs/reference/metrics.md` with a live node in both directions, and runs Prometheus against a live cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -48,7 +48,7 @@ async fn get(addr: &str, path: &str) -> String {
 }
 
 fn documentation() -> String {
-    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/metrics.md")).unwrap()
+    std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/metrics.md")).unwrap()
 }
 
 /// The parts of `cell` that are in backticks.
@@ -104,7 +104,7 @@ async fn every_metric_matches_its_documentation() {
     let mut problems = Vec::new();
     for (name, (kind, labels)) in &exposed {
         match documented.get(name) {
-            None => problems.push(format!("docs/metrics.md does not document {name}")),
+            None => problems.push(format!("docs/reference/metrics.md does not document {name}")),
             Some(listed) if listed.0 != *kind => problems.push(format!("{name} is a {kind}, not a {}", listed.0)),
             Some(listed) if labels.as_ref().is_some_and(|labels| *labels != listed.1) => {
                 problems.push(format!("{name} has the labels {labels:?}, not {:?}", listed.1));
@@ -113,7 +113,7 @@ async fn every_metric_matches_its_documentation() {
         }
     }
     let gone = documented.keys().filter(|name| !exposed.contains_key(*name));
-    problems.extend(gone.map(|name| format!("docs/metrics.md documents {name}, which no node exposes")));
+    problems.extend(gone.map(|name| format!("docs/reference/metrics.md documents {name}, which no node exposes")));
     assert!(problems.is_empty(), "\n{}", problems.join("\n"));
 }
 
@@ -166,7 +166,7 @@ async fn every_statistic_is_documented() {
     let gone: Vec<_> = documented.difference(&exposed).filter(|key| !is_hidden(key)).collect();
     assert!(
         undocumented.is_empty() && gone.is_empty(),
-        "docs/metrics.md lacks {undocumented:?}, and has obsolete keys {gone:?}"
+        "docs/reference/metrics.md lacks {undocumented:?}, and has obsolete keys {gone:?}"
     );
 }
 

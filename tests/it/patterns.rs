@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use wharf::client::worker::Summary;
 use wharf::client::{
-    Completion, Delivery, Error, Failure, Heard, NewPackage, Package, Pattern, QueueSettings, Route, State, Worker,
+    Completion, Delivery, Error, Failure, NewPackage, Package, Pattern, QueueSettings, Route, State, SubscriptionEvent,
+    Worker,
 };
 
 use super::harness::{QUEUE, SOON, TestContext, no_backoff};
@@ -129,13 +130,14 @@ async fn results_are_published_while_the_leader_is_killed() {
 
     // No route matches this subject, so only the listener receives the result.
     let mut subscription = ctx.client.subscribe(Pattern::Glob("late.*".into()));
-    let listening = async { while !matches!(subscription.next().await.unwrap(), Heard::Listening { .. }) {} };
+    let listening =
+        async { while !matches!(subscription.next().await.unwrap(), SubscriptionEvent::Listening { .. }) {} };
     tokio::time::timeout(SOON, listening).await.expect("the listener subscribes");
     let late = NewPackage::new(QUEUE, "url").with_id("late").with_forward_to("late.data");
     ctx.client.submit(late).await.expect("submit");
     let heard = async {
         loop {
-            if let Heard::Package { subject, package, .. } = subscription.next().await.unwrap() {
+            if let SubscriptionEvent::Package { subject, package, .. } = subscription.next().await.unwrap() {
                 return (subject, package.payload);
             }
         }

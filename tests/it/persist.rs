@@ -12,10 +12,10 @@ use wharf::env::Env;
 use wharf::types::limits;
 use wharf_testkit::chaos::power;
 use wharf_testkit::cluster::Options;
-use wharf_testkit::dice::Dice;
 use wharf_testkit::history::{Event, Recorder, Verdict};
-use wharf_testkit::kept::Kept;
+use wharf_testkit::persisted::Persisted;
 use wharf_testkit::proxy::Direction;
+use wharf_testkit::rng::Rng;
 use wharf_testkit::{skip, wait};
 
 use super::background::Background;
@@ -98,7 +98,7 @@ fn lines(dir: &Path) -> Vec<Value> {
 /// Asserts that the files hold exactly the first `count` packages, once each and unchanged.
 fn assert_once(dir: &Path, count: usize, payload: impl Fn(usize) -> String) {
     let published = (0..count).map(|n| (id(n), payload(n))).collect();
-    let wrong = Kept::read(dir).expect("parse the persisted files").check(&published);
+    let wrong = Persisted::read(dir).expect("parse the persisted files").check(&published);
     assert!(wrong.is_empty(), "{} wrong: {:?}", wrong.len(), &wrong[..wrong.len().min(10)]);
 }
 
@@ -109,7 +109,7 @@ async fn assert_kept(ctx: &TestContext, queue: &str, dir: &Path) {
     while let Some(page) = list.page().await.expect("list the queue") {
         completed.extend(page.into_iter().map(|package| package.id));
     }
-    let lacks = Kept::read(dir).expect("parse the persisted files").lacks(&completed);
+    let lacks = Persisted::read(dir).expect("parse the persisted files").lacks(&completed);
     assert!(lacks.is_empty(), "{} of {} have no line: {lacks:?}", lacks.len(), completed.len());
 }
 
@@ -183,7 +183,7 @@ async fn every_package_is_written_once_despite_persister_and_leader_kills() {
     assert_eq!((&first["subject"], &first["kind"]), (&"news.eu".into(), &"flash".into()));
     assert_eq!((&first["labels"]["a"], &first["queue"]), (&"b".into(), &KEPT.into()));
     assert!(first["payload"].as_str().unwrap().starts_with("news "), "{first}");
-    let lines = Kept::read(&dir).expect("parse the persisted files").lines();
+    let lines = Persisted::read(&dir).expect("parse the persisted files").lines();
     ctx.recorder.named("persister").record(Event::Kept { queue: KEPT.to_owned(), lines });
     ctx.verify([]).await;
 }
@@ -197,7 +197,7 @@ async fn completed_packages_are_on_disk_after_random_kills() {
     let given = std::env::var("WHARF_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed: u64 = given.unwrap_or_else(|| Env::real().random.next());
     eprintln!("rerun with WHARF_SEED={seed}");
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     let mut ctx = TestContext::new().await;
     short_grace(&ctx).await;
     let addrs = ctx.cluster.addrs();
@@ -210,9 +210,9 @@ async fn completed_packages_are_on_disk_after_random_kills() {
     for kill in 0..KILLS {
         let client = ctx.client.clone();
         publishing.push(tokio::spawn(async move { publish(&client, kill * EACH..(kill + 1) * EACH).await }));
-        tokio::time::sleep(dice.ms(1, 400)).await;
+        tokio::time::sleep(rng.ms(1, 400)).await;
         let leader = ctx.cluster.leader().await.unwrap();
-        let both = dice.coin();
+        let both = rng.coin();
         if both {
             ctx.cluster.kill(leader).await.unwrap();
         }

@@ -73,8 +73,11 @@ async fn fields_have_bounds() {
 
     rejected_field(submit(package(&long(limits::MAX_ID_BYTES + 1))).await, "id");
     submit(package(&long(limits::MAX_ID_BYTES))).await.expect("the limit itself is allowed");
-    rejected_field(submit(package("k").with_kind(long(limits::MAX_WORD_BYTES + 1))).await, "kind");
-    rejected_field(submit(package("c").with_content_type(long(limits::MAX_WORD_BYTES + 1))).await, "content_type");
+    rejected_field(submit(package("k").with_kind(long(limits::MAX_IDENTIFIER_BYTES + 1))).await, "kind");
+    rejected_field(
+        submit(package("c").with_content_type(long(limits::MAX_IDENTIFIER_BYTES + 1))).await,
+        "content_type",
+    );
     rejected_field(submit(package("p").with_priority(limits::MAX_PRIORITY + 1)).await, "priority");
     rejected_field(submit(package("a").with_max_attempts(0)).await, "max_attempts");
     rejected_field(submit(label(long(limits::MAX_LABEL_KEY_BYTES + 1), String::new())).await, "labels");
@@ -82,7 +85,7 @@ async fn fields_have_bounds() {
     let many = (0..=limits::MAX_LABELS).map(|n| (n.to_string(), String::new())).collect();
     rejected_field(submit(NewPackage { labels: many, ..package("m") }).await, "labels");
     rejected_field(submit(NewPackage { queue: "bad name".into(), ..package("q") }).await, "queue");
-    let too_many = (0..=limits::MAX_PACKAGES_A_SUBMIT).map(|n| package(&n.to_string())).collect();
+    let too_many = (0..=limits::MAX_PACKAGES_PER_SUBMIT).map(|n| package(&n.to_string())).collect();
     rejected_field(client.submit_atomic(too_many).await, "packages");
 
     let name = long(limits::MAX_NAME_BYTES + 1);
@@ -124,7 +127,7 @@ async fn queues_have_limits() {
     to("small", "1", 10).await.unwrap();
     exhausted(to("small", "2", 10).await, "QUEUE_FULL");
 
-    for (batch, kinds) in (0..limits::MAX_KINDS_A_QUEUE).collect::<Vec<_>>().chunks(1000).enumerate() {
+    for (batch, kinds) in (0..limits::MAX_KINDS_PER_QUEUE).collect::<Vec<_>>().chunks(1000).enumerate() {
         let packages = kinds.iter().map(|kind| package(&format!("kind-{kind}")).with_kind(format!("kind-{kind}")));
         for result in client.submit_many(packages.collect()).await {
             result.unwrap_or_else(|error| panic!("batch {batch}: {error}"));
@@ -233,8 +236,8 @@ async fn missing_resources_and_conflicts_have_their_own_reasons() {
 async fn hellos_have_bounds() {
     let ctx = setup().await;
     let channel = channel(&ctx);
-    let word = limits::MAX_WORD_BYTES + 1;
-    let lanes = limits::MAX_LANES_A_CLASS + 1;
+    let word = limits::MAX_IDENTIFIER_BYTES + 1;
+    let lanes = limits::MAX_LANES_PER_CLASS + 1;
     for (field, hello) in [
         ("session", v1::Hello { session: String::new(), ..hello("s") }),
         ("session", hello(&long(word))),
@@ -309,7 +312,7 @@ async fn settlements_are_rejected_individually() {
     let cancelled = ctx.client.cancel_package(QUEUE, "1", "", None).await;
     rejected(cancelled, Code::FailedPrecondition, "ALREADY_FINISHED");
 
-    let completions = (0..=limits::MAX_SETTLEMENTS_A_MESSAGE).map(|n| done(&n.to_string(), 1, 0)).collect();
+    let completions = (0..=limits::MAX_SETTLEMENTS_PER_MESSAGE).map(|n| done(&n.to_string(), 1, 0)).collect();
     stream.send(Request::Done(v1::Done { completions })).await;
     assert_eq!(stream.end().await, (Code::InvalidArgument, "BAD_FIELD".to_owned()));
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
-use wharf::client::{Attribute, Client, Heard, Names, NewPackage, Pattern, QueueSettings};
+use wharf::client::{Attribute, Client, Names, NewPackage, Pattern, QueueSettings, SubscriptionEvent};
 use wharf::proto::v1::reason::Code;
 use wharf_testkit::history::{Event, History, Verdict};
 use wharf_testkit::wait::until;
@@ -92,7 +92,7 @@ async fn attribute_changes_are_watched_once_and_in_order_across_a_leader_kill() 
 async fn wait_listening(client: &Client, subscription: &mut wharf::client::Subscription, subject: &str) {
     let heard = async {
         loop {
-            if let Heard::Listening { .. } = subscription.next().await.expect("the stream stays open") {
+            if let SubscriptionEvent::Listening { .. } = subscription.next().await.expect("the stream stays open") {
                 return;
             }
         }
@@ -114,12 +114,12 @@ async fn listeners_receive_matching_packages_and_resubscribe_after_a_restart() {
         let package = NewPackage::new("", format!("{n}")).with_id(format!("n{n}")).with_kind(kind);
         assert!(client.publish("news.eu.today", package).await.unwrap().is_empty(), "no route matches");
     }
-    let ids = |heard: Heard| match heard {
-        Heard::Package { subject, package, .. } => {
+    let ids = |heard: SubscriptionEvent| match heard {
+        SubscriptionEvent::Package { subject, package, .. } => {
             assert_eq!((subject.as_str(), package.payload.as_ref()), ("news.eu.today", &package.id.as_bytes()[1..]));
             Some(package.id)
         }
-        Heard::Listening { .. } => None,
+        SubscriptionEvent::Listening { .. } => None,
     };
     for (subscription, expected) in [(&mut all, CHANGES), (&mut red, CHANGES / 10)] {
         let mut heard = BTreeSet::new();
@@ -137,7 +137,7 @@ async fn listeners_receive_matching_packages_and_resubscribe_after_a_restart() {
     client.publish("news.late", NewPackage::new("", "x").with_id("late")).await.unwrap();
     let late = async {
         loop {
-            if let Heard::Package { package, .. } = all.next().await.expect("the stream stays open")
+            if let SubscriptionEvent::Package { package, .. } = all.next().await.expect("the stream stays open")
                 && package.id == "late"
             {
                 return;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use wharf::client::{Completion, Failure, NewPackage, QueueSettings};
-use wharf::types::limits::TOMBSTONES_A_STRETCH as STRETCH;
+use wharf::types::limits::TOMBSTONES_PER_STRETCH as STRETCH;
 use wharf_testkit::cluster::Options;
 use wharf_testkit::wait;
 

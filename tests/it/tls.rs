@@ -13,7 +13,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_util::sync::CancellationToken;
 use wharf::client::{Client, NewPackage};
-use wharf::config::{Config, Face};
+use wharf::config::{Config, ListenerKind};
 use wharf::env::Env;
 use wharf::proto::v1::WatchRequest;
 use wharf::proto::v1::package_service_client::PackageServiceClient;
@@ -201,7 +201,7 @@ async fn a_handshake_with_a_peer_finishes_after_its_caller_has_stopped_waiting()
     let (net, (near, far)) = (tls.for_peers(env.net), tokio::io::duplex(1 << 16));
     let mut dialing = net.secure("localhost:7412", Box::pin(near));
     assert!(futures::poll!(&mut dialing).is_pending());
-    let accepted = tls.accept(Face::Peer, Box::pin(far), "127.0.0.1:1".parse().unwrap()).await;
+    let accepted = tls.accept(ListenerKind::Peer, Box::pin(far), "127.0.0.1:1".parse().unwrap()).await;
     assert!(matches!(accepted, Some((_, Proof::Node))));
     assert!(dialing.await.is_ok());
 }

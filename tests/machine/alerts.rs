@@ -13,8 +13,9 @@ use wharf_base::proto::internal::alert::{
 use wharf_base::proto::internal::new_package::Schedule;
 use wharf_base::proto::internal::report::{self, Event, SubmitsRefused};
 use wharf_base::types::limits::{
-    ALERT_PAUSE_MS, DEFAULT_FAILOVER_GRACE_MS, MAX_ALERT_DETAIL_BYTES, MAX_ALERTS, MAX_NAMES_AN_ALERT, MAX_NODE_ALARMS,
-    MAX_WEBHOOK_BYTES, MAX_WORD_BYTES, WEBHOOK_ATTEMPTS, WEBHOOK_LEASE_MS, WEBHOOKS_KEPT, WEBHOOKS_WAITING,
+    ALERT_PAUSE_MS, DEFAULT_FAILOVER_GRACE_MS, MAX_ALERT_DETAIL_BYTES, MAX_ALERTS, MAX_IDENTIFIER_BYTES,
+    MAX_NAMES_PER_ALERT, MAX_NODE_ALARMS, MAX_WEBHOOK_BYTES, WEBHOOK_ATTEMPTS, WEBHOOK_LEASE_MS, WEBHOOKS_KEPT,
+    WEBHOOKS_WAITING,
 };
 use wharf_machine::alerts::WEBHOOKS;
 use wharf_machine::command::{
@@ -95,10 +96,10 @@ fn alert_filters_and_urls_are_limited() {
         let kinds = vec!["k".repeat(bytes); count];
         When::PackageDied(PackageDied { queue: String::new(), kinds })
     };
-    add_alert(&mut harness, alert("a", kinds(MAX_NAMES_AN_ALERT, MAX_WORD_BYTES))).expect("create the alert");
-    assert_bad(add_alert(&mut harness, alert("b", kinds(MAX_NAMES_AN_ALERT + 1, 1))), "package_died.kinds");
-    assert_bad(add_alert(&mut harness, alert("b", kinds(1, MAX_WORD_BYTES + 1))), "package_died.kinds");
-    let names = vec!["N".to_owned(); MAX_NAMES_AN_ALERT + 1];
+    add_alert(&mut harness, alert("a", kinds(MAX_NAMES_PER_ALERT, MAX_IDENTIFIER_BYTES))).expect("create the alert");
+    assert_bad(add_alert(&mut harness, alert("b", kinds(MAX_NAMES_PER_ALERT + 1, 1))), "package_died.kinds");
+    assert_bad(add_alert(&mut harness, alert("b", kinds(1, MAX_IDENTIFIER_BYTES + 1))), "package_died.kinds");
+    let names = vec!["N".to_owned(); MAX_NAMES_PER_ALERT + 1];
     assert_bad(add_alert(&mut harness, alert("b", When::NodeAlarm(NodeAlarm { names }))), "node_alarm.names");
     let url = |bytes: usize| format!("http://host/{}", "x".repeat(bytes - "http://host/".len()));
     add_alert(&mut harness, Alert { webhook: url(MAX_WEBHOOK_BYTES), ..alert("c", died("")) })

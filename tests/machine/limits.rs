@@ -9,12 +9,12 @@ use wharf_base::types::limits::{
     DEFAULT_DEDUP_BUDGET, DEFAULT_FAILOVER_GRACE_MS, DEFAULT_MAX_IN_FLIGHT, DEFAULT_MAX_IN_FLIGHT_BYTES,
     DEFAULT_MAX_QUEUES, DEFAULT_MAX_SESSIONS, DEFAULT_MEMORY_BUDGET_BYTES, DEFAULT_SESSION_GRACE_MS,
     MAX_ATTRIBUTE_BYTES, MAX_ATTRIBUTE_NAME_BYTES, MAX_ATTRIBUTES, MAX_ATTRIBUTES_BYTES, MAX_CHECKPOINT_BYTES,
-    MAX_CLASSES, MAX_CODE_BYTES, MAX_DECLARED, MAX_GRANTS_A_BATCH, MAX_ID_BYTES, MAX_IN_FLIGHT_CEILING,
-    MAX_KINDS_A_QUEUE, MAX_KINDS_A_ROUTE, MAX_LABEL_KEY_BYTES, MAX_LABEL_VALUE_BYTES, MAX_LABELS, MAX_LANES_A_CLASS,
-    MAX_MESSAGE_BYTES, MAX_NAME_BYTES, MAX_NAMES_A_RULE, MAX_PACKAGES_A_SUBMIT, MAX_PAYLOAD_CEILING_BYTES,
-    MAX_PRINCIPALS, MAX_PRIORITY, MAX_PUBLISH_BYTES, MAX_REGEX_BYTES, MAX_REGEX_PROGRAM_BYTES, MAX_REGEX_ROUTES,
-    MAX_ROUTES, MAX_SCHEMA_BYTES, MAX_SETTLEMENTS_A_MESSAGE, MAX_SUBJECT_BYTES, MAX_TICK_STEP_MS, MAX_VIOLATIONS,
-    MAX_WORD_BYTES, OLDEST_EVERY,
+    MAX_CLASSES, MAX_CODE_BYTES, MAX_DECLARED, MAX_GRANTS_PER_BATCH, MAX_ID_BYTES, MAX_IDENTIFIER_BYTES,
+    MAX_IN_FLIGHT_CEILING, MAX_KINDS_PER_QUEUE, MAX_KINDS_PER_ROUTE, MAX_LABEL_KEY_BYTES, MAX_LABEL_VALUE_BYTES,
+    MAX_LABELS, MAX_LANES_PER_CLASS, MAX_MESSAGE_BYTES, MAX_NAME_BYTES, MAX_NAMES_PER_RULE, MAX_PACKAGES_PER_SUBMIT,
+    MAX_PAYLOAD_CEILING_BYTES, MAX_PRINCIPALS, MAX_PRIORITY, MAX_PUBLISH_BYTES, MAX_REGEX_BYTES,
+    MAX_REGEX_PROGRAM_BYTES, MAX_REGEX_ROUTES, MAX_ROUTES, MAX_SCHEMA_BYTES, MAX_SETTLEMENTS_PER_MESSAGE,
+    MAX_SUBJECT_BYTES, MAX_TICK_STEP_MS, MAX_VIOLATIONS, OLDEST_EVERY,
 };
 use wharf_machine::command::{
     ApplyTopology, Attribute, ClusterSettings, Complete, Completion, CreateQueue, CreateRoute, DeleteAttribute,
@@ -137,11 +137,11 @@ fn package_id_kind_and_content_type_length() {
     assert_bad(submit(&mut harness, package(&long(MAX_ID_BYTES + 1))), "id");
     assert_bad(submit(&mut harness, package("")), "id");
     let word = |bytes| NewPackage { kind: long(bytes), ..package("k") };
-    assert_ok(submit(&mut harness, word(MAX_WORD_BYTES)));
-    assert_bad(submit(&mut harness, NewPackage { id: "k2".into(), ..word(MAX_WORD_BYTES + 1) }), "kind");
+    assert_ok(submit(&mut harness, word(MAX_IDENTIFIER_BYTES)));
+    assert_bad(submit(&mut harness, NewPackage { id: "k2".into(), ..word(MAX_IDENTIFIER_BYTES + 1) }), "kind");
     let word = |bytes| NewPackage { content_type: long(bytes), ..package("c") };
-    assert_ok(submit(&mut harness, word(MAX_WORD_BYTES)));
-    assert_bad(submit(&mut harness, NewPackage { id: "c2".into(), ..word(MAX_WORD_BYTES + 1) }), "content_type");
+    assert_ok(submit(&mut harness, word(MAX_IDENTIFIER_BYTES)));
+    assert_bad(submit(&mut harness, NewPackage { id: "c2".into(), ..word(MAX_IDENTIFIER_BYTES + 1) }), "content_type");
 }
 
 /// A dead letter's id is truncated so that it fits the limit with its fence suffix.
@@ -271,8 +271,8 @@ fn packages_per_submit() {
         let packages = (0..count).map(|n| package(&format!("{stem}{n}"))).collect();
         Op::Submit(Submit { packages, atomic: true })
     };
-    assert_ok(one(&mut harness, many(MAX_PACKAGES_A_SUBMIT, "a")));
-    assert_bad(one(&mut harness, many(MAX_PACKAGES_A_SUBMIT + 1, "b")), "packages");
+    assert_ok(one(&mut harness, many(MAX_PACKAGES_PER_SUBMIT, "a")));
+    assert_bad(one(&mut harness, many(MAX_PACKAGES_PER_SUBMIT + 1, "b")), "packages");
 }
 
 #[test]
@@ -281,16 +281,16 @@ fn settlements_per_message() {
     assert_ok(one(&mut harness, Op::OpenSession(hello("w1"))));
     let lease = || Lease { queue: "mail".into(), id: "none".into(), fence: 1 };
     let release = |count| Op::Release(Release { speaker: speaker(), leases: vec![lease(); count] });
-    assert_ok(one(&mut harness, release(MAX_SETTLEMENTS_A_MESSAGE)));
-    assert_bad(one(&mut harness, release(MAX_SETTLEMENTS_A_MESSAGE + 1)), "");
+    assert_ok(one(&mut harness, release(MAX_SETTLEMENTS_PER_MESSAGE)));
+    assert_bad(one(&mut harness, release(MAX_SETTLEMENTS_PER_MESSAGE + 1)), "");
     let complete =
         |count| Op::Complete(Complete { speaker: speaker(), completions: vec![Completion::default(); count] });
-    assert_ok(one(&mut harness, complete(MAX_SETTLEMENTS_A_MESSAGE)));
-    assert_bad(one(&mut harness, complete(MAX_SETTLEMENTS_A_MESSAGE + 1)), "");
+    assert_ok(one(&mut harness, complete(MAX_SETTLEMENTS_PER_MESSAGE)));
+    assert_bad(one(&mut harness, complete(MAX_SETTLEMENTS_PER_MESSAGE + 1)), "");
     let fail = |count| Op::Fail(Fail { speaker: speaker(), failed: vec![Failed::default(); count] });
-    assert_bad(one(&mut harness, fail(MAX_SETTLEMENTS_A_MESSAGE + 1)), "");
+    assert_bad(one(&mut harness, fail(MAX_SETTLEMENTS_PER_MESSAGE + 1)), "");
     let extend = |count| Op::Extend(Extend { speaker: speaker(), extensions: vec![Extension::default(); count] });
-    assert_bad(one(&mut harness, extend(MAX_SETTLEMENTS_A_MESSAGE + 1)), "");
+    assert_bad(one(&mut harness, extend(MAX_SETTLEMENTS_PER_MESSAGE + 1)), "");
 }
 
 #[test]
@@ -311,11 +311,11 @@ fn children_per_message() {
         Ok(Reply::Settled(answers)) => answers,
         other => panic!("{other:?}"),
     };
-    assert_bad(answers(&mut harness, &[MAX_PACKAGES_A_SUBMIT + 1]).remove(0), "completions[0].children");
+    assert_bad(answers(&mut harness, &[MAX_PACKAGES_PER_SUBMIT + 1]).remove(0), "completions[0].children");
     // Rejected children do not count against the next completion, and a repeated completion creates none.
-    let both = answers(&mut harness, &[MAX_PACKAGES_A_SUBMIT + 1, MAX_PACKAGES_A_SUBMIT, MAX_PACKAGES_A_SUBMIT]);
+    let both = answers(&mut harness, &[MAX_PACKAGES_PER_SUBMIT + 1, MAX_PACKAGES_PER_SUBMIT, MAX_PACKAGES_PER_SUBMIT]);
     assert!(matches!(both[..], [Err(_), Ok(()), Ok(())]), "{both:?}");
-    assert_eq!(harness.machine.queue("mail").expect("the queue exists").submitted, 1 + MAX_PACKAGES_A_SUBMIT as u64);
+    assert_eq!(harness.machine.queue("mail").expect("the queue exists").submitted, 1 + MAX_PACKAGES_PER_SUBMIT as u64);
 }
 
 #[test]
@@ -323,8 +323,8 @@ fn validation_rule_sizes() {
     let mut harness = setup();
     let names = |count: usize, bytes: usize| Some(Names { names: vec![long(bytes); count] });
     for (field, longest) in [
-        ("allowed_kinds", MAX_WORD_BYTES),
-        ("allowed_content_types", MAX_WORD_BYTES),
+        ("allowed_kinds", MAX_IDENTIFIER_BYTES),
+        ("allowed_content_types", MAX_IDENTIFIER_BYTES),
         ("required_labels", MAX_LABEL_KEY_BYTES),
     ] {
         let rules = |count, bytes| {
@@ -336,8 +336,8 @@ fn validation_rule_sizes() {
             }
             settings
         };
-        assert_ok(one(&mut harness, create(field, rules(MAX_NAMES_A_RULE, longest))));
-        assert_bad(one(&mut harness, create("x", rules(MAX_NAMES_A_RULE + 1, 1))), &format!("settings.{field}"));
+        assert_ok(one(&mut harness, create(field, rules(MAX_NAMES_PER_RULE, longest))));
+        assert_bad(one(&mut harness, create("x", rules(MAX_NAMES_PER_RULE + 1, 1))), &format!("settings.{field}"));
         assert_bad(one(&mut harness, create("x", rules(1, longest + 1))), &format!("settings.{field}"));
     }
     let schema = |bytes: usize| QueueSettings { payload_schema: Some(long(bytes).into()), ..QueueSettings::default() };
@@ -357,12 +357,12 @@ fn validation_rule_sizes() {
 #[test]
 fn session_field_sizes() {
     let mut harness = setup();
-    assert_ok(one(&mut harness, Op::OpenSession(hello(&long(MAX_WORD_BYTES)))));
-    assert_bad(one(&mut harness, Op::OpenSession(hello(&long(MAX_WORD_BYTES + 1)))), "session");
+    assert_ok(one(&mut harness, Op::OpenSession(hello(&long(MAX_IDENTIFIER_BYTES)))));
+    assert_bad(one(&mut harness, Op::OpenSession(hello(&long(MAX_IDENTIFIER_BYTES + 1)))), "session");
     assert_bad(one(&mut harness, Op::OpenSession(hello(""))), "session");
-    let worker = OpenSession { worker: long(MAX_WORD_BYTES + 1), ..hello("a") };
+    let worker = OpenSession { worker: long(MAX_IDENTIFIER_BYTES + 1), ..hello("a") };
     assert_bad(one(&mut harness, Op::OpenSession(worker)), "worker");
-    let kinds = OpenSession { kinds: vec![long(MAX_WORD_BYTES + 1)], ..hello("b") };
+    let kinds = OpenSession { kinds: vec![long(MAX_IDENTIFIER_BYTES + 1)], ..hello("b") };
     assert_bad(one(&mut harness, Op::OpenSession(kinds)), "kinds");
     let labels = (0..=MAX_LABELS).map(|n| (n.to_string(), String::new())).collect();
     assert_bad(one(&mut harness, Op::OpenSession(OpenSession { labels, ..hello("c") })), "labels");
@@ -385,13 +385,13 @@ fn lanes_per_subscription() {
     let mut harness = setup();
     let kinds = |count: usize| (0..count).map(|n| format!("kind{n}")).collect();
     let with = |session: &str, count| Op::OpenSession(OpenSession { kinds: kinds(count), ..hello(session) });
-    assert_ok(one(&mut harness, with("a", MAX_LANES_A_CLASS)));
-    assert_bad(one(&mut harness, with("b", MAX_LANES_A_CLASS + 1)), "");
+    assert_ok(one(&mut harness, with("a", MAX_LANES_PER_CLASS)));
+    assert_bad(one(&mut harness, with("b", MAX_LANES_PER_CLASS + 1)), "");
     // The number of lanes is queues times kinds.
     assert_ok(one(&mut harness, create("news", QueueSettings::default())));
     let both = OpenSession {
         queues: vec!["mail".into(), "news".into()],
-        kinds: kinds(MAX_LANES_A_CLASS / 2 + 1),
+        kinds: kinds(MAX_LANES_PER_CLASS / 2 + 1),
         ..hello("c")
     };
     assert_bad(one(&mut harness, Op::OpenSession(both)), "");
@@ -432,8 +432,8 @@ fn session_and_queue_counts() {
 #[test]
 fn kinds_per_queue() {
     let mut harness = setup();
-    for at in (0..MAX_KINDS_A_QUEUE).step_by(MAX_PACKAGES_A_SUBMIT) {
-        let packages = (at..at + MAX_PACKAGES_A_SUBMIT)
+    for at in (0..MAX_KINDS_PER_QUEUE).step_by(MAX_PACKAGES_PER_SUBMIT) {
+        let packages = (at..at + MAX_PACKAGES_PER_SUBMIT)
             .map(|n| NewPackage { kind: format!("kind{n}"), ..package(&format!("p{n}")) })
             .collect();
         assert_ok(one(&mut harness, Op::Submit(Submit { packages, atomic: true })));
@@ -447,7 +447,7 @@ fn kinds_per_queue() {
 fn grants_per_batch() {
     let mut harness = setup();
     for at in 0..5 {
-        let packages = (0..MAX_PACKAGES_A_SUBMIT).map(|n| package(&format!("p{at}-{n}"))).collect();
+        let packages = (0..MAX_PACKAGES_PER_SUBMIT).map(|n| package(&format!("p{at}-{n}"))).collect();
         assert_ok(one(&mut harness, Op::Submit(Submit { packages, atomic: true })));
     }
     let hello = |n: usize| OpenSession {
@@ -455,14 +455,15 @@ fn grants_per_batch() {
         max_in_flight_bytes: u64::MAX,
         ..hello(&format!("w{n}"))
     };
-    let hellos = (0..=MAX_GRANTS_A_BATCH / MAX_IN_FLIGHT_CEILING as usize).map(|n| Op::OpenSession(hello(n))).collect();
+    let hellos =
+        (0..=MAX_GRANTS_PER_BATCH / MAX_IN_FLIGHT_CEILING as usize).map(|n| Op::OpenSession(hello(n))).collect();
     let applied = harness.apply(hellos).unwrap_or_else(|why| panic!("{why}"));
     let granted: usize = applied
         .effects
         .iter()
         .map(|effect| if let Effect::Deliver { deliveries, .. } = effect { deliveries.len() } else { 0 })
         .sum();
-    assert_eq!(granted, MAX_GRANTS_A_BATCH);
+    assert_eq!(granted, MAX_GRANTS_PER_BATCH);
     assert!(harness.machine.summary().needs_advance, "the rest is match debt");
 }
 
@@ -472,7 +473,7 @@ fn an_empty_queue_is_deleted_at_once() {
     let mut harness = setup();
     assert_ok(one(&mut harness, create("empty", QueueSettings::default())));
     let many = |at: usize| {
-        let packages = (0..MAX_PACKAGES_A_SUBMIT).map(|n| package(&format!("p{at}-{n}"))).collect();
+        let packages = (0..MAX_PACKAGES_PER_SUBMIT).map(|n| package(&format!("p{at}-{n}"))).collect();
         Op::Submit(Submit { packages, atomic: true })
     };
     harness.apply((0..25).map(many).collect()).unwrap_or_else(|why| panic!("{why}"));
@@ -493,7 +494,7 @@ fn tick_step_size() {
 /// Closing a session is one command, so no session may hold more than a command may change.
 #[test]
 fn no_session_holds_more_than_a_command_may_change() {
-    assert!(MAX_IN_FLIGHT_CEILING as usize <= wharf_base::types::limits::MAX_CHANGES_A_COMMAND);
+    assert!(MAX_IN_FLIGHT_CEILING as usize <= wharf_base::types::limits::MAX_CHANGES_PER_COMMAND);
 }
 
 #[test]

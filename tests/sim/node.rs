@@ -10,8 +10,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use wharf_client::{Client, QueueSettings};
+use wharf_storage::data_dir::Storage;
 use wharf_storage::disk::{Crash, SimDisk};
-use wharf_storage::home::Home;
 use wharf_storage::log::{Entry, Log};
 use wharf_storage::wal::{Flusher, Options as WalOptions};
 use wharf_testkit::history::{Event, Recorder};
@@ -198,7 +198,7 @@ fn with_recovered_log<R>(disk: &SimDisk, node: u64, inspect: impl FnOnce(&dyn Lo
     let options = WalOptions { flusher, segment_bytes, ..WalOptions::default() };
     let disk = disk.fork();
     disk.crash(Crash::DropUnsynced);
-    let home = Home::open(Arc::new(disk), Path::new(DIR), node, 0, options).expect("a log that opens");
+    let home = Storage::open(Arc::new(disk), Path::new(DIR), node, 0, options).expect("a log that opens");
     inspect(&*home.log)
 }
 

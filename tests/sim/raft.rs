@@ -19,8 +19,8 @@ use wharf_server::raft::handle::Lane;
 use wharf_server::raft::snapshots::Blocking;
 use wharf_server::raft::types::Member;
 use wharf_server::raft::{Handle, Options, Started, peer_server, start};
+use wharf_storage::data_dir::LockedDir;
 use wharf_storage::disk::{Crash, Disk, SimDisk, read_whole};
-use wharf_storage::home::Claim;
 use wharf_storage::wal::{Flusher, Options as WalOptions};
 use wharf_testkit::rng::mix;
 use wharf_testkit::sim::{entropy, time, world};
@@ -61,7 +61,7 @@ async fn node(node: u64, seed: u64, disk: SimDisk, shared: Shared) -> turmoil::R
         admin_addr: String::new(),
     });
     let env = world::env(mix(seed ^ node));
-    let claim = Claim::take(Arc::new(disk), Path::new(DIR), node, env.random.next(), wal_options())?;
+    let claim = LockedDir::take(Arc::new(disk), Path::new(DIR), node, env.random.next(), wal_options())?;
     let listener = env.net.bind(&format!("0.0.0.0:{PORT}")).await?;
     let Started { handle, peer, mut fatal } = start(Options {
         node,

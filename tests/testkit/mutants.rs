@@ -26,7 +26,7 @@ pub enum Layer {
 /// A planted fault, the guarantee that it breaks, and the test that catches it.
 pub struct Planted {
     pub mutant: Mutant,
-    /// The guarantee that it breaks, as docs/TESTING.md lists it.
+    /// The guarantee that it breaks, as docs/development/testing.md lists it.
     pub promise: &'static str,
     pub layer: Layer,
     /// A test name filter, which for a unit test starts with its crate. For the simulation, a part of the violation's text.
@@ -59,7 +59,7 @@ pub const TABLE: &[Planted] = {
             Unit,
             "server::raft::proposals::proposer",
         ),
-        planted(ForgetLines, "a persister writes each package once", Unit, "cli::persist::folder"),
+        planted(ForgetLines, "a persister writes each package once", Unit, "cli::commands::persist::directory"),
         planted(StaleRead, "a read sees all acknowledged writes", Simulation, linearizable::INVARIANT),
         planted(ClockInApply, "replicas are identical at the same log index", Simulation, same_state::INVARIANT),
         planted(DeliverBeforeCommit, "only committed leases are delivered", Simulation, redelivery::INVARIANT),
@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(known, ALL.iter().copied().collect());
         assert_eq!(TABLE.len(), ALL.len(), "a mutant is listed twice");
         assert!(ALL.len() >= 20);
-        let page = include_str!("../../docs/TESTING.md");
+        let page = include_str!("../../docs/development/testing.md");
         let (_, rows) = page.split_once("| mutant |").expect("the page has the table");
         assert_eq!(rows.lines().take_while(|row| !row.is_empty()).count(), TABLE.len() + 2, "unexpected rows");
         for planted in TABLE {
@@ -170,7 +170,7 @@ mod tests {
                 Layer::Simulation => "simulation",
             };
             let row = format!("| `{}` | {} | {layer} |", name(planted.mutant), planted.promise);
-            assert!(page.contains(&row), "docs/TESTING.md lacks the row\n{row}");
+            assert!(page.contains(&row), "docs/development/testing.md lacks the row\n{row}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Deliberate bugs for mutation testing, which checks that some test catches each one (`docs/TESTING.md`). In a build
+//! Deliberate bugs for mutation testing, which checks that some test catches each one (`docs/development/testing.md`). In a build
 //! with the `faults` feature, a process can enable one. Other builds contain none.
 
 macro_rules! mutants {

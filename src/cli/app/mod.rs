@@ -71,7 +71,7 @@ fn explain_parse_error(mut error: clap::Error) -> clap::Error {
     match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(name)) if TESTKIT_COMMANDS.contains(&name.as_str()) => command().error(
             ErrorKind::InvalidSubcommand,
-            format!("`wharf {name}` requires the test kit: cargo build --release --features testkit (docs/TESTING.md)"),
+            format!("`wharf {name}` requires the test kit: cargo build --release --features testkit (docs/development/testing.md)"),
         ),
         _ => error,
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 use wharf_base::tls;
-use wharf_base::types::limits::MAX_HEALTH_ANSWER_BYTES;
+use wharf_base::types::limits::MAX_HEALTH_RESPONSE_BYTES;
 
 use crate::exit::{Exit, Failure};
 use crate::input::args::Target;
@@ -45,7 +45,7 @@ async fn problem(target: &Target, addr: &str) -> Option<&'static str> {
         return Some("does not serve the client API; it may be a node's peer port");
     }
     let security = target.security.security();
-    match timeout(CHECK_TIMEOUT, http::get(addr, &security, "/livez", MAX_HEALTH_ANSWER_BYTES)).await.ok()? {
+    match timeout(CHECK_TIMEOUT, http::get(addr, &security, "/livez", MAX_HEALTH_RESPONSE_BYTES)).await.ok()? {
         Ok(response) => {
             response.starts_with("HTTP/1.1 200").then_some("speaks HTTP, not gRPC; it may be a node's admin port")
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::time::{Instant, sleep, timeout};
-use wharf_base::types::limits::MAX_HEALTH_ANSWER_BYTES;
+use wharf_base::types::limits::MAX_HEALTH_RESPONSE_BYTES;
 use wharf_client::Security;
 
 use crate::exit::{Exit, Failure};
@@ -79,7 +79,8 @@ impl Health {
             Failure::new(Exit::Unreachable, format!("cannot reach a node's admin port at {addr}: {why}"))
                 .next("wharf health --admin HOST:PORT, with the node's listen.admin")
         };
-        let response = match timeout(RESPONSE_TIMEOUT, http::get(addr, security, path, MAX_HEALTH_ANSWER_BYTES)).await {
+        let response = match timeout(RESPONSE_TIMEOUT, http::get(addr, security, path, MAX_HEALTH_RESPONSE_BYTES)).await
+        {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => return Err(unreachable(&error).into()),
             Err(_) => return Err(unreachable(&format_args!("no response within {RESPONSE_TIMEOUT:?}")).into()),
@@ -136,7 +137,7 @@ mod tests {
     #[tokio::test]
     async fn an_oversized_response_is_truncated() {
         let mut endless = b"HTTP/1.1 503 Service Unavailable\r\n\r\n".to_vec();
-        endless.resize(64 * MAX_HEALTH_ANSWER_BYTES as usize, b'x');
+        endless.resize(64 * MAX_HEALTH_RESPONSE_BYTES as usize, b'x');
         assert_eq!(exit_for(endless, Duration::ZERO).await, Err(Exit::NotReady));
     }
 }

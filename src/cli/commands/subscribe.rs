@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
-use wharf_client::{Client, Heard, Package, Pattern};
+use wharf_client::{Client, Package, Pattern, SubscriptionEvent};
 
 use crate::exit::Exit;
 use crate::input::args::{self, Output};
@@ -60,14 +60,14 @@ impl Subscribe {
                 _ = interrupt.recv() => return Ok(Exit::Ok),
             };
             let (subject, package) = match heard {
-                Heard::Package { subject, package, .. } => (subject, package),
-                Heard::Listening { .. } if began => {
+                SubscriptionEvent::Package { subject, package, .. } => (subject, package),
+                SubscriptionEvent::Listening { .. } if began => {
                     output::note(format_args!(
                         "listening again after a disconnect; some packages may have been missed"
                     ));
                     continue;
                 }
-                Heard::Listening { .. } => {
+                SubscriptionEvent::Listening { .. } => {
                     began = true;
                     output::note(format_args!("listening"));
                     continue;

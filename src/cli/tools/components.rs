@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn all_instances_are_reported_within_the_size_limit() {
         let state = InstanceState { state: rows::one_line(&"\u{1f980}".repeat(200)), restarts: u32::MAX };
-        let name = |n: usize| format!("{}-{n:04}", "x".repeat(limits::MAX_WORD_BYTES / 2));
+        let name = |n: usize| format!("{}-{n:04}", "x".repeat(limits::MAX_IDENTIFIER_BYTES / 2));
         let all: States = (0..2 * INSTANCES_PER_ATTRIBUTE + 1).map(|n| (name(n), state.clone())).collect();
         let parts = parts(&all);
         assert!(parts.len() == 3 && parts.iter().all(|part| part.len() <= limits::MAX_ATTRIBUTE_BYTES));

@@ -160,12 +160,12 @@ pub fn server() -> Server {
     const STREAM_WINDOW: u32 = 8 << 20;
     const CONNECTION_WINDOW: u32 = 16 << 20;
     Server::builder()
-        .max_concurrent_streams(limits::MAX_STREAMS_A_CONNECTION)
+        .max_concurrent_streams(limits::MAX_STREAMS_PER_CONNECTION)
         // Calls that expire while this node is stalled must not make it close the connection. The default is 20.
-        .http2_max_pending_accept_reset_streams(Some(limits::MAX_STREAMS_A_CONNECTION as usize))
+        .http2_max_pending_accept_reset_streams(Some(limits::MAX_STREAMS_PER_CONNECTION as usize))
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(limits::CLIENT_FRAME_BYTES)
         .http2_keepalive_interval(Some(Duration::from_millis(limits::KEEPALIVE_EVERY_MS)))
-        .http2_keepalive_timeout(Some(Duration::from_millis(limits::KEEPALIVE_ANSWER_MS)))
+        .http2_keepalive_timeout(Some(Duration::from_millis(limits::KEEPALIVE_TIMEOUT_MS)))
 }

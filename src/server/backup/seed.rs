@@ -1,4 +1,4 @@
-//! A seed is a backup in a data directory, from which the node forms a new cluster when it starts (`raft/membership`).
+//! A seed is a backup in a data directory, from which the node forms a new cluster when it starts (`raft/cluster/membership`).
 //! `wharf backup restore` writes one from a backup file, and `wharf cluster recover` from the directory's own state. The latter refers
 //! to the directory's payload files, which stay in place.
 //!

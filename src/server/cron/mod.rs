@@ -53,7 +53,7 @@ pub async fn run(raft: &Handle) {
 /// Returns the due schedules that fit in one command, and the earliest due time of all schedules.
 fn due(machine: &Machine, now: Wall) -> (Vec<Arc<ScheduleView>>, Option<Wall>) {
     let mut bytes = 0;
-    let due = machine.schedules_by_time().take(limits::MAX_CHANGES_A_COMMAND).take_while(|schedule| {
+    let due = machine.schedules_by_time().take(limits::MAX_CHANGES_PER_COMMAND).take_while(|schedule| {
         bytes += schedule.bytes();
         schedule.due <= now && bytes <= COMMAND_BYTES
     });

@@ -13,7 +13,7 @@ use wharf_base::types::{Revision, limits};
 use super::Shared;
 use super::waiters::Wake;
 use crate::raft;
-use crate::raft::apply::changes::Reader;
+use crate::raft::changes::Reader;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(limits::WAIT_CHECK_MS);
 

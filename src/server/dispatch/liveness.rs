@@ -4,7 +4,7 @@
 //! A *recall* asks a worker to return prefetched packages. A *reclaim* takes them without its consent.
 //!
 //! Invariants: a node that was itself stalled ends no stream. A recall becomes a reclaim only if it had no effect for
-//! `RECALL_ANSWER_MS`, and never while the worker holds results that were refused for lack of capacity. It is repeated instead if
+//! `RECALL_TIMEOUT_MS`, and never while the worker holds results that were refused for lack of capacity. It is repeated instead if
 //! the worker has received newer leases, or if its response may be waiting for a commit.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use wharf_machine::effect::SessionId;
 use super::outbox::End;
 use super::stream::Stream;
 
-const RECALL_TIMEOUT: Duration = Duration::from_millis(limits::RECALL_ANSWER_MS);
+const RECALL_TIMEOUT: Duration = Duration::from_millis(limits::RECALL_TIMEOUT_MS);
 /// A longer gap between two checks means that this node was stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(4 * limits::LIVENESS_EVERY_MS);
 
@@ -249,7 +249,7 @@ mod tests {
         assert_eq!(recalls.decide(sessions(), Instant::now()), [recall]);
         tokio::time::advance(RECALL_TIMEOUT / 2).await;
         assert_eq!(recalls.decide(sessions(), Instant::now()), []);
-        tokio::time::advance(Duration::from_millis(limits::RECALL_ANSWER_MS / 2)).await;
+        tokio::time::advance(Duration::from_millis(limits::RECALL_TIMEOUT_MS / 2)).await;
         let reclaim = RecallAction::Reclaim { session: "s".into(), epoch: Epoch(1), count: 5 };
         assert_eq!(recalls.decide(sessions(), Instant::now()), [reclaim]);
         assert_eq!(recalls.decide(vec![], Instant::now()), []);

@@ -105,7 +105,7 @@ pub enum End {
 #[derive(Debug)]
 pub enum Taken {
     Message(Message),
-    /// At most [`limits::MAX_SETTLEMENTS_A_MESSAGE`], unless one request had more.
+    /// At most [`limits::MAX_SETTLEMENTS_PER_MESSAGE`], unless one request had more.
     Settled(Settled),
     End(End),
 }
@@ -316,7 +316,7 @@ impl Inner {
     fn take_settled(&mut self) -> Option<Settled> {
         let (mut responses, _permit) = self.settled.pop_front()?;
         while let Some((next, _)) = self.settled.front()
-            && responses.count + next.count <= limits::MAX_SETTLEMENTS_A_MESSAGE
+            && responses.count + next.count <= limits::MAX_SETTLEMENTS_PER_MESSAGE
         {
             let (next, _permit) = self.settled.pop_front()?;
             responses.append(next);

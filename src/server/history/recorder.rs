@@ -14,10 +14,10 @@ use wharf_storage::history::{Attempt, Failure, Finished, Row};
 
 use super::lease_starts::LeaseStarts;
 use super::runner::Job;
-use crate::raft::apply::changes::{Changes, Compacted, Reader};
+use crate::raft::changes::{Changes, Compacted, Reader};
 
 const FLUSH_EVERY: Duration = Duration::from_millis(limits::HISTORY_FLUSH_MS);
-const COVER_EVERY: Duration = Duration::from_millis(limits::HISTORY_COVER_MS);
+const COVER_EVERY: Duration = Duration::from_millis(limits::HISTORY_CHECKPOINT_MS);
 
 /// Values of a queue's `history` setting.
 const NONE: u32 = 1;

@@ -13,7 +13,7 @@ use wharf_storage::history::Retention;
 use super::super::runner::Runner;
 use super::super::{Location, Stats, job_channel};
 use super::*;
-use crate::raft::apply::changes::Bounds;
+use crate::raft::changes::Bounds;
 
 const ALL: u32 = 3;
 

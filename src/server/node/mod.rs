@@ -46,8 +46,8 @@ pub use crate::compat::node::*;
 use crate::config::{self, Config, ListenerKind};
 use crate::gateway::Gateway;
 use crate::notify::Notifier;
+use crate::raft::Blocking;
 use crate::raft::membership::bootstrap::BootstrapNode;
-use crate::raft::store::snapshots::Blocking;
 use crate::raft::types::Member;
 use crate::raft::{self, Fatal, Handle, SkipEntry, Tuning};
 use crate::telemetry::{self, field};
@@ -89,7 +89,7 @@ impl Platform {
             disk: Arc::new(RealDisk),
             flusher: Flusher::Thread,
             blocking: Blocking::Threads,
-            stretch_len: limits::TOMBSTONES_A_STRETCH,
+            stretch_len: limits::TOMBSTONES_PER_STRETCH,
         }
     }
 }

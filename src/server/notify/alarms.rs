@@ -16,7 +16,7 @@ use crate::raft;
 use crate::raft::handle::{Lane, Responder};
 
 /// Longer than the interval at which a node evaluates its alarms.
-const CHECK_INTERVAL: Duration = Duration::from_millis(2 * limits::NOTIFY_LOOK_MS);
+const CHECK_INTERVAL: Duration = Duration::from_millis(2 * limits::NOTIFY_POLL_MS);
 
 pub async fn report(raft: &raft::Handle) {
     let mut standing = raft.standing();

@@ -36,7 +36,7 @@ use crate::dispatch::{Message, Stream, Taken};
 use crate::raft::handle::{Lane, ProposeError};
 use crate::{dispatch, raft};
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(limits::NOTIFY_LOOK_MS);
+const CHECK_INTERVAL: Duration = Duration::from_millis(limits::NOTIFY_POLL_MS);
 
 /// Webhook counters since the node started. Cheap to clone.
 #[derive(Clone, Default)]

@@ -58,7 +58,7 @@ fn redirect(code: u16) -> &'static str {
 
 /// Sends the firing, and returns the status code if it is 2xx. The response body is not read.
 pub async fn post(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) -> Result<u16, Failure> {
-    let (ms, attempt) = (limits::NOTIFY_ANSWER_MS, u64::from(firing.attempt));
+    let (ms, attempt) = (limits::NOTIFY_TIMEOUT_MS, u64::from(firing.attempt));
     let response = timeout(Duration::from_millis(ms), exchange(env, trust, hook, firing)).await;
     let response = response.map_err(|_| Failure::Timeout { addr: hook.addr(), ms })??;
     match response.status.as_u16() {
@@ -242,6 +242,6 @@ mod tests {
         let hook = Webhook::parse(&url).unwrap();
         let firing = Firing { id: "a#1", attempt: 1, ..Firing::default() };
         let result = post(&env, &Trust::default(), &hook, firing).await;
-        assert!(matches!(result, Err(Failure::Timeout { ms: limits::NOTIFY_ANSWER_MS, .. })), "{result:?}");
+        assert!(matches!(result, Err(Failure::Timeout { ms: limits::NOTIFY_TIMEOUT_MS, .. })), "{result:?}");
     }
 }

@@ -14,7 +14,7 @@ use wharf_base::types::limits;
 use wharf_machine::alerts::detail;
 
 /// How long the loaded CA certificates are reused.
-const RELOAD_INTERVAL: Duration = Duration::from_millis(limits::NOTIFY_TRUST_MS);
+const RELOAD_INTERVAL: Duration = Duration::from_millis(limits::NOTIFY_CA_RELOAD_MS);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

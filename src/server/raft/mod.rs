@@ -48,14 +48,14 @@
 //! - Peer calls name their recipient's incarnation, so a wiped node is never mistaken for the member that it was.
 //! - Only this module uses openraft's types.
 
-pub(crate) mod apply;
+mod apply;
 mod cluster;
 mod common;
 mod compat;
 mod proposals;
 mod replication;
 mod service;
-pub(crate) mod store;
+mod store;
 #[cfg(test)]
 pub(crate) mod tests;
 mod transport;

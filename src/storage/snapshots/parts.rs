@@ -141,8 +141,8 @@ impl Parts {
         }
         for Part { path, reference, .. } in unused {
             let _ = self.disk.remove(&path);
-            let share = reference.state_bytes as f64 / limits::REMOVED_AT_ONCE_BYTES as f64;
-            pause(Duration::from_millis(limits::SNAPSHOT_REST_MS).mul_f64(share));
+            let share = reference.state_bytes as f64 / limits::REMOVAL_STEP_BYTES as f64;
+            pause(Duration::from_millis(limits::SNAPSHOT_PAUSE_MS).mul_f64(share));
         }
     }
 }

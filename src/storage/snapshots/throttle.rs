@@ -19,7 +19,7 @@ const LIGHT_LOAD_BYTES: u64 = limits::SNAPSHOT_FRAME_BYTES as u64 / 4;
 /// The bytes of state between yields, which take a few dozen microseconds to serialize.
 const YIELD_BYTES: usize = 8 << 10;
 /// A frame that has taken this long stops yielding, so that busy threads cannot starve the snapshot.
-const MAX_YIELD_TIME: Duration = Duration::from_millis(limits::SNAPSHOT_REST_MS);
+const MAX_YIELD_TIME: Duration = Duration::from_millis(limits::SNAPSHOT_PAUSE_MS);
 
 pub struct Throttle {
     log: Arc<IoStats>,
@@ -72,10 +72,10 @@ impl Throttle {
     }
 }
 
-/// Sleeps for `time`, but at most `SNAPSHOT_REST_MS`, to leave the disk to the log.
+/// Sleeps for `time`, but at most `SNAPSHOT_PAUSE_MS`, to leave the disk to the log.
 #[expect(clippy::disallowed_methods, reason = "this is a throttle, not a wait for a condition")]
 pub fn pause(time: Duration) {
-    std::thread::sleep(time.min(Duration::from_millis(limits::SNAPSHOT_REST_MS)));
+    std::thread::sleep(time.min(Duration::from_millis(limits::SNAPSHOT_PAUSE_MS)));
 }
 
 #[cfg(test)]
@@ -113,6 +113,6 @@ mod tests {
     fn a_long_pause_is_capped() {
         let begin = Instant::now();
         pause(Duration::MAX);
-        assert!(begin.elapsed() >= Duration::from_millis(limits::SNAPSHOT_REST_MS));
+        assert!(begin.elapsed() >= Duration::from_millis(limits::SNAPSHOT_PAUSE_MS));
     }
 }

@@ -210,7 +210,7 @@ impl SegmentManager {
             && segment.number > self.shared.last_damaged.load(Ordering::Relaxed)
             && segment.capacity == *segment_bytes
             && Arc::strong_count(&segment.file) == 1
-            && disk.space(dir).is_ok_and(|space| space.free_bytes >= limits::FREED_SEGMENT_ROOM_BYTES)
+            && disk.space(dir).is_ok_and(|space| space.free_bytes >= limits::FREED_SEGMENT_MIN_FREE_BYTES)
     }
 
     /// Prepares the next segment, if that was requested. Errors are ignored: the writer tries again when it needs the segment,
@@ -240,7 +240,7 @@ impl SegmentManager {
     /// Waits between two steps of a removal, or until there is other work.
     fn pause(&self, tasks: &mut MutexGuard<'_, Tasks>) {
         if !tasks.closing {
-            self.wake.wait_for(tasks, Duration::from_millis(limits::SEGMENT_REMOVAL_REST_MS));
+            self.wake.wait_for(tasks, Duration::from_millis(limits::SEGMENT_REMOVAL_PAUSE_MS));
         }
     }
 
@@ -324,7 +324,7 @@ mod tests {
         let read = make(1, 4096);
         manager.free(vec![read.clone(), make(2, 8192), make(3, 4096)]);
         manager.work();
-        disk.set_capacity(Some(limits::FREED_SEGMENT_ROOM_BYTES));
+        disk.set_capacity(Some(limits::FREED_SEGMENT_MIN_FREE_BYTES));
         manager.free(vec![make(4, 4096)]);
         manager.work();
         assert_eq!(names(), ["3.new", "9.wal"]);
@@ -337,7 +337,7 @@ mod tests {
     fn freed_segments_are_removed_with_or_without_the_thread() {
         let temp = tempfile::tempdir().expect("a temporary directory");
         let (disk, dir) = (Arc::new(RealDisk), temp.path().join("log"));
-        let bytes = 2 * limits::REMOVED_AT_ONCE_BYTES + 4096;
+        let bytes = 2 * limits::REMOVAL_STEP_BYTES + 4096;
         let manager = manager(disk.clone(), dir.clone(), 9, bytes);
         let make = |number| manager.create(number, 0, bytes).expect("created");
         let read = make(2);
@@ -358,7 +358,7 @@ mod tests {
     /// Otherwise a log that writes hundreds of megabytes per second fills the disk with freed segments.
     #[test]
     fn removal_is_not_throttled_while_more_segments_wait() {
-        const STEP: u64 = limits::REMOVED_AT_ONCE_BYTES;
+        const STEP: u64 = limits::REMOVAL_STEP_BYTES;
         let temp = tempfile::tempdir().expect("a temporary directory");
         let manager = manager(Arc::new(RealDisk), temp.path().join("log"), 9, STEP);
         let make = |number| manager.create(number, 0, 3 * STEP).expect("created");
@@ -377,6 +377,6 @@ mod tests {
         let manager = manager(Arc::new(SimDisk::default()), "/log".into(), 1, 4096);
         let begin = Instant::now();
         manager.pause(&mut manager.tasks.lock());
-        assert!(begin.elapsed() >= Duration::from_millis(limits::SEGMENT_REMOVAL_REST_MS));
+        assert!(begin.elapsed() >= Duration::from_millis(limits::SEGMENT_REMOVAL_PAUSE_MS));
     }
 }

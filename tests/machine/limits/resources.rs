@@ -89,8 +89,8 @@ fn attribute_field_sizes() {
     assert_bad(one(&mut harness, set(attribute("a b".into(), 0))), "name");
     assert_bad(one(&mut harness, set(attribute("a".into(), MAX_ATTRIBUTE_BYTES + 1))), "value");
     let typed = |bytes| set(Attribute { content_type: long(bytes), ..attribute("t".into(), 0) });
-    assert_ok(one(&mut harness, typed(MAX_WORD_BYTES)));
-    assert_bad(one(&mut harness, typed(MAX_WORD_BYTES + 1)), "content_type");
+    assert_ok(one(&mut harness, typed(MAX_IDENTIFIER_BYTES)));
+    assert_bad(one(&mut harness, typed(MAX_IDENTIFIER_BYTES + 1)), "content_type");
     let labelled = |count: usize| {
         let labels = (0..count).map(|n| (format!("k{n}"), String::new())).collect();
         set(Attribute { labels, ..attribute("l".into(), 0) })
@@ -140,8 +140,8 @@ fn route_field_sizes() {
     let large = Pattern::Regex(format!("a{{{MAX_REGEX_PROGRAM_BYTES}}}"));
     assert_bad(create_route(&mut harness, route("e", large)), "route.regex");
     let kinds = |count| Route { kinds: vec!["k".into(); count], ..route("f", exact(1)) };
-    assert_bad(create_route(&mut harness, kinds(MAX_KINDS_A_ROUTE + 1)), "route.kinds");
-    assert_ok(create_route(&mut harness, kinds(MAX_KINDS_A_ROUTE)));
+    assert_bad(create_route(&mut harness, kinds(MAX_KINDS_PER_ROUTE + 1)), "route.kinds");
+    assert_ok(create_route(&mut harness, kinds(MAX_KINDS_PER_ROUTE)));
     let publish = |subject: String| {
         Op::Publish(Publish { subject, package: Some(package("p")), queues: vec!["mail".into()], unrouted_ok: false })
     };
@@ -170,7 +170,7 @@ fn route_count() {
 #[test]
 fn queues_per_publish() {
     let mut harness = setup();
-    let names: Vec<String> = (0..=MAX_PACKAGES_A_SUBMIT).map(|n| format!("q{n}")).collect();
+    let names: Vec<String> = (0..=MAX_PACKAGES_PER_SUBMIT).map(|n| format!("q{n}")).collect();
     let ops = names.iter().map(|name| create(name, QueueSettings::default())).collect();
     harness.apply(ops).unwrap_or_else(|why| panic!("{why}"));
     let publish = |id: &str, queues: &[String]| {
@@ -201,7 +201,7 @@ fn queues_per_publish() {
 #[test]
 fn copies_of_forwarded_results() {
     let mut harness = setup();
-    let names: Vec<String> = (0..=MAX_PACKAGES_A_SUBMIT).map(|n| format!("q{n}")).collect();
+    let names: Vec<String> = (0..=MAX_PACKAGES_PER_SUBMIT).map(|n| format!("q{n}")).collect();
     let queues = names.iter().map(|name| create(name, QueueSettings::default()));
     let routes = names.iter().map(|name| {
         let route = Route { queue: name.clone(), ..route(name, Pattern::Exact("s".into())) };
@@ -230,7 +230,7 @@ fn copies_of_forwarded_results() {
         "{rejected:?}"
     );
     assert_ok(one(&mut harness, Op::DeleteRoute(DeleteRoute { name: names[0].clone(), if_revision: None })));
-    let rejected = complete(&mut harness, &ids[..1], MAX_PUBLISH_BYTES / MAX_PACKAGES_A_SUBMIT + 1);
+    let rejected = complete(&mut harness, &ids[..1], MAX_PUBLISH_BYTES / MAX_PACKAGES_PER_SUBMIT + 1);
     assert!(matches!(rejected[0], Err(Reject::BadField { .. })), "{rejected:?}");
     // The second completion may overshoot the limit, and the third is rejected.
     assert!(matches!(complete(&mut harness, &ids, 1)[..], [Ok(()), Ok(()), Err(Reject::TooManyCopies)]));

@@ -11,7 +11,7 @@ use crate::history::{Delivery, Event, Fault, History, Key, Record, Settlement, V
 const LINGERS_US: u64 = limits::WORKER_SILENCE_MS * 1_000;
 
 /// How long the cluster waits for the response to a recall before it reclaims prefetched packages.
-const RECALL_US: u64 = limits::RECALL_ANSWER_MS * 1_000;
+const RECALL_US: u64 = limits::RECALL_TIMEOUT_MS * 1_000;
 /// A worker that is silent for this long loses its session.
 const SESSION_LOST_US: u64 = (limits::WORKER_SILENCE_MS + limits::DEFAULT_SESSION_GRACE_MS) * 1_000;
 

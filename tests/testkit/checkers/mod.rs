@@ -208,7 +208,10 @@ mod tests {
                 let found = checker(&story(text));
                 assert!(!found.is_empty(), "this was accepted:\n{text}");
                 let row = format!("| {} |", found[0].invariant);
-                assert!(include_str!("../../../docs/histories.md").contains(&row), "docs/histories.md lacks {row}");
+                assert!(
+                    include_str!("../../../docs/development/histories.md").contains(&row),
+                    "docs/development/histories.md lacks {row}"
+                );
                 broken.extend(found.iter().map(|violation| violation.invariant));
             }
         }

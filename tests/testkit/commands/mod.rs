@@ -32,7 +32,7 @@ pub fn main() -> ExitCode {
         Ok(TestCommand::Sim(sim)) => sim.run(),
         Ok(TestCommand::Chaos(chaos)) => chaos.run(),
         Ok(TestCommand::Prove(prove)) => prove.run(),
-        Err(_) => return cli::obey(&matches),
+        Err(_) => return cli::run(&matches),
     };
     match done {
         Ok(exit) => exit.into(),

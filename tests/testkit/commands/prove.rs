@@ -135,8 +135,9 @@ impl Prove {
         }
         println!("\n{all}");
         if let Some(file) = &self.summary {
-            let summary =
-                format!("# Results of `wharf prove`\n\ndocs/TESTING.md says how to read it.\n\n```\n{all}```\n");
+            let summary = format!(
+                "# Results of `wharf prove`\n\ndocs/development/testing.md says how to read it.\n\n```\n{all}```\n"
+            );
             fs::write(file, summary).with_context(|| format!("cannot write {}", file.display()))?;
         }
         Ok(exit)

@@ -13,12 +13,12 @@ use parking_lot::{Mutex, MutexGuard};
 use wharf_base::env::{Clock, Env};
 use wharf_base::types::Wall;
 use wharf_server::config::{self, Advertise, Cluster, Config, Limits, Listen};
-use wharf_server::node::{Node, Surroundings};
+use wharf_server::node::{Node, Platform};
 use wharf_server::raft::Handle;
 use wharf_server::raft::handle::Status;
 use wharf_server::raft::snapshots::Blocking;
 use wharf_storage::disk::{Crash, Disk, SimDisk};
-use wharf_storage::space::Room;
+use wharf_storage::space::SpaceStatus;
 use wharf_storage::wal::Flusher;
 
 use super::firewall::Firewall;
@@ -107,14 +107,8 @@ struct NodeContext {
 }
 
 /// Runs a node on the simulation's thread.
-pub(super) fn surroundings(env: Env, disk: SimDisk) -> Surroundings {
-    Surroundings {
-        env,
-        disk: Arc::new(disk),
-        flusher: Flusher::Task,
-        blocking: Blocking::Inline,
-        stretch_len: STRETCH_LEN,
-    }
+pub(super) fn surroundings(env: Env, disk: SimDisk) -> Platform {
+    Platform { env, disk: Arc::new(disk), flusher: Flusher::Task, blocking: Blocking::Inline, stretch_len: STRETCH_LEN }
 }
 
 /// Runs a node's process until its host is crashed or the node fails.
@@ -332,7 +326,7 @@ impl Simulator {
 
     /// Whether the node reports a full disk.
     pub fn reports_full(&self, node: u64) -> bool {
-        self.handles.lock().get(&node).is_some_and(|handle| handle.status().disk.status == Room::Full.as_str())
+        self.handles.lock().get(&node).is_some_and(|handle| handle.status().disk.status == SpaceStatus::Full.as_str())
     }
 
     /// How many snapshots the nodes have installed from a leader so far.

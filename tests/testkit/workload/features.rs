@@ -8,7 +8,7 @@ use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
-use wharf_client::{Attribute, Client, Error, Heard, Names, NewPackage, Pattern, QueueSettings, Route};
+use wharf_client::{Attribute, Client, Error, Names, NewPackage, Pattern, QueueSettings, Route, SubscriptionEvent};
 
 use super::alerts::{ALARMS, Alerts};
 use super::purger::purge;
@@ -156,8 +156,8 @@ async fn listen(client: Client, recorder: Recorder) {
         let mut subscription = client.subscribe(Pattern::Exact(SUBJECT.to_owned()));
         while let Ok(heard) = subscription.next().await {
             recorder.record(match heard {
-                Heard::Listening { revision } => Event::Listening { revision },
-                Heard::Package { revision, package, .. } => Event::Heard { id: package.id, revision },
+                SubscriptionEvent::Listening { revision } => Event::Listening { revision },
+                SubscriptionEvent::Package { revision, package, .. } => Event::Heard { id: package.id, revision },
             });
         }
         // The cluster was unreachable for too long.

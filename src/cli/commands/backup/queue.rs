@@ -14,7 +14,7 @@ use crate::exit::{Exit, Failure};
 use crate::output;
 
 /// Packages and payload bytes per request. One package may be larger.
-const BATCH: (usize, usize) = (limits::MAX_PACKAGES_A_SUBMIT / 2, 1 << 20);
+const BATCH: (usize, usize) = (limits::MAX_PACKAGES_PER_SUBMIT / 2, 1 << 20);
 /// How many ids are shown for each reason to skip a package.
 const EXAMPLES: usize = 3;
 
@@ -38,7 +38,7 @@ pub async fn restore(
 
     // Positions, batches and dependents in other queues mean something only where the packages came from.
     let status = client.status().await?;
-    let is_current = status.machine_version >= version::LIFE_CYCLE;
+    let is_current = status.machine_version >= version::RETURNING_PACKAGES;
     let is_undo = is_current && from == to && status.cluster_id == cluster_id;
     let packages = state.plan_restore(from, dead).map_err(|_| missing())?;
     let (mut report, mut reader, bar) = (Report::default(), payloads.reader(), output::bar(None, "restoring"));

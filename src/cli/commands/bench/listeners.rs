@@ -9,7 +9,7 @@ use anyhow::Context;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::interval;
-use wharf_client::{Client, Heard, NewPackage, Pattern};
+use wharf_client::{Client, NewPackage, Pattern, SubscriptionEvent};
 
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 const PAYLOAD: &[u8] = &[b'x'; 256];
@@ -56,7 +56,7 @@ async fn listen(node: Client, subject: String, ready: Arc<Semaphore>, received: 
     let mut subscription = node.subscribe(Pattern::Exact(subject));
     let mut first = true;
     loop {
-        if let Heard::Package { .. } = subscription.next().await? {
+        if let SubscriptionEvent::Package { .. } = subscription.next().await? {
             received.fetch_add(1, Relaxed);
             ready.add_permits(usize::from(std::mem::take(&mut first)));
         }

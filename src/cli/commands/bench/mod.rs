@@ -254,7 +254,7 @@ impl Bench {
             return usage("--kill-leader requires --nodes 3 or more");
         }
         let queues = self.fanout.unwrap_or(self.queues);
-        if queues > self.consumers * limits::MAX_LANES_A_CLASS as u64 {
+        if queues > self.consumers * limits::MAX_LANES_PER_CLASS as u64 {
             return usage("a consumer can read at most 64 queues; increase --consumers");
         }
         let rate = self.rate.or(self.kill_leader.then_some(KILL_RATE));

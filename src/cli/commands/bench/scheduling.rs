@@ -20,7 +20,7 @@ const POLL: Duration = Duration::from_millis(5);
 pub async fn block_group(client: &Client, queue: &str, count: u64, payload_bytes: usize) -> anyhow::Result<()> {
     let package = NewPackage::new(queue, vec![0; payload_bytes]).with_group("blocked");
     client.submit(package.clone().with_delay(Duration::from_secs(365 * 24 * 3600))).await?;
-    let step = limits::MAX_PACKAGES_A_SUBMIT;
+    let step = limits::MAX_PACKAGES_PER_SUBMIT;
     for first in (0..count).step_by(step) {
         let results = client.submit_many(vec![package.clone(); step.min((count - first) as usize)]).await;
         results.into_iter().collect::<Result<Vec<_>, _>>()?;

@@ -104,7 +104,7 @@ impl Workload {
         let submitter = client
             .submitter()
             .window(plan.window)
-            .batch(if plan.single { 1 } else { limits::MAX_PACKAGES_A_SUBMIT })
+            .batch(if plan.single { 1 } else { limits::MAX_PACKAGES_PER_SUBMIT })
             .on_retry(move |packages, error| on_retry.retried(packages, error))
             .on_answers(move || on_answers.0.batch_arrived(&on_answers.1))
             .build();
@@ -185,7 +185,7 @@ impl Workload {
         let worker = worker
             .name(NAME)
             .max_in_flight(plan.prefetch)
-            .batch(if plan.single { 1 } else { limits::MAX_SETTLEMENTS_A_MESSAGE })
+            .batch(if plan.single { 1 } else { limits::MAX_SETTLEMENTS_PER_MESSAGE })
             .build();
         let completed = worker.completed();
         let recording = (tally.clone(), recorder.clone());

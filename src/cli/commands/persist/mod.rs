@@ -173,7 +173,7 @@ impl Persist {
         }
         let worker = client
             .worker([&queue])
-            .name(cut(&format!("persist {pattern}"), limits::MAX_WORD_BYTES))
+            .name(cut(&format!("persist {pattern}"), limits::MAX_IDENTIFIER_BYTES))
             .label("persist", cut(&to, limits::MAX_LABEL_VALUE_BYTES))
             .concurrency(self.max_in_flight)
             .max_in_flight(self.max_in_flight)

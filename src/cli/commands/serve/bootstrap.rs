@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use wharf_base::env::{BoxStream, Env, Listener, Net};
 use wharf_client::{self as client, ApplyOptions, Client, Security};
-use wharf_server::config::{Config, Face, TlsMode};
+use wharf_server::config::{Config, ListenerKind, TlsMode};
 
 use crate::exit::{self, Exit};
 use crate::input::manifest::Manifest;
@@ -37,7 +37,7 @@ pub fn client(config: &Config) -> Result<Client, client::Error> {
     (security.token_file, security.insecure_token) = (config.auth.admin_token_file.clone(), true);
     let real = Env::real();
     let env = Env { net: Arc::new(Pinned { net: real.net.clone(), addr: config.listen.client.clone() }), ..real };
-    Client::builder(&config.advertised(Face::Client)).env(env).security(security).follow_leader(false).build()
+    Client::builder(&config.advertised(ListenerKind::Client)).env(env).security(security).follow_leader(false).build()
 }
 
 /// Applies a manifest, unless the cluster has ever had one. Retries until the outcome is known.

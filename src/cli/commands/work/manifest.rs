@@ -122,13 +122,13 @@ impl TryFrom<String> for Name {
     fn try_from(text: String) -> Result<Self, String> {
         let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         let begins = text.starts_with(|c: char| c.is_ascii_alphanumeric());
-        if begins && text.chars().all(fits) && text.len() <= limits::MAX_WORD_BYTES / 2 {
+        if begins && text.chars().all(fits) && text.len() <= limits::MAX_IDENTIFIER_BYTES / 2 {
             return Ok(Self(text));
         }
         Err(format!(
             "{} is not a valid name: use up to {} letters, digits, `.`, `_` and `-`, starting with a letter or digit",
             input::quote(&text),
-            limits::MAX_WORD_BYTES / 2
+            limits::MAX_IDENTIFIER_BYTES / 2
         ))
     }
 }

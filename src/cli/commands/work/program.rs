@@ -22,7 +22,7 @@ use crate::output;
 /// The maximum size of a result. Longer output fails the attempt.
 const MAX_OUTPUT: u64 = limits::MAX_PAYLOAD_CEILING_BYTES;
 /// How long to wait, after a program exits, for its output to close or for the worker's own SIGTERM.
-const AFTER_EXIT: Duration = Duration::from_millis(limits::MONITOR_LAST_WORDS_MS);
+const AFTER_EXIT: Duration = Duration::from_millis(limits::MONITOR_OUTPUT_DRAIN_MS);
 
 /// The `--exec` command. It is killed when this process exits, so that it cannot overlap with the package's next attempt.
 pub struct Program {

@@ -36,7 +36,7 @@ impl Restarts {
             (Restart::Never, false) => return Next::GivenUp,
             (Restart::OnFailure, false) | (Restart::Always, _) => {}
         }
-        if run_time >= Duration::from_millis(limits::MONITOR_RAN_WELL_MS) {
+        if run_time >= Duration::from_millis(limits::MONITOR_STABLE_UPTIME_MS) {
             self.in_a_row = 0;
         }
         if self.max.is_some_and(|max| self.in_a_row >= max) {
@@ -71,7 +71,7 @@ mod tests {
         .collect();
         assert_eq!(pauses[..3], [1, 2, 4].map(|times| times * limits::MONITOR_RESTART_FIRST_MS));
         assert_eq!(pauses[6..], [limits::MONITOR_RESTART_MAX_MS; 2]);
-        let long_run = Duration::from_millis(limits::MONITOR_RAN_WELL_MS);
+        let long_run = Duration::from_millis(limits::MONITOR_STABLE_UPTIME_MS);
         assert_eq!(
             restarts.ended(false, long_run),
             Next::Again(Duration::from_millis(limits::MONITOR_RESTART_FIRST_MS)),

@@ -67,7 +67,7 @@ impl Launch {
             }
         };
         drop(group);
-        let output_timeout = Duration::from_millis(limits::MONITOR_LAST_WORDS_MS);
+        let output_timeout = Duration::from_millis(limits::MONITOR_OUTPUT_DRAIN_MS);
         for reading in [output, error].into_iter().flatten() {
             let abort = reading.abort_handle();
             if tokio::time::timeout(output_timeout, reading).await.is_err() {

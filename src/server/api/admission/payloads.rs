@@ -3,7 +3,7 @@
 //!
 //! A verdict is never replicated: a schema applies to requests that reach the leader after it was set. If no queue has
 //! a schema, no payload is read. Compiled schemas are cached until they change, up to `MAX_SCHEMAS_COMPILED`. Slow
-//! checks run on blocking threads, at most `SCHEMA_CHECKS_AT_ONCE` at a time.
+//! checks run on blocking threads, at most `MAX_CONCURRENT_SCHEMA_CHECKS` at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub struct Case {
 
 impl Validator {
     pub fn new(raft: raft::Handle) -> Self {
-        Self { raft, cache: Arc::default(), permits: Arc::new(Semaphore::new(limits::SCHEMA_CHECKS_AT_ONCE)) }
+        Self { raft, cache: Arc::default(), permits: Arc::new(Semaphore::new(limits::MAX_CONCURRENT_SCHEMA_CHECKS)) }
     }
 
     /// Selects the packages whose queues have a schema. `field` gives the path of a payload from its index.

@@ -201,7 +201,7 @@ impl Problems {
 
     /// Checks the length of a kind, worker name, session id or content type.
     pub fn word(&mut self, at: At, field: &str, word: &str) {
-        self.at_most(at, field, word.len(), limits::MAX_WORD_BYTES);
+        self.at_most(at, field, word.len(), limits::MAX_IDENTIFIER_BYTES);
     }
 
     pub fn at_most(&mut self, at: At, field: &str, len: usize, limit: usize) {
@@ -388,9 +388,9 @@ mod tests {
         let text = |len: usize| "x".repeat(len);
         assert!(problems(|p| p.id(At::Top, &text(limits::MAX_ID_BYTES))).is_empty());
         assert_eq!(problems(|p| p.id(At::Top, &text(limits::MAX_ID_BYTES + 1))).len(), 1);
-        assert_eq!(problems(|p| p.word(At::Top, "kind", &text(limits::MAX_WORD_BYTES + 1))).len(), 1);
-        assert_eq!(problems(|p| p.items("packages", 1001, limits::MAX_PACKAGES_A_SUBMIT, true)).len(), 1);
-        assert_eq!(problems(|p| p.items("packages", 0, limits::MAX_PACKAGES_A_SUBMIT, true)).len(), 1);
+        assert_eq!(problems(|p| p.word(At::Top, "kind", &text(limits::MAX_IDENTIFIER_BYTES + 1))).len(), 1);
+        assert_eq!(problems(|p| p.items("packages", 1001, limits::MAX_PACKAGES_PER_SUBMIT, true)).len(), 1);
+        assert_eq!(problems(|p| p.items("packages", 0, limits::MAX_PACKAGES_PER_SUBMIT, true)).len(), 1);
         let overflow = |p: &mut Problems| (0..=limits::MAX_PROBLEMS).for_each(|n| p.bad(At::Top, n, "is no state"));
         assert_eq!(problems(overflow).len(), limits::MAX_PROBLEMS);
         let two = |p: &mut Problems| {

@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_full_batch_of_refused_settlements_fits_a_default_client() {
-        let count = wharf_base::types::limits::MAX_SETTLEMENTS_A_MESSAGE;
+        let count = wharf_base::types::limits::MAX_SETTLEMENTS_PER_MESSAGE;
         let fields = vec![("id".to_owned(), "x".repeat(400)); 10];
         let refusal = Arc::new(dispatch::Refusal::Fields { fields, not_yet: false });
         let mut settled = with_capacity(count);

@@ -322,7 +322,7 @@ fn parts(refusal: &Refusal) -> Parts {
             format!(
                 "the message exceeds the limit of {} bytes or {} items. Send smaller batches",
                 limits::MAX_CLIENT_MESSAGE_BYTES,
-                limits::MAX_ITEMS_A_MESSAGE
+                limits::MAX_ITEMS_PER_MESSAGE
             ),
         )
         .meta("limit_bytes", limits::MAX_CLIENT_MESSAGE_BYTES),

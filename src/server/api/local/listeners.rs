@@ -18,7 +18,7 @@ use wharf_machine::pattern::Patterns;
 
 use crate::api::errors::Refusal;
 use crate::raft;
-use crate::raft::apply::ring::Entry;
+use crate::raft::ring::Entry;
 
 #[derive(Default)]
 pub struct Listeners(Mutex<Table>);

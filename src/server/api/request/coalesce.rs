@@ -46,7 +46,7 @@ impl<R: Coalesce, S: Stream<Item = Result<R, Status>> + Unpin> Inbound<R, S> {
     /// Takes the requests that have already arrived after `first` and fit in one command with it, up to `most`
     /// packages.
     pub fn coalesce_with(&mut self, first: &R, most: usize) -> Vec<R> {
-        let mut left = Size { packages: most.min(limits::MAX_JOINED_PACKAGES), bytes: limits::MAX_JOINED_BYTES };
+        let mut left = Size { packages: most.min(limits::MAX_COALESCED_PACKAGES), bytes: limits::MAX_COALESCED_BYTES };
         let mut fits = |request: &R| {
             let Size { packages, bytes } = request.size()?;
             left =
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn buffered_requests_are_coalesced_up_to_the_limits() {
-        let (packages, bytes) = (limits::MAX_JOINED_PACKAGES, limits::MAX_JOINED_BYTES);
+        let (packages, bytes) = (limits::MAX_COALESCED_PACKAGES, limits::MAX_COALESCED_BYTES);
         assert_eq!(commands(&[SMALL, SMALL, None, None, SMALL], usize::MAX), [2, 1, 1, 1]);
         assert_eq!(commands(&[SMALL; 5], 2), [2, 2, 1]);
         assert_eq!(commands(&vec![Some((0, 0)); packages + 1], usize::MAX), [packages, 1]);

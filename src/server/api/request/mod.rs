@@ -131,7 +131,7 @@ impl Core {
             activity: Activity::default(),
             releases: release_delay::ByPackage::default(),
             refusals: Arc::default(),
-            wait_reads: Semaphore::new(limits::WAIT_LOOKS_AT_ONCE),
+            wait_reads: Semaphore::new(limits::MAX_CONCURRENT_WAIT_READS),
             backing_up: Arc::new(Semaphore::new(1)),
             listeners: Listeners::default(),
             health: tonic_health::server::HealthReporter::new(),

@@ -97,8 +97,8 @@ fn check_webhook(alert: &Alert, at: At, problems: &mut Problems) {
     }
     if secret == REDACTED {
         problems.bad(at, "webhook_secret", UNKNOWN);
-    } else if !secret.is_empty() && !(16..=limits::MAX_WORD_BYTES).contains(&secret.len()) {
-        problems.bad(at, "webhook_secret", format_args!("must be 16 to {} bytes", limits::MAX_WORD_BYTES));
+    } else if !secret.is_empty() && !(16..=limits::MAX_IDENTIFIER_BYTES).contains(&secret.len()) {
+        problems.bad(at, "webhook_secret", format_args!("must be 16 to {} bytes", limits::MAX_IDENTIFIER_BYTES));
     }
     let bytes: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
     if headers.len() > limits::MAX_WEBHOOK_HEADERS || bytes > 2 * limits::MAX_WEBHOOK_BYTES {
@@ -128,7 +128,7 @@ fn alarm_names(mut names: Vec<String>, at: At, problems: &mut Problems) -> Vec<S
             name.make_ascii_uppercase();
             continue;
         }
-        let (name, valid) = (cut(name.clone(), limits::MAX_WORD_BYTES), alarms::NAMES.join(", "));
+        let (name, valid) = (cut(name.clone(), limits::MAX_IDENTIFIER_BYTES), alarms::NAMES.join(", "));
         let problem = format!("unknown alarm `{name}`; the valid names are {valid}");
         problems.bad(at, format_args!("node_alarm.names[{index}]"), problem);
     }

@@ -20,8 +20,8 @@ use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::{BoxStream, Call, Core, Placement, Rpc, TextPage, unary_service};
-use crate::raft::apply::ring::Reader;
 use crate::raft::handle::Lane;
+use crate::raft::ring::Reader;
 
 const BOOKMARK_EVERY: Duration = Duration::from_millis(limits::WATCH_BOOKMARK_MS);
 

@@ -140,7 +140,7 @@ impl Rpc for v1::ConfirmBackupRequest {
 impl Rpc for v1::RestorePackagesRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
-        problems.items("packages", self.packages.len(), limits::MAX_PACKAGES_A_SUBMIT, true);
+        problems.items("packages", self.packages.len(), limits::MAX_PACKAGES_PER_SUBMIT, true);
         let each = self.packages.iter().cloned().enumerate().map(|(index, restored)| {
             let (at, mut package) = (At::Below("packages", index, "package"), restored.package.unwrap_or_default());
             problems.id(at, &package.id);
@@ -181,7 +181,7 @@ impl Rpc for v1::RestorePackagesRequest {
         let (mut packages, details): (Vec<_>, Vec<_>) = each.unzip();
         problems.check()?;
         let is_conditional = details.iter().any(|details| details.conditional);
-        core.require_version(if is_conditional { version::LIFE_CYCLE } else { version::BACKUP })?;
+        core.require_version(if is_conditional { version::RETURNING_PACKAGES } else { version::BACKUP })?;
         if details.iter().any(|details| details.run.as_ref().is_some_and(|run| !run.steps.is_empty())) {
             core.require_version(version::STEPS)?;
         }

@@ -64,7 +64,7 @@ fn filter_fields(subject: &str, package: NewPackage) -> Spoken {
 /// Asks one node, and returns an empty list if it does not reply in time. A node that has not `answered` recently gets
 /// a short timeout: it may just have returned, but it may also be down for days.
 async fn ask(channel: Channel, answered: bool, request: HeardRequest) -> Vec<bool> {
-    let within = if answered { limits::PROBE_MS } else { limits::ASK_THE_SILENT_MS };
+    let within = if answered { limits::PROBE_MS } else { limits::UNRESPONSIVE_PROBE_MS };
     let mut node = ListeningClient::new(channel);
     let answer = timeout(Duration::from_millis(within), node.heard(request)).await;
     answer.ok().and_then(Result::ok).map(|answer| answer.into_inner().heard).unwrap_or_default()

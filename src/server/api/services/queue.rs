@@ -252,7 +252,7 @@ impl Rpc for v1::ListWorkersRequest {
 impl Rpc for v1::DrainWorkerRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
-        problems.at_most(At::Top, "session", self.session.len(), limits::MAX_WORD_BYTES);
+        problems.at_most(At::Top, "session", self.session.len(), limits::MAX_IDENTIFIER_BYTES);
         if self.session.is_empty() {
             problems.bad(At::Top, "session", "must not be empty");
         }

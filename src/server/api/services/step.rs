@@ -68,7 +68,7 @@ fn record(check: Check<'_>, index: usize, record: v1::StepRecord) -> Result<Reco
 impl Rpc for v1::RecordStepsRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
-        problems.items("records", self.records.len(), limits::MAX_SETTLEMENTS_A_MESSAGE, true);
+        problems.items("records", self.records.len(), limits::MAX_SETTLEMENTS_PER_MESSAGE, true);
         problems.check()?;
         core.require_version(version::STEPS)?;
         let mut records = Vec::new();
@@ -126,12 +126,12 @@ impl Rpc for v1::SuspendPackageRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let lease = held(self.held.clone().unwrap_or_default(), At::In("held"), &mut problems);
-        problems.items("waits", self.waits.len(), limits::MAX_PACKAGES_A_SUBMIT, self.snooze.is_none());
+        problems.items("waits", self.waits.len(), limits::MAX_PACKAGES_PER_SUBMIT, self.snooze.is_none());
         if self.snooze.is_some() && !self.waits.is_empty() {
             problems.bad(At::Top, "snooze", "cannot be combined with `waits`");
         }
         let snooze_ms = self.snooze.map_or(0, |snooze| problems.duration_ms(At::Top, "snooze", &snooze));
-        let each = self.waits.iter().take(limits::MAX_PACKAGES_A_SUBMIT).cloned().enumerate();
+        let each = self.waits.iter().take(limits::MAX_PACKAGES_PER_SUBMIT).cloned().enumerate();
         let mut waits: Vec<_> = each.map(|(index, one)| wait(&lease, index, one, &mut problems)).collect();
         problems.check()?;
         core.require_version(version::STEPS)?;

@@ -36,9 +36,9 @@ async fn an_oversized_message_is_refused_and_the_connection_survives() {
     assert_eq!(node.get("jobs", "a").await.unwrap().state, v1::State::Ready as i32, "on the same connection");
     // A short message with too many items is refused before they are decoded.
     let empty = |count| vec![v1::NewPackage::default(); count];
-    let status = node.submit(empty(limits::MAX_ITEMS_A_MESSAGE + 1)).await;
+    let status = node.submit(empty(limits::MAX_ITEMS_PER_MESSAGE + 1)).await;
     refused(status, Code::InvalidArgument, "MESSAGE_TOO_LARGE");
-    refused(node.submit(empty(limits::MAX_ITEMS_A_MESSAGE)).await, Code::InvalidArgument, "BAD_FIELD");
+    refused(node.submit(empty(limits::MAX_ITEMS_PER_MESSAGE)).await, Code::InvalidArgument, "BAD_FIELD");
 
     let (requests, outbound) = mpsc::channel(8);
     let mut responses = node.packages.submit_stream(ReceiverStream::new(outbound)).await.unwrap().into_inner();
@@ -123,7 +123,7 @@ async fn a_large_forwarded_error_does_not_break_other_streams() {
     leader.create("jobs", v1::QueueSettings::default()).await.unwrap();
     let mut worker = one.worker(hello("s", "jobs")).await;
     worker.welcome().await;
-    let many = vec![package("no queue", "x"); limits::MAX_PACKAGES_A_SUBMIT];
+    let many = vec![package("no queue", "x"); limits::MAX_PACKAGES_PER_SUBMIT];
     let status = refused(one.submit(many).await, Code::InvalidArgument, "BAD_FIELD");
     assert!(status.message().contains("and 995 more"), "{}", status.message());
     leader.submit(vec![package("jobs", "a")]).await.unwrap();
@@ -331,7 +331,7 @@ async fn the_number_of_waiting_calls_is_limited() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_beyond_the_stream_limit_waits_for_a_free_stream() {
-    const LIMIT: usize = limits::MAX_STREAMS_A_CONNECTION as usize;
+    const LIMIT: usize = limits::MAX_STREAMS_PER_CONNECTION as usize;
     let mut node = with_queue().await;
     node.submit(vec![package("jobs", "a"), package("jobs", "b")]).await.unwrap();
     let waits = |id: &'static str| {

@@ -39,8 +39,8 @@ impl Node {
     }
 
     async fn submit_many(&mut self, queue: &str, count: usize) {
-        for from in (0..count).step_by(limits::MAX_PACKAGES_A_SUBMIT) {
-            let to = count.min(from + limits::MAX_PACKAGES_A_SUBMIT);
+        for from in (0..count).step_by(limits::MAX_PACKAGES_PER_SUBMIT) {
+            let to = count.min(from + limits::MAX_PACKAGES_PER_SUBMIT);
             let packages = (from..to).map(|n| package(queue, &format!("p{n:06}"))).collect();
             let results = self.submit(packages).await.expect("accepted");
             assert!(results.iter().all(|result| result.error.is_none()));
@@ -99,7 +99,7 @@ async fn a_list_is_stable_while_packages_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_apply_filters_and_examine_a_bounded_number() {
     let mut node = with_queue().await;
-    let count = limits::MAX_LIST_LOOKS + 10;
+    let count = limits::MAX_LIST_SCAN + 10;
     node.submit_many("jobs", count).await;
     let rare = v1::NewPackage {
         kind: "rare".into(),
@@ -129,7 +129,7 @@ async fn lists_apply_filters_and_examine_a_bounded_number() {
     assert_eq!(node.pages(by_state).await.0, Vec::<String>::new());
     // One slice examines only a few of them.
     let none = wharf_machine::Wanted { kind: "none".into(), ..Default::default() };
-    let most = limits::LIST_LOOKS_AT_ONCE;
+    let most = limits::LIST_SCAN_STEP;
     let looked = node.raft.view(|machine| machine.list("jobs", &none, 0, u64::MAX, most, most)).unwrap();
     assert_eq!(looked.next, Some(most as u64));
     let (all, pages) = node.pages(list("jobs", limits::MAX_LIST_PAGE as u32)).await;
@@ -272,7 +272,7 @@ async fn a_page_of_workers_ends_at_its_byte_limit() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_list_scans_in_bounded_slices() {
     let mut node = with_queue().await;
-    node.submit_many("jobs", limits::LIST_LOOKS_AT_ONCE + 7).await;
+    node.submit_many("jobs", limits::LIST_SCAN_STEP + 7).await;
     let rare = Wanted { kind: "rare".into(), ..Wanted::default() };
     let look = |from| {
         node.raft.view(|machine| {

@@ -46,14 +46,14 @@ use wharf_base::proto::v1::work_request::Request as WorkerRequest;
 use wharf_base::proto::v1::work_response::Response as WorkerResponse;
 use wharf_base::proto::v1::worker_service_client::WorkerServiceClient;
 use wharf_base::types::limits;
+use wharf_storage::data_dir::LockedDir;
 use wharf_storage::disk::SimDisk;
-use wharf_storage::home::Claim;
 use wharf_storage::wal;
 
 use super::{Api, Mode, server};
+use crate::raft::Blocking;
 use crate::raft::handle::Feed;
 use crate::raft::membership::bootstrap::BootstrapNode;
-use crate::raft::store::snapshots::Blocking;
 use crate::raft::types::Member;
 use crate::{dispatch, raft};
 
@@ -61,9 +61,9 @@ use crate::{dispatch, raft};
 const WAIT: Duration = Duration::from_secs(20);
 
 /// A data directory on a simulated disk.
-fn claim(disk: &SimDisk, node: u64) -> Claim {
+fn claim(disk: &SimDisk, node: u64) -> LockedDir {
     let options = wal::Options { flusher: wal::Flusher::Thread, ..wal::Options::default() };
-    Claim::take(Arc::new(disk.clone()), Path::new("/data"), node, 100 + node, options).expect("a new disk")
+    LockedDir::take(Arc::new(disk.clone()), Path::new("/data"), node, 100 + node, options).expect("a new disk")
 }
 
 /// A node and clients that are connected to it.
@@ -158,9 +158,9 @@ async fn start(
     .expect("raft starts");
     let stop = CancellationToken::new();
     let (dispatch, pump) = dispatch::new(started.handle.clone(), &env);
-    let keep = crate::history::Keep { age_ms: u64::MAX / 2, bytes: u64::MAX };
+    let keep = crate::history::Retention { age_ms: u64::MAX / 2, bytes: u64::MAX };
     let history =
-        crate::history::Handle::start(&started.handle, crate::history::Home::Memory, keep, &env, stop.clone());
+        crate::history::Handle::start(&started.handle, crate::history::Location::Memory, keep, &env, stop.clone());
     let api = Api::new(started.handle.clone(), dispatch.clone(), history.clone(), env);
     let effects = started.handle.take_effects().expect("the effects are unclaimed");
     let (lossy, losing) = watch::channel(false);

@@ -217,7 +217,7 @@ async fn a_publish_does_not_depend_on_a_silent_node() {
     eventually("it is unreachable", async || is_missed()).await;
     let began = Instant::now();
     assert_eq!(reason(&leader.publish("news.eu", "n1", false).await.unwrap_err()).as_deref(), Some("UNROUTABLE"));
-    assert!(began.elapsed() >= Duration::from_millis(limits::ASK_THE_SILENT_MS), "the silent node is still asked");
+    assert!(began.elapsed() >= Duration::from_millis(limits::UNRESPONSIVE_PROBE_MS), "the silent node is still asked");
 }
 
 /// The streams must end promptly, not at their next bookmark, because the other nodes may already have a new leader.
@@ -268,7 +268,7 @@ async fn listener_filters_have_the_limits_of_package_fields() {
     let node = single().await;
     let long = |bytes: usize| "x".repeat(bytes + 1);
     let all = || v1::SubscribeRequest { pattern: Some(Pattern::Glob(">".into())), ..Default::default() };
-    let kinds = vec![String::new(), long(limits::MAX_WORD_BYTES)];
+    let kinds = vec![String::new(), long(limits::MAX_IDENTIFIER_BYTES)];
     let labels = [("a".to_owned(), long(limits::MAX_LABEL_VALUE_BYTES))].into();
     for (request, field) in [
         (v1::SubscribeRequest { kinds, ..all() }, "kinds[1]"),

@@ -8,7 +8,7 @@ use super::*;
 use crate::api::errors;
 
 fn long(letter: &str) -> String {
-    letter.repeat(limits::MAX_WORD_BYTES)
+    letter.repeat(limits::MAX_IDENTIFIER_BYTES)
 }
 
 /// Settings with a schema of almost the maximum size.
@@ -20,7 +20,7 @@ fn large_settings() -> v1::QueueSettings {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_of_large_errors_keeps_every_reason() {
     let mut node = with_queue().await;
-    let mut packages = vec![package(&"bad name/".repeat(300), &"i".repeat(3_000)); limits::MAX_PACKAGES_A_SUBMIT];
+    let mut packages = vec![package(&"bad name/".repeat(300), &"i".repeat(3_000)); limits::MAX_PACKAGES_PER_SUBMIT];
     packages[0] = package("jobs", "good");
 
     let unary = node.submit(packages.clone()).await.unwrap();
@@ -28,7 +28,7 @@ async fn a_batch_of_large_errors_keeps_every_reason() {
     let mut stream = node.packages.submit_stream(tokio_stream::iter([request])).await.unwrap().into_inner();
     let streamed = stream.message().await.unwrap().expect("a response").results;
     for results in [unary, streamed] {
-        assert_eq!((results.len(), &results[0].error), (limits::MAX_PACKAGES_A_SUBMIT, &None));
+        assert_eq!((results.len(), &results[0].error), (limits::MAX_PACKAGES_PER_SUBMIT, &None));
         for result in results.into_iter().skip(1) {
             let status = errors::of_message(result.error.expect("an error"));
             assert_eq!(errors::reason(&status).as_deref(), Some("BAD_FIELD"));

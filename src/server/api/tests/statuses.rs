@@ -56,7 +56,7 @@ async fn bad_fields_are_named_with_their_paths() {
     let status = refused(node.submit(vec![nobody]).await, Code::InvalidArgument, "BAD_FIELD");
     assert_eq!(paths(&status), ["packages[0].reply_to", "packages[0].forward_to"]);
 
-    let many = vec![package("jobs", ""); limits::MAX_PACKAGES_A_SUBMIT + 1];
+    let many = vec![package("jobs", ""); limits::MAX_PACKAGES_PER_SUBMIT + 1];
     refused(node.submit(many).await, Code::InvalidArgument, "BAD_FIELD");
     refused(node.submit(vec![]).await, Code::InvalidArgument, "BAD_FIELD");
     refused(node.get("jobs", "").await, Code::InvalidArgument, "BAD_FIELD");
@@ -76,7 +76,7 @@ async fn bad_fields_are_named_with_their_paths() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_error_fits_its_headers() {
     let mut node = single().await;
-    let bad = vec![package("no queue", "a"); limits::MAX_PACKAGES_A_SUBMIT];
+    let bad = vec![package("no queue", "a"); limits::MAX_PACKAGES_PER_SUBMIT];
     let status = refused(node.submit(bad).await, Code::InvalidArgument, "BAD_FIELD");
     let got = paths(&status);
     assert!(got.len() >= 10 && got[0] == "packages[0].queue", "{got:?}");
@@ -279,7 +279,7 @@ async fn a_protocol_violation_ends_the_stream_with_a_reason() {
 
     let greedy = v1::Hello { max_in_flight: limits::MAX_IN_FLIGHT_CEILING + 1, ..hello("s", "jobs") };
     assert_eq!(bad(node.worker(greedy).await.refused().await), ["hello.max_in_flight"]);
-    let kinds = (0..=limits::MAX_LANES_A_CLASS).map(|kind| kind.to_string()).collect();
+    let kinds = (0..=limits::MAX_LANES_PER_CLASS).map(|kind| kind.to_string()).collect();
     let wide = v1::Hello { kinds, ..hello("s", "jobs") };
     assert_eq!(bad(node.worker(wide).await.refused().await), ["hello.kinds", "hello.kinds"]);
 
@@ -287,9 +287,9 @@ async fn a_protocol_violation_ends_the_stream_with_a_reason() {
         held: vec![v1::Held { queue: "jobs".into(), id: "a".into(), fence: 1 }; count],
         ..hello("s", "jobs")
     };
-    let laden = held(limits::MAX_HELD_IN_A_HELLO + 1);
+    let laden = held(limits::MAX_LEASES_PER_HELLO + 1);
     assert_eq!(bad(node.worker(laden).await.refused().await), ["hello.held"]);
-    node.worker(held(limits::MAX_HELD_IN_A_HELLO)).await.welcome().await;
+    node.worker(held(limits::MAX_LEASES_PER_HELLO)).await.welcome().await;
 
     let mut twice = node.worker(hello("s", "jobs")).await;
     twice.welcome().await;
@@ -299,7 +299,7 @@ async fn a_protocol_violation_ends_the_stream_with_a_reason() {
     let mut much = node.worker(hello("s", "jobs")).await;
     much.welcome().await;
     let held = v1::Held { queue: "jobs".into(), id: "a".into(), fence: 1 };
-    much.send(WorkerRequest::Release(v1::Release { held: vec![held; limits::MAX_SETTLEMENTS_A_MESSAGE + 1] })).await;
+    much.send(WorkerRequest::Release(v1::Release { held: vec![held; limits::MAX_SETTLEMENTS_PER_MESSAGE + 1] })).await;
     assert_eq!(bad(much.refused().await), ["release.held"]);
     eventually("every stream is gone", async || node.dispatch.streams() == 0).await;
 }

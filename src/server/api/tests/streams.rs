@@ -17,7 +17,7 @@ use crate::api::request::context::Call;
 use crate::api::services::package::{submit, watch};
 use crate::api::services::worker::{HEARD, LiveStream, Writer, serve};
 use crate::dispatch::Message;
-use crate::raft::apply::changes::Bounds;
+use crate::raft::changes::Bounds;
 use crate::raft::handle::{ProposeError, Sink};
 
 /// A request stream, and a counter of the messages that were read from it.
@@ -52,9 +52,9 @@ async fn settled(node: &mut Node, read: &AtomicUsize) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_submit_stream_pauses_until_its_responses_are_read() {
-    const PER_REQUEST: usize = limits::MAX_PACKAGES_A_SUBMIT;
+    const PER_REQUEST: usize = limits::MAX_PACKAGES_PER_SUBMIT;
     // Each package takes a permit, however they are batched.
-    const LIMIT: usize = limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM / PER_REQUEST;
+    const LIMIT: usize = limits::MAX_SUBMITS_PER_STREAM / PER_REQUEST;
     const ALL: usize = LIMIT + 5;
     let mut node = with_queue().await;
     let requests = (0..ALL as u64).map(|seq| {
@@ -208,7 +208,7 @@ async fn opened(node: &Node, requests: Vec<WorkerRequest>) -> (Arc<LiveStream>, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_stream_pauses_until_its_responses_are_read() {
-    const LIMIT: usize = limits::MAX_SETTLES_IN_FLIGHT_A_STREAM;
+    const LIMIT: usize = limits::MAX_SETTLES_PER_STREAM;
     const ALL: usize = LIMIT + 50;
     let mut node = with_queue().await;
     let release = |n: usize| {

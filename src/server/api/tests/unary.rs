@@ -212,7 +212,7 @@ async fn a_lease_response_is_bounded() {
     let first = node.lease(lease("u", "jobs", 100, 0)).await.unwrap();
     let payload = |delivery: &v1::Delivery| delivery.package.as_ref().map_or(0, |package| package.payload.len());
     let all_but_last = first.deliveries.iter().rev().skip(1).map(payload).sum::<usize>();
-    assert!(all_but_last as u64 <= limits::MAX_LEASE_ANSWER_BYTES, "{all_but_last}");
+    assert!(all_but_last as u64 <= limits::MAX_LEASE_RESPONSE_BYTES, "{all_but_last}");
     assert!((1..=2).contains(&first.deliveries.len()), "{}", first.deliveries.len());
     let (mut received, mut all) = (*fences(&first).last().unwrap(), first.deliveries.len());
     while all < 8 {
@@ -235,7 +235,7 @@ async fn a_lease_response_is_bounded() {
 /// Applies both to new leases and to those that are requested again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_response_exceeds_its_byte_limit_by_one_package() {
-    const QUARTER: usize = limits::MAX_LEASE_ANSWER_BYTES as usize / 4 - 1024;
+    const QUARTER: usize = limits::MAX_LEASE_RESPONSE_BYTES as usize / 4 - 1024;
     let mut node = with_queue().await;
     let quarter = |n| v1::NewPackage { payload: vec![0; QUARTER].into(), ..package("jobs", &format!("p{n}")) };
     node.submit((0..12).map(quarter).collect()).await.unwrap();
@@ -425,7 +425,7 @@ async fn the_reads_of_waiting_calls_are_limited() {
     let cancel = v1::CancelPackageRequest { queue: "jobs".into(), id: "a".into(), ..Default::default() };
     node.packages.cancel_package(cancel).await.unwrap();
     let core = node.api.core.clone();
-    let turns = core.wait_reads.acquire_many(limits::WAIT_LOOKS_AT_ONCE as u32).await.unwrap();
+    let turns = core.wait_reads.acquire_many(limits::MAX_CONCURRENT_WAIT_READS as u32).await.unwrap();
     let mut packages = node.packages.clone();
     let request = v1::WaitPackageRequest { queue: "jobs".into(), id: "a".into() };
     let mut wait = tokio::spawn(async move { packages.wait_package(request).await });
@@ -441,7 +441,7 @@ async fn the_reads_of_waiting_calls_are_limited() {
 async fn call_package_needs_no_quorum_read() {
     let node = with_queue().await;
     let core = node.api.core.clone();
-    let turns = core.wait_reads.acquire_many(limits::WAIT_LOOKS_AT_ONCE as u32).await.unwrap();
+    let turns = core.wait_reads.acquire_many(limits::MAX_CONCURRENT_WAIT_READS as u32).await.unwrap();
     let mut packages = node.packages.clone();
     let request = v1::CallPackageRequest { package: Some(package("jobs", "a")), goes_on: false };
     let call = tokio::spawn(async move { packages.call_package(request).await });

@@ -251,7 +251,7 @@ async fn a_child_that_breaks_the_schema_refuses_its_completion() {
     assert_eq!(node.get("strict", "y").await.unwrap().state(), v1::State::Ready);
 }
 
-/// Requests beyond `SCHEMA_CHECKS_AT_ONCE` wait for their turn.
+/// Requests beyond `MAX_CONCURRENT_SCHEMA_CHECKS` wait for their turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_or_large_payloads_are_checked_on_blocking_threads() {
     let mut node = strict().await;
@@ -267,7 +267,7 @@ async fn many_or_large_payloads_are_checked_on_blocking_threads() {
             .map(|n| with("strict", &format!("p{from}.{n}"), if n % 2 == 0 { GOOD } else { "{}" }))
             .collect()
     };
-    let calls = (0..limits::SCHEMA_CHECKS_AT_ONCE * 3).map(|from| {
+    let calls = (0..limits::MAX_CONCURRENT_SCHEMA_CHECKS * 3).map(|from| {
         let mut packages = node.packages.clone();
         let request = v1::SubmitRequest { packages: many(from), atomic: false };
         async move { packages.submit(request).await.unwrap().into_inner().results }

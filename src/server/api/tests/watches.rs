@@ -9,7 +9,7 @@ use wharf_base::types::limits;
 use super::forwarding::three;
 use super::*;
 use crate::api::errors::reason;
-use crate::raft::apply::changes::Bounds;
+use crate::raft::changes::Bounds;
 
 struct Watcher(Streaming<v1::WatchResponse>);
 

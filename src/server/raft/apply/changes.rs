@@ -143,7 +143,7 @@ impl Changes {
         loop {
             self.appended.notified().await;
             loop {
-                let taken = self.ring.lock().take(next, limits::CHANGES_A_READ);
+                let taken = self.ring.lock().take(next, limits::CHANGES_PER_READ);
                 let mut readers = self.readers.lock();
                 match taken {
                     Ok(taken) => readers.wake(&taken),
@@ -349,7 +349,7 @@ impl Reader {
 
     /// Returns the next changes, including those of other queues, and advances past them.
     pub fn take(&mut self) -> Result<Taken, Compacted> {
-        let taken = self.changes.ring.lock().take(self.next, limits::CHANGES_A_READ)?;
+        let taken = self.changes.ring.lock().take(self.next, limits::CHANGES_PER_READ)?;
         self.next = taken.upto + 1;
         Ok(taken)
     }

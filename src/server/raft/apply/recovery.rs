@@ -11,8 +11,8 @@ use bytesize::ByteSize;
 use tokio::sync::mpsc;
 use wharf_base::types::limits;
 use wharf_storage::Entry;
+use wharf_storage::data_dir::{LockedDir, Storage};
 use wharf_storage::error::without_advice;
-use wharf_storage::home::{Claim, Home};
 use wharf_storage::payloads::PayloadFiles;
 use wharf_storage::snapshots::{Snapshot as SnapshotFile, Snapshots};
 use wharf_storage::wal::Replay;
@@ -27,7 +27,7 @@ use crate::raft::store::snapshots;
 const BATCHES_AHEAD: usize = limits::REPLAY_AHEAD_BYTES / limits::MAX_APPEND_BYTES as usize;
 
 pub struct Recovered {
-    pub home: Home,
+    pub home: Storage,
     pub applier: Applier,
     /// The snapshot that the state was restored from.
     pub snapshot: Option<SnapshotFile>,
@@ -57,7 +57,7 @@ impl Fallback {
 
 /// Rebuilds the state and starts the payload evictor. This is slow for a large state or a long log. `keeps_files` is set if a
 /// seed refers to the payload files.
-pub async fn recover(claim: Claim, state: &Arc<State>, keeps_files: bool) -> Result<Recovered, Fatal> {
+pub async fn recover(claim: LockedDir, state: &Arc<State>, keeps_files: bool) -> Result<Recovered, Fatal> {
     let (blocking, snapshots, files) = (state.blocking, claim.snapshots.clone(), claim.payloads.clone());
     let (found, batches) = mpsc::channel(BATCHES_AHEAD);
     let newest = snapshots.latest().and_then(|kept| kept.meta.last);

@@ -106,7 +106,7 @@ impl<T: Entry> Reader<T> {
             return Err(Compacted { oldest: Revision(kept.oldest) });
         }
         let first = kept.entries.partition_point(|entry| entry.revision().0 < self.next);
-        let taken: Vec<_> = kept.entries.range(first..).take(limits::CHANGES_A_READ).cloned().collect();
+        let taken: Vec<_> = kept.entries.range(first..).take(limits::CHANGES_PER_READ).cloned().collect();
         if let Some(last) = taken.last() {
             self.next = last.revision().0 + 1;
         }
@@ -230,11 +230,11 @@ mod tests {
 
     #[test]
     fn one_read_returns_a_bounded_number_of_entries() {
-        let many = limits::CHANGES_A_READ as u64 + 1;
+        let many = limits::CHANGES_PER_READ as u64 + 1;
         let ring = ring(many as usize, usize::MAX);
         let mut reader = ring.read(Revision(0).max(Revision(1))).unwrap();
         ring.append((1..=many).map(Event).collect());
-        assert_eq!(taken(&mut reader).unwrap().len(), limits::CHANGES_A_READ);
+        assert_eq!(taken(&mut reader).unwrap().len(), limits::CHANGES_PER_READ);
         assert_eq!(taken(&mut reader), Ok(vec![many]));
     }
 }

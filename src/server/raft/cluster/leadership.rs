@@ -32,7 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(3);
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// After this long without a stream from the leader, this node stops reporting it as the leader.
-const LEADER_SILENCE: Duration = Duration::from_millis(limits::LEADER_UNHEARD_MS);
+const LEADER_SILENCE: Duration = Duration::from_millis(limits::LEADER_SILENCE_MS);
 
 #[derive(Default)]
 struct Tracking {

@@ -47,7 +47,7 @@ impl Default for Tuning {
             election_max_ms: limits::ELECTION_MAX_MS,
             snapshot_every_log_bytes: limits::SNAPSHOT_EVERY_LOG_BYTES,
             log_keep_bytes: limits::LOG_KEEP_BYTES,
-            stretch_len: limits::TOMBSTONES_A_STRETCH,
+            stretch_len: limits::TOMBSTONES_PER_STRETCH,
             payload_cache_bytes: limits::PAYLOAD_CACHE_BYTES,
             scrub_bytes_per_second: limits::SCRUB_BYTES_PER_SECOND,
             keepalive: Keepalive::TO_PEERS,

@@ -2,7 +2,7 @@
 //! of settled packages or a fixed number per millisecond, whichever is higher. It is slightly lower while workers have a backlog,
 //! so that they catch up, and slightly higher while they have none, so that the rate can rise.
 //!
-//! Invariant: in any period, the submitted packages exceed the credit earned by at most `MAX_SUBMITS_EARNED` plus one command. A
+//! Invariant: in any period, the submitted packages exceed the credit earned by at most `MAX_SUBMIT_CREDIT` plus one command. A
 //! command that exceeds the remaining credit passes whole, and later ones wait until the debt is repaid.
 
 use std::time::Duration;
@@ -36,10 +36,10 @@ impl Pace {
     /// The number of packages that may be submitted now.
     pub fn allows(&mut self, now: Instant) -> usize {
         let elapsed = now - self.since;
-        let steady = elapsed.as_micros() as i64 * limits::SUBMITS_A_MS_WHILE_BUSY as i64 / 1_000;
+        let steady = elapsed.as_micros() as i64 * limits::SUBMITS_PER_MS_WHILE_BUSY as i64 / 1_000;
         let left = self.carried + (self.earned / 8).max(steady - self.settled_behind) - self.submitted;
         if elapsed >= WINDOW {
-            let max = limits::MAX_SUBMITS_EARNED as i64;
+            let max = limits::MAX_SUBMIT_CREDIT as i64;
             *self = Self { carried: left.min(max), backlog: self.backlog, withheld: self.withheld, ..Self::new(now) };
             return self.carried.max(0) as usize;
         }
@@ -77,7 +77,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    const PER_MS: usize = limits::SUBMITS_A_MS_WHILE_BUSY;
+    const PER_MS: usize = limits::SUBMITS_PER_MS_WHILE_BUSY;
 
     /// Simulates 20 s of saturating submits, with workers that can settle `can_settle(ms)` packages in each millisecond. Returns
     /// the final backlog and the number settled in the last millisecond.
@@ -141,10 +141,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn unused_credit_is_capped() {
         let mut pace = Pace::new(Instant::now());
-        pace.settled(10 * limits::MAX_SUBMITS_EARNED);
+        pace.settled(10 * limits::MAX_SUBMIT_CREDIT);
         tokio::time::advance(WINDOW).await;
-        assert_eq!(pace.allows(Instant::now()), limits::MAX_SUBMITS_EARNED);
+        assert_eq!(pace.allows(Instant::now()), limits::MAX_SUBMIT_CREDIT);
         tokio::time::advance(WINDOW * 100).await;
-        assert_eq!(pace.allows(Instant::now()), limits::MAX_SUBMITS_EARNED);
+        assert_eq!(pace.allows(Instant::now()), limits::MAX_SUBMIT_CREDIT);
     }
 }

@@ -24,7 +24,7 @@ use wharf_base::types::limits;
 use super::commit_notices::{Append, reach};
 use crate::raft::common::TypeConfig;
 
-const NEEDED_FOR: Duration = Duration::from_millis(limits::SPARE_AGAIN_MS);
+const NEEDED_FOR: Duration = Duration::from_millis(limits::LAZY_RESUME_MS);
 /// The load counts as steady after this many closely spaced entries.
 const STEADY: u32 = 16;
 
@@ -40,16 +40,16 @@ struct Bounds {
 
 /// For small entries, whose rounds take less than a millisecond.
 const LIGHT: Bounds = Bounds {
-    hold: Duration::from_millis(limits::SPARE_HOLD_MS),
-    hedge: Duration::from_millis(limits::SPARE_HEDGE_MS),
-    close: Duration::from_millis(limits::SPARE_HOLD_MS / 2),
-    bytes: limits::SPARE_HOLD_BYTES,
+    hold: Duration::from_millis(limits::LAZY_HOLD_MS),
+    hedge: Duration::from_millis(limits::LAZY_HEDGE_MS),
+    close: Duration::from_millis(limits::LAZY_HOLD_MS / 2),
+    bytes: limits::LAZY_HOLD_BYTES,
 };
 
 /// For a load with larger entries, whose rounds usually take several milliseconds.
 const HEAVY: Bounds = {
-    let hold = Duration::from_millis(limits::SPARE_HEAVY_HOLD_MS);
-    Bounds { hold, hedge: hold, close: hold, bytes: limits::SPARE_HEAVY_HOLD_BYTES }
+    let hold = Duration::from_millis(limits::LAZY_HEAVY_HOLD_MS);
+    Bounds { hold, hedge: hold, close: hold, bytes: limits::LAZY_HEAVY_HOLD_BYTES }
 };
 
 #[derive(Default)]
@@ -232,7 +232,7 @@ mod tests {
     }
 
     const USUAL: Load = Load { every_ms: 1, bytes: 100, commit: |index| index, patient: true, slots: 1 };
-    const LARGE: Load = Load { bytes: limits::SPARE_HOLD_BYTES, ..USUAL };
+    const LARGE: Load = Load { bytes: limits::LAZY_HOLD_BYTES, ..USUAL };
 
     impl Load {
         /// Returns each entry's delay in milliseconds, and the number of appends that were sent.
@@ -268,9 +268,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_spare_follower_gets_all_entries_in_order_in_few_appends() {
         let (held, appends) = USUAL.run().await;
-        assert_eq!(held.iter().max(), Some(&limits::SPARE_HOLD_MS));
+        assert_eq!(held.iter().max(), Some(&limits::LAZY_HOLD_MS));
         assert!(appends < ENTRIES / 5, "{appends}");
-        let (_, appends) = Load { bytes: limits::SPARE_HOLD_BYTES / 4, ..USUAL }.run().await;
+        let (_, appends) = Load { bytes: limits::LAZY_HOLD_BYTES / 4, ..USUAL }.run().await;
         assert!(appends < ENTRIES / 3, "{appends}");
     }
 
@@ -278,30 +278,30 @@ mod tests {
     async fn a_spare_follower_gets_entries_at_once_when_the_others_stall() {
         let stall = |index| if (50..70).contains(&index) { 50 } else { index };
         let (held, _) = Load { commit: stall, ..USUAL }.run().await;
-        let (needed, later) = held[50..].split_at(limits::SPARE_AGAIN_MS as usize);
-        assert!(needed[..5].iter().all(|ms| *ms <= limits::SPARE_HEDGE_MS), "{needed:?}");
+        let (needed, later) = held[50..].split_at(limits::LAZY_RESUME_MS as usize);
+        assert!(needed[..5].iter().all(|ms| *ms <= limits::LAZY_HEDGE_MS), "{needed:?}");
         assert!(needed[5..].iter().all(|ms| *ms == 0), "{needed:?}");
-        assert!(later.contains(&limits::SPARE_HOLD_MS));
+        assert!(later.contains(&limits::LAZY_HOLD_MS));
     }
 
     #[tokio::test(start_paused = true)]
     async fn large_entries_are_held_for_longer_until_the_others_stall() {
-        let late = |index: u64| index.saturating_sub(2 * limits::SPARE_HEDGE_MS);
+        let late = |index: u64| index.saturating_sub(2 * limits::LAZY_HEDGE_MS);
         let (held, appends) = Load { commit: late, ..LARGE }.run().await;
-        assert_eq!(held.iter().max(), Some(&limits::SPARE_HEAVY_HOLD_MS));
+        assert_eq!(held.iter().max(), Some(&limits::LAZY_HEAVY_HOLD_MS));
         assert!(appends < ENTRIES / 5, "{appends}");
-        let (_, appends) = Load { bytes: limits::SPARE_HEAVY_HOLD_BYTES / 4, ..USUAL }.run().await;
+        let (_, appends) = Load { bytes: limits::LAZY_HEAVY_HOLD_BYTES / 4, ..USUAL }.run().await;
         assert!(appends < ENTRIES / 3, "{appends}");
         let (held, _) = Load { commit: |index| index.min(50), ..LARGE }.run().await;
-        assert!(held[50 + 2 * limits::SPARE_HEAVY_HOLD_MS as usize..150].iter().all(|ms| *ms == 0), "{held:?}");
+        assert!(held[50 + 2 * limits::LAZY_HEAVY_HOLD_MS as usize..150].iter().all(|ms| *ms == 0), "{held:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn infrequent_oversized_awaited_or_needed_entries_are_not_delayed() {
         for load in [
             Load { every_ms: 5, ..USUAL },
-            Load { every_ms: limits::SPARE_HEAVY_HOLD_MS + 1, ..LARGE },
-            Load { bytes: limits::SPARE_HEAVY_HOLD_BYTES / 2, ..USUAL },
+            Load { every_ms: limits::LAZY_HEAVY_HOLD_MS + 1, ..LARGE },
+            Load { bytes: limits::LAZY_HEAVY_HOLD_BYTES / 2, ..USUAL },
             Load { patient: false, ..USUAL },
             Load { slots: 0, ..USUAL },
             Load { commit: |_| 0, ..USUAL },

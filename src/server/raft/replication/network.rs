@@ -389,7 +389,8 @@ impl Answers<'_> {
         let Client { network, target, .. } = self.client;
         loop {
             let outstanding = self.unanswered.lock().front().copied();
-            let limit = Duration::from_millis(limits::PEER_ANSWER_MS) + Rate::PEER.time_for(outstanding.unwrap_or(0));
+            let limit =
+                Duration::from_millis(limits::PEER_APPEND_TIMEOUT_MS) + Rate::PEER.time_for(outstanding.unwrap_or(0));
             let answer = match timeout(limit, self.answers.message()).await {
                 // The timeout counts only if a request was already outstanding when the wait began.
                 Err(_) if outstanding.is_none() => continue,

@@ -111,7 +111,7 @@ impl Payloads {
             let envelope = Some(self.peers.envelope(peer.node, peer.member.incarnation));
             let request = FetchPayloadRequest { envelope, queue: queue.to_owned(), id: id.to_owned(), create };
             let mut client = self.channels.client(peer.node, &peer.member.peer_addr, Purpose::Forward);
-            let limit = Duration::from_millis(limits::PEER_ANSWER_MS)
+            let limit = Duration::from_millis(limits::PEER_APPEND_TIMEOUT_MS)
                 + Rate::PEER.time_for(u64::from(at.len) * CONCURRENT_FETCHES as u64);
             let answer = timeout(limit, client.fetch_payload(request)).await.map_err(|_| Code::DeadlineExceeded)?;
             let payload = answer.map_err(|status| status.code())?.into_inner().payload;

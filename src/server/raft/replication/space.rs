@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use wharf_storage::payloads::PayloadFiles;
-use wharf_storage::space::{Room, reserve_bytes};
+use wharf_storage::space::{SpaceStatus, reserve_bytes};
 
 use crate::raft::apply::State;
 use crate::raft::common::{Alarms, list_nodes};
@@ -89,7 +89,7 @@ impl DiskSpace {
 
     /// Whether freeing space is worth extra writes, and the previous snapshot.
     pub fn is_short(&self) -> bool {
-        self.peers.room() != Room::Ok || self.has_refused_snapshot()
+        self.peers.room() != SpaceStatus::Ok || self.has_refused_snapshot()
     }
 
     pub fn snapshot_fits(&self) -> bool {
@@ -163,20 +163,22 @@ impl DiskSpace {
         drop(machine);
         let Some((room, free_bytes)) = self.disk.check_space(state_bytes) else { return };
         // A node that cannot write payloads would run out of memory.
-        let room = room.max(if self.state.cache.is_failing() { Room::Reserve } else { Room::Ok });
+        let room = room.max(if self.state.cache.is_failing() { SpaceStatus::Reserve } else { SpaceStatus::Ok });
         let voters: Vec<_> = self.peers.members().into_iter().filter(|peer| peer.voter).collect();
         let space_of = |peer: &PeerView| match peer.heard {
             _ if peer.node == self.peers.node => (room, free_bytes),
-            heard => heard.map_or((Room::Ok, free_bytes), |heard| (heard.room, heard.free_bytes.unwrap_or(free_bytes))),
+            heard => heard
+                .map_or((SpaceStatus::Ok, free_bytes), |heard| (heard.room, heard.free_bytes.unwrap_or(free_bytes))),
         };
         let (rooms, mut free): (Vec<_>, Vec<_>) = voters.iter().filter(|peer| peer.reachable).map(space_of).unzip();
         let is_full = lacks_room(voters.len(), &rooms);
         self.proposer.set_disk_full(is_full);
-        self.report(voters.iter().filter(|peer| space_of(peer).0 != Room::Ok), is_full);
+        self.report(voters.iter().filter(|peer| space_of(peer).0 != SpaceStatus::Ok), is_full);
 
         let (segment, snapshot) = (self.disk.segment_bytes(), state_bytes + state_bytes / 2);
-        let is_better_off = |(room, free): &(&Room, &u64)| **room == Room::Ok || **free > free_bytes + segment;
-        let is_paused = room != Room::Ok
+        let is_better_off =
+            |(room, free): &(&SpaceStatus, &u64)| **room == SpaceStatus::Ok || **free > free_bytes + segment;
+        let is_paused = room != SpaceStatus::Ok
             && rooms.iter().zip(&free).filter(is_better_off).count() > voters.len() / 2
             && free_bytes
                 < segment
@@ -217,8 +219,8 @@ impl DiskSpace {
 }
 
 /// Whether every quorum of the reachable voters needs a disk that is nearly full.
-fn lacks_room(voters: usize, answering: &[Room]) -> bool {
-    let roomy = answering.iter().filter(|room| **room == Room::Ok).count();
+fn lacks_room(voters: usize, answering: &[SpaceStatus]) -> bool {
+    let roomy = answering.iter().filter(|room| **room == SpaceStatus::Ok).count();
     roomy < answering.len() && roomy <= voters / 2
 }
 
@@ -228,13 +230,13 @@ mod tests {
 
     #[test]
     fn the_space_of_an_unreachable_voter_does_not_count() {
-        let (ok, tight) = (Room::Ok, Room::Reserve);
-        let cases: [(usize, &[Room], bool); 8] = [
+        let (ok, tight) = (SpaceStatus::Ok, SpaceStatus::Reserve);
+        let cases: [(usize, &[SpaceStatus], bool); 8] = [
             (0, &[], false),
             (1, &[ok], false),
             (1, &[tight], true),
             (3, &[ok, ok, tight], false),
-            (3, &[ok, tight, Room::Full], true),
+            (3, &[ok, tight, SpaceStatus::Full], true),
             (3, &[ok, tight], true),
             (3, &[ok, ok], false),
             (3, &[ok], false),

@@ -36,9 +36,9 @@ pub fn configure(server: tonic::transport::Server) -> tonic::transport::Server {
         .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
         .max_frame_size(limits::PEER_FRAME_BYTES)
-        .max_concurrent_streams(limits::MAX_STREAMS_A_CONNECTION)
+        .max_concurrent_streams(limits::MAX_STREAMS_PER_CONNECTION)
         // Calls that expire while this node is stalled must not make it close the connection. The default is 20.
-        .http2_max_pending_accept_reset_streams(Some(limits::MAX_STREAMS_A_CONNECTION as usize))
+        .http2_max_pending_accept_reset_streams(Some(limits::MAX_STREAMS_PER_CONNECTION as usize))
         .http2_keepalive_interval(Some(Duration::from_millis(limits::PEER_KEEPALIVE_MS)))
         .http2_keepalive_timeout(Some(Duration::from_millis(limits::PEER_KEEPALIVE_TIMEOUT_MS)))
 }

@@ -13,7 +13,7 @@ use wharf_base::env::Env;
 use wharf_base::proto::direct::Direct;
 use wharf_base::proto::internal::peer_server::PeerServer;
 use wharf_base::types::{NodeId, limits};
-use wharf_storage::home::Claim;
+use wharf_storage::data_dir::LockedDir;
 use wharf_storage::payloads::Journal;
 
 use super::handle::{Handle, Inner};
@@ -55,7 +55,7 @@ pub struct Options {
     pub machine_version: u32,
     pub env: Env,
     /// The data directory, locked but not yet recovered.
-    pub claim: Claim,
+    pub claim: LockedDir,
     pub blocking: Blocking,
     /// The setting `recovery.skip_entry`.
     pub skip_entry: Option<SkipEntry>,

@@ -6,23 +6,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use wharf_storage::Log;
-use wharf_storage::home::Home;
+use wharf_storage::data_dir::Storage;
 use wharf_storage::snapshots::Snapshots;
-use wharf_storage::space::Room;
+use wharf_storage::space::SpaceStatus;
 use wharf_storage::wal::Wal;
 
 use crate::raft::common::{DiskStatus, Metrics};
 
 pub struct DataDir {
-    home: Arc<Home>,
+    home: Arc<Storage>,
     log: Arc<Wal>,
     snapshots: Snapshots,
-    room: Mutex<Room>,
+    room: Mutex<SpaceStatus>,
     is_unreadable: AtomicBool,
 }
 
 impl DataDir {
-    pub fn new(home: Arc<Home>) -> Self {
+    pub fn new(home: Arc<Storage>) -> Self {
         let (log, snapshots) = (Arc::clone(&home.log), home.snapshots.clone());
         Self { home, log, snapshots, room: Mutex::default(), is_unreadable: false.into() }
     }
@@ -53,7 +53,7 @@ impl DataDir {
     }
 
     /// The disk's status for a state of about this size, and its free bytes. None if they cannot be read.
-    pub fn check_space(&self, state_bytes: u64) -> Option<(Room, u64)> {
+    pub fn check_space(&self, state_bytes: u64) -> Option<(SpaceStatus, u64)> {
         let read = self.home.room_for(state_bytes).and_then(|room| Ok((room, self.home.space()?.free_bytes)));
         match (&read, self.is_unreadable.swap(read.is_err(), Ordering::Relaxed)) {
             (Ok((room, _)), _) => *self.room.lock() = *room,

@@ -20,8 +20,6 @@ use wharf_storage::snapshots::{Builder, Complete, Meta, Part, Snapshot as Snapsh
 
 use super::log_store::{Membership, id_from_openraft, id_to_openraft, membership_from_proto, membership_to_proto};
 use crate::backup::rewrite::write_payloads;
-// Temporary re-export, until the rest of the server imports `raft::Blocking`.
-pub use crate::raft::common::Blocking;
 use crate::raft::common::TypeConfig;
 
 /// openraft's handle to a snapshot's content.

@@ -15,8 +15,8 @@ use tonic::transport::Server;
 use wharf_base::env::Env;
 use wharf_base::types::limits;
 use wharf_machine::command::{Command, CreateQueue, NewPackage, Op, Outcome, QueueSettings, Submit};
+use wharf_storage::data_dir::LockedDir;
 use wharf_storage::disk::{Crash, SimDisk};
-use wharf_storage::home::Claim;
 use wharf_storage::wal::{self, Flusher, Replay};
 use wharf_storage::{ClusterId, Log, Vote};
 
@@ -59,10 +59,10 @@ impl Store {
         store
     }
 
-    fn claim(&self, node: u64) -> Claim {
+    fn claim(&self, node: u64) -> LockedDir {
         let options =
             wal::Options { flusher: Flusher::Thread, segment_bytes: self.segment_bytes, ..wal::Options::default() };
-        Claim::take(Arc::new(self.disk.clone()), Path::new("/data"), node, self.incarnation, options).unwrap()
+        LockedDir::take(Arc::new(self.disk.clone()), Path::new("/data"), node, self.incarnation, options).unwrap()
     }
 }
 

@@ -32,7 +32,7 @@ fn boot<T>(disk: &SimDisk, script: impl AsyncFnOnce(Handle) -> T) -> Option<T> {
             bootstrap: vec![BootstrapNode { node: 1, peer_addr, client_addr, admin_addr }],
             machine_version: version::CURRENT,
             env: Env::real(),
-            claim: Claim::take(Arc::new(disk.clone()), Path::new("/data"), 1, 1, log).ok()?,
+            claim: LockedDir::take(Arc::new(disk.clone()), Path::new("/data"), 1, 1, log).ok()?,
             blocking: Blocking::Inline,
             skip_entry: None,
             tuning: Tuning {

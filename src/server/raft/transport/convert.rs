@@ -133,7 +133,7 @@ pub fn written(mut append: pb::AppendRequest) -> Written {
     /// The most bytes that precede an entry's payload.
     const HEAD_BYTES: usize = 32;
     let (entries, mut written) = (std::mem::take(&mut append.entries), Written::default());
-    let capacity = |entry: &pb::Entry| HEAD_BYTES + write::payload_room(&entry.payload);
+    let capacity = |entry: &pb::Entry| HEAD_BYTES + write::payload_capacity(&entry.payload);
     written.fields().reserve(append.encoded_len() + entries.iter().map(capacity).sum::<usize>());
     append.encode_raw(written.fields());
     for mut entry in entries {

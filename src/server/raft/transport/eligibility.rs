@@ -19,12 +19,12 @@ use tonic::Status;
 use wharf_base::env::Random;
 use wharf_base::proto::internal as pb;
 use wharf_storage::acknowledged::Position;
-use wharf_storage::home::Home;
+use wharf_storage::data_dir::Storage;
 
 use crate::raft::common::TypeConfig;
 
 pub struct Eligibility {
-    home: Arc<Home>,
+    home: Arc<Storage>,
     incarnation: u64,
     random: Arc<dyn Random>,
     /// Identifies this run of the node.
@@ -98,7 +98,7 @@ fn stale() -> Status {
 }
 
 impl Eligibility {
-    pub fn new(home: Arc<Home>, random: Arc<dyn Random>) -> Self {
+    pub fn new(home: Arc<Storage>, random: Arc<dyn Random>) -> Self {
         let incarnation = home.identity().incarnation;
         let stale =
             home.acknowledged.get(incarnation).map(|had| Stale { had, token: random.next() | 1, confirmed: None });

@@ -24,9 +24,9 @@ use wharf_base::proto::internal as pb;
 use wharf_base::types::mutant::{self, Mutant};
 use wharf_base::types::{NodeId, Wall, limits};
 use wharf_storage::acknowledged::Position;
-use wharf_storage::home::Home;
+use wharf_storage::data_dir::Storage;
 use wharf_storage::identity::ClusterId;
-use wharf_storage::space::Room;
+use wharf_storage::space::SpaceStatus;
 
 use super::eligibility::{Eligibility, Listing, position, position_to_proto};
 use super::reversions::Acks;
@@ -39,7 +39,7 @@ const REACHABLE: Duration = Duration::from_millis(limits::PEER_REACHABLE_MS);
 #[derive(Clone, Copy, Debug)]
 pub struct PeerHealth {
     pub clock: Reading,
-    pub room: Room,
+    pub room: SpaceStatus,
     pub free_bytes: Option<u64>,
     /// It accepts no entries, for lack of disk space.
     pub is_paused: bool,
@@ -126,7 +126,7 @@ impl PeerView {
     }
 
     pub fn is_out_of_space(&self) -> bool {
-        self.heard.is_some_and(|heard| heard.is_paused || heard.room == Room::Full)
+        self.heard.is_some_and(|heard| heard.is_paused || heard.room == SpaceStatus::Full)
     }
 
     /// How long its log flush had been running when it was last heard.
@@ -152,7 +152,7 @@ pub struct Peers {
     /// The health that this node reports, apart from its clock and process.
     health: Mutex<pb::Health>,
     /// Stores the cluster id and the members' acknowledged positions.
-    home: Arc<Home>,
+    home: Arc<Storage>,
     machine_version: u32,
     cluster_id: Mutex<Bytes>,
     table: Mutex<BTreeMap<NodeId, Peer>>,
@@ -169,7 +169,7 @@ pub struct Peers {
 }
 
 impl Peers {
-    pub fn new(node: NodeId, own: Member, home: Arc<Home>, machine_version: u32, env: Env) -> Self {
+    pub fn new(node: NodeId, own: Member, home: Arc<Storage>, machine_version: u32, env: Env) -> Self {
         let cluster_id = home.identity().cluster.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(&id.0));
         Self {
             node,
@@ -256,8 +256,8 @@ impl Peers {
         (known != 0).then(|| rejoin_advice(self.node, self.own.incarnation, known, &self.own.peer_addr))
     }
 
-    pub fn room(&self) -> Room {
-        Room::of(self.health.lock().disk)
+    pub fn room(&self) -> SpaceStatus {
+        SpaceStatus::of(self.health.lock().disk)
     }
 
     pub fn report(&self, change: impl FnOnce(&mut pb::Health)) {
@@ -294,7 +294,7 @@ impl Peers {
                 memory_limit: health.memory_limit,
                 holds_version: health.holds_version,
                 checked: (health.checked_index, health.checked_hash),
-                room: Room::of(health.disk),
+                room: SpaceStatus::of(health.disk),
                 free_bytes: health.free_bytes,
                 is_paused: health.is_paused,
                 machine_version: health.machine_version,
@@ -655,12 +655,12 @@ impl Drop for Inbound {
 
 /// A data directory in memory.
 #[cfg(test)]
-pub(crate) fn home(node: NodeId, incarnation: u64) -> Arc<Home> {
+pub(crate) fn home(node: NodeId, incarnation: u64) -> Arc<Storage> {
     use wharf_storage::disk::SimDisk;
     use wharf_storage::wal::{Flusher, Options};
     let options = Options { flusher: Flusher::Inline, ..Options::default() };
     let dir = std::path::Path::new("/data");
-    Arc::new(Home::open(Arc::new(SimDisk::new()), dir, node, incarnation, options).expect("a new disk"))
+    Arc::new(Storage::open(Arc::new(SimDisk::new()), dir, node, incarnation, options).expect("a new disk"))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use wharf_base::types::{NodeId, limits};
-use wharf_storage::space::Room;
+use wharf_storage::space::SpaceStatus;
 
 use crate::raft::apply::{Raft, State};
 use crate::raft::cluster::membership::reconfig::Reconfig;
@@ -156,7 +156,7 @@ impl Maintenance {
 
     /// The member that should lead instead, if this leader's disk is full.
     fn successor(&self) -> Option<NodeId> {
-        self.standing.borrow().leading.filter(|_| self.peers.room() == Room::Full)?;
+        self.standing.borrow().leading.filter(|_| self.peers.room() == SpaceStatus::Full)?;
         let full = self.peers.members().into_iter().filter(|peer| peer.is_out_of_space()).map(|peer| peer.node);
         self.reconfig.view().relief(&full.chain([self.peers.node]).collect::<BTreeSet<_>>())
     }

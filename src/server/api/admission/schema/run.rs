@@ -42,7 +42,7 @@ impl Schema {
             Ok(value) => value,
             Err(error) => return whole(format!("must be JSON: {error}")),
         };
-        let steps = limits::SCHEMA_STEPS + limits::SCHEMA_STEPS_A_BYTE * payload.len() as u64;
+        let steps = limits::SCHEMA_STEPS + limits::SCHEMA_STEPS_PER_BYTE * payload.len() as u64;
         let mut run = Run { schema: self, steps, depth: 0, quiet: 0, location: Vec::new(), violations: Vec::new() };
         match run.check(0, &value, &mut Seen::default()) {
             Ok(_) | Err(Stop::Enough) => run.violations,

@@ -87,7 +87,11 @@ fn each_keyword_accepts_and_rejects() {
 fn the_official_suite_agrees() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/suites/json-schema/draft2020-12");
     let Ok(files) = std::fs::read_dir(&folder) else {
-        return eprintln!("the official suite is not at {}", folder.display());
+        // The suite is not in the repository, so unlike other skips this one does not fail in CI. Writing to stderr directly
+        // bypasses the output capture of passing tests.
+        let test = std::thread::current().name().unwrap_or_default().to_owned();
+        let line = format!("SKIPPED: {test}: the official JSON Schema suite is not at {}\n", folder.display());
+        return std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).expect("write to stderr");
     };
     let (mut checked, mut refused) = (0, Vec::new());
     let mut wrong = Vec::new();
@@ -254,7 +258,7 @@ fn validation_cost_is_bounded_by_payload_length() {
     assert!(tree.check(b"[[],[[]]]").is_empty());
 
     // The budget grows with the payload's length.
-    let paid = |steps: u64| (limits::SCHEMA_STEPS + limits::SCHEMA_STEPS_A_BYTE * steps) as usize;
+    let paid = |steps: u64| (limits::SCHEMA_STEPS + limits::SCHEMA_STEPS_PER_BYTE * steps) as usize;
     let wide = compiled(&format!(r#"{{"items": {{"allOf": [{}]}}}}"#, vec!["{}"; 100].join(",")));
     let items = |count: usize| format!("[{}]", vec!["1"; count].join(","));
     assert!(wide.check(items(10).as_bytes()).is_empty(), "100 rules for 2 bytes, of {} steps", paid(20));

@@ -185,7 +185,7 @@ impl Rpc for v1::GetWorkerRequest {
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
-        problems.at_most(At::Top, "session", self.session.len(), limits::MAX_WORD_BYTES);
+        problems.at_most(At::Top, "session", self.session.len(), limits::MAX_IDENTIFIER_BYTES);
         problems.check()?;
         let (session, held) = core.raft.view(|machine| {
             (machine.session(&self.session), machine.held_packages(&self.session, limits::DEFAULT_LIST_PAGE))

@@ -34,8 +34,8 @@ impl Rpc for v1::ListHistoryRequest {
 /// Converts the rows that fit in one response, and returns the position at which the next page starts.
 fn bounded(
     rows: Vec<(Finished, Vec<Attempt>)>,
-    next: Option<history::Place>,
-) -> (Vec<v1::HistoryEntry>, Option<history::Place>) {
+    next: Option<history::Cursor>,
+) -> (Vec<v1::HistoryEntry>, Option<history::Cursor>) {
     let (mut entries, mut bytes, mut last) = (Vec::new(), 0, None);
     for row in rows {
         let place = row.0.place();
@@ -87,14 +87,14 @@ fn query(request: &v1::ListHistoryRequest) -> Result<Query, Refusal> {
     Ok(Query { queue, id: request.id.clone(), since, until, page_size, after })
 }
 
-fn token(place: &history::Place) -> String {
+fn token(place: &history::Cursor) -> String {
     format!("{:x}-{:x}", place.finish.0, place.revision)
 }
 
-fn place(token: &str) -> Option<history::Place> {
+fn place(token: &str) -> Option<history::Cursor> {
     let (finish, revision) = token.split_once('-')?;
     let number = |text| u64::from_str_radix(text, 16).ok();
-    Some(history::Place { finish: Wall(number(finish)?), revision: number(revision)? })
+    Some(history::Cursor { finish: Wall(number(finish)?), revision: number(revision)? })
 }
 
 fn time(ms: u64) -> Option<Timestamp> {
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn page_tokens_round_trip_and_malformed_ones_are_rejected() {
-        let place_of = history::Place { finish: Wall(1_767_225_600_123), revision: 4711 };
+        let place_of = history::Cursor { finish: Wall(1_767_225_600_123), revision: 4711 };
         assert_eq!(place(&token(&place_of)), Some(place_of));
         for bad in ["", "-", "1", "x-1", "1-", "1-2-3", "-1-2"] {
             assert_eq!(place(bad), None, "{bad:?}");

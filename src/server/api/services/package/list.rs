@@ -1,6 +1,6 @@
 //! `ListPackages`: pages through a queue while its packages change.
 //!
-//! A call examines `LIST_LOOKS_AT_ONCE` packages each time it locks the state, and at most `MAX_LIST_LOOKS` in total. A
+//! A call examines `LIST_SCAN_STEP` packages each time it locks the state, and at most `MAX_LIST_SCAN` in total. A
 //! selective filter on a long queue therefore returns short pages instead of stalling the node.
 
 use std::ops::Range;
@@ -42,7 +42,7 @@ impl Rpc for v1::ListPackagesRequest {
         let mut packages: Vec<v1::Package> = Vec::new();
         let mut bytes = 0;
         let mut next = None;
-        for _ in 0..limits::MAX_LIST_LOOKS / limits::LIST_LOOKS_AT_ONCE {
+        for _ in 0..limits::MAX_LIST_SCAN / limits::LIST_SCAN_STEP {
             let remaining = size - packages.len();
             let listed = core.raft.view(|machine| scan_slice(machine, &queue, &wanted, from..end, remaining))?;
             next = listed.next;
@@ -76,7 +76,7 @@ pub(crate) fn scan_slice(
     range: Range<u64>,
     remaining: usize,
 ) -> Result<Listed, Reject> {
-    machine.list(queue, wanted, range.start, range.end, limits::LIST_LOOKS_AT_ONCE, remaining)
+    machine.list(queue, wanted, range.start, range.end, limits::LIST_SCAN_STEP, remaining)
 }
 
 /// Encodes the position at which a list continues, and the one at which it ends.

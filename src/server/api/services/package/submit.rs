@@ -1,7 +1,7 @@
 //! `Submit` and the pipelined `SubmitStream`. Both pass each request through [`admit`], and propose what remains.
 //!
 //! An invalid package is refused on its own, unless its request is atomic. A unary call in which no package is valid
-//! fails as a whole. A stream is not read while its client has `MAX_SUBMITS_IN_FLIGHT_A_STREAM` results left to
+//! fails as a whole. A stream is not read while its client has `MAX_SUBMITS_PER_STREAM` results left to
 //! receive.
 
 use std::borrow::Cow;
@@ -160,7 +160,7 @@ async fn admit(core: &Core, call: &Call, packages: Cow<'_, [v1::NewPackage]>, at
 /// Refuses a request that has no packages or too many. It gets a single result.
 fn refuse_count(count: usize) -> Option<Admitted> {
     let mut problems = Problems::default();
-    problems.items("packages", count, limits::MAX_PACKAGES_A_SUBMIT, true);
+    problems.items("packages", count, limits::MAX_PACKAGES_PER_SUBMIT, true);
     let refusal = problems.check().err()?;
     let mut results = Results::default();
     results.decoded().push(v1::SubmitResult { error: Some(errors::message(refusal.clone())), ..Default::default() });
@@ -242,7 +242,7 @@ pub fn serve(
     call: Call,
     inbound: Incoming<v1::SubmitStreamRequest>,
 ) -> BoxStream<v1::SubmitStreamResponse> {
-    const BOUND: usize = limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM;
+    const BOUND: usize = limits::MAX_SUBMITS_PER_STREAM;
     // Each item holds at least one permit. The extra slot is for the final error.
     let (outbound, responses) = mpsc::channel::<Result<Responses, Status>>(BOUND + 1);
     let pending = Arc::new(Pending { core: core.clone(), outbound, waiting: Mutex::default() });
@@ -252,7 +252,7 @@ pub fn serve(
 }
 
 async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStreamRequest>, pending: Arc<Pending>) {
-    let permits = Arc::new(Semaphore::new(limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM));
+    let permits = Arc::new(Semaphore::new(limits::MAX_SUBMITS_PER_STREAM));
     let mut token = 0;
     let mut standing = core.raft.standing();
     let ending = loop {
@@ -275,7 +275,7 @@ async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStream
         let others = inbound.coalesce_with(&request, permits.available_permits());
         // One permit per result.
         let results =
-            |request: &v1::SubmitStreamRequest| request.packages.len().clamp(1, limits::MAX_PACKAGES_A_SUBMIT);
+            |request: &v1::SubmitStreamRequest| request.packages.len().clamp(1, limits::MAX_PACKAGES_PER_SUBMIT);
         let count = results(&request) + others.iter().map(results).sum::<usize>();
         let Ok(permit) = permits.clone().acquire_many_owned(count as u32).await else { return };
         let (mut submit, first) = admit_streamed(&core, &call, request).await;
@@ -296,7 +296,7 @@ async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStream
         core.raft.send(lane, Command { op: Some(Op::Submit(submit)) }, pending.responder(&mut token, waiting));
     };
     // Every request that was read gets its response before the stream ends.
-    let everything = permits.acquire_many(limits::MAX_SUBMITS_IN_FLIGHT_A_STREAM as u32);
+    let everything = permits.acquire_many(limits::MAX_SUBMITS_PER_STREAM as u32);
     tokio::select! {
         _ = everything => {}
         () = pending.outbound.closed() => return,
@@ -425,7 +425,7 @@ mod tests {
 
     #[test]
     fn an_empty_or_oversized_request_gets_one_result() {
-        for count in [0, limits::MAX_PACKAGES_A_SUBMIT + 1] {
+        for count in [0, limits::MAX_PACKAGES_PER_SUBMIT + 1] {
             let mut refused = refuse_count(count).expect("the count is invalid");
             assert_eq!(codes(&mut refused.results), [tonic::Code::InvalidArgument as i32]);
         }

@@ -23,7 +23,7 @@ use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::{BoxStream, Call, Core, rules};
 use crate::auth::Grant;
-use crate::raft::apply::changes::{Compacted, Reader};
+use crate::raft::changes::{Compacted, Reader};
 use crate::raft::handle::ProposeError;
 
 const STALL: Duration = Duration::from_millis(limits::WATCH_STALL_MS);

@@ -130,8 +130,8 @@ impl Rpc for v1::PublishRequest {
 
 async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Result<v1::PublishResponse, Refusal> {
     let mut problems = Problems::default();
-    problems.items("queues", request.queues.len(), limits::MAX_PACKAGES_A_SUBMIT, false);
-    for (index, queue) in request.queues.iter().take(limits::MAX_PACKAGES_A_SUBMIT).enumerate() {
+    problems.items("queues", request.queues.len(), limits::MAX_PACKAGES_PER_SUBMIT, false);
+    for (index, queue) in request.queues.iter().take(limits::MAX_PACKAGES_PER_SUBMIT).enumerate() {
         problems.queue(At::Top, &format!("queues[{index}]"), queue);
     }
     let package = request.package.clone().unwrap_or_default();

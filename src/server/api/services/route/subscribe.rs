@@ -23,8 +23,8 @@ use crate::api::errors::Refusal;
 use crate::api::local::listeners::{Backlog, Listener};
 use crate::api::request::{BoxStream, Call, Core};
 use crate::api::services::warnings;
-use crate::raft::apply::ring::Entry;
 use crate::raft::handle::ProposeError;
+use crate::raft::ring::Entry;
 
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(limits::WATCH_BOOKMARK_MS);
 
@@ -46,8 +46,8 @@ pub fn serve(
     if let Some(Stored::Glob(glob)) = &pattern {
         problems.glob(At::Top, glob);
     }
-    problems.items("kinds", request.kinds.len(), limits::MAX_KINDS_A_ROUTE, false);
-    for (index, kind) in request.kinds.iter().take(limits::MAX_KINDS_A_ROUTE).enumerate() {
+    problems.items("kinds", request.kinds.len(), limits::MAX_KINDS_PER_ROUTE, false);
+    for (index, kind) in request.kinds.iter().take(limits::MAX_KINDS_PER_ROUTE).enumerate() {
         problems.word(At::Top, &format!("kinds[{index}]"), kind);
     }
     problems.labels(At::Top, &request.labels);

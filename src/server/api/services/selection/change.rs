@@ -203,7 +203,7 @@ impl Rpc for v1::ChangePackagesRequest {
         let is_resolution =
             action == Action::Retry || (action == Action::Purge && selection.filter.conditions == [Condition::Dead]);
         core.require_version(if is_resolution { version::RESOLVE_DEAD } else { version::SELECTION })?;
-        let (reason, validate_only) = (cut(self.reason.clone(), limits::MAX_WORD_BYTES), self.validate_only);
+        let (reason, validate_only) = (cut(self.reason.clone(), limits::MAX_IDENTIFIER_BYTES), self.validate_only);
         let change = Change { core, call, selection, action, reason, validate_only };
         match change.run(resume, if validate_only { call.ends() } else { page_end(call) }).await? {
             (response, None) => Ok(response),

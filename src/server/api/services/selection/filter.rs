@@ -117,7 +117,7 @@ impl Selection {
     pub async fn slice(&self, core: &Core, scan: &mut Scan, mut take: impl FnMut(Selected<'_>) -> bool) {
         let (has_error_condition, mut bytes) = (!self.error_contains.is_empty() || self.error_pattern.is_some(), 0);
         core.raft.view(|machine| {
-            machine.select(scan, &self.filter, limits::LIST_LOOKS_AT_ONCE, &mut |package| {
+            machine.select(scan, &self.filter, limits::LIST_SCAN_STEP, &mut |package| {
                 let matches = !has_error_condition
                     || package.failure().is_some_and(|failure| {
                         bytes += failure.error.len();

@@ -78,7 +78,7 @@ fn checked(request: &v1::LeasePackagesRequest) -> Result<(OpenSession, Duration)
         kinds: request.kinds.clone(),
         labels: request.labels.clone(),
         max_in_flight: request.max,
-        max_in_flight_bytes: limits::MAX_LEASE_ANSWER_BYTES,
+        max_in_flight_bytes: limits::MAX_LEASE_RESPONSE_BYTES,
         concurrency: 0,
         held: Vec::new(),
         max_silence: None,
@@ -174,7 +174,7 @@ impl LeaseCall<'_> {
         let fits = deliveries.iter().take_while(|delivery| {
             let before = bytes;
             bytes += delivery.weight() as u64;
-            before <= limits::MAX_LEASE_ANSWER_BYTES
+            before <= limits::MAX_LEASE_RESPONSE_BYTES
         });
         let fits = fits.count();
         deliveries.truncate(fits);

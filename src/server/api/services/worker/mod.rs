@@ -4,7 +4,7 @@
 //! the stream's outbox, which the writer drains into few messages.
 //!
 //! The first request must be the only `Hello`. Every completion, failure, extension and release gets one outcome,
-//! unless the stream ends first. The stream is not read while `MAX_SETTLES_IN_FLIGHT_A_STREAM` requests have outcomes
+//! unless the stream ends first. The stream is not read while `MAX_SETTLES_PER_STREAM` requests have outcomes
 //! that the client has not received, and dispatch disconnects a client that stops reading.
 
 pub(crate) mod capacity;
@@ -56,7 +56,7 @@ use crate::raft::handle::{Handle, Lane, ProposeError, Sink};
 pub const WORK: &str = "/wharf.v1.WorkerService/Work";
 /// The responder token of a `Heard` command. Settlements count from 1.
 pub(crate) const HEARD: u64 = 0;
-const PERMITS: u32 = limits::MAX_SETTLES_IN_FLIGHT_A_STREAM as u32;
+const PERMITS: u32 = limits::MAX_SETTLES_PER_STREAM as u32;
 
 unary_service! {
     WorkerService {
@@ -231,7 +231,7 @@ fn bad(field: &str, problem: &str) -> Refusal {
 fn open_session(hello: v1::Hello, received_fence: u64) -> Result<OpenSession, Refusal> {
     let mut problems = Problems::default();
     let at = At::In("hello");
-    problems.items("hello.held", hello.held.len(), limits::MAX_HELD_IN_A_HELLO, false);
+    problems.items("hello.held", hello.held.len(), limits::MAX_LEASES_PER_HELLO, false);
     if hello.max_in_flight > limits::MAX_IN_FLIGHT_CEILING {
         problems.bad(at, "max_in_flight", format_args!("must be at most {}", limits::MAX_IN_FLIGHT_CEILING));
     }

@@ -97,7 +97,7 @@ impl<'a> Reader<'a> {
     /// How many completions may be coalesced. Every route may copy a result, and a command's copies are limited, so
     /// this keeps one request from being refused because of another.
     pub fn max_coalesced(&self) -> usize {
-        self.permits.available_permits().min(limits::MAX_PACKAGES_A_SUBMIT / (1 + self.core.raft.route_count()))
+        self.permits.available_permits().min(limits::MAX_PACKAGES_PER_SUBMIT / (1 + self.core.raft.route_count()))
     }
 
     /// Handles a request. `others` are the `Done` requests that were coalesced with it.
@@ -267,7 +267,7 @@ struct Batch<T> {
 impl<T> Batch<T> {
     fn new(field: &str, len: usize) -> Result<Self, Refusal> {
         let mut problems = Problems::default();
-        problems.items(field, len, limits::MAX_SETTLEMENTS_A_MESSAGE, false);
+        problems.items(field, len, limits::MAX_SETTLEMENTS_PER_MESSAGE, false);
         problems.check()?;
         Ok(Self {
             items: Vec::with_capacity(len),

@@ -24,14 +24,14 @@ fn lease(queue: String, id: String, fence: u64, at: At, problems: &mut Problems)
 pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &Core) -> Completion {
     problems.result(at, item.result.len(), &item.result_content_type);
     let Lease { queue, id, fence } = lease(item.queue, item.id, item.fence, at, problems);
-    if item.children.len() > limits::MAX_PACKAGES_A_SUBMIT {
-        let (len, limit) = (item.children.len(), limits::MAX_PACKAGES_A_SUBMIT);
+    if item.children.len() > limits::MAX_PACKAGES_PER_SUBMIT {
+        let (len, limit) = (item.children.len(), limits::MAX_PACKAGES_PER_SUBMIT);
         problems.bad(at, "children", format_args!("has {len} items, at most {limit} are allowed"));
     }
     let mut children = Vec::new();
     // Few completions have children.
     if !item.children.is_empty() {
-        let each = item.children.into_iter().take(limits::MAX_PACKAGES_A_SUBMIT).enumerate();
+        let each = item.children.into_iter().take(limits::MAX_PACKAGES_PER_SUBMIT).enumerate();
         children.extend(each.map(|(index, child)| {
             convert::new_package(child, at.child(index), core.raft.knows_scheduling(), problems, || {
                 child_id(&id, fence, index)

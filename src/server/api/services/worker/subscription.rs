@@ -18,10 +18,10 @@ pub fn checked(hello: v1::Hello, at: At, problems: &mut Problems) -> OpenSession
     problems.items(
         &format!("{at}queues"),
         hello.queues.len(),
-        limits::MAX_LANES_A_CLASS,
+        limits::MAX_LANES_PER_CLASS,
         hello.subscriptions.is_empty(),
     );
-    problems.items(&format!("{at}kinds"), hello.kinds.len(), limits::MAX_LANES_A_CLASS, false);
+    problems.items(&format!("{at}kinds"), hello.kinds.len(), limits::MAX_LANES_PER_CLASS, false);
     problems.labels(at, &hello.labels);
     let queues = hello.queues.iter().enumerate();
     let mut queues: Vec<_> =
@@ -35,8 +35,8 @@ pub fn checked(hello: v1::Hello, at: At, problems: &mut Problems) -> OpenSession
     let mut kinds = hello.kinds;
     kinds.sort_unstable();
     kinds.dedup();
-    if queues.len() * kinds.len().max(1) > limits::MAX_LANES_A_CLASS {
-        let limit = limits::MAX_LANES_A_CLASS;
+    if queues.len() * kinds.len().max(1) > limits::MAX_LANES_PER_CLASS {
+        let limit = limits::MAX_LANES_PER_CLASS;
         problems.bad(at, "kinds", format_args!("multiplied by the number of queues must be at most {limit}"));
     }
     let mut queue_kinds = Vec::new();
@@ -70,12 +70,12 @@ fn per_queue(subscriptions: Vec<v1::QueueKinds>, problems: &mut Problems) -> (Ve
     problems.items(
         FIELD,
         subscriptions.iter().map(|one| one.kinds.len().max(1)).sum(),
-        limits::MAX_LANES_A_CLASS,
+        limits::MAX_LANES_PER_CLASS,
         true,
     );
     let mut by_queue = BTreeMap::new();
     for (index, v1::QueueKinds { queue, kinds }) in
-        subscriptions.into_iter().enumerate().take(limits::MAX_LANES_A_CLASS)
+        subscriptions.into_iter().enumerate().take(limits::MAX_LANES_PER_CLASS)
     {
         let at = At::Item(FIELD, index);
         kinds.iter().for_each(|kind| problems.word(at, "kinds", kind));

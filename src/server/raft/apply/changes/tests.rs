@@ -113,7 +113,7 @@ fn the_default_limits_bound_the_ring_and_each_read() {
     let append = |revision| changes.append(ChangeList::from_iter([change("q", revision)]), Revision(revision));
     (1..=MOST).for_each(append);
     let mut reader = changes.read(None, Revision(1)).unwrap();
-    assert_eq!(reader.take().unwrap().iter().count(), limits::CHANGES_A_READ);
+    assert_eq!(reader.take().unwrap().iter().count(), limits::CHANGES_PER_READ);
     let mut first = changes.read(None, Revision(1)).unwrap();
     append(MOST + 1);
     assert_eq!(changes.kept().0, limits::CHANGES_KEPT);

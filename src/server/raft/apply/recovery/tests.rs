@@ -15,9 +15,9 @@ use crate::raft::common::SkipEntry;
 
 const DIR: &str = "/data";
 
-fn claim(disk: &SimDisk) -> Claim {
+fn claim(disk: &SimDisk) -> LockedDir {
     let options = Options { flusher: Flusher::Inline, segment_bytes: 8 << 20, ..Options::default() };
-    Claim::take(Arc::new(disk.clone()), Path::new(DIR), 1, 7, options).unwrap()
+    LockedDir::take(Arc::new(disk.clone()), Path::new(DIR), 1, 7, options).unwrap()
 }
 
 fn id(index: u64) -> LogId {

@@ -203,18 +203,18 @@ async fn as_many_are_submitted_as_settled_while_completions_come_in() {
     settle(FEW);
     assert_eq!(proposer.take().unwrap().1.len(), 1 + 1);
     tokio::time::advance(PAUSE).await;
-    let rest = limits::SUBMITS_A_MS_WHILE_BUSY - 4 * FEW;
+    let rest = limits::SUBMITS_PER_MS_WHILE_BUSY - 4 * FEW;
     assert_eq!(proposer.take().unwrap().1.len(), rest / FEW, "the fixed rate applies if it is higher");
     tokio::time::advance(PAUSE).await;
-    assert_eq!(proposer.take().unwrap().1.len(), limits::SUBMITS_A_MS_WHILE_BUSY / FEW, "the fixed rate");
+    assert_eq!(proposer.take().unwrap().1.len(), limits::SUBMITS_PER_MS_WHILE_BUSY / FEW, "the fixed rate");
     // Credit from earlier windows is capped.
     let (proposer, _) = self::proposer();
     proposer.open(1);
     let settle = |count| proposer.send(Lane::Settle, &complete(count), Responder::None);
-    (0..3).for_each(|_| settle(limits::MAX_SUBMITS_EARNED));
+    (0..3).for_each(|_| settle(limits::MAX_SUBMIT_CREDIT));
     assert_eq!(proposer.take().unwrap().1.len(), 3);
     tokio::time::advance(100 * PAUSE).await;
-    (0..3).for_each(|_| proposer.send(Lane::Submit, &many(limits::MAX_SUBMITS_EARNED / 2), Responder::None));
+    (0..3).for_each(|_| proposer.send(Lane::Submit, &many(limits::MAX_SUBMIT_CREDIT / 2), Responder::None));
     assert_eq!(proposer.take().unwrap().1.len(), 2);
     let (proposer, _) = self::proposer();
     proposer.open(1);
@@ -234,7 +234,7 @@ async fn published_packages_count_as_submitted_while_completions_come_in() {
         proposer.open(1);
         proposer.send(Lane::Settle, &if busy { complete(1) } else { tick() }, Responder::None);
         assert_eq!(proposer.take().unwrap().1.len(), 1);
-        proposer.queue.lock().published(limits::SUBMITS_A_MS_WHILE_BUSY);
+        proposer.queue.lock().published(limits::SUBMITS_PER_MS_WHILE_BUSY);
         proposer.send(Lane::Submit, &submit(1), Responder::None);
         assert_eq!(proposer.take().is_none(), busy);
         tokio::time::advance(Duration::from_millis(2)).await;

@@ -13,7 +13,7 @@ use wharf_storage::disk::{Disk, SimDisk};
 
 use super::*;
 
-const STRETCH: u64 = limits::TOMBSTONES_A_STRETCH;
+const STRETCH: u64 = limits::TOMBSTONES_PER_STRETCH;
 const DIR: &str = "/snapshots";
 const WINDOW_MS: u64 = 3_000;
 
