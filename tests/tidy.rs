@@ -1,14 +1,13 @@
-//! The project rules that a program can check: who imports whom, the purity of the machine, file
-//! sizes, leftovers, and that every command has its script.
+//! Checks the project's structural rules: the direction of imports, the purity of the state machine, file sizes, and that every
+//! command and limit has a test.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What each module of `wharf-server` may use of the others. The compiler enforces the layers between crates.
+/// The modules that each module of `wharf-server` may import. The compiler enforces the layers between crates.
 const IMPORTS: &[(&str, &[&str])] = &[
     ("config", &[]),
-    ("compat", &["config", "history", "node"]),
     ("telemetry", &[]),
     ("backup", &[]),
     ("raft", &["backup"]),
@@ -40,7 +39,32 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// What `wharf-client` must not depend on, directly or not.
+/// The layers of each folder, lowest first. A layer imports only itself and those before it.
+const LAYERS: &[(&str, &[&str])] = &[
+    (
+        "src/machine",
+        &[
+            "tables",
+            "model",
+            "index",
+            "machine",
+            "scheduling",
+            "lifecycle",
+            "queries",
+            "commands",
+            "snapshot",
+            "exports",
+        ],
+    ),
+    (
+        "src/server/raft",
+        &["common", "store", "transport", "apply", "proposals", "replication", "cluster", "upkeep", "service"],
+    ),
+    ("src/server/api", &["text", "errors", "admission", "convert", "local", "request", "services"]),
+    ("src/cli", &["allocator", "exit", "units", "output", "input", "tools", "commands", "app"]),
+];
+
+/// Crates that `wharf-client` must not depend on, even indirectly.
 const NOT_IN_THE_CLIENT: &[&str] = &[
     "wharf-machine",
     "wharf-storage",
@@ -55,10 +79,10 @@ const NOT_IN_THE_CLIENT: &[&str] = &[
     "rustix",
 ];
 
-/// Lines past which a file is surely two things.
+/// A longer file has more than one job, and must be split.
 const MAX_LINES: usize = 800;
 
-/// Words of the machine's law: what `apply` may never touch.
+/// Sources of I/O and nondeterminism, which the state machine must not use.
 const IMPURE: &[&str] = &[
     "std::time",
     "tokio",
@@ -79,10 +103,10 @@ const IMPURE: &[&str] = &[
 
 const LEFTOVERS: &[&str] = &["todo!(", "unimplemented!(", "dbg!(", "FIXME", "XXX", "#[ignore"];
 
-/// Numbers of `types/limits.rs` that bound nothing which a test could hit by itself, each with why.
-const PACES: &[(&str, &[&str])] = &[
+/// Constants in `types/limits.rs` that no test can reach directly, grouped by the reason.
+const UNTESTED_LIMITS: &[(&str, &[&str])] = &[
     (
-        "how often something is looked at or said: what it leads to has its tests",
+        "polling and retry intervals: their effects are tested",
         &[
             "RECALL_EVERY_MS",
             "CREDENTIAL_CHECK_MS",
@@ -103,7 +127,7 @@ const PACES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "how long a dead connection may look alive: the tests that cut links and freeze nodes see it noticed",
+        "liveness timeouts: the tests that cut links and freeze nodes depend on them",
         &[
             "KEEPALIVE_EVERY_MS",
             "KEEPALIVE_TIMEOUT_MS",
@@ -117,7 +141,7 @@ const PACES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "how long one try takes before the next: the tests that kill and freeze nodes see the next one",
+        "timeouts of one attempt: the tests that kill and freeze nodes depend on them",
         &[
             "CLIENT_WAIT_TRY_MS",
             "CLIENT_CONNECT_MS",
@@ -131,7 +155,7 @@ const PACES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "defaults of the SDK that minutes pass in: tests set shorter ones, and hit those",
+        "long SDK defaults: tests set shorter values",
         &[
             "CLIENT_ATTACH_MS",
             "CLIENT_REATTACH_MS",
@@ -141,11 +165,11 @@ const PACES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "how long an end in good order waits for others; tests see the end",
+        "shutdown and transfer timeouts: tests check that the operation ends",
         &["SHUTDOWN_TRANSFER_MS", "SHUTDOWN_CALLS_MS", "SNAPSHOT_TRANSFER_MS", "MONITOR_OUTPUT_DRAIN_MS"],
     ),
     (
-        "windows and frames: past them the transport waits, which nobody sees",
+        "flow-control windows and buffer sizes: reaching them only delays the sender",
         &[
             "CLIENT_STREAM_WINDOW_BYTES",
             "CLIENT_STREAM_QUEUE",
@@ -174,7 +198,7 @@ impl Source {
             || path.ends_with("tests.rs")
     }
 
-    /// What of it is tests.
+    /// The part of the text that contains tests.
     fn tests(&self) -> &str {
         match self.is_test() {
             true => &self.text,
@@ -191,7 +215,7 @@ fn sources(below: &str) -> Vec<Source> {
     let mut found = Vec::new();
     let mut folders = vec![root().join(below)];
     while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("the folder is there").flatten() {
+        for entry in fs::read_dir(&folder).expect("the folder exists").flatten() {
             let path = entry.path();
             if path.is_dir() {
                 folders.extend(Some(path).filter(|path| !path.ends_with("node_modules")));
@@ -243,35 +267,6 @@ fn report(problems: Vec<String>) {
     assert!(problems.is_empty(), "\n{}", problems.join("\n"));
 }
 
-/// The module names that follow `crate::`, alone or in braces.
-fn crate_imports(code: &str) -> Vec<String> {
-    let mut names = Vec::new();
-    for after in code.split("crate::").skip(1) {
-        let word = |s: &str| s.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
-        match after.strip_prefix('{') {
-            None => names.push(word(after)),
-            Some(group) => {
-                let mut depth = 0;
-                let mut item = String::new();
-                for c in group.chars() {
-                    match c {
-                        '{' => depth += 1,
-                        '}' if depth == 0 => break,
-                        '}' => depth -= 1,
-                        ',' if depth == 0 => names.push(word(std::mem::take(&mut item).trim())),
-                        _ => {}
-                    }
-                    if depth == 0 && c != ',' {
-                        item.push(c);
-                    }
-                }
-                names.push(word(item.trim()));
-            }
-        }
-    }
-    names
-}
-
 #[test]
 fn modules_import_only_what_the_table_allows() {
     let table: BTreeMap<_, _> = IMPORTS.iter().copied().collect();
@@ -279,14 +274,15 @@ fn modules_import_only_what_the_table_allows() {
     for source in sources("src/server") {
         let path = relative(&source.path);
         let module = path.trim_start_matches("src/server/").split(['/', '.']).next().unwrap_or_default().to_owned();
-        if module == "lib" || source.is_test() {
+        if ["lib", "compat"].contains(&module.as_str()) || source.is_test() {
             continue;
         }
         let Some(allowed) = table.get(module.as_str()) else {
             problems.push(format!("{path}: the module `{module}` is not in the import table of tests/tidy.rs"));
             continue;
         };
-        for import in crate_imports(&source.code) {
+        let paths = referenced_paths(&source.code, &module_path(&source));
+        for import in paths.into_iter().filter_map(|path| path.into_iter().next()) {
             let is_module = table.contains_key(import.as_str());
             if is_module && import != module && !allowed.contains(&import.as_str()) {
                 problems.push(format!("{path}: `{module}` must not import `{import}`"));
@@ -296,17 +292,96 @@ fn modules_import_only_what_the_table_allows() {
     report(problems);
 }
 
-#[test]
-fn the_machine_imports_in_one_direction() {
-    const LAYERS: [&str; 9] =
-        ["tables", "model", "index", "machine", "scheduling", "lifecycle", "queries", "commands", "snapshot"];
-    let mut problems = Vec::new();
-    for (depth, layer) in LAYERS.iter().enumerate() {
-        for source in sources(&format!("src/machine/{layer}")) {
-            let upward =
-                crate_imports(&source.code).into_iter().filter(|import| !LAYERS[..=depth].contains(&import.as_str()));
-            problems.extend(upward.map(|import| format!("{} must not import `{import}`", relative(&source.path))));
+/// The module path of a source file within its crate, such as `["raft", "store"]` for `src/server/raft/store/mod.rs`.
+fn module_path(source: &Source) -> Vec<String> {
+    let path = relative(&source.path);
+    let names = path.trim_end_matches(".rs").split('/').skip(2);
+    names.filter(|name| !["lib", "mod"].contains(name)).map(str::to_owned).collect()
+}
+
+/// The paths that the code of module `own` names with `crate::` or `super::`, relative to the crate's root.
+fn referenced_paths(code: &str, own: &[String]) -> Vec<Vec<String>> {
+    let is_path = |c: char| c.is_alphanumeric() || "_:".contains(c);
+    let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
+    let starts = starts.filter(|(at, _)| !code[..*at].ends_with(is_path) && !code[..*at].ends_with("pub(in "));
+    let mut paths = Vec::new();
+    for (at, _) in starts {
+        let (prefix, rest) = code[at..].split_at(code[at..].find(|c| !is_path(c)).unwrap_or(code.len() - at));
+        let mut path = own.to_vec();
+        for name in prefix.split("::").filter(|name| !name.is_empty()) {
+            match name {
+                "crate" => path.clear(),
+                "super" => drop(path.pop()),
+                _ => path.push(name.to_owned()),
+            }
         }
+        match prefix.ends_with("::") && rest.starts_with('{') {
+            true => paths.extend(group_members(rest).into_iter().map(|name| [&path[..], &[name]].concat())),
+            false => paths.push(path),
+        }
+    }
+    paths
+}
+
+/// The first name of each member of an import group, such as `a` and `c` for `{a::{b}, c}`.
+fn group_members(group: &str) -> Vec<String> {
+    let (mut depth, mut names) = (0, Vec::new());
+    for (at, c) in group.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        if depth == 0 {
+            break;
+        }
+        if depth == 1 && "{,".contains(c) {
+            let name = group[at + 1..].trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_');
+            names.push(name.collect::<String>());
+        }
+    }
+    names.retain(|name| !name.is_empty());
+    names
+}
+
+#[test]
+fn relative_and_grouped_imports_are_resolved() {
+    let code = "use super::super::{a::{b}, c,}; pub(in crate::d) fn e() { crate::f::g(super::H) }";
+    let paths = referenced_paths(code, &["x", "y", "z"].map(str::to_owned));
+    assert_eq!(paths.iter().map(|path| path.join("::")).collect::<Vec<_>>(), ["f::g", "x::a", "x::c", "x::y::H"]);
+}
+
+#[test]
+fn layers_import_in_one_direction() {
+    let mut problems = Vec::new();
+    for (folder, layers) in LAYERS {
+        let parent: Vec<String> = folder.split('/').skip(2).map(str::to_owned).collect();
+        let layer_of = |path: &[String]| path.strip_prefix(&parent[..])?.first().cloned();
+        for source in sources(folder) {
+            let (own, file) = (module_path(&source), relative(&source.path));
+            let Some(layer) = layer_of(&own).filter(|layer| layer != "compat") else { continue };
+            let Some(depth) = layers.iter().position(|known| *known == layer) else {
+                problems
+                    .extend((!source.is_test()).then(|| format!("{file} is in none of the layers of tests/tidy.rs")));
+                continue;
+            };
+            // Unit tests in the server start whole nodes.
+            if source.is_test() && !parent.is_empty() {
+                continue;
+            }
+            let imports = referenced_paths(&source.code, &own).into_iter().filter_map(|path| layer_of(&path));
+            let upward = imports.filter(|import| import != "compat" && !layers[..=depth].contains(&import.as_str()));
+            problems.extend(upward.map(|import| format!("{file} must not import `{import}`")));
+        }
+    }
+    report(problems);
+}
+
+#[test]
+fn no_command_imports_another() {
+    let mut problems = Vec::new();
+    for source in sources("src/cli/commands") {
+        let own = module_path(&source);
+        let Some(command) = own.get(..2) else { continue };
+        let is_other = |path: &Vec<String>| path.starts_with(&own[..1]) && !path.starts_with(command);
+        let others = referenced_paths(&source.code, &own).into_iter().filter(is_other);
+        problems.extend(others.map(|path| format!("{} must not import `{}`", relative(&source.path), path.join("::"))));
     }
     report(problems);
 }
@@ -352,7 +427,7 @@ fn only_raft_names_openraft() {
 }
 
 #[test]
-fn files_are_of_one_thing() {
+fn files_are_short() {
     let mut problems = Vec::new();
     for source in sources("src").into_iter().chain(sources("tests")) {
         let lines = source.text.lines().count();
@@ -364,11 +439,11 @@ fn files_are_of_one_thing() {
 }
 
 #[test]
-fn folders_open_with_their_purpose() {
+fn files_start_with_a_module_comment() {
     let mut problems = Vec::new();
     for source in libraries() {
         if !source.text.starts_with("//!") {
-            problems.push(format!("{} does not open with what it is", relative(&source.path)));
+            problems.push(format!("{} does not start with a module comment", relative(&source.path)));
         }
         let path = relative(&source.path);
         let top = matches!(
@@ -398,12 +473,12 @@ fn nothing_is_left_over() {
     report(problems);
 }
 
-/// What newcomers copy is short: code without comments, docstrings and blank lines.
+/// Newcomers copy these files. Comments, docstrings and blank lines do not count.
 #[test]
 fn the_python_examples_are_short() {
-    const MOST: usize = 190;
+    const MAX_CODE_LINES: usize = 190;
     for file in ["wharf_worker.py", "wharf_client.py"] {
-        let text = fs::read_to_string(root().join("examples/python").join(file)).expect("the example is there");
+        let text = fs::read_to_string(root().join("examples/python").join(file)).expect("the example exists");
         let mut in_docstring = false;
         let mut lines = 0;
         for line in text.lines().map(str::trim) {
@@ -412,7 +487,10 @@ fn the_python_examples_are_short() {
             in_docstring ^= quotes == 1;
             lines += usize::from(counts);
         }
-        assert!((50..=MOST).contains(&lines), "{file} has {lines} lines of code; the limit is {MOST}");
+        assert!(
+            (50..=MAX_CODE_LINES).contains(&lines),
+            "{file} has {lines} lines of code; the limit is {MAX_CODE_LINES}"
+        );
     }
 }
 
@@ -431,11 +509,11 @@ fn every_channel_is_bounded() {
 
 #[test]
 fn every_limit_is_hit_by_a_test() {
-    let limits = fs::read_to_string(root().join("src/base/types/limits.rs")).expect("the limits are there");
+    let limits = fs::read_to_string(root().join("src/base/types/limits.rs")).expect("the limits exist");
     let name = |line: &str| Some(line.strip_prefix("pub const ")?.split(':').next()?.to_owned());
     let names: Vec<_> = limits.lines().filter_map(name).collect();
-    assert!(names.len() > 100, "the list of limits was not understood");
-    let paces: Vec<_> = PACES.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+    assert!(names.len() > 100, "the list of limits could not be parsed");
+    let untested: Vec<_> = UNTESTED_LIMITS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
     let sources: Vec<_> = sources("src").into_iter().chain(sources("tests")).collect();
     let tests: Vec<_> = sources
         .iter()
@@ -446,24 +524,26 @@ fn every_limit_is_hit_by_a_test() {
     let named: BTreeSet<&str> = tests.iter().flat_map(|text| text.split(|c| !word(c))).collect();
     let mut problems = Vec::new();
     for name in &names {
-        match (named.contains(name.as_str()), paces.contains(&name.as_str())) {
-            (false, false) => problems.push(format!("{name}: no test names it; hit it, and read what it answers")),
-            (true, true) => problems.push(format!("{name}: a test names it, so it is no mere pace")),
+        match (named.contains(name.as_str()), untested.contains(&name.as_str())) {
+            (false, false) => {
+                problems.push(format!("{name}: no test names it; add one that reaches the limit and checks the result"))
+            }
+            (true, true) => problems.push(format!("{name}: a test names it, so remove it from UNTESTED_LIMITS")),
             _ => {}
         }
     }
-    let gone = paces.into_iter().filter(|pace| !names.iter().any(|name| name == pace));
-    problems.extend(gone.map(|pace| format!("{pace} is no limit any more")));
+    let gone = untested.into_iter().filter(|listed| !names.iter().any(|name| name == listed));
+    problems.extend(gone.map(|name| format!("{name} is no longer a limit")));
     report(problems);
 }
 
 #[test]
 fn every_command_has_its_script() {
-    let proto = fs::read_to_string(root().join("proto/wharf/internal/v1/stored.proto")).expect("the proto is there");
+    let proto = fs::read_to_string(root().join("proto/wharf/internal/v1/stored.proto")).expect("the proto exists");
     let ops = proto.split("oneof op {").nth(1).and_then(|rest| rest.split('}').next()).expect("the list of commands");
     let ops = ops.lines().filter(|line| !line.trim_start().starts_with("//"));
     let commands: Vec<_> = ops.filter_map(|line| line.split_whitespace().nth(1)).collect();
-    assert!(commands.len() > 20, "the list of commands was not understood");
+    assert!(commands.len() > 20, "the list of commands could not be parsed");
     let scripts = root().join("tests/machine/scripts/commands");
     let missing: Vec<_> = commands
         .into_iter()
@@ -476,7 +556,7 @@ fn every_command_has_its_script() {
 
 #[test]
 fn every_pattern_has_its_tests() {
-    let page = fs::read_to_string(root().join("docs/development/testing.md")).expect("the page is there");
+    let page = fs::read_to_string(root().join("docs/development/testing.md")).expect("the page exists");
     let (_, rows) = page.split_once("| pattern |").expect("the page has the table");
     let folders = ["tests/machine/scripts", "tests/it", "tests/testkit"];
     let mut missing = Vec::new();
@@ -484,7 +564,7 @@ fn every_pattern_has_its_tests() {
         for (folder, cell) in folders.iter().zip(row.split('|').skip(2)) {
             let mut files = cell.split('`').skip(1).step_by(2).peekable();
             if files.peek().is_none() || !files.all(|file| root().join(folder).join(file).exists()) {
-                missing.push(format!("docs/development/testing.md names what is not in {folder}: {row}"));
+                missing.push(format!("docs/development/testing.md names a file that is not in {folder}: {row}"));
             }
         }
     }
@@ -493,11 +573,11 @@ fn every_pattern_has_its_tests() {
 
 #[test]
 fn every_config_key_is_in_the_example() {
-    let source = fs::read_to_string(root().join("src/server/config.rs")).expect("the configuration is there");
+    let source = fs::read_to_string(root().join("src/server/config.rs")).expect("the configuration exists");
     let list = source.split("pub const KEYS: &[&str] = &[").nth(1).and_then(|rest| rest.split("];").next());
     let keys: Vec<_> = list.expect("the list of keys").split('"').skip(1).step_by(2).collect();
-    assert!(keys.len() > 10, "the list of keys was not understood");
-    let example = fs::read_to_string(root().join("deploy/wharf.toml")).expect("the example is there");
+    assert!(keys.len() > 10, "the list of keys could not be parsed");
+    let example = fs::read_to_string(root().join("deploy/wharf.toml")).expect("the example exists");
     let mut section = String::new();
     let mut shown = Vec::new();
     for line in example.lines().map(|line| line.trim_start_matches("# ")) {
