@@ -103,6 +103,9 @@ const MODULES: &[(&str, &str)] = &[
     ("raft::transport::network", "server::raft::replication::network"),
     ("cli::bootstrap", "cli::commands::serve::bootstrap"),
     ("cli::serve", "cli::commands::serve"),
+    ("storage::home", "storage::data_dir"),
+    ("storage::wal::house", "storage::wal::manager"),
+    ("storage", "storage"),
     // Also `client`.
     ("cli", "cli"),
     ("", "server::"),
@@ -253,6 +256,7 @@ mod tests {
             ("wharf::raft=debug", "wharf_server::raft=debug"),
             ("wharf::raft::proposer=trace", "wharf_server::raft::proposals::proposer=trace"),
             ("wharf::client::worker=debug", "wharf_client::worker=debug"),
+            ("wharf::storage::wal=debug", "wharf_storage::wal=debug"),
             ("wharf_server::node=warn", "wharf_server::node=warn"),
         ] {
             assert_eq!(resolve(directive), resolved);

@@ -104,7 +104,7 @@ async fn calls_over_a_queue_while_the_leader_is_killed() {
         .map(|n| {
             // A third of the callers know only one node.
             let client = match n % 3 {
-                0 => ctx.cluster.client_of(&[1 + n as u64 % 3]).unwrap(),
+                0 => ctx.cluster.client_of(&[1 + n as u64 / 3 % 3]).unwrap(),
                 _ => ctx.client.clone(),
             };
             let kind = if n % 10 == 0 { "bad" } else { "good" };

@@ -141,7 +141,7 @@ const COMPLETION: Shape = Shape(&[(6, ITEM)]);
 static SUBMIT: Shape = ITEMS;
 static SUBMIT_STREAM: Shape = Shape(&[(2, ITEM)]);
 static COMPLETE: Shape = Shape(&[(1, COMPLETION)]);
-static TOPOLOGY: Shape = Shape(&[(1, Shape(&[(1, ITEM), (2, ITEM), (3, ITEM)]))]);
+static TOPOLOGY: Shape = Shape(&[(1, Shape(&[(1, ITEM), (2, ITEM), (3, ITEM), (4, ITEM)]))]);
 /// The leases in a Hello, and each kind of settlement.
 static WORK: Shape =
     Shape(&[(2, Shape(&[(9, ITEM)])), (3, Shape(&[(1, COMPLETION)])), (4, ITEMS), (5, ITEMS), (6, ITEMS)]);
@@ -227,9 +227,9 @@ mod tests {
         }
 
         let (queues, routes) = (vec![v1::DeclaredQueue::default(); 7], vec![v1::Route::default(); 7]);
-        let topology =
-            Some(v1::Topology { queues, routes, alerts: vec![v1::Alert::default(); 7], schedules: Vec::new() });
-        assert_eq!(count(&v1::ApplyTopologyRequest { topology, prune: true, ..Default::default() }), Ok(22));
+        let (alerts, schedules) = (vec![v1::Alert::default(); 7], vec![v1::Schedule::default(); 7]);
+        let topology = Some(v1::Topology { queues, routes, alerts, schedules });
+        assert_eq!(count(&v1::ApplyTopologyRequest { topology, prune: true, ..Default::default() }), Ok(29));
     }
 
     #[test]

@@ -83,6 +83,10 @@ struct Raw {
     _routes: IgnoredAny,
     #[serde(default, rename = "alert")]
     _alerts: IgnoredAny,
+    #[serde(default, rename = "schedule")]
+    _schedules: IgnoredAny,
+    #[serde(default, rename = "quota")]
+    _quotas: IgnoredAny,
 }
 
 #[derive(Deserialize)]
@@ -255,6 +259,14 @@ mod tests {
 
     fn parse(text: &str) -> Result<Vec<Component>, String> {
         super::parse(&TextFile::decode("f", text.as_bytes()).unwrap()).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_manifest_can_also_hold_a_topology() {
+        for table in ["queue", "route", "alert", "schedule", "quota"] {
+            let text = format!("[{table}.a]\n[[worker]]\nname = \"a\"\ncommand = [\"x\"]\n");
+            assert_eq!(parse(&text).map(|components| components.len()), Ok(1), "{table}");
+        }
     }
 
     #[test]
