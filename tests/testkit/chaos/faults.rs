@@ -124,7 +124,7 @@ impl Faults {
     }
 
     /// The names of the active faults, for the progress bar.
-    pub fn there(&self) -> String {
+    pub fn active(&self) -> String {
         let names: Vec<String> = self.active.iter().map(|active| active.tried.kind.name()).collect();
         names.join(", ")
     }

@@ -13,7 +13,7 @@ use wharf_base::proto::v1::auth_service_client::AuthServiceClient;
 use wharf_base::types::limits;
 
 use super::context::Call;
-use super::forward::onward;
+use super::forward::peer_request;
 use super::{BoxStream, Core};
 use crate::api::errors::Refusal;
 use crate::auth::Failure;

@@ -28,7 +28,7 @@ fn is_oversize(status: &Status) -> bool {
 
 /// Adds the error reason to the responses of unary calls.
 pub fn with_reasons(routes: Routes) -> Routes {
-    Routes::from(routes.into_axum_router().layer(MapResponseLayer::new(name)))
+    Routes::from(routes.into_axum_router().layer(MapResponseLayer::new(add_reason)))
 }
 
 fn add_reason(response: Response) -> Response {

@@ -300,7 +300,7 @@ impl Requests {
             return Ok(None);
         };
         if let Some(inbound) = &self.inbound {
-            inbound.asked();
+            inbound.record_request();
         } else {
             let from = self.guard.peers.check(message.envelope.clone())?;
             self.inbound = Some(self.guard.peers.inbound(from));

@@ -21,7 +21,7 @@ use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::local::activity::{self, Scope};
 use crate::api::local::rates;
-use crate::api::request::forward::onward;
+use crate::api::request::forward::peer_request;
 use crate::api::request::{Call, Core, Placement, Rpc, unary_service};
 
 /// A node that applies entries older than this is catching up.

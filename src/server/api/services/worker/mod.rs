@@ -48,7 +48,7 @@ use crate::api::local::refusals::Refusals;
 use crate::api::request::coalesce::Inbound;
 use crate::api::request::forward::Route;
 use crate::api::request::oversize::unreadable;
-use crate::api::request::{Api, BoxStream, Call, Check, Core, Rule, unary_service};
+use crate::api::request::{BoxStream, Call, Check, Core, Rule, unary_service};
 use crate::auth::Remote;
 use crate::dispatch::{self, Attachment, End, Message, Settled, Stream, Taken};
 use crate::raft::handle::{Handle, Lane, ProposeError, Sink};
