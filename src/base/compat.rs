@@ -1,4 +1,4 @@
-//! Names from earlier releases, kept so that existing code compiles. Each module here is re-exported by its namesake.
+//! Names from earlier releases, kept so that existing code compiles. `types::limits` re-exports `limits`, and so on.
 
 pub mod codec {
     pub use crate::proto::codec::{BoundedDecoder as Counting, ReservingEncoder as Fitting, decode_bounded as counted};

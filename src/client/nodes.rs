@@ -28,7 +28,7 @@ use super::security::{Channel, Credentials, Rejected};
 
 /// Response metadata that names the leader's client address.
 pub(super) const LEADER_KEY: &str = "wharf-leader";
-/// Response metadata with the cluster's id, and the user agent product that returns it.
+/// The response metadata key for the cluster's id. The client sends the id back in its user agent, under the same name.
 const CLUSTER_KEY: &str = "wharf-cluster";
 
 /// Delay between two rounds of connection attempts that were all refused.
@@ -121,7 +121,7 @@ impl Nodes {
         self.book.lock().seeds.clone()
     }
 
-    /// Fails if every seed refuses connections for the whole of `within`.
+    /// Fails if connecting to every seed returns an error for the whole of `within`.
     pub async fn check_reachable(&self, within: Duration) -> Result<(), Error> {
         let (seeds, until) = (self.seeds(), Instant::now() + within);
         loop {

@@ -1,4 +1,5 @@
-//! Remembers the furthest position that each member is known to have made durable (`docs/adr/0007`).
+//! Records the furthest position that each member has made durable, to detect a node that later lacks it, such as a restored
+//! virtual machine. That node is *stale* (`docs/adr/0007`). Members are listed by incarnation, the random id of a data directory.
 //!
 //! ```text
 //! crc32c u32 | (incarnation u64 | term u64 | index u64) for each member | zeros up to 512 bytes

@@ -133,7 +133,7 @@ impl Machine {
         self.make_ready(slot, None);
     }
 
-    /// Replies with the package's current view. Falls back on `before` if retention has already removed it.
+    /// Replies with the package's current view. If retention has already removed it, the reply is based on `before`.
     fn reply_package(&self, slot: Slot, before: PackageView) -> Reply {
         let still_there =
             self.state.packages.get(slot).is_some_and(|package| package.create_revision == before.create_revision);

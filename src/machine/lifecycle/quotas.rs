@@ -1,6 +1,7 @@
-//! Keeps one team's packages from using up what all teams share.
+//! Enforces quotas on groups of queues, so that one team cannot exhaust a shared cluster.
 //!
-//! A submit must fit its quotas. What follows from an accepted package has a [`Margin`], and finished packages are evicted.
+//! A submit must fit the quotas of its queue and of its reply or forward destination. Children, replies and dead letters may exceed
+//! a quota by a [`Margin`], so that accepted work can finish. Finished packages that no longer fit are evicted.
 
 use wharf_base::types::permission::Action;
 use wharf_base::types::{QueueName, Ticks, limits};
@@ -44,7 +45,8 @@ impl Machine {
             && self.memory_needed() > self.memory_budget() / 2
     }
 
-    /// Derived packages ignore a queue's own limits, but only until the queue has more memory than it leaves free.
+    /// Applies a queue's own limits to derived packages, if authentication is enabled, over half of the memory budget is in use,
+    /// and the queue uses more memory than remains free.
     pub(super) fn check_overflow(&self, queue: &str) -> Result<()> {
         match self.limits_overflow().then(|| self.index.queue(queue)).flatten() {
             Some(number) if self.index.usage_of(&self.state, number).memory > self.free_memory() => {
@@ -79,7 +81,7 @@ impl Machine {
         self.check_subscriber_quotas(new, &own)
     }
 
-    /// Another team's quota must not stop this team's workers, so it refuses the request instead of its published result.
+    /// Rejects the request if a subscriber's quota is full. Rejecting its result later would block this team's workers.
     fn check_subscriber_quotas(&self, new: &WrittenPackage<'_>, own: &[usize]) -> Result<()> {
         let subject = &new.more.forward_to;
         if subject.is_empty() || self.index.queue(subject).is_some() {
@@ -102,7 +104,7 @@ impl Machine {
         Ok(())
     }
 
-    /// A reply is never refused for another quota than that of its request, so the request is refused instead.
+    /// Checks the quotas of the reply and forward queues at submit, because a completion checks only the request's own quotas.
     pub(super) fn check_destination_quotas(&self, new: &WrittenPackage<'_>, own: &[usize]) -> Result<()> {
         let is_queue =
             |to: &&String| !to.is_empty() && self.resolves_to_queue(to, || under(to, result_of(&new.bare())));
@@ -122,7 +124,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Whether running work has sent the package, and may work on its queue.
+    /// Whether a running handler submitted the package, and has the `work` permission on its queue.
     #[inline(always)]
     pub(super) fn is_continuation(&self, origin: Origin<'_>, new: &WrittenPackage<'_>) -> bool {
         new.more.authority.is_some_and(|authority| authority.continuation)

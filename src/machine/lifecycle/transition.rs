@@ -50,7 +50,7 @@ impl Machine {
         }
     }
 
-    /// Makes a package READY at its original position, or expires it if it is overdue.
+    /// Makes a package READY, or expires it if it is overdue. It keeps its position, unless it was snoozed and has no group.
     pub(crate) fn make_ready(&mut self, slot: Slot, end: Option<LeaseEnd>) {
         let package = self.state.packages.at(slot);
         // A handler can snooze without limit, so the package goes last. Otherwise a few of them could starve the queue.

@@ -38,7 +38,7 @@ pub struct State {
     pub ticks: Ticks,
     pub wall: Wall,
     pub revision: Revision,
-    /// Assigned to each package at submit, as its permanent position in the queue.
+    /// The next sequence number. A package gets one at submit, and another when it moves to the back of its queue.
     pub next_seq: u64,
     /// Assigned to each package when it finishes. Packages are removed in this order.
     pub next_finish: u64,
@@ -54,7 +54,7 @@ pub struct State {
     /// The next session to visit while closing those that did not reconnect after a leader change.
     pub stale_cursor: Option<SessionNo>,
     pub next_sweep: u64,
-    /// When a topology was applied last; 0: never.
+    /// The revision at which a topology was last applied, or 0.
     pub declared: Revision,
     /// The smallest memory limit among the members. 0: none.
     pub node_memory: u64,
@@ -160,7 +160,7 @@ impl Clocks {
     }
 }
 
-/// The state replaces it as a whole, so a copy of the `Arc` shows whether anything has changed.
+/// Authentication settings and principals. Every change replaces the `Arc`, so comparing pointers detects one.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     /// None: it has never been enabled.

@@ -79,7 +79,7 @@ impl Sample {
         }
     }
 
-    /// Removes the queues and alerts that are not `visible`.
+    /// Removes the queues, schedules, quotas, alerts and rejection counters that are not `visible`.
     pub fn retain(&mut self, visible: impl Fn(&str) -> bool) {
         self.queues.retain(|queue| visible(queue.name.as_str()));
         self.schedules.retain(|view| visible(&view.stored.name));

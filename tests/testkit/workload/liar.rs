@@ -25,7 +25,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 const TRIES: u32 = 20;
 /// A late settlement is sent this long after the lease expires.
 const LATE_BY: Duration = Duration::from_millis(300);
-/// How often a lease is extended, and after what fraction of its duration.
+/// How many times a lease is extended, and after what fraction of its duration.
 const EXTENSIONS: u32 = 2;
 const EXTENDS_AFTER: f64 = 0.7;
 /// How long an unread stream stays open. This is longer than the server allows.

@@ -3,7 +3,8 @@
 //! Nodes start in any order, and probe each other until their logs contain a membership. The node with the lowest id forms the
 //! cluster once every listed node has responded, has the same list and belongs to no cluster. It records the incarnations from
 //! the responses, so that only those data directories become members. The others join when the cluster first contacts them. If
-//! some nodes have a seed, the lowest of those forms the cluster from it. A node without a list waits to be added.
+//! some nodes have a *seed* (the state from a backup or a recovery), the lowest of those forms the cluster from it. A node without
+//! a list waits to be added.
 //!
 //! Invariants: the cluster id is durable before Raft is initialized, so a crash in between keeps the same id. A node that the
 //! cluster knows under another incarnation has been wiped. It stays out, and reports the command that adds it again.

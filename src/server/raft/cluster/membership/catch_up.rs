@@ -2,7 +2,8 @@
 //! use this verdict, which the node reports to the leader.
 //!
 //! A node is caught up if it has flushed and applied the log up to a commit index that a serving leader announced within the last
-//! two seconds, and its disk accepts entries. The measure is time, because a few entries can hold a large backlog.
+//! two seconds (at least four heartbeats), its disk accepts entries, and its data directory is not stale. The measure is time,
+//! because a few entries can hold a large backlog.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ pub enum Freshness {
     /// It lacks at most the last two seconds.
     Current,
     Behind,
-    /// It was current when it lost the leader, this long ago.
+    /// It was last current this long ago. It has lost the leader, or has only just fallen behind.
     CutOff(Duration),
     /// It has not heard from a leader since it started.
     Unknown,

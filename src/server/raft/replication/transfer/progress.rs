@@ -55,7 +55,7 @@ pub struct Needs {
 pub struct Transfer<'a>(&'a Progress, NodeId);
 
 impl Transfer<'_> {
-    /// Returns whether the previous transfer ended differently.
+    /// Records the result. Returns whether its kind (success, out of space or another failure) has changed.
     pub fn end(self, failure: Option<Failure>) -> bool {
         let mut members = self.0.0.lock();
         let member = members.entry(self.1).or_default();
