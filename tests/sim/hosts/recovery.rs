@@ -40,6 +40,11 @@ impl Cluster {
         self.sim.reset(node.map(links_of).unwrap_or_default().iter());
     }
 
+    /// Makes a round trip between this node and any other take longer than the interval between probes.
+    fn make_distant(&self, node: u64) {
+        links_of(node).iter().for_each(|(from, to)| self.sim.set_latency(from, to, millis(300)));
+    }
+
     /// Submits packages one by one, and returns their ids.
     fn write(&mut self, count: usize, payload_bytes: usize) -> Vec<String> {
         self.run(async move |client| {
@@ -144,6 +149,21 @@ fn a_rolled_back_node_elects_no_leader_that_lacks_what_it_acknowledged() {
     let other = if cluster.leader() == restored { lagging } else { cluster.leader() };
     cluster.sim.crash(other, Crash::DropUnsynced);
     cluster.submit(1);
+}
+
+#[test]
+fn a_distant_node_that_was_rolled_back_is_readmitted() {
+    let mut cluster = Cluster::start();
+    let restored = cluster.followers()[0];
+    let copy = cluster.sim.disks()[&restored].fork();
+    let ids = cluster.write(5, 1);
+    cluster.pass(seconds(1));
+    cluster.sim.roll_back(restored, &copy);
+    cluster.make_distant(restored);
+    cluster.sim.start(restored);
+    cluster.until("alarm", seconds(10), |cluster| cluster.has_alarm(restored, "NODE_STALE"));
+    cluster.until("end of the alarm", seconds(20), |cluster| !cluster.has_alarm(restored, "NODE_STALE"));
+    cluster.assert_recovers(ids);
 }
 
 #[test]
@@ -260,9 +280,10 @@ fn deleted_identities_are_replaced_before_a_power_loss() {
     assert_repairs(Damage::DeleteIdentity, Retention::WholeLog, seconds(2));
 }
 
-fn assert_moves(nodes: &[u64]) {
+fn assert_moves(nodes: &[u64], distant: Option<u64>) {
     let mut cluster = Cluster::start();
     let ids = cluster.write(5, 1);
+    distant.into_iter().for_each(|node| cluster.make_distant(node));
     move_peer_ports(&cluster.sim, nodes);
     cluster.power_cycle(nodes);
     cluster.assert_recovers(ids);
@@ -274,10 +295,15 @@ fn assert_moves(nodes: &[u64]) {
 
 #[test]
 fn all_nodes_move_at_once() {
-    assert_moves(&NODES);
+    assert_moves(&NODES, None);
+}
+
+#[test]
+fn a_distant_node_is_found_after_all_have_moved() {
+    assert_moves(&NODES, Some(3));
 }
 
 #[test]
 fn two_nodes_move_without_knowing_each_others_new_address() {
-    assert_moves(&[1, 2]);
+    assert_moves(&[1, 2], None);
 }

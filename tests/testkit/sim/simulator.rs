@@ -431,6 +431,11 @@ impl Simulator {
         self.sim.set_link_max_message_latency(a, b, most.unwrap_or(LATENCY.1));
     }
 
+    /// Gives every message between two hosts this latency.
+    pub fn set_latency(&self, a: &str, b: &str, one_way: Duration) {
+        self.sim.set_link_latency(a, b, one_way);
+    }
+
     /// Loses everything in flight between this node and another with this probability per tick.
     pub fn lose(&mut self, node: u64, chance: f64) {
         for other in (1..=self.nodes).filter(|other| *other != node) {

@@ -4,28 +4,32 @@
 //! A member that has stopped answering is also looked for at its address in `cluster.nodes`, and at the one that it or a peer has
 //! announced. Nodes that have all moved therefore find each other without a leader.
 //!
+//! Each member is probed by its own loop, so a slow or silent one does not delay the probes of another.
+//!
 //! Invariant: a node stops as removed only if it is in its own membership, and not in a later committed one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
-use futures::stream::FuturesOrdered;
+use futures::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use wharf_base::proto::internal as pb;
 use wharf_base::types::{NodeId, limits};
 
 use super::membership::bootstrap::BootstrapNode;
 use crate::raft::apply::Raft;
-use crate::raft::common::{Alarms, Fatal, Refused, list_nodes};
+use crate::raft::common::{Alarms, Fatal, Member, Refused, list_nodes};
 use crate::raft::transport::{Channels, PeerView, Peers, Purpose, convert};
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// A probe may have to connect first. Any link on which a connection can be opened therefore also carries probes.
+const TIMEOUT: Duration = Duration::from_millis(limits::PEER_CONNECT_MS + limits::PROBE_MS);
 /// A copy is reported until it has been silent for this long.
 const COPY_ALARM: Duration = Duration::from_secs(5);
 
@@ -35,89 +39,100 @@ pub struct Prober {
     pub channels: Arc<Channels>,
     pub alarms: Arc<Alarms>,
     pub configured: Vec<BootstrapNode>,
-    /// Whether the last round found another process that is this member.
-    pub is_copy: AtomicBool,
+    /// What the latest probe of each member found.
+    pub findings: Mutex<BTreeMap<NodeId, Finding>>,
     pub fatal: mpsc::Sender<Fatal>,
 }
 
-enum Finding {
-    /// This node is not in a membership that is later than its own.
-    Removed,
-    /// That member answers with a new data directory.
-    Wiped(NodeId, String),
-    /// A peer has heard another process with this node's incarnation at this address.
-    Twin(String),
+pub enum Finding {
+    /// The member answers at this address with a new data directory.
+    Wiped(String),
+    /// This node is a copy: the member has heard another process with this node's incarnation, which answers at this address.
+    Original(String),
+}
+
+/// The address of the node that this one is a copy of.
+fn original(findings: &BTreeMap<NodeId, Finding>) -> Option<&str> {
+    findings.values().find_map(|finding| match finding {
+        Finding::Original(addr) => Some(&**addr),
+        Finding::Wiped(_) => None,
+    })
 }
 
 impl Prober {
     /// The task. It runs until Raft stops.
     pub async fn run(self) {
-        let limit = Duration::from_millis(limits::PROBE_MS);
         match self.peers.members().len() {
             // There is no peer to ask. But this directory may predate the cluster's growth, and then the others will probe it.
-            1 => sleep(limit).await,
-            _ => self.round(limit).await,
+            1 => sleep(Duration::from_millis(limits::PROBE_MS)).await,
+            _ => drop(join_all(self.others().into_iter().map(|node| self.check(node, CHECK_EVERY))).await),
         }
         self.peers.eligibility.set_asked();
-        let mut unreachable = BTreeSet::new();
-        loop {
-            let _ = timeout(CHECK_EVERY, self.peers.disputed.notified()).await;
-            if self.raft.metrics().borrow_watched().running_state.is_err() {
-                return;
+        let (mut watched, mut watches, mut unreachable) = (BTreeSet::new(), FuturesUnordered::new(), BTreeSet::new());
+        while self.raft.metrics().borrow_watched().running_state.is_ok() {
+            let others = self.others();
+            self.channels.keep(|node| node == self.peers.node || others.contains(&node));
+            watches.extend(others.into_iter().filter(|node| watched.insert(*node)).map(|node| self.watch(node)));
+            tokio::select! {
+                biased;
+                Some(node) = watches.next() => _ = watched.remove(&node),
+                () = sleep(CHECK_EVERY) => self.log_reachability(&mut unreachable),
             }
-            self.round(CHECK_EVERY).await;
-            self.log_reachability(&mut unreachable);
         }
     }
 
-    async fn round(&self, limit: Duration) {
-        let members = self.peers.members();
-        self.channels.keep(|node| members.iter().any(|peer| peer.node == node));
-        let others = members.into_iter().filter(|peer| peer.node != self.peers.node);
-        let (mut wiped, mut twin) = (Vec::new(), None);
-        for finding in join_all(others.map(|peer| self.probe(peer, limit))).await.into_iter().flatten() {
-            match finding {
-                Finding::Wiped(node, addr) => wiped.push((node, addr)),
-                Finding::Twin(addr) => twin = Some(addr),
-                Finding::Removed => {
-                    let node = self.peers.node;
-                    let why = format!(
-                        "node {node} was removed from the cluster, or replaced. If `wharf cluster status` does not list it, \
-                         delete its data directory, start it with `--join` and run: wharf cluster add-node {node} \
-                         --peer {}",
-                        self.peers.own.peer_addr
-                    );
-                    // An earlier reason takes precedence.
-                    let _ = self.fatal.try_send(Refused::Removed(why).into());
-                }
+    fn others(&self) -> Vec<NodeId> {
+        self.peers.members().into_iter().map(|peer| peer.node).filter(|node| *node != self.peers.node).collect()
+    }
+
+    /// Checks a node every [`CHECK_EVERY`], or without a pause if its probes take longer. Returns it once it is no longer a member.
+    async fn watch(&self, node: NodeId) -> NodeId {
+        let mut pause = CHECK_EVERY;
+        loop {
+            let started = Instant::now();
+            if !self.check(node, pause).await {
+                return node;
+            }
+            pause = CHECK_EVERY.saturating_sub(started.elapsed());
+            let _ = timeout(pause, self.peers.disputed.notified()).await;
+        }
+    }
+
+    /// Probes a node unless it was heard within this time, and updates the alarms. Returns whether it is a member.
+    async fn check(&self, node: NodeId, heard_within: Duration) -> bool {
+        let member = self.peers.member(node);
+        let finding = match &member {
+            Some(member) => self.probe(node, member, heard_within).await,
+            None => None,
+        };
+        let mut findings = self.findings.lock();
+        let was_copy = original(&findings).is_some();
+        match finding {
+            Some(finding) => findings.insert(node, finding),
+            None => findings.remove(&node),
+        };
+        self.report_wiped(&findings);
+        self.report_copies(original(&findings), was_copy);
+        member.is_some()
+    }
+
+    fn report_wiped(&self, findings: &BTreeMap<NodeId, Finding>) {
+        let (mut wiped, mut commands) = (Vec::new(), Vec::new());
+        for (node, finding) in findings {
+            if let Finding::Wiped(addr) = finding {
+                wiped.push(*node);
+                commands.push(format!("wharf cluster replace {node} --peer {addr}"));
             }
         }
-        let commands: Vec<_> =
-            wiped.iter().map(|(node, addr)| format!("wharf cluster replace {node} --peer {addr}")).collect();
         let message =
             |nodes| format!("{nodes} restarted with a new data directory; to rejoin, run: {}", commands.join("; "));
-        self.alarms.set("NODE_WIPED", list_nodes(wiped.iter().map(|(node, _)| *node)).map(message));
-        self.check_copies(twin, limit).await;
+        self.alarms.set("NODE_WIPED", list_nodes(wiped.into_iter()).map(message));
     }
 
-    /// A peer may only remember this node's previous run, so the other process must answer itself.
-    async fn check_copies(&self, twin: Option<String>, limit: Duration) {
-        let (node, own) = (self.peers.node, &self.peers.own);
-        let mut original = None;
-        if let Some(addr) = twin
-            && let Some(answer) = self.ask(node, own.incarnation, &addr, Purpose::Probe, limit).await
-            && answer.incarnation == own.incarnation
-            && answer
-                .health
-                .and_then(|health| health.process)
-                .is_none_or(|process| process.id != self.peers.eligibility.process_id)
-        {
-            original = Some(format!("this node is a copy of node {node}, which is running at {addr}"));
-            if self.peers.voter_count() > 2 {
-                self.peers.eligibility.mark_as_copy();
-            }
-        }
-        if self.is_copy.swap(original.is_some(), Ordering::Relaxed) != original.is_some() {
+    fn report_copies(&self, original: Option<&str>, was_copy: bool) {
+        let original =
+            original.map(|addr| format!("this node is a copy of node {}, which is running at {addr}", self.peers.node));
+        if was_copy != original.is_some() {
             self.peers.set_needs_operator(original.is_some());
             self.peers.set_waiting(original.clone());
         }
@@ -144,49 +159,40 @@ impl Prober {
         }
     }
 
-    async fn ask(
-        &self,
-        node: NodeId,
-        incarnation: u64,
-        addr: &str,
-        purpose: Purpose,
-        limit: Duration,
-    ) -> Option<pb::ProbeResponse> {
+    async fn ask(&self, node: NodeId, incarnation: u64, addr: &str, purpose: Purpose) -> Option<pb::ProbeResponse> {
         let request = pb::ProbeRequest {
             envelope: Some(self.peers.envelope(node, incarnation)),
             member: Some(convert::member_to_proto(self.peers.node, &self.peers.own)),
-            is_copy: self.is_copy.load(Ordering::Relaxed),
+            is_copy: original(&self.findings.lock()).is_some(),
             ..pb::ProbeRequest::default()
         };
         let mut client = self.channels.client(node, addr, purpose);
-        Some(timeout(limit, client.probe(request)).await.ok()?.ok()?.into_inner())
+        Some(timeout(TIMEOUT, client.probe(request)).await.ok()?.ok()?.into_inner())
     }
 
-    async fn probe(&self, peer: PeerView, limit: Duration) -> Option<Finding> {
-        let configured =
-            self.configured.iter().find(|listed| listed.node == peer.node).map(|listed| &*listed.peer_addr);
-        let ask = async |addr: String| {
-            let purpose = if addr == peer.member.peer_addr { Purpose::Raft } else { Purpose::Probe };
-            self.ask(peer.node, peer.member.incarnation, &addr, purpose, limit).await.map(|answer| (addr, answer))
-        };
-        let addrs = self.peers.addresses_to_probe(peer.node, CHECK_EVERY, configured);
-        let (mut answers, mut wiped) = (addrs.into_iter().map(ask).collect::<FuturesOrdered<_>>(), None);
-        while let Some(answer) = answers.next().await {
-            let Some((addr, answer)) = answer else { continue };
-            if answer.incarnation == peer.member.incarnation {
-                if addr != peer.member.peer_addr {
-                    tracing::info!(peer = peer.node, addr, "found a member at another address");
+    async fn probe(&self, node: NodeId, member: &Member, heard_within: Duration) -> Option<Finding> {
+        let configured = self.configured.iter().find(|listed| listed.node == node).map(|listed| &*listed.peer_addr);
+        let mut wiped = None;
+        for addr in self.peers.addresses_to_probe(node, heard_within, configured) {
+            let purpose = if addr == member.peer_addr { Purpose::Raft } else { Purpose::Probe };
+            let Some(answer) = self.ask(node, member.incarnation, &addr, purpose).await else { continue };
+            if answer.incarnation == member.incarnation {
+                if addr != member.peer_addr {
+                    tracing::info!(peer = node, addr, "found a member at another address");
                 }
-                return self.take_answer(&addr, answer);
+                self.stop_if_removed(&answer);
+                let twin = self.record_answer(&addr, answer)?;
+                return self.check_twin(twin).await;
             }
             let is_blank =
                 !answer.initialized && (answer.cluster_id.is_empty() || answer.cluster_id == self.peers.cluster_id());
-            wiped = wiped.or(is_blank.then_some(Finding::Wiped(peer.node, addr)));
+            wiped = wiped.or(is_blank.then_some(Finding::Wiped(addr)));
         }
         wiped
     }
 
-    fn take_answer(&self, addr: &str, answer: pb::ProbeResponse) -> Option<Finding> {
+    /// Updates the peer table. Returns the address at which the peer has heard another process with this node's incarnation.
+    fn record_answer(&self, addr: &str, answer: pb::ProbeResponse) -> Option<String> {
         self.peers.record_response(answer.node, answer.incarnation, answer.health);
         if let Some(member) = answer.member {
             self.peers.found(answer.node, addr, convert::member(member));
@@ -197,17 +203,41 @@ impl Prober {
             if node != self.peers.node {
                 self.peers.announce(node, incarnation, &peer_addr);
             } else if incarnation == self.peers.own.incarnation && process != self.peers.eligibility.process_id {
-                twin = Some(Finding::Twin(peer_addr));
+                twin = Some(peer_addr);
             }
         }
+        twin
+    }
+
+    /// A peer may only remember this node's previous run, so the other process must answer itself.
+    async fn check_twin(&self, addr: String) -> Option<Finding> {
+        let incarnation = self.peers.own.incarnation;
+        let answer = self.ask(self.peers.node, incarnation, &addr, Purpose::Probe).await?;
+        let process = answer.health.and_then(|health| health.process).map(|process| process.id);
+        if answer.incarnation != incarnation || process == Some(self.peers.eligibility.process_id) {
+            return None;
+        }
+        if self.peers.voter_count() > 2 {
+            self.peers.eligibility.mark_as_copy();
+        }
+        Some(Finding::Original(addr))
+    }
+
+    fn stop_if_removed(&self, answer: &pb::ProbeResponse) {
+        let (node, incarnation) = (self.peers.node, self.peers.own.incarnation);
         let own = self.raft.server_metrics().borrow_watched().membership_config.clone();
         // A learner may have begun with a snapshot from before it was added.
-        let was_member =
-            own.membership().get_node(&self.peers.node).is_some_and(|me| me.incarnation == self.peers.own.incarnation);
+        let was_member = own.membership().get_node(&node).is_some_and(|me| me.incarnation == incarnation);
         let later = answer.membership.as_ref().map(convert::log_id) > *own.log_id();
-        let known = answer.known_incarnation == self.peers.own.incarnation;
-        (was_member && later && !known && answer.cluster_id == self.peers.cluster_id())
-            .then_some(Finding::Removed)
-            .or(twin)
+        let known = answer.known_incarnation == incarnation;
+        if was_member && later && !known && answer.cluster_id == self.peers.cluster_id() {
+            let why = format!(
+                "node {node} was removed from the cluster, or replaced. If `wharf cluster status` does not list it, \
+                 delete its data directory, start it with `--join` and run: wharf cluster add-node {node} --peer {}",
+                self.peers.own.peer_addr
+            );
+            // An earlier reason takes precedence.
+            let _ = self.fatal.try_send(Refused::Removed(why).into());
+        }
     }
 }

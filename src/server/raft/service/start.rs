@@ -292,8 +292,8 @@ impl Node {
     /// Spawns the tasks that detect moved, wiped, copied and stale members.
     fn spawn_member_checks(&self, configured: Vec<BootstrapNode>) {
         let Base { peers, channels, alarms, fatal, .. } = self.base.clone();
-        let is_copy = AtomicBool::new(false);
-        tokio::spawn(Prober { raft: self.raft.clone(), peers, channels, alarms, configured, is_copy, fatal }.run());
+        let findings = Default::default();
+        tokio::spawn(Prober { raft: self.raft.clone(), peers, channels, alarms, configured, findings, fatal }.run());
         let Base { peers, disk, standing, alarms, state, .. } = self.base.clone();
         let (raft, reads) = (self.raft.clone(), Arc::clone(&self.reads));
         tokio::spawn(Admission { raft, peers, reads, disk, standing, alarms, blocking: state.blocking }.run());

@@ -600,7 +600,7 @@ impl Peers {
             if peer.process() != sender.id && peer.answers() {
                 // It may only have restarted, which the next answer will show.
                 peer.is_disputed = true;
-                self.disputed.notify_one();
+                self.disputed.notify_waiters();
                 return Err(Status::unavailable(format!("another process answers as node {from}")));
             }
             if let Some(reached) = sender.position.filter(|_| peer.process() == sender.id) {
