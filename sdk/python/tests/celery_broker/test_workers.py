@@ -69,6 +69,25 @@ def test_tasks_control_and_warm_shutdown(app, worker, client, namespace, tasks, 
     assert not control_queues(client, namespace) and not client.list_workers(tasks)
 
 
+@pytest.mark.parametrize("late", [True, pytest.param(False, marks=full)])
+def test_a_warm_shutdown_acknowledges_a_task_that_the_child_had_not_yet_accepted(new_app, worker, client, tasks, late):
+    app = new_app(task_acks_late=late)
+    running = worker(app, "-l", "DEBUG", pool="prefork")
+    client.wait(tasks, app.send_task("echo", [0]).id, timeout=SOON)
+    until(lambda: not inspect(app).active()["w@test"])
+    (child,) = inspect(app).stats()["w@test"]["pool"]["processes"]
+    os.kill(child, signal.SIGSTOP)
+    sent, prefetched = (app.send_task("echo", [n]) for n in (1, 2))
+    # The event loop takes one message per turn, so by now it has written the first task to the child's pipe.
+    until(lambda: len(inspect(app).reserved()["w@test"]) == 2)
+    running.process.terminate()
+    running.expect("Stopping Pool")
+    os.kill(child, signal.SIGCONT)
+    assert running.wait() == 0
+    assert re.findall(r"<echo (\d)>", running.output) == ["0", "1"]
+    assert [client.get(tasks, result.id).state for result in (sent, prefetched)] == ["COMPLETED", "READY"]
+
+
 def test_a_revocation_needs_no_running_worker(app, worker, client, tasks):
     by_id = app.send_task("echo", [1], countdown=3600)
     by_stamp = app.send_task("echo", [2], stamped_headers=["order"], order=["a", "b"])

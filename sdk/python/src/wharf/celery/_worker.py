@@ -15,6 +15,7 @@ from functools import cache, partial, wraps
 from itertools import islice
 from typing import Any
 
+from celery.concurrency.asynpool import RUN, AsynPool
 from celery.exceptions import Ignore, InvalidTaskError, Retry, TimeLimitExceeded, WorkerLostError
 from celery.worker import state
 from celery.worker.consumer import Consumer, Mingle
@@ -58,6 +59,7 @@ def _patch() -> None:
     Request.on_timeout = _wrap(Request.on_timeout, _on_timeout)
     Request._announce_revoked = _wrap(Request._announce_revoked, _announce_revoked)
     Consumer.on_unknown_task = _wrap(Consumer.on_unknown_task, _on_unknown_task)
+    AsynPool.flush = _wrap(AsynPool.flush, _flush)
     commands: dict[str, Callable[..., Any]] = {
         "scheduled": _scheduled,
         "dump_schedule": _scheduled,
@@ -83,6 +85,15 @@ def _mingle(original: Any, *args: Any) -> None:
         original(*args)
     except Refused as error:
         log.warning("mingle: skipped: %s", error)
+
+
+def _flush(original: Any, pool: Any) -> None:
+    """A prefork pool that is shutting down keeps its jobs, so that every task that still finishes is acknowledged.
+
+    Celery 5.7's `flush` discards each job whose acceptance it has not yet read, although a child may already have it.
+    """
+    if pool._state == RUN:
+        original(pool)
 
 
 def _init(original: Any, request: Any, *args: Any, **kwargs: Any) -> None:
