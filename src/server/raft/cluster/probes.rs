@@ -75,7 +75,7 @@ impl Prober {
             watches.extend(others.into_iter().filter(|node| watched.insert(*node)).map(|node| self.watch(node)));
             tokio::select! {
                 biased;
-                Some(node) = watches.next() => _ = watched.remove(&node),
+                Some(node) = watches.next() => watched.retain(|other| *other != node),
                 () = sleep(CHECK_EVERY) => self.log_reachability(&mut unreachable),
             }
         }
