@@ -27,7 +27,10 @@ pub fn check(history: &History) -> Vec<Violation> {
                 must += u32::from(causes.failure_accepted(key, last));
             }
             if delivery.attempt > may + 1 {
-                violation(key, format!("fence {fence} is attempt {}, with {may} causes before", delivery.attempt));
+                violation(
+                    key,
+                    format!("fence {fence} is attempt {}, after only {may} possible causes", delivery.attempt),
+                );
             }
             if delivery.attempt < must + 1 {
                 violation(key, format!("fence {fence} is attempt {}, after {must} failures", delivery.attempt));

@@ -21,7 +21,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     let mut requested: BTreeMap<(&str, &str), Option<&str>> = BTreeMap::new();
     for Record { who, event, .. } in history.records() {
         let (revision, value): (u64, Value<'_>) = match event {
-            Event::Told { name, value, revision } => {
+            Event::AttributeWatched { name, value, revision } => {
                 let log = watches.entry(who).or_default();
                 if let Some((last, _)) = log.last_key_value().filter(|(last, _)| *last >= revision) {
                     violation(name, format!("{who} reported revision {revision} after revision {last}"));

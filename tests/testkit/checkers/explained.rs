@@ -20,7 +20,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     let explained: Vec<_> = explained.collect();
     for (key, state, reasons, _) in &explained {
         if reasons.is_empty() || !reasons.iter().all(|reason| fits(state, reason)) {
-            violation(key, format!("is {state}, for {reasons:?}"));
+            violation(key, format!("is {state}, but has the reasons {reasons:?}"));
         }
     }
     for (watch, log) in watches(history) {
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn wrong_explanations_are_found() {
-        assert_eq!(problems(check, super::BAD[0]), [r#"is READY, for ["FINISHED"]"#]);
+        assert_eq!(problems(check, super::BAD[0]), [r#"is READY, but has the reasons ["FINISHED"]"#]);
         assert_eq!(problems(check, super::BAD[3]), ["was explained as READY at revision 5, and was LEASED (x)"]);
     }
 

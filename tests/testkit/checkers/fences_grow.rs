@@ -18,7 +18,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         let Event::Delivered { key, fence, session, .. } = &record.event else { continue };
         let (owner, holder) = owners.entry(*fence).or_insert((key, session));
         if *owner != key || *holder != session {
-            violation(key, format!("fence {fence} is also that of {owner} in session {holder}"));
+            violation(key, format!("fence {fence} was also granted for {owner} in session {holder}"));
         }
         let before = latest.insert((key, session), *fence).unwrap_or_default();
         if before > *fence {

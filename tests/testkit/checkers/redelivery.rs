@@ -26,7 +26,10 @@ pub fn check(history: &History) -> Vec<Violation> {
                 && causes.why(key, last, &holder, delivery.at_us).is_empty()
             {
                 let (had, got) = (holder.worker, delivery.worker);
-                violation(key, format!("{had} had it under fence {last}, and {got} got fence {fence}"));
+                violation(
+                    key,
+                    format!("was leased to {had} under fence {last}, and without cause to {got} under fence {fence}"),
+                );
             }
             before = Some((fence, *delivery));
         }
@@ -38,7 +41,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         }
     }
     for ((key, fence), times) in begun.into_iter().filter(|(_, times)| *times > 1) {
-        violation(key, format!("was begun {times} times under fence {fence}"));
+        violation(key, format!("was started {times} times under fence {fence}"));
     }
     violations
 }
@@ -70,7 +73,10 @@ mod tests {
 
     #[test]
     fn redelivery_without_cause_is_found() {
-        assert_eq!(problems(check, super::BAD[0]), ["w had it under fence 5, and v got fence 9"]);
+        assert_eq!(
+            problems(check, super::BAD[0]),
+            ["was leased to w under fence 5, and without cause to v under fence 9"]
+        );
     }
 
     #[test]

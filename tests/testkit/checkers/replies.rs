@@ -72,7 +72,7 @@ pub fn check(history: &History) -> Vec<Violation> {
                 });
                 if spurious {
                     let revision = change.revision;
-                    violation(change.key, format!("has no matching end at revision {revision} ({watch})"));
+                    violation(change.key, format!("has no matching final state at revision {revision} ({watch})"));
                 }
             }
         }
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn missing_and_spurious_replies_are_found() {
         assert_eq!(problems(check, super::BAD[0]), ["ended at revision 3, and a got nothing (x)"]);
-        assert_eq!(problems(check, super::BAD[1]), ["has no matching end at revision 3 (x)"]);
+        assert_eq!(problems(check, super::BAD[1]), ["has no matching final state at revision 3 (x)"]);
     }
 
     #[test]

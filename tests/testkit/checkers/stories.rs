@@ -204,7 +204,7 @@ fn event(words: &[&str]) -> Option<Event> {
             Some(Event::WasSet { name: name()?, verdict, revision: revision(), reason: text("why") })
         }
         "got" => Some(Event::Got { name: name()?, value: value(), revision: revision(), asked_us: asked() }),
-        "told" => Some(Event::Told { name: name()?, value: value(), revision: number("rev")? }),
+        "told" => Some(Event::AttributeWatched { name: name()?, value: value(), revision: number("rev")? }),
         "alerted" => Some(Event::Alerted {
             name: name()?,
             of: match named("of") {

@@ -17,11 +17,11 @@ pub fn check(history: &History) -> Vec<Violation> {
     for record in history.records() {
         let (id, what) = match &record.event {
             Event::Published { id, verdict: Verdict::Accepted, .. } => (id, "was confirmed"),
-            Event::Watched { key, from, .. } if from.is_empty() => (&key.id, "was watched"),
+            Event::Watched { key, from, .. } if from.is_empty() => (&key.id, "appeared in a watch"),
             _ => continue,
         };
         if let Some(rule) = invalid.get(id.as_str()) {
-            let problem = format!("breaks the rule `{rule}`, and {what}");
+            let problem = format!("violates the rule `{rule}`, and {what}");
             violations.push(Violation { invariant: INVARIANT, about: id.clone(), problem });
         }
     }
@@ -44,8 +44,8 @@ mod tests {
 
     #[test]
     fn accepted_invalid_packages_are_found() {
-        assert_eq!(problems(check, super::BAD[0]), ["breaks the rule `kind`, and was confirmed"]);
-        assert_eq!(problems(check, super::BAD[2]), ["breaks the rule `schema`, and was watched"]);
+        assert_eq!(problems(check, super::BAD[0]), ["violates the rule `kind`, and was confirmed"]);
+        assert_eq!(problems(check, super::BAD[2]), ["violates the rule `schema`, and appeared in a watch"]);
     }
 
     #[test]

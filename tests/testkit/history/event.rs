@@ -377,7 +377,8 @@ pub enum Event {
         asked_us: u64,
     },
     /// The attribute watch named `who` reported a change. `value` is None for a deletion.
-    Told {
+    #[serde(rename = "told")]
+    AttributeWatched {
         name: String,
         value: Option<String>,
         revision: u64,
@@ -491,7 +492,7 @@ impl Event {
             | Event::Set { .. }
             | Event::WasSet { .. }
             | Event::Got { .. }
-            | Event::Told { .. }
+            | Event::AttributeWatched { .. }
             | Event::Alert { .. }
             | Event::Alerted { .. }
             | Event::Crossed { .. }

@@ -111,7 +111,7 @@ async fn follow_attributes(client: Client, recorder: Recorder, wanted: watch::Re
             Ok(Ok(AttributeEvent { revision, attribute, deleted })) => {
                 let Attribute { name, value, .. } = attribute.unwrap_or_default();
                 let value = (!deleted).then(|| String::from_utf8_lossy(&value).into_owned());
-                named.record(Event::Told { name, value, revision });
+                named.record(Event::AttributeWatched { name, value, revision });
             }
             Ok(Err(error)) if error.reason() == "REVISION_COMPACTED" => {
                 number += 1;
