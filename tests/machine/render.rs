@@ -128,7 +128,7 @@ pub fn outcome(outcome: &Outcome, ids: &[String]) -> String {
         Ok(Reply::Route(view)) => route(view),
         Ok(Reply::Topology(all)) => differences(all),
         Ok(Reply::Attribute(view)) => attribute(view),
-        Ok(Reply::Published(each)) if each.is_empty() => "told to who listens".into(),
+        Ok(Reply::Published(each)) if each.is_empty() => "published to listeners only".into(),
         Ok(Reply::Alert(view)) => alert(view),
         Ok(Reply::Published(each)) => {
             let one = |got: &Published| format!("{}{}", got.queue, if got.duplicate { " (duplicate)" } else { "" });

@@ -55,10 +55,10 @@ scripts! { commands:
 scripts! { stories:
     poison_package frozen_worker failover stale_fence rare_kind end_of_work repeated_done
     four_equal_workers fair_share priorities reclaim_slow_worker dead_letters dedup keep_finished
-    expiry schedule sweeps match_debt children replies onward explained routes idle_queues attributes listeners alerts calls persister monitor rolling_drain worker_dies prefetch_order turns_of_queues
-    paused_queue leader_dies_before_sending atomic_limits bytes_credit capped_queue max_run suspects lone_clock nothing_kept
-    lease_calls lease_calls_drain lease_calls_failover lists purge_exact doors bounded_renewals bounded_losses completions_at_budget
+    expiry schedule sweeps match_debt children replies forwarding explained routes idle_queues attributes listeners alerts calls persister monitor rolling_drain worker_dies prefetch_order queue_round_robin
+    paused_queue leader_dies_before_sending atomic_limits bytes_credit capped_queue max_run suspects isolated_leader_clock no_retention
+    lease_calls lease_calls_drain lease_calls_failover lists purge_exact validation bounded_renewals bounded_losses completions_at_budget
     group_order group_turns rate_limits rate_and_prefetch unique_keys debounce batches dependencies cascades attribute_ttl declared_schedules
-    redrive_whole undo_purge group_progress callback_queue net_limits schedules_fire_once sweep_turns
+    redrive_intact undo_purge group_progress callback_queue net_limits schedules_fire_once concurrent_purges
     steps_deadlock steps_resume steps_at_quota alerts_at_budget
 }

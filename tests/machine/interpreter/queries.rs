@@ -141,7 +141,7 @@ impl Runner {
                 }
             }
             // The payloads of a queue's unfinished packages, oldest first.
-            "told" => {
+            "payloads" => {
                 let queue = args.next().unwrap_or_else(|| self.queue.clone());
                 let wanted = Wanted { states: 0b1110, ..Wanted::default() };
                 let listed = machine.list(&queue, &wanted, 0, machine.list_end(), usize::MAX, usize::MAX);

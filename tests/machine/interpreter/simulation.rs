@@ -106,7 +106,7 @@ impl Runner {
                 idle = false;
                 if running.iter().any(|lease| Some(&lease.id) == poison.as_ref()) {
                     let ids: Vec<&str> = running.iter().map(|lease| lease.id.as_str()).collect();
-                    writeln!(out, "{name} dies with {} in hand", ids.join(" "))?;
+                    writeln!(out, "{name} dies while running {}", ids.join(" "))?;
                     *name = self.die(name)?;
                     done.insert(name.clone(), 0);
                     continue;
