@@ -143,8 +143,8 @@ impl Nodes {
 
     /// Returns the error if connecting fails, and `None` if it succeeds or times out.
     async fn refused(&self, addr: &str) -> Option<String> {
-        let bound = Duration::from_millis(limits::CLIENT_CONNECT_MS);
-        match tokio::time::timeout(bound, self.env.net.connect(addr)).await {
+        let timeout = Duration::from_millis(limits::CLIENT_CONNECT_MS);
+        match tokio::time::timeout(timeout, self.env.net.connect(addr)).await {
             Ok(Err(error)) => Some(format!("cannot connect to {addr}: {error}")),
             Ok(Ok(_)) | Err(_) => None,
         }
@@ -294,9 +294,9 @@ impl Nodes {
     }
 }
 
-async fn within<T>(bound: Duration, addr: &str, attempt: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let late = |_| Error::unreachable(format_args!("{addr} did not answer within {bound:?}"));
-    tokio::time::timeout(bound, attempt).await.map_err(late)?
+async fn within<T>(timeout: Duration, addr: &str, attempt: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let late = |_| Error::unreachable(format_args!("{addr} did not answer within {timeout:?}"));
+    tokio::time::timeout(timeout, attempt).await.map_err(late)?
 }
 
 impl AddressBook {
@@ -369,7 +369,7 @@ impl Nodes {
     ) -> Result<Channel, Error> {
         self.credentials.check_address(addr).map_err(Error::unreachable)?;
         let keepalive = Keepalive { interval: self.keepalive.interval + ping_delay, ..self.keepalive };
-        let (bound, mut next_bound) = (self.connect_timeout(), HANDSHAKE);
+        let (tcp_timeout, mut next_total_timeout) = (self.connect_timeout(), HANDSHAKE);
         let mut endpoint = endpoint(addr)?
             // A little late, or it would race with a worker's own pings and double their cost.
             .http2_keep_alive_interval(keepalive.interval + keepalive.interval.min(keepalive.timeout) / 2)
@@ -382,12 +382,12 @@ impl Nodes {
         let connector = tower::service_fn(move |_: Uri| {
             let (net, credentials, target, link) = (net.clone(), credentials.clone(), target.clone(), link.clone());
             // A channel reconnects by itself for its next call, which cannot move to another node meanwhile.
-            let whole = std::mem::replace(&mut next_bound, bound);
+            let total_timeout = std::mem::replace(&mut next_total_timeout, tcp_timeout);
             async move {
                 let connect = async {
-                    credentials.secure(&target, tokio::time::timeout(bound, net.connect(&target)).await??).await
+                    credentials.secure(&target, tokio::time::timeout(tcp_timeout, net.connect(&target)).await??).await
                 };
-                let connected = tokio::time::timeout(whole, connect).await;
+                let connected = tokio::time::timeout(total_timeout, connect).await;
                 let stream = connected.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
                 stream.map(|stream| TokioIo::new(link.watch(stream, keepalive, Rate::CLIENT)))
             }

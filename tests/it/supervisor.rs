@@ -90,7 +90,7 @@ async fn components_restart_drain_and_exit_at_end_of_work() {
         "proxy",
         "[ -e failed ] || { touch failed; echo 'no luck' >&2; exit 3; }\n\
          [ -e last ] && exit 0\n\
-         trap 'echo told; exit 0' TERM\n\
+         trap 'echo signalled; exit 0' TERM\n\
          echo \"serving $1 $KEY $WHARF_WORKER $WHARF_ADDR\"\n\
          while :; do sleep 0.01; [ $((n += 1)) != 200 ] || echo recovered; done\n",
     );
@@ -109,7 +109,7 @@ async fn components_restart_drain_and_exit_at_end_of_work() {
     fs::remove_file(hold).unwrap();
     assert_eq!(supervisor.ended().await, 0, "{}", supervisor.log());
     for message in
-        ["proxy | told", "proxy: stopped", "fetcher: drained", "2 of 2 components stopped cleanly, 1 restarts"]
+        ["proxy | signalled", "proxy: stopped", "fetcher: drained", "2 of 2 components stopped cleanly, 1 restarts"]
     {
         assert!(supervisor.log().contains(message), "{message}: {}", supervisor.log());
     }

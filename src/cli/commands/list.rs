@@ -105,9 +105,9 @@ impl List {
         let (mut shown, mut more) = (0, false);
         let mut held: Vec<rows::Package> = Vec::new();
         while let Some(packages) = listing.page().await? {
-            let room = limit - shown;
-            more = packages.len() > room;
-            for package in packages.into_iter().take(room) {
+            let remaining = limit - shown;
+            more = packages.len() > remaining;
+            for package in packages.into_iter().take(remaining) {
                 shown += 1;
                 let row = rows::Package::from(package);
                 match self.output.output {

@@ -72,7 +72,7 @@ impl Machine {
         }
         check_length(op.result_content_type, || format!("completions[{position}].result_content_type"))?;
         let forwarding = if forwards { Some(self.plan_forwarding(slot, position, op, remaining)?) } else { None };
-        if self.limits_teams()
+        if self.enforces_quotas()
             && (forwards || !op.children.is_empty() || self.state.packages.at(slot).body.reply_to().is_some())
         {
             self.check_completion_quotas(slot, op, forwarding.as_ref())?;

@@ -6,18 +6,18 @@ use crate::index::Index;
 use crate::model::QueueNo;
 use crate::model::state::State;
 
-/// What a remembered id counts against a quota. Part of the machine version.
+/// The bytes that a tombstone counts against a quota. Part of the machine version.
 pub(crate) const TOMBSTONE_BYTES: u64 = 64;
 
-/// What queues hold, or what a request adds to them.
+/// The resources that queues use, or that a request would add.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub queues: u64,
     /// Unfinished and DEAD packages.
     pub packages: u64,
-    /// Those packages, and tombstones.
+    /// The size of those packages and of tombstones.
     pub bytes: u64,
-    /// What those packages count against the memory budget.
+    /// The bytes that those packages count against the memory budget.
     pub memory: u64,
     pub finished_bytes: u64,
     pub tombstones: u64,

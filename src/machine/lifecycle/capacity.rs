@@ -145,7 +145,7 @@ impl Machine {
     ) -> Result<Size> {
         let rule = origin.rules().limits;
         if let Origin::DeadLetter(source) | Origin::Redrive(source) = origin
-            && self.limits_teams()
+            && self.enforces_quotas()
         {
             self.check_move_quotas(source, name.as_str())?;
         }
@@ -179,7 +179,7 @@ impl Machine {
                 false => self.check_queue_limits(number, size, planned)?,
             }
         }
-        if self.limits_teams() {
+        if self.enforces_quotas() {
             match rule {
                 Limits::All => self.check_submit_quotas(origin, new, size, plan)?,
                 // The completion as a whole has been checked against the quotas of its children.

@@ -34,7 +34,7 @@ impl From<Size> for Usage {
 impl Machine {
     /// Whether any check of this module can fail.
     #[inline(always)]
-    pub(crate) fn limits_teams(&self) -> bool {
+    pub(crate) fn enforces_quotas(&self) -> bool {
         !self.state.quotas.is_empty() || self.limits_overflow()
     }
 

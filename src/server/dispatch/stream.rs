@@ -54,11 +54,11 @@ struct InTransit {
 }
 
 impl Stream {
-    pub(super) fn new(attach: u64, term: u64, office: u64, session: SessionId) -> Self {
+    pub(super) fn new(attach: u64, term: u64, period: u64, session: SessionId) -> Self {
         Self {
             attach,
             term,
-            office,
+            office: period,
             session,
             outbox: Outbox::default(),
             began: Instant::now(),

@@ -206,7 +206,7 @@ impl Leadership {
     }
 
     /// Whether to keep reporting `leader`. Raft reports the last leader until there is a new one, however long that takes. That
-    /// is useful only briefly, while callers can be told that the leader is changing.
+    /// is useful only briefly, while callers can be notified that the leader is changing.
     fn is_heard(&self, leader: NodeId, won: Option<u64>, tracking: &mut Tracking) -> bool {
         let heard = if leader == self.peers.node { won.is_some() } else { self.peers.has_stream_from(leader) };
         if heard {

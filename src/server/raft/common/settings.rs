@@ -57,7 +57,7 @@ impl Default for Tuning {
     }
 }
 
-/// A log entry that an operator has told every node to skip.
+/// A log entry that an operator has configured every node to skip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SkipEntry {
     pub index: u64,

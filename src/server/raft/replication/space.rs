@@ -161,25 +161,25 @@ impl DiskSpace {
         let (state_bytes, cached, applied) =
             (machine.snapshot_bytes(u64::MAX), machine.cached_payload_bytes(), machine.applied_index());
         drop(machine);
-        let Some((room, free_bytes)) = self.disk.check_space(state_bytes) else { return };
+        let Some((status, free_bytes)) = self.disk.check_space(state_bytes) else { return };
         // A node that cannot write payloads would run out of memory.
-        let room = room.max(if self.state.cache.is_failing() { SpaceStatus::Reserve } else { SpaceStatus::Ok });
+        let status = status.max(if self.state.cache.is_failing() { SpaceStatus::Reserve } else { SpaceStatus::Ok });
         let voters: Vec<_> = self.peers.members().into_iter().filter(|peer| peer.voter).collect();
         let space_of = |peer: &PeerView| match peer.heard {
-            _ if peer.node == self.peers.node => (room, free_bytes),
+            _ if peer.node == self.peers.node => (status, free_bytes),
             heard => heard
                 .map_or((SpaceStatus::Ok, free_bytes), |heard| (heard.room, heard.free_bytes.unwrap_or(free_bytes))),
         };
-        let (rooms, mut free): (Vec<_>, Vec<_>) = voters.iter().filter(|peer| peer.reachable).map(space_of).unzip();
-        let is_full = lacks_room(voters.len(), &rooms);
+        let (statuses, mut free): (Vec<_>, Vec<_>) = voters.iter().filter(|peer| peer.reachable).map(space_of).unzip();
+        let is_full = lacks_space(voters.len(), &statuses);
         self.proposer.set_disk_full(is_full);
         self.report(voters.iter().filter(|peer| space_of(peer).0 != SpaceStatus::Ok), is_full);
 
         let (segment, snapshot) = (self.disk.segment_bytes(), state_bytes + state_bytes / 2);
         let is_better_off =
-            |(room, free): &(&SpaceStatus, &u64)| **room == SpaceStatus::Ok || **free > free_bytes + segment;
-        let is_paused = room != SpaceStatus::Ok
-            && rooms.iter().zip(&free).filter(is_better_off).count() > voters.len() / 2
+            |(status, free): &(&SpaceStatus, &u64)| **status == SpaceStatus::Ok || **free > free_bytes + segment;
+        let is_paused = status != SpaceStatus::Ok
+            && statuses.iter().zip(&free).filter(is_better_off).count() > voters.len() / 2
             && free_bytes
                 < segment
                     + snapshot
@@ -187,7 +187,7 @@ impl DiskSpace {
                     + 2 * self.recent_bytes.load(Relaxed)
                     + self.disk.log().bytes_after(Some(applied));
         self.peers.report(|health| {
-            (health.disk, health.free_bytes, health.is_paused) = (room as u32, Some(free_bytes), is_paused)
+            (health.disk, health.free_bytes, health.is_paused) = (status as u32, Some(free_bytes), is_paused)
         });
         free.sort_unstable();
         let quorum_free = free.iter().nth_back(voters.len() / 2).map_or(0, |free| free_bytes.min(*free));
@@ -219,9 +219,9 @@ impl DiskSpace {
 }
 
 /// Whether every quorum of the reachable voters needs a disk that is nearly full.
-fn lacks_room(voters: usize, answering: &[SpaceStatus]) -> bool {
-    let roomy = answering.iter().filter(|room| **room == SpaceStatus::Ok).count();
-    roomy < answering.len() && roomy <= voters / 2
+fn lacks_space(voters: usize, answering: &[SpaceStatus]) -> bool {
+    let with_space = answering.iter().filter(|status| **status == SpaceStatus::Ok).count();
+    with_space < answering.len() && with_space <= voters / 2
 }
 
 #[cfg(test)]
@@ -242,7 +242,7 @@ mod tests {
             (3, &[ok], false),
         ];
         for (voters, answering, wanted) in cases {
-            assert_eq!(lacks_room(voters, answering), wanted, "{answering:?} of {voters}");
+            assert_eq!(lacks_space(voters, answering), wanted, "{answering:?} of {voters}");
         }
     }
 }

@@ -17,14 +17,14 @@ pub struct DataDir {
     home: Arc<Storage>,
     log: Arc<Wal>,
     snapshots: Snapshots,
-    room: Mutex<SpaceStatus>,
+    space_status: Mutex<SpaceStatus>,
     is_unreadable: AtomicBool,
 }
 
 impl DataDir {
     pub fn new(home: Arc<Storage>) -> Self {
         let (log, snapshots) = (Arc::clone(&home.log), home.snapshots.clone());
-        Self { home, log, snapshots, room: Mutex::default(), is_unreadable: false.into() }
+        Self { home, log, snapshots, space_status: Mutex::default(), is_unreadable: false.into() }
     }
 
     pub fn log(&self) -> Arc<dyn Log> {
@@ -54,9 +54,9 @@ impl DataDir {
 
     /// The disk's status for a state of about this size, and its free bytes. None if they cannot be read.
     pub fn check_space(&self, state_bytes: u64) -> Option<(SpaceStatus, u64)> {
-        let read = self.home.room_for(state_bytes).and_then(|room| Ok((room, self.home.space()?.free_bytes)));
+        let read = self.home.room_for(state_bytes).and_then(|status| Ok((status, self.home.space()?.free_bytes)));
         match (&read, self.is_unreadable.swap(read.is_err(), Ordering::Relaxed)) {
-            (Ok((room, _)), _) => *self.room.lock() = *room,
+            (Ok((status, _)), _) => *self.space_status.lock() = *status,
             (Err(error), false) => tracing::warn!(%error, "cannot read the free disk space"),
             (Err(_), true) => {}
         }
@@ -85,7 +85,7 @@ impl DataDir {
             log_bytes: self.log.disk_bytes(),
             snapshot_bytes: self.snapshots.disk_bytes(),
             payload_bytes: self.home.payloads.disk_bytes(),
-            status: self.room.lock().as_str(),
+            status: self.space_status.lock().as_str(),
         }
     }
 

@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(40);
 /// A node whose disk has failed exits within this time.
 const STABLE_FOR: Duration = Duration::from_millis(500);
 
-/// What a run and its incident both act on.
+/// The state that a run shares with its incident.
 pub struct World {
     pub sim: Simulator,
     pub faults: Faults,

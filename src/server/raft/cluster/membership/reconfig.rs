@@ -202,21 +202,30 @@ impl Reconfig {
 
     /// Updates the addresses of members that have moved, once they respond there.
     async fn update_addresses(&self, view: &View, warned: &mut BTreeMap<NodeId, Member>) {
-        for (node, told) in view.moved() {
-            let answered = self.probe(node, &told.peer_addr).await;
-            let same = answered.is_ok_and(|answer| answer.incarnation == told.incarnation);
+        for (node, advertised) in view.moved() {
+            let answered = self.probe(node, &advertised.peer_addr).await;
+            let same = answered.is_ok_and(|answer| answer.incarnation == advertised.incarnation);
             if !same {
-                if warned.insert(node, told.clone()).as_ref() != Some(&told) {
-                    tracing::warn!(node, told.peer_addr, "member is not reachable at its advertised address");
+                if warned.insert(node, advertised.clone()).as_ref() != Some(&advertised) {
+                    tracing::warn!(
+                        node,
+                        told.peer_addr = advertised.peer_addr,
+                        "member is not reachable at its advertised address"
+                    );
                 }
                 continue;
             }
             let Ok(permit) = self.begin() else { return };
-            if !permit.view.moved().contains(&(node, told.clone())) {
+            if !permit.view.moved().contains(&(node, advertised.clone())) {
                 continue;
             }
-            tracing::info!(node, peer = told.peer_addr, client = told.client_addr, "updating a member's addresses");
-            let step = ChangeMembers::SetNodes(BTreeMap::from([(node, Arc::new(told))]));
+            tracing::info!(
+                node,
+                peer = advertised.peer_addr,
+                client = advertised.client_addr,
+                "updating a member's addresses"
+            );
+            let step = ChangeMembers::SetNodes(BTreeMap::from([(node, Arc::new(advertised))]));
             let limit = Duration::from_millis(limits::PROPOSAL_DEADLINE_MS);
             if let Err(error) = self.execute(permit, vec![step], limit).await {
                 tracing::warn!(node, %error, "cannot update the member's addresses; will retry");

@@ -293,9 +293,10 @@ impl View {
 
     /// The members that advertise different addresses than the membership records.
     pub fn moved(&self) -> Vec<(NodeId, Member)> {
-        let told = self.members.iter().filter_map(|(node, seen)| Some((*node, seen, seen.told.clone()?)));
-        told.filter(|(_, seen, told)| seen.member != *told && seen.member.incarnation == told.incarnation)
-            .map(|(node, _, told)| (node, told))
+        let reported = self.members.iter().filter_map(|(node, seen)| Some((*node, seen, seen.told.clone()?)));
+        reported
+            .filter(|(_, seen, new)| seen.member != *new && seen.member.incarnation == new.incarnation)
+            .map(|(node, _, new)| (node, new))
             .collect()
     }
 
@@ -495,10 +496,10 @@ mod tests {
         let known = two.members[&2].member.clone();
         two.members.get_mut(&2).unwrap().told = Some(known.clone());
         assert_eq!(two.moved(), []);
-        let told = Member { client_addr: "n2:1".into(), ..known };
-        two.members.get_mut(&2).unwrap().told = Some(told.clone());
-        assert_eq!(two.moved(), [(2, told.clone())]);
-        two.members.get_mut(&2).unwrap().told = Some(Member { incarnation: 9, ..told });
+        let advertised = Member { client_addr: "n2:1".into(), ..known };
+        two.members.get_mut(&2).unwrap().told = Some(advertised.clone());
+        assert_eq!(two.moved(), [(2, advertised.clone())]);
+        two.members.get_mut(&2).unwrap().told = Some(Member { incarnation: 9, ..advertised });
         assert_eq!(two.moved(), [], "a different incarnation has not moved");
     }
 }
