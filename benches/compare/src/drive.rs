@@ -10,7 +10,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::figures::{Cpu, Figures, Kill};
-use crate::meter::{Meter, Sent};
+use crate::meter::{Meter, Stamp};
 use crate::mode::{KILL_AFTER_SECONDS, Workload};
 use crate::peer::{Consumer as _, Peer, Producer};
 use crate::servers::Cluster;
@@ -22,10 +22,10 @@ const STALL_AFTER_KILL: Duration = Duration::from_secs(40);
 /// Time for flushes and compactions to finish after a backlog is published.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Timeout of one publish attempt in `kill` mode.
-const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 const TRIES: usize = 200;
 const PAUSE: Duration = Duration::from_millis(20);
-const CONNECT_AT_ONCE: usize = 64;
+const CONCURRENT_CONNECTS: usize = 64;
 
 /// Runs the workload on a cluster that has just come up.
 pub async fn run<P: Peer>(peer: &P, cluster: &mut Cluster, workload: Workload) -> Result<Figures> {
@@ -39,13 +39,13 @@ pub async fn run<P: Peer>(peer: &P, cluster: &mut Cluster, workload: Workload) -
 async fn run_through<P: Peer>(peer: &P, cluster: &Cluster, workload: Workload) -> Result<Figures> {
     let mut producers = Vec::new();
     for number in 0..workload.producers {
-        producers.push(peer.producer(number).await.context("a producer")?);
+        producers.push(peer.producer(number).await.context("connecting a producer")?);
     }
     // As in `wharf bench`, consumers connect before the clock starts.
     let mut connected = Vec::new();
     if !workload.backlog {
         let connect = |number| peer.consumer(number, number % workload.queues, workload.prefetch);
-        let connecting = stream::iter(0..workload.consumers).map(connect).buffered(CONNECT_AT_ONCE);
+        let connecting = stream::iter(0..workload.consumers).map(connect).buffered(CONCURRENT_CONNECTS);
         connected = connecting.try_collect().await.context("connecting a consumer")?;
     }
     let cpu_before = cluster.cpu_us()?;
@@ -73,7 +73,7 @@ async fn run_through<P: Peer>(peer: &P, cluster: &Cluster, workload: Workload) -
     }
     if !meter.all_delivered(STALL).await {
         let (confirmed, delivered) = (meter.confirmed().distinct, meter.delivered().distinct);
-        bail!("nothing was delivered for {STALL:?}: {delivered} of {confirmed} came");
+        bail!("nothing was delivered for {STALL:?}: {delivered} of {confirmed} arrived");
     }
     let cpu_us = cluster.cpu_us()? - cpu_before;
     let (confirmed, delivered) = (meter.confirmed(), meter.delivered());
@@ -174,7 +174,7 @@ async fn consume<P: Peer>(
 /// Clients connect to the surviving nodes, so the pause includes no reconnect.
 async fn run_and_kill<P: Peer>(peer: &P, cluster: &mut Cluster, workload: Workload, leader: usize) -> Result<Figures> {
     let survivors = peer.without(leader);
-    let producer = survivors.producer(0).await.context("a producer")?;
+    let producer = survivors.producer(0).await.context("connecting a producer")?;
     let meter = Arc::new(Meter::start(workload.count));
     let mut consumers = Consumers::default();
     consumers.start(&survivors, &meter, workload, Vec::new());
@@ -212,12 +212,12 @@ async fn publish_all<P: Producer>(producer: P, meter: Arc<Meter>, workload: Work
     Ok(())
 }
 
-async fn publish_until_confirmed<P: Producer>(producer: P, meter: Arc<Meter>, workload: Workload, sent: Sent) {
+async fn publish_until_confirmed<P: Producer>(producer: P, meter: Arc<Meter>, workload: Workload, sent: Stamp) {
     let body = sent.body(workload.payload_bytes);
     for _ in 0..TRIES {
         let publish =
             async { producer.publish(queue_of(sent.number, workload), body.clone(), Vec::new()).await?.await };
-        if let Ok(Ok(())) = timeout(CONFIRM_WITHIN, publish).await {
+        if let Ok(Ok(())) = timeout(CONFIRM_TIMEOUT, publish).await {
             return meter.confirm(sent);
         }
         sleep(PAUSE).await;
@@ -230,7 +230,7 @@ mod tests {
     use crate::mode::{Mode, Size};
 
     #[test]
-    fn packages_go_around_all_queues_from_every_producer() {
+    fn every_producer_rotates_over_all_queues() {
         let workload = Mode::Cycle4.workload(Size::default());
         let mut counts = [[0; 4]; 4];
         (0..1600).for_each(|number| counts[(number % 4) as usize][queue_of(number, workload)] += 1);

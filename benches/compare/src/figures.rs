@@ -65,7 +65,7 @@ impl Figures {
         let first = mode.metrics()[0];
         match first.of(&self) {
             Some(_) => Ok(self),
-            None => Err(anyhow!("the run of mode {} did not tell `{}`: {self:?}", mode.name(), first.name())),
+            None => Err(anyhow!("the run of mode {} did not report `{}`: {self:?}", mode.name(), first.name())),
         }
     }
 }
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_wharf_bench_says_is_read_and_what_it_adds_is_passed_over() {
+    fn a_bench_report_is_parsed_and_unknown_fields_are_ignored() {
         let text = r#"{"count": 10, "payload": 256, "queues": 1, "rate": null, "backlog": false, "publish_per_s": 5,
             "cycle_per_s": 4.5, "drain_per_s": null, "confirm_ms": {"p50": 1, "p99": 2, "p999": 3, "max": 4},
             "e2e_ms": {"p50": 1, "p99": 2, "p999": 3, "max": 4},

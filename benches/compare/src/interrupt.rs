@@ -7,24 +7,24 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub struct Interrupt {
     interrupt: Signal,
     terminate: Signal,
-    told: Option<&'static str>,
+    received: Option<&'static str>,
 }
 
 impl Interrupt {
     pub fn listen() -> io::Result<Self> {
         let (interrupt, terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        Ok(Self { interrupt, terminate, told: None })
+        Ok(Self { interrupt, terminate, received: None })
     }
 
     /// Waits for the first signal and remembers it.
-    pub async fn told(&mut self) -> &'static str {
-        if let Some(told) = self.told {
-            return told;
+    pub async fn received(&mut self) -> &'static str {
+        if let Some(received) = self.received {
+            return received;
         }
-        let told = tokio::select! {
+        let received = tokio::select! {
             _ = self.interrupt.recv() => "interrupted",
             _ = self.terminate.recv() => "terminated",
         };
-        *self.told.insert(told)
+        *self.received.insert(received)
     }
 }

@@ -28,7 +28,7 @@ use interrupt::Interrupt;
 use mode::{Mode, Size};
 use report::{Report, Round};
 use servers::Ports;
-use system::{Place, System};
+use system::{Environment, System};
 use tree::Tree;
 use wharf::Wharf;
 
@@ -144,8 +144,8 @@ async fn compare(args: Args) -> Result<()> {
     let names = systems.iter().map(System::name).collect();
     let mut report = Report { versions, systems: names, rounds: Vec::new() };
     let mut interrupt = Interrupt::listen().context("listening for signals")?;
-    let place = Place { tree: &tree, ports: Ports::new(args.base_port), interrupt: &mut interrupt };
-    let ended = measure(&args, place, &systems, &mut report).await;
+    let environment = Environment { tree: &tree, ports: Ports::new(args.base_port), interrupt: &mut interrupt };
+    let ended = measure(&args, environment, &systems, &mut report).await;
     // Print the finished rounds even after a failure.
     if !report.rounds.is_empty() {
         println!("{}", report.table());
@@ -153,7 +153,7 @@ async fn compare(args: Args) -> Result<()> {
     ended
 }
 
-async fn measure(args: &Args, mut place: Place<'_>, systems: &[System], report: &mut Report) -> Result<()> {
+async fn measure(args: &Args, mut environment: Environment<'_>, systems: &[System], report: &mut Report) -> Result<()> {
     let size = Size { count: args.count, seconds: args.seconds };
     for mode in &args.modes {
         let workload = mode.workload(size);
@@ -161,11 +161,11 @@ async fn measure(args: &Args, mut place: Place<'_>, systems: &[System], report: 
             let mut figures = Vec::new();
             for system in systems {
                 eprint!("{} {run}/{} {}: ", mode.name(), args.runs, system.name());
-                let of_this = system.measure(*mode, workload, &mut place).await;
-                let of_this = of_this.inspect_err(|_| eprintln!("failed"))?;
+                let measured = system.measure(*mode, workload, &mut environment).await;
+                let measured = measured.inspect_err(|_| eprintln!("failed"))?;
                 let metric = mode.metrics()[0];
-                eprintln!("{:.1} {}", metric.of(&of_this).unwrap_or_default(), metric.name());
-                figures.push(of_this);
+                eprintln!("{:.1} {}", metric.of(&measured).unwrap_or_default(), metric.name());
+                figures.push(measured);
             }
             report.rounds.push(Round { mode: *mode, figures });
             write_json(args, report)?;

@@ -18,16 +18,16 @@ const HEAD: &str = r#"{"stamp":""#;
 /// Latencies up to ten minutes, in microseconds.
 const LONGEST_US: u64 = 600_000_000;
 /// The polling interval for the end of a run. The figures use the time of the last delivery instead.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The stamp in a package's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sent {
+pub struct Stamp {
     pub number: u64,
     pub due_us: u64,
 }
 
-impl Sent {
+impl Stamp {
     /// A JSON object of at least `bytes`, like that of `wharf bench --typical`.
     pub fn body(self, bytes: usize) -> Bytes {
         let mut body = format!(r#"{HEAD}{:016x}{:016x}","data":""#, self.number, self.due_us).into_bytes();
@@ -55,7 +55,7 @@ impl Sent {
 }
 
 /// Statistics of either confirmations or deliveries.
-pub struct Side {
+pub struct EventStats {
     latency_us: Histogram<u64>,
     seen: Vec<bool>,
     /// Packages seen at least once.
@@ -66,7 +66,7 @@ pub struct Side {
     longest_gap_us: u64,
 }
 
-impl Side {
+impl EventStats {
     fn new(count: u64) -> Self {
         Self {
             latency_us: Histogram::new_with_bounds(1, LONGEST_US, 3).expect("the bounds are in order"),
@@ -78,7 +78,7 @@ impl Side {
         }
     }
 
-    fn note(&mut self, sent: Sent, now_us: u64) {
+    fn note(&mut self, sent: Stamp, now_us: u64) {
         let Some(seen) = self.seen.get_mut(sent.number as usize) else { return };
         match std::mem::replace(seen, true) {
             true => self.repeats += 1,
@@ -105,7 +105,7 @@ impl Side {
     }
 
     /// Packages that were seen here but not in `other`.
-    pub fn missing_in(&self, other: &Side) -> u64 {
+    pub fn missing_in(&self, other: &EventStats) -> u64 {
         self.seen.iter().zip(&other.seen).filter(|(here, there)| **here && !**there).count() as u64
     }
 }
@@ -113,14 +113,18 @@ impl Side {
 /// The measurements of one run, shared by all its tasks.
 pub struct Meter {
     start: Instant,
-    confirmed: Mutex<Side>,
-    delivered: Mutex<Side>,
+    confirmed: Mutex<EventStats>,
+    delivered: Mutex<EventStats>,
 }
 
 impl Meter {
     /// The clock starts now.
     pub fn start(count: u64) -> Self {
-        Self { start: Instant::now(), confirmed: Mutex::new(Side::new(count)), delivered: Mutex::new(Side::new(count)) }
+        Self {
+            start: Instant::now(),
+            confirmed: Mutex::new(EventStats::new(count)),
+            delivered: Mutex::new(EventStats::new(count)),
+        }
     }
 
     fn now_us(&self) -> u64 {
@@ -132,16 +136,16 @@ impl Meter {
     }
 
     /// Waits until package `number` is due at `rate` per second. With a rate of 0 it is due now.
-    pub async fn due(&self, number: u64, rate: u64) -> Sent {
+    pub async fn due(&self, number: u64, rate: u64) -> Stamp {
         if rate == 0 {
-            return Sent { number, due_us: self.now_us() };
+            return Stamp { number, due_us: self.now_us() };
         }
         let due_us = number * 1_000_000 / rate;
         sleep_until(self.start + Duration::from_micros(due_us)).await;
-        Sent { number, due_us }
+        Stamp { number, due_us }
     }
 
-    pub fn confirm(&self, sent: Sent) {
+    pub fn confirm(&self, sent: Stamp) {
         let now_us = self.now_us();
         self.confirmed().note(sent, now_us);
     }
@@ -149,21 +153,21 @@ impl Meter {
     /// Ignores bodies without a stamp.
     pub fn deliver(&self, body: &[u8]) {
         let now_us = self.now_us();
-        if let Some(sent) = Sent::of(body) {
+        if let Some(sent) = Stamp::of(body) {
             self.delivered().note(sent, now_us);
         }
     }
 
-    pub fn confirmed(&self) -> MutexGuard<'_, Side> {
+    pub fn confirmed(&self) -> MutexGuard<'_, EventStats> {
         self.confirmed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn delivered(&self) -> MutexGuard<'_, Side> {
+    pub fn delivered(&self) -> MutexGuard<'_, EventStats> {
         self.delivered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until every confirmed package is delivered. Returns false if none arrives for `patience`.
-    pub async fn all_delivered(&self, patience: Duration) -> bool {
+    /// Waits until every confirmed package is delivered. Returns false if none arrives for `stall_timeout`.
+    pub async fn all_delivered(&self, stall_timeout: Duration) -> bool {
         let (mut seen, mut since) = (0, Instant::now());
         loop {
             let now = {
@@ -175,10 +179,10 @@ impl Meter {
             };
             if now != seen {
                 (seen, since) = (now, Instant::now());
-            } else if since.elapsed() > patience {
+            } else if since.elapsed() > stall_timeout {
                 return false;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -187,25 +191,25 @@ impl Meter {
 mod tests {
     use super::*;
 
-    fn sent(number: u64) -> Sent {
-        Sent { number, due_us: number * 1_000 }
+    fn sent(number: u64) -> Stamp {
+        Stamp { number, due_us: number * 1_000 }
     }
 
     #[test]
-    fn a_body_tells_its_package() {
+    fn a_body_identifies_its_package() {
         let body = sent(7).body(256);
-        assert_eq!((body.len(), Sent::of(&body)), (256, Some(sent(7))));
+        assert_eq!((body.len(), Stamp::of(&body)), (256, Some(sent(7))));
         assert!(serde_json::from_slice::<serde_json::Value>(&sent(7).body(0)).is_ok());
-        assert_eq!(Sent::of(b"short"), None);
+        assert_eq!(Stamp::of(b"short"), None);
     }
 
     #[test]
-    fn a_side_counts_repeats_gaps_and_what_the_other_lacks() {
-        let (mut confirmed, mut delivered) = (Side::new(4), Side::new(4));
+    fn stats_count_repeats_gaps_and_missing_packages() {
+        let (mut confirmed, mut delivered) = (EventStats::new(4), EventStats::new(4));
         [(0, 1_000), (1, 3_000), (2, 10_000)].into_iter().for_each(|(n, at)| confirmed.note(sent(n), at));
         [(0, 1_000), (0, 2_000), (9, 2_000), (2, 3_000)].into_iter().for_each(|(n, at)| delivered.note(sent(n), at));
         assert_eq!((confirmed.distinct, confirmed.longest_gap_ms()), (3, 7.0));
-        assert_eq!((delivered.distinct, delivered.repeats), (2, 1), "number 9 is none of this run");
+        assert_eq!((delivered.distinct, delivered.repeats), (2, 1), "number 9 is not part of this run");
         assert_eq!(confirmed.missing_in(&delivered), 1);
         assert_eq!(confirmed.quantiles().max.round(), 8.0, "counted from when it was due");
     }

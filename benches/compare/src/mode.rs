@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mode_reads_its_metrics_from_a_whole_set_of_figures() {
+    fn every_mode_reads_its_metrics_from_a_complete_set_of_figures() {
         let quantiles = Some(Quantiles { p50: 1.0, p99: 2.0, p999: 3.0, max: 4.0 });
         let kill = Kill { confirm_gap_ms: 1.0, delivery_gap_ms: 1.0, lost: 0, duplicates: 0, unconfirmed: Some(0) };
         let figures = Figures {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_smaller_size_reaches_every_mode() {
+    fn size_overrides_apply_to_every_mode() {
         let small = Size { count: Some(100), seconds: Some(1) };
         for mode in Mode::value_variants() {
             let workload = mode.workload(small);

@@ -104,13 +104,13 @@ mod tests {
     const STAT: &str = "42 (a (b) c) S 7 42 42 0 -1 4194560 1 2 3 4 150 50 9 9 20 0 1 0 100 8192000 250 0";
 
     #[test]
-    fn a_stat_is_read_whatever_the_program_is_called() {
+    fn stat_is_parsed_despite_parentheses_in_the_program_name() {
         assert_eq!(Stat::of(STAT), Some(Stat { parent: 7, cpu_ticks: 200, rss_pages: 250 }));
         assert_eq!(Stat::of("42 (short) S 7"), None);
     }
 
     #[test]
-    fn a_family_is_all_that_descends() {
+    fn descendants_include_grandchildren() {
         let of = |parent| Stat { parent, cpu_ticks: 0, rss_pages: 0 };
         let all = BTreeMap::from([(1, of(0)), (2, of(1)), (3, of(2)), (4, of(3)), (5, of(1)), (6, of(0))]);
         assert_eq!(below(2, &all), [3, 4]);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_and_its_files_have_figures() {
+    fn memory_and_disk_use_are_measured() {
         assert!(processes().unwrap()[&std::process::id()].rss_pages > 0);
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("below")).unwrap();

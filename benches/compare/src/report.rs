@@ -40,7 +40,7 @@ impl Report {
 
     /// The peers' indexes in `systems`.
     fn peers(&self) -> Vec<usize> {
-        (0..self.systems.len()).filter(|place| Some(*place) != self.wharf()).collect()
+        (0..self.systems.len()).filter(|index| Some(*index) != self.wharf()).collect()
     }
 
     fn rows(&self) -> Vec<Row> {
@@ -56,14 +56,14 @@ impl Report {
 
     fn row(&self, mode: Mode, metric: Metric) -> Row {
         let rounds = || self.rounds.iter().filter(move |round| round.mode == mode);
-        let of = |round: &Round, place: usize| round.figures.get(place).and_then(|figures| metric.of(figures));
-        let medians = (0..self.systems.len()).map(|place| median(rounds().filter_map(|round| of(round, place))));
+        let of = |round: &Round, index: usize| round.figures.get(index).and_then(|figures| metric.of(figures));
+        let medians = (0..self.systems.len()).map(|index| median(rounds().filter_map(|round| of(round, index))));
         // Ratios are taken within a round, because drift in the machine's speed affects both runs.
         let ours = self.wharf();
         let ratio = |round: &Round, peer: usize| metric.times_better(of(round, ours?)?, of(round, peer)?);
-        let ratios = (0..self.systems.len()).map(|place| match Some(place) == ours {
+        let ratios = (0..self.systems.len()).map(|index| match Some(index) == ours {
             true => None,
-            false => median(rounds().filter_map(|round| ratio(round, place))),
+            false => median(rounds().filter_map(|round| ratio(round, index))),
         });
         Row { mode, metric, medians: medians.collect(), ratios: ratios.collect() }
     }
@@ -75,13 +75,13 @@ impl Report {
         let mut head = vec!["mode".to_owned(), "figure".to_owned()];
         let mut columns: Vec<usize> = self.wharf().into_iter().collect();
         columns.extend(self.peers());
-        head.extend(columns.iter().map(|place| self.systems[*place].to_owned()));
+        head.extend(columns.iter().map(|index| self.systems[*index].to_owned()));
         let ratios = if self.wharf().is_some() { self.peers() } else { Vec::new() };
         head.extend(ratios.iter().map(|peer| format!("times better than {}", self.systems[*peer])));
         table.set_header(head);
         for row in self.rows() {
             let mut cells = vec![row.mode.name(), row.metric.name().to_owned()];
-            cells.extend(columns.iter().map(|place| row.medians[*place].map_or("–".to_owned(), number)));
+            cells.extend(columns.iter().map(|index| row.medians[*index].map_or("–".to_owned(), number)));
             cells.extend(ratios.iter().map(|peer| row.ratios[*peer].map_or("–".to_owned(), ratio)));
             table.add_row(cells);
         }
@@ -160,11 +160,11 @@ mod tests {
         let row = &report().rows()[0];
         assert_eq!(row.medians, [Some(100.0), Some(1000.0)]);
         assert_eq!(row.ratios[0], Some(10.0), "the median of 10, 10 and 8");
-        assert_eq!(row.ratios[1], None, "wharf is no peer of its own");
+        assert_eq!(row.ratios[1], None, "wharf is not compared with itself");
     }
 
     #[test]
-    fn the_table_tells_units_versions_and_what_is_not_known() {
+    fn the_table_shows_units_versions_and_missing_values() {
         let table = report().table();
         let line = table.lines().find(|line| line.contains("full cycles, /s")).unwrap();
         let cells: Vec<_> = line.split('|').map(str::trim).filter(|cell| !cell.is_empty()).collect();

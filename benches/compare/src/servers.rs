@@ -16,9 +16,9 @@ use crate::tree::{self, DataDir, Tree};
 
 const NODES: usize = 3;
 /// The time for a server to start listening. `STAGGER` is the pause after that, in which it meets the earlier ones.
-const LISTENS_WITHIN: Duration = Duration::from_secs(30);
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
 const STAGGER: Duration = Duration::from_millis(500);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Lines of a server's log that an error shows.
 const LOG_LINES: usize = 12;
 /// A channel blocks at this many unconfirmed messages. The default is 32, and a producer's window is 512.
@@ -46,15 +46,15 @@ impl Ports {
     }
 
     /// The port of epmd, Erlang's name service.
-    fn names(self) -> u16 {
+    fn epmd(self) -> u16 {
         self.base + 20
     }
 
     /// Fails if any port is in use.
     pub fn check_free(self) -> Result<()> {
-        for port in self.clients().into_iter().chain(self.peers()).chain([self.names()]) {
+        for port in self.clients().into_iter().chain(self.peers()).chain([self.epmd()]) {
             TcpListener::bind(("127.0.0.1", port)).map_err(|error| {
-                anyhow!("port {port} of 127.0.0.1 cannot be used ({error}): stop what has it, or give --base-port")
+                anyhow!("port {port} of 127.0.0.1 cannot be used ({error}): stop the process that uses it, or pass --base-port")
             })?;
         }
         Ok(())
@@ -103,20 +103,20 @@ impl Cluster {
         let advanced = if tuned { RABBIT_TUNING } else { "[]." };
         fs::write(self.data.path().join("advanced.config"), advanced).context("writing a configuration")?;
         fs::write(self.data.path().join("rabbit.conf"), rabbit_config()).context("writing a configuration")?;
-        let mut names = tree.command("epmd");
-        names.args(["-address", "127.0.0.1", "-port", &ports.names().to_string()]);
-        self.spawn("epmd".to_owned(), names, false)?;
+        let mut epmd = tree.command("epmd");
+        epmd.args(["-address", "127.0.0.1", "-port", &ports.epmd().to_string()]);
+        self.spawn("epmd".to_owned(), epmd, false)?;
         for number in 0..NODES {
             let name = format!("r{}", number + 1);
             let home = self.data.inside(&name);
             let outside = self.data.path().join(&name);
-            fs::create_dir_all(&outside).context("making a home")?;
+            fs::create_dir_all(&outside).context("creating a home directory")?;
             write_secret(&outside.join(".erlang.cookie"))?;
             let mut command = tree.command("rabbitmq-server");
             command
                 .env("HOME", &home)
                 .env("ERL_EPMD_ADDRESS", "127.0.0.1")
-                .env("ERL_EPMD_PORT", ports.names().to_string())
+                .env("ERL_EPMD_PORT", ports.epmd().to_string())
                 .env("RABBITMQ_NODENAME", format!("{name}@localhost"))
                 .env("RABBITMQ_NODE_IP_ADDRESS", "127.0.0.1")
                 .env("RABBITMQ_NODE_PORT", ports.clients()[number].to_string())
@@ -139,7 +139,7 @@ impl Cluster {
         for (number, port) in ports.clients().into_iter().enumerate() {
             let name = format!("redis{}", number + 1);
             let dir = self.data.inside(&name);
-            fs::create_dir_all(&dir).context("making a data directory")?;
+            fs::create_dir_all(&dir).context("creating a data directory")?;
             let mut command = tree.command("redis-server");
             command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--dir", &dir, "--save", ""]);
             command.args(["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"]);
@@ -154,7 +154,7 @@ impl Cluster {
 
     fn spawn(&mut self, name: String, mut command: Command, node: bool) -> Result<()> {
         let log = self.data.path().join(format!("{name}.log"));
-        let file = fs::File::create(&log).with_context(|| format!("making {}", log.display()))?;
+        let file = fs::File::create(&log).with_context(|| format!("creating {}", log.display()))?;
         command.stderr(Stdio::from(file.try_clone()?)).stdout(Stdio::from(file));
         let child = tree::spawn(&mut command)?;
         self.servers.push(Server { name, child, log, node });
@@ -162,13 +162,13 @@ impl Cluster {
     }
 
     /// Describes a server that exited unexpectedly, with the end of its log.
-    pub fn why(&mut self) -> Option<String> {
+    pub fn exit_report(&mut self) -> Option<String> {
         self.servers.iter_mut().find_map(|server| {
             let status = server.child.try_wait().ok().flatten()?;
             let log = fs::read_to_string(&server.log).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let tail = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n  ");
-            Some(format!("{} ended by itself ({status}); the end of its log:\n  {tail}", server.name))
+            Some(format!("{} exited unexpectedly ({status}); the end of its log:\n  {tail}", server.name))
         })
     }
 
@@ -214,10 +214,10 @@ impl Cluster {
 async fn listens(port: u16) -> Result<()> {
     let began = Instant::now();
     while let Err(error) = TcpStream::connect(("127.0.0.1", port)) {
-        if began.elapsed() > LISTENS_WITHIN {
+        if began.elapsed() > LISTEN_TIMEOUT {
             return Err(error).with_context(|| format!("nothing listens at port {port}"));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     sleep(STAGGER).await;
     Ok(())
@@ -247,7 +247,7 @@ fn rabbit_config() -> String {
 fn write_secret(path: &std::path::Path) -> Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
     fs::write(path, "compare").context("writing the cookie")?;
-    fs::set_permissions(path, fs::Permissions::from_mode(0o400)).context("closing the cookie")
+    fs::set_permissions(path, fs::Permissions::from_mode(0o400)).context("setting the cookie's permissions")
 }
 
 #[cfg(test)]
@@ -255,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_taken_port_is_told_with_the_way_out() {
+    fn the_error_for_a_port_in_use_names_the_flag() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = taken.local_addr().unwrap().port();
         let error = Ports::new(port - 2).check_free().unwrap_err().to_string();
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn nats_is_as_shipped_unless_told_otherwise() {
+    fn nats_syncs_each_write_only_on_request() {
         let config = |always| nats_config(1, Ports::new(4000), "/data/n2", always);
         assert!(config(false).contains("listen: 127.0.0.1:4002\n"));
         assert!(config(false).contains("listen: 127.0.0.1:4012, routes: [nats://127.0.0.1:4011, "));

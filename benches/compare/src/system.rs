@@ -29,7 +29,7 @@ pub enum System {
 }
 
 /// The environment that all runs share.
-pub struct Place<'a> {
+pub struct Environment<'a> {
     pub tree: &'a Tree,
     pub ports: Ports,
     pub interrupt: &'a mut Interrupt,
@@ -48,15 +48,15 @@ impl System {
     }
 
     /// One run of a mode. Its servers are stopped and their data is gone when this returns.
-    pub async fn measure(&self, mode: Mode, workload: Workload, place: &mut Place<'_>) -> Result<Figures> {
+    pub async fn measure(&self, mode: Mode, workload: Workload, environment: &mut Environment<'_>) -> Result<Figures> {
         // Redis has no failover of its own.
         if workload.kill && matches!(self, System::Redis) {
             return Ok(Figures::default());
         }
-        let data = place.tree.data_dir()?;
+        let data = environment.tree.data_dir()?;
         let ran = match self {
-            System::Wharf(wharf) => wharf.run(workload, &data, place.interrupt).await,
-            peer => peer.measure_cluster(workload, Cluster::new(data), place).await,
+            System::Wharf(wharf) => wharf.run(workload, &data, environment.interrupt).await,
+            peer => peer.measure_cluster(workload, Cluster::new(data), environment).await,
         };
         let figures = ran.and_then(|figures| figures.of_mode(mode));
         figures.with_context(|| format!("{} in mode {}", self.name(), mode.name()))
@@ -66,14 +66,14 @@ impl System {
         &self,
         workload: Workload,
         mut cluster: Cluster,
-        place: &mut Place<'_>,
+        environment: &mut Environment<'_>,
     ) -> Result<Figures> {
         let ran = tokio::select! {
-            ran = self.run(&mut cluster, workload, place.tree, place.ports) => ran,
-            signal = place.interrupt.told() => Err(anyhow!(signal)),
+            ran = self.run(&mut cluster, workload, environment.tree, environment.ports) => ran,
+            signal = environment.interrupt.received() => Err(anyhow!(signal)),
         };
-        let ran = ran.map_err(|error| match cluster.why() {
-            Some(why) => error.context(why),
+        let ran = ran.map_err(|error| match cluster.exit_report() {
+            Some(report) => error.context(report),
             None => error,
         });
         cluster.stop().await?;

@@ -20,7 +20,7 @@ const MARK: &str = "wharf-peers";
 /// Where the servers of a run keep their data, within the tree.
 const DATA: &str = "var/tmp/compare";
 /// The timeout for a killed program to exit.
-const GONE_WITHIN: Duration = Duration::from_secs(20);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug)]
 pub struct Tree {
@@ -29,9 +29,9 @@ pub struct Tree {
 
 impl Tree {
     pub fn open(root: &Path) -> Result<Self> {
-        let make = format!("make one: benches/compare/setup {}", root.display());
+        let make = format!("create one with: benches/compare/setup {}", root.display());
         if !root.join(MARK).is_file() {
-            bail!("{} is no finished tree of the peers; {make}", root.display());
+            bail!("{} is not a complete installation of the peers; {make}", root.display());
         }
         if !rustix::process::geteuid().is_root() {
             bail!("must be run as root, because every server runs in a PID namespace of its own");
@@ -49,7 +49,7 @@ impl Tree {
     pub fn data_dir(&self) -> Result<DataDir> {
         let path = self.root.join(DATA);
         remove(&path)?;
-        fs::create_dir_all(&path).with_context(|| format!("making {}", path.display()))?;
+        fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
         Ok(DataDir { path })
     }
 
@@ -64,14 +64,14 @@ impl Tree {
 
 /// A program outside the environment, also in its own PID namespace.
 pub fn command_outside(program: &Path) -> Command {
-    let mut command = alone();
+    let mut command = namespaced();
     command.arg("--mount-proc").arg("--").arg(program);
     command
 }
 
 /// A command that cannot outlive this process, and whose descendants cannot outlive it. The parent-death signal is tied
 /// to the spawning thread, which must be the main one.
-fn alone() -> Command {
+fn namespaced() -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig=KILL", "unshare", "--mount", "--pid", "--fork", "--kill-child=KILL"]);
     // Use a separate process group, so that Ctrl-C reaches only this program, which then stops the others.
@@ -92,9 +92,9 @@ pub async fn kill(child: &mut Child) -> Result<()> {
             let _ = kill_process(first, Signal::KILL);
         }
     }
-    match timeout(GONE_WITHIN, child.wait()).await {
+    match timeout(EXIT_TIMEOUT, child.wait()).await {
         Ok(ended) => ended.map(drop).context("waiting for a killed program"),
-        Err(_) => bail!("process {pid} does not end: kill it by hand"),
+        Err(_) => bail!("process {pid} did not exit; kill it manually"),
     }
 }
 
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_tree_is_told_with_the_way_to_make_one() {
+    fn the_error_for_a_missing_tree_names_the_setup_script() {
         let dir = tempfile::tempdir().unwrap();
         let error = Tree::open(dir.path()).unwrap_err().to_string();
         assert!(error.contains("benches/compare/setup"), "{error}");
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_gone_with_its_run() {
+    fn the_data_directory_is_removed_on_drop() {
         let dir = tempfile::tempdir().unwrap();
         let data = Tree { root: dir.path().to_owned() }.data_dir().unwrap();
         fs::write(data.path().join("file"), "x").unwrap();

@@ -14,10 +14,10 @@ const UNKNOWN: &str = "unknown";
 pub async fn all(tree: &Tree, wharf: Option<&Wharf>) -> Result<Vec<(String, String)>> {
     let mut found = Vec::new();
     if let Some(wharf) = wharf {
-        let said = wharf.version().await?;
-        found.push(("wharf", said.strip_prefix("wharf ").unwrap_or(&said).to_owned()));
+        let version = wharf.version().await?;
+        found.push(("wharf", version.strip_prefix("wharf ").unwrap_or(&version).to_owned()));
     }
-    let rustc = said("rustc", &["--version"]).await;
+    let rustc = stdout_of("rustc", &["--version"]).await;
     found.push(("rustc", rustc.strip_prefix("rustc ").unwrap_or(&rustc).to_owned()));
     found.push(("kernel", read("/proc/sys/kernel/osrelease")));
     found.push(("cpus", std::thread::available_parallelism().map_or(UNKNOWN.to_owned(), |count| count.to_string())));
@@ -28,7 +28,7 @@ pub async fn all(tree: &Tree, wharf: Option<&Wharf>) -> Result<Vec<(String, Stri
     Ok(peers.into_iter().chain(found.into_iter().map(|(name, version)| (name.to_owned(), version))).collect())
 }
 
-async fn said(program: &str, args: &[&str]) -> String {
+async fn stdout_of(program: &str, args: &[&str]) -> String {
     match Command::new(program).args(args).output().await {
         Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
         _ => UNKNOWN.to_owned(),
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_processor_is_named() {
+    fn the_cpu_model_is_parsed() {
         assert_eq!(cpu_model("processor\t: 0\nmodel name\t: Some CPU @ 2 GHz\n"), "Some CPU @ 2 GHz");
         assert_eq!(cpu_model("processor: 0"), UNKNOWN);
     }

@@ -33,19 +33,19 @@ impl Wharf {
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
-    /// Runs it; its servers keep their data in `data`.
+    /// Runs `wharf bench`, whose servers keep their data in `data`.
     pub async fn run(&self, workload: Workload, data: &DataDir, interrupt: &mut Interrupt) -> Result<Figures> {
         let flags = flags(workload);
         let command_line = || format!("{} {}", self.program.display(), flags.join(" "));
         let mut command = tree::command_outside(&self.program);
         // Use files, because nothing would read a pipe after an interrupt.
         let (out, log) = (data.path().join("bench.json"), data.path().join("bench.log"));
-        let create = |path: &Path| File::create(path).with_context(|| format!("making {}", path.display()));
+        let create = |path: &Path| File::create(path).with_context(|| format!("creating {}", path.display()));
         command.args(&flags).env("TMPDIR", data.path()).stdout(create(&out)?).stderr(create(&log)?);
         let mut child = tree::spawn(&mut command)?;
         let status = tokio::select! {
             status = child.wait() => status.with_context(command_line)?,
-            signal = interrupt.told() => {
+            signal = interrupt.received() => {
                 tree::kill(&mut child).await?;
                 bail!(signal);
             }

@@ -167,7 +167,7 @@ struct Page([u8; PAGE_BYTES]);
 
 impl Log {
     fn new(dir: &Path) -> Result<Self> {
-        let file = tempfile::tempfile_in(dir).with_context(|| format!("making a file in {}", dir.display()))?;
+        let file = tempfile::tempfile_in(dir).with_context(|| format!("creating a file in {}", dir.display()))?;
         // If O_DIRECT is unsupported, Wharf also falls back to the page cache.
         let _ = fcntl_setfl(&file, OFlags::DIRECT);
         let mut log = Self { file, page: Box::new(Page([7; PAGE_BYTES])), next: 0 };
@@ -195,7 +195,7 @@ fn cpu_us() -> f64 {
 /// The steal time of all CPUs.
 fn stolen_ms() -> Result<f64> {
     let stat = fs::read_to_string("/proc/stat")?;
-    let ticks: f64 = stat.split_whitespace().nth(8).context("/proc/stat tells of no stolen time")?.parse()?;
+    let ticks: f64 = stat.split_whitespace().nth(8).context("/proc/stat has no steal time")?.parse()?;
     Ok(ticks * 1e3 / rustix::param::clock_ticks_per_second() as f64)
 }
 

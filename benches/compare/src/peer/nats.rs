@@ -14,12 +14,12 @@ use super::{Confirm, Headers, queue_name};
 
 /// A new cluster can place a stream only once it has a leader and knows each node's free space. Nodes report that at
 /// startup and then rarely, so this can take a while.
-const READY_WITHIN: Duration = Duration::from_secs(120);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 /// The limit on a stream's unacknowledged packages, high enough never to throttle this workload.
 const MAX_ACK_PENDING: i64 = 100_000;
 /// With an fsync for each write, a full window takes longer than the client's default of 5 s.
-const CONFIRM_WITHIN: Duration = Duration::from_secs(60);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub struct Nats {
@@ -36,7 +36,7 @@ impl Nats {
         let urls: Vec<&str> = self.urls.iter().flatten().map(String::as_str).collect();
         let client = async_nats::connect(urls).await.context("connecting to NATS")?;
         let mut context = jetstream::new(client);
-        context.set_timeout(CONFIRM_WITHIN);
+        context.set_timeout(CONFIRM_TIMEOUT);
         Ok(context)
     }
 
@@ -56,7 +56,7 @@ impl Nats {
             ..pull::Config::default()
         };
         stream.get_or_create_consumer(CONSUMER, consumer).await?;
-        let cluster = stream.info().await?.cluster.clone().context("the stream tells of no cluster")?;
+        let cluster = stream.info().await?.cluster.clone().context("the stream info has no cluster")?;
         let current = cluster.replicas.iter().filter(|replica| replica.current).count();
         if current != 2 {
             bail!("stream {} has {current} of 2 followers up to date", queue_name(queue));
@@ -86,7 +86,7 @@ impl super::Peer for Nats {
         let mut context = loop {
             match self.connect().await {
                 Ok(context) => break context,
-                Err(error) if began.elapsed() > READY_WITHIN => return Err(error),
+                Err(error) if began.elapsed() > STARTUP_TIMEOUT => return Err(error),
                 Err(_) => sleep(RETRY_EVERY).await,
             }
         };
@@ -97,13 +97,13 @@ impl super::Peer for Nats {
             let of_this = loop {
                 match Self::declare_one(&context, queue).await {
                     Ok(leader) => break leader,
-                    Err(error) if began.elapsed() > READY_WITHIN => return Err(error.context("making a stream")),
+                    Err(error) if began.elapsed() > STARTUP_TIMEOUT => return Err(error.context("creating a stream")),
                     Err(_) => sleep(RETRY_EVERY).await,
                 }
             };
             leader.get_or_insert(of_this);
         }
-        leader.context("no queue was asked for")
+        leader.context("the workload has no queues")
     }
 
     fn without(&self, node: usize) -> Self {
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_known_by_their_names() {
+    fn node_names_map_to_numbers() {
         assert_eq!(node_number(&node_name(2)), Some(2));
         assert_eq!(node_number("n0"), None);
         assert_eq!(node_number("other"), None);

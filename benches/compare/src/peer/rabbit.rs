@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::{Confirm, Headers, queue_name};
 
 /// Three Erlang nodes are slow to boot and form a cluster on a few cores.
-const READY_WITHIN: Duration = Duration::from_secs(120);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 /// AMQP's delivery mode for messages that must survive a restart.
 const PERSISTENT: u8 = 2;
@@ -27,7 +27,7 @@ pub struct Rabbit {
 
 /// A channel and its connection.
 #[derive(Clone)]
-pub struct Line {
+pub struct Link {
     channel: Channel,
     _connection: Arc<Connection>,
 }
@@ -37,20 +37,20 @@ impl Rabbit {
         Self { urls: ports.iter().map(|port| Some(format!("amqp://guest:guest@127.0.0.1:{port}"))).collect() }
     }
 
-    async fn open(url: &str) -> Result<Line> {
+    async fn open(url: &str) -> Result<Link> {
         let connection = Connection::connect(url, ConnectionProperties::default()).await?;
-        Ok(Line { channel: connection.create_channel().await?, _connection: Arc::new(connection) })
+        Ok(Link { channel: connection.create_channel().await?, _connection: Arc::new(connection) })
     }
 
     /// Connects to the first usable node. It hosts the queue leaders, which saves RabbitMQ a hop.
-    async fn connect(&self) -> Result<Line> {
+    async fn connect(&self) -> Result<Link> {
         let url = self.urls.iter().flatten().next().context("no node is left")?;
         Self::open(url).await.with_context(|| format!("connecting to {url}"))
     }
 }
 
 impl super::Peer for Rabbit {
-    type Producer = Line;
+    type Producer = Link;
     type Consumer = Consumer;
 
     /// A node listens once it has joined its cluster. The node that declares a queue hosts its leader.
@@ -58,7 +58,7 @@ impl super::Peer for Rabbit {
         let began = Instant::now();
         for url in self.urls.iter().flatten() {
             while let Err(error) = Self::open(url).await {
-                if began.elapsed() > READY_WITHIN {
+                if began.elapsed() > STARTUP_TIMEOUT {
                     return Err(error.context(format!("{url} did not come up")));
                 }
                 sleep(RETRY_EVERY).await;
@@ -81,7 +81,7 @@ impl super::Peer for Rabbit {
         left
     }
 
-    async fn producer(&self, _: usize) -> Result<Line> {
+    async fn producer(&self, _: usize) -> Result<Link> {
         let line = self.connect().await?;
         line.channel.confirm_select(Default::default()).await?;
         Ok(line)
@@ -89,16 +89,16 @@ impl super::Peer for Rabbit {
 
     async fn consumer(&self, number: usize, queue: usize, prefetch: usize) -> Result<Consumer> {
         let line = self.connect().await?;
-        let prefetch = u16::try_from(prefetch).context("AMQP knows no larger prefetch")?;
+        let prefetch = u16::try_from(prefetch).context("the prefetch exceeds AMQP's limit")?;
         line.channel.basic_qos(prefetch, BasicQosOptions::default()).await?;
         let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
         let tag = format!("consumer{number}");
         let deliveries = line.channel.basic_consume(queue_name(queue).into(), tag.into(), options, arguments).await?;
-        Ok(Consumer { deliveries, _line: line })
+        Ok(Consumer { deliveries, _link: line })
     }
 }
 
-impl super::Producer for Line {
+impl super::Producer for Link {
     async fn publish(&self, queue: usize, body: Bytes, headers: Headers) -> Result<Confirm> {
         let mut properties = BasicProperties::default().with_delivery_mode(PERSISTENT);
         if !headers.is_empty() {
@@ -114,7 +114,7 @@ impl super::Producer for Line {
         Ok(Box::pin(async move {
             match confirm.await? {
                 Confirmation::Ack(_) => Ok(()),
-                other => bail!("the broker did not take the package: {other:?}"),
+                other => bail!("the broker did not accept the package: {other:?}"),
             }
         }))
     }
@@ -122,7 +122,7 @@ impl super::Producer for Line {
 
 pub struct Consumer {
     deliveries: lapin::Consumer,
-    _line: Line,
+    _link: Link,
 }
 
 impl super::Consumer for Consumer {

@@ -15,7 +15,7 @@ use super::{Confirm, Headers, queue_name};
 const GROUP: &str = "work";
 const BODY: &str = "body";
 const REPLICAS: u32 = 2;
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub struct Redis(Client);
@@ -26,7 +26,8 @@ impl Redis {
     }
 
     async fn connect(&self) -> Result<MultiplexedConnection> {
-        let config = AsyncConnectionConfig::new().set_response_timeout(None).set_connection_timeout(Some(READY_WITHIN));
+        let config =
+            AsyncConnectionConfig::new().set_response_timeout(None).set_connection_timeout(Some(STARTUP_TIMEOUT));
         self.0.get_multiplexed_async_connection_with_config(&config).await.context("connecting to Redis")
     }
 }
@@ -40,7 +41,7 @@ impl super::Peer for Redis {
         for queue in 0..queues {
             () = connection.xgroup_create_mkstream(queue_name(queue), GROUP, "0").await?;
         }
-        let within_ms = READY_WITHIN.as_millis() as u64;
+        let within_ms = STARTUP_TIMEOUT.as_millis() as u64;
         let replicas: u32 = redis::cmd("WAIT").arg(REPLICAS).arg(within_ms).query_async(&mut connection).await?;
         ensure!(replicas == REPLICAS, "only {replicas} of {REPLICAS} replicas are up to date");
         Ok(0)

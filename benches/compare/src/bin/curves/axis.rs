@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 /// Packages per second in the latency runs with small payloads.
 const RATE: u64 = 1_000;
 /// Caps the rate of the latency runs with large payloads.
-const BYTES_A_SECOND: u64 = 8 << 20;
+const BYTES_PER_SECOND: u64 = 8 << 20;
 /// The most queues that a `wharf bench` consumer subscribes to.
-const QUEUES_A_CONSUMER: u64 = 64;
+const QUEUES_PER_CONSUMER: u64 = 64;
 const CONSUMERS: u64 = 4;
 const PAYLOAD: u64 = 256;
 
@@ -23,7 +23,7 @@ pub enum Axis {
 }
 
 /// One value on an axis: its `wharf bench` flags, and the rate of its latency run.
-pub struct Place {
+pub struct Setting {
     pub at: u64,
     pub flags: Vec<String>,
     pub rate: u64,
@@ -50,8 +50,8 @@ impl Axis {
         }
     }
 
-    pub fn places(self) -> Vec<Place> {
-        let of = |values: &[u64]| values.iter().map(|at| self.place(*at)).collect();
+    pub fn settings(self) -> Vec<Setting> {
+        let of = |values: &[u64]| values.iter().map(|at| self.setting(*at)).collect();
         match self {
             Self::Payload => of(&[0, 16, 64, 256, 1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10]),
             Self::Queues => of(&[1, 4, 16, 64, 256, 1_000]),
@@ -61,17 +61,19 @@ impl Axis {
         }
     }
 
-    fn place(self, at: u64) -> Place {
+    fn setting(self, at: u64) -> Setting {
         let flag = |name: &str, value: u64| format!("--{name}={value}");
         let flags = match self {
             Self::Payload => vec![flag("payload", at)],
-            Self::Queues => vec![flag("queues", at), flag("consumers", CONSUMERS.max(at.div_ceil(QUEUES_A_CONSUMER)))],
+            Self::Queues => {
+                vec![flag("queues", at), flag("consumers", CONSUMERS.max(at.div_ceil(QUEUES_PER_CONSUMER)))]
+            }
             Self::Workers => vec![flag("consumers", at)],
             Self::Waiting => vec![flag("waiting", at)],
             Self::Nodes => vec![flag("nodes", at)],
         };
         let payload = if self == Self::Payload { at } else { PAYLOAD };
-        Place { at, flags, rate: RATE.min(BYTES_A_SECOND / payload.max(1)) }
+        Setting { at, flags, rate: RATE.min(BYTES_PER_SECOND / payload.max(1)) }
     }
 
     /// The tick label for a value.
@@ -90,12 +92,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_place_is_said_in_flags() {
-        let thousand = Axis::Queues.places().pop().unwrap();
+    fn settings_are_converted_to_flags() {
+        let thousand = Axis::Queues.settings().pop().unwrap();
         assert_eq!(thousand.flags, ["--queues=1000", "--consumers=16"]);
-        assert_eq!(Axis::Queues.place(64).flags, ["--queues=64", "--consumers=4"]);
-        assert_eq!(Axis::Payload.place(256 << 10).rate, 32);
-        assert_eq!(Axis::Payload.place(0).rate, RATE);
+        assert_eq!(Axis::Queues.setting(64).flags, ["--queues=64", "--consumers=4"]);
+        assert_eq!(Axis::Payload.setting(256 << 10).rate, 32);
+        assert_eq!(Axis::Payload.setting(0).rate, RATE);
         assert_eq!(Axis::Waiting.label(500_000), "500k");
         assert_eq!(Axis::Payload.label(64 << 10), "64 KiB");
     }

@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use serde::{Deserialize, Serialize};
 
-use axis::{Axis, Place};
+use axis::{Axis, Setting};
 
 /// Measure how throughput and latency change with payload size, queues, workers, waiting packages and nodes.
 ///
@@ -88,14 +88,14 @@ fn main() -> ExitCode {
 }
 
 fn curves(args: &Args) -> Result<()> {
-    fs::create_dir_all(&args.out).with_context(|| format!("making {}", args.out.display()))?;
+    fs::create_dir_all(&args.out).with_context(|| format!("creating {}", args.out.display()))?;
     let figures = args.out.join("curves.json");
     let mut all: BTreeMap<Axis, Vec<Point>> = match fs::read(&figures) {
         Ok(before) => serde_json::from_slice(&before).with_context(|| format!("reading {}", figures.display()))?,
         Err(_) => BTreeMap::new(),
     };
     for axis in &args.axes {
-        let points = axis.places().iter().map(|place| measure(args, *axis, place)).collect::<Result<Vec<_>>>()?;
+        let points = axis.settings().iter().map(|setting| measure(args, *axis, setting)).collect::<Result<Vec<_>>>()?;
         plot::draw(&args.out.join(format!("{}.svg", axis.name())), *axis, &points)?;
         all.insert(*axis, points);
         fs::write(&figures, serde_json::to_string_pretty(&all)? + "\n")?;
@@ -103,29 +103,30 @@ fn curves(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn measure(args: &Args, axis: Axis, place: &Place) -> Result<Point> {
+fn measure(args: &Args, axis: Axis, setting: &Setting) -> Result<Point> {
     let (mut cycles, mut cpu, mut p50, mut p99) = (vec![], vec![], vec![], vec![]);
     for _ in 0..args.runs {
-        let fast = bench(&args.wharf, place, None, args.seconds)?;
+        let fast = bench(&args.wharf, setting, None, args.seconds)?;
         cycles.extend(fast.cycle_per_s);
         cpu.extend(fast.cpu_us_per_package.total);
-        let steady =
-            bench(&args.wharf, place, Some(place.rate), args.seconds)?.e2e_ms.context("no latency was told")?;
+        let steady = bench(&args.wharf, setting, Some(setting.rate), args.seconds)?
+            .e2e_ms
+            .context("the report has no latency")?;
         p50.push(steady.p50);
         p99.push(steady.p99);
     }
     let point = Point {
-        at: place.at,
+        at: setting.at,
         cycles_per_s: median(cycles)?,
         cpu_us: median(cpu)?,
-        rate: place.rate,
+        rate: setting.rate,
         p50_ms: median(p50)?,
         p99_ms: median(p99)?,
     };
     println!(
         "{} {}: {:.0} cycles/s, {:.1} µs a package; at {}/s p50 {:.2} ms, p99 {:.2} ms",
         axis.name(),
-        axis.label(place.at),
+        axis.label(setting.at),
         point.cycles_per_s,
         point.cpu_us,
         point.rate,
@@ -135,19 +136,19 @@ fn measure(args: &Args, axis: Axis, place: &Place) -> Result<Point> {
     Ok(point)
 }
 
-fn bench(program: &Path, place: &Place, rate: Option<u64>, seconds: u64) -> Result<Bench> {
+fn bench(program: &Path, setting: &Setting, rate: Option<u64>, seconds: u64) -> Result<Bench> {
     let mut command = Command::new(program);
-    command.args(["bench", "--json", "--duration", &format!("{seconds}s")]).args(&place.flags);
+    command.args(["bench", "--json", "--duration", &format!("{seconds}s")]).args(&setting.flags);
     command.args(rate.map(|rate| format!("--rate={rate}")));
-    let said = format!("{command:?}");
-    let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("running {said}"))?;
-    ensure!(output.status.success(), "{said} failed: {}", output.status);
-    serde_json::from_slice(&output.stdout).with_context(|| format!("{said} did not say JSON"))
+    let command_line = format!("{command:?}");
+    let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("running {command_line}"))?;
+    ensure!(output.status.success(), "{command_line} failed: {}", output.status);
+    serde_json::from_slice(&output.stdout).with_context(|| format!("{command_line} did not print JSON"))
 }
 
 fn median(mut figures: Vec<f64>) -> Result<f64> {
     figures.sort_by(f64::total_cmp);
-    figures.get(figures.len() / 2).copied().context("a figure was not told")
+    figures.get(figures.len() / 2).copied().context("the reports lack a figure")
 }
 
 #[cfg(test)]
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_middle_one_counts() {
+    fn the_median_is_the_middle_value() {
         assert_eq!(median(vec![9.0, 1.0, 5.0]).unwrap(), 5.0);
         assert!(median(vec![]).is_err());
     }

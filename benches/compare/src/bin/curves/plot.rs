@@ -44,7 +44,7 @@ fn panel(area: &Area<'_>, axis: Axis, points: &[Point], title: &str, lines: &[Li
         .x_label_area_size(46)
         .y_label_area_size(70)
         .build_cartesian_2d(-0.2..last + 0.2, 0.0..highest * 1.15)?;
-    let place = |x: &f64| {
+    let tick_label = |x: &f64| {
         let near = (x - x.round()).abs() < 0.01;
         points.get(x.round() as usize).filter(|_| near).map_or(String::new(), |point| axis.label(point.at))
     };
@@ -53,7 +53,7 @@ fn panel(area: &Area<'_>, axis: Axis, points: &[Point], title: &str, lines: &[Li
         .configure_mesh()
         .disable_x_mesh()
         .x_labels(points.len() * 2)
-        .x_label_formatter(&place)
+        .x_label_formatter(&tick_label)
         .y_label_formatter(&height)
         .x_desc(axis.title())
         .label_style(FONT)
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plot_names_its_places_and_lines() {
+    fn a_plot_labels_its_ticks_and_lines() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("waiting.svg");
         let point = |at, p99_ms| Point { at, cycles_per_s: 90_000.0, cpu_us: 16.0, rate: 1_000, p50_ms: 0.5, p99_ms };
