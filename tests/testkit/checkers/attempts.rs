@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn an_attempt_without_a_cause_is_found() {
-        assert_eq!(problems(check, super::BAD[0]), ["fence 9 is attempt 2, with 0 causes before"]);
+        assert_eq!(problems(check, super::BAD[0]), ["fence 9 is attempt 2, after only 0 possible causes"]);
     }
 
     #[test]
