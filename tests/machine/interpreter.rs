@@ -83,7 +83,7 @@ impl Runner {
             writeln!(out, "{}", render::outcome(outcome, &command.ids))?;
         }
         for publication in &applied.publications {
-            writeln!(out, "-> who listens: {} {}", publication.subject, publication.package.id)?;
+            writeln!(out, "-> listeners: {} {}", publication.subject, publication.package.id)?;
         }
         for line in render::effects(&applied.effects) {
             writeln!(out, "{line}{}", if sent { "" } else { " (not sent)" })?;
