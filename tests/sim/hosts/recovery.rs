@@ -161,6 +161,7 @@ fn a_distant_node_that_was_rolled_back_is_readmitted() {
     cluster.sim.roll_back(restored, &copy);
     cluster.make_distant(restored);
     cluster.sim.start(restored);
+    cluster.pass(seconds(1));
     cluster.until("alarm", seconds(10), |cluster| cluster.has_alarm(restored, "NODE_STALE"));
     cluster.until("end of the alarm", seconds(20), |cluster| !cluster.has_alarm(restored, "NODE_STALE"));
     cluster.assert_recovers(ids);

@@ -25,11 +25,9 @@ use wharf_base::types::{NodeId, limits};
 use super::membership::bootstrap::BootstrapNode;
 use crate::raft::apply::Raft;
 use crate::raft::common::{Alarms, Fatal, Member, Refused, list_nodes};
-use crate::raft::transport::{Channels, PeerView, Peers, Purpose, convert};
+use crate::raft::transport::{CALL_TIMEOUT, Channels, PeerView, Peers, Purpose, convert};
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-/// A probe may have to connect first. Any link on which a connection can be opened therefore also carries probes.
-const TIMEOUT: Duration = Duration::from_millis(limits::PEER_CONNECT_MS + limits::PROBE_MS);
 /// A copy is reported until it has been silent for this long.
 const COPY_ALARM: Duration = Duration::from_secs(5);
 
@@ -126,7 +124,7 @@ impl Prober {
         }
         let message =
             |nodes| format!("{nodes} restarted with a new data directory; to rejoin, run: {}", commands.join("; "));
-        self.alarms.set("NODE_WIPED", list_nodes(wiped.into_iter()).map(message));
+        self.alarms.set("NODE_WIPED", list_nodes(wiped).map(message));
     }
 
     fn report_copies(&self, original: Option<&str>, was_copy: bool) {
@@ -167,7 +165,7 @@ impl Prober {
             ..pb::ProbeRequest::default()
         };
         let mut client = self.channels.client(node, addr, purpose);
-        Some(timeout(TIMEOUT, client.probe(request)).await.ok()?.ok()?.into_inner())
+        Some(timeout(CALL_TIMEOUT, client.probe(request)).await.ok()?.ok()?.into_inner())
     }
 
     async fn probe(&self, node: NodeId, member: &Member, heard_within: Duration) -> Option<Finding> {

@@ -40,7 +40,7 @@ use super::transfer::send::Sender;
 use crate::raft::common::{Blocking, Member, TypeConfig};
 use crate::raft::store::{LogStore, Snapshot, forks};
 use crate::raft::transport::Peers;
-use crate::raft::transport::channels::{Channels, Purpose, client_of};
+use crate::raft::transport::channels::{CALL_TIMEOUT, Channels, Purpose, client_of};
 use crate::raft::transport::convert::{self, Malformed};
 use crate::raft::transport::reversions::Acked;
 
@@ -246,8 +246,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             });
             let channel = self.channel(Purpose::Log);
             let call = outgoing::call(channel, APPEND_STREAM, requests, limits::MAX_PEER_MESSAGE_BYTES);
-            let limit = Duration::from_millis(limits::PEER_CONNECT_MS);
-            let answers = self.call(RPCTypes::AppendEntries, limit, call).await;
+            let answers = self.call(RPCTypes::AppendEntries, CALL_TIMEOUT, call).await;
             if matches!(answers, Err(RPCError::Timeout(_))) {
                 self.network.channels.forget(self.target, Purpose::Log);
             }

@@ -15,6 +15,9 @@ use wharf_base::types::{NodeId, limits};
 use super::greeting::greet;
 use super::peers::Peers;
 
+/// The timeout of a small call that may have to connect first. Any link on which a connection can be opened also carries such calls.
+pub const CALL_TIMEOUT: Duration = Duration::from_millis(limits::PEER_CONNECT_MS + limits::PROBE_MS);
+
 /// After a connect times out, forwarded calls fail at once for this long. Otherwise each queued call would make its own attempt,
 /// one after the other.
 const FAIL_TOGETHER: Duration = Duration::from_millis(50);

@@ -8,5 +8,5 @@ mod greeting;
 pub(crate) mod peers;
 pub(crate) mod reversions;
 
-pub(crate) use channels::{Channels, Purpose};
+pub(crate) use channels::{CALL_TIMEOUT, Channels, Purpose};
 pub(crate) use peers::{PeerView, Peers};

@@ -31,7 +31,7 @@ use super::rules::{Add, Error, Newcomer, Remove, Seen, View};
 use crate::raft::apply::{Raft, State};
 use crate::raft::common::{Lane, Member, Responder, Standing, TypeConfig};
 use crate::raft::proposals::Proposer;
-use crate::raft::transport::{Channels, PeerView, Peers, Purpose};
+use crate::raft::transport::{CALL_TIMEOUT, Channels, PeerView, Peers, Purpose};
 
 type Change = ChangeMembers<NodeId, Arc<Member>>;
 
@@ -369,7 +369,7 @@ impl Reconfig {
         let request = pb::ProbeRequest { envelope: Some(self.peers.envelope(node, 0)), ..Default::default() };
         let mut client = self.channels.client(node, addr, Purpose::Probe);
         let no_answer = |why: String| Error::NoAnswer { node, addr: addr.to_owned(), why };
-        match timeout(Duration::from_millis(limits::PROBE_MS), client.probe(request)).await {
+        match timeout(CALL_TIMEOUT, client.probe(request)).await {
             Err(_) => Err(no_answer("timed out".to_owned())),
             Ok(Err(status)) => Err(no_answer(status.message().to_owned())),
             Ok(Ok(answer)) => Ok(answer.into_inner()),
