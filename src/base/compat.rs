@@ -36,8 +36,29 @@ pub mod limits {
     };
 }
 
+/// Wharf itself decodes with prost. `None` from `message` means that the caller must do so too.
 pub mod read {
-    pub use crate::proto::read::work_response as heard;
+    use bytes::Bytes;
+    use prost::Message;
+
+    pub use self::work_response as heard;
+    use crate::proto::v1::WorkResponse;
+
+    pub fn message<U: 'static>(_whole: &Bytes) -> Option<U> {
+        None
+    }
+
+    pub fn work_response(whole: &Bytes) -> Option<WorkResponse> {
+        WorkResponse::decode(whole.clone()).ok()
+    }
+
+    pub fn varint(left: &mut &[u8]) -> Option<u64> {
+        prost::encoding::decode_varint(left).ok()
+    }
+
+    pub fn utf8(bytes: &[u8]) -> Option<&str> {
+        str::from_utf8(bytes).ok()
+    }
 }
 
 pub mod write {

@@ -9,7 +9,6 @@ mod inbox;
 pub(crate) mod order;
 mod silence;
 mod waiting;
-mod wire;
 
 use std::future::Future;
 use std::pin::{Pin, pin};
@@ -29,15 +28,18 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Code, Status};
 use waiting::{Answer, Arrived, Waiting};
 use wharf_base::proto::incoming::Incoming;
+use wharf_base::proto::v1::SubmitStreamResponse;
 use wharf_base::proto::write::Written;
 use wharf_base::types::limits;
-use wire::EncodedPackage;
 
 use super::backoff::Backoff;
 use super::call::FOREVER;
 use super::error::malformed;
 use super::nodes::Node;
-use super::{Client, Error, NewPackage, Submitted, SubmittedRef, stream};
+use super::packages::submitted;
+use super::{Client, Error, NewPackage, Submitted, SubmittedRef, ids, stream};
+
+const METHOD: &str = "/wharf.v1.PackageService/SubmitStream";
 
 /// Tokio makes a task yield after 128 awaits, even ready ones, and what it has submitted by then is sent as one
 /// message. Only every nth reservation counts as an await, so that this message is full.
@@ -187,28 +189,26 @@ pub struct Permit<'a> {
 
 impl Permit<'_> {
     /// Queues a package. Await the returned [`Ticket`] for its outcome.
-    pub fn submit(self, mut package: NewPackage) -> Ticket {
+    pub fn submit(self, package: NewPackage) -> Ticket {
         let (answer, ticket) = oneshot::channel();
-        self.enqueue(&mut package, Answer::Ticket(answer));
+        self.enqueue(Box::new(package), Answer::Ticket(answer));
         Ticket(ticket)
     }
 
     /// Queues a package and passes its outcome to `then`, for callers that do not await each package. The callback runs
     /// in the submitter's task and must not block. It is not called if the submitter is dropped first. A panic in it is
     /// logged and does not affect other packages.
-    pub fn submit_then(
-        self,
-        mut package: NewPackage,
-        then: impl FnOnce(Result<SubmittedRef<'_>, Error>) + Send + 'static,
-    ) {
-        self.enqueue(&mut package, Answer::Then(Box::new(then)));
+    pub fn submit_then(self, package: NewPackage, then: impl FnOnce(Result<SubmittedRef<'_>, Error>) + Send + 'static) {
+        self.enqueue(Box::new(package), Answer::Then(Box::new(then)));
     }
 
-    /// Takes the package by reference, because it is large to move.
-    fn enqueue(self, package: &mut NewPackage, answer: Answer) {
+    fn enqueue(self, mut package: Box<NewPackage>, answer: Answer) {
         let Submitter { client, inbox, .. } = self.submitter;
-        let keys = Keys::of(package);
-        inbox.put(Arrived { package: EncodedPackage::new(package, client.nodes.env()), keys, answer });
+        let keys = Keys::of(&package);
+        if package.id.is_empty() {
+            package.id = ids::mint(client.nodes.env());
+        }
+        inbox.put(Arrived { package, keys, answer });
         // The submitter's task frees the slot.
         self.permit.forget();
     }
@@ -246,7 +246,7 @@ struct Pipeline {
 struct Open {
     node: Node,
     requests: mpsc::Sender<Written>,
-    responses: Incoming<wire::Answer>,
+    responses: Incoming<SubmitStreamResponse>,
 }
 
 impl Pipeline {
@@ -287,7 +287,7 @@ impl Pipeline {
         if let Some(first) = self.next_request(Instant::now()) {
             requests.try_send(first).map_err(|_| Error::unreachable("the new stream's send buffer is full"))?;
         }
-        let call = stream::open::<wire::Answer>(node.channel.clone(), wire::METHOD, receiver);
+        let call = stream::open::<SubmitStreamResponse>(node.channel.clone(), METHOD, receiver);
         let bound = Duration::from_millis(limits::CLIENT_TRY_MS);
         let answer = match self.while_receiving(client.unless_deposed(&node, timeout(bound, call))).await? {
             Ok(Ok(answer)) => answer,
@@ -370,14 +370,14 @@ impl Pipeline {
     fn receive_responses(
         &mut self,
         node: &Node,
-        first: Option<Result<wire::Answer, Status>>,
-        responses: &mut Incoming<wire::Answer>,
+        first: Option<Result<SubmitStreamResponse, Status>>,
+        responses: &mut Incoming<SubmitStreamResponse>,
     ) -> Result<(), Error> {
         let now = Instant::now();
         let others = std::iter::from_fn(|| responses.next().now_or_never()).take(self.backlog.sent.len());
         for message in [first].into_iter().chain(others) {
             match message {
-                Some(Ok(answer)) => self.answered(&answer, now),
+                Some(Ok(answer)) => self.answered(answer, now),
                 Some(Err(status)) => {
                     let error = Error::from_status(&status);
                     self.client.report_error(node, &error);
@@ -411,20 +411,20 @@ impl Pipeline {
         Some(request)
     }
 
-    fn answered(&mut self, answer: &wire::Answer, now: Instant) {
+    fn answered(&mut self, answer: SubmitStreamResponse, now: Instant) {
         let Some((sent_at, mut batch)) = self.backlog.sent.remove(&answer.seq) else { return };
         self.silence.begin(now);
         if let Some(observer) = &self.on_answers {
             observer();
         }
         batch.iter().for_each(Waiting::fetch);
-        let (count, mut results) = (batch.len(), answer.results());
+        let (count, mut results) = (batch.len(), answer.results.into_iter());
         let complete = results.len() == count;
         let mut pause = None;
         let mut retried: Option<(usize, Error)> = None;
         batch.retain_mut(|waiting| {
             let result = results.next().filter(|_| complete);
-            match result.map_or_else(|| Err(malformed("a submit with the wrong number of results")), wire::outcome) {
+            match result.map_or_else(|| Err(malformed("a submit with the wrong number of results")), submitted) {
                 Err(error) if order::is_retryable(&error) => {
                     // Full queues and missing leaders are backpressure. The backlog expires the other failures at once.
                     if waiting.deadline > now && (error.is_transient() || error.retry_after().is_some()) {
@@ -438,7 +438,7 @@ impl Pipeline {
                     true
                 }
                 result => {
-                    waiting.answer(result);
+                    waiting.answer(result.map(SubmittedRef::from));
                     false
                 }
             }
@@ -519,8 +519,8 @@ mod tests {
         let (inbox, mut pipeline) = client.submitter().timeout(3 * SECOND).pipeline();
         let began = Instant::now();
         for _ in 0..2 {
-            let mut package = NewPackage::new("jobs", "x");
-            let (keys, package) = (Keys::of(&package), EncodedPackage::new(&mut package, client.nodes.env()));
+            let package = Box::new(NewPackage::new("jobs", "x"));
+            let keys = Keys::of(&package);
             inbox.put(Arrived { package, keys, answer: Answer::Ticket(oneshot::channel().0) });
             pipeline.backlog.receive().await;
             assert!(pipeline.next_request(Instant::now()).is_some(), "it is sent");

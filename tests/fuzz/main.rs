@@ -20,7 +20,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use prost::Message;
-use wharf_base::proto::{read, v1};
+use wharf_base::proto::{codec, v1};
 use wharf_machine::Machine;
 use wharf_machine::command::Batch;
 use wharf_machine::entry::Step;
@@ -37,17 +37,16 @@ libfuzzer_sys::fuzz_target!(init: seeds::write(&TARGET), |input: &[u8]| match TA
     other => panic!("unknown target {other}"),
 });
 
-/// Checks that prost decodes everything that the fast reader accepts to the same message.
+/// The codec scans a request before it decodes it. Whatever it accepts must be the message that prost decodes.
 fn protobuf(input: &[u8]) {
     fn agrees<M: Message + Default + PartialEq + Debug + 'static>(input: &Bytes) {
-        if let Some(fast) = read::message::<M>(input) {
-            assert_eq!(M::decode(input.clone()), Ok(fast));
+        if let Ok(accepted) = codec::decode_bounded::<M>(input.clone()) {
+            assert_eq!(M::decode(input.clone()), Ok(accepted));
         }
     }
     let input = Bytes::copy_from_slice(input);
     agrees::<v1::SubmitStreamRequest>(&input);
     agrees::<v1::WorkRequest>(&input);
-    read::work_response(&input);
 }
 
 /// The row format inside a log entry.

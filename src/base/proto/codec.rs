@@ -1,5 +1,4 @@
-//! The protobuf codec of the generated gRPC code. It adds a limit on items per request, and the fast decoders of
-//! `read`.
+//! The protobuf codec of the generated gRPC code. It adds a limit on items per request.
 //!
 //! An empty package takes two bytes on the wire and hundreds in memory, so a request of a few megabytes could decode to
 //! gigabytes. Its items are therefore counted before it is decoded.
@@ -13,7 +12,7 @@ use prost::{DecodeError, Message};
 use tonic::Status;
 use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-use super::{read, v1};
+use super::v1;
 pub use crate::compat::codec::*;
 use crate::types::limits;
 
@@ -127,7 +126,7 @@ pub fn decode_bounded<U: Message + Default + 'static>(whole: Bytes) -> Result<U,
         shape.count(&whole, &mut budget)?;
     }
     super::filter::refuse_unknown_fields::<U>(&whole)?;
-    read::message(&whole).map_or_else(|| U::decode(whole).map_err(malformed), Ok)
+    U::decode(whole).map_err(malformed)
 }
 
 /// The numbers of a message's fields that count as items, each with the shape of its own contents.

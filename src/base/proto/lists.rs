@@ -1,6 +1,5 @@
-//! Hand-written replacements for three generated messages (see `build.rs`). Deliveries and results are most of a
-//! leader's output, so these types also accept a list that the server has already encoded, without building a message
-//! for each item.
+//! Hand-written replacements for three generated messages (see `build.rs`). They also accept a list that is already encoded,
+//! which the server uses for deliveries and outcomes.
 
 use bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, message, skip_field, uint64};

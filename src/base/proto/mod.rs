@@ -15,8 +15,6 @@ mod lists;
 #[doc(hidden)]
 pub mod outgoing;
 mod package;
-#[doc(hidden)]
-pub mod read;
 mod streams;
 #[doc(hidden)]
 pub mod text;
@@ -24,6 +22,8 @@ mod trace;
 #[doc(hidden)]
 pub mod write;
 
+#[doc(hidden)]
+pub use crate::compat::read;
 pub use package::NotCompleted;
 pub use trace::TraceContext;
 

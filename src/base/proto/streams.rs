@@ -5,7 +5,7 @@ use tonic::Status;
 
 use super::codec::{decode_bounded, malformed};
 use super::incoming::{Pieces, Read};
-use super::{read, v1};
+use super::v1;
 
 impl Read for v1::SubmitStreamRequest {
     fn read(message: Pieces) -> Result<Self, Status> {
@@ -21,8 +21,13 @@ impl Read for v1::WorkRequest {
 
 impl Read for v1::WorkResponse {
     fn read(message: Pieces) -> Result<Self, Status> {
-        let message = message.whole();
-        read::work_response(&message).map_or_else(|| Self::decode(message).map_err(malformed), Ok)
+        Self::decode(message.whole()).map_err(malformed)
+    }
+}
+
+impl Read for v1::SubmitStreamResponse {
+    fn read(message: Pieces) -> Result<Self, Status> {
+        Self::decode(message.whole()).map_err(malformed)
     }
 }
 

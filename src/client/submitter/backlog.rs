@@ -6,14 +6,15 @@
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::time::Duration;
 
+use prost::Message;
 use tokio::time::Instant;
+use wharf_base::proto::v1::SubmitStreamRequest;
 use wharf_base::proto::write::Written;
 use wharf_base::types::limits;
 
 use super::inbox::Receiver;
 use super::order::{Key, Stopped};
 use super::waiting::{Arrived, Waiting};
-use super::wire;
 use crate::Error;
 use crate::call::check_message_size;
 use crate::packages::retry_margin;
@@ -94,7 +95,7 @@ impl Backlog {
         while batch.len() < limit
             && let Some(mut next) = self.unsent.pop_front()
         {
-            let size = next.package.size_bytes() + FRAMING_BYTES;
+            let size = next.package.encoded_len() + FRAMING_BYTES;
             // An oversized package would break every stream that it is sent on.
             if let Err(error) = check_message_size(size).and_then(|()| self.stopped.check(&next.keys)) {
                 next.answer(Err(error));
@@ -117,9 +118,7 @@ impl Backlog {
             busy.extend(batch.iter().flat_map(|waiting| waiting.keys.owned()));
         }
         self.seq += 1;
-        // A larger request has a single package, whose payload is not copied.
-        let capacity = bytes.min(limits::CLIENT_MESSAGE_BYTES);
-        let request = wire::request(self.seq, batch.iter().map(|waiting| &waiting.package), capacity);
+        let request = encode(self.seq, &mut batch);
         self.sent.insert(self.seq, (now, batch));
         Some((request, bytes))
     }
@@ -210,4 +209,13 @@ impl Backlog {
         let refused = !waiting.unknown && (waiting.refusal.is_some() || self.refusal.is_some());
         if refused { waiting.deadline - self.margin } else { waiting.deadline }
     }
+}
+
+/// Encodes a request. The packages are moved into it and back, because a retry needs them again.
+fn encode(seq: u64, batch: &mut [Waiting]) -> Written {
+    let packages = batch.iter_mut().map(|waiting| std::mem::take(&mut *waiting.package)).collect();
+    let request = SubmitStreamRequest { seq, packages, atomic: false };
+    let encoded = Written::of(&request);
+    batch.iter_mut().zip(request.packages).for_each(|(waiting, package)| *waiting.package = package);
+    encoded
 }

@@ -7,8 +7,7 @@ use tokio::time::Instant;
 use wharf_base::types::fetch::fetch_line;
 
 use super::order::{Keys, Stopped};
-use super::wire::EncodedPackage;
-use crate::{Error, Submitted, SubmittedRef};
+use crate::{Error, NewPackage, Submitted, SubmittedRef};
 
 /// Callback that receives the outcome in the submitter's task.
 pub(super) type Then = Box<dyn FnOnce(Result<SubmittedRef<'_>, Error>) + Send>;
@@ -21,14 +20,14 @@ pub(super) enum Answer {
 
 /// A package in the inbox.
 pub(super) struct Arrived {
-    pub package: EncodedPackage,
+    pub package: Box<NewPackage>,
     pub keys: Keys,
     pub answer: Answer,
 }
 
 /// An unconfirmed package. Code that drops one must free its window slot with `Receiver::free_slots`.
 pub(super) struct Waiting {
-    pub package: EncodedPackage,
+    pub package: Box<NewPackage>,
     pub keys: Keys,
     /// Position in submission order.
     pub position: u64,

@@ -4,7 +4,7 @@
 //! and is then removed. A revocation removes a lease at once unless it is `Settling`, where the settlement's outcome
 //! decides.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,7 +19,6 @@ use wharf_base::proto::v1::{Delivery, Extend, Extension, Held, Outcome, SetCredi
 use wharf_base::proto::write::{self, Written};
 use wharf_base::types::limits;
 
-use super::by_fence::ByFence;
 use super::delivery::{Completion, Failure};
 use super::event::{Kind, Name};
 use super::settle::{self, Refusal};
@@ -31,18 +30,18 @@ const REFUSAL_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Ledger {
-    leases: ByFence<Box<Entry>>,
+    leases: BTreeMap<u64, Box<Entry>>,
     /// Prefetched and not started.
-    queued: ByFence,
+    queued: BTreeSet<u64>,
     /// Leases whose settlement is ready to send.
-    unsent: ByFence,
+    unsent: BTreeSet<u64>,
     /// Leases whose settlement was temporarily refused, and is resent at `resend_at`.
-    refused_for_now: ByFence,
+    refused_for_now: BTreeSet<u64>,
     resend_at: Option<Instant>,
     /// When to extend each lease that is running or whose settlement was temporarily refused.
     due: BTreeSet<(Instant, u64)>,
     /// Leases with an extension to send.
-    extend: ByFence,
+    extend: BTreeSet<u64>,
     /// The highest fence received.
     received_fence: u64,
     /// The cluster withholds credit until the next Done, Fail or SetCredit.
@@ -121,7 +120,7 @@ impl Ledger {
     }
 
     pub fn name(&self, fence: u64) -> Option<&Name> {
-        self.leases.get(fence).map(|entry| &entry.name)
+        self.leases.get(&fence).map(|entry| &entry.name)
     }
 
     /// Lists all leases, for a Hello.
@@ -147,15 +146,15 @@ impl Ledger {
             pending: VecDeque::new(),
             due: None,
         };
-        let entry = self.leases.add(fence, Box::new(entry))?;
-        self.queued.add(fence, ());
-        Some(&entry.name)
+        let btree_map::Entry::Vacant(place) = self.leases.entry(fence) else { return None };
+        self.queued.insert(fence);
+        Some(&place.insert(Box::new(entry)).name)
     }
 
     /// Starts the oldest prefetched package. If `extend` is false, its lease is not extended automatically.
     pub fn start(&mut self, now: Instant, extend: bool) -> Option<(Name, Delivery, CancellationToken)> {
         let fence = self.queued.pop_first()?;
-        let entry = self.leases.get_mut(fence)?;
+        let entry = self.leases.get_mut(&fence)?;
         let token = CancellationToken::new();
         let stage = std::mem::replace(&mut entry.stage, Stage::Running(token.clone()));
         let Stage::Queued(delivery) = stage else { return None };
@@ -169,7 +168,7 @@ impl Ledger {
     /// `Settling`, or `Running` if the package snoozes.
     pub fn work_next(&mut self, work: impl FnOnce(&Name, Delivery) -> Result<Completion, Failure>) -> bool {
         let Some(fence) = self.queued.pop_first() else { return false };
-        let Some(entry) = self.leases.get_mut(fence) else { return true };
+        let Some(entry) = self.leases.get_mut(&fence) else { return true };
         let Stage::Queued(delivery) = &mut entry.stage else { return true };
         let result = settle::within_limits(work(&entry.name, std::mem::take(delivery)));
         if result.as_ref().is_err_and(Failure::is_suspension) {
@@ -177,13 +176,13 @@ impl Ledger {
             return true;
         }
         entry.stage = Stage::Settling { result, sent: false };
-        self.unsent.add(fence, ());
+        self.unsent.insert(fence);
         true
     }
 
     /// Records a handler's result. Returns false, and discards the result, if the lease has ended.
     pub fn finish(&mut self, fence: u64, result: Result<Completion, Failure>) -> bool {
-        let Some(entry) = self.leases.get_mut(fence) else { return false };
+        let Some(entry) = self.leases.get_mut(&fence) else { return false };
         if !matches!(entry.stage, Stage::Running(_)) {
             return false;
         }
@@ -193,9 +192,9 @@ impl Ledger {
         }
         let can_send = entry.in_flight.is_none();
         self.clear_due(fence);
-        self.extend.remove(fence);
+        self.extend.remove(&fence);
         if can_send {
-            self.unsent.add(fence, ());
+            self.unsent.insert(fence);
         }
         true
     }
@@ -204,16 +203,16 @@ impl Ledger {
     pub fn recall(&mut self, count: usize) {
         for _ in 0..count {
             let Some(fence) = self.queued.pop_last() else { return };
-            if let Some(entry) = self.leases.get_mut(fence) {
+            if let Some(entry) = self.leases.get_mut(&fence) {
                 entry.stage = Stage::Settling { result: Err(Failure::release()), sent: false };
-                self.unsent.add(fence, ());
+                self.unsent.insert(fence);
             }
         }
     }
 
     /// Queues a handler's extension.
     pub fn queue_renewal(&mut self, fence: u64, renewal: Renewal) {
-        match self.leases.get_mut(fence) {
+        match self.leases.get_mut(&fence) {
             Some(entry) if entry.pending.len() >= limits::CLIENT_MAX_EXTENSIONS_WAITING => {
                 renewal.answer(Err(Error::refused(
                     Code::ResourceExhausted,
@@ -229,7 +228,7 @@ impl Ledger {
             Some(entry) if matches!(entry.stage, Stage::Running(_)) => {
                 entry.pending.push_back(renewal);
                 if entry.in_flight.is_none() {
-                    self.extend.add(fence, ());
+                    self.extend.insert(fence);
                 }
             }
             _ => renewal.answer(Err(Error::refused(Code::FailedPrecondition, "the lease was lost"))),
@@ -238,7 +237,7 @@ impl Ledger {
 
     /// Handles a revocation by the cluster.
     pub fn revoke(&mut self, fence: u64, why: &str) -> Option<Change> {
-        let settling = matches!(self.leases.get(fence)?.stage, Stage::Settling { .. });
+        let settling = matches!(self.leases.get(&fence)?.stage, Stage::Settling { .. });
         if settling {
             return None;
         }
@@ -256,7 +255,7 @@ impl Ledger {
         if result.as_ref().is_err_and(|error| error.reason() == reason::EPOCH_OVER) {
             return None;
         }
-        let entry = self.leases.get_mut(outcome.fence)?;
+        let entry = self.leases.get_mut(&outcome.fence)?;
         match entry.in_flight.take() {
             Some(renewal) => self.extended(outcome.fence, *renewal, result, now),
             None => self.settled(outcome.fence, result, now, false),
@@ -275,7 +274,7 @@ impl Ledger {
         self.extend.clear();
         self.resend_at = None;
         let mut running = Vec::new();
-        for (fence, entry) in self.leases.iter_mut() {
+        for (&fence, entry) in &mut self.leases {
             if let Some(renewal) = entry.in_flight.take() {
                 entry.pending.push_front(*renewal);
             }
@@ -285,17 +284,17 @@ impl Ledger {
                 Stage::Settling { sent, .. } => {
                     *sent = false;
                     entry.pending.drain(..).for_each(|renewal| renewal.answer(Err(unanswered())));
-                    self.unsent.add(fence, ());
+                    self.unsent.insert(fence);
                 }
             }
             if !entry.pending.is_empty() {
-                self.extend.add(fence, ());
+                self.extend.insert(fence);
             }
         }
         // The cluster moved each deadline to half a lease from now at least.
         // It does so only a few times, so an extension that is already planned is never postponed.
         for fence in running {
-            if self.leases.get(fence).is_some_and(|entry| entry.due.is_none_or(|due| due > now + entry.length / 6)) {
+            if self.leases.get(&fence).is_some_and(|entry| entry.due.is_none_or(|due| due > now + entry.length / 6)) {
                 self.set_due(fence, now, 6);
             }
         }
@@ -312,10 +311,10 @@ impl Ledger {
                     Some(status) => Err(Error::from_rpc(&status)),
                     None => Ok(()),
                 };
-                let entry = self.leases.get_mut(fence)?;
+                let entry = self.leases.get_mut(&fence)?;
                 match entry.stage {
                     Stage::Settling { .. } => {
-                        self.unsent.remove(fence);
+                        self.unsent.remove(&fence);
                         self.settled(fence, result, now, true)
                     }
                     _ => self.revoke(fence, "settled by another process using the same session"),
@@ -325,14 +324,14 @@ impl Ledger {
     }
 
     fn extended(&mut self, fence: u64, renewal: Renewal, result: Result<(), Error>, now: Instant) -> Option<Change> {
-        let entry = self.leases.get_mut(fence)?;
+        let entry = self.leases.get_mut(&fence)?;
         if let Stage::Settling { .. } = entry.stage {
-            self.unsent.add(fence, ());
+            self.unsent.insert(fence);
             renewal.answer(result);
             return None;
         }
         if !entry.pending.is_empty() {
-            self.extend.add(fence, ());
+            self.extend.insert(fence);
         }
         let refusal = result.as_ref().err().map(Refusal::of);
         let is_from_handler = renewal.reply.is_some();
@@ -342,7 +341,7 @@ impl Ledger {
         renewal.answer(result);
         match refusal {
             None => {
-                if let Some(entry) = self.leases.get_mut(fence)
+                if let Some(entry) = self.leases.get_mut(&fence)
                     && let Some(by) = requested
                 {
                     (entry.length, entry.by) = (by, Some(by));
@@ -363,7 +362,7 @@ impl Ledger {
 
     /// `recorded` means that the outcome was stored earlier and came with a Welcome, so a refusal is final.
     fn settled(&mut self, fence: u64, result: Result<(), Error>, now: Instant, recorded: bool) -> Option<Change> {
-        let entry = self.leases.get_mut(fence)?;
+        let entry = self.leases.get_mut(&fence)?;
         let Stage::Settling { result: ended, sent } = &mut entry.stage else { return None };
         if !*sent && !recorded {
             return None;
@@ -380,7 +379,7 @@ impl Ledger {
                     self.warning = Some((entry.name.clone(), error));
                 }
                 *sent = false;
-                self.refused_for_now.add(fence, ());
+                self.refused_for_now.insert(fence);
                 let at = now + Duration::from_millis(limits::CLIENT_RESEND_MS);
                 self.resend_at.get_or_insert(at);
                 // Refusals may outlast the lease, so extend it, and at once if it was not being extended.
@@ -393,12 +392,12 @@ impl Ledger {
                 let why = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
                 *ended = Err(Failure::new(format!("the completion was rejected: {why}")));
                 *sent = false;
-                self.unsent.add(fence, ());
+                self.unsent.insert(fence);
                 return None;
             }
             _ => {}
         }
-        let entry = self.leases.remove(fence)?;
+        let entry = self.leases.remove(&fence)?;
         if let Some(at) = entry.due {
             self.due.remove(&(at, fence));
         }
@@ -417,7 +416,7 @@ impl Ledger {
             && at <= now
         {
             self.due.pop_first();
-            if let Some(entry) = self.leases.get_mut(fence) {
+            if let Some(entry) = self.leases.get_mut(&fence) {
                 // A settlement in flight makes the extension unnecessary. If it is refused, the extension is still due.
                 if matches!(entry.stage, Stage::Settling { sent: true, .. }) {
                     continue;
@@ -426,17 +425,17 @@ impl Ledger {
                 // If another extension is pending, its response schedules the next one.
                 if entry.in_flight.is_none() && entry.pending.is_empty() {
                     entry.pending.push_back(Renewal::automatic(entry.by));
-                    self.extend.add(fence, ());
+                    self.extend.insert(fence);
                     // The settlement waits for the extension's response.
-                    self.unsent.remove(fence);
-                    self.refused_for_now.remove(fence);
+                    self.unsent.remove(&fence);
+                    self.refused_for_now.remove(&fence);
                 }
             }
         }
         if self.resend_at.is_some_and(|at| at <= now) {
             self.resend_at = None;
             while let Some(fence) = self.refused_for_now.pop_first() {
-                self.unsent.add(fence, ());
+                self.unsent.insert(fence);
             }
         }
     }
@@ -483,7 +482,7 @@ impl Ledger {
         let (mut extensions, mut bytes) = (Vec::new(), 0);
         while extensions.len() < limits::MAX_SETTLEMENTS_PER_MESSAGE && bytes < limits::CLIENT_MESSAGE_BYTES {
             let Some(fence) = self.extend.pop_first() else { break };
-            let Some(entry) = self.leases.get_mut(fence) else { continue };
+            let Some(entry) = self.leases.get_mut(&fence) else { continue };
             let Some(renewal) = entry.pending.pop_front() else { continue };
             bytes += renewal.checkpoint.len();
             extensions.push(Extension {
@@ -509,7 +508,7 @@ impl Ledger {
         while count < max
             && let Some(fence) = self.unsent.pop_first()
         {
-            let Some(entry) = self.leases.get_mut(fence) else { continue };
+            let Some(entry) = self.leases.get_mut(&fence) else { continue };
             let Stage::Settling { result, sent } = &mut entry.stage else { continue };
             if *kind.get_or_insert(settle::kind(result)) != settle::kind(result) {
                 left.push(fence);
@@ -528,7 +527,7 @@ impl Ledger {
         }
         // In reverse, so that each insert is at the front.
         for fence in left.into_iter().rev() {
-            self.unsent.add(fence, ());
+            self.unsent.insert(fence);
         }
         self.credit_withheld = kind? == Kind::Release;
         // A `WorkRequest`.
@@ -541,9 +540,9 @@ impl Ledger {
     /// Removes a lease that ended without a settlement, and cancels its handler.
     pub fn remove(&mut self, fence: u64, why: &str) -> Option<Name> {
         self.clear_due(fence);
-        self.queued.remove(fence);
-        self.extend.remove(fence);
-        let entry = *self.leases.remove(fence)?;
+        self.queued.remove(&fence);
+        self.extend.remove(&fence);
+        let entry = *self.leases.remove(&fence)?;
         let gone = || Error::refused(Code::FailedPrecondition, format!("the lease was lost: {why}"));
         entry
             .in_flight
@@ -569,7 +568,7 @@ impl Ledger {
     /// Schedules an extension after 1/`part` of the lease's duration.
     fn set_due(&mut self, fence: u64, now: Instant, part: u32) {
         self.clear_due(fence);
-        if let Some(entry) = self.leases.get_mut(fence)
+        if let Some(entry) = self.leases.get_mut(&fence)
             && matches!(entry.stage, Stage::Running(_))
             && !entry.manual
         {
@@ -580,7 +579,7 @@ impl Ledger {
     }
 
     fn clear_due(&mut self, fence: u64) {
-        if let Some(entry) = self.leases.get_mut(fence)
+        if let Some(entry) = self.leases.get_mut(&fence)
             && let Some(at) = entry.due.take()
         {
             self.due.remove(&(at, fence));

@@ -14,7 +14,6 @@
 //! - A suspension is a unary call, made after the handler has returned. Only its response decides the lease's outcome.
 
 mod builder;
-mod by_fence;
 mod context;
 mod delivery;
 mod event;

@@ -1,30 +1,24 @@
-//! Encodes the per-package results of submits and settlements while their requests are read, without building messages
-//! first.
-//!
-//! A stream returns hundreds of results at once. The bytes decode to the same messages that prost would have encoded.
+//! Builds the per-package results of submits and settlements, within the size that a default gRPC client accepts.
 
 use prost::Message;
 use wharf_base::proto::v1;
-use wharf_base::proto::write::{bytes, bytes_len, head, number, number_len};
 
 use crate::api::errors::{self, BatchBudget, Refusal};
 use crate::dispatch::Settled;
 
-/// The encoded size of a result with a UUID and a short queue name.
-const RESULT_BYTES: usize = 80;
+/// The encoded size of an outcome with a UUID and a short queue name.
+const OUTCOME_BYTES: usize = 80;
 
 /// Preallocates for this many settlements.
 pub fn with_capacity(settlements: usize) -> Settled {
-    Settled { written: Vec::with_capacity(settlements * RESULT_BYTES), ..Settled::default() }
+    Settled { written: Vec::with_capacity(settlements * OUTCOME_BYTES), ..Settled::default() }
 }
 
 /// Appends a successful outcome, with the queue and id as the client sent them. A refusal can be added later.
 pub fn push_ok(queue: &str, id: &str, fence: u64, Settled { count, written, .. }: &mut Settled) {
-    let (queue, id) = (queue.as_bytes(), id.as_bytes());
-    head(1, bytes_len(queue) + bytes_len(id) + number_len(fence), written);
-    bytes(1, queue, written);
-    bytes(2, id, written);
-    number(3, fence, written);
+    let outcome = v1::Outcome { queue: queue.to_owned(), id: id.to_owned(), fence, status: None };
+    // Concatenated messages decode as one, with their lists joined.
+    v1::Settled::from(vec![outcome]).encode_raw(written);
     *count += 1;
 }
 
@@ -55,53 +49,6 @@ pub fn bounded(mut results: Vec<v1::SubmitResult>) -> Vec<v1::SubmitResult> {
     results
 }
 
-/// The results of one submit request, in the order of its packages.
-#[derive(Default)]
-pub struct Results {
-    /// Encoded fields of a `SubmitStreamResponse`, used while every result is only a queue and an id.
-    written: Vec<u8>,
-    /// All results, once any of them needs more than that.
-    decoded: Vec<v1::SubmitResult>,
-}
-
-impl Results {
-    pub fn with_capacity(packages: usize) -> Self {
-        Self { written: Vec::with_capacity(packages * RESULT_BYTES), decoded: Vec::new() }
-    }
-
-    /// Appends a successful result. An error can be added later.
-    pub fn push_ok(&mut self, queue: &str, id: &str) {
-        if self.decoded.is_empty() {
-            let (queue, id) = (queue.as_bytes(), id.as_bytes());
-            head(2, bytes_len(queue) + bytes_len(id), &mut self.written);
-            bytes(1, queue, &mut self.written);
-            bytes(2, id, &mut self.written);
-        } else {
-            self.decoded.push(v1::SubmitResult { queue: queue.to_owned(), id: id.to_owned(), ..Default::default() });
-        }
-    }
-
-    /// Decodes the results if necessary, so that they can be read or changed.
-    pub fn decoded(&mut self) -> &mut Vec<v1::SubmitResult> {
-        if !self.written.is_empty() {
-            let written = std::mem::take(&mut self.written);
-            self.decoded = v1::SubmitStreamResponse::decode(&written[..]).expect("this module encoded it").results;
-        }
-        &mut self.decoded
-    }
-
-    /// The response to a streamed request.
-    pub fn into_response(self, seq: u64, revision: u64) -> v1::SubmitStreamResponse {
-        let mut response = match self.decoded.is_empty() {
-            true => v1::SubmitStreamResponse::written(self.written),
-            false => bounded(self.decoded).into(),
-        };
-        response.seq = seq;
-        response.revision = revision;
-        response
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -128,29 +75,6 @@ mod tests {
             let expected = v1::Settled::from(expected.collect::<Vec<_>>());
             assert_eq!(outcomes(settled, |_, _| {}).encode_to_vec(), expected.encode_to_vec());
         }
-    }
-
-    #[test]
-    fn results_decode_the_same_in_both_forms() {
-        let results = || {
-            let mut results = Results::with_capacity(2);
-            results.push_ok("jobs", "a");
-            results.push_ok("jobs", "b");
-            results
-        };
-        let read = |results: Results| {
-            let response = v1::SubmitStreamResponse::decode(&results.into_response(7, 9).encode_to_vec()[..]).unwrap();
-            assert_eq!((response.seq, response.revision), (7, 9));
-            response.results
-        };
-        let result =
-            |id: &str, duplicate| v1::SubmitResult { queue: "jobs".into(), id: id.into(), duplicate, error: None };
-        assert_eq!(read(results()), [result("a", false), result("b", false)]);
-        let mut changed = results();
-        changed.decoded()[1].duplicate = true;
-        changed.push_ok("jobs", "c");
-        assert_eq!(read(changed), [result("a", false), result("b", true), result("c", false)]);
-        assert_eq!(read(Results::default()), []);
     }
 
     #[test]

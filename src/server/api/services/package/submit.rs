@@ -25,7 +25,7 @@ use wharf_machine::{Outcome, Reject, Reply};
 use crate::api::admission::rejections;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
-use crate::api::convert::responses::{Results, bounded};
+use crate::api::convert::responses::bounded;
 use crate::api::errors::{self, Refusal};
 use crate::api::request::authorize::Verdict;
 use crate::api::request::coalesce::{Coalesce, Inbound, SMALL_REQUEST_ITEMS, Size};
@@ -38,7 +38,6 @@ impl Rpc for v1::SubmitRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<v1::SubmitResponse, Refusal> {
         let Admitted { submit, mut results, refusal } =
             admit(core, call, Cow::Borrowed(&self.packages), self.atomic).await;
-        let mut results = std::mem::take(results.decoded());
         if let Some(refusal) = refusal {
             return Err(core.rejections.report_request(&results, refusal).await);
         }
@@ -104,12 +103,11 @@ pub fn reindex(reject: Reject, index: usize) -> Reject {
 
 /// Resolves `forward_to` listeners, and moves packages that violate a schema from `submit` to errors in `results`. One
 /// violation fails an atomic request.
-async fn check_schemas(core: &Core, submit: &mut Submit, results: &mut Results) -> Result<(), Refusal> {
+async fn check_schemas(core: &Core, submit: &mut Submit, results: &mut [v1::SubmitResult]) -> Result<(), Refusal> {
     core.check_forward_listeners(&mut submit.packages).await;
     if !core.raft.knows_schemas() {
         return Ok(());
     }
-    let results = results.decoded();
     let open = results.iter().enumerate().filter(|(_, result)| result.error.is_none());
     let open: Vec<usize> = open.map(|(index, _)| index).collect();
     let cases = core.schemas.cases(&submit.packages, |place| format!("packages[{}].payload", open[place]));
@@ -132,7 +130,7 @@ struct Admitted {
     /// The packages to propose.
     submit: Submit,
     /// A result for each package of the request. Those that were refused already have their error.
-    results: Results,
+    results: Vec<v1::SubmitResult>,
     /// Set if the whole request is refused. A unary call fails with it, while a stream only returns the results.
     refusal: Option<Refusal>,
 }
@@ -151,7 +149,7 @@ async fn admit(core: &Core, call: &Call, packages: Cow<'_, [v1::NewPackage]>, at
     check.stamp(&mut admitted.submit.packages);
     if let Err(refusal) = check_schemas(core, &mut admitted.submit, &mut admitted.results).await {
         admitted.submit.packages.clear();
-        refuse_open(admitted.results.decoded(), refusal.clone());
+        refuse_open(&mut admitted.results, refusal.clone());
         admitted.refusal = Some(refusal);
     }
     admitted
@@ -162,8 +160,7 @@ fn refuse_count(count: usize) -> Option<Admitted> {
     let mut problems = Problems::default();
     problems.items("packages", count, limits::MAX_PACKAGES_PER_SUBMIT, true);
     let refusal = problems.check().err()?;
-    let mut results = Results::default();
-    results.decoded().push(v1::SubmitResult { error: Some(errors::message(refusal.clone())), ..Default::default() });
+    let results = vec![v1::SubmitResult { error: Some(errors::message(refusal.clone())), ..Default::default() }];
     Some(Admitted { submit: Submit::default(), results, refusal: Some(refusal) })
 }
 
@@ -176,7 +173,7 @@ fn prepare(
     authorize: impl Fn(&v1::NewPackage) -> Verdict,
 ) -> Admitted {
     let count = packages.len();
-    let mut results = Results::with_capacity(count);
+    let mut results = Vec::with_capacity(count);
     let (mut refused, mut denied) = (Problems::default(), None);
     // Reused for each package, and almost always empty.
     let mut problems = Problems::default();
@@ -185,24 +182,25 @@ fn prepare(
         if let Err(reject) = authorize(&package) {
             let error = Some(errors::message(reject.clone().into()));
             denied.get_or_insert(reject);
-            results.decoded().push(v1::SubmitResult { queue: package.queue, id: package.id, duplicate: false, error });
+            results.push(v1::SubmitResult { queue: package.queue, id: package.id, duplicate: false, error });
             return None;
         }
         let at = At::Item("packages", index);
         let package = convert::new_package(package, at, knows_flow, &mut problems, || convert::mint_id(env));
         if problems.is_empty() {
-            results.push_ok(&package.queue, &package.id);
+            let (queue, id) = (package.queue.clone(), package.id.clone());
+            results.push(v1::SubmitResult { queue, id, duplicate: false, error: None });
             return Some(package);
         }
         refused.extend(&problems);
         let error = std::mem::take(&mut problems).check().err().map(errors::message);
-        results.decoded().push(v1::SubmitResult { queue: package.queue, id: package.id, duplicate: false, error });
+        results.push(v1::SubmitResult { queue: package.queue, id: package.id, duplicate: false, error });
         None
     });
     let mut good: Vec<_> = good.collect();
     if atomic && good.len() < count {
         good.clear();
-        refuse_open(results.decoded(), Refusal::AtomicRefused);
+        refuse_open(&mut results, Refusal::AtomicRefused);
     }
     // If no package is left, the first denial takes precedence over the invalid fields.
     let refusal = if good.is_empty() { denied.map(Refusal::from).or_else(|| refused.check().err()) } else { None };
@@ -331,7 +329,7 @@ struct Waiting {
 
 struct PendingRequest {
     seq: u64,
-    results: Results,
+    results: Vec<v1::SubmitResult>,
     /// How many of the command's packages belong to this request.
     proposed: usize,
 }
@@ -341,16 +339,16 @@ impl Waiting {
     fn fill(&mut self, mut each: &[Result<Submitted, Reject>]) {
         for PendingRequest { results, proposed, .. } in &mut self.requests {
             let own = each.split_off(..*proposed).expect("the state machine replies for each package");
-            // Usually all packages are new, and the encoded results are already correct.
+            // Usually all packages are new, and the results are already correct.
             if !own.iter().all(|submitted| matches!(submitted, Ok(Submitted { duplicate: false, .. }))) {
-                fill(results.decoded(), own);
+                fill(results, own);
             }
         }
     }
 
     fn refuse(&mut self, refusal: &Refusal) {
         for pending_request in &mut self.requests {
-            refuse_open(pending_request.results.decoded(), refusal.clone());
+            refuse_open(&mut pending_request.results, refusal.clone());
         }
     }
 }
@@ -364,7 +362,12 @@ impl Pending {
     }
 
     fn respond(&self, Waiting { requests, permit }: Waiting, revision: u64) {
-        let each: Vec<_> = requests.into_iter().map(|one| one.results.into_response(one.seq, revision)).collect();
+        let response = |PendingRequest { seq, results, .. }| {
+            let mut response = v1::SubmitStreamResponse::from(bounded(results));
+            (response.seq, response.revision) = (seq, revision);
+            response
+        };
+        let each: Vec<_> = requests.into_iter().map(response).collect();
         let mut responses = Responses { each: each.into_iter(), permits: Some(permit) };
         if responses.each.as_slice().iter().any(|response| rejections::any_invalid(&response.results)) {
             let (core, outbound) = (self.core.clone(), self.outbound.clone());
@@ -405,20 +408,20 @@ mod tests {
         v1::NewPackage { queue: queue.into(), id: "a".into(), ..Default::default() }
     }
 
-    fn codes(results: &mut Results) -> Vec<i32> {
-        results.decoded().iter().map(|result| result.error.as_ref().map_or(0, |error| error.code)).collect()
+    fn codes(results: &[v1::SubmitResult]) -> Vec<i32> {
+        results.iter().map(|result| result.error.as_ref().map_or(0, |error| error.code)).collect()
     }
 
     #[test]
     fn a_bad_package_is_refused_alone_unless_the_request_is_atomic() {
         let packages = vec![package("q"), package("no queue"), package("r")];
-        let mut prepared = prepare(packages.clone(), false, &Env::real(), true, |_| Ok(()));
-        assert_eq!(codes(&mut prepared.results), [0, tonic::Code::InvalidArgument as i32, 0]);
+        let prepared = prepare(packages.clone(), false, &Env::real(), true, |_| Ok(()));
+        assert_eq!(codes(&prepared.results), [0, tonic::Code::InvalidArgument as i32, 0]);
         assert_eq!(prepared.submit.packages.len(), 2);
 
-        let mut prepared = prepare(packages, true, &Env::real(), true, |_| Ok(()));
+        let prepared = prepare(packages, true, &Env::real(), true, |_| Ok(()));
         let (bad, other) = (tonic::Code::InvalidArgument as i32, tonic::Code::FailedPrecondition as i32);
-        assert_eq!(codes(&mut prepared.results), [other, bad, other]);
+        assert_eq!(codes(&prepared.results), [other, bad, other]);
         assert!(prepared.submit.packages.is_empty());
         assert!(matches!(prepared.refusal, Some(Refusal::BadFields(_))));
     }
@@ -426,8 +429,8 @@ mod tests {
     #[test]
     fn an_empty_or_oversized_request_gets_one_result() {
         for count in [0, limits::MAX_PACKAGES_PER_SUBMIT + 1] {
-            let mut refused = refuse_count(count).expect("the count is invalid");
-            assert_eq!(codes(&mut refused.results), [tonic::Code::InvalidArgument as i32]);
+            let refused = refuse_count(count).expect("the count is invalid");
+            assert_eq!(codes(&refused.results), [tonic::Code::InvalidArgument as i32]);
         }
     }
 }
