@@ -365,24 +365,46 @@ mod tests {
         assert_eq!(open(&disk, 1).expect("the loss is accepted").log.vote(), None);
     }
 
+    /// Appends an entry of this size, and returns its id.
+    fn append(storage: &Storage, index: u64, bytes: usize) -> LogId {
+        let id = LogId { term: 1, index };
+        let entry = crate::Entry { id, kind: crate::Kind::Blank, payload: vec![1; bytes].into() };
+        storage.log.append(vec![entry], Box::new(drop)).expect("appended");
+        id
+    }
+
+    /// Asserts that after a crash and the loss of any number of the newest segments, the log is refused or ends with `last`.
+    fn assert_lost_segments_are_detected(disk: &SimDisk, last: LogId) {
+        let mut files = disk.list(Path::new("/data/log")).expect("listed");
+        files.sort();
+        let crashed = disk.fork();
+        crashed.crash(Crash::DropUnsynced);
+        for name in files.iter().rev() {
+            crashed.remove(&Path::new("/data/log").join(name)).expect("removed");
+            if let Ok(opened) = open(&crashed.fork(), 1) {
+                assert_eq!(opened.log.ends().last, Some(last), "without {name} and later segments");
+            }
+        }
+    }
+
     #[test]
     fn a_log_without_its_newest_segments_is_refused_after_a_crash() {
         let disk = SimDisk::new();
         let storage = open(&disk, 1).expect("created");
         for index in 0..20 {
-            let id = LogId { term: 1, index };
-            let entry = crate::Entry { id, kind: crate::Kind::Blank, payload: vec![1; 1000].into() };
-            storage.log.append(vec![entry], Box::new(drop)).expect("appended");
-            let mut files = disk.list(Path::new("/data/log")).expect("listed");
-            files.sort();
-            let crashed = disk.fork();
-            crashed.crash(Crash::DropUnsynced);
-            for name in files.iter().rev() {
-                crashed.remove(&Path::new("/data/log").join(name)).expect("removed");
-                if let Ok(opened) = open(&crashed.fork(), 1) {
-                    assert_eq!(opened.log.ends().last, Some(id), "without {name} and later segments");
-                }
-            }
+            assert_lost_segments_are_detected(&disk, append(&storage, index, 1000));
+        }
+    }
+
+    #[test]
+    fn a_segment_that_was_begun_on_a_full_disk_is_recorded_once_there_is_space() {
+        let disk = SimDisk::new();
+        let storage = open(&disk, 1).expect("created");
+        for index in (0..40).step_by(2) {
+            disk.fill();
+            append(&storage, index, 1000);
+            disk.set_capacity(None);
+            assert_lost_segments_are_detected(&disk, append(&storage, index + 1, 1));
         }
     }
 

@@ -19,6 +19,7 @@ pub(crate) struct WatermarkFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     incarnation: u64,
+    is_failing: bool,
 }
 
 /// A flush that the log must contain.
@@ -30,7 +31,7 @@ pub(crate) struct Watermark {
 
 impl WatermarkFile {
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, incarnation: u64) -> Self {
-        Self { disk, path: dir.join(NAME), incarnation }
+        Self { disk, path: dir.join(NAME), incarnation, is_failing: false }
     }
 
     fn text(&self, flush: u64) -> String {
@@ -52,10 +53,13 @@ impl WatermarkFile {
         Some(Watermark { flush: flush?, path: self.path.clone() })
     }
 
-    /// Records a flush that was synced. After a failure, such as on a full disk, the previous record is still valid.
-    pub fn write(&self, flush: u64) {
-        if let Err(error) = write_whole(&*self.disk, &self.path, self.text(flush).as_bytes()) {
+    /// Records a flush that was synced, and returns whether that succeeded. After a failure, such as on a full disk, the previous
+    /// record is still valid. Only the first of consecutive failures is logged.
+    pub fn write(&mut self, flush: u64) -> bool {
+        let written = write_whole(&*self.disk, &self.path, self.text(flush).as_bytes());
+        if let (Err(error), false) = (&written, std::mem::replace(&mut self.is_failing, written.is_err())) {
             tracing::warn!(%error, "cannot record the end of the log");
         }
+        written.is_ok()
     }
 }

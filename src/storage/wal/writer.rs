@@ -103,9 +103,9 @@ impl Writer {
     }
 
     /// Advances the watermark to the last flush that was synced.
-    pub fn record_end(&self) {
-        if let Some(watermark) = &self.watermark {
-            watermark.write(self.flush - 1);
+    pub fn record_end(&mut self) {
+        if self.watermark.as_mut().is_some_and(|watermark| watermark.write(self.flush - 1)) {
+            self.recorded_segment = Some(self.active.number);
         }
     }
 
@@ -238,7 +238,7 @@ impl Writer {
             self.offset += len as u64;
             self.flush += 1;
             self.encoder.next_flush(len, self.flush, limits::MAX_FLUSH_BYTES);
-            if self.recorded_segment.replace(self.active.number) != Some(self.active.number) {
+            if self.recorded_segment != Some(self.active.number) {
                 self.record_end();
             }
         }
