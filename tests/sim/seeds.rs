@@ -152,6 +152,12 @@ fn the_cluster_recovers_from_incidents() {
     assert!(!is_full() || missing.is_empty(), "no seed covered {missing:?}");
 }
 
+/// In this seed a leader finds a log segment missing while it is cut off, and steps down before its purge has run.
+#[test]
+fn a_repair_continues_after_the_leader_steps_down() {
+    assert_pass(&reports([242_287_048_280_072].into_iter(), &INCIDENT), &INCIDENT);
+}
+
 #[test]
 fn a_node_is_replaced_while_members_change() {
     assert_pass(&reports(1..=tier().replacements, &REPLACEMENT), &REPLACEMENT);

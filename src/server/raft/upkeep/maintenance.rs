@@ -77,7 +77,7 @@ impl Requests {
 impl Maintenance {
     /// The task. It runs until Raft stops.
     pub async fn run(self) -> Result<(), openraft::errors::Fatal<TypeConfig>> {
-        let (metrics, mut requests) = (self.raft.metrics(), Requests::default());
+        let (metrics, mut requests, mut last_purge) = (self.raft.metrics(), Requests::default(), 0);
         loop {
             sleep(CHECK_EVERY).await;
             let view = metrics.borrow_watched().clone();
@@ -90,7 +90,10 @@ impl Maintenance {
                 self.raft.trigger().snapshot().await?;
             }
             if let Some(upto) = self.purge_index(&view) {
-                self.raft.trigger().purge_log(upto).await?;
+                // A leader postpones a purge while it sends those entries, and does not resume it after stepping down. Raft ignores
+                // a request that is not above the previous one, and limits any other to the snapshot.
+                last_purge = upto.max(last_purge + u64::from(!view.state.is_leader()));
+                self.raft.trigger().purge_log(last_purge).await?;
             }
             if let Some(to) = self.successor() {
                 tracing::warn!(to, "the disk is full; transferring leadership");
