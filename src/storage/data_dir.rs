@@ -112,6 +112,10 @@ impl LockedDir {
         let Self { snapshots, payloads, is_new, identity, options, disk, dir, lock } = self;
         let watermark = Some(WatermarkFile::new(Arc::clone(&disk), &dir, identity.incarnation));
         let log = Wal::open_after(Arc::clone(&disk), &dir.join(LOG), identity.incarnation, options, replay, watermark)?;
+        if is_new {
+            // Allocate the record now, because the disk may be full by the first flush.
+            log.record_end()?;
+        }
         Ok(Storage {
             is_new,
             snapshots: snapshots.throttled_by(log.stats()),
@@ -162,8 +166,10 @@ impl Storage {
     pub fn close(&self) {
         self.log.close();
         self.payloads.close();
-        if self.log.fatal().borrow().is_none() {
-            self.log.record_end();
+        if self.log.fatal().borrow().is_none()
+            && let Err(error) = self.log.record_end()
+        {
+            tracing::warn!(%error, "cannot record the end of the log");
         }
         if let Err(error) = self.acknowledged.save() {
             tracing::warn!(%error, "cannot record the members' positions");
@@ -281,7 +287,7 @@ mod tests {
         segment_bytes: 4096,
         first_segment_bytes: 4096,
         cache_bytes: 4096,
-        secret: None,
+        secret: Some(1),
     };
 
     fn open(disk: &SimDisk, incarnation: u64) -> Result<Storage, Error> {
@@ -397,14 +403,43 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_that_was_begun_on_a_full_disk_is_recorded_once_there_is_space() {
+    fn a_segment_that_is_begun_on_a_full_disk_is_recorded() {
         let disk = SimDisk::new();
         let storage = open(&disk, 1).expect("created");
         for index in (0..40).step_by(2) {
             disk.fill();
-            append(&storage, index, 1000);
+            let last = append(&storage, index, 1000);
             disk.set_capacity(None);
-            assert_lost_segments_are_detected(&disk, append(&storage, index + 1, 1));
+            assert_lost_segments_are_detected(&disk, last);
+            // Prepares the next segment.
+            append(&storage, index + 1, 1);
+        }
+    }
+
+    #[test]
+    fn a_flush_that_cannot_be_recorded_is_not_acknowledged() {
+        let disk = SimDisk::new();
+        drop(open(&disk, 1).expect("created"));
+        disk.remove(Path::new("/data/clean-stop")).expect("removed");
+        let storage = open(&disk, 1).expect("opened");
+        disk.fill();
+        let (sender, result) = std::sync::mpsc::channel();
+        let vote = Vote { term: 1, node: 1, committed: false };
+        let _ = storage.log.save_vote(vote, Box::new(move |saved| sender.send(saved).expect("sent")));
+        let error = result.try_recv().expect("answered").expect_err("not recorded").to_string();
+        assert!(error.contains("no space"), "{error}");
+    }
+
+    #[test]
+    fn an_invalid_record_of_any_length_is_replaced() {
+        for len in [0, 10, 200, 1000] {
+            let disk = SimDisk::new();
+            open(&disk, 1).expect("created").close();
+            disk.damage(Path::new("/data/clean-stop"), |bytes| *bytes = vec![b'x'; len]);
+            let storage = open(&disk, 1).expect("opened");
+            for index in 0..6 {
+                assert_lost_segments_are_detected(&disk, append(&storage, index, 1000));
+            }
         }
     }
 

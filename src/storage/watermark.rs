@@ -3,6 +3,8 @@
 //! The log alone cannot distinguish a lost end from writes that never happened. So the first flush to each segment is recorded
 //! before it is acknowledged, and the last flush is recorded at a clean stop. Flush numbers only grow, so the record stays valid
 //! after the node restarts.
+//!
+//! The record fits in one sector and is overwritten in place, so that a full disk cannot prevent it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +21,6 @@ pub(crate) struct WatermarkFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     incarnation: u64,
-    is_failing: bool,
 }
 
 /// A flush that the log must contain.
@@ -31,7 +32,7 @@ pub(crate) struct Watermark {
 
 impl WatermarkFile {
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, incarnation: u64) -> Self {
-        Self { disk, path: dir.join(NAME), incarnation, is_failing: false }
+        Self { disk, path: dir.join(NAME), incarnation }
     }
 
     fn text(&self, flush: u64) -> String {
@@ -53,13 +54,18 @@ impl WatermarkFile {
         Some(Watermark { flush: flush?, path: self.path.clone() })
     }
 
-    /// Records a flush that was synced, and returns whether that succeeded. After a failure, such as on a full disk, the previous
-    /// record is still valid. Only the first of consecutive failures is logged.
-    pub fn write(&mut self, flush: u64) -> bool {
-        let written = write_whole(&*self.disk, &self.path, self.text(flush).as_bytes());
-        if let (Err(error), false) = (&written, std::mem::replace(&mut self.is_failing, written.is_err())) {
-            tracing::warn!(%error, "cannot record the end of the log");
+    /// Durably records a flush that was synced. This needs free space only if the file is missing or invalid.
+    pub fn write(&self, flush: u64) -> io::Result<()> {
+        let text = self.text(flush);
+        match self.disk.open(&self.path) {
+            // A valid record never gets shorter.
+            Ok(file) if file.size()? <= text.len() as u64 => {
+                file.write_at(text.as_bytes(), 0)?;
+                file.sync()?;
+                // The process that created the file may have crashed before it synced the name.
+                self.disk.sync_dir(self.path.parent().unwrap_or(Path::new(".")))
+            }
+            _ => write_whole(&*self.disk, &self.path, text.as_bytes()),
         }
-        written.is_ok()
     }
 }
