@@ -114,7 +114,7 @@ impl LockedDir {
         let log = Wal::open_after(Arc::clone(&disk), &dir.join(LOG), identity.incarnation, options, replay, watermark)?;
         if is_new {
             // Allocate the record now, because the disk may be full by the first flush.
-            log.record_end()?;
+            log.record_end();
         }
         Ok(Storage {
             is_new,
@@ -166,10 +166,8 @@ impl Storage {
     pub fn close(&self) {
         self.log.close();
         self.payloads.close();
-        if self.log.fatal().borrow().is_none()
-            && let Err(error) = self.log.record_end()
-        {
-            tracing::warn!(%error, "cannot record the end of the log");
+        if self.log.fatal().borrow().is_none() {
+            self.log.record_end();
         }
         if let Err(error) = self.acknowledged.save() {
             tracing::warn!(%error, "cannot record the members' positions");
@@ -417,17 +415,17 @@ mod tests {
     }
 
     #[test]
-    fn a_flush_that_cannot_be_recorded_is_not_acknowledged() {
+    fn a_missing_record_does_not_stop_the_log_on_a_full_disk_and_returns_once_there_is_space() {
         let disk = SimDisk::new();
         drop(open(&disk, 1).expect("created"));
         disk.remove(Path::new("/data/clean-stop")).expect("removed");
         let storage = open(&disk, 1).expect("opened");
         disk.fill();
-        let (sender, result) = std::sync::mpsc::channel();
-        let vote = Vote { term: 1, node: 1, committed: false };
-        let _ = storage.log.save_vote(vote, Box::new(move |saved| sender.send(saved).expect("sent")));
-        let error = result.try_recv().expect("answered").expect_err("not recorded").to_string();
-        assert!(error.contains("no space"), "{error}");
+        append(&storage, 0, 1);
+        disk.set_capacity(None);
+        append(&storage, 1, 1);
+        let recorded = WatermarkFile::new(Arc::new(disk), Path::new("/data"), 1).read();
+        assert!(storage.log.fatal().borrow().is_none() && recorded.is_some());
     }
 
     #[test]

@@ -317,8 +317,8 @@ impl Wal {
     }
 
     /// Advances the watermark to the last flush that was synced.
-    pub(crate) fn record_end(&self) -> io::Result<()> {
-        self.writer.lock().record_end()
+    pub(crate) fn record_end(&self) {
+        self.writer.lock().record_end();
     }
 
     /// What was written and synced since opening.

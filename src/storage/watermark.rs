@@ -21,6 +21,7 @@ pub(crate) struct WatermarkFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     incarnation: u64,
+    is_failing: bool,
 }
 
 /// A flush that the log must contain.
@@ -32,7 +33,7 @@ pub(crate) struct Watermark {
 
 impl WatermarkFile {
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, incarnation: u64) -> Self {
-        Self { disk, path: dir.join(NAME), incarnation }
+        Self { disk, path: dir.join(NAME), incarnation, is_failing: false }
     }
 
     fn text(&self, flush: u64) -> String {
@@ -54,9 +55,17 @@ impl WatermarkFile {
         Some(Watermark { flush: flush?, path: self.path.clone() })
     }
 
-    /// Durably records a flush that was synced. This needs free space only if the file is missing or invalid.
-    pub fn write(&self, flush: u64) -> io::Result<()> {
-        let text = self.text(flush);
+    /// Durably records a flush that was synced, and returns whether that succeeded. It needs free space only if the file is missing.
+    /// Only the first of consecutive failures is logged.
+    pub fn write(&mut self, flush: u64) -> bool {
+        let written = self.overwrite(&self.text(flush));
+        if let (Err(error), false) = (&written, std::mem::replace(&mut self.is_failing, written.is_err())) {
+            tracing::warn!(%error, "cannot record the end of the log; until that succeeds, a deleted segment may go unnoticed");
+        }
+        written.is_ok()
+    }
+
+    fn overwrite(&self, text: &str) -> io::Result<()> {
         match self.disk.open(&self.path) {
             // A valid record never gets shorter.
             Ok(file) if file.size()? <= text.len() as u64 => {

@@ -103,12 +103,10 @@ impl Writer {
     }
 
     /// Advances the watermark to the last flush that was synced.
-    pub fn record_end(&mut self) -> io::Result<()> {
-        if let Some(watermark) = &self.watermark {
-            watermark.write(self.flush - 1)?;
+    pub fn record_end(&mut self) {
+        if self.watermark.as_mut().is_some_and(|watermark| watermark.write(self.flush - 1)) {
+            self.recorded_segment = Some(self.active.number);
         }
-        self.recorded_segment = Some(self.active.number);
-        Ok(())
     }
 
     /// Writes and syncs all queued operations.
@@ -241,7 +239,7 @@ impl Writer {
             self.flush += 1;
             self.encoder.next_flush(len, self.flush, limits::MAX_FLUSH_BYTES);
             if self.recorded_segment != Some(self.active.number) {
-                self.record_end()?;
+                self.record_end();
             }
         }
         let batch = std::mem::take(&mut self.batch);
