@@ -6,6 +6,7 @@
 
 pub mod link;
 mod real;
+mod resolving;
 
 use std::io;
 use std::pin::Pin;
@@ -14,6 +15,8 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+#[doc(hidden)]
+pub use self::resolving::resolving;
 use crate::types::Wall;
 
 /// The clock, network and random source of a node or a client. Cheap to clone.
@@ -27,7 +30,11 @@ pub struct Env {
 impl Env {
     /// The operating system's clock, TCP sockets and random source.
     pub fn real() -> Self {
-        Self { clock: Arc::new(real::SystemClock), net: Arc::new(real::Tcp), random: Arc::new(real::SystemRandom) }
+        Self {
+            clock: Arc::new(real::SystemClock),
+            net: resolving(Arc::new(real::Tcp)),
+            random: Arc::new(real::SystemRandom),
+        }
     }
 }
 

@@ -159,6 +159,10 @@ impl Net for PeerNet {
         self.net.connect(addr)
     }
 
+    fn resolve<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Vec<std::net::SocketAddr>>> {
+        self.net.resolve(addr)
+    }
+
     fn secure<'a>(&'a self, addr: &'a str, stream: BoxStream) -> BoxFuture<'a, io::Result<BoxStream>> {
         let connector = TlsConnector::from(self.tls.current.read().dial.clone());
         Box::pin(async move {

@@ -1,7 +1,8 @@
 //! A simulated firewall that rejects traffic with a TCP reset. Connections break and new ones are refused, as if the peer had
 //! died, although it still runs and may believe that it leads. turmoil itself can only drop and hold messages.
 //!
-//! It can also limit the bandwidth of a link, down to zero, and it counts the bytes that arrive.
+//! It can also limit the bandwidth of a link, down to zero, lose large packets and delay name lookups. It counts the bytes that
+//! arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,12 +24,17 @@ use super::blocked;
 /// A source and a destination host.
 pub type Direction = (IpAddr, IpAddr);
 
+/// The largest write that fits in a packet which every link carries.
+const SMALL_PACKET_BYTES: usize = 1_400;
+
 /// Allows all traffic by default. Clones share their rules.
 #[derive(Clone, Default)]
 pub struct Firewall {
     rules: Arc<Mutex<BTreeMap<Direction, CancellationToken>>>,
     throttles: Arc<Mutex<BTreeMap<Direction, Throttle>>>,
     received: Arc<Mutex<BTreeMap<Direction, u64>>>,
+    loses_large_packets: Arc<Mutex<BTreeSet<Direction>>>,
+    lookup_time: Arc<Mutex<Duration>>,
 }
 
 /// The bandwidth that the connections in one direction share.
@@ -53,6 +59,20 @@ impl Firewall {
             }
             None => throttles.remove(&direction),
         };
+    }
+
+    /// Simulates a wrong MTU. After a large write, a connection stays open but carries nothing more in that direction.
+    pub fn lose_large_packets(&self, direction: Direction, loses: bool) {
+        let mut directions = self.loses_large_packets.lock();
+        let _ = if loses { directions.insert(direction) } else { directions.remove(&direction) };
+    }
+
+    pub fn lookup_time(&self) -> Duration {
+        *self.lookup_time.lock()
+    }
+
+    pub fn set_lookup_time(&self, time: Duration) {
+        *self.lookup_time.lock() = time;
     }
 
     /// Rejects exactly these directions from now on. Broken connections stay broken.
@@ -88,6 +108,7 @@ impl Firewall {
             rejected,
             firewall: self.clone(),
             pause: None,
+            is_stuck: false,
         })
     }
 }
@@ -101,6 +122,8 @@ struct Guarded {
     firewall: Firewall,
     /// Ends when a throttled connection may read again.
     pause: Option<Pin<Box<Sleep>>>,
+    /// A write was lost, so none after it can be delivered.
+    is_stuck: bool,
 }
 
 impl Guarded {
@@ -155,6 +178,11 @@ impl AsyncWrite for Guarded {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         if self.rejected.is_cancelled() {
             return Poll::Ready(Err(self.reset(io::ErrorKind::ConnectionReset)));
+        }
+        self.is_stuck |=
+            buf.len() > SMALL_PACKET_BYTES && self.firewall.loses_large_packets.lock().contains(&self.direction);
+        if self.is_stuck {
+            return Poll::Ready(Ok(buf.len()));
         }
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }

@@ -273,6 +273,10 @@ impl Simulator {
         self.nodes
     }
 
+    pub fn ip(&self, node: u64) -> std::net::IpAddr {
+        self.sim.lookup(host(node))
+    }
+
     pub fn disks(&self) -> &BTreeMap<u64, SimDisk> {
         &self.disks
     }
@@ -355,10 +359,19 @@ impl Simulator {
         self.firewall.throttle((self.sim.lookup(from), self.sim.lookup(to)), bytes_per_second);
     }
 
+    /// See [`Firewall::lose_large_packets`].
+    pub fn lose_large_packets(&self, from: u64, to: u64, loses: bool) {
+        self.firewall.lose_large_packets((self.ip(from), self.ip(to)), loses);
+    }
+
+    /// Makes every name lookup of the nodes, and of clients with [`Self::env`], take this long.
+    pub fn set_lookup_time(&self, time: Duration) {
+        self.firewall.set_lookup_time(time);
+    }
+
     /// The bytes that a node has received from the other nodes, across restarts.
     pub fn received(&self, node: u64) -> u64 {
-        let ip = |node| self.sim.lookup(host(node));
-        (1..=self.nodes).map(|from| self.firewall.received((ip(from), ip(node)))).sum()
+        (1..=self.nodes).map(|from| self.firewall.received((self.ip(from), self.ip(node)))).sum()
     }
 
     /// The configuration of a node's next start.

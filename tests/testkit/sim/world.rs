@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use wharf_base::env::{BoxStream, Clock, Env, Listener, Net, Random};
+use wharf_base::env::{BoxStream, Clock, Env, Listener, Net, Random, resolving};
 use wharf_base::types::Wall;
 
 use super::firewall::Firewall;
@@ -31,7 +31,7 @@ pub fn env(seed: u64) -> Env {
 /// An environment with a clock offset and a firewall.
 pub(super) fn of_node(seed: u64, skew: Skew, firewall: Firewall) -> Env {
     let random = Arc::new(SimRandom(AtomicU64::new(seed)));
-    Env { clock: Arc::new(SimClock(skew)), net: Arc::new(SimNet(firewall)), random }
+    Env { clock: Arc::new(SimClock(skew)), net: resolving(Arc::new(SimNet(firewall))), random }
 }
 
 struct SimClock(Skew);
@@ -71,6 +71,17 @@ impl Net for SimNet {
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
         async move { self.0.connected(turmoil::net::TcpStream::connect(addr).await?) }.boxed()
+    }
+
+    fn resolve<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+        async move {
+            if !self.0.lookup_time().is_zero() {
+                tokio::time::sleep(self.0.lookup_time()).await;
+            }
+            let (name, port) = addr.rsplit_once(':').ok_or(io::ErrorKind::InvalidInput)?;
+            Ok(vec![SocketAddr::new(turmoil::lookup(name), port.parse().map_err(io::Error::other)?)])
+        }
+        .boxed()
     }
 }
 
