@@ -8,6 +8,7 @@ pub const NAMES: &[&str] = &[
     "DISK_FULL",
     "DISK_SLOW",
     "DISK_STALLED",
+    "LEADER_STEPPED_DOWN",
     "LOG_REVERTED",
     "MEMORY_LIMIT",
     "NODE_COPIED",
@@ -31,6 +32,9 @@ pub fn remedy(name: &str) -> &'static str {
         }
         "DISK_SLOW" => "check whether the volume is throttled or shared; every write waits for a majority's disks",
         "DISK_STALLED" => "check the node's kernel log and volume; do not stop another node",
+        "LEADER_STEPPED_DOWN" => {
+            "check the MTU and bandwidth of the node's links, for example with `ping -M do -s 1472`"
+        }
         "LOG_REVERTED" => "run `wharf check`, and make sure that the disk honours fsync",
         "MEMORY_LIMIT" => "add workers, purge dead packages, or give the node more memory",
         "NODE_COPIED" => "stop the copy; to use its host for a new node, empty its data directory first",

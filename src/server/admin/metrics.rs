@@ -187,6 +187,10 @@ impl Encoder<'_> {
             .collect();
         let lags = peers.iter().filter_map(|(node, _, lag)| Some(([("peer", node.as_str())], (*lag)?)));
         self.gauges(metric::RAFT_PEER_LAG, "Replication lag of a member in log entries; reported by the leader", lags)?;
+        let times: Vec<_> =
+            sample.round_trips.iter().map(|(node, time)| (node.to_string(), time.as_secs_f64())).collect();
+        let times = times.iter().map(|(node, seconds)| ([("peer", node.as_str())], *seconds));
+        self.gauges(metric::RAFT_PEER_ROUND_TRIP, "Time that a member takes to answer this node", times)?;
         let reachable = peers.iter().map(|(node, reachable, _)| ([("peer", node.as_str())], u64::from(*reachable)));
         self.gauges(metric::RAFT_PEER_REACHABLE, "1 if this node reaches the member", reachable)
     }
@@ -436,6 +440,7 @@ mod tests {
         };
         let history = crate::history::Snapshot { ready: true, rows: 12, dropped: 3, ..Default::default() };
         Sample {
+            round_trips: [(2, Duration::from_millis(250))].into(),
             status,
             summary,
             queues,
@@ -493,6 +498,7 @@ mod tests {
             "wharf_raft_is_leader 1",
             "wharf_raft_apply_lag_entries 1",
             "wharf_raft_peer_lag_entries{peer=\"2\"} 10",
+            "wharf_raft_peer_round_trip_seconds{peer=\"2\"} 0.25",
             "# EOF",
         ] {
             assert!(lines.iter().any(|line| line == expected), "{expected} is missing in\n{}", lines.join("\n"));

@@ -1,9 +1,10 @@
 //! A point-in-time sample of a node's state, from which `/metrics` and `/stats.json` are rendered.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use wharf_base::types::{Cause, Wall, limits};
+use wharf_base::types::{Cause, NodeId, Wall, limits};
 use wharf_machine::Machine;
 use wharf_machine::view::{AlertView, QueueView, QuotaView, ScheduleView, Summary};
 
@@ -13,6 +14,7 @@ use crate::raft::handle::{MemberStatus, Status};
 
 pub struct Sample {
     pub status: Status,
+    pub(crate) round_trips: BTreeMap<NodeId, Duration>,
     pub summary: Summary,
     /// Sorted by name.
     pub queues: Vec<QueueView>,
@@ -59,6 +61,7 @@ impl Sample {
             schedule_count,
             batch_count,
             status: handle.status(),
+            round_trips: handle.round_trips(),
             quotas: handle.view(|machine| machine.quotas().collect()),
             summary,
             queues,

@@ -154,7 +154,8 @@ impl Authenticator {
         let Ok(_permit) = self.unverified.try_acquire() else { return Err(Failure::Unverified) };
         let leader = standing.leader.and_then(|leader| self.raft.peer_channel(leader.node));
         // Boxed, because this future is part of every call, and the RPC is large and rare.
-        let revision = Box::pin(applied_at(leader.ok_or(Failure::Unverified)?, 0)).await.ok_or(Failure::Unverified)?;
+        let revision =
+            Box::pin(self.applied_at(leader.ok_or(Failure::Unverified)?, 0)).await.ok_or(Failure::Unverified)?;
         let is_current = self.applied(revision).await >= revision;
         self.authenticate_now(credential).map_err(|failure| if is_current { failure } else { Failure::Unverified })
     }
@@ -174,7 +175,13 @@ impl Authenticator {
     /// Waits briefly until every reachable node has applied a revision.
     pub async fn spread(&self, revision: u64) {
         let reachable = self.raft.peer_channels().into_iter().filter(|(_, reachable)| *reachable);
-        join_all(reachable.map(|(channel, _)| applied_at(channel, revision))).await;
+        join_all(reachable.map(|(channel, _)| self.applied_at(channel, revision))).await;
+    }
+
+    async fn applied_at(&self, node: Channel, revision: u64) -> Option<u64> {
+        let limit = self.raft.peer_timeout(limits::ACCESS_SYNC_MS);
+        let response = timeout(limit, ListeningClient::new(node).applied(AppliedRevision { revision })).await;
+        Some(response.ok()?.ok()?.into_inner().revision)
     }
 
     /// Ends grants as they are revoked or expire. It never returns.
@@ -231,9 +238,4 @@ impl Authenticator {
             });
         }
     }
-}
-
-async fn applied_at(node: Channel, revision: u64) -> Option<u64> {
-    let response = timeout(SYNC, ListeningClient::new(node).applied(AppliedRevision { revision })).await;
-    Some(response.ok()?.ok()?.into_inner().revision)
 }

@@ -33,7 +33,7 @@
 //! |---|---|
 //! | `common` | Shared types, settings, errors, counters and alarms |
 //! | `store` | The log, the snapshots and the data directory |
-//! | `transport` | Connections, message conversion, and the table of peers |
+//! | `transport` | Connections, their timeouts, message conversion, and the table of peers |
 //! | `apply` | The state machine, its recovery, and the streams of effects and changes |
 //! | `proposals` | Group commit, timestamps, ticks and read barriers |
 //! | `replication` | Sending entries, snapshots and payloads between nodes, and what a full disk still accepts |

@@ -76,6 +76,18 @@ fn a_restarted_node_is_not_ready_until_it_hears_a_leader() {
 }
 
 #[test]
+fn a_restarted_follower_of_an_idle_cluster_stays_ready() {
+    let mut cluster = Cluster::start();
+    let follower = cluster.followers()[0];
+    // Until its grace period ends, a new leader logs ticks.
+    cluster.pass(Duration::from_millis(limits::DEFAULT_FAILOVER_GRACE_MS) + seconds(2));
+    cluster.sim.crash(follower, Crash::KeepUnsynced);
+    cluster.sim.start(follower);
+    cluster.pass(seconds(8));
+    assert!(cluster.is_ready(follower));
+}
+
+#[test]
 fn every_check_agrees_that_a_member_behind_by_a_few_large_entries_is_not_caught_up() {
     let mut cluster = Cluster::start();
     let (leader, slow, other) = (cluster.leader(), cluster.followers()[0], cluster.followers()[1]);

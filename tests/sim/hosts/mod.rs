@@ -1,6 +1,8 @@
 //! Faults that are neither a crash nor a partition: slow links, a hung disk, clock jumps and restored data directories.
 
 mod availability;
+mod liveness;
+mod networks;
 mod recovery;
 
 use std::cell::RefCell;
@@ -47,8 +49,12 @@ impl Cluster {
 
     /// Nodes that are not founders wait to be added.
     fn start_with(founders: u64, configure: impl FnOnce(&Simulator)) -> Self {
+        Self::start_seeded(1, 3, founders, configure)
+    }
+
+    fn start_seeded(seed: u64, nodes: u64, founders: u64, configure: impl FnOnce(&Simulator)) -> Self {
         entropy::fix();
-        let sim = Simulator::new(1, 3, founders, seconds(600), None).expect("a simulator");
+        let sim = Simulator::new(seed, nodes, founders, seconds(600), None).expect("a simulator");
         configure(&sim);
         let mut cluster = Self { sim, clients: 0, halted: Vec::new(), invariants: Invariants::default() };
         cluster.run(async |client| client.create_queue(QUEUE, QueueSettings::default()).await.expect("created"));
@@ -94,9 +100,9 @@ impl Cluster {
         self.clients += 1;
         let (host, env) = (format!("client-{}", self.clients), self.sim.env(self.clients));
         let result = Rc::new(RefCell::new(None));
-        let slot = result.clone();
+        let (slot, addrs) = (result.clone(), client_addrs(self.sim.nodes()));
         self.sim.client(&host, async move {
-            let value = program(Client::builder(&client_addrs(3)).env(env).timeout(seconds(90)).build()?).await;
+            let value = program(Client::builder(&addrs).env(env).timeout(seconds(90)).build()?).await;
             *slot.borrow_mut() = Some(value);
             Ok(())
         });

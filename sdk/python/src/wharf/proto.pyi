@@ -791,7 +791,8 @@ class Member(_Message):
     incarnation: _b.str
     machine_version: _b.int
     caught_up: _b.bool
-    def __init__(self, *, node: _t.Any = ..., client_addr: _t.Any = ..., peer_addr: _t.Any = ..., admin_addr: _t.Any = ..., voter: _t.Any = ..., leader: _t.Any = ..., reachable: _t.Any = ..., matched_index: _t.Any = ..., lag: _t.Any = ..., incarnation: _t.Any = ..., machine_version: _t.Any = ..., caught_up: _t.Any = ...) -> None: ...
+    round_trip: _t.Any
+    def __init__(self, *, node: _t.Any = ..., client_addr: _t.Any = ..., peer_addr: _t.Any = ..., admin_addr: _t.Any = ..., voter: _t.Any = ..., leader: _t.Any = ..., reachable: _t.Any = ..., matched_index: _t.Any = ..., lag: _t.Any = ..., incarnation: _t.Any = ..., machine_version: _t.Any = ..., caught_up: _t.Any = ..., round_trip: _t.Any = ...) -> None: ...
 
 class StateHash(_Message):
     index: _b.int

@@ -20,13 +20,14 @@ const UNATTENDED: Duration = Duration::from_secs(60);
 const MAX_QUEUES_SHOWN: usize = 10;
 
 /// For each alarm: its check and its level.
-const ALARMS: [(&str, &str, Level); 17] = [
+const ALARMS: [(&str, &str, Level); 18] = [
     ("CERTIFICATE_EXPIRING", "certificates", Level::Failure),
     ("CLOCK_JUMP", "clocks", Level::Warning),
     ("CLOCK_SKEW", "clocks", Level::Failure),
     ("DISK_FULL", "disk", Level::Failure),
     ("DISK_SLOW", "fsync", Level::Warning),
     ("DISK_STALLED", "fsync", Level::Failure),
+    ("LEADER_STEPPED_DOWN", "alarms", Level::Warning),
     ("LOG_REVERTED", "alarms", Level::Failure),
     ("MEMORY_LIMIT", "memory", Level::Failure),
     ("NODE_COPIED", "alarms", Level::Failure),

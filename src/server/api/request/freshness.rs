@@ -70,7 +70,8 @@ impl Core {
         let leader = self.raft.standing().borrow().leader.clone();
         let Some(channel) = leader.and_then(|leader| self.raft.peer_channel(leader.node)) else { return Ok(None) };
         let (mut leader, grant) = (AuthServiceClient::new(channel), call.grant());
-        match timeout(SYNC.min(call.left() / 2), leader.get_auth(peer_request(call, v1::GetAuthRequest {}))).await {
+        let limit = self.raft.peer_timeout(limits::ACCESS_SYNC_MS).min(call.left() / 2);
+        match timeout(limit, leader.get_auth(peer_request(call, v1::GetAuthRequest {}))).await {
             Ok(Ok(response)) => {
                 let v1::GetAuthResponse { enabled, principal, allow, .. } = response.into_inner();
                 Ok(Some(

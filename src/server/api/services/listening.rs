@@ -44,7 +44,13 @@ impl Core {
     async fn find_listeners(&self, spoken: Vec<Spoken>) -> Vec<bool> {
         let mut heard = self.listeners.matches(&spoken);
         let request = HeardRequest { spoken };
-        let others = self.raft.peer_channels().into_iter().map(|(node, answered)| ask(node, answered, request.clone()));
+        // A node that has not answered recently gets a short timeout: it may just have returned, but it may also be down for days.
+        let within = |answered| match answered {
+            true => self.raft.peer_timeout(limits::PROBE_MS),
+            false => Duration::from_millis(limits::UNRESPONSIVE_PROBE_MS),
+        };
+        let others = self.raft.peer_channels().into_iter();
+        let others = others.map(|(node, answered)| ask(node, within(answered), request.clone()));
         let mut others: FuturesUnordered<_> = others.collect();
         while heard.contains(&false)
             && let Some(remote) = others.next().await
@@ -61,12 +67,10 @@ fn filter_fields(subject: &str, package: NewPackage) -> Spoken {
     Spoken { subject: subject.to_owned(), kind, labels }
 }
 
-/// Asks one node, and returns an empty list if it does not reply in time. A node that has not `answered` recently gets
-/// a short timeout: it may just have returned, but it may also be down for days.
-async fn ask(channel: Channel, answered: bool, request: HeardRequest) -> Vec<bool> {
-    let within = if answered { limits::PROBE_MS } else { limits::UNRESPONSIVE_PROBE_MS };
+/// Asks one node, and returns an empty list if it does not reply in time.
+async fn ask(channel: Channel, within: Duration, request: HeardRequest) -> Vec<bool> {
     let mut node = ListeningClient::new(channel);
-    let answer = timeout(Duration::from_millis(within), node.heard(request)).await;
+    let answer = timeout(within, node.heard(request)).await;
     answer.ok().and_then(Result::ok).map(|answer| answer.into_inner().heard).unwrap_or_default()
 }
 

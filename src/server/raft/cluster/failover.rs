@@ -50,6 +50,10 @@ impl Failover {
         }
     }
 
+    fn timeout(&self, ms: u64) -> Duration {
+        self.peers.voter_timeouts().of(ms)
+    }
+
     async fn on_lost(&self, raft: &Raft, lost: NodeId) {
         let view = raft.server_metrics().borrow_watched().clone();
         let voters: Vec<NodeId> = view.membership_config.voter_ids().collect();
@@ -57,7 +61,7 @@ impl Failover {
             return;
         }
         let term = view.vote.leader_id.term;
-        let until = Instant::now() + Duration::from_millis(limits::FAILOVER_TRY_MS);
+        let until = Instant::now() + self.timeout(limits::FAILOVER_TRY_MS);
         let rank = loop {
             if let Some(rank) = self.try_once(raft, &voters, lost, term, view.membership_config.membership()).await {
                 break rank;
@@ -73,14 +77,14 @@ impl Failover {
             sleep(RETRY_DELAY).await;
         };
         if rank > 0 {
-            sleep(Duration::from_millis(rank * limits::FAILOVER_STAGGER_MS)).await;
+            sleep(rank as u32 * self.timeout(limits::FAILOVER_STAGGER_MS)).await;
         }
         let now = raft.server_metrics().borrow_watched().clone();
         if now.vote.leader_id.term != term || now.current_leader != Some(lost) || !self.claim_election() {
             return;
         }
         tracing::info!(leader = lost, term, "the leader is unreachable; starting an election");
-        self.leader_gone.arm();
+        self.leader_gone.arm(self.timeout(limits::FAILOVER_VOTE_MS));
         if let Err(fatal) = raft.trigger().elect(false).await {
             tracing::debug!(%fatal, "cannot start an election: Raft is shutting down");
         }
@@ -123,7 +127,7 @@ impl Failover {
     /// Whether this node has lost its stream from `leader`, and the leader's address refuses connections. It waits briefly, in
     /// case this node has yet to notice the loss.
     pub async fn is_gone(&self, leader: NodeId) -> bool {
-        let until = Instant::now() + Duration::from_millis(limits::FAILOVER_ASK_MS);
+        let until = Instant::now() + self.timeout(limits::FAILOVER_ASK_MS);
         let Some(member) = self.peers.member(leader) else { return false };
         loop {
             if !self.peers.has_stream_from(leader) && self.is_refused(&member.peer_addr).await {
@@ -137,7 +141,7 @@ impl Failover {
     }
 
     async fn is_refused(&self, addr: &str) -> bool {
-        let limit = Duration::from_millis(limits::FAILOVER_ASK_MS);
+        let limit = self.timeout(limits::FAILOVER_ASK_MS);
         match timeout(limit, self.peers.env().net.connect(addr)).await {
             Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
             Ok(Ok(_)) | Err(_) => false,
@@ -171,7 +175,7 @@ impl Failover {
         let member = self.peers.member(voter)?;
         let envelope = Some(self.peers.envelope(voter, member.incarnation));
         let mut client = self.channels.client(voter, &member.peer_addr, Purpose::Raft);
-        let limit = Duration::from_millis(2 * limits::FAILOVER_ASK_MS);
+        let limit = 2 * self.timeout(limits::FAILOVER_ASK_MS);
         let request = pb::LeaderGoneRequest { envelope, term, leader };
         match timeout(limit, client.leader_gone(request)).await {
             Ok(Ok(answer)) => {
@@ -184,7 +188,7 @@ impl Failover {
 }
 
 /// Whether `nodes` are a majority of each configuration in the membership.
-fn is_quorum(membership: &Membership, nodes: &[NodeId]) -> bool {
+pub(super) fn is_quorum(membership: &Membership, nodes: &[NodeId]) -> bool {
     membership
         .get_joint_config()
         .iter()

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
 use openraft::{ReadPolicy, ServerState};
@@ -31,12 +30,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(3);
 /// How often a follower checks its contact with the leader, and a leader its contact with the quorum.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// After this long without a stream from the leader, this node stops reporting it as the leader.
-const LEADER_SILENCE: Duration = Duration::from_millis(limits::LEADER_SILENCE_MS);
-
 #[derive(Default)]
 struct Tracking {
-    /// Since when this node has had no stream from the leader.
+    /// Since when this node has had no stream from the leader. Heartbeats count too.
     unheard: Option<Instant>,
     /// The term and node of the last leader change that the metrics counted.
     counted: Option<(u64, NodeId)>,
@@ -174,9 +170,11 @@ impl Leadership {
 
     /// See [`time_left`]. Returns `None` if this node is the only voter.
     fn quorum_lasts(&self, view: &RaftServerMetrics<TypeConfig>, elected: Instant) -> Option<Duration> {
-        let unacknowledged = self.raft.metrics().borrow_watched().last_quorum_acked.map(|at| at.elapsed());
+        let (timers, acknowledged) = (&self.peers.timers, self.raft.metrics().borrow_watched().last_quorum_acked);
+        let slowdown = timers.slowdown();
+        let unacknowledged = acknowledged.map(|at| (timers.now() - *at) * slowdown);
         let silent = self.peers.last_quorum_contact().map_or(Duration::MAX, |at| at.elapsed());
-        let left = time_left(self.tuning.election_timeout().end, elected.elapsed(), unacknowledged, silent);
+        let left = time_left(self.tuning.election_timeout().end * slowdown, elected.elapsed(), unacknowledged, silent);
         (view.membership_config.voter_ids().count() > 1).then_some(left)
     }
 
@@ -213,8 +211,11 @@ impl Leadership {
             tracking.unheard = None;
             return true;
         }
+        // An idle leader opens no stream to a follower that has restarted.
+        let since = *tracking.unheard.get_or_insert_with(Instant::now);
+        let since = self.peers.last_heartbeat(leader).map_or(since, |heartbeat| heartbeat.max(since));
         // A leader that has lost its quorum stops reporting itself at once.
-        leader != self.peers.node && tracking.unheard.get_or_insert_with(Instant::now).elapsed() < LEADER_SILENCE
+        leader != self.peers.node && since.elapsed() < self.peers.timeouts(leader).of(limits::LEADER_SILENCE_MS)
     }
 
     /// Prepares an elected leader to serve. Returns false if the node is stopping.

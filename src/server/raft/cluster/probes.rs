@@ -25,7 +25,7 @@ use wharf_base::types::{NodeId, limits};
 use super::membership::bootstrap::BootstrapNode;
 use crate::raft::apply::Raft;
 use crate::raft::common::{Alarms, Fatal, Member, Refused, list_nodes};
-use crate::raft::transport::{CALL_TIMEOUT, Channels, PeerView, Peers, Purpose, convert};
+use crate::raft::transport::{Channels, PeerView, Peers, Purpose, convert};
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// A copy is reported until it has been silent for this long.
@@ -165,7 +165,12 @@ impl Prober {
             ..pb::ProbeRequest::default()
         };
         let mut client = self.channels.client(node, addr, purpose);
-        Some(timeout(CALL_TIMEOUT, client.probe(request)).await.ok()?.ok()?.into_inner())
+        let answer = timeout(self.peers.timeouts(node).call(), client.probe(request)).await.ok()?;
+        // Another node has this IP address now. New connections resolve the name again.
+        if answer.as_ref().is_err_and(|status| status.code() == tonic::Code::FailedPrecondition) {
+            self.channels.keep(|other| other != node);
+        }
+        Some(answer.ok()?.into_inner())
     }
 
     async fn probe(&self, node: NodeId, member: &Member, heard_within: Duration) -> Option<Finding> {
@@ -173,8 +178,10 @@ impl Prober {
         let mut wiped = None;
         for addr in self.peers.addresses_to_probe(node, heard_within, configured) {
             let purpose = if addr == member.peer_addr { Purpose::Raft } else { Purpose::Probe };
+            let sent = Instant::now();
             let Some(answer) = self.ask(node, member.incarnation, &addr, purpose).await else { continue };
             if answer.incarnation == member.incarnation {
+                self.peers.record_round_trip(node, sent.elapsed());
                 if addr != member.peer_addr {
                     tracing::info!(peer = node, addr, "found a member at another address");
                 }

@@ -10,6 +10,7 @@ pub(crate) mod rejections;
 mod report;
 pub(crate) mod runtime;
 mod settings;
+mod timer_clock;
 pub mod types;
 
 pub(crate) use alarms::{Alarms, list_nodes};
@@ -19,4 +20,5 @@ pub use fatal::{Fatal, Refused};
 pub use interface::*;
 pub use report::*;
 pub use settings::{SkipEntry, Tuning};
+pub(crate) use timer_clock::TimerClock;
 pub(crate) use types::*;

@@ -3,7 +3,6 @@
 //! Invariants: every call carries an envelope that identifies both nodes. The append stream has its own response timeout, because
 //! openraft has none. An unreachable peer is reported as `Unreachable`, so that openraft backs off.
 
-use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +21,6 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-use wharf_base::env::link::Rate;
 use wharf_base::proto::incoming::Incoming;
 use wharf_base::proto::internal::append_response::Outcome;
 use wharf_base::proto::internal::peer_client::PeerClient;
@@ -35,12 +33,12 @@ use wharf_storage::payloads::PayloadFiles;
 use super::commit_notices;
 use super::lazy_replication::{self, Follower, Spares};
 use super::space::DiskSpace;
-use super::transfer::progress::{Failure, Progress};
+use super::transfer::progress::{Failure, Progress, Unanswered};
 use super::transfer::send::Sender;
-use crate::raft::common::{Blocking, Member, TypeConfig};
+use crate::raft::common::{Blocking, Member, TypeConfig, runtime};
 use crate::raft::store::{LogStore, Snapshot, forks};
 use crate::raft::transport::Peers;
-use crate::raft::transport::channels::{CALL_TIMEOUT, Channels, Purpose, client_of};
+use crate::raft::transport::channels::{Channels, Purpose, client_of};
 use crate::raft::transport::convert::{self, Malformed};
 use crate::raft::transport::reversions::Acked;
 
@@ -62,8 +60,8 @@ pub struct LeaderGoneFlag {
 }
 
 impl LeaderGoneFlag {
-    pub fn arm(&self) {
-        *self.until.lock() = Some(Instant::now() + Duration::from_millis(limits::FAILOVER_VOTE_MS));
+    pub fn arm(&self, lasts: Duration) {
+        *self.until.lock() = Some(Instant::now() + lasts);
     }
 
     fn armed(&self) -> bool {
@@ -122,9 +120,9 @@ pub struct Client {
 }
 
 impl Client {
-    /// Fails while this node abstains.
+    /// Fails while this node abstains or sits out.
     fn envelope(&self) -> Result<pb::Envelope, Unreachable<TypeConfig>> {
-        self.network.peers.eligibility.state().check_vote().map_err(|status| unreachable_by(&status))?;
+        self.network.peers.eligibility.state().check_lead().map_err(|status| unreachable_by(&status))?;
         Ok(self.network.peers.envelope(self.target, self.member.incarnation))
     }
 
@@ -137,6 +135,10 @@ impl Client {
 
     fn client(&self) -> PeerClient<Channel> {
         client_of(self.channel(if self.kind == Kind::Snapshot { Purpose::Snapshot } else { Purpose::Raft }))
+    }
+
+    fn call_timeout(&self) -> Duration {
+        self.network.peers.timeouts(self.target).call()
     }
 
     fn acked(&self, vote: &VoteOf<TypeConfig>) -> Acked {
@@ -192,12 +194,13 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let lacks_quorum = self.network.peers.lacks_quorum.load(Ordering::Relaxed);
         let message = pb::AppendRequest { lacks_quorum, ..convert::append_to_proto(Some(self.envelope()?), &request) };
-        let (mut client, acked) = (self.client(), self.acked(&request.vote));
-        let response = self.call(RPCTypes::AppendEntries, option.hard_ttl(), client.append(message)).await?;
+        let (mut client, acked, sent) = (self.client(), self.acked(&request.vote), Instant::now());
+        let response = self.call(RPCTypes::AppendEntries, self.call_timeout(), client.append(message)).await?;
+        self.network.peers.record_round_trip(self.target, sent.elapsed());
         if let Some(previous) = request.prev_log_id.filter(|_| response.outcome() == Outcome::Conflict) {
             self.network.peers.acks.conflict(self.target, acked, previous.index);
         }
@@ -229,16 +232,22 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let follower = Arc::new(Follower::default());
             let (network, target) = (self.network.clone(), self.target);
             let slot = move || network.spares.acquire(network.peers.spare_voters(target));
+            // The connection's task polls the requests.
+            let input = runtime::with_clock(self.network.peers.timers.clone(), input);
             let Some(input) = self.readable(input).await? else { return Ok(futures::stream::empty().boxed()) };
             let input = Box::pin(lazy_replication::coalesce(input, Arc::clone(&follower), slot));
             let mut requests = Box::pin(commit_notices::drop_redundant(input));
             // Wait for the first request before calling, because openraft applies its backoff by delaying that request.
             let Some(first) = requests.next().await else { return Ok(futures::stream::empty().boxed()) };
-            let (acked, unanswered) = (self.acked(&first.vote), Arc::new(Mutex::new(VecDeque::new())));
+            let (acked, unanswered) = (self.acked(&first.vote), Unanswered::default());
             let (sizes, term) = (Arc::clone(&unanswered), first.vote.leader_id.term);
-            // The stream is one call: its first message carries the envelope for all.
+            self.network.progress.watch_requests(target, Arc::clone(&unanswered));
+            // The stream is one call: its first message carries the envelope for all, and it ends when that would be refused.
             let prev_checksum = forks::stored_checksum(&self.network.log, first.prev_log_id).await.unwrap_or(0);
             let mut envelope = Some(pb::Envelope { prev_checksum, ..self.envelope()? });
+            let peers = Arc::clone(&self.network.peers);
+            let requests =
+                requests.take_while(move |_| std::future::ready(peers.eligibility.state().check_lead().is_ok()));
             let requests = futures::stream::iter([first]).chain(requests).map(move |request| {
                 let written = convert::written(convert::append_to_proto(envelope.take(), &request));
                 sizes.lock().push_back(written.size_bytes() as u64);
@@ -246,7 +255,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             });
             let channel = self.channel(Purpose::Log);
             let call = outgoing::call(channel, APPEND_STREAM, requests, limits::MAX_PEER_MESSAGE_BYTES);
-            let answers = self.call(RPCTypes::AppendEntries, CALL_TIMEOUT, call).await;
+            let answers = self.call(RPCTypes::AppendEntries, self.call_timeout(), call).await;
             if matches!(answers, Err(RPCError::Timeout(_))) {
                 self.network.channels.forget(self.target, Purpose::Log);
             }
@@ -282,14 +291,14 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         if self.network.log.elections.must_wait_for(self.target) {
             return Err(Unreachable::from_string("the previous election may still be waiting for a disk").into());
         }
         let message = convert::vote_request_to_proto(self.envelope()?, &request, false);
         let mut client = self.client();
-        let response = self.call(RPCTypes::Vote, option.hard_ttl(), client.pre_vote(message)).await?;
+        let response = self.call(RPCTypes::Vote, self.call_timeout(), client.pre_vote(message)).await?;
         Ok(convert::vote_response(response).map_err(malformed)?)
     }
 
@@ -357,9 +366,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let message = convert::transfer_to_proto(self.envelope()?, &request);
         let mut client = self.client();
-        // The target waits until its log is flushed, which can take longer than a heartbeat interval.
-        let limit = Duration::from_millis(limits::ELECTION_MIN_MS);
-        let response = self.call(RPCTypes::TransferLeader, limit, client.transfer_leader(message)).await?;
+        let response =
+            self.call(RPCTypes::TransferLeader, self.call_timeout(), client.transfer_leader(message)).await?;
         if response.accepted {
             return Ok(Ok(()));
         }
@@ -377,8 +385,7 @@ struct Answers<'s> {
     client: &'s Client,
     answers: Incoming<pb::AppendResponse>,
     follower: Arc<Follower>,
-    /// The sizes of the requests that have no answer yet, oldest first.
-    unanswered: Arc<Mutex<VecDeque<u64>>>,
+    unanswered: Unanswered,
     acked: Acked,
     term: u64,
 }
@@ -388,8 +395,7 @@ impl Answers<'_> {
         let Client { network, target, .. } = self.client;
         loop {
             let outstanding = self.unanswered.lock().front().copied();
-            let limit =
-                Duration::from_millis(limits::PEER_APPEND_TIMEOUT_MS) + Rate::PEER.time_for(outstanding.unwrap_or(0));
+            let limit = network.peers.timeouts(*target).append(outstanding.unwrap_or(0));
             let answer = match timeout(limit, self.answers.message()).await {
                 // The timeout counts only if a request was already outstanding when the wait began.
                 Err(_) if outstanding.is_none() => continue,

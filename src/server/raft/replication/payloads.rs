@@ -5,7 +5,6 @@
 //! this node's disk or from a peer.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -13,9 +12,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::{Code, Status};
-use wharf_base::env::link::Rate;
 use wharf_base::proto::internal::{FetchPayloadRequest, PayloadLocation};
-use wharf_base::types::limits;
 use wharf_machine::view::PackageBody;
 use wharf_storage::payloads::{PayloadFiles, is_damage};
 
@@ -111,8 +108,7 @@ impl Payloads {
             let envelope = Some(self.peers.envelope(peer.node, peer.member.incarnation));
             let request = FetchPayloadRequest { envelope, queue: queue.to_owned(), id: id.to_owned(), create };
             let mut client = self.channels.client(peer.node, &peer.member.peer_addr, Purpose::Forward);
-            let limit = Duration::from_millis(limits::PEER_APPEND_TIMEOUT_MS)
-                + Rate::PEER.time_for(u64::from(at.len) * CONCURRENT_FETCHES as u64);
+            let limit = self.peers.timeouts(peer.node).append(u64::from(at.len) * CONCURRENT_FETCHES as u64);
             let answer = timeout(limit, client.fetch_payload(request)).await.map_err(|_| Code::DeadlineExceeded)?;
             let payload = answer.map_err(|status| status.code())?.into_inner().payload;
             let is_intact = payload.len() == at.len as usize && crc32c::crc32c(&payload) == at.crc;

@@ -22,6 +22,7 @@ use wharf_base::types::limits;
 use crate::raft::apply::{Raft, State};
 use crate::raft::cluster::failover::Failover;
 use crate::raft::cluster::membership::catch_up::CatchUp;
+use crate::raft::cluster::step_down::StepDown;
 use crate::raft::common::{Fatal, TypeConfig};
 use crate::raft::replication::network::APPEND_STREAM;
 use crate::raft::replication::window::Window;
@@ -47,6 +48,7 @@ pub struct Service {
     pub(super) raft: Raft,
     pub(super) peers: Arc<Peers>,
     pub(super) failover: Arc<Failover>,
+    pub(super) step_down: Arc<StepDown>,
     pub(super) state: Arc<State>,
     pub(super) receiver: Arc<Receiver>,
     pub(super) payloads: Arc<Payloads>,
@@ -167,8 +169,11 @@ impl Peer for Service {
 
     async fn append(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::AppendResponse>, Status> {
         let mut request = request.into_inner();
-        self.peers.check(request.envelope.take())?;
+        let (from, lacks_quorum) = (self.peers.check(request.envelope.take())?, request.lacks_quorum);
         let response = self.raft.append_entries(self.guard.admit(request).await?).await.map_err(stopped)?;
+        if !lacks_quorum {
+            self.peers.record_heartbeat(from);
+        }
         self.guard.catch_up.check();
         Ok(Response::new(convert::append_result_to_proto(&response, self.peers.health())))
     }
@@ -215,6 +220,9 @@ impl Peer for Service {
         let mut request = request.into_inner();
         self.check_election(request.envelope.take()).await?;
         let transfer = convert::transfer(&request)?;
+        if request.to == self.peers.node {
+            self.step_down.cancel();
+        }
         let response = self.raft.handle_transfer_leader(transfer).await.map_err(stopped)?;
         Ok(Response::new(pb::TransferLeaderResponse { accepted: response.is_ok() }))
     }
@@ -270,6 +278,7 @@ impl Peer for Service {
             membership: committed.log_id().as_ref().map(convert::log_id_to_proto),
             acknowledged: self.peers.acknowledged(envelope.from_incarnation),
             locations: self.peers.locations(envelope.from_node),
+            padding: request.padding,
         }))
     }
 }

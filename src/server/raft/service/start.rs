@@ -30,6 +30,8 @@ use crate::raft::cluster::membership::catch_up::CatchUp;
 use crate::raft::cluster::membership::reconfig::Reconfig;
 use crate::raft::cluster::membership::seeding::Seeding;
 use crate::raft::cluster::probes::Prober;
+use crate::raft::cluster::step_down::StepDown;
+use crate::raft::cluster::timers;
 use crate::raft::common::{Alarms, Blocking, Fatal, Feed, Member, SkipEntry, Standing, Tuning, runtime};
 use crate::raft::proposals::{Proposer, Reads, Stamper, ticker};
 use crate::raft::replication::network::{LeaderGoneFlag, Network};
@@ -88,11 +90,10 @@ fn start_boxed(mut options: Options, seed: Option<Seed>) -> BoxFuture<'static, R
         let Member { peer_addr, client_addr, admin_addr, .. } = options.member.clone();
         options.bootstrap = vec![BootstrapNode { node: options.node, peer_addr, client_addr, admin_addr }];
     }
-    let random = Arc::clone(&options.env.random);
-    Box::pin(runtime::scope(random, start_in_scope(options, seed)))
+    Box::pin(start_node(options, seed))
 }
 
-async fn start_in_scope(options: Options, seed: Option<Seed>) -> Result<Started, Fatal> {
+async fn start_node(options: Options, seed: Option<Seed>) -> Result<Started, Fatal> {
     let (fatal, fatal_out) = mpsc::channel(1);
     let (standing_sender, standing) = watch::channel(Standing::default());
     let configured = options.bootstrap.clone();
@@ -202,7 +203,8 @@ impl Base {
     async fn start_raft(&self, adapter: Adapter, fallback: Fallback) -> Result<Raft, Fatal> {
         let stopped = |error: &dyn std::fmt::Display| Fatal::Raft(error.to_string());
         let config = Arc::new(config(self.tuning).validate().map_err(|error| stopped(&error))?);
-        let raft = Raft::new(self.state.node, config, self.network(), self.log.clone(), adapter).await;
+        let raft = Raft::new(self.state.node, config, self.network(), self.log.clone(), adapter);
+        let raft = runtime::scope(Arc::clone(&self.peers.env().random), self.peers.timers.clone(), raft).await;
         let raft = raft.map_err(|error| stopped(&error))?;
         self.state.cache.end_replay();
         if let Err(refused) = fallback.check(self.snapshots.payloads()) {
@@ -232,6 +234,7 @@ struct Node {
     payloads: Arc<Payloads>,
     receiver: Arc<Receiver>,
     failover: Arc<Failover>,
+    step_down: Arc<StepDown>,
     reconfig: Arc<Reconfig>,
     stopping: Arc<AtomicBool>,
 }
@@ -252,8 +255,13 @@ impl Node {
         let reconfig = {
             let Base { peers, channels, proposer, state, standing, tuning, .. } = base.clone();
             let catch_up = Arc::new(CatchUp::new(raft.clone(), Arc::clone(&peers), standing.clone(), &tuning));
-            let (raft, change_lock) = (raft.clone(), Arc::default());
-            Arc::new(Reconfig { raft, catch_up, peers, channels, proposer, state, standing, change_lock })
+            let (raft, (change_lock, lost_probes)) = (raft.clone(), Default::default());
+            Arc::new(Reconfig { raft, catch_up, peers, channels, proposer, state, standing, change_lock, lost_probes })
+        };
+        let step_down = {
+            let Base { peers, progress, alarms, tuning, .. } = base.clone();
+            let (raft, reconfig, (period, followers)) = (raft.clone(), Arc::clone(&reconfig), Default::default());
+            Arc::new(StepDown { raft, peers, reconfig, progress, alarms, tuning, period, followers })
         };
         let receiver = {
             let Base { peers, state, snapshots, disk, space, .. } = base.clone();
@@ -261,10 +269,10 @@ impl Node {
             Arc::new(Receiver { raft: raft.clone(), peers, state, snapshots, disk, space, journal })
         };
         let reads = Reads::spawn(raft.clone(), base.standing.clone());
-        Self { base, raft, stamper, reads, payloads, receiver, failover, reconfig, stopping: Arc::default() }
+        Self { base, raft, stamper, reads, payloads, receiver, failover, step_down, reconfig, stopping: Arc::default() }
     }
 
-    /// Spawns the tasks that acquire leadership and propose entries.
+    /// Spawns the tasks that acquire and give up leadership, and propose entries.
     fn spawn_leader_tasks(&self, first_term: u64, standing: watch::Sender<Standing>) {
         let Base { peers, channels, proposer, state, disk, tuning, fatal, .. } = self.base.clone();
         let (raft, stamper, stopping) = (self.raft.clone(), Arc::clone(&self.stamper), Arc::clone(&self.stopping));
@@ -287,6 +295,8 @@ impl Node {
         tokio::spawn(Arc::clone(&proposer).run(self.raft.clone(), Arc::clone(&self.stamper), disk.log()));
         tokio::spawn(ticker::run(state, Arc::clone(&self.stamper), proposer, standing));
         tokio::spawn(Arc::clone(&self.failover).run(self.raft.clone()));
+        tokio::spawn(Arc::clone(&self.step_down).run());
+        tokio::spawn(timers::run(self.raft.clone(), Arc::clone(&self.base.peers), tuning));
     }
 
     /// Spawns the tasks that detect moved, wiped, copied and stale members.
@@ -346,7 +356,8 @@ impl Node {
         let guard = CommitGuard { peers: Arc::clone(&peers), log, space, catch_up, fatal };
         let (failover, receiver, payloads) = (self.failover.clone(), self.receiver.clone(), self.payloads.clone());
         let (bootstrap_digest, seed) = (bootstrap::digest(configured), seed.map(Seed::origin).unwrap_or_default());
-        Service { raft: self.raft.clone(), peers, failover, state, receiver, payloads, bootstrap_digest, guard, seed }
+        let (raft, step_down) = (self.raft.clone(), Arc::clone(&self.step_down));
+        Service { raft, peers, failover, step_down, state, receiver, payloads, bootstrap_digest, guard, seed }
     }
 
     fn into_handle(self, effects: mpsc::Receiver<Feed>) -> Handle {

@@ -1,6 +1,7 @@
 //! The gRPC connections to the other nodes. They are made through `env::Net`, which resolves the address again each time.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,14 +10,12 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 use tonic::transport::{Channel, Endpoint};
 use wharf_base::env::link::{Keepalive, Link, NO_PING_TIMEOUT, Rate};
+use wharf_base::env::{BoxStream, Net};
 use wharf_base::proto::internal::peer_client::PeerClient;
 use wharf_base::types::{NodeId, limits};
 
 use super::greeting::greet;
 use super::peers::Peers;
-
-/// The timeout of a small call that may have to connect first. Any link on which a connection can be opened also carries such calls.
-pub const CALL_TIMEOUT: Duration = Duration::from_millis(limits::PEER_CONNECT_MS + limits::PROBE_MS);
 
 /// After a connect times out, forwarded calls fail at once for this long. Otherwise each queued call would make its own attempt,
 /// one after the other.
@@ -55,7 +54,7 @@ impl Channels {
         {
             return channel.clone();
         }
-        let channel = self.dial(addr, purpose);
+        let channel = self.dial(node, addr, purpose);
         open.insert((node, purpose), (addr.to_owned(), channel.clone()));
         channel
     }
@@ -70,29 +69,25 @@ impl Channels {
         self.open.lock().remove(&(node, purpose));
     }
 
-    fn dial(&self, addr: &str, purpose: Purpose) -> Channel {
-        let net = Arc::clone(&self.peers.env().net);
+    fn dial(&self, node: NodeId, addr: &str, purpose: Purpose) -> Channel {
+        let peers = Arc::clone(&self.peers);
         let (addr, keepalive) = (addr.to_owned(), self.keepalive);
         let silent = Arc::new(Mutex::new(None::<Instant>));
         let connector = tower::service_fn(move |_: http::Uri| {
-            let net = Arc::clone(&net);
+            let net = Arc::clone(&peers.env().net);
+            let limit = peers.timeouts(node).of(limits::PEER_CONNECT_MS);
             let addr = addr.clone();
             let silent = Arc::clone(&silent);
             async move {
-                let late = || std::io::Error::from(std::io::ErrorKind::TimedOut);
                 let just_now = silent.lock().is_some_and(|at| at.elapsed() < FAIL_TOGETHER);
                 if just_now && purpose == Purpose::Forward {
-                    return Err(late());
+                    return Err(io::ErrorKind::TimedOut.into());
                 }
-                let connect = async {
-                    let stream = greet(net.secure(&addr, net.connect(&addr).await?).await?).await?;
-                    Ok(Link::default().watch(stream, keepalive, Rate::PEER))
-                };
-                let Ok(connected) = timeout(Duration::from_millis(limits::PEER_CONNECT_MS), connect).await else {
+                let connected = connect(&*net, &addr, limit).await;
+                if connected.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
                     *silent.lock() = Some(Instant::now());
-                    return Err(late());
-                };
-                connected.map(TokioIo::new)
+                }
+                connected.map(|stream| TokioIo::new(Link::default().watch(stream, keepalive, Rate::PEER)))
             }
         });
         // The connector knows the address; the URI only fills the `:authority` header.
@@ -109,6 +104,13 @@ impl Channels {
     pub fn client(&self, node: NodeId, addr: &str, purpose: Purpose) -> PeerClient<Channel> {
         client_of(self.get(node, addr, purpose))
     }
+}
+
+/// Each step takes one round trip and has its own timeout, so a dead host is noticed soon, and a distant one has time.
+async fn connect(net: &dyn Net, addr: &str, limit: Duration) -> io::Result<BoxStream> {
+    let stream = timeout(limit, net.connect(addr)).await??;
+    let stream = timeout(limit, net.secure(addr, stream)).await??;
+    timeout(limit, greet(stream)).await?
 }
 
 pub fn client_of(channel: Channel) -> PeerClient<Channel> {

@@ -40,6 +40,8 @@ pub struct State {
     has_asked: bool,
     listing: Listing,
     stale: Option<Stale>,
+    /// See `cluster::step_down`.
+    sits_out: bool,
 }
 
 /// What this node's membership says about its node id.
@@ -63,10 +65,14 @@ struct Stale {
 
 impl State {
     pub fn may_campaign(&self) -> bool {
-        self.has_asked && self.stale.is_none() && self.listing == Listing::Own
+        self.has_asked && self.stale.is_none() && self.listing == Listing::Own && !self.sits_out
     }
 
-    /// Also covers everything that a candidate or a leader sends.
+    /// Covers everything that a candidate or a leader sends.
+    pub fn check_lead(&self) -> Result<(), Status> {
+        if self.sits_out { Err(Status::unavailable("the node has stepped down")) } else { self.check_vote() }
+    }
+
     pub fn check_vote(&self) -> Result<(), Status> {
         match self {
             Self { stale: Some(_), .. } => Err(stale()),
@@ -130,6 +136,10 @@ impl Eligibility {
 
     pub fn set_listing(&self, listing: Listing) {
         self.change(|state| state.listing = listing);
+    }
+
+    pub fn set_sits_out(&self, sits_out: bool) {
+        self.change(|state| state.sits_out = sits_out);
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {

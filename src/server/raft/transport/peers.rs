@@ -30,10 +30,9 @@ use wharf_storage::space::SpaceStatus;
 
 use super::eligibility::{Eligibility, Listing, position, position_to_proto};
 use super::reversions::Acks;
+use super::timeouts::{RoundTrips, Timeouts};
 use crate::raft::common::clock::{Reading, SteadyClock};
-use crate::raft::common::{Member, TypeConfig};
-
-const REACHABLE: Duration = Duration::from_millis(limits::PEER_REACHABLE_MS);
+use crate::raft::common::{Member, TimerClock, TypeConfig};
 
 /// The health that a peer last reported.
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +58,10 @@ pub struct PeerHealth {
     pub process: u64,
     /// Not 0 while it is stale.
     pub stale_token: u64,
+    /// It should not be given the leadership. See `cluster::step_down`.
+    pub has_stepped_down: bool,
+    /// The round trip within which it reaches a quorum.
+    pub quorum_round_trip: Option<Duration>,
     pub at: Instant,
 }
 
@@ -68,8 +71,11 @@ struct Peer {
     voter: bool,
     heard: Option<PeerHealth>,
     last_response: Option<Instant>,
+    round_trips: RoundTrips,
     /// When the last request from it arrived.
     last_request: Option<Instant>,
+    /// When it last sent a heartbeat as a leader that has a quorum.
+    last_heartbeat: Option<Instant>,
     /// The addresses that it last advertised.
     advertised: Option<Member>,
     /// The number of open append streams from it.
@@ -91,7 +97,12 @@ impl Peer {
     }
 
     fn answers(&self) -> bool {
-        self.last_response.is_some_and(|at| at.elapsed() < REACHABLE)
+        let within = Timeouts::new(self.round_trips.estimate()).of(limits::PEER_REACHABLE_MS);
+        self.last_response.is_some_and(|at| at.elapsed() < within)
+    }
+
+    fn round_trip(&self) -> Option<Duration> {
+        self.round_trips.estimate().filter(|_| self.answers())
     }
 
     fn is(&self, incarnation: u64) -> bool {
@@ -116,6 +127,8 @@ pub struct PeerView {
     pub voter: bool,
     pub heard: Option<PeerHealth>,
     pub reachable: bool,
+    /// None if it does not answer, or has not been measured yet.
+    pub round_trip: Option<Duration>,
     /// The addresses that it last advertised, which may differ from the membership's.
     pub advertised: Option<Member>,
 }
@@ -140,6 +153,7 @@ pub struct Peers {
     pub node: NodeId,
     pub own: Member,
     pub clock: SteadyClock,
+    pub timers: TimerClock,
     pub acks: Acks,
     pub eligibility: Eligibility,
     /// A member's position has risen, and should be saved.
@@ -175,6 +189,7 @@ impl Peers {
             node,
             own,
             clock: SteadyClock::new(Arc::clone(&env.clock)),
+            timers: TimerClock::new(),
             acks: Acks::default(),
             eligibility: Eligibility::new(Arc::clone(&home), Arc::clone(&env.random)),
             position_raised: Notify::new(),
@@ -300,9 +315,37 @@ impl Peers {
                 machine_version: health.machine_version,
                 process: process.id,
                 stale_token: process.stale_token,
+                has_stepped_down: health.has_stepped_down,
+                quorum_round_trip: health.quorum_round_trip_us.map(Duration::from_micros),
                 at: now,
             });
         }
+    }
+
+    /// Records how long a heartbeat or a probe took.
+    pub fn record_round_trip(&self, node: NodeId, took: Duration) {
+        self.table.lock().entry(node).and_modify(|peer| peer.round_trips.record(took));
+    }
+
+    /// The timeouts for calls to this node, by its last known round trip.
+    pub fn timeouts(&self, node: NodeId) -> Timeouts {
+        Timeouts::new(self.table.lock().get(&node).and_then(|peer| peer.round_trips.estimate()))
+    }
+
+    /// The timeouts for elections, by the most distant voter that answers.
+    pub fn voter_timeouts(&self) -> Timeouts {
+        Timeouts::new(self.table.lock().values().filter(|peer| peer.voter).filter_map(Peer::round_trip).max())
+    }
+
+    /// The round trip within which a majority of the voters answers, including this node.
+    pub fn quorum_round_trip(&self) -> Option<Duration> {
+        let table = self.table.lock();
+        let voters = || table.iter().filter(|(_, peer)| peer.voter);
+        let round_trip =
+            |(node, peer): (&NodeId, &Peer)| if *node == self.node { Some(Duration::ZERO) } else { peer.round_trip() };
+        let mut round_trips: Vec<_> = voters().filter_map(round_trip).collect();
+        round_trips.sort_unstable();
+        round_trips.get(voters().count() / 2).copied()
     }
 
     /// Records that the member with this incarnation has made this position durable.
@@ -347,6 +390,14 @@ impl Peers {
 
     pub fn record_request(&self, node: NodeId) {
         self.table.lock().entry(node).and_modify(|peer| peer.last_request = Some(Instant::now()));
+    }
+
+    pub fn record_heartbeat(&self, node: NodeId) {
+        self.table.lock().entry(node).and_modify(|peer| peer.last_heartbeat = Some(Instant::now()));
+    }
+
+    pub fn last_heartbeat(&self, node: NodeId) -> Option<Instant> {
+        self.table.lock().get(&node)?.last_heartbeat
     }
 
     /// When the last request or response from this node arrived.
@@ -494,6 +545,7 @@ impl Peers {
                 voter: peer.voter,
                 heard: peer.heard,
                 reachable,
+                round_trip: peer.round_trip(),
                 advertised: peer.advertised.clone(),
             })
         };

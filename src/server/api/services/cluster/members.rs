@@ -12,7 +12,7 @@ use crate::raft::handle::Status;
 
 pub(crate) fn members(core: &Core, status: &Status) -> Vec<v1::Member> {
     let leader = status.leader.as_ref().map_or(0, |leader| leader.node);
-    let leads = leader == status.node;
+    let (leads, round_trips) = (leader == status.node, core.raft.round_trips());
     let member = |member: &crate::raft::handle::MemberStatus| v1::Member {
         node: member.node,
         client_addr: member.member.client_addr.clone(),
@@ -24,6 +24,7 @@ pub(crate) fn members(core: &Core, status: &Status) -> Vec<v1::Member> {
         matched_index: member.matched_index.filter(|_| leads),
         lag: member.matched_index.filter(|_| leads).map(|matched| status.last_log_index.saturating_sub(matched)),
         caught_up: leads.then(|| core.raft.is_caught_up(member.node)),
+        round_trip: round_trips.get(&member.node).copied().map(wharf_base::proto::durations::duration),
         incarnation: format!("{:016x}", member.member.incarnation),
         machine_version: member.machine_version.unwrap_or(0),
     };

@@ -2,8 +2,6 @@
 
 mod search;
 
-use std::time::Duration;
-
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
 use wharf_base::proto::v1;
@@ -27,7 +25,7 @@ use crate::api::request::{Call, Core, Placement, Rpc, unary_service};
 /// A node that applies entries older than this is catching up.
 const BEHIND_MS: u64 = 30_000;
 /// How long `ListNodes` waits for a member.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT_MS: u64 = 1_000;
 
 unary_service! {
     InspectService {
@@ -99,7 +97,8 @@ impl Rpc for v1::ListNodesRequest {
 async fn status_of(core: &Core, call: &Call, node: NodeId) -> Result<v1::GetStatusResponse, String> {
     let mut client = ClusterServiceClient::new(core.raft.peer_channel(node).ok_or("its address is unknown")?);
     let request = client.get_status(peer_request(call, v1::GetStatusRequest::default()));
-    let mut status = match timeout_at(call.ends().min(Instant::now() + STATUS_TIMEOUT), request).await {
+    let until = call.ends().min(Instant::now() + core.raft.peer_timeout(STATUS_TIMEOUT_MS));
+    let mut status = match timeout_at(until, request).await {
         Ok(Ok(response)) => response.into_inner(),
         Ok(Err(error)) if crate::api::errors::reason(&error).is_some() => return Err(error.message().to_owned()),
         Ok(Err(_)) => return Err("the connection failed".to_owned()),

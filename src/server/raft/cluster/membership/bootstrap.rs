@@ -27,7 +27,7 @@ use crate::raft::apply::Raft;
 use crate::raft::common::Member;
 pub use crate::raft::common::Refused;
 use crate::raft::transport::peers::{Peers, rejoin_advice};
-use crate::raft::transport::{CALL_TIMEOUT, Channels, Purpose, convert};
+use crate::raft::transport::{Channels, Purpose, convert};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapNode {
@@ -190,9 +190,9 @@ impl Bootstrap {
         let envelope = Some(self.peers.envelope(node.node, 0));
         // Include this node's addresses, in case it moved after the cluster was formed but before a leader contacted it.
         let member = Some(convert::member_to_proto(self.peers.node, &self.peers.own));
-        let request = pb::ProbeRequest { envelope, bootstrap_digest: digest.clone(), member, is_copy: false };
+        let request = pb::ProbeRequest { envelope, bootstrap_digest: digest.clone(), member, ..Default::default() };
         let mut client = self.channels.client(node.node, &node.peer_addr, Purpose::Raft);
-        let answer = match timeout(CALL_TIMEOUT, client.probe(request)).await {
+        let answer = match timeout(self.peers.timeouts(node.node).call(), client.probe(request)).await {
             Err(_) => Err("timed out".to_owned()),
             Ok(Err(status)) => Err(status.message().to_owned()),
             Ok(Ok(answer)) => Ok(answer.into_inner()),

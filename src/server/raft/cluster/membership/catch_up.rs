@@ -89,6 +89,11 @@ impl CatchUp {
         self.commits.lock().observe(term, committed, Instant::now());
     }
 
+    /// When a serving leader last announced its commit index, if that was recently.
+    pub fn last_announcement(&self) -> Option<Instant> {
+        self.commits.lock().samples.back().map(|(at, _)| *at)
+    }
+
     pub fn freshness(&self) -> Freshness {
         let applied = self.raft.data_metrics().borrow_watched().last_applied.map(|id| id.index);
         let (now, leads) = (Instant::now(), self.standing.borrow().leading.is_some());

@@ -15,10 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use wharf_base::proto::internal as pb;
@@ -27,11 +29,11 @@ use wharf_machine::command::{Command, Op, RaiseVersion};
 
 use super::bootstrap;
 use super::catch_up::CatchUp;
-use super::rules::{Add, Error, Newcomer, Remove, Seen, View};
+use super::rules::{Add, Error, Newcomer, Rank, Remove, Seen, View};
 use crate::raft::apply::{Raft, State};
 use crate::raft::common::{Lane, Member, Responder, Standing, TypeConfig};
 use crate::raft::proposals::Proposer;
-use crate::raft::transport::{CALL_TIMEOUT, Channels, PeerView, Peers, Purpose};
+use crate::raft::transport::{Channels, PeerView, Peers, Purpose};
 
 type Change = ChangeMembers<NodeId, Arc<Member>>;
 
@@ -43,6 +45,10 @@ const VERSION_STALE: Duration = Duration::from_millis(limits::PEER_CLOCK_STALE_M
 /// A member of release 0.1.0 is not caught up while a log flush has taken this long.
 const STALLED: Duration = Duration::from_secs(1);
 
+/// Larger than a jumbo frame.
+pub(crate) const LARGE_PROBE_BYTES: usize = 10_000;
+static PADDING: [u8; LARGE_PROBE_BYTES] = [0; LARGE_PROBE_BYTES];
+
 pub struct Reconfig {
     pub raft: Raft,
     pub catch_up: Arc<CatchUp>,
@@ -53,6 +59,8 @@ pub struct Reconfig {
     pub standing: watch::Receiver<Standing>,
     /// Held for the duration of a change.
     pub change_lock: Arc<tokio::sync::Mutex<()>>,
+    /// The members that did not answer the latest large probe.
+    pub(crate) lost_probes: Mutex<BTreeSet<NodeId>>,
 }
 
 /// Permission to make one membership change in this term.
@@ -64,10 +72,17 @@ struct ChangePermit {
 
 impl ChangePermit {
     /// Marks the members that did not respond to the latest probe as unreachable.
-    fn among(mut self, answering: &BTreeMap<NodeId, u64>) -> Self {
-        self.view.only(answering);
+    fn among(mut self, answering: &Answers) -> Self {
+        self.view.only(&incarnations(answering));
         self
     }
+}
+
+/// The members that have just answered a probe.
+type Answers = BTreeMap<NodeId, pb::ProbeResponse>;
+
+fn incarnations(answers: &Answers) -> BTreeMap<NodeId, u64> {
+    answers.iter().map(|(node, answer)| (*node, answer.incarnation)).collect()
 }
 
 impl Reconfig {
@@ -143,8 +158,20 @@ impl Reconfig {
         self.term()?;
         let answering = self.answering().await;
         let mut view = self.view();
-        view.only(&answering);
-        view.safe_to_stop(node)
+        view.only(&incarnations(&answering));
+        let verdict = view.safe_to_stop(node)?;
+        // Releases before 0.3.0 report neither their process nor whom they reach.
+        let reaches = |from: NodeId, to: NodeId| {
+            let answer = answering.get(&from).filter(|answer| answer.health.is_some_and(|own| own.process.is_some()));
+            answer.is_none_or(|answer| answer.locations.iter().any(|location| location.node == to))
+        };
+        if verdict.0 && node == view.own && !view.can_elect_successor(reaches) {
+            return Ok((
+                false,
+                format!("without node {node}, no voter can reach a quorum; check the links between them"),
+            ));
+        }
+        Ok(verdict)
     }
 
     pub fn under_way(&self) -> bool {
@@ -304,6 +331,8 @@ impl Reconfig {
                 None => lag.filter(|_| recent.is_some_and(|heard| heard.stalled < STALLED)),
             };
             let needs_snapshot = !own && matched(node) < metrics.purged.map(|id| id.index);
+            let has_faulty_link =
+                recent.is_some_and(|heard| heard.has_stepped_down) || self.lost_probes.lock().contains(node);
             Seen {
                 member: member.clone(),
                 reachable: own || peer.is_some_and(|peer| peer.reachable),
@@ -314,6 +343,7 @@ impl Reconfig {
                     recent.map(|heard| heard.machine_version)
                 },
                 told: if own { Some(self.peers.own.clone()) } else { peer.and_then(|peer| peer.advertised.clone()) },
+                rank: Rank::new(has_faulty_link, recent.and_then(|heard| heard.quorum_round_trip)),
             }
         };
         View {
@@ -327,12 +357,15 @@ impl Reconfig {
 
     /// Probes the node at `addr`, and verifies that it also responds at the address that it advertises.
     async fn probe_newcomer(&self, node: NodeId, addr: &str) -> Result<Newcomer, Error> {
+        // The first lookup of a name may outlast a probe, which reports any error.
+        let _ = self.peers.env().net.resolve(addr).await;
         let answer = self.probe(node, addr).await?;
         let (health, incarnation) = (answer.health.unwrap_or_default(), answer.incarnation);
         let ours = self.peers.cluster_id();
         let another = !answer.cluster_id.is_empty() && answer.cluster_id != ours;
         let member = bootstrap::advertised_member(answer);
         if member.peer_addr != addr {
+            let _ = self.peers.env().net.resolve(&member.peer_addr).await;
             let again = self.probe(node, &member.peer_addr).await;
             if !again.is_ok_and(|again| again.incarnation == incarnation) {
                 return Err(Error::Misadvertised { node, told: member.peer_addr });
@@ -349,28 +382,41 @@ impl Reconfig {
         answer.is_ok_and(|answer| answer.incarnation == member.incarnation)
     }
 
-    /// Probes all members, and returns the incarnations of those that respond. A member that has just died still counts as
-    /// reachable, and a change that relied on it would block the whole cluster.
-    async fn answering(&self) -> BTreeMap<NodeId, u64> {
+    /// Probes all members with large packets, because a quorum needs those. A member that has just died still counts as reachable,
+    /// and a change that relied on it would block the whole cluster.
+    pub(crate) async fn answering(&self) -> Answers {
         let members = self.view().members;
-        let probes = members.into_iter().map(|(node, seen)| async move {
+        let probes = members.iter().map(|(&node, seen)| async move {
             if node == self.peers.node {
-                return Some((node, self.peers.own.incarnation));
+                return Some((
+                    node,
+                    pb::ProbeResponse { incarnation: self.peers.own.incarnation, ..Default::default() },
+                ));
             }
-            let answer = self.probe(node, &seen.member.peer_addr).await.ok()?;
+            let answer = self.probe_with(node, &seen.member.peer_addr, Bytes::from_static(&PADDING)).await.ok()?;
             self.peers.record_response(node, answer.incarnation, answer.health);
-            Some((node, answer.incarnation))
+            Some((node, answer))
         });
-        futures::future::join_all(probes).await.into_iter().flatten().collect()
+        let answers: Answers = futures::future::join_all(probes).await.into_iter().flatten().collect();
+        *self.lost_probes.lock() = members.into_keys().filter(|node| !answers.contains_key(node)).collect();
+        answers
     }
 
     async fn probe(&self, node: NodeId, addr: &str) -> Result<pb::ProbeResponse, Error> {
+        self.probe_with(node, addr, Bytes::new()).await
+    }
+
+    async fn probe_with(&self, node: NodeId, addr: &str, padding: Bytes) -> Result<pb::ProbeResponse, Error> {
         // An incarnation of 0 means unknown.
-        let request = pb::ProbeRequest { envelope: Some(self.peers.envelope(node, 0)), ..Default::default() };
+        let request = pb::ProbeRequest { envelope: Some(self.peers.envelope(node, 0)), padding, ..Default::default() };
         let mut client = self.channels.client(node, addr, Purpose::Probe);
         let no_answer = |why: String| Error::NoAnswer { node, addr: addr.to_owned(), why };
-        match timeout(CALL_TIMEOUT, client.probe(request)).await {
-            Err(_) => Err(no_answer("timed out".to_owned())),
+        match timeout(self.peers.timeouts(node).call(), client.probe(request)).await {
+            Err(_) => {
+                // A lost packet blocks everything behind it.
+                self.channels.forget(node, Purpose::Probe);
+                Err(no_answer("timed out".to_owned()))
+            }
             Ok(Err(status)) => Err(no_answer(status.message().to_owned())),
             Ok(Ok(answer)) => Ok(answer.into_inner()),
         }

@@ -11,6 +11,7 @@
 //! - A node that does not support the state's machine version is not added.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use wharf_base::types::{NodeId, limits};
 
@@ -81,6 +82,25 @@ pub struct Seen {
     pub version: Option<u32>,
     /// The addresses and incarnation that it advertises.
     pub told: Option<Member>,
+    pub(crate) rank: Rank,
+}
+
+/// How well a voter would lead. The lowest is the best.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rank {
+    /// It has stepped down recently, or loses large packets.
+    has_faulty_link: bool,
+    /// Its round trip to a quorum, in steps that exceed the noise on a LAN.
+    distance: u128,
+}
+
+impl Rank {
+    const DISTANCE_STEP: Duration = Duration::from_millis(10);
+
+    pub fn new(has_faulty_link: bool, quorum_round_trip: Option<Duration>) -> Self {
+        let distance = quorum_round_trip.map_or(u128::MAX, |time| time.as_millis() / Self::DISTANCE_STEP.as_millis());
+        Self { has_faulty_link, distance }
+    }
 }
 
 impl Seen {
@@ -227,11 +247,18 @@ impl View {
         Ok(Remove { voters, learners })
     }
 
-    /// The reachable voter with the least lag that is not in `going`.
-    pub fn successor(&self, going: &BTreeSet<NodeId>) -> Option<NodeId> {
+    /// The reachable voters that are not in `going`, in the order in which they should take over: caught-up ones first, then by
+    /// rank, then by lag.
+    pub(crate) fn successors(&self, going: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let stays = |(node, seen): &(&NodeId, &Seen)| self.is_voter(**node) && !going.contains(node) && seen.reachable;
-        let current = self.members.iter().filter(stays);
-        current.min_by_key(|(node, seen)| (seen.behind.unwrap_or(u64::MAX), **node)).map(|(node, _)| *node)
+        let mut voters: Vec<_> = self.members.iter().filter(stays).collect();
+        voters.sort_by_key(|(_, seen)| (!seen.is_current(), seen.rank, seen.behind.unwrap_or(u64::MAX)));
+        voters.into_iter().map(|(node, _)| *node).collect()
+    }
+
+    /// The best voter to take over that is not in `going`.
+    pub fn successor(&self, going: &BTreeSet<NodeId>) -> Option<NodeId> {
+        self.successors(going).first().copied()
     }
 
     /// The voter that should take over from a leader with a full or stalled disk, excluding those in `full`. It must be caught
@@ -266,6 +293,19 @@ impl View {
         let hands_over =
             if node == self.own { "; it is the leader and will transfer leadership on SIGTERM" } else { "" };
         Ok((true, format!("a quorum of voters is reachable and up to date without node {node}{hands_over}")))
+    }
+
+    /// Whether another voter could lead without this node. `reaches` says whether one member gets answers from another.
+    pub(crate) fn can_elect_successor(&self, reaches: impl Fn(NodeId, NodeId) -> bool) -> bool {
+        let voters = self.target();
+        let could_lead = |candidate: &NodeId| {
+            let lost = |node: &&NodeId| **node == self.own || (*node != candidate && !reaches(*candidate, **node));
+            self.current(&voters, &voters.iter().filter(lost).copied().collect()) > voters.len() / 2
+        };
+        voters
+            .iter()
+            .filter(|node| **node != self.own && self.members.get(node).is_some_and(Seen::is_current))
+            .any(could_lead)
     }
 
     /// Counts the voters of `config` that are reachable and caught up, excluding `without`.
@@ -322,7 +362,17 @@ mod tests {
 
     fn seen(node: NodeId, behind: Option<u64>) -> Seen {
         let member = Member { peer_addr: format!("n{node}:7412"), incarnation: 100 + node, ..Member::default() };
-        Seen { member, reachable: behind.is_some(), behind, version: Some(1), told: None }
+        Seen { member, reachable: behind.is_some(), behind, version: Some(1), told: None, rank: Rank::default() }
+    }
+
+    #[test]
+    fn a_caught_up_voter_with_working_links_that_is_near_a_quorum_takes_over_first() {
+        let lags = [(1, Some(0)), (2, Some(5_000)), (3, Some(0)), (4, Some(0)), (5, Some(9)), (6, Some(1))];
+        let mut view = view(&[&[1, 2, 3, 4, 5, 6]], &lags);
+        for (node, has_faulty_link, ms) in [(2, false, 1), (3, true, 1), (4, false, 80), (5, false, 1), (6, false, 2)] {
+            view.members.get_mut(&node).unwrap().rank = Rank::new(has_faulty_link, Some(Duration::from_millis(ms)));
+        }
+        assert_eq!(view.successors(&[1].into()), [6, 5, 4, 3, 2]);
     }
 
     /// Node 1's view as the leader. `members` has each node's lag, or `None` if it is unreachable.

@@ -1,6 +1,7 @@
 //! The leader's view of members that are behind: which part of the log they need, and why one makes no progress.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -16,6 +17,9 @@ const STALL: Duration = Duration::from_secs(15);
 const SPACE_GRACE: Duration = Duration::from_secs(4);
 /// A member that needs this many snapshots without ever catching up is slower than the writes.
 const MAX_INSTALLS: u32 = 3;
+
+/// The sizes of an append stream's requests that have no answer yet, oldest first.
+pub type Unanswered = Arc<Mutex<VecDeque<u64>>>;
 
 #[derive(Default)]
 pub struct Progress(Mutex<BTreeMap<NodeId, Member>>);
@@ -35,6 +39,7 @@ struct Member {
     transfers: u32,
     installs: u32,
     failure: Option<Failure>,
+    unanswered: Unanswered,
 }
 
 #[derive(Clone, PartialEq)]
@@ -80,6 +85,20 @@ impl Progress {
         let member = members.entry(node).or_default();
         (member.snapshot, member.transfers) = (Some((snapshot, Instant::now())), member.transfers + 1);
         Transfer(self, node)
+    }
+
+    pub fn watch_requests(&self, node: NodeId, unanswered: Unanswered) {
+        self.0.lock().entry(node).or_default().unanswered = unanswered;
+    }
+
+    /// The size of the oldest request that this member has not answered, or 0.
+    pub fn request_bytes(&self, node: NodeId) -> u64 {
+        self.0.lock().get(&node).and_then(|member| member.unanswered.lock().front().copied()).unwrap_or(0)
+    }
+
+    /// Whether a snapshot is being sent to this member, and none has failed since it last advanced.
+    pub fn is_sending_snapshot(&self, node: NodeId) -> bool {
+        self.0.lock().get(&node).is_some_and(|member| member.transfers > 0 && member.failure.is_none())
     }
 
     /// `peers`: the other members with their matched indexes, or none on a follower.
@@ -155,8 +174,15 @@ mod tests {
     use super::*;
 
     fn update(progress: &Progress, matched: u64, reachable: bool) {
-        let peer =
-            PeerView { node: 2, member: Default::default(), voter: true, heard: None, reachable, advertised: None };
+        let peer = PeerView {
+            node: 2,
+            member: Default::default(),
+            voter: true,
+            heard: None,
+            reachable,
+            round_trip: None,
+            advertised: None,
+        };
         (0..2).for_each(|_| progress.update(&[(&peer, matched)], 100));
     }
 

@@ -5,7 +5,7 @@ mod payloads;
 mod status;
 mod transfer;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,7 +40,7 @@ use crate::raft::proposals::{Proposer, Reads, Stamper};
 pub use crate::raft::replication::payloads::Unreadable;
 use crate::raft::replication::{DiskSpace, Payloads};
 use crate::raft::store::DataDir;
-use crate::raft::transport::{Channels, Peers, Purpose};
+use crate::raft::transport::{Channels, PeerView, Peers, Purpose, Timeouts};
 
 /// A running Raft node. It is cheap to clone.
 #[derive(Clone)]
@@ -248,6 +248,16 @@ impl Handle {
         Some(self.inner.channels.get(node, &member.peer_addr, Purpose::Forward))
     }
 
+    /// The timeout whose constant is `ms`, for a call to any member. See `transport::timeouts`.
+    pub(crate) fn peer_timeout(&self, ms: u64) -> Duration {
+        Timeouts::new(self.round_trips().into_values().max()).of(ms)
+    }
+
+    /// The round trips to the members that answer.
+    pub(crate) fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
+        self.inner.peers.members().into_iter().filter_map(|peer| Some((peer.node, peer.round_trip?))).collect()
+    }
+
     /// The channels to all other members, each with whether that member is reachable.
     pub fn peer_channels(&self) -> Vec<(Channel, bool)> {
         let members = self.inner.peers.members().into_iter();
@@ -255,7 +265,8 @@ impl Handle {
     }
 
     /// Resolves when no more responses can be expected from the former `leader`: another node leads, and it has been silent for
-    /// an election timeout. A leader that transferred its leadership still responds to the calls that it has.
+    /// an election timeout or has reported faulty links. A leader that transferred its leadership still responds to the
+    /// calls that it has.
     pub async fn given_up(self, leader: NodeId) {
         let mut standing = self.standing();
         let replaced = |standing: &Standing| standing.leader.as_ref().is_some_and(|now| now.node != leader);
@@ -263,8 +274,11 @@ impl Handle {
         while standing.wait_for(replaced).await.is_ok() {
             // A removed member has no record of contact, so its silence is counted from now.
             last_contact = last_contact.max(self.inner.peers.last_contact(leader));
-            let silent_at = *last_contact.get_or_insert_with(Instant::now) + self.inner.tuning.election_timeout().start;
-            if silent_at <= Instant::now() {
+            let silence = self.inner.tuning.election_timeout().start * self.inner.peers.timers.slowdown();
+            let silent_at = *last_contact.get_or_insert_with(Instant::now) + silence;
+            let has_stepped_down =
+                |peer: &PeerView| peer.node == leader && peer.heard.is_some_and(|heard| heard.has_stepped_down);
+            if silent_at <= Instant::now() || self.inner.peers.members().iter().any(has_stepped_down) {
                 return;
             }
             sleep_until(silent_at).await;

@@ -44,7 +44,7 @@ impl Handle {
     }
 
     /// The matched log index of each member. It is empty on followers.
-    pub(super) fn matched(&self) -> BTreeMap<NodeId, u64> {
+    fn matched(&self) -> BTreeMap<NodeId, u64> {
         let replication = self.inner.raft.metrics().borrow_watched().replication.clone();
         let matched = replication.into_iter().flatten();
         matched.filter_map(|(node, id)| Some((node, id?.index))).collect()

@@ -1,6 +1,5 @@
 //! Transfers leadership, at an operator's request or before this node stops.
 
-use std::cmp::Reverse;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -12,7 +11,7 @@ use super::{Handle, Leader};
 const CATCH_UP_WAIT: Duration = Duration::from_millis(1_500);
 
 impl Handle {
-    /// Transfers leadership to `to`, or else to the most up-to-date voter. Returns the new leader.
+    /// Transfers leadership to `to`, or else to the best caught-up voter. Returns the new leader.
     pub async fn transfer_leadership(&self, to: Option<NodeId>, deadline: Duration) -> Result<NodeId, TransferError> {
         let mut standing = self.standing();
         let (leading, leader) = {
@@ -29,7 +28,7 @@ impl Handle {
         if self.inner.raft.trigger().transfer_leader(to).await.is_err() {
             return Err(TransferError::NotLeader { leader: None });
         }
-        let deadline = deadline.min(Duration::from_millis(limits::TRANSFER_MS));
+        let deadline = deadline.min(self.peer_timeout(limits::TRANSFER_MS));
         let own = self.node();
         let took_over = standing.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader.node != own));
         match timeout(deadline, took_over).await {
@@ -56,25 +55,20 @@ impl Handle {
         }
     }
 
-    /// Chooses the transfer's target: `to`, or else the voter with the longest log. It must respond to a probe now, because a
+    /// Chooses the transfer's target: `to`, or else the first of `View::successors`. It must respond to a probe now, because a
     /// transfer to a node that has just died blocks writes until the next election.
     async fn successor(&self, to: Option<NodeId>) -> Result<NodeId, TransferError> {
-        let voters: Vec<_> = self.inner.peers.members().into_iter().filter(|peer| peer.voter).collect();
+        let view = self.inner.reconfig.view();
         if let Some(to) = to {
-            let known = voters.iter().any(|peer| peer.node == to);
-            return match known {
+            return match view.is_voter(to) {
                 false => Err(TransferError::NoVoter(to)),
                 true if to == self.node() || self.inner.reconfig.answers(to).await => Ok(to),
                 true => Err(TransferError::Unreachable(to)),
             };
         }
-        let matched = self.matched();
-        let mut others: Vec<_> = voters.iter().filter(|peer| peer.node != self.node() && peer.reachable).collect();
-        // The lowest node id breaks ties.
-        others.sort_by_key(|peer| (!self.is_caught_up(peer.node), Reverse(matched.get(&peer.node)), peer.node));
-        for peer in others {
-            if self.inner.reconfig.answers(peer.node).await {
-                return Ok(peer.node);
+        for node in view.successors(&[self.node()].into()) {
+            if self.inner.reconfig.answers(node).await {
+                return Ok(node);
             }
         }
         Err(TransferError::Alone)
@@ -82,7 +76,7 @@ impl Handle {
 
     /// Transfers leadership, within a time limit, if this node leads and another voter is reachable.
     pub async fn hand_over(&self) {
-        let limit = Duration::from_millis(limits::SHUTDOWN_TRANSFER_MS);
+        let limit = self.peer_timeout(limits::SHUTDOWN_TRANSFER_MS);
         match self.transfer_leadership(None, limit).await {
             Ok(to) => tracing::info!(to, "transferred leadership"),
             Err(TransferError::NotLeader { .. } | TransferError::Alone) => {}

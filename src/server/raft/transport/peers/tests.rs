@@ -2,6 +2,8 @@
 
 use super::*;
 
+const REACHABLE: Duration = Duration::from_millis(limits::PEER_REACHABLE_MS);
+
 fn peers() -> Arc<Peers> {
     let own = Member { incarnation: 11, ..Member::default() };
     Arc::new(Peers::new(1, own, home(1, 11), 1, Env::real()))
