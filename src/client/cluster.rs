@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use wharf_base::proto::v1::{
-    FingerprintRequest, GetStatusRequest, SetClusterRequest, TakeSnapshotRequest, TransferLeadershipRequest,
+    FingerprintRequest, GetStatusRequest, ListNodesRequest, SetClusterRequest, TakeSnapshotRequest,
+    TransferLeadershipRequest,
 };
 
 use super::call::Repeat;
 use super::error::malformed;
-use super::{Client, ClusterSettings, Error, NodeStatus, StateHash};
+use super::{Client, ClusterSettings, Error, NodeReport, NodeStatus, StateHash};
 
 impl Client {
     /// Returns the cluster's status as seen by whichever node responds.
@@ -75,7 +76,25 @@ impl Client {
         answers
     }
 
-    /// Transfers leadership to node `to`, or to the most up-to-date voter if `to` is 0. Returns the new leader.
+    /// Returns the status of every member, as whichever node responds collects them. Unlike [`Self::statuses`], it needs no
+    /// connection to the other nodes, so it works through a load balancer.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// for report in client.list_nodes().await? {
+    ///     println!("node {}: {}", report.node, if report.status.is_some() { "up" } else { &report.error });
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn list_nodes(&self) -> Result<Vec<NodeReport>, Error> {
+        Ok(self.call(Repeat::Read, ListNodesRequest {}).await?.nodes)
+    }
+
+    /// Transfers leadership to node `to`, or to the caught-up voter that is closest to a quorum if `to` is 0.
+    /// Returns the new leader.
     ///
     /// # Examples
     ///
@@ -163,7 +182,11 @@ impl Client {
     }
 
     async fn ask_all(&self, addrs: &[String], within: Duration) -> Vec<(String, Result<NodeStatus, Error>)> {
-        let asked = addrs.iter().map(|addr| async move { (addr.clone(), self.status_of(addr, within).await) });
+        let asked = addrs.iter().map(|addr| async move {
+            // The first lookup of a name may outlast the one attempt, which reports any error.
+            let _ = tokio::time::timeout(within, self.nodes.env().net.resolve(addr)).await;
+            (addr.clone(), self.status_of(addr, within).await)
+        });
         futures::future::join_all(asked).await
     }
 

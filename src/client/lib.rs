@@ -119,8 +119,8 @@ pub use wharf_base::proto::v1::{
     FailureGroup, FailureSelector, GetAuthResponse as AuthStatus, GetCertificatePolicyResponse as CertificatePolicy,
     GetStatusResponse as NodeStatus, History, HistoryEntry, HistoryGap, Input, ListFailuresResponse as Failures,
     ListHistoryRequest as HistoryQuery, ListHistoryResponse as HistoryPage, ListReferencesRequest as ReferenceQuery,
-    Member, Names, NewPackage, Package, PackageRef, Principal, Queue, QueueSettings, QueueStats, Quota, QuotaUsage,
-    RateLimit, Reference, Route, Schedule, State, StateHash, Topology, Worker as WorkerInfo, alert,
+    Member, Names, NewPackage, NodeReport, Package, PackageRef, Principal, Queue, QueueSettings, QueueStats, Quota,
+    QuotaUsage, RateLimit, Reference, Route, Schedule, State, StateHash, Topology, Worker as WorkerInfo, alert,
     batch::Status as BatchStatus, difference::Of as DifferenceOf, reference::Type as ReferenceType, route::Pattern,
     schedule, worker::Status as WorkerStatus,
 };

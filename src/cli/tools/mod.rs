@@ -5,6 +5,7 @@ pub mod components;
 pub mod damage;
 pub mod http;
 pub mod local;
+pub mod nodes;
 pub mod owners;
 pub mod packages;
 pub mod selection;

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::time::Instant;
-use wharf_client::{self as client, Client, StateHash};
+use tokio::time::{Instant, sleep};
+use wharf_client::{Client, Member, StateHash};
 
+use super::nodes;
 use crate::output::Row;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A member's state at the index of a check.
 #[derive(Clone, Debug, Serialize)]
@@ -40,13 +43,32 @@ pub async fn compare(client: &Client, within: Duration) -> anyhow::Result<Vec<No
     let members = client.status().await?.members;
     let ask = |index| {
         futures::future::join_all(members.iter().map(move |member| async move {
-            let answer = client.state_hash(&member.client_addr, index, within).await;
+            let answer = state_hash(client, member, index, within).await;
             node_hash(member.node, member.client_addr.clone(), index, answer)
         }))
     };
     let mut nodes = at_one_index(index, within, ask).await;
     nodes.sort_by_key(|node| node.node);
     Ok(nodes)
+}
+
+/// Waits for a member's hash. It polls through the node that responds, which also works behind a load balancer. A member that this
+/// node cannot reach is asked directly.
+async fn state_hash(client: &Client, member: &Member, index: u64, within: Duration) -> Result<StateHash, String> {
+    let until = Instant::now() + within;
+    while let Some(status) = nodes::relayed(client, within).await.into_iter().find(|status| status.node == member.node)
+    {
+        match status.state_hash.filter(|hash| hash.index >= index) {
+            Some(hash) => return Ok(hash),
+            None if Instant::now() >= until => return Err(format!("it did not reach index {index} within {within:?}")),
+            None => sleep(POLL_INTERVAL).await,
+        }
+    }
+    let addr = &member.client_addr;
+    match client.status_of(addr, within).await.map_err(|error| error.to_string())?.node {
+        node if node == member.node => client.state_hash(addr, index, within).await.map_err(|error| error.to_string()),
+        node => Err(format!("node {node} answers at {addr}")),
+    }
 }
 
 /// A node keeps only its latest hash, which may be that of a concurrent check. Then all are asked for that one.
@@ -89,7 +111,7 @@ pub fn verify(nodes: &[NodeHash]) -> Result<(), String> {
     Ok(())
 }
 
-fn node_hash(node: u64, addr: String, index: u64, answer: Result<StateHash, client::Error>) -> NodeHash {
+fn node_hash(node: u64, addr: String, index: u64, answer: Result<StateHash, String>) -> NodeHash {
     match answer {
         Ok(state) => NodeHash {
             node,
@@ -99,7 +121,7 @@ fn node_hash(node: u64, addr: String, index: u64, answer: Result<StateHash, clie
             violations: state.violations,
             error: None,
         },
-        Err(error) => NodeHash { node, addr, index, hash: None, violations: vec![], error: Some(error.to_string()) },
+        Err(error) => NodeHash { node, addr, index, hash: None, violations: vec![], error: Some(error) },
     }
 }
 

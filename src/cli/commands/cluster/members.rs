@@ -15,6 +15,7 @@ use crate::exit::{self, Exit, Failure};
 use crate::input::args::{self, Output};
 use crate::input::consent;
 use crate::output::{self, Row};
+use crate::tools::nodes;
 
 /// How often a learner's progress is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -316,7 +317,7 @@ async fn leader_status(client: &Client) -> Result<client::NodeStatus, Error> {
     if status.leader == status.node || status.leader_client_addr.is_empty() {
         return Ok(status);
     }
-    let from_leader = client.status_of(&status.leader_client_addr, client.timeout()).await;
+    let from_leader = nodes::one(client, status.leader, &status.leader_client_addr, client.timeout()).await;
     // Leadership may have moved in the meantime. Fall back to the first response.
     Ok(from_leader.unwrap_or(status))
 }

@@ -4,14 +4,13 @@ mod members;
 mod recover;
 mod settings;
 
-use std::collections::BTreeMap;
-
 use clap::{Args, Subcommand};
 use wharf_client::{Client, NodeStatus};
 
 use crate::exit::{Exit, Failure};
 use crate::input::args::{Output, Target};
 use crate::output::{self, rows};
+use crate::tools::nodes::{self, Answer};
 
 /// Inspect and manage the cluster.
 #[derive(Args, Debug)]
@@ -29,7 +28,7 @@ enum Commands {
     },
     /// Transfer leadership to another node. No packages are redelivered.
     Transfer {
-        /// Id of the new leader [default: the most up-to-date voter]
+        /// Id of the new leader [default: the caught-up voter that is closest to a quorum]
         #[arg(long, value_name = "NODE", default_value_t = 0, hide_default_value = true)]
         to: u64,
     },
@@ -74,21 +73,20 @@ impl ClusterCommand {
 }
 
 async fn status(client: &Client, target: &Target, output: Output) -> anyhow::Result<Exit> {
-    let answers = client.statuses(target.timeout).await;
-    let error = answers.iter().find_map(|(_, answer)| answer.as_ref().err().cloned());
-    let statuses: Vec<&NodeStatus> = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
+    let answers = nodes::all(client, target.timeout).await;
+    let error = answers.iter().find_map(|answer| answer.status.as_ref().err().cloned());
+    let statuses: Vec<&NodeStatus> = answers.iter().filter_map(|answer| answer.status.as_ref().ok()).collect();
     if let (true, Some(error)) = (statuses.is_empty(), error) {
         return Err(error.into());
     }
     let leader = statuses.iter().find(|status| status.leader == status.node && status.leader != 0);
-    let lags: BTreeMap<u64, u64> =
-        leader.iter().flat_map(|s| &s.members).filter_map(|member| Some((member.node, member.lag?))).collect();
+    let members = leader.map(|status| status.members.clone()).unwrap_or_default();
     let problem = find_problem(&statuses);
     let mut nodes: Vec<rows::Node> = answers
         .into_iter()
-        .map(|(addr, answer)| {
-            let lag = answer.as_ref().ok().and_then(|status| lags.get(&status.node).copied());
-            rows::Node::new(addr, answer, lag)
+        .map(|Answer { addr, status, .. }| {
+            let member = members.iter().find(|member| status.as_ref().is_ok_and(|status| status.node == member.node));
+            rows::Node::new(addr, status, member)
         })
         .collect();
     nodes.sort_by_key(|node| (node.node.unwrap_or(u64::MAX), node.addr.clone()));

@@ -13,6 +13,7 @@ use self::checks::{Facts, Level};
 use crate::exit::{Exit, Failure};
 use crate::input::args::{self, Output, Target};
 use crate::output::{self, Format};
+use crate::tools::nodes;
 
 /// Check the cluster for common problems, and suggest a remedy for each.
 #[derive(Args, Debug)]
@@ -63,17 +64,24 @@ impl Doctor {
     }
 }
 
-/// Also returns the addresses that answered.
+/// Also returns the addresses that answered directly.
 async fn gather(client: &Client, within: Duration, max_backup_age: Duration) -> anyhow::Result<(Facts, Vec<String>)> {
-    let first = client.statuses(within).await;
-    let addrs: Vec<&String> = first.iter().filter(|(_, answer)| answer.is_ok()).map(|(addr, _)| addr).collect();
+    let first = nodes::all(client, within).await;
+    let (relayed, direct): (Vec<_>, Vec<_>) =
+        first.iter().filter(|answer| answer.status.is_ok()).partition(|answer| answer.is_relayed);
+    let addrs: Vec<&String> = direct.iter().map(|answer| &answer.addr).collect();
     // Again, all at the same moment and over open connections, so that their clocks can be compared.
     let began = Instant::now();
-    let answers = futures::future::join_all(addrs.iter().map(|addr| client.status_of(addr, within))).await;
+    let (answers, mut nodes) =
+        tokio::join!(futures::future::join_all(addrs.iter().map(|addr| client.status_of(addr, within))), async {
+            if relayed.is_empty() { Vec::new() } else { nodes::relayed(client, within).await }
+        });
     let clock_error = began.elapsed();
-    let mut nodes: Vec<_> = answers.iter().flatten().cloned().collect();
+    // A node that the user named and that does not answer there stays a finding.
+    nodes.retain(|status| first.iter().flat_map(|answer| &answer.status).any(|known| known.node == status.node));
+    nodes.extend(answers.iter().flatten().cloned());
     let mut errors =
-        answers.iter().chain(first.iter().map(|(_, answer)| answer)).filter_map(|answer| answer.as_ref().err());
+        answers.iter().chain(first.iter().map(|answer| &answer.status)).filter_map(|answer| answer.as_ref().err());
     if let (true, Some(error)) = (nodes.is_empty(), errors.next()) {
         return Err(error.clone().into());
     }

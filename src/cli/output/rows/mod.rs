@@ -440,6 +440,10 @@ pub struct Node {
     pub snapshot_index: Option<u64>,
     /// Log entries behind the leader, as reported by the leader.
     pub lag: Option<u64>,
+    /// From the leader to this node, in milliseconds.
+    pub round_trip_ms: Option<f64>,
+    /// From this node to each member that answers it, in milliseconds.
+    pub round_trips_ms: BTreeMap<u64, f64>,
     pub queues: Option<u64>,
     pub packages: Option<u64>,
     pub sessions: Option<u64>,
@@ -458,7 +462,11 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(addr: String, response: Result<NodeStatus, client::Error>, lag: Option<u64>) -> Self {
+    /// `seen` is this node as the leader sees it.
+    pub fn new(addr: String, response: Result<NodeStatus, client::Error>, seen: Option<&client::Member>) -> Self {
+        let round_trip_ms = |member: &client::Member| {
+            Some(std::time::Duration::try_from(member.round_trip?).ok()?.as_micros() as f64 / 1_000.0)
+        };
         let (status, error) = match response {
             Ok(status) => (Some(status), None),
             Err(error) => (None, Some(error.to_string())),
@@ -475,6 +483,7 @@ impl Node {
         let of = |number: fn(&NodeStatus) -> u64| status.as_ref().map(number);
         let disk = status.as_ref().and_then(|status| status.disk.as_ref());
         let alarms = status.iter().flat_map(|status| &status.alarms);
+        let members = status.iter().flat_map(|status| &status.members);
         Self {
             node: of(|status| status.node),
             cluster_id: status.as_ref().map(|status| status.cluster_id.clone()),
@@ -486,7 +495,9 @@ impl Node {
             committed_index: of(|status| status.committed_index),
             applied_index: of(|status| status.applied_index),
             snapshot_index: of(|status| status.snapshot_index),
-            lag,
+            lag: seen.and_then(|member| member.lag),
+            round_trip_ms: seen.and_then(round_trip_ms),
+            round_trips_ms: members.filter_map(|member| Some((member.node, round_trip_ms(member)?))).collect(),
             queues: of(|status| status.queues),
             packages: of(|status| status.packages),
             sessions: of(|status| status.sessions),
@@ -504,7 +515,7 @@ impl Node {
 
 impl Row for Node {
     const HEAD: &'static [&'static str] =
-        &["NODE", "ADDRESS", "ROLE", "TERM", "APPLIED", "LAG", "PACKAGES", "SESSIONS", "DISK", "VERSION"];
+        &["NODE", "ADDRESS", "ROLE", "TERM", "APPLIED", "LAG", "PACKAGES", "SESSIONS", "DISK", "VERSION", "RTT"];
 
     fn cells(&self) -> Vec<String> {
         let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
@@ -520,6 +531,7 @@ impl Row for Node {
             number(self.sessions),
             text(&self.disk),
             text(&self.version),
+            text(&self.round_trip_ms.map(|ms| format!("{ms:.1}ms"))),
         ]
     }
 }

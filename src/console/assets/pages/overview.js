@@ -119,6 +119,11 @@ function nodeTable(reports, serving) {
     const entries = member(report)?.lag;
     return entries === undefined ? muted(NONE) : count(entries);
   }
+  /** @param {NodeReport} report */
+  function roundTrip(report) {
+    const time = member(report)?.roundTrip;
+    return time === undefined ? muted(NONE) : `${(1000 * seconds(time)).toFixed(1)} ms`;
+  }
   return table({
     label: "Nodes",
     rows: reports,
@@ -132,6 +137,7 @@ function nodeTable(reports, serving) {
       { label: "Address", cell: (report) => clipped(member(report)?.clientAddr ?? "") },
       { label: "Version", cell: own(({ version }) => version) },
       { label: "Lag (entries)", kind: "number", cell: lag },
+      { label: "Round trip", kind: "number", cell: roundTrip },
       { label: "Applied index", kind: "number", cell: own(({ appliedIndex }) => count(appliedIndex)) },
       { label: "Disk free", kind: "number", cell: own(({ disk }) => disk && bytes(disk.freeBytes)) },
       { label: "Uptime", kind: "number", cell: own(({ uptime }) => span(seconds(uptime))) },

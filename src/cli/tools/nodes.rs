@@ -1,0 +1,54 @@
+//! Collects the status of nodes, including those that this host cannot connect to, as behind a load balancer.
+
+use std::time::Duration;
+
+use wharf_client::{Client, Error, NodeStatus};
+
+/// A node's status, or why it is unknown.
+pub struct Answer {
+    pub addr: String,
+    pub status: Result<NodeStatus, Error>,
+    /// Another node fetched the status.
+    pub is_relayed: bool,
+}
+
+/// Asks the configured nodes and the members that they report. A member that does not answer at its own address is asked through
+/// a node that does, unless the user gave that address.
+pub async fn all(client: &Client, within: Duration) -> Vec<Answer> {
+    let direct = client.statuses(within).await.into_iter();
+    let mut answers: Vec<_> = direct.map(|(addr, status)| Answer { addr, status, is_relayed: false }).collect();
+    let answered: Vec<_> = answers.iter().flat_map(|answer| &answer.status).collect();
+    let members: Vec<_> = answered.iter().flat_map(|status| status.members.clone()).collect();
+    let mut found: Vec<_> = answered.iter().map(|status| status.node).collect();
+    let given = client.addresses();
+    let has_failed = |answer: &Answer| answer.status.is_err() && !given.contains(&answer.addr);
+    let address_of = |node| members.iter().find(|member| member.node == node).map(|member| member.client_addr.clone());
+    if members.iter().any(|member| !found.contains(&member.node)) {
+        for status in
+            relayed(client, within).await.into_iter().filter(|status| !found.contains(&status.node)).collect::<Vec<_>>()
+        {
+            let addr = address_of(status.node).unwrap_or_default();
+            if answers.iter().all(|answer| answer.addr != addr || answer.status.is_ok() || has_failed(answer)) {
+                found.push(status.node);
+                answers.push(Answer { addr, status: Ok(status), is_relayed: true });
+            }
+        }
+    }
+    let is_found = |addr: &str| members.iter().any(|member| member.client_addr == addr && found.contains(&member.node));
+    answers.retain(|answer| !(has_failed(answer) && is_found(&answer.addr)));
+    answers
+}
+
+/// The statuses that whichever node responds can fetch. None if its release cannot do that.
+pub async fn relayed(client: &Client, within: Duration) -> Vec<NodeStatus> {
+    let reports = client.with_timeout(within).list_nodes().await.unwrap_or_default();
+    reports.into_iter().filter_map(|report| report.status).collect()
+}
+
+/// The status of one member, directly or else through another node.
+pub async fn one(client: &Client, node: u64, addr: &str, within: Duration) -> Option<NodeStatus> {
+    match client.status_of(addr, within).await {
+        Ok(status) if status.node == node => Some(status),
+        _ => relayed(client, within).await.into_iter().find(|status| status.node == node),
+    }
+}
