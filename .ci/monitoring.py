@@ -8,7 +8,6 @@ import json
 import os
 import re
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
@@ -18,7 +17,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from support import REPOSITORY, background, eventually, run
+from support import REPOSITORY, background, eventually, free_addresses, run
 
 PROMETHEUS = REPOSITORY / "deploy/prometheus"
 DASHBOARD = REPOSITORY / "deploy/grafana/wharf.json"
@@ -47,12 +46,6 @@ def main() -> int:
         assert tests.wait() == 0, "promtool's unit tests failed"
         print("promtool's unit tests pass")
     return 0
-
-
-def free_addresses(count: int) -> list[str]:
-    with ExitStack() as stack:
-        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
 
 
 class Cluster:

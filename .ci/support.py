@@ -1,9 +1,10 @@
 """Helpers for the scripts that run a cluster: commands, background processes and polling."""
 
+import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parent.parent
@@ -46,3 +47,9 @@ def eventually(problem: Callable[[], object]) -> None:
             return
         assert time.monotonic() < deadline, found
         time.sleep(0.25)
+
+
+def free_addresses(count: int) -> list[str]:
+    with ExitStack() as stack:
+        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [f"127.0.0.1:{listener.getsockname()[1]}" for listener in listeners]
