@@ -35,7 +35,7 @@ const MAX_LOST_PROBES: u32 = 1;
 const FIRST_PERIOD: Duration = Duration::from_secs(60);
 /// Also the time without a new fault after which periods start from the first again.
 const LONGEST_PERIOD: Duration = Duration::from_secs(3_600);
-/// How many election timeouts it sits out after stepping down.
+/// How many election timeouts it sits out after stepping down, and after another node has asked for its vote.
 const FIRST_ELECTION: u32 = 4;
 /// The same after another leader's last heartbeat. It is less, so that of two nodes that stepped down, the later one waits longer.
 const LATER_ELECTIONS: u32 = 2;
@@ -114,6 +114,13 @@ impl StepDown {
                 self.followers.lock().clear();
             }
             self.publish();
+        }
+    }
+
+    /// Another node has passed its pre-vote. If the votes split, it needs time for another election.
+    pub fn saw_candidate(&self) {
+        if let Some(period) = self.period.lock().as_mut().filter(|period| Instant::now() < period.sits_out_until) {
+            period.sits_out_until = Instant::now() + FIRST_ELECTION * self.election_timeout();
         }
     }
 

@@ -296,6 +296,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         if self.network.log.elections.must_wait_for(self.target) {
             return Err(Unreachable::from_string("the previous election may still be waiting for a disk").into());
         }
+        let _pending = self.network.log.elections.requesting_pre_vote(self.target);
         let message = convert::vote_request_to_proto(self.envelope()?, &request, false);
         let mut client = self.client();
         let response = self.call(RPCTypes::Vote, self.call_timeout(), client.pre_vote(message)).await?;

@@ -182,6 +182,7 @@ impl Peer for Service {
         let mut request = request.into_inner();
         self.check_election(request.envelope.take()).await?;
         let mut vote = convert::vote_request(&request)?;
+        self.step_down.saw_candidate();
         if request.leadership_transfer || self.believes_gone(&request) {
             // This overrides the lease of whichever leader this node follows. No read depends on that lease.
             vote.leadership_transfer_from = Some(self.raft.server_metrics().borrow_watched().vote);
@@ -193,7 +194,16 @@ impl Peer for Service {
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         let mut request = request.into_inner();
         self.check_election(request.envelope.take()).await?;
-        let response = self.raft.pre_vote(convert::vote_request(&request)?).await.map_err(stopped)?;
+        let vote = convert::vote_request(&request)?;
+        // Of two pre-votes that cross, that of the longer log wins, and then that of the lower node id.
+        let (candidate, last_log) = (vote.vote.leader_id.voted_for, self.raft.data_metrics().borrow_watched().last_log);
+        if self.guard.log.elections.awaits_pre_vote_of(candidate)
+            && vote.last_log_id <= last_log
+            && candidate > self.peers.node
+        {
+            return Err(Status::unavailable("the node is campaigning itself"));
+        }
+        let response = self.raft.pre_vote(vote).await.map_err(stopped)?;
         Ok(Response::new(convert::vote_response_to_proto(&response)))
     }
 

@@ -1,7 +1,10 @@
-//! Lets an election finish on slow disks.
+//! Lets an election finish on slow disks and slow links.
 //!
 //! An election takes four flushes in sequence. If they outlast the election timeout, each new election would interrupt the previous
 //! one. Every election by timeout begins with a pre-vote, so a node withholds its pre-votes while it has reason to expect progress.
+//!
+//! On a slow link, the pre-votes of two nodes often cross. If both were granted, the votes would split, so `service::peer_server`
+//! grants only one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +21,8 @@ pub struct ElectionPacing {
     paused_until: Mutex<Option<Instant>>,
     /// Each unanswered vote request holds a reference to its target's entry.
     requests: Mutex<BTreeMap<NodeId, Arc<()>>>,
+    /// The same for pre-votes.
+    pre_votes: Mutex<BTreeMap<NodeId, Arc<()>>>,
 }
 
 impl ElectionPacing {
@@ -29,6 +34,15 @@ impl ElectionPacing {
     /// A vote request is pending until the result is dropped.
     pub fn requesting(&self, target: NodeId) -> Arc<()> {
         Arc::clone(self.requests.lock().entry(target).or_default())
+    }
+
+    /// A pre-vote request is pending until the result is dropped.
+    pub fn requesting_pre_vote(&self, target: NodeId) -> Arc<()> {
+        Arc::clone(self.pre_votes.lock().entry(target).or_default())
+    }
+
+    pub fn awaits_pre_vote_of(&self, target: NodeId) -> bool {
+        self.pre_votes.lock().get(&target).is_some_and(|pending| Arc::strong_count(pending) > 1)
     }
 
     pub fn must_wait_for(&self, target: NodeId) -> bool {
