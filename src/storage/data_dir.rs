@@ -26,7 +26,7 @@ use super::payloads::PayloadFiles;
 use super::snapshots::Snapshots;
 use super::space::SpaceStatus;
 use super::wal::{Options, Replay, Salvage, Wal};
-use super::watermark::WatermarkFile;
+use super::watermark::{self, WatermarkFile};
 
 const LOCK: &str = "lock";
 const LOG: &str = "log";
@@ -195,6 +195,9 @@ impl Storage {
         list_or_create(&*self.disk, &self.dir.join(PAYLOADS))?;
         self.snapshots.check_files()?;
         self.log.check_files()?;
+        if !names.iter().any(|name| name == watermark::NAME) {
+            self.log.record_end();
+        }
         let identity = self.identity.lock();
         match Identity::read(&*self.disk, &self.dir) {
             Ok(Some(found)) if found == *identity => return Ok(false),
@@ -426,6 +429,19 @@ mod tests {
         append(&storage, 1, 1);
         let recorded = WatermarkFile::new(Arc::new(disk), Path::new("/data"), 1).read();
         assert!(storage.log.fatal().borrow().is_none() && recorded.is_some());
+    }
+
+    #[test]
+    fn a_record_that_is_deleted_from_a_running_node_returns() {
+        let disk = SimDisk::new();
+        let storage = open(&disk, 1).expect("created");
+        for index in 0..6 {
+            let last = append(&storage, index, 1000);
+            disk.remove(Path::new("/data/clean-stop")).expect("removed");
+            disk.sync_dir(Path::new("/data")).expect("synced");
+            storage.check_files().expect("checked");
+            assert_lost_segments_are_detected(&disk, last);
+        }
     }
 
     #[test]

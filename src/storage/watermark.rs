@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::disk::{Disk, read_whole, write_whole};
 
-const NAME: &str = "clean-stop";
+pub(crate) const NAME: &str = "clean-stop";
 const MAX_BYTES: u64 = 256;
 
 /// The file that holds the record.
