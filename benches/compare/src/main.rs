@@ -3,6 +3,7 @@
 //! `setup` installs the peers. The workload is that of `wharf bench`. Each run has fresh servers, and is compared with
 //! Wharf's run in the same round, because a shared host's speed drifts.
 
+mod delay;
 mod drive;
 mod figures;
 mod interrupt;
@@ -20,8 +21,9 @@ mod wharf;
 use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use clap::{Parser, ValueEnum};
 
 use interrupt::Interrupt;
@@ -66,9 +68,10 @@ struct Args {
         default_value = "typical,typical8,typical1,typical-drain,cycle,cycle4,lasting,publish,drain,rate1000,rate10000,single,kill"
     )]
     modes: Vec<Mode>,
-    /// The systems to compare with.
+    /// The systems to compare with. Without a value, Wharf runs alone.
     #[arg(
         long,
+        num_args = 0..=1,
         value_enum,
         value_delimiter = ',',
         value_name = "PEER,...",
@@ -84,6 +87,9 @@ struct Args {
     /// Duration of the timed modes [default: 14, or 60 for lasting]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(mode::KILL_AFTER_SECONDS + 1..=3_600))]
     seconds: Option<u64>,
+    /// Put a proxy between the nodes that adds this many milliseconds to each round trip. Clients are not delayed.
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=300))]
+    round_trip: Option<u64>,
     /// The peers listen on loopback, on the 20 ports after this one.
     #[arg(long, default_value_t = 24_000, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=65_000))]
     base_port: u16,
@@ -136,6 +142,9 @@ async fn main() -> ExitCode {
 async fn compare(args: Args) -> Result<()> {
     let tree = Tree::open(&args.tree)?;
     let systems = args.systems()?;
+    // A proxy accepts connections for a dead node, which would change how its death is detected.
+    let can_delay = !args.modes.contains(&Mode::Kill);
+    ensure!(args.round_trip.is_none() || can_delay, "--round-trip does not support the mode kill; pass --modes");
     let wharf = systems.iter().find_map(|system| match system {
         System::Wharf(wharf) => Some(wharf),
         _ => None,
@@ -144,7 +153,8 @@ async fn compare(args: Args) -> Result<()> {
     let names = systems.iter().map(System::name).collect();
     let mut report = Report { versions, systems: names, rounds: Vec::new() };
     let mut interrupt = Interrupt::listen().context("listening for signals")?;
-    let environment = Environment { tree: &tree, ports: Ports::new(args.base_port), interrupt: &mut interrupt };
+    let (ports, round_trip) = (Ports::new(args.base_port), args.round_trip.map(Duration::from_millis));
+    let environment = Environment { tree: &tree, ports, round_trip, interrupt: &mut interrupt };
     let ended = measure(&args, environment, &systems, &mut report).await;
     // Print the finished rounds even after a failure.
     if !report.rounds.is_empty() {

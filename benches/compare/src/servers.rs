@@ -1,15 +1,16 @@
-//! The peers' servers: three nodes on loopback, started for one run and stopped after it.
+//! The servers of a system: three nodes on loopback, started for one run and stopped after it.
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
+use crate::delay::{PROXY_HOST, Proxy};
 use crate::peer::nats::node_name;
 use crate::proc;
 use crate::tree::{self, DataDir, Tree};
@@ -45,6 +46,11 @@ impl Ports {
         [11, 12, 13].map(|node| self.base + node)
     }
 
+    /// The HTTP ports of Wharf's nodes.
+    fn admins(self) -> [u16; NODES] {
+        [14, 15, 16].map(|node| self.base + node)
+    }
+
     /// The port of epmd, Erlang's name service.
     fn epmd(self) -> u16 {
         self.base + 20
@@ -52,7 +58,7 @@ impl Ports {
 
     /// Fails if any port is in use.
     pub fn check_free(self) -> Result<()> {
-        for port in self.clients().into_iter().chain(self.peers()).chain([self.epmd()]) {
+        for port in self.clients().into_iter().chain(self.peers()).chain(self.admins()).chain([self.epmd()]) {
             TcpListener::bind(("127.0.0.1", port)).map_err(|error| {
                 anyhow!("port {port} of 127.0.0.1 cannot be used ({error}): stop the process that uses it, or pass --base-port")
             })?;
@@ -74,11 +80,54 @@ pub struct Cluster {
     // Declared first, so that the servers are dropped before their data.
     servers: Vec<Server>,
     data: DataDir,
+    round_trip: Option<Duration>,
+    proxies: Vec<Proxy>,
 }
 
 impl Cluster {
-    pub fn new(data: DataDir) -> Self {
-        Self { servers: Vec::new(), data }
+    pub fn new(data: DataDir, round_trip: Option<Duration>) -> Self {
+        Self { servers: Vec::new(), data, round_trip, proxies: Vec::new() }
+    }
+
+    pub fn data_path(&self) -> &Path {
+        self.data.path()
+    }
+
+    /// The address at which the nodes reach each other.
+    fn peer_host(&self) -> &'static str {
+        if self.round_trip.is_some() { PROXY_HOST } else { "127.0.0.1" }
+    }
+
+    /// Delays the connections to this port of [`Self::peer_host`].
+    fn delay(&mut self, port: u16) -> Result<()> {
+        self.proxies.extend(self.round_trip.map(|round_trip| Proxy::start(port, round_trip)).transpose()?);
+        Ok(())
+    }
+
+    /// Three Wharf nodes with default settings.
+    pub async fn start_wharf(&mut self, program: &Path, ports: Ports) -> Result<()> {
+        ports.check_free()?;
+        let advertised = ports.peers().map(|port| format!("{}:{port}", self.peer_host()));
+        for number in 0..NODES {
+            let name = format!("wharf{}", number + 1);
+            self.delay(ports.peers()[number])?;
+            let mut command = tree::command_outside(program);
+            command
+                .args(["serve", "--node", &(number + 1).to_string(), "--data-dir", &self.data.inside(&name)])
+                .arg(format!("--listen-client=127.0.0.1:{}", ports.clients()[number]))
+                .arg(format!("--listen-peer=127.0.0.1:{}", ports.peers()[number]))
+                .arg(format!("--listen-admin=127.0.0.1:{}", ports.admins()[number]))
+                .arg(format!("--advertise-peer={}", advertised[number]))
+                .args(advertised.iter().zip(1..).map(|(addr, node)| format!("--cluster-node={node}={addr}")));
+            self.spawn(name, command, true)?;
+        }
+        for port in ports.admins() {
+            let health = ["health", "--wait=30s", &format!("--admin=127.0.0.1:{port}")].map(str::to_owned);
+            let answer = Command::new(program).args(health).output().await.context("running wharf health")?;
+            ensure!(answer.status.success(), "a node is not ready: {}", String::from_utf8_lossy(&answer.stderr));
+        }
+        sleep(STAGGER).await;
+        Ok(())
     }
 
     /// Starts three JetStream servers, with default settings or an fsync for each write. They start one at a time,
@@ -87,7 +136,8 @@ impl Cluster {
         ports.check_free()?;
         for number in 0..NODES {
             let name = node_name(number);
-            let config = nats_config(number, ports, &self.data.inside(&name), sync_always);
+            self.delay(ports.peers()[number])?;
+            let config = nats_config(number, ports, self.peer_host(), &self.data.inside(&name), sync_always);
             fs::write(self.data.path().join(format!("{name}.conf")), config).context("writing a configuration")?;
             let mut command = tree.command("nats-server");
             command.args(["-c", &self.data.inside(&format!("{name}.conf"))]);
@@ -98,13 +148,14 @@ impl Cluster {
     }
 
     /// Three RabbitMQ nodes, which find each other by a list in their configuration.
-    pub fn start_rabbit(&mut self, tree: &Tree, ports: Ports, tuned: bool) -> Result<()> {
+    pub async fn start_rabbit(&mut self, tree: &Tree, ports: Ports, tuned: bool) -> Result<()> {
         ports.check_free()?;
         let advanced = if tuned { RABBIT_TUNING } else { "[]." };
         fs::write(self.data.path().join("advanced.config"), advanced).context("writing a configuration")?;
-        fs::write(self.data.path().join("rabbit.conf"), rabbit_config()).context("writing a configuration")?;
+        let host = self.peer_host();
+        fs::write(self.data.path().join("rabbit.conf"), rabbit_config(host)).context("writing a configuration")?;
         let mut epmd = tree.command("epmd");
-        epmd.args(["-address", "127.0.0.1", "-port", &ports.epmd().to_string()]);
+        epmd.args(["-address", host, "-port", &ports.epmd().to_string()]);
         self.spawn("epmd".to_owned(), epmd, false)?;
         for number in 0..NODES {
             let name = format!("r{}", number + 1);
@@ -115,9 +166,10 @@ impl Cluster {
             let mut command = tree.command("rabbitmq-server");
             command
                 .env("HOME", &home)
-                .env("ERL_EPMD_ADDRESS", "127.0.0.1")
+                .env("ERL_EPMD_ADDRESS", host)
                 .env("ERL_EPMD_PORT", ports.epmd().to_string())
-                .env("RABBITMQ_NODENAME", format!("{name}@localhost"))
+                .env("RABBITMQ_USE_LONGNAME", "true")
+                .env("RABBITMQ_NODENAME", format!("{name}@{host}"))
                 .env("RABBITMQ_NODE_IP_ADDRESS", "127.0.0.1")
                 .env("RABBITMQ_NODE_PORT", ports.clients()[number].to_string())
                 .env("RABBITMQ_DIST_PORT", ports.peers()[number].to_string())
@@ -129,6 +181,11 @@ impl Cluster {
                 .env("RABBITMQ_LOG_BASE", format!("{home}/log"))
                 .env("RABBITMQ_PID_FILE", format!("{home}/pid"));
             self.spawn(name, command, true)?;
+        }
+        // A node refuses to start if its port is in use on any address, so its proxy starts after it.
+        for port in ports.peers() {
+            listens(port).await?;
+            self.delay(port)?;
         }
         Ok(())
     }
@@ -144,7 +201,9 @@ impl Cluster {
             command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--dir", &dir, "--save", ""]);
             command.args(["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"]);
             if number > 0 {
-                command.args(["--replicaof", "127.0.0.1", &ports.clients()[0].to_string()]);
+                command.args(["--replicaof", self.peer_host(), &ports.clients()[0].to_string()]);
+            } else {
+                self.delay(port)?;
             }
             self.spawn(name, command, true)?;
             listens(port).await?;
@@ -223,22 +282,22 @@ async fn listens(port: u16) -> Result<()> {
     Ok(())
 }
 
-fn nats_config(number: usize, ports: Ports, store: &str, sync_always: bool) -> String {
-    let routes: Vec<String> = ports.peers().iter().map(|port| format!("nats://127.0.0.1:{port}")).collect();
+fn nats_config(number: usize, ports: Ports, host: &str, store: &str, sync_always: bool) -> String {
+    let routes: Vec<String> = ports.peers().iter().map(|port| format!("nats://{host}:{port}")).collect();
     let (client, route) = (ports.clients()[number], ports.peers()[number]);
     format!(
         "server_name: {}\nlisten: 127.0.0.1:{client}\n\
          jetstream {{ store_dir: \"{store}\", max_file_store: 20G, max_memory_store: 2G{} }}\n\
-         cluster {{ name: compare, listen: 127.0.0.1:{route}, routes: [{}] }}\n",
+         cluster {{ name: compare, listen: 127.0.0.1:{route}, routes: [{}], advertise: \"{host}:{route}\" }}\n",
         node_name(number),
         if sync_always { ", sync_interval: always" } else { "" },
         routes.join(", "),
     )
 }
 
-fn rabbit_config() -> String {
+fn rabbit_config(host: &str) -> String {
     let mut lines = vec!["cluster_formation.peer_discovery_backend = classic_config".to_owned()];
-    lines.extend((1..=NODES).map(|node| format!("cluster_formation.classic_config.nodes.{node} = r{node}@localhost")));
+    lines.extend((1..=NODES).map(|node| format!("cluster_formation.classic_config.nodes.{node} = r{node}@{host}")));
     lines.push(format!("cluster_formation.target_cluster_size_hint = {NODES}\n"));
     lines.join("\n")
 }
@@ -265,7 +324,7 @@ mod tests {
 
     #[test]
     fn nats_syncs_each_write_only_on_request() {
-        let config = |always| nats_config(1, Ports::new(4000), "/data/n2", always);
+        let config = |always| nats_config(1, Ports::new(4000), "127.0.0.1", "/data/n2", always);
         assert!(config(false).contains("listen: 127.0.0.1:4002\n"));
         assert!(config(false).contains("listen: 127.0.0.1:4012, routes: [nats://127.0.0.1:4011, "));
         assert!(!config(false).contains("sync_interval"));
@@ -274,6 +333,6 @@ mod tests {
 
     #[test]
     fn rabbit_nodes_know_each_other() {
-        assert!(rabbit_config().contains("classic_config.nodes.3 = r3@localhost\n"));
+        assert!(rabbit_config("127.0.0.1").contains("classic_config.nodes.3 = r3@127.0.0.1\n"));
     }
 }

@@ -1,5 +1,7 @@
 //! The systems that are compared, and one run of a system on fresh servers.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, anyhow};
 
 use crate::drive;
@@ -32,6 +34,8 @@ pub enum System {
 pub struct Environment<'a> {
     pub tree: &'a Tree,
     pub ports: Ports,
+    /// The delay that a proxy adds between the nodes.
+    pub round_trip: Option<Duration>,
     pub interrupt: &'a mut Interrupt,
 }
 
@@ -55,8 +59,10 @@ impl System {
         }
         let data = environment.tree.data_dir()?;
         let ran = match self {
-            System::Wharf(wharf) => wharf.run(workload, &data, environment.interrupt).await,
-            peer => peer.measure_cluster(workload, Cluster::new(data), environment).await,
+            System::Wharf(wharf) if environment.round_trip.is_none() => {
+                wharf.run(workload, data.path(), &[], environment.interrupt.received()).await
+            }
+            _ => self.measure_cluster(workload, Cluster::new(data, environment.round_trip), environment).await,
         };
         let figures = ran.and_then(|figures| figures.of_mode(mode));
         figures.with_context(|| format!("{} in mode {}", self.name(), mode.name()))
@@ -87,14 +93,17 @@ impl System {
                 drive::run(&Nats::new(&ports.clients()), cluster, workload).await
             }
             System::Rabbit | System::RabbitTuned => {
-                cluster.start_rabbit(tree, ports, matches!(self, System::RabbitTuned))?;
+                cluster.start_rabbit(tree, ports, matches!(self, System::RabbitTuned)).await?;
                 drive::run(&Rabbit::new(&ports.clients()), cluster, workload).await
             }
             System::Redis => {
                 cluster.start_redis(tree, ports).await?;
                 drive::run(&Redis::new(ports.clients()[0])?, cluster, workload).await
             }
-            System::Wharf(_) => Err(anyhow!("wharf starts its own servers")),
+            System::Wharf(wharf) => {
+                cluster.start_wharf(wharf.program(), ports).await?;
+                wharf.run(workload, cluster.data_path(), &ports.clients(), std::future::pending()).await
+            }
         }
     }
 }

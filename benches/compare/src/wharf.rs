@@ -7,9 +7,8 @@ use anyhow::{Context as _, Result, bail};
 use tokio::process::Command;
 
 use crate::figures::Figures;
-use crate::interrupt::Interrupt;
 use crate::mode::Workload;
-use crate::tree::{self, DataDir};
+use crate::tree;
 
 /// Lines of its log that an error includes.
 const TAIL_LINES: usize = 12;
@@ -27,25 +26,37 @@ impl Wharf {
         Ok(Self { program })
     }
 
+    pub fn program(&self) -> &Path {
+        &self.program
+    }
+
     pub async fn version(&self) -> Result<String> {
         let output = Command::new(&self.program).arg("--version").output().await;
         let output = output.with_context(|| format!("running {}", self.program.display()))?;
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
-    /// Runs `wharf bench`, whose servers keep their data in `data`.
-    pub async fn run(&self, workload: Workload, data: &DataDir, interrupt: &mut Interrupt) -> Result<Figures> {
-        let flags = flags(workload);
+    /// Runs `wharf bench` against the nodes at `ports`. If there are none, it starts its own, with their data in `data`.
+    pub async fn run(
+        &self,
+        workload: Workload,
+        data: &Path,
+        ports: &[u16],
+        interrupt: impl Future<Output = &'static str>,
+    ) -> Result<Figures> {
+        let mut flags = flags(workload);
+        let addrs: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        flags.extend((!addrs.is_empty()).then(|| format!("--addr={}", addrs.join(","))));
         let command_line = || format!("{} {}", self.program.display(), flags.join(" "));
         let mut command = tree::command_outside(&self.program);
         // Use files, because nothing would read a pipe after an interrupt.
-        let (out, log) = (data.path().join("bench.json"), data.path().join("bench.log"));
+        let (out, log) = (data.join("bench.json"), data.join("bench.log"));
         let create = |path: &Path| File::create(path).with_context(|| format!("creating {}", path.display()));
-        command.args(&flags).env("TMPDIR", data.path()).stdout(create(&out)?).stderr(create(&log)?);
+        command.args(&flags).env("TMPDIR", data).stdout(create(&out)?).stderr(create(&log)?);
         let mut child = tree::spawn(&mut command)?;
         let status = tokio::select! {
             status = child.wait() => status.with_context(command_line)?,
-            signal = interrupt.received() => {
+            signal = interrupt => {
                 tree::kill(&mut child).await?;
                 bail!(signal);
             }
