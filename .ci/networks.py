@@ -63,26 +63,27 @@ def port(address: str) -> int:
 
 
 class Cluster:
-    """Three nodes with TLS. They advertise the addresses in `public_clients` or `public_peers` instead of their own."""
+    """Nodes with TLS. They advertise the addresses in `public_clients` or `public_peers` instead of their own."""
 
-    def __init__(self, stack: ExitStack, files: Path, binary: Path, hidden: str) -> None:
+    def __init__(self, stack: ExitStack, files: Path, binary: Path, hidden: str, size: int = len(NODES)) -> None:
         self.stack, self.files, self.binary = stack, files, binary
-        addresses = iter(free_addresses(4 * len(NODES)))
-        self.clients, self.peers, self.admins, others = ({node: next(addresses) for node in NODES} for _ in range(4))
-        self.public_clients = others if hidden == "clients" else self.clients
-        self.public_peers = others if hidden == "peers" else self.peers
+        addresses, nodes = iter(free_addresses(4 * size)), range(1, size + 1)
+        self.clients, self.peers, self.admins, others = ({node: next(addresses) for node in nodes} for _ in range(4))
+        self.public_clients = others if hidden == "clients" else dict(self.clients)
+        self.public_peers = others if hidden == "peers" else dict(self.peers)
         self.env = {"PATH": os.environ["PATH"]}
-        self.wharf("tls init localhost localhost localhost")
+        self.wharf("tls init" + " localhost" * size)
         (files / "admin.token").write_text(self.wharf("token generate"))
         (files / "wharf.toml").write_text('[limits]\nmemory = "1 GiB"\nlog_segment = "4 MiB"\n')
         self.env |= {
-            "WHARF_ADDR": ",".join(self.clients.values()),
+            "WHARF_ADDR": ",".join(self.clients[node] for node in NODES),
             "WHARF_CA": f"{files}/tls/ca.crt",
             "WHARF_TOKEN_FILE": f"{files}/admin.token",
         }
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
 
-    def start(self, *nodes: int) -> None:
+    def start(self, *nodes: int, join: bool = False) -> None:
+        founders = [f"--cluster-node={node}={self.public_peers[node]}" for node in NODES]
         for node in nodes:
             command: list[Any] = [
                 *(self.binary, "serve", "--config", self.files / "wharf.toml", f"--node={node}"),
@@ -90,15 +91,16 @@ class Cluster:
                 *(f"--listen-client={self.clients[node]}", f"--advertise-client={self.public_clients[node]}"),
                 *(f"--listen-peer={self.peers[node]}", f"--advertise-peer={self.public_peers[node]}"),
                 *(f"--listen-admin={self.admins[node]}", f"--admin-token-file={self.files}/admin.token"),
-                *(f"--cluster-node={member}={address}" for member, address in self.public_peers.items()),
+                *(["--join"] if join else founders),
             ]
             log, env = self.files / f"node-{node}.log", {"PATH": self.env["PATH"]}
             self.processes[node] = self.stack.enter_context(background(command, log, env))
-        self.wait_until_ready()
+        if not join:
+            self.wait_until_ready()
 
     def wait_until_ready(self) -> None:
-        for admin in self.admins.values():
-            self.wharf(f"health --admin {admin} --wait 60s")
+        for node in NODES:
+            self.wharf(f"health --admin {self.admins[node]} --wait 60s")
 
     def wharf(self, arguments: str, stdin: str = "") -> str:
         return run([self.binary, *arguments.split()], self.env, self.files, stdin)
@@ -165,7 +167,7 @@ def check_load_balancers(stack: ExitStack, files: Path, binary: Path) -> None:
 
 
 def check_through_balancer(cluster: Cluster, queue: str) -> None:
-    assert [status["node"] for status in cluster.status()] == list(NODES)
+    assert {status["node"]: status["addr"] for status in cluster.status()} == cluster.public_clients
     cluster.wharf("doctor")
     cluster.wharf("check")
     leader = cluster.status()[0]["leader"]

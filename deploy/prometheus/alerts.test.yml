@@ -110,6 +110,24 @@ tests:
               summary: Node 3 of wharf is 6000 log entries behind
               runbook_url: docs/operations/runbook.md#wharfreplicationlag
 
+  - name: a standby stays behind across a leader change, and another recovers
+    interval: 1m
+    input_series:
+      - {series: 'wharf_raft_standby_lag_seconds{job="wharf", instance="a", peer="4"}', values: 0 40 stale}
+      - {series: 'wharf_raft_standby_lag_seconds{job="wharf", instance="b", peer="4"}', values: _ _ Inf Inf}
+      - {series: 'wharf_raft_standby_lag_seconds{job="wharf", instance="a", peer="5"}', values: 0 40 0 0}
+      - {series: 'wharf_alarm{job="wharf", instance="b", alarm="STANDBY_BEHIND"}', values: _ _ 1 1}
+    alert_rule_test:
+      - {alertname: WharfStandbyBehind, eval_time: 2m, exp_alerts: []}
+      - {alertname: WharfAlarm, eval_time: 3m, exp_alerts: []}
+      - alertname: WharfStandbyBehind
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: wharf, peer: "4"}
+            exp_annotations:
+              summary: Standby node 4 of wharf lacks more than 10 seconds of writes
+              runbook_url: docs/operations/runbook.md#wharfstandbybehind
+
   - name: each alarm fires exactly one rule until it clears
     interval: 1m
     input_series:

@@ -51,6 +51,15 @@ groups:
           summary: "Node {{ $labels.peer }} of {{ $labels.job }} is {{ $value }} log entries behind"
           runbook_url: docs/operations/runbook.md#wharfreplicationlag
 
+      # The lag is infinite while it is unknown.
+      - alert: WharfStandbyBehind
+        expr: max by (job, peer) (wharf_raft_standby_lag_seconds) >= 10
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Standby node {{ $labels.peer }} of {{ $labels.job }} lacks more than 10 seconds of writes"
+          runbook_url: docs/operations/runbook.md#wharfstandbybehind
+
       - alert: WharfCriticalAlarm
         expr: wharf_alarm{alarm=~"DISK_FULL|DISK_STALLED|LOG_REVERTED|NODE_STALE|NO_QUORUM|PAYLOAD_DAMAGED|REPLICATION_STALLED|STATE_DIVERGED|STORAGE_DAMAGED"}
         labels: {severity: critical}
@@ -60,7 +69,7 @@ groups:
 
       # All other alarms, including those that a later release adds.
       - alert: WharfAlarm
-        expr: wharf_alarm{alarm!~"DISK_FULL|DISK_STALLED|LOG_REVERTED|NODE_STALE|NO_QUORUM|PAYLOAD_DAMAGED|REPLICATION_STALLED|STATE_DIVERGED|STORAGE_DAMAGED"}
+        expr: wharf_alarm{alarm!~"DISK_FULL|DISK_STALLED|LOG_REVERTED|NODE_STALE|NO_QUORUM|PAYLOAD_DAMAGED|REPLICATION_STALLED|STANDBY_BEHIND|STATE_DIVERGED|STORAGE_DAMAGED"}
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has raised {{ $labels.alarm }}"

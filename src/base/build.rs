@@ -24,6 +24,7 @@ const PUBLIC: &[&str] = &[
     "wharf/v1/access.proto",
     "wharf/v1/selection.proto",
     "wharf/v1/step.proto",
+    "wharf/v1/member.proto",
 ];
 const INTERNAL: &[&str] =
     &["wharf/internal/v1/stored.proto", "wharf/internal/v1/snapshot.proto", "wharf/internal/v1/peer.proto"];

@@ -93,8 +93,8 @@ impl Client {
         Ok(self.call(Repeat::Read, ListNodesRequest {}).await?.nodes)
     }
 
-    /// Transfers leadership to node `to`, or to the caught-up voter that is closest to a quorum if `to` is 0.
-    /// Returns the new leader.
+    /// Transfers leadership to node `to`, or to the best caught-up voter if `to` is 0: by priority, and then by its
+    /// distance to a quorum. Returns the new leader.
     ///
     /// # Examples
     ///

@@ -1,6 +1,9 @@
 //! Cluster membership methods of [`Client`].
 
-use wharf_base::proto::v1::{AddMemberRequest, PromoteMemberRequest, RemoveMemberRequest, SafeToStopRequest};
+use wharf_base::proto::v1::{
+    AddMemberRequest, AddStandbyRequest, PromoteMemberRequest, RemoveMemberRequest, SafeToStopRequest,
+    SetPriorityRequest,
+};
 
 use super::call::Repeat;
 use super::{Client, Error, Member};
@@ -42,6 +45,37 @@ impl Client {
         let request = AddMemberRequest { node, peer_addr: peer_addr.to_owned(), replace, force };
         let response = self.call(Repeat::Safe, request).await?;
         Ok(Changed { members: response.members, changed: response.changed })
+    }
+
+    /// Like [`Self::add_member`], for a standby: a learner that keeps a copy for disaster recovery, and whose lag is
+    /// monitored. An existing learner becomes a standby.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// client.add_standby(4, "10.1.0.4:7412").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn add_standby(&self, node: u64, peer_addr: &str) -> Result<Changed, Error> {
+        let response = self.call(Repeat::Safe, AddStandbyRequest { node, peer_addr: peer_addr.to_owned() }).await?;
+        Ok(Changed { members: response.members, changed: response.changed })
+    }
+
+    /// Sets a member's priority, which is 0 at first, and returns the members. Leadership moves to the healthy,
+    /// caught-up voter with the highest priority.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # use wharf_client::Client;
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// client.set_priority(1, 10).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn set_priority(&self, node: u64, priority: u32) -> Result<Vec<Member>, Error> {
+        Ok(self.call(Repeat::Safe, SetPriorityRequest { node, priority }).await?.members)
     }
 
     /// Promotes learners to voters in one change. Fails with `LEARNER_BEHIND` if one has not caught up.

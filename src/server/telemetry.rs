@@ -199,6 +199,8 @@ pub mod metric {
     pub const RAFT_APPLY_LAG: &str = "raft_apply_lag_entries";
     pub const RAFT_PEER_LAG: &str = "raft_peer_lag_entries";
     pub const RAFT_PEER_ROUND_TRIP: &str = "raft_peer_round_trip_seconds";
+    pub const RAFT_PRIORITY: &str = "raft_priority";
+    pub const RAFT_STANDBY_LAG: &str = "raft_standby_lag_seconds";
     pub const RAFT_PEER_REACHABLE: &str = "raft_peer_reachable";
     pub const TLS_CERTIFICATE_EXPIRY_SECONDS: &str = "tls_certificate_expiry_seconds";
     pub const TLS_HANDSHAKE_FAILURES: &str = "tls_handshake_failures";

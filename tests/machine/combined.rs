@@ -248,7 +248,7 @@ fn run(seed: u64) {
     let [a, b] = QUEUES.map(|name| Op::CreateQueue(CreateQueue { name: name.into(), settings: None }));
     let callback = Some(NewPackage { queue: "a".into(), ..NewPackage::default() });
     run.apply(vec![
-        raise(version::CURRENT - 1),
+        raise(version::SCHEDULING),
         a,
         b,
         batch(Change::Open(Open { callback, idle_ms: 60_000 })),

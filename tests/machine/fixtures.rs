@@ -19,10 +19,10 @@ use wharf_machine::command::{
     Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, ChangePackages, CheckState, CloseSession,
     ClusterSettings, Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert,
     DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed,
-    Fingerprint, Heard, LeaderStarted, Lease, Names, NewPackage, NoteBackup, Op, OpenSession, PauseQueue, Publish,
-    Purge, QueueSettings, RaiseVersion, Reclaim, RecordSteps, Redrive, Release, Report, ReportProgress, ResolveDead,
-    Restore, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster, SetCredit, SetNodeMemory, Signal, Speaker,
-    Submit, Suspend, Tick, UpdateQueue,
+    Fingerprint, Heard, LeaderStarted, Lease, MemberSettings, Names, NewPackage, NoteBackup, Op, OpenSession,
+    PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, RecordSteps, Redrive, Release, Report,
+    ReportProgress, ResolveDead, Restore, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster, SetCredit,
+    SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, Suspend, Tick, UpdateQueue,
 };
 use wharf_machine::{rows, version};
 
@@ -72,6 +72,7 @@ fn name(op: &Op) -> &'static str {
         Op::DeleteAlert(_) => "delete_alert",
         Op::Report(_) => "report",
         Op::SetNodeMemory(_) => "set_node_memory",
+        Op::SetMemberSettings(_) => "set_member_settings",
         Op::RewindClock(_) => "rewind_clock",
         Op::ChangeAccess(_) => "change_access",
         Op::Restore(_) => "restore",
@@ -93,7 +94,7 @@ fn name(op: &Op) -> &'static str {
 }
 
 /// The number of variants of `Command.op` in stored.proto.
-const COMMANDS: usize = 56;
+const COMMANDS: usize = 57;
 
 fn access(change: Change) -> Op {
     Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
@@ -263,6 +264,9 @@ fn samples() -> Vec<Op> {
         Op::Advance(Advance {}),
         Op::Fingerprint(Fingerprint {}),
         Op::SetNodeMemory(SetNodeMemory { bytes: 1 << 33 }),
+        Op::SetMemberSettings(SetMemberSettings {
+            members: [(4, MemberSettings { priority: 9, standby: true })].into(),
+        }),
         Op::RewindClock(RewindClock {}),
         Op::CheckState(CheckState {}),
         Op::Restore(Restore {

@@ -18,6 +18,7 @@ pub const NAMES: &[&str] = &[
     "ORPHANED_OBJECTS",
     "PAYLOAD_DAMAGED",
     "REPLICATION_STALLED",
+    "STANDBY_BEHIND",
     "STATE_DIVERGED",
     "STORAGE_DAMAGED",
 ];
@@ -50,6 +51,7 @@ pub fn remedy(name: &str) -> &'static str {
         }
         "PAYLOAD_DAMAGED" => "check the node's disk; purge dead packages whose payload no member has",
         "REPLICATION_STALLED" => "fix the cause that the alarm names; do not stop another node meanwhile",
+        "STANDBY_BEHIND" => "check that the standby is running, and that its link and disk keep up with the writes",
         "STATE_DIVERGED" => "run `wharf check`, and replace the node whose hash differs",
         "STORAGE_DAMAGED" => "check the node's disk, and do not stop the node until it has repaired itself",
         _ => "see docs/reference/alarms.md of the node's release",

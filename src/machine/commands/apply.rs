@@ -171,6 +171,10 @@ impl Machine {
                 self.state.node_memory = op.bytes;
                 Ok(Reply::Done)
             }
+            Op::SetMemberSettings(op) => {
+                self.state.member_settings.clone_from(&op.members);
+                Ok(Reply::Done)
+            }
             Op::ChangeSchedule(op) => self.on_change_schedule(op),
             Op::FireSchedules(op) => self.on_fire_schedules(op),
             Op::ChangeBatch(op) => self.on_change_batch(op),

@@ -9,10 +9,11 @@ pub use wharf_base::proto::internal::{
     ChangePackages, ChangeQuota, ChangeSchedule, CheckState, CloseSession, ClusterSettings, Command, Complete,
     CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
     DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, FireSchedules, Flow, Heard,
-    LeaderStarted, Lease, Names, NewPackage, NoteBackup, OnBehalf, OpenSession, PackageRef, PauseQueue, Principal,
-    Publish, Purge, QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim, RecordSteps, Redrive, Release, Report,
-    ReportProgress, ResolveDead, Restore, RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue, SetAttribute,
-    SetCluster, SetCredit, SetNodeMemory, Signal, Speaker, Submit, SubmitRows, Suspend, Tick, UpdateQueue,
+    LeaderStarted, Lease, MemberSettings, Names, NewPackage, NoteBackup, OnBehalf, OpenSession, PackageRef, PauseQueue,
+    Principal, Publish, Purge, QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim, RecordSteps, Redrive, Release,
+    Report, ReportProgress, ResolveDead, Restore, RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue,
+    SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows,
+    Suspend, Tick, UpdateQueue,
 };
 use wharf_base::types::{PackageId, Revision, State as Phase};
 

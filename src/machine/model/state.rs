@@ -8,10 +8,10 @@ use std::mem::size_of;
 use std::sync::Arc;
 
 use wharf_base::types::permission::matches_queue;
-use wharf_base::types::{QueueName, Revision, Ticks, Wall};
+use wharf_base::types::{NodeId, QueueName, Revision, Ticks, Wall};
 
 use crate::model::alert::Alert;
-use crate::model::command::{Principal, Quota};
+use crate::model::command::{MemberSettings, Principal, Quota};
 use crate::model::owners::{Owners, PrivateQueues};
 use crate::model::package::Package;
 use crate::model::queue::{Queue, Route, Sweep};
@@ -58,6 +58,7 @@ pub struct State {
     pub declared: Revision,
     /// The smallest memory limit among the members. 0: none.
     pub node_memory: u64,
+    pub(crate) member_settings: BTreeMap<NodeId, MemberSettings>,
     pub access: Arc<Access>,
     /// 0: never.
     pub last_backup: Wall,
@@ -103,6 +104,7 @@ impl State {
             next_sweep: 1,
             declared: Revision(0),
             node_memory: 0,
+            member_settings: BTreeMap::new(),
             access: Arc::default(),
             last_backup: Wall(0),
             sweeps: BTreeMap::new(),

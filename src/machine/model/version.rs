@@ -5,7 +5,7 @@ use crate::model::command::{Batch, Op, QueueSettings};
 use crate::model::reject::Broken;
 
 /// The highest version that this binary can apply.
-pub const CURRENT: u32 = 6;
+pub const CURRENT: u32 = 7;
 /// From this version on, webhooks may use HTTPS. Older members reject such URLs and cannot call them.
 pub const SECURE_WEBHOOKS: u32 = 2;
 /// From this version on, leases that had not arrived when a Hello was sent are redelivered. Before, a delayed Hello
@@ -75,6 +75,9 @@ pub const GROUP_REVIEW: u32 = 6;
 /// From this version on, alerts fire while the memory budget is full.
 pub const ALERT_RESERVE: u32 = 6;
 
+/// From this version on there is the command `SetMemberSettings`.
+pub const MEMBER_SETTINGS: u32 = 7;
+
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
 /// command must not be proposed. New packages are checked one by one, for their `flow`.
 pub fn uses_scheduling(op: &Op) -> bool {
@@ -108,6 +111,7 @@ pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
         Some(Op::ChangePackages(_)) => Some(SELECTION),
         Some(Op::RecordSteps(_) | Op::Suspend(_) | Op::Signal(_) | Op::ReportProgress(_)) => Some(STEPS),
         Some(Op::OnBehalf(_) | Op::ChangeQuota(_) | Op::Adopt(_)) => Some(ISOLATION),
+        Some(Op::SetMemberSettings(_)) => Some(MEMBER_SETTINGS),
         Some(Op::OpenSession(op)) if !op.queue_kinds.is_empty() => Some(QUEUE_KINDS),
         Some(op) if uses_scheduling(op) => Some(SCHEDULING),
         _ => None,

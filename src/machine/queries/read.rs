@@ -1,11 +1,12 @@
 //! Owned views of packages, queues, sessions and the cluster, for the API, dispatch and metrics.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wharf_base::proto::internal::{ClusterSettings, NewPackage};
-use wharf_base::types::{Blob, Epoch, Fence, QueueName, Revision, State as Phase, Ticks, Wall};
+use wharf_base::proto::internal::{ClusterSettings, MemberSettings, NewPackage};
+use wharf_base::types::{Blob, Epoch, Fence, NodeId, QueueName, Revision, State as Phase, Ticks, Wall};
 
 use crate::machine::Machine;
 use crate::model::effect::{Delivery, SessionId};
@@ -370,6 +371,11 @@ impl Machine {
     /// The name of the worker behind a session.
     pub fn worker_name(&self, session: &str) -> Option<Arc<str>> {
         self.session_no(session).ok().map(|number| self.state.sessions.at(number).worker.clone())
+    }
+
+    /// The members' priorities and standby flags, by node id. A node that is not listed has the defaults.
+    pub fn member_settings(&self) -> &BTreeMap<NodeId, MemberSettings> {
+        &self.state.member_settings
     }
 
     /// When the last backup was confirmed.

@@ -29,6 +29,7 @@ impl Machine {
         self.apply(Meta { index: 0, term: 0 }, &batch)?;
         // These describe the old log and the old nodes.
         (self.state.leader_index, self.state.node_memory) = (0, 0);
+        self.state.member_settings.clear();
         Ok(self)
     }
 }

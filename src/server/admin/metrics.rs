@@ -172,6 +172,7 @@ impl Encoder<'_> {
         let leader = status.leader.as_ref().map_or(0, |leader| leader.node);
         self.gauge(metric::RAFT_TERM, "Current Raft term", status.term)?;
         self.gauge(metric::RAFT_IS_LEADER, "1 if this node is the leader", u64::from(sample.leads))?;
+        self.gauge(metric::RAFT_PRIORITY, "Leadership priority of this node", u64::from(sample.priority))?;
         self.gauge(metric::RAFT_LEADER_NODE, "Id of the leader, or 0 if unknown", leader)?;
         self.gauge(metric::RAFT_LAST_LOG_INDEX, "Index of the last log entry", status.last_log_index)?;
         self.gauge(metric::RAFT_COMMITTED_INDEX, "Index up to which the log is committed", status.committed_index)?;
@@ -191,6 +192,10 @@ impl Encoder<'_> {
             sample.round_trips.iter().map(|(node, time)| (node.to_string(), time.as_secs_f64())).collect();
         let times = times.iter().map(|(node, seconds)| ([("peer", node.as_str())], *seconds));
         self.gauges(metric::RAFT_PEER_ROUND_TRIP, "Time that a member takes to answer this node", times)?;
+        let seconds = |lag: &Option<std::time::Duration>| lag.map_or(f64::INFINITY, |lag| lag.as_secs_f64());
+        let lags: Vec<_> = sample.standby_lags.iter().map(|(node, lag)| (node.to_string(), seconds(lag))).collect();
+        let lags = lags.iter().map(|(node, seconds)| ([("peer", node.as_str())], *seconds));
+        self.gauges(metric::RAFT_STANDBY_LAG, "Writes that a standby lacks; reported by the leader", lags)?;
         let reachable = peers.iter().map(|(node, reachable, _)| ([("peer", node.as_str())], u64::from(*reachable)));
         self.gauges(metric::RAFT_PEER_REACHABLE, "1 if this node reaches the member", reachable)
     }
@@ -441,6 +446,8 @@ mod tests {
         let history = crate::history::Snapshot { ready: true, rows: 12, dropped: 3, ..Default::default() };
         Sample {
             round_trips: [(2, Duration::from_millis(250))].into(),
+            standby_lags: [(4, Some(Duration::from_millis(1_500))), (5, None)].into(),
+            priority: 7,
             status,
             summary,
             queues,
@@ -499,6 +506,9 @@ mod tests {
             "wharf_raft_apply_lag_entries 1",
             "wharf_raft_peer_lag_entries{peer=\"2\"} 10",
             "wharf_raft_peer_round_trip_seconds{peer=\"2\"} 0.25",
+            "wharf_raft_standby_lag_seconds{peer=\"4\"} 1.5",
+            "wharf_raft_standby_lag_seconds{peer=\"5\"} inf",
+            "wharf_raft_priority 7",
             "# EOF",
         ] {
             assert!(lines.iter().any(|line| line == expected), "{expected} is missing in\n{}", lines.join("\n"));

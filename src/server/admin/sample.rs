@@ -15,6 +15,9 @@ use crate::raft::handle::{MemberStatus, Status};
 pub struct Sample {
     pub status: Status,
     pub(crate) round_trips: BTreeMap<NodeId, Duration>,
+    /// `None`: unknown.
+    pub(crate) standby_lags: BTreeMap<NodeId, Option<Duration>>,
+    pub(crate) priority: u32,
     pub summary: Summary,
     /// Sorted by name.
     pub queues: Vec<QueueView>,
@@ -62,6 +65,9 @@ impl Sample {
             batch_count,
             status: handle.status(),
             round_trips: handle.round_trips(),
+            standby_lags: handle.standby_lags(),
+            priority: handle
+                .view(|machine| machine.member_settings().get(&handle.node()).map_or(0, |own| own.priority)),
             quotas: handle.view(|machine| machine.quotas().collect()),
             summary,
             queues,

@@ -65,6 +65,7 @@ use wharf_base::proto::v1::batch_service_server::BatchServiceServer;
 use wharf_base::proto::v1::cluster_service_server::ClusterServiceServer;
 use wharf_base::proto::v1::failure_service_server::FailureServiceServer;
 use wharf_base::proto::v1::inspect_service_server::InspectServiceServer;
+use wharf_base::proto::v1::member_service_server::MemberServiceServer;
 use wharf_base::proto::v1::package_service_server::PackageServiceServer;
 use wharf_base::proto::v1::queue_service_server::QueueServiceServer;
 use wharf_base::proto::v1::quota_service_server::QuotaServiceServer;
@@ -118,6 +119,7 @@ impl Api {
             .add_service(limited!(TopologyServiceServer))
             .add_service(limited!(AlertServiceServer))
             .add_service(limited!(ClusterServiceServer))
+            .add_service(limited!(MemberServiceServer))
             .add_service(limited!(InspectServiceServer))
             .add_service(limited!(FailureServiceServer))
             .add_service(limited!(ScheduleServiceServer))

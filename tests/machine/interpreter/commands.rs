@@ -6,9 +6,9 @@ use wharf_machine::command::{
     Adopt, Advance, ApplyTopology, Attribute, Cancel, ChangeAccess, ChangeQuota, CheckState, CloseSession, Command,
     Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
     DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
-    Lease, NewPackage, NoteBackup, OnBehalf, Op, OpenSession, PauseQueue, Publish, Purge, Quota, RaiseVersion, Reclaim,
-    Redrive, Release, Report, ResolveDead, Restore, Retry, RewindClock, SealQueue, SetAttribute, SetCluster, SetCredit,
-    SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
+    Lease, MemberSettings, NewPackage, NoteBackup, OnBehalf, Op, OpenSession, PauseQueue, Publish, Purge, Quota,
+    RaiseVersion, Reclaim, Redrive, Release, Report, ResolveDead, Restore, Retry, RewindClock, SealQueue, SetAttribute,
+    SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
 };
 
 use super::{Pending, Result, Runner};
@@ -221,6 +221,12 @@ impl Runner {
                 Op::LeaderStarted(LeaderStarted { term: self.harness.term, node: args.number("node")?.unwrap_or(1) })
             }
             "node_memory" => Op::SetNodeMemory(SetNodeMemory { bytes: args.size("bytes")?.unwrap_or(0) }),
+            "member" => {
+                let node = args.word("node")?.parse()?;
+                let settings =
+                    MemberSettings { priority: args.number("priority")?.unwrap_or(0), standby: args.flag("standby")? };
+                Op::SetMemberSettings(SetMemberSettings { members: [(node, settings)].into() })
+            }
             "rewind" => Op::RewindClock(RewindClock {}),
             "check_state" => Op::CheckState(CheckState {}),
             "access" => Op::ChangeAccess(access(args)?),

@@ -174,6 +174,11 @@ impl Runner {
                 }
             }
             "settings_of_cluster" => writeln!(out, "{}", render::cluster(&machine.cluster_settings()))?,
+            "members" => {
+                for (node, settings) in machine.member_settings() {
+                    writeln!(out, "node {node} priority={} standby={}", settings.priority, settings.standby)?;
+                }
+            }
             "summary" => writeln!(out, "{}", render::summary(&machine.summary()))?,
             _ => return Ok(None),
         }

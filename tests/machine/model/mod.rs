@@ -360,6 +360,7 @@ impl Model {
             | Op::ChangeQuota(_)
             | Op::Adopt(_)
             | Op::SetNodeMemory(_)
+            | Op::SetMemberSettings(_)
             | Op::Restore(_)
             | Op::NoteBackup(_)
             | Op::ChangeAccess(_)

@@ -1,7 +1,8 @@
 //! The liveness checker: whenever a majority of the voters can exchange all its messages, a write commits within a stated time.
 //!
 //! A seed places three or five nodes in sites that are up to 300 ms apart, and then breaks and repairs one node after another.
-//! After every change, a write that needs large packets must commit.
+//! After every change, a write that needs large packets must commit. With an odd seed, the nodes also have priorities, and the
+//! highest must lead in the end.
 
 use std::fmt;
 
@@ -93,6 +94,12 @@ fn check(seed: u64) {
         }
     });
     cluster.sim.set_lookup_time(if has_slow_lookups { SLOW_LOOKUP } else { Duration::ZERO });
+    let mut priorities = Vec::new();
+    if seed % 2 == 1 {
+        priorities = (1..=nodes).map(|node| (node, rng.below(3) as u32)).collect();
+        priorities.iter().for_each(|(node, priority)| cluster.set_priority(*node, *priority));
+        story += &format!(", priorities {priorities:?}");
+    }
     let mut broken: Vec<(u64, Fault)> = Vec::new();
     for _ in 0..CHANGES {
         if broken.len() as u64 == nodes / 2 {
@@ -113,6 +120,16 @@ fn check(seed: u64) {
         healthy.retain(|other| *other != node);
         let took = cluster.assert_commits(&healthy, &story);
         story += &format!(" ({took:?})");
+    }
+    // A node that has stepped down is passed over for a while.
+    priorities.retain(|(node, _)| {
+        broken.iter().all(|(other, _)| other != node) && !cluster.has_alarm(*node, "LEADER_STEPPED_DOWN")
+    });
+    if let Some(highest) = priorities.iter().map(|(_, priority)| *priority).max() {
+        let leader = |cluster: &Cluster| (1..=nodes).find(|node| cluster.leads(*node));
+        cluster.until(&format!("leader with the highest priority after {story}"), 2 * COMMIT_WITHIN, |cluster| {
+            leader(cluster).is_some_and(|node| cluster.priority(node) >= highest)
+        });
     }
     println!("{story}");
     assert_eq!(cluster.halted, [], "{story}");

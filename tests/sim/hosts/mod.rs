@@ -3,7 +3,9 @@
 mod availability;
 mod liveness;
 mod networks;
+mod priorities;
 mod recovery;
+mod standby;
 
 use std::cell::RefCell;
 use std::rc::Rc;

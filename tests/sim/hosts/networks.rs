@@ -10,7 +10,7 @@ impl Cluster {
         Self::start_with(3, |sim| PAIRS.into_iter().for_each(|(a, b)| Self::separate(sim, a, b, round_trip_ms)))
     }
 
-    fn lead(&mut self, node: u64) {
+    pub(super) fn lead(&mut self, node: u64) {
         self.pass(seconds(3));
         assert_eq!(self.run(async move |client| client.transfer_leadership(node).await.expect("transferred")), node);
         self.until("new leader", seconds(5), |cluster| cluster.leads(node));
@@ -21,7 +21,7 @@ impl Cluster {
     }
 
     /// How many times the nodes have begun to serve as the leader.
-    fn leader_terms(&self) -> u64 {
+    pub(super) fn leader_terms(&self) -> u64 {
         NODES
             .iter()
             .filter_map(|node| self.sim.handle(*node))
@@ -77,6 +77,23 @@ fn a_distant_learner_does_not_slow_the_failover_of_near_voters() {
     cluster.set_fault(leader, Fault::Silence, true);
     let within = Duration::from_millis(1_100);
     cluster.until("new leader", within, |cluster| followers.iter().any(|node| cluster.leads(*node)));
+}
+
+#[test]
+fn two_nodes_elect_a_leader_although_only_one_can_connect_to_the_other() {
+    for (blocked, other) in [(1, 2), (2, 1)] {
+        let mut cluster = Cluster::start();
+        cluster.lead(3);
+        cluster.pass(seconds(2));
+        let ends = [1, 2].map(|node| cluster.status(node).last_log_index);
+        assert_eq!(ends[0], ends[1], "only equal logs leave the choice to the node ids");
+        NODES.into_iter().for_each(|node| cluster.set_fault(node, Fault::Crash, true));
+        cluster.sim.drop_connections(blocked, other);
+        cluster.sim.start(blocked);
+        cluster.pass(seconds(5));
+        cluster.sim.start(other);
+        assert!(cluster.assert_commits(&[other], "a firewall blocked one direction") < seconds(5));
+    }
 }
 
 #[test]

@@ -34,6 +34,7 @@ pub struct Firewall {
     throttles: Arc<Mutex<BTreeMap<Direction, Throttle>>>,
     received: Arc<Mutex<BTreeMap<Direction, u64>>>,
     loses_large_packets: Arc<Mutex<BTreeSet<Direction>>>,
+    drops_connections: Arc<Mutex<BTreeSet<Direction>>>,
     lookup_time: Arc<Mutex<Duration>>,
 }
 
@@ -67,6 +68,11 @@ impl Firewall {
         let _ = if loses { directions.insert(direction) } else { directions.remove(&direction) };
     }
 
+    /// Connections that the source opens from now on carry nothing. Those that the destination opens work in both directions.
+    pub fn drop_connections(&self, direction: Direction) {
+        self.drops_connections.lock().insert(direction);
+    }
+
     pub fn lookup_time(&self) -> Duration {
         *self.lookup_time.lock()
     }
@@ -86,7 +92,8 @@ impl Firewall {
 
     /// Wraps an outgoing connection, or refuses it if its direction is rejected.
     pub fn connected(&self, stream: TcpStream) -> io::Result<BoxStream> {
-        let guarded = self.guard(stream)?;
+        let mut guarded = self.guard(stream)?;
+        guarded.is_stuck = self.drops_connections.lock().contains(&guarded.direction);
         if guarded.rejected.is_cancelled() {
             return Err(guarded.reset(io::ErrorKind::ConnectionRefused));
         }

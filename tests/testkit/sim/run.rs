@@ -307,6 +307,10 @@ async fn produce(
     let clients = Clients { seed: plan.seed, rates: RATES, honest_from: heal_at, nodes, node };
     let mut clients = clients.start_with(connect, &recorder, backups)?;
     let reads = tokio::spawn(read_randomly(plan.clone(), recorder.clone()));
+    // A third of the runs have priorities.
+    if mix(plan.seed ^ 0x9710).is_multiple_of(3) {
+        let _ = tokio::time::timeout_at(heal_at, prioritize_randomly(&plan, &client)).await;
+    }
     sleep_until(heal_at).await;
     incident_over.cancelled().await;
     let keys = clients.stop_submits().await;
@@ -344,6 +348,15 @@ async fn change_members(plan: Plan) -> anyhow::Result<()> {
         wait::until(format!("{change:?}"), within, make).await.with_context(|| last_error.lock().clone())?;
     }
     Ok(())
+}
+
+/// Keeps changing priorities, so that the transfers which they cause coincide with faults. A failed change is not repeated.
+async fn prioritize_randomly(plan: &Plan, client: &Client) {
+    let mut rng = Rng::new(plan.seed ^ 0x9710);
+    loop {
+        let _ = client.set_priority(1 + rng.below(plan.nodes), rng.below(4) as u32).await;
+        sleep(rng.ms(500, 8_000)).await;
+    }
 }
 
 /// Reads random packages through random nodes, to catch a former leader that serves stale data.

@@ -364,6 +364,11 @@ impl Simulator {
         self.firewall.lose_large_packets((self.ip(from), self.ip(to)), loses);
     }
 
+    /// See [`Firewall::drop_connections`].
+    pub fn drop_connections(&self, from: u64, to: u64) {
+        self.firewall.drop_connections((self.ip(from), self.ip(to)));
+    }
+
     /// Makes every name lookup of the nodes, and of clients with [`Self::env`], take this long.
     pub fn set_lookup_time(&self, time: Duration) {
         self.firewall.set_lookup_time(time);

@@ -792,7 +792,10 @@ class Member(_Message):
     machine_version: _b.int
     caught_up: _b.bool
     round_trip: _t.Any
-    def __init__(self, *, node: _t.Any = ..., client_addr: _t.Any = ..., peer_addr: _t.Any = ..., admin_addr: _t.Any = ..., voter: _t.Any = ..., leader: _t.Any = ..., reachable: _t.Any = ..., matched_index: _t.Any = ..., lag: _t.Any = ..., incarnation: _t.Any = ..., machine_version: _t.Any = ..., caught_up: _t.Any = ..., round_trip: _t.Any = ...) -> None: ...
+    priority: _b.int
+    standby: _b.bool
+    standby_lag: _t.Any
+    def __init__(self, *, node: _t.Any = ..., client_addr: _t.Any = ..., peer_addr: _t.Any = ..., admin_addr: _t.Any = ..., voter: _t.Any = ..., leader: _t.Any = ..., reachable: _t.Any = ..., matched_index: _t.Any = ..., lag: _t.Any = ..., incarnation: _t.Any = ..., machine_version: _t.Any = ..., caught_up: _t.Any = ..., round_trip: _t.Any = ..., priority: _t.Any = ..., standby: _t.Any = ..., standby_lag: _t.Any = ...) -> None: ...
 
 class StateHash(_Message):
     index: _b.int
@@ -1322,6 +1325,27 @@ class GetWorkerResponse(_Message):
     packages: _c.RepeatedCompositeFieldContainer[Package]
     revision: _b.int
     def __init__(self, *, worker: _t.Any = ..., packages: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class SetPriorityRequest(_Message):
+    node: _b.int
+    priority: _b.int
+    def __init__(self, *, node: _t.Any = ..., priority: _t.Any = ...) -> None: ...
+
+class SetPriorityResponse(_Message):
+    members: _c.RepeatedCompositeFieldContainer[Member]
+    revision: _b.int
+    def __init__(self, *, members: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class AddStandbyRequest(_Message):
+    node: _b.int
+    peer_addr: _b.str
+    def __init__(self, *, node: _t.Any = ..., peer_addr: _t.Any = ...) -> None: ...
+
+class AddStandbyResponse(_Message):
+    members: _c.RepeatedCompositeFieldContainer[Member]
+    changed: _b.bool
+    revision: _b.int
+    def __init__(self, *, members: _t.Any = ..., changed: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
 class Quota(_Message):
     pattern: _b.str

@@ -1,4 +1,4 @@
-//! `wharf cluster add-node`, `promote`, `remove`, `replace`, `safe-to-stop` and `snapshot`.
+//! `wharf cluster add-node`, `promote`, `remove`, `replace`, `priority`, `safe-to-stop` and `snapshot`.
 //!
 //! Each command can be run again after an interruption, and then performs the remaining steps.
 
@@ -29,7 +29,8 @@ Waits until the node has caught up. If the command is interrupted, run it again.
 
 Examples:
   wharf cluster add-node 4 --peer node4:7412             add a learner
-  wharf cluster add-node 4 --peer node4:7412 --promote   add it, then make it a voter")]
+  wharf cluster add-node 4 --peer node4:7412 --promote   add it, then make it a voter
+  wharf cluster add-node 4 --peer node4:7412 --standby   keep a copy in another site")]
 pub struct AddNode {
     /// Id of the new node.
     node: u64,
@@ -39,6 +40,9 @@ pub struct AddNode {
     /// Make the node a voter once it has caught up.
     #[arg(long)]
     promote: bool,
+    /// Keep the node as a standby for disaster recovery, and monitor how many seconds of writes it lacks.
+    #[arg(long, conflicts_with = "promote")]
+    standby: bool,
     #[command(flatten)]
     wait: WaitFlags,
     #[command(flatten)]
@@ -85,7 +89,7 @@ Start the new node with the old id and an empty data directory, then run:
   wharf cluster replace 3 --peer node3:7412
 
 This removes the lost node, adds the new one as a learner, and promotes it once it has caught up.
-If the command is interrupted, run it again to resume.")]
+A standby remains a standby. If the command is interrupted, run it again to resume.")]
 pub struct Replace {
     /// Node id.
     node: u64,
@@ -97,6 +101,24 @@ pub struct Replace {
     force: bool,
     #[command(flatten)]
     wait: WaitFlags,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// Set a node's priority. Leadership moves to the healthy, caught-up voter with the highest.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Every node starts with priority 0. A node with a lower priority still leads while no higher one can.
+
+Example, to keep the leader on nodes 1 and 2:
+  wharf cluster priority 1 10
+  wharf cluster priority 2 10")]
+pub struct Priority {
+    /// Node id.
+    node: u64,
+    /// A number from 0. Higher is preferred.
+    #[arg(value_name = "N", allow_negative_numbers = true)]
+    priority: u32,
     #[command(flatten)]
     output: Output,
 }
@@ -130,25 +152,35 @@ struct WaitFlags {
 
 impl AddNode {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
-        let Self { node, peer, promote, .. } = &self;
-        let resume_command = format!(
-            "wharf cluster add-node {node} --peer {}{}",
-            output::quoted(peer),
-            if *promote { " --promote" } else { "" }
-        );
-        let added = with_retries(client, || client.add_member(*node, peer, false, false))
-            .await
-            .map_err(|e| hint(e, &resume_command))?;
-        output::note(format_args!(
-            "node {node} {}",
-            if added.changed { "was added as a learner" } else { "is already a member" }
-        ));
+        let Self { node, peer, promote, standby, .. } = &self;
+        let flag = if *standby {
+            " --standby"
+        } else if *promote {
+            " --promote"
+        } else {
+            ""
+        };
+        let resume_command = format!("wharf cluster add-node {node} --peer {}{flag}", output::quoted(peer));
+        let add = || async {
+            if *standby {
+                client.add_standby(*node, peer).await
+            } else {
+                client.add_member(*node, peer, false, false).await
+            }
+        };
+        let added = with_retries(client, add).await.map_err(|e| hint(e, &resume_command))?;
+        let what = match (added.changed, standby) {
+            (true, true) => "was added as a standby",
+            (true, false) => "was added as a learner",
+            (false, _) => "is already a member",
+        };
+        output::note(format_args!("node {node} {what}"));
         if *promote {
             promote_when_caught_up(client, *node, self.wait.within, &resume_command).await?;
             return show(client, self.output).await;
         }
         catch_up(client, *node, Instant::now() + self.wait.within, &resume_command).await?;
-        if member(client, *node).await?.is_some_and(|member| !member.voter) {
+        if member(client, *node).await?.is_some_and(|member| !member.voter && !member.standby) {
             output::note(format_args!("node {node} has caught up; to make it a voter: wharf cluster promote {node}"));
         }
         show(client, self.output).await
@@ -195,10 +227,32 @@ impl Replace {
         let added = with_retries(client, || client.add_member(*node, peer, true, *force))
             .await
             .map_err(|e| hint(e, &resume_command))?;
-        let what = if added.changed { "was replaced and is now a learner" } else { "is already a member" };
+        let is_standby = added.members.iter().any(|member| member.node == *node && member.standby);
+        let what = match (added.changed, is_standby) {
+            (true, true) => "was replaced and is still a standby",
+            (true, false) => "was replaced and is now a learner",
+            (false, _) => "is already a member",
+        };
         output::note(format_args!("node {node} {what}"));
-        promote_when_caught_up(client, *node, self.wait.within, &resume_command).await?;
+        match is_standby {
+            true => catch_up(client, *node, Instant::now() + self.wait.within, &resume_command).await?,
+            false => promote_when_caught_up(client, *node, self.wait.within, &resume_command).await?,
+        }
         show(client, self.output).await
+    }
+}
+
+impl Priority {
+    pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        let Self { node, priority, output } = self;
+        let members = with_retries(client, || client.set_priority(node, priority)).await;
+        let members = members.map_err(|error| hint(error, "wharf cluster status"))?;
+        output::note(format_args!("node {node} has priority {priority}"));
+        if members.iter().any(|member| member.node == node && !member.voter) {
+            output::note("it is not a voter, so it cannot lead until it is promoted");
+        }
+        output::list(output.output, &members.into_iter().map(Member::from).collect::<Vec<_>>())?;
+        Ok(Exit::Ok)
     }
 }
 
@@ -266,6 +320,7 @@ struct Member {
     lag: Option<u64>,
     incarnation: String,
     machine_version: u32,
+    priority: u32,
 }
 
 impl From<client::Member> for Member {
@@ -273,6 +328,7 @@ impl From<client::Member> for Member {
         let role = match (member.leader, member.voter) {
             (true, _) => "leader",
             (false, true) => "voter",
+            (false, false) if member.standby => "standby",
             (false, false) => "learner",
         };
         Self {
@@ -285,12 +341,14 @@ impl From<client::Member> for Member {
             lag: member.lag,
             incarnation: member.incarnation,
             machine_version: member.machine_version,
+            priority: member.priority,
         }
     }
 }
 
 impl Row for Member {
-    const HEAD: &'static [&'static str] = &["NODE", "ROLE", "PEER ADDRESS", "CLIENT ADDRESS", "REACHABLE", "LAG"];
+    const HEAD: &'static [&'static str] =
+        &["NODE", "ROLE", "PEER ADDRESS", "CLIENT ADDRESS", "REACHABLE", "LAG", "PRIORITY"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -300,6 +358,7 @@ impl Row for Member {
             self.client_addr.clone(),
             if self.reachable { "yes" } else { "no" }.to_owned(),
             self.lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
+            self.priority.to_string(),
         ]
     }
 }

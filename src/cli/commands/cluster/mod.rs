@@ -4,6 +4,8 @@ mod members;
 mod recover;
 mod settings;
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use wharf_client::{Client, NodeStatus};
 
@@ -28,10 +30,11 @@ enum Commands {
     },
     /// Transfer leadership to another node. No packages are redelivered.
     Transfer {
-        /// Id of the new leader [default: the caught-up voter that is closest to a quorum]
+        /// Id of the new leader [default: the best caught-up voter, by priority and then by distance]
         #[arg(long, value_name = "NODE", default_value_t = 0, hide_default_value = true)]
         to: u64,
     },
+    Priority(members::Priority),
     AddNode(members::AddNode),
     Promote(members::Promote),
     Remove(members::Remove),
@@ -53,12 +56,8 @@ impl ClusterCommand {
         let client = || target.client();
         match self.command {
             Commands::Status { output } => status(&client()?, target, output).await,
-            Commands::Transfer { to } => {
-                let leader = client()?.transfer_leadership(to).await?;
-                output::line(leader)?;
-                output::note("is now the leader");
-                Ok(Exit::Ok)
-            }
+            Commands::Transfer { to } => transfer(&client()?, to).await,
+            Commands::Priority(command) => command.run(&client()?).await,
             Commands::AddNode(command) => command.run(&client()?).await,
             Commands::Promote(command) => command.run(&client()?).await,
             Commands::Remove(command) => command.run(&client()?).await,
@@ -72,6 +71,21 @@ impl ClusterCommand {
     }
 }
 
+async fn transfer(client: &Client, to: u64) -> anyhow::Result<Exit> {
+    let leader = client.transfer_leadership(to).await?;
+    output::line(leader)?;
+    output::note("is now the leader");
+    let members = client.status().await.map(|status| status.members).unwrap_or_default();
+    let own = members.iter().find(|member| member.node == leader).map_or(0, |member| member.priority);
+    let higher = members.iter().filter(|member| member.voter && member.priority > own);
+    if let Some(node) = higher.max_by_key(|member| member.priority).map(|member| member.node) {
+        output::note(format_args!(
+            "node {node} has a higher priority, and takes over while it is healthy; see `wharf cluster priority`"
+        ));
+    }
+    Ok(Exit::Ok)
+}
+
 async fn status(client: &Client, target: &Target, output: Output) -> anyhow::Result<Exit> {
     let answers = nodes::all(client, target.timeout).await;
     let error = answers.iter().find_map(|answer| answer.status.as_ref().err().cloned());
@@ -82,13 +96,17 @@ async fn status(client: &Client, target: &Target, output: Output) -> anyhow::Res
     let leader = statuses.iter().find(|status| status.leader == status.node && status.leader != 0);
     let members = leader.map(|status| status.members.clone()).unwrap_or_default();
     let problem = find_problem(&statuses);
-    let mut nodes: Vec<rows::Node> = answers
-        .into_iter()
-        .map(|Answer { addr, status, .. }| {
-            let member = members.iter().find(|member| status.as_ref().is_ok_and(|status| status.node == member.node));
-            rows::Node::new(addr, status, member)
-        })
-        .collect();
+    // Behind a load balancer, the address that answered belongs to no node.
+    let is_balanced = answers.iter().any(|answer| answer.is_relayed);
+    let row = |Answer { addr, status, .. }| {
+        let member = members.iter().find(|member| match &status {
+            Ok(status) => status.node == member.node,
+            Err(_) => member.client_addr == addr,
+        });
+        let addr = member.filter(|_| is_balanced).map_or(addr, |member| member.client_addr.clone());
+        rows::Node::new(addr, status, member)
+    };
+    let mut nodes: Vec<rows::Node> = answers.into_iter().map(row).collect();
     nodes.sort_by_key(|node| (node.node.unwrap_or(u64::MAX), node.addr.clone()));
     output::list(output.output, &nodes)?;
     for node in &nodes {
@@ -96,6 +114,14 @@ async fn status(client: &Client, target: &Target, output: Output) -> anyhow::Res
         node.alarms.iter().for_each(|alarm| output::note(format_args!("{name}: {alarm}")));
         node.waiting.iter().for_each(|why| output::note(format_args!("{name}: {why}")));
         node.error.iter().for_each(|error| output::note(format_args!("{name}: {error}")));
+    }
+    for member in members.iter().filter(|member| member.standby) {
+        let lacks = match member.standby_lag.and_then(|lag| Duration::try_from(lag).ok()) {
+            Some(Duration::ZERO) => "has every write".to_owned(),
+            Some(lag) => format!("lacks up to {:.1} s of writes", lag.as_secs_f64()),
+            None => "has not caught up with this leader yet".to_owned(),
+        };
+        output::note(format_args!("node {}: the standby {lacks}", member.node));
     }
     match problem {
         None => Ok(Exit::Ok),

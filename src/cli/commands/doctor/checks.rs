@@ -20,7 +20,7 @@ const UNATTENDED: Duration = Duration::from_secs(60);
 const MAX_QUEUES_SHOWN: usize = 10;
 
 /// For each alarm: its check and its level.
-const ALARMS: [(&str, &str, Level); 18] = [
+const ALARMS: [(&str, &str, Level); 19] = [
     ("CERTIFICATE_EXPIRING", "certificates", Level::Failure),
     ("CLOCK_JUMP", "clocks", Level::Warning),
     ("CLOCK_SKEW", "clocks", Level::Failure),
@@ -37,6 +37,7 @@ const ALARMS: [(&str, &str, Level); 18] = [
     ("ORPHANED_OBJECTS", "alarms", Level::Warning),
     ("PAYLOAD_DAMAGED", "disk", Level::Failure),
     ("REPLICATION_STALLED", "alarms", Level::Failure),
+    ("STANDBY_BEHIND", "lag", Level::Warning),
     ("STATE_DIVERGED", "alarms", Level::Failure),
     ("STORAGE_DAMAGED", "disk", Level::Failure),
 ];

@@ -440,6 +440,9 @@ pub struct Node {
     pub snapshot_index: Option<u64>,
     /// Log entries behind the leader, as reported by the leader.
     pub lag: Option<u64>,
+    /// The seconds of writes that a standby lacks at most, as reported by the leader.
+    pub standby_lag_seconds: Option<f64>,
+    pub priority: Option<u32>,
     /// From the leader to this node, in milliseconds.
     pub round_trip_ms: Option<f64>,
     /// From this node to each member that answers it, in milliseconds.
@@ -471,13 +474,15 @@ impl Node {
             Ok(status) => (Some(status), None),
             Err(error) => (None, Some(error.to_string())),
         };
+        let own =
+            status.iter().flat_map(|status| status.members.iter().find(|member| member.node == status.node)).next();
+        let standby_lag = seen.and_then(|member| std::time::Duration::try_from(member.standby_lag?).ok());
         let role = match &status {
             None => "unreachable",
             Some(status) if status.leader == status.node => "leader",
             Some(status) if !status.waiting.is_empty() => "waiting",
-            Some(status) if status.members.iter().any(|member| member.node == status.node && !member.voter) => {
-                "learner"
-            }
+            Some(_) if own.is_some_and(|member| member.standby) => "standby",
+            Some(_) if own.is_some_and(|member| !member.voter) => "learner",
             Some(_) => "follower",
         };
         let of = |number: fn(&NodeStatus) -> u64| status.as_ref().map(number);
@@ -496,6 +501,8 @@ impl Node {
             applied_index: of(|status| status.applied_index),
             snapshot_index: of(|status| status.snapshot_index),
             lag: seen.and_then(|member| member.lag),
+            standby_lag_seconds: standby_lag.map(|lag| lag.as_secs_f64()),
+            priority: seen.or(own).map(|member| member.priority),
             round_trip_ms: seen.and_then(round_trip_ms),
             round_trips_ms: members.filter_map(|member| Some((member.node, round_trip_ms(member)?))).collect(),
             queues: of(|status| status.queues),
@@ -514,8 +521,10 @@ impl Node {
 }
 
 impl Row for Node {
-    const HEAD: &'static [&'static str] =
-        &["NODE", "ADDRESS", "ROLE", "TERM", "APPLIED", "LAG", "PACKAGES", "SESSIONS", "DISK", "VERSION", "RTT"];
+    const HEAD: &'static [&'static str] = &[
+        "NODE", "ADDRESS", "ROLE", "TERM", "APPLIED", "LAG", "PACKAGES", "SESSIONS", "DISK", "VERSION", "RTT",
+        "PRIORITY",
+    ];
 
     fn cells(&self) -> Vec<String> {
         let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
@@ -532,6 +541,7 @@ impl Row for Node {
             text(&self.disk),
             text(&self.version),
             text(&self.round_trip_ms.map(|ms| format!("{ms:.1}ms"))),
+            number(self.priority.map(u64::from)),
         ]
     }
 }

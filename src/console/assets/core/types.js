@@ -45,7 +45,7 @@
  *   labels: Record<string, string>, maxInFlight: number, concurrency: number, leased: number, leasedBytes: string,
  *   openTime?: string, otherQueues: boolean }} Worker
  * @typedef {{ node: string, clientAddr: string, adminAddr: string, voter: boolean, reachable: boolean,
- *   lag?: string, roundTrip?: string }} Member
+ *   lag?: string, roundTrip?: string, priority: number, standby: boolean, standbyLag?: string }} Member
  * @typedef {{ name: string, message: string, since?: string, remedy: string }} Alarm
  * @typedef {{ node: string, version: string, leader: string, term: string, appliedIndex: string, members: Member[],
  *   disk?: { freeBytes: string, totalBytes: string, status: string }, alarms: Alarm[], uptime?: string,

@@ -112,12 +112,15 @@ function nodeTable(reports, serving) {
   function role(report) {
     if (!report.status) return badge("Unreachable", "bad");
     if (report.status === leader) return badge("Leader", "good");
+    if (member(report)?.standby) return badge("Standby");
     return badge(member(report)?.voter === false ? "Learner" : "Follower");
   }
   /** @param {NodeReport} report */
   function lag(report) {
     const entries = member(report)?.lag;
-    return entries === undefined ? muted(NONE) : count(entries);
+    const text = entries === undefined ? muted(NONE) : count(entries);
+    const time = member(report)?.standbyLag;
+    return time === undefined ? text : inline([text, muted(`${seconds(time).toFixed(1)} s of writes`)]);
   }
   /** @param {NodeReport} report */
   function roundTrip(report) {
@@ -134,6 +137,7 @@ function nodeTable(reports, serving) {
         cell: ({ node }) => inline([h("strong", null, `Node ${node}`), node === serving && muted("this node")]),
       },
       { label: "Role", cell: role },
+      { label: "Priority", kind: "number", cell: (report) => count(member(report)?.priority ?? 0) },
       { label: "Address", cell: (report) => clipped(member(report)?.clientAddr ?? "") },
       { label: "Version", cell: own(({ version }) => version) },
       { label: "Lag (entries)", kind: "number", cell: lag },

@@ -209,6 +209,8 @@ rules! { r, c, m;
     SetClusterRequest: c.admin(), audit r.settings.filter(|new| *new != Default::default())
         .map(|new| audit::to_json("ClusterSettings", &new.encode_to_vec()).to_string()) => named(Kind::Cluster, "");
     AddMemberRequest: c.admin(), audit format!("node {} at {}", r.node, r.peer_addr);
+    AddStandbyRequest: c.admin(), audit format!("node {} at {}", r.node, r.peer_addr);
+    SetPriorityRequest: c.admin(), audit format!("node {} to {}", r.node, r.priority);
     PromoteMemberRequest: c.admin(), audit format!("nodes {:?}", r.nodes);
     RemoveMemberRequest: c.admin(), audit format!("nodes {:?}", r.nodes);
 

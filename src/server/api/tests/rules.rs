@@ -149,6 +149,8 @@ fn cases() -> Vec<Case> {
         any(of!(FingerprintRequest), &["admin"]),
         any(of!(SetClusterRequest), &["admin"]),
         any(of!(AddMemberRequest), &["admin"]),
+        any(of!(AddStandbyRequest), &["admin"]),
+        any(of!(SetPriorityRequest), &["admin"]),
         any(of!(PromoteMemberRequest), &["admin"]),
         any(of!(RemoveMemberRequest), &["admin"]),
         any(of!(SafeToStopRequest), &["admin"]),

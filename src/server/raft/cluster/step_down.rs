@@ -92,8 +92,8 @@ impl StepDown {
     async fn probe(&self) -> Infallible {
         loop {
             let next = Instant::now() + PROBE_EVERY;
-            // A single follower could not elect a leader.
-            if self.followers.lock().len() > 1 {
+            // Transfers depend on the answers too.
+            if !self.followers.lock().is_empty() {
                 let answers = self.reconfig.answering().await;
                 for (node, follower) in self.followers.lock().iter_mut() {
                     follower.lost_probes = if answers.contains_key(node) { 0 } else { follower.lost_probes + 1 };

@@ -195,9 +195,11 @@ impl Peer for Service {
         let mut request = request.into_inner();
         self.check_election(request.envelope.take()).await?;
         let vote = convert::vote_request(&request)?;
-        // Of two pre-votes that cross, that of the longer log wins, and then that of the lower node id.
+        // Of two pre-votes that cross, that of the longer log wins, and then that of the lower node id. A request to a node that
+        // answers no calls crosses nothing.
         let (candidate, last_log) = (vote.vote.leader_id.voted_for, self.raft.data_metrics().borrow_watched().last_log);
         if self.guard.log.elections.awaits_pre_vote_of(candidate)
+            && self.peers.answers(candidate)
             && vote.last_log_id <= last_log
             && candidate > self.peers.node
         {

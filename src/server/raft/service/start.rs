@@ -30,8 +30,9 @@ use crate::raft::cluster::membership::catch_up::CatchUp;
 use crate::raft::cluster::membership::reconfig::Reconfig;
 use crate::raft::cluster::membership::seeding::Seeding;
 use crate::raft::cluster::probes::Prober;
+use crate::raft::cluster::standby::Standbys;
 use crate::raft::cluster::step_down::StepDown;
-use crate::raft::cluster::timers;
+use crate::raft::cluster::{priorities, timers};
 use crate::raft::common::{Alarms, Blocking, Fatal, Feed, Member, SkipEntry, Standing, Tuning, runtime};
 use crate::raft::proposals::{Proposer, Reads, Stamper, ticker};
 use crate::raft::replication::network::{LeaderGoneFlag, Network};
@@ -236,6 +237,7 @@ struct Node {
     failover: Arc<Failover>,
     step_down: Arc<StepDown>,
     reconfig: Arc<Reconfig>,
+    standbys: Arc<Standbys>,
     stopping: Arc<AtomicBool>,
 }
 
@@ -269,7 +271,9 @@ impl Node {
             Arc::new(Receiver { raft: raft.clone(), peers, state, snapshots, disk, space, journal })
         };
         let reads = Reads::spawn(raft.clone(), base.standing.clone());
-        Self { base, raft, stamper, reads, payloads, receiver, failover, step_down, reconfig, stopping: Arc::default() }
+        let (alarms, (commits, stopping)) = (Arc::clone(&base.alarms), Default::default());
+        let standbys = Arc::new(Standbys { reconfig: Arc::clone(&reconfig), alarms, commits });
+        Self { base, raft, stamper, reads, payloads, receiver, failover, step_down, reconfig, standbys, stopping }
     }
 
     /// Spawns the tasks that acquire and give up leadership, and propose entries.
@@ -297,9 +301,10 @@ impl Node {
         tokio::spawn(Arc::clone(&self.failover).run(self.raft.clone()));
         tokio::spawn(Arc::clone(&self.step_down).run());
         tokio::spawn(timers::run(self.raft.clone(), Arc::clone(&self.base.peers), tuning));
+        tokio::spawn(priorities::run(Arc::clone(&self.reconfig)));
     }
 
-    /// Spawns the tasks that detect moved, wiped, copied and stale members.
+    /// Spawns the tasks that detect moved, wiped, copied and stale members, and lagging standbys.
     fn spawn_member_checks(&self, configured: Vec<BootstrapNode>) {
         let Base { peers, channels, alarms, fatal, .. } = self.base.clone();
         let findings = Default::default();
@@ -307,6 +312,7 @@ impl Node {
         let Base { peers, disk, standing, alarms, state, .. } = self.base.clone();
         let (raft, reads) = (self.raft.clone(), Arc::clone(&self.reads));
         tokio::spawn(Admission { raft, peers, reads, disk, standing, alarms, blocking: state.blocking }.run());
+        tokio::spawn(Arc::clone(&self.standbys).run());
     }
 
     /// Spawns the tasks that check, repair and free the files in the data directory.
@@ -361,7 +367,7 @@ impl Node {
     }
 
     fn into_handle(self, effects: mpsc::Receiver<Feed>) -> Handle {
-        let Self { base, raft, stamper, reads, payloads, reconfig, stopping, .. } = self;
+        let Self { base, raft, stamper, reads, payloads, reconfig, standbys, stopping, .. } = self;
         let Base { peers, channels, proposer, state, standing, disk, space, alarms, tuning, .. } = base;
         Handle::new(Inner {
             raft,
@@ -381,6 +387,7 @@ impl Node {
             alarms,
             stopping,
             reconfig,
+            standbys,
             tuning,
         })
     }

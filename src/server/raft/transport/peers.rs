@@ -60,9 +60,18 @@ pub struct PeerHealth {
     pub stale_token: u64,
     /// It should not be given the leadership. See `cluster::step_down`.
     pub has_stepped_down: bool,
+    pub is_stopping: bool,
     /// The round trip within which it reaches a quorum.
     pub quorum_round_trip: Option<Duration>,
     pub at: Instant,
+}
+
+impl PeerHealth {
+    /// Whether it reports nothing that would keep it from leading, or make it give up the leadership again.
+    pub fn is_fit_to_lead(&self) -> bool {
+        let has_good_disk = self.room == SpaceStatus::Ok && self.slow_flush.max(self.stalled).is_zero();
+        has_good_disk && self.quorum_round_trip.is_some() && !self.has_stepped_down && !self.is_stopping
+    }
 }
 
 #[derive(Default)]
@@ -316,6 +325,7 @@ impl Peers {
                 process: process.id,
                 stale_token: process.stale_token,
                 has_stepped_down: health.has_stepped_down,
+                is_stopping: health.is_stopping,
                 quorum_round_trip: health.quorum_round_trip_us.map(Duration::from_micros),
                 at: now,
             });
@@ -398,6 +408,11 @@ impl Peers {
 
     pub fn last_heartbeat(&self, node: NodeId) -> Option<Instant> {
         self.table.lock().get(&node)?.last_heartbeat
+    }
+
+    /// Whether this member has answered a call recently.
+    pub fn answers(&self, node: NodeId) -> bool {
+        self.table.lock().get(&node).is_some_and(Peer::answers)
     }
 
     /// When the last request or response from this node arrived.

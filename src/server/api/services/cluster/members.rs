@@ -1,18 +1,29 @@
-//! The membership RPCs of `ClusterService`. The leader carries them out in `raft::membership`.
+//! `MemberService`, and the membership RPCs of `ClusterService`. The leader carries them out in `raft::membership`.
 
 use std::collections::BTreeSet;
 
+use wharf_base::proto::durations::duration;
 use wharf_base::proto::v1;
+use wharf_base::proto::v1::member_service_server::MemberService;
 use wharf_base::types::{NodeId, limits};
+use wharf_machine::version;
 
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
-use crate::api::request::{Call, Core, Placement, Rpc};
+use crate::api::request::{Call, Core, Placement, Rpc, unary_service};
 use crate::raft::handle::Status;
+
+unary_service! {
+    MemberService {
+        async fn set_priority(SetPriorityRequest) -> SetPriorityResponse;
+        async fn add_standby(AddStandbyRequest) -> AddStandbyResponse;
+    }
+}
 
 pub(crate) fn members(core: &Core, status: &Status) -> Vec<v1::Member> {
     let leader = status.leader.as_ref().map_or(0, |leader| leader.node);
     let (leads, round_trips) = (leader == status.node, core.raft.round_trips());
+    let (settings, lags) = (core.raft.view(|machine| machine.member_settings().clone()), core.raft.standby_lags());
     let member = |member: &crate::raft::handle::MemberStatus| v1::Member {
         node: member.node,
         client_addr: member.member.client_addr.clone(),
@@ -24,7 +35,10 @@ pub(crate) fn members(core: &Core, status: &Status) -> Vec<v1::Member> {
         matched_index: member.matched_index.filter(|_| leads),
         lag: member.matched_index.filter(|_| leads).map(|matched| status.last_log_index.saturating_sub(matched)),
         caught_up: leads.then(|| core.raft.is_caught_up(member.node)),
-        round_trip: round_trips.get(&member.node).copied().map(wharf_base::proto::durations::duration),
+        round_trip: round_trips.get(&member.node).copied().map(duration),
+        priority: settings.get(&member.node).map_or(0, |settings| settings.priority),
+        standby: settings.get(&member.node).is_some_and(|settings| settings.standby),
+        standby_lag: lags.get(&member.node).copied().flatten().map(duration),
         incarnation: format!("{:016x}", member.member.incarnation),
         machine_version: member.machine_version.unwrap_or(0),
     };
@@ -33,17 +47,32 @@ pub(crate) fn members(core: &Core, status: &Status) -> Vec<v1::Member> {
 
 impl Rpc for v1::AddMemberRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let mut problems = Problems::default();
-        if self.node == 0 {
-            problems.bad(At::Top, "node", "must be 1 or more");
-        }
-        if self.peer_addr.len() > limits::MAX_ADDR_BYTES || !is_addr(&self.peer_addr) {
-            problems.bad(At::Top, "peer_addr", "must be host:port, the peer address of the node");
-        }
-        problems.check()?;
+        check_newcomer(self.node, &self.peer_addr)?;
         let added = core.raft.add_member(self.node, &self.peer_addr, self.replace, self.force, call.left()).await?;
         let members = members(core, &core.raft.status());
         Ok(v1::AddMemberResponse { members, changed: added, revision: core.revision() })
+    }
+}
+
+impl Rpc for v1::AddStandbyRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        check_newcomer(self.node, &self.peer_addr)?;
+        require_settings(core, call).await?;
+        let changed = core.raft.add_standby(self.node, &self.peer_addr, call.left()).await?;
+        let (members, mut problems) = (members(core, &core.raft.status()), Problems::default());
+        if members.iter().any(|member| member.node == self.node && member.voter) {
+            problems.bad(At::Top, "node", "is a voter; to make it a standby, remove it and add it again");
+        }
+        problems.check()?;
+        Ok(v1::AddStandbyResponse { members, changed, revision: core.revision() })
+    }
+}
+
+impl Rpc for v1::SetPriorityRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        require_settings(core, call).await?;
+        core.raft.set_priority(self.node, self.priority, call.left()).await?;
+        Ok(v1::SetPriorityResponse { members: members(core, &core.raft.status()), revision: core.revision() })
     }
 }
 
@@ -74,6 +103,25 @@ impl Rpc for v1::SafeToStopRequest {
         let (safe, reason) = core.raft.safe_to_stop(self.node).await?;
         Ok(v1::SafeToStopResponse { safe, reason, revision: core.revision() })
     }
+}
+
+/// Waits briefly for the machine version, because a cluster may be configured as soon as it has formed.
+async fn require_settings(core: &Core, call: &Call) -> Result<(), Refusal> {
+    if core.reaches_version(version::MEMBER_SETTINGS, call).await {
+        return Ok(());
+    }
+    core.require_version(version::MEMBER_SETTINGS)
+}
+
+fn check_newcomer(node: NodeId, peer_addr: &str) -> Result<(), Refusal> {
+    let mut problems = Problems::default();
+    if node == 0 {
+        problems.bad(At::Top, "node", "must be 1 or more");
+    }
+    if peer_addr.len() > limits::MAX_ADDR_BYTES || !is_addr(peer_addr) {
+        problems.bad(At::Top, "peer_addr", "must be host:port, the peer address of the node");
+    }
+    problems.check()
 }
 
 fn some_nodes(nodes: &[NodeId]) -> Result<BTreeSet<NodeId>, Refusal> {

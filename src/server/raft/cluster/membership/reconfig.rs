@@ -4,6 +4,9 @@
 //! to the caller, so a leader that dies between them leaves the cluster in the joint configuration. If the first entry was
 //! committed, the next leader finishes the change. If the next leader does not have that entry, the change is undone.
 //!
+//! The members' settings (priority and standby) are in the state machine. They are written before the membership entries that
+//! they belong to, so a new standby is never an ordinary learner.
+//!
 //! Invariants:
 //! - A lock allows one change at a time, and none starts before the previous one is committed.
 //! - A change is abandoned when the leadership that started it ends.
@@ -25,17 +28,28 @@ use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use wharf_base::proto::internal as pb;
 use wharf_base::types::{NodeId, limits};
-use wharf_machine::command::{Command, Op, RaiseVersion};
+use wharf_machine::command::{Command, MemberSettings, Op, RaiseVersion, SetMemberSettings};
 
 use super::bootstrap;
 use super::catch_up::CatchUp;
 use super::rules::{Add, Error, Newcomer, Rank, Remove, Seen, View};
 use crate::raft::apply::{Raft, State};
-use crate::raft::common::{Lane, Member, Responder, Standing, TypeConfig};
+use crate::raft::common::{Lane, Member, ProposeError, Responder, Standing, TypeConfig};
 use crate::raft::proposals::Proposer;
 use crate::raft::transport::{Channels, PeerView, Peers, Purpose};
 
 type Change = ChangeMembers<NodeId, Arc<Member>>;
+
+/// What a node is added as.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Joining {
+    Learner,
+    Standby,
+    /// A learner that takes the place of the member with its id.
+    Replacement {
+        force: bool,
+    },
+}
 
 /// How often the leader checks for an interrupted change, a moved member, or a machine version that can be raised.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -68,12 +82,22 @@ struct ChangePermit {
     term: u64,
     view: View,
     lock: OwnedMutexGuard<()>,
+    /// The settings to store before the change's membership entries.
+    settings: Option<BTreeMap<NodeId, MemberSettings>>,
 }
 
 impl ChangePermit {
     /// Marks the members that did not respond to the latest probe as unreachable.
     fn among(mut self, answering: &Answers) -> Self {
         self.view.only(&incarnations(answering));
+        self
+    }
+
+    /// Adds settings to the change, unless the nodes already have them.
+    fn with_settings(mut self, changes: Vec<(NodeId, MemberSettings)>) -> Self {
+        if changes.iter().any(|(node, settings)| self.view.settings_of(*node) != *settings) {
+            self.settings = Some(self.view.settings_with(changes));
+        }
         self
     }
 }
@@ -86,32 +110,31 @@ fn incarnations(answers: &Answers) -> BTreeMap<NodeId, u64> {
 }
 
 impl Reconfig {
-    /// Adds the node that is waiting at `addr` as a learner. Returns false if it is already a member, in which case its address
-    /// is updated if it has moved.
-    pub async fn add(
-        &self,
-        node: NodeId,
-        addr: &str,
-        replace: bool,
-        force: bool,
-        limit: Duration,
-    ) -> Result<bool, Error> {
+    /// Adds the node that is waiting at `addr`. Returns false if it is already such a member, in which case its address is updated
+    /// if it has moved.
+    pub(crate) async fn add(&self, node: NodeId, addr: &str, joining: Joining, limit: Duration) -> Result<bool, Error> {
+        let (replace, force) = match joining {
+            Joining::Replacement { force } => (true, force),
+            Joining::Learner | Joining::Standby => (false, false),
+        };
         self.term()?;
         let newcomer = self.probe_newcomer(node, addr).await?;
         // A member that moved before it received a membership cannot announce its new address itself.
         self.peers.announce(node, newcomer.member.incarnation, &newcomer.member.peer_addr);
         let answering = self.answering().await;
         let permit = self.begin()?.among(&answering);
-        let state_version = self.state_version();
+        let settings = permit.view.settings_to_add(node, replace, joining == Joining::Standby);
+        let (permit, state_version) = (permit.with_settings(vec![(node, settings)]), self.state_version());
         let learner = |member| ChangeMembers::AddNodes(BTreeMap::from([(node, member)]));
         let member = Arc::new(newcomer.member.clone());
         let steps = match permit.view.add(&newcomer, state_version, replace, force)? {
-            Add::Nothing => return Ok(false),
+            Add::Nothing if permit.settings.is_none() => return Ok(false),
+            Add::Nothing => Vec::new(),
             Add::Learner => vec![learner(member)],
             Add::Replace { voter: true } => vec![ChangeMembers::RemoveVoters([node].into()), learner(member)],
             Add::Replace { voter: false } => vec![ChangeMembers::RemoveNodes([node].into()), learner(member)],
         };
-        tracing::info!(node, addr = newcomer.member.peer_addr, replace, "adding a learner");
+        tracing::info!(node, addr = newcomer.member.peer_addr, replace, settings.standby, "adding a learner");
         self.execute(permit, steps, limit).await?;
         Ok(true)
     }
@@ -126,8 +149,22 @@ impl Reconfig {
             return Ok(false);
         }
         tracing::info!(nodes = ?learners, "promoting learners to voters");
-        self.execute(permit, vec![ChangeMembers::AddVoterIds(learners)], limit).await?;
+        let as_voter = |node: &NodeId| (*node, MemberSettings { standby: false, ..permit.view.settings_of(*node) });
+        let settings = learners.iter().map(as_voter).collect();
+        self.execute(permit.with_settings(settings), vec![ChangeMembers::AddVoterIds(learners)], limit).await?;
         Ok(true)
+    }
+
+    /// Commits the priority even if it is unchanged, because only a commit shows that this node still leads.
+    pub(crate) async fn set_priority(&self, node: NodeId, priority: u32, limit: Duration) -> Result<(), Error> {
+        let permit = self.begin()?;
+        if !permit.view.members.contains_key(&node) {
+            return Err(Error::NoMember(node));
+        }
+        tracing::info!(node, priority, "setting a member's priority");
+        let settings =
+            permit.view.settings_with([(node, MemberSettings { priority, ..permit.view.settings_of(node) })]);
+        self.execute(ChangePermit { settings: Some(settings), ..permit }, Vec::new(), limit).await
     }
 
     /// Removes members in one change. If this node is among them, it only returns the node that should take over as the leader.
@@ -222,7 +259,7 @@ impl Reconfig {
         // An empty change only leaves the joint configuration.
         let step = ChangeMembers::AddVoterIds(BTreeSet::new());
         let limit = Duration::from_millis(limits::PROPOSAL_DEADLINE_MS);
-        if let Err(error) = self.execute(ChangePermit { term, view, lock }, vec![step], limit).await {
+        if let Err(error) = self.execute(ChangePermit { term, view, lock, settings: None }, vec![step], limit).await {
             tracing::warn!(%error, "cannot finish the membership change; will retry");
         }
     }
@@ -288,11 +325,8 @@ impl Reconfig {
         let Ok(permit) = self.begin() else { return };
         let Some(version) = permit.view.version_to_raise(self.state_version()) else { return };
         tracing::info!(version, "raising the machine version, which every member now supports");
-        let (answer, answered) = oneshot::channel();
-        let command = Command { op: Some(Op::RaiseVersion(RaiseVersion { version })) };
-        self.proposer.send(Lane::Settle, &command, Responder::Oneshot(answer));
         // The result is not needed, because the next check reads the state.
-        let _ = answered.await;
+        let _ = propose(&self.proposer, Op::RaiseVersion(RaiseVersion { version })).await;
     }
 
     fn state_version(&self) -> u32 {
@@ -308,7 +342,7 @@ impl Reconfig {
         let term = self.term()?;
         let lock = Arc::clone(&self.change_lock).try_lock_owned().map_err(|_| Error::UnderWay)?;
         let view = self.view();
-        if view.under_way() { Err(Error::UnderWay) } else { Ok(ChangePermit { term, view, lock }) }
+        if view.under_way() { Err(Error::UnderWay) } else { Ok(ChangePermit { term, view, lock, settings: None }) }
     }
 
     /// The effective membership, with what is known about each member.
@@ -318,6 +352,7 @@ impl Reconfig {
         let heard: BTreeMap<NodeId, PeerView> =
             self.peers.members().into_iter().map(|peer| (peer.node, peer)).collect();
         let last = metrics.last_log_index.unwrap_or(0);
+        let settings = self.state.machine.read().member_settings().clone();
         let matched = |node: &NodeId| metrics.replication.as_ref()?.get(node)?.as_ref().map(|id| id.index);
         let seen = |node: &NodeId, member: &Member| {
             let own = *node == self.peers.node;
@@ -331,8 +366,9 @@ impl Reconfig {
                 None => lag.filter(|_| recent.is_some_and(|heard| heard.stalled < STALLED)),
             };
             let needs_snapshot = !own && matched(node) < metrics.purged.map(|id| id.index);
-            let has_faulty_link =
-                recent.is_some_and(|heard| heard.has_stepped_down) || self.lost_probes.lock().contains(node);
+            let is_unfit =
+                !recent.is_some_and(|heard| heard.is_fit_to_lead()) || self.lost_probes.lock().contains(node);
+            let priority = settings.get(node).map_or(0, |settings| settings.priority);
             Seen {
                 member: member.clone(),
                 reachable: own || peer.is_some_and(|peer| peer.reachable),
@@ -343,7 +379,7 @@ impl Reconfig {
                     recent.map(|heard| heard.machine_version)
                 },
                 told: if own { Some(self.peers.own.clone()) } else { peer.and_then(|peer| peer.advertised.clone()) },
-                rank: Rank::new(has_faulty_link, recent.and_then(|heard| heard.quorum_round_trip)),
+                rank: Rank::new(is_unfit, priority, recent.and_then(|heard| heard.quorum_round_trip)),
             }
         };
         View {
@@ -352,6 +388,7 @@ impl Reconfig {
             committed: stored.log_id() == metrics.committed_membership_config.log_id(),
             last,
             members: stored.membership().nodes().map(|(node, member)| (*node, seen(node, member))).collect(),
+            settings,
         }
     }
 
@@ -425,11 +462,14 @@ impl Reconfig {
     /// Commits the steps in order. They continue if the caller times out. They are abandoned when leadership ends, because
     /// openraft may then never respond.
     async fn execute(&self, permit: ChangePermit, steps: Vec<Change>, limit: Duration) -> Result<(), Error> {
-        let raft = self.raft.clone();
+        let (raft, proposer) = (self.raft.clone(), Arc::clone(&self.proposer));
         let mut standing = self.standing.clone();
         let work = tokio::spawn(async move {
-            let ChangePermit { term, lock, .. } = permit;
+            let ChangePermit { term, lock, settings, .. } = permit;
             let all = async {
+                if let Some(members) = settings {
+                    propose(&proposer, Op::SetMemberSettings(SetMemberSettings { members })).await?;
+                }
                 for step in steps {
                     commit(&raft, term, step).await?;
                 }
@@ -450,6 +490,13 @@ impl Reconfig {
             Err(_) => Err(Error::Unknown { why: "the change was not committed before the deadline" }),
         }
     }
+}
+
+/// Commits a command that the state machine does not reject.
+async fn propose(proposer: &Proposer, op: Op) -> Result<(), ProposeError> {
+    let (answer, answered) = oneshot::channel();
+    proposer.send(Lane::Settle, &Command { op: Some(op) }, Responder::Oneshot(answer));
+    answered.await.unwrap_or(Err(ProposeError::Unknown { why: "the node stopped" })).map(drop)
 }
 
 /// Commits one change. Removed voters are not kept as learners.

@@ -9,11 +9,14 @@
 //! - Only a reachable, caught-up learner is promoted. A voter is removed only if a quorum of such voters remains, unless an
 //!   operator forces it.
 //! - A node that does not support the state's machine version is not added.
+//! - A replacement keeps its predecessor's settings. Any other new member starts with the defaults.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use wharf_base::types::{NodeId, limits};
+use wharf_machine::command::MemberSettings;
 
 use crate::raft::common::{Leader, Member, ProposeError};
 
@@ -88,8 +91,9 @@ pub struct Seen {
 /// How well a voter would lead. The lowest is the best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
-    /// It has stepped down recently, or loses large packets.
-    has_faulty_link: bool,
+    /// It reports a problem, or loses large packets.
+    is_unfit: bool,
+    priority: Reverse<u32>,
     /// Its round trip to a quorum, in steps that exceed the noise on a LAN.
     distance: u128,
 }
@@ -97,9 +101,9 @@ pub(crate) struct Rank {
 impl Rank {
     const DISTANCE_STEP: Duration = Duration::from_millis(10);
 
-    pub fn new(has_faulty_link: bool, quorum_round_trip: Option<Duration>) -> Self {
+    pub fn new(is_unfit: bool, priority: u32, quorum_round_trip: Option<Duration>) -> Self {
         let distance = quorum_round_trip.map_or(u128::MAX, |time| time.as_millis() / Self::DISTANCE_STEP.as_millis());
-        Self { has_faulty_link, distance }
+        Self { is_unfit, priority: Reverse(priority), distance }
     }
 }
 
@@ -119,6 +123,8 @@ pub struct View {
     /// The index of the last log entry.
     pub last: u64,
     pub members: BTreeMap<NodeId, Seen>,
+    /// They may include nodes that have been removed.
+    pub(crate) settings: BTreeMap<NodeId, MemberSettings>,
 }
 
 /// A node that is to be added, as it described itself in response to a probe.
@@ -166,6 +172,25 @@ impl View {
 
     pub fn is_voter(&self, node: NodeId) -> bool {
         self.voters.iter().any(|config| config.contains(&node))
+    }
+
+    pub(crate) fn settings_of(&self, node: NodeId) -> MemberSettings {
+        self.settings.get(&node).copied().unwrap_or_default()
+    }
+
+    /// The settings to store for these changes. Those of removed nodes are left out.
+    pub(crate) fn settings_with(
+        &self,
+        changes: impl IntoIterator<Item = (NodeId, MemberSettings)>,
+    ) -> BTreeMap<NodeId, MemberSettings> {
+        self.members.keys().map(|node| (*node, self.settings_of(*node))).chain(changes).collect()
+    }
+
+    /// The settings of a node that is being added. A replacement may already have removed its predecessor.
+    pub(crate) fn settings_to_add(&self, node: NodeId, replace: bool, standby: bool) -> MemberSettings {
+        let is_new = !replace && !self.members.contains_key(&node);
+        let kept = if is_new { MemberSettings::default() } else { self.settings_of(node) };
+        MemberSettings { standby: kept.standby || (standby && !self.is_voter(node)), ..kept }
     }
 
     /// Decides how to add `newcomer` as a learner. It must support `state_version`, which the log may already use.
@@ -259,6 +284,13 @@ impl View {
     /// The best voter to take over that is not in `going`.
     pub fn successor(&self, going: &BTreeSet<NodeId>) -> Option<NodeId> {
         self.successors(going).first().copied()
+    }
+
+    /// The best successor, if it could lead now and has a higher priority than this leader.
+    pub(crate) fn preferred(&self) -> Option<NodeId> {
+        let best = self.successor(&[self.own].into()).filter(|_| !self.under_way())?;
+        let is_ready = self.members.get(&best).is_some_and(|seen| seen.is_current() && !seen.rank.is_unfit);
+        (is_ready && self.settings_of(best).priority > self.settings_of(self.own).priority).then_some(best)
     }
 
     /// The voter that should take over from a leader with a full or stalled disk, excluding those in `full`. It must be caught
@@ -369,10 +401,41 @@ mod tests {
     fn a_caught_up_voter_with_working_links_that_is_near_a_quorum_takes_over_first() {
         let lags = [(1, Some(0)), (2, Some(5_000)), (3, Some(0)), (4, Some(0)), (5, Some(9)), (6, Some(1))];
         let mut view = view(&[&[1, 2, 3, 4, 5, 6]], &lags);
-        for (node, has_faulty_link, ms) in [(2, false, 1), (3, true, 1), (4, false, 80), (5, false, 1), (6, false, 2)] {
-            view.members.get_mut(&node).unwrap().rank = Rank::new(has_faulty_link, Some(Duration::from_millis(ms)));
+        for (node, is_unfit, ms) in [(2, false, 1), (3, true, 1), (4, false, 80), (5, false, 1), (6, false, 2)] {
+            view.members.get_mut(&node).unwrap().rank = Rank::new(is_unfit, 0, Some(Duration::from_millis(ms)));
         }
         assert_eq!(view.successors(&[1].into()), [6, 5, 4, 3, 2]);
+    }
+
+    #[test]
+    fn only_a_fit_and_caught_up_voter_with_a_higher_priority_is_preferred() {
+        let preferred = |own: u32, others: [(bool, u32); 4]| {
+            let lags = [(1, Some(0)), (2, Some(0)), (3, Some(0)), (4, Some(5_000)), (5, Some(0))];
+            let mut view = view(&[&[1, 2, 3, 4]], &lags);
+            for (node, (is_unfit, priority)) in (1..).zip([(false, own)].into_iter().chain(others)) {
+                view.settings.insert(node, MemberSettings { priority, standby: false });
+                let distance = Some(Duration::from_millis(100 * node));
+                view.members.get_mut(&node).unwrap().rank = Rank::new(is_unfit, priority, distance);
+            }
+            view.preferred()
+        };
+        assert_eq!(preferred(0, [(false, 1), (false, 2), (false, 9), (false, 9)]), Some(3));
+        assert_eq!(preferred(0, [(false, 1), (true, 2), (false, 9), (false, 9)]), Some(2));
+        assert_eq!(preferred(0, [(false, 2), (false, 2), (false, 9), (false, 9)]), Some(2), "the nearer one");
+        assert_eq!(preferred(2, [(false, 2), (false, 1), (false, 9), (false, 9)]), None);
+        assert_eq!(preferred(0, [(true, 1), (true, 1), (false, 9), (false, 9)]), None);
+    }
+
+    #[test]
+    fn only_a_replacement_inherits_settings_and_a_voter_is_never_a_standby() {
+        let mut view = view(&[&[1]], &[(1, Some(0)), (2, Some(0))]);
+        let [voter, standby] = [false, true].map(|standby| MemberSettings { priority: 5, standby });
+        view.settings = [(1, voter), (2, standby), (3, standby)].into();
+        assert_eq!(view.settings_to_add(1, false, true), voter);
+        assert_eq!(view.settings_to_add(2, false, false), standby);
+        assert_eq!(view.settings_to_add(3, true, false), standby);
+        assert_eq!(view.settings_to_add(3, false, false), MemberSettings::default());
+        assert_eq!(view.settings_with([(4, voter)]), [(1, voter), (2, standby), (4, voter)].into());
     }
 
     /// Node 1's view as the leader. `members` has each node's lag, or `None` if it is unreachable.
@@ -383,6 +446,7 @@ mod tests {
             committed: true,
             last: 7,
             members: members.iter().map(|(node, behind)| (*node, seen(*node, *behind))).collect(),
+            settings: BTreeMap::new(),
         }
     }
 

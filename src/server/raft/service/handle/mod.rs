@@ -28,8 +28,9 @@ use crate::raft::apply::changes::Changes;
 use crate::raft::apply::ring::Ring;
 use crate::raft::apply::{Raft, State};
 pub(crate) use crate::raft::cluster::membership::catch_up::Freshness;
-use crate::raft::cluster::membership::reconfig::Reconfig;
+use crate::raft::cluster::membership::reconfig::{Joining, Reconfig};
 use crate::raft::cluster::membership::rules;
+use crate::raft::cluster::standby::Standbys;
 pub use crate::raft::common::rejections::Refused;
 pub use crate::raft::common::{
     Alarm, DiskStatus, EffectBatch, Feed, FingerprintResult, Lane, Leader, MICROS_BUCKETS, MemberStatus, Metrics,
@@ -66,6 +67,7 @@ pub(super) struct Inner {
     pub(super) alarms: Arc<Alarms>,
     pub(super) stopping: Arc<AtomicBool>,
     pub(super) reconfig: Arc<Reconfig>,
+    pub(super) standbys: Arc<Standbys>,
     pub(super) tuning: Tuning,
 }
 
@@ -303,7 +305,22 @@ impl Handle {
         force: bool,
         deadline: Duration,
     ) -> Result<bool, rules::Error> {
-        self.inner.reconfig.add(node, addr, replace, force, deadline).await
+        let joining = if replace { Joining::Replacement { force } } else { Joining::Learner };
+        self.inner.reconfig.add(node, addr, joining, deadline).await
+    }
+
+    /// Like [`Self::add_member`], for a standby. An existing learner becomes one, and a voter is left as it is.
+    pub(crate) async fn add_standby(&self, node: NodeId, addr: &str, deadline: Duration) -> Result<bool, rules::Error> {
+        self.inner.reconfig.add(node, addr, Joining::Standby, deadline).await
+    }
+
+    pub(crate) async fn set_priority(
+        &self,
+        node: NodeId,
+        priority: u32,
+        deadline: Duration,
+    ) -> Result<(), rules::Error> {
+        self.inner.reconfig.set_priority(node, priority, deadline).await
     }
 
     /// Promotes learners that have caught up to voters. Returns false if all are already voters.

@@ -1,6 +1,7 @@
 //! Reports a node's status, readiness and metrics.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use wharf_base::types::{NodeId, limits};
@@ -41,6 +42,11 @@ impl Handle {
     /// Whether a member is reachable and caught up. Only the leader knows.
     pub(crate) fn is_caught_up(&self, node: NodeId) -> bool {
         self.inner.reconfig.view().members.get(&node).is_some_and(Seen::is_current)
+    }
+
+    /// The lag of each standby, or `None` where it is unknown. Only the leader knows.
+    pub(crate) fn standby_lags(&self) -> BTreeMap<NodeId, Option<Duration>> {
+        self.inner.standbys.lags()
     }
 
     /// The matched log index of each member. It is empty on followers.

@@ -74,8 +74,9 @@ impl Handle {
         Err(TransferError::Alone)
     }
 
-    /// Transfers leadership, within a time limit, if this node leads and another voter is reachable.
+    /// Prepares to stop. Transfers leadership, within a time limit, if this node leads and another voter is reachable.
     pub async fn hand_over(&self) {
+        self.inner.peers.report(|health| health.is_stopping = true);
         let limit = self.peer_timeout(limits::SHUTDOWN_TRANSFER_MS);
         match self.transfer_leadership(None, limit).await {
             Ok(to) => tracing::info!(to, "transferred leadership"),
