@@ -131,11 +131,10 @@ impl Api {
             .add_service(limited!(StepServiceServer))
             .add_service(limited!(BackupServiceServer));
         let routes = request::caller::authenticated(request::oversize::with_reasons(routes), api.clone());
+        let checked = |routes| request::cluster_id::checked(routes, self.core.raft.clone());
         match mode {
-            Mode::Client => {
-                health::mount(request::cluster_id::checked(routes, self.core.raft.clone()), &self.core.health)
-            }
-            Mode::Peer => routes.add_service(limited!(ListeningServer)),
+            Mode::Client => health::mount(checked(routes), &self.core.health),
+            Mode::Peer => checked(routes.add_service(limited!(ListeningServer))),
         }
     }
 

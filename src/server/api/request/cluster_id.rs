@@ -1,7 +1,8 @@
 //! Rejects requests that are meant for another cluster.
 //!
 //! Behind a tunnel or NAT, a leader's advertised address can belong to another cluster on the client's network. A client
-//! that follows a leader hint therefore names the cluster it expects.
+//! that follows a leader hint therefore names the cluster it expects. So does a node that calls another's API, because a
+//! member that was recovered keeps its addresses in the new cluster.
 
 use axum::extract::Request;
 use axum::middleware::map_request;

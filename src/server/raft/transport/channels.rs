@@ -91,7 +91,13 @@ impl Channels {
             }
         });
         // The connector knows the address; the URI only fills the `:authority` header.
-        Endpoint::from_static("http://peer")
+        let mut endpoint = Endpoint::from_static("http://peer");
+        // Raft's own calls have the cluster id in their envelope. See `api::request::cluster_id`.
+        if purpose == Purpose::Forward {
+            let cluster = format!("wharf-cluster/{:x}", self.peers.cluster_id());
+            endpoint = endpoint.user_agent(cluster).expect("it is ASCII");
+        }
+        endpoint
             .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
             .max_frame_size(limits::PEER_FRAME_BYTES)
