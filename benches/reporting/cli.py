@@ -31,6 +31,7 @@ SECTIONS = {
     "memory": Section(memory, runs=2),
     # Latency comes first, because the disk stalls for a while after a large backlog is deleted.
     "latency": Section(peers.latency),
+    "network": Section(peers.network),
     "backlog": Section(cluster.backlog, runs=1),
     "batched": Section(peers.batched),
     "failover": Section(cluster.failover),
@@ -51,7 +52,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--page", type=Path, default=ROOT / "benches/README.md", help="page to rewrite (default: benches/README.md)")
     add("--runs", type=int, help="runs per row (default: 1 to 3, depending on the section)")
     add("--scale", type=float, default=1, help="multiply the package counts by this factor")
-    add("--timeout", type=float, default=300, help="seconds after which a section fails (default: %(default)s)")
+    add("--timeout", type=float, default=900, help="seconds after which a section fails (default: %(default)s)")
     add("--base-port", type=int, default=24_000, help="first of 21 free loopback ports (default: %(default)s)")
     args = parser.parse_intermixed_args()
     if not (args.wharf.is_file() and os.access(args.wharf, os.X_OK)):

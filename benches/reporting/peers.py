@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from .environment import environment
 from .page import ratio, spread, table
 from .runner import ROOT, Json, Runner, values
 
@@ -49,3 +50,20 @@ def latency(runner: Runner) -> str:
         rows.append([quantile, spread(wharf), spread(peer), ratio(wharf, peer)])
     header = ["Submit to delivery, ms", *systems, "Wharf's ratio (lower is better)"]
     return table(f"compare {arguments}", runner.runs, header, rows)
+
+
+def network(runner: Runner) -> str:
+    """Typical jobs and latency with a delay between the nodes. It names its machine, because it is often measured alone."""
+    peers, size = "--peers nats,rabbitmq", f"--count {runner.scaled(30_000)}"
+    rows = []
+    for round_trip in (1, 20):
+        typical = compare(runner, f"--round-trip {round_trip} --modes typical {peers} {size}")
+        paced = compare(runner, f"--round-trip {round_trip} --modes rate1000 {peers} --seconds 5")
+        for name, runs in typical.items():
+            rates = values(runs, "cycle_per_s")
+            lead = "" if name == "Wharf" else ratio(values(typical["Wharf"], "cycle_per_s"), rates)
+            latencies = [spread(values(paced[name], "e2e_ms", quantile)) for quantile in ("p50", "p99")]
+            rows.append([f"{round_trip} ms", name, spread(rates), lead, *latencies])
+    header = ["Round trip", "System", "Typical cycles per second", "Wharf's ratio", "p50, ms", "p99, ms"]
+    command = f"compare --round-trip MS --modes typical,rate1000 {peers} {size} --seconds 5"
+    return f"{table(command, runner.runs, header, rows)}\n\n{environment(runner)}"

@@ -64,6 +64,18 @@ fn priorities_survive_a_snapshot_and_a_restart_of_every_node() {
 }
 
 #[test]
+fn a_preferred_node_takes_over_when_it_returns_as_the_only_follower() {
+    let (mut cluster, preferred) = Cluster::with_preferred_leader();
+    cluster.set_fault(preferred, Fault::Crash, true);
+    cluster.pass(seconds(10));
+    let other = cluster.followers().into_iter().find(|node| *node != preferred).expect("a follower");
+    cluster.sim.start(preferred);
+    cluster.pass(Duration::from_millis(500));
+    cluster.set_fault(other, Fault::Crash, true);
+    cluster.until("preferred leader", seconds(10), |cluster| cluster.leads(preferred));
+}
+
+#[test]
 fn a_preferred_node_that_keeps_failing_gets_the_leadership_less_and_less_often() {
     let (mut cluster, preferred) = Cluster::with_preferred_leader();
     let mut has_led = Vec::new();

@@ -1,7 +1,6 @@
 //! The leader's side of the commit path. `proposer` groups commands into log entries, `stamper` timestamps them, `ticker`
 //! proposes the commands that advance time, and `read_index` makes reads linearizable.
 
-mod linger;
 mod pacing;
 pub(crate) mod proposer;
 pub(crate) mod read_index;

@@ -29,7 +29,6 @@ use wharf_machine::rows::{self, Framed};
 use wharf_machine::{Outcome, Reply};
 use wharf_storage::Log;
 
-use super::linger::{Linger, Pending};
 use super::pacing::Pace;
 use super::slots::{Load, Schedule, Slots};
 use super::stamper::Stamper;
@@ -48,9 +47,6 @@ const SMALL_COMMAND_BYTES: usize = 1 << 10;
 const SMALL_ENTRY_BYTES: usize = 16 << 10;
 /// A command that settles this many packages is proposed at once, however small, because its worker is about to go idle.
 const MANY_PACKAGES: usize = 64;
-
-/// This many completions are proposed without lingering for a submit.
-const WORTH_AN_ENTRY: usize = 8;
 
 /// How soon to check again when pacing or a full log queue has blocked a proposal.
 const RECHECK_AFTER: Duration = Duration::from_millis(1);
@@ -196,16 +192,6 @@ impl Queue {
     fn is_trickle(&self) -> bool {
         let commands = self.settle.len() + self.submit.len();
         commands < limits::MAX_BATCH_COMMANDS && self.bytes < commands * SMALL_COMMAND_BYTES
-    }
-
-    fn pending(&self) -> Pending {
-        let is_few = self.settle.len() < WORTH_AN_ENTRY
-            && self.settle.iter().all(|waiting| (1..WORTH_AN_ENTRY).contains(&waiting.packages));
-        match self.submit.is_empty() {
-            false => Pending::Submit,
-            true if is_few => Pending::Completions,
-            true => Pending::Other,
-        }
     }
 
     /// Whether submits are limited in favour of completions.
@@ -464,7 +450,7 @@ impl Proposer {
 
     /// The task. It runs until the node stops.
     pub async fn run(self: Arc<Self>, raft: Raft, stamper: Arc<Stamper>, log: Arc<dyn Log>) {
-        let (mut slots, mut linger) = (Slots::new(Instant::now()), Linger::default());
+        let mut slots = Slots::new(Instant::now());
         let mut answers = FuturesUnordered::new();
         let mut bytes_in_flight = 0;
         loop {
@@ -474,9 +460,6 @@ impl Proposer {
                 // The followers can commit without this node's disk, so nothing else bounds what waits for it.
                 if log.room().now_or_never().is_none() {
                     break Some(now + RECHECK_AFTER);
-                }
-                if let Some(until) = linger.until(self.queue.lock().pending(), now) {
-                    break Some(until);
                 }
                 let (term, mut group) = match slots.schedule(load, now) {
                     Schedule::Now => match self.take() {
