@@ -97,6 +97,18 @@ fn a_new_leader_does_not_claim_to_know_the_lag_of_an_unreachable_standby() {
 }
 
 #[test]
+fn a_wiped_standby_is_not_reported_to_have_what_it_acknowledged() {
+    let mut cluster = Cluster::with_standby();
+    cluster.sim.wipe(STANDBY);
+    cluster.sim.start(STANDBY);
+    cluster.pass(seconds(5));
+    cluster.set_fault(STANDBY, Fault::Crash, true);
+    cluster.pass(seconds(5));
+    assert_eq!(lag(&cluster.standby()), None);
+    assert!(cluster.has_alarm(cluster.leader(), "STANDBY_BEHIND"));
+}
+
+#[test]
 fn a_standby_leads_only_after_it_is_promoted() {
     let mut cluster = Cluster::with_standby();
     cluster.set_priority(STANDBY, 1);

@@ -477,7 +477,8 @@ fn report_promotion(nodes: &[u64], changed: bool) {
 
 /// Adds a suggested command to an error: `next`, unless the error's reason calls for another.
 fn hint(error: Error, next: &str) -> anyhow::Error {
-    if !error.violations().is_empty() {
+    // These have their own suggestions.
+    if !error.violations().is_empty() || error.code() == tonic::Code::Unimplemented {
         return error.into();
     }
     let failure = Failure::new(exit::of_client(&error), error.to_string());

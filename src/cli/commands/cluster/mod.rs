@@ -7,7 +7,7 @@ mod settings;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use wharf_client::{Client, NodeStatus};
+use wharf_client::{Client, Member, NodeStatus};
 
 use crate::exit::{Exit, Failure};
 use crate::input::args::{Output, Target};
@@ -76,14 +76,19 @@ async fn transfer(client: &Client, to: u64) -> anyhow::Result<Exit> {
     output::line(leader)?;
     output::note("is now the leader");
     let members = client.status().await.map(|status| status.members).unwrap_or_default();
-    let own = members.iter().find(|member| member.node == leader).map_or(0, |member| member.priority);
-    let higher = members.iter().filter(|member| member.voter && member.priority > own);
-    if let Some(node) = higher.max_by_key(|member| member.priority).map(|member| member.node) {
+    if let Some(node) = outranking(&members, leader) {
         output::note(format_args!(
             "node {node} has a higher priority, and takes over while it is healthy; see `wharf cluster priority`"
         ));
     }
     Ok(Exit::Ok)
+}
+
+/// The voter with the highest priority, if that is above the leader's.
+fn outranking(members: &[Member], leader: u64) -> Option<u64> {
+    let own = members.iter().find(|member| member.node == leader)?.priority;
+    let higher = members.iter().filter(|member| member.voter && member.priority > own);
+    higher.max_by_key(|member| member.priority).map(|member| member.node)
 }
 
 async fn status(client: &Client, target: &Target, output: Output) -> anyhow::Result<Exit> {
@@ -95,7 +100,7 @@ async fn status(client: &Client, target: &Target, output: Output) -> anyhow::Res
     }
     let leader = statuses.iter().find(|status| status.leader == status.node && status.leader != 0);
     let members = leader.map(|status| status.members.clone()).unwrap_or_default();
-    let problem = find_problem(&statuses);
+    let (leader_node, problem) = (leader.map(|status| status.node), find_problem(&statuses));
     // Behind a load balancer, the address that answered belongs to no node.
     let is_balanced = answers.iter().any(|answer| answer.is_relayed);
     let row = |Answer { addr, status, .. }| {
@@ -115,11 +120,16 @@ async fn status(client: &Client, target: &Target, output: Output) -> anyhow::Res
         node.waiting.iter().for_each(|why| output::note(format_args!("{name}: {why}")));
         node.error.iter().for_each(|error| output::note(format_args!("{name}: {error}")));
     }
+    if let Some(node) = leader_node.and_then(|leader| outranking(&members, leader)) {
+        output::note(format_args!(
+            "node {node}: it has a higher priority than the leader, and takes over once its disk and links have stayed healthy"
+        ));
+    }
     for member in members.iter().filter(|member| member.standby) {
         let lacks = match member.standby_lag.and_then(|lag| Duration::try_from(lag).ok()) {
             Some(Duration::ZERO) => "has every write".to_owned(),
             Some(lag) => format!("lacks up to {:.1} s of writes", lag.as_secs_f64()),
-            None => "has not caught up with this leader yet".to_owned(),
+            None => "may lack any write: it has not caught up with this leader, or has lost its data".to_owned(),
         };
         output::note(format_args!("node {}: the standby {lacks}", member.node));
     }
@@ -150,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_missing_member_or_leader_is_reported() {
-        let member = |node| wharf_client::Member { node, ..Default::default() };
+        let member = |node| Member { node, ..Default::default() };
         let status =
             |node, leader| NodeStatus { node, leader, members: vec![member(1), member(2)], ..Default::default() };
         let (one, two) = (status(1, 1), status(2, 1));

@@ -474,15 +474,18 @@ impl Node {
             Ok(status) => (Some(status), None),
             Err(error) => (None, Some(error.to_string())),
         };
-        let own =
-            status.iter().flat_map(|status| status.members.iter().find(|member| member.node == status.node)).next();
+        // A node that is joining does not list itself yet.
+        let member = seen.or_else(|| {
+            let status = status.as_ref()?;
+            status.members.iter().find(|member| member.node == status.node)
+        });
         let standby_lag = seen.and_then(|member| std::time::Duration::try_from(member.standby_lag?).ok());
         let role = match &status {
             None => "unreachable",
             Some(status) if status.leader == status.node => "leader",
             Some(status) if !status.waiting.is_empty() => "waiting",
-            Some(_) if own.is_some_and(|member| member.standby) => "standby",
-            Some(_) if own.is_some_and(|member| !member.voter) => "learner",
+            Some(_) if member.is_some_and(|member| member.standby) => "standby",
+            Some(_) if member.is_some_and(|member| !member.voter) => "learner",
             Some(_) => "follower",
         };
         let of = |number: fn(&NodeStatus) -> u64| status.as_ref().map(number);
@@ -502,7 +505,7 @@ impl Node {
             snapshot_index: of(|status| status.snapshot_index),
             lag: seen.and_then(|member| member.lag),
             standby_lag_seconds: standby_lag.map(|lag| lag.as_secs_f64()),
-            priority: seen.or(own).map(|member| member.priority),
+            priority: member.map(|member| member.priority),
             round_trip_ms: seen.and_then(round_trip_ms),
             round_trips_ms: members.filter_map(|member| Some((member.node, round_trip_ms(member)?))).collect(),
             queues: of(|status| status.queues),

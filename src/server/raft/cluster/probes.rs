@@ -193,7 +193,7 @@ impl Prober {
                 !answer.initialized && (answer.cluster_id.is_empty() || answer.cluster_id == self.peers.cluster_id());
             wiped = wiped.or(is_blank.then_some(Finding::Wiped(addr)));
         }
-        wiped
+        wiped.inspect(|_| self.peers.record_wiped(node))
     }
 
     /// Updates the peer table. Returns the address at which the peer has heard another process with this node's incarnation.

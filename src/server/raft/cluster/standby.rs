@@ -3,7 +3,8 @@
 //! To Raft, a standby is an ordinary learner, so no commit waits for it. The leader samples its commit index. A standby's *lag* is
 //! the age of the newest sample that it has stored.
 //!
-//! Invariant: the lag is an upper bound. It is unknown, instead of too low, if the standby lacks entries from before the first sample.
+//! Invariant: the lag is an upper bound. It is unknown, instead of too low, if the standby lacks entries from before the first sample, or
+//! has lost its data directory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,7 +81,7 @@ impl Standbys {
         let view = self.reconfig.raft.metrics().borrow_watched().clone();
         let (commits, now) = (self.commits.lock(), Instant::now());
         let lag = |node: NodeId| {
-            let matched = (*view.replication.as_ref()?.get(&node)?)?;
+            let matched = view.replication.as_ref()?.get(&node)?.filter(|_| !self.reconfig.peers.is_wiped(node))?;
             commits.lag(matched.index, view.local_committed?.index, now)
         };
         let members = view.membership_config.membership().nodes().map(|(node, _)| *node);
@@ -91,7 +92,9 @@ impl Standbys {
 fn describe(node: NodeId, lag: Option<Duration>) -> String {
     match lag {
         Some(lag) => format!("standby node {node} lacks up to {} s of writes", lag.as_millis().div_ceil(1_000)),
-        None => format!("standby node {node} has not caught up since it was added or this leader was elected"),
+        None => format!(
+            "standby node {node} may lack any write: it has not caught up with this leader, or has lost its data"
+        ),
     }
 }
 

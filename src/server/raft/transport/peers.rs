@@ -95,6 +95,8 @@ struct Peer {
     announced: Option<String>,
     /// Another process has sent a request in its name since its last answer.
     is_disputed: bool,
+    /// A node with an empty data directory has answered at its address since its last answer.
+    is_wiped: bool,
     /// When a copy of it last reported itself, and the copy's address.
     copy: Option<(Instant, String)>,
     confirmation: Option<pb::Confirmation>,
@@ -300,7 +302,7 @@ impl Peers {
         let now = Instant::now();
         let mut table = self.table.lock();
         let Some(peer) = table.get_mut(&node).filter(|peer| peer.is(incarnation)) else { return };
-        (peer.last_response, peer.is_disputed) = (Some(now), false);
+        (peer.last_response, peer.is_disputed, peer.is_wiped) = (Some(now), false, false);
         if let Some(health) = health {
             let process = health.process.unwrap_or_default();
             if process.id != peer.process() {
@@ -408,6 +410,15 @@ impl Peers {
 
     pub fn last_heartbeat(&self, node: NodeId) -> Option<Instant> {
         self.table.lock().get(&node)?.last_heartbeat
+    }
+
+    pub fn record_wiped(&self, node: NodeId) {
+        self.table.lock().entry(node).and_modify(|peer| peer.is_wiped = true);
+    }
+
+    /// Whether this member has lost everything that it acknowledged.
+    pub fn is_wiped(&self, node: NodeId) -> bool {
+        self.table.lock().get(&node).is_some_and(|peer| peer.is_wiped)
     }
 
     /// Whether this member has answered a call recently.

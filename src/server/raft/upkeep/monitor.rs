@@ -179,7 +179,8 @@ impl Monitor {
     }
 
     fn check_logs(&self) {
-        let message = |nodes| format!("{nodes} lost acknowledged log entries; the leader is sending them again");
+        let message =
+            |nodes| format!("{nodes} recently lost acknowledged log entries, and needed them from the leader again");
         self.alarms.set("LOG_REVERTED", list_nodes(self.peers.acks.reverted_within(EVENT_ALARM)).map(message));
     }
 

@@ -7,11 +7,12 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use wharf_base::env::link::Rate;
 use wharf_base::types::NodeId;
 
 use crate::raft::transport::PeerView;
 
-/// A reachable member that is behind and has not advanced for this long is stalled.
+/// A reachable member that is behind and has not advanced for this long, plus the time to send its next request, is stalled.
 const STALL: Duration = Duration::from_secs(15);
 /// A member with a full disk gets this long to free space by itself.
 const SPACE_GRACE: Duration = Duration::from_secs(4);
@@ -93,7 +94,7 @@ impl Progress {
 
     /// The size of the oldest request that this member has not answered, or 0.
     pub fn request_bytes(&self, node: NodeId) -> u64 {
-        self.0.lock().get(&node).and_then(|member| member.unanswered.lock().front().copied()).unwrap_or(0)
+        self.0.lock().get(&node).map_or(0, Member::request_bytes)
     }
 
     /// Whether a snapshot is being sent to this member, and none has failed since it last advanced.
@@ -136,13 +137,21 @@ impl Progress {
     }
 
     pub fn alarm(&self) -> Option<String> {
-        let describe =
-            |(node, member): (&NodeId, &Member)| Some(format!("node {node} is not catching up: {}", member.cause()?));
-        self.0.lock().iter().filter_map(describe).reduce(|all, next| format!("{all}; {next}"))
+        let members = self.0.lock();
+        let describe = |(node, member): (&NodeId, &Member)| {
+            // The members share this node's bandwidth.
+            let sending = Rate::PEER.time_for(member.request_bytes() * members.len() as u64);
+            Some(format!("node {node} is not catching up: {}", member.cause(STALL + sending)?))
+        };
+        members.iter().filter_map(describe).reduce(|all, next| format!("{all}; {next}"))
     }
 }
 
 impl Member {
+    fn request_bytes(&self) -> u64 {
+        self.unanswered.lock().front().copied().unwrap_or(0)
+    }
+
     fn is_stuck_for(&self, time: Duration) -> bool {
         self.stuck_since.is_some_and(|since| since.elapsed() >= time)
     }
@@ -152,11 +161,11 @@ impl Member {
     }
 
     /// None if it is not stalled. A transfer that hangs times out, and so becomes a failure.
-    fn cause(&self) -> Option<String> {
+    fn cause(&self, stall: Duration) -> Option<String> {
         let has_lasted = self.snapshot.is_some_and(|(_, since)| since.elapsed() > super::IDLE_TIMEOUT + STALL);
         let is_receiving = self.transfers > 0 && self.full_disk.is_none() && (self.failure.is_none() || has_lasted);
         let is_looping = self.installs >= MAX_INSTALLS;
-        (is_looping || (self.is_stuck_for(STALL) && !is_receiving)).then(|| match (&self.failure, self.full_disk) {
+        (is_looping || (self.is_stuck_for(stall) && !is_receiving)).then(|| match (&self.failure, self.full_disk) {
             (Some(failure), _) => format!("the snapshot transfer failed: {}", failure.message),
             (None, Some(free)) => format!("its disk is full ({} free)", ByteSize(free)),
             _ if is_looping => {
@@ -200,6 +209,17 @@ mod tests {
         assert_eq!(progress.needs().out_of_space, Some(10));
         update(&progress, 10, false);
         assert_eq!((progress.needs().log_after, progress.alarm()), (vec![], None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_request_gets_time_to_cross_the_slowest_link() {
+        let (progress, bytes) = (Progress::default(), 8 << 20);
+        update(&progress, 10, true);
+        progress.watch_requests(2, Arc::new(Mutex::new([bytes].into())));
+        advance(STALL).await;
+        assert_eq!(progress.alarm(), None);
+        advance(Rate::PEER.time_for(bytes)).await;
+        assert!(progress.alarm().is_some());
     }
 
     #[tokio::test(start_paused = true)]
