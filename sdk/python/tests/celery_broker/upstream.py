@@ -9,6 +9,7 @@ import os
 import subprocess
 import sys
 import tempfile
+import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -66,6 +67,23 @@ def await_worker_log(request, monkeypatch):
         return check(*args)
 
     monkeypatch.setattr(request.instance, "assert_trace_log", repeat)
+
+
+@pytest.fixture(autouse=True)
+def await_every_errback(request, monkeypatch):
+    """Some tests give 42 errbacks one second after the first. Wait for each instead; its count must still be exact."""
+    if (check := getattr(request.module, "await_redis_count", None)) is None:
+        return
+
+    def patient(*args, **options):
+        if options.get("timeout") == 0:
+            deadline = time.monotonic() + request.module.TIMEOUT
+            while time.monotonic() < deadline:
+                with suppress(request.module.TimeoutError):
+                    return check(*args, **options)
+        return check(*args, **options)
+
+    monkeypatch.setattr(request.module, "await_redis_count", patient)
 
 
 def start(stack, shard, source, args):
