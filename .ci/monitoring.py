@@ -25,6 +25,7 @@ RUNBOOK = REPOSITORY / "docs/operations/runbook.md"
 NODES = (1, 2, 3)
 # What Grafana substitutes in the dashboard's queries.
 VARIABLES = {"$job": "wharf", "$queue": ".*", "$__rate_interval": "1m"}
+STANDBY = 4
 
 Object = dict[str, Any]
 
@@ -51,29 +52,32 @@ def main() -> int:
 class Cluster:
     def __init__(self, stack: ExitStack, files: Path, binary: Path) -> None:
         self.stack, self.files, self.binary = stack, files, binary
-        addresses = iter(free_addresses(3 * len(NODES)))
-        clients, peers, self.admins = ({node: next(addresses) for node in NODES} for _ in range(3))
+        members = (*NODES, STANDBY)
+        addresses = iter(free_addresses(3 * len(members)))
+        clients, peers, self.admins = ({node: next(addresses) for node in members} for _ in range(3))
+        founders = [f"--cluster-node={node}={peers[node]}" for node in NODES]
         self.env = {"PATH": os.environ["PATH"]}
-        self.wharf("tls init localhost localhost localhost")
+        self.wharf("tls init" + " localhost" * len(members))
         (files / "admin.token").write_text(self.wharf("token generate"))
         (files / "wharf.toml").write_text('[limits]\nmemory = "1 GiB"\nlog_segment = "4 MiB"\n')
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
-        for node in NODES:
+        for node in members:
             command = [
                 *(binary, "serve", "--config", files / "wharf.toml", f"--node={node}"),
                 *(f"--data-dir={files}/data-{node}", f"--tls-dir={files}/tls/node-{node}"),
                 *(f"--listen-client={clients[node]}", f"--listen-peer={peers[node]}"),
                 *(f"--listen-admin={self.admins[node]}", f"--admin-token-file={files}/admin.token"),
-                *(f"--cluster-node={member}={address}" for member, address in peers.items()),
+                *(["--join"] if node == STANDBY else founders),
             ]
             self.nodes[node] = self.start(command, f"node-{node}")
         self.env |= {
-            "WHARF_ADDR": ",".join(clients.values()),
+            "WHARF_ADDR": ",".join(clients[node] for node in NODES),
             "WHARF_CA": f"{files}/tls/ca.crt",
             "WHARF_TOKEN_FILE": f"{files}/admin.token",
         }
-        for admin in self.admins.values():
-            self.wharf(f"health --admin {admin} --wait 60s")
+        for node in NODES:
+            self.wharf(f"health --admin {self.admins[node]} --wait 60s")
+        self.wharf(f"cluster add-node {STANDBY} --peer {peers[STANDBY]} --standby")
 
     def start(self, command: list[Any], name: str) -> subprocess.Popen[bytes]:
         return self.stack.enter_context(background(command, self.files / f"{name}.log", self.env))

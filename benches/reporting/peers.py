@@ -53,7 +53,7 @@ def latency(runner: Runner) -> str:
 
 
 def network(runner: Runner) -> str:
-    """Typical jobs and latency with a delay between the nodes. It names its machine, because it is often measured alone."""
+    """Typical jobs and latency with a delay between the nodes. It names its own test environment."""
     peers, size = "--peers nats,rabbitmq", f"--count {runner.scaled(30_000)}"
     rows = []
     for round_trip in (1, 20):

@@ -435,7 +435,8 @@ test("the overview shows health, nodes, lag and charts", async () => {
   await tab.column("Nodes", "Lag (entries)", ["0", "0", "0"]);
   const { leader } = await cluster.call("ClusterService/GetStatus", {}, tab.nodeUrl);
   await cluster.change("MemberService/SetPriority", { node: leader, priority: 7 });
-  await tab.column("Nodes", "Priority", ["1", "2", "3"].map((node) => (node === leader ? "7" : "0")));
+  const priorities = ["1", "2", "3"].map((node) => (node === leader ? "7" : "0"));
+  await tab.column("Nodes", "Priority", priorities);
   await cluster.change("MemberService/SetPriority", { node: leader, priority: 0 });
   await tab.see("777", tab.row("Queues", "charted"));
   for (const name of ["Throughput", "Backlog", "Failures"]) await tab.card(name).getByRole("slider").waitFor();
