@@ -25,6 +25,8 @@ SHARDS = 4
 LOG_CHECKS = 500
 DIFFERENCES = {}
 """The tests that pass on Redis and must fail on Wharf, as `class::test`, with the reason. The guide must list each."""
+RACY = {"test_replaced_task_nesting_level_0"}
+"""The tests that fail with any broker if the worker receives their task before `delay` returns. They are retried."""
 
 
 class TextTracebackHandler(TestWorkController.QueueHandler):
@@ -49,6 +51,8 @@ def pytest_configure():
 def pytest_collection_modifyitems(items):
     items[:] = items[int(os.environ["SHARD"]) :: SHARDS]
     for item in items:
+        if item.name in RACY:
+            item.add_marker(pytest.mark.flaky(reruns=2))
         if (reason := DIFFERENCES.get(item.nodeid.partition("::")[2])) and "wharf:" in os.environ["TEST_BROKER"]:
             item.add_marker(pytest.mark.xfail(reason=reason, strict=True))
 
