@@ -5,7 +5,12 @@ use super::*;
 
 impl Cluster {
     pub(super) fn set_priority(&mut self, node: u64, priority: u32) {
-        self.run(async move |client| client.set_priority(node, priority).await.expect("set"));
+        self.run(async move |client| {
+            while let Err(error) = client.set_priority(node, priority).await {
+                assert_eq!(error.reason(), "CHANGE_UNDER_WAY", "{error}");
+                tokio::time::sleep(error.retry_after().expect("a delay")).await;
+            }
+        });
     }
 
     /// The node's priority in its own state.
