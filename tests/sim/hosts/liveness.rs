@@ -2,13 +2,15 @@
 //!
 //! A seed places three or five nodes in sites that are up to 300 ms apart, and then breaks and repairs one node after another.
 //! After every change, a write that needs large packets must commit. With an odd seed, the nodes also have priorities, and the
-//! highest must lead in the end.
+//! highest must lead in the end. A third of the seeds add a distant standby that crashes at times, and must catch up in the end.
 
 use std::fmt;
 
 use tracing_subscriber::fmt::format::Writer;
 use wharf_testkit::rng::Rng;
+use wharf_testkit::sim::simulator::peer_addr;
 
+use super::standby::{STANDBY, lag};
 use super::*;
 use crate::subprocess;
 
@@ -79,13 +81,15 @@ fn check(seed: u64) {
     }
     let mut rng = Rng::new(seed);
     let nodes = if seed % 3 == 2 { 5 } else { 3 };
+    let has_standby = seed % 3 == 1;
     let sites: Vec<u64> = (0..nodes).map(|_| rng.below(3)).collect();
     // By the site that a link does not touch.
     let distances = [(); 3].map(|()| ROUND_TRIPS_MS[rng.below(ROUND_TRIPS_MS.len() as u64) as usize]);
     let has_slow_lookups = rng.coin();
     let mut story =
         format!("WHARF_SEED={seed}: sites {sites:?}, round trips {distances:?}, slow lookups {has_slow_lookups}");
-    let mut cluster = Cluster::start_seeded(seed, nodes, nodes, |sim| {
+    let mut cluster = Cluster::start_seeded(seed, nodes + u64::from(has_standby), nodes, |sim| {
+        (1..=nodes).filter(|_| has_standby).for_each(|node| Cluster::separate(sim, node, STANDBY, 300));
         for (a, b) in (1..=nodes).flat_map(|a| (1..a).map(move |b| (a, b))) {
             let (site_a, site_b) = (sites[a as usize - 1], sites[b as usize - 1]);
             if site_a != site_b {
@@ -93,6 +97,9 @@ fn check(seed: u64) {
             }
         }
     });
+    if has_standby {
+        cluster.run(async |client| client.add_standby(STANDBY, &peer_addr(STANDBY)).await.expect("added"));
+    }
     cluster.sim.set_lookup_time(if has_slow_lookups { SLOW_LOOKUP } else { Duration::ZERO });
     let mut priorities = Vec::new();
     if seed % 2 == 1 {
@@ -118,7 +125,15 @@ fn check(seed: u64) {
         broken.push((node, fault));
         story += &format!("; {fault:?} on {node}");
         healthy.retain(|other| *other != node);
+        let standby_is_down = has_standby && rng.coin();
+        if standby_is_down {
+            cluster.set_fault(STANDBY, Fault::Crash, true);
+            story += ", and a crash of the standby";
+        }
         let took = cluster.assert_commits(&healthy, &story);
+        if standby_is_down {
+            cluster.set_fault(STANDBY, Fault::Crash, false);
+        }
         story += &format!(" ({took:?})");
     }
     // A node that has stepped down is passed over for a while.
@@ -130,6 +145,14 @@ fn check(seed: u64) {
         cluster.until(&format!("leader with the highest priority after {story}"), 2 * COMMIT_WITHIN, |cluster| {
             leader(cluster).is_some_and(|node| cluster.priority(node) >= highest)
         });
+    }
+    if has_standby {
+        broken.iter().for_each(|(node, fault)| cluster.set_fault(*node, *fault, false));
+        let has_caught_up = (0..2 * COMMIT_WITHIN.as_secs()).any(|_| {
+            cluster.pass(seconds(1));
+            lag(&cluster.standby()) == Some(Duration::ZERO)
+        });
+        assert!(has_caught_up, "the standby is still behind after {story}");
     }
     println!("{story}");
     assert_eq!(cluster.halted, [], "{story}");

@@ -7,14 +7,14 @@ use wharf_testkit::sim::simulator::{client_addr, peer_addr};
 use super::liveness::Fault;
 use super::*;
 
-const STANDBY: u64 = 4;
+pub(super) const STANDBY: u64 = 4;
 
 async fn standby_of(client: &Client, leader: u64) -> Member {
     let status = client.status_of(&client_addr(leader), seconds(5)).await.expect("a status");
     status.members.into_iter().find(|member| member.node == STANDBY).expect("a member")
 }
 
-fn lag(member: &Member) -> Option<Duration> {
+pub(super) fn lag(member: &Member) -> Option<Duration> {
     member.standby_lag.map(|lag| lag.try_into().expect("not negative"))
 }
 
@@ -28,7 +28,7 @@ impl Cluster {
         cluster
     }
 
-    fn standby(&mut self) -> Member {
+    pub(super) fn standby(&mut self) -> Member {
         let leader = self.leader();
         self.run(async move |client| standby_of(&client, leader).await)
     }

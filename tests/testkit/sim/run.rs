@@ -329,6 +329,10 @@ async fn change_members(plan: Plan) -> anyhow::Result<()> {
         let last_error = Mutex::new(String::new());
         let make = || async {
             let made = match change {
+                // Half of the new nodes are standbys until they are promoted.
+                Change::Add(node) if mix(plan.seed ^ node).is_multiple_of(2) => {
+                    client.add_standby(*node, &peer_addr(*node)).await.map(drop)
+                }
                 Change::Add(node) => client.add_member(*node, &peer_addr(*node), false, false).await.map(drop),
                 Change::Promote(nodes) => client.promote_members(nodes).await.map(drop),
                 Change::Remove(nodes) => client.remove_members(nodes, false).await.map(drop),

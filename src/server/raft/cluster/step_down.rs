@@ -151,13 +151,11 @@ impl StepDown {
             let is_waiting =
                 std::mem::replace(&mut follower.matched, matched) == matched && matched < view.last_log_index;
             follower.waited = if is_waiting && !is_busy { follower.waited + CHECK_EVERY } else { Duration::ZERO };
-            let bytes = self.progress.request_bytes(peer.node);
             // A large request tests the link itself, and a probe may be stuck behind it.
-            if is_busy || bytes > LARGE_PROBE_BYTES as u64 {
+            if is_busy || self.progress.request_bytes(peer.node) > LARGE_PROBE_BYTES as u64 {
                 follower.lost_probes = 0;
             }
-            // The followers share this node's bandwidth.
-            let limit = self.peers.timeouts(peer.node).append(bytes * others.len() as u64);
+            let limit = self.peers.timeouts(peer.node).append(0) + self.progress.sending_time(peer.node);
             follower.waited < limit && follower.lost_probes <= MAX_LOST_PROBES
         };
         let unreached: Vec<_> = others.iter().filter(|peer| !receives(peer)).map(|peer| peer.node).collect();

@@ -97,6 +97,12 @@ impl Progress {
         self.0.lock().get(&node).map_or(0, Member::request_bytes)
     }
 
+    /// How long that request may take to send.
+    pub fn sending_time(&self, node: NodeId) -> Duration {
+        let members = self.0.lock();
+        members.get(&node).map_or(Duration::ZERO, |member| member.sending_time(members.len()))
+    }
+
     /// Whether a snapshot is being sent to this member, and none has failed since it last advanced.
     pub fn is_sending_snapshot(&self, node: NodeId) -> bool {
         self.0.lock().get(&node).is_some_and(|member| member.transfers > 0 && member.failure.is_none())
@@ -139,9 +145,10 @@ impl Progress {
     pub fn alarm(&self) -> Option<String> {
         let members = self.0.lock();
         let describe = |(node, member): (&NodeId, &Member)| {
-            // The members share this node's bandwidth.
-            let sending = Rate::PEER.time_for(member.request_bytes() * members.len() as u64);
-            Some(format!("node {node} is not catching up: {}", member.cause(STALL + sending)?))
+            Some(format!(
+                "node {node} is not catching up: {}",
+                member.cause(STALL + member.sending_time(members.len()))?
+            ))
         };
         members.iter().filter_map(describe).reduce(|all, next| format!("{all}; {next}"))
     }
@@ -150,6 +157,11 @@ impl Progress {
 impl Member {
     fn request_bytes(&self) -> u64 {
         self.unanswered.lock().front().copied().unwrap_or(0)
+    }
+
+    /// All `members` share this node's bandwidth.
+    fn sending_time(&self, members: usize) -> Duration {
+        Rate::PEER.time_for(self.request_bytes() * members as u64)
     }
 
     fn is_stuck_for(&self, time: Duration) -> bool {
