@@ -1,0 +1,113 @@
+"""Drives one adapter process. README.md specifies the protocol."""
+
+import itertools
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from concurrent.futures import Future
+from contextlib import suppress
+from pathlib import Path
+
+ADAPTERS = Path(__file__).parent / "adapters"
+BUILT_IN = {
+    "rust": [ADAPTERS.parents[2] / "target/release/examples/conformance-adapter"],
+    "python": [sys.executable, ADAPTERS / "python_sdk.py"],
+    "typescript": ["node", ADAPTERS / "typescript_sdk.mjs"],
+    "celery": [sys.executable, ADAPTERS / "celery_app.py", "prefork"],
+    "celery-threads": [sys.executable, ADAPTERS / "celery_app.py", "threads"],
+}
+SOON = 45
+"""Seconds after which a scenario stops waiting for something that must happen."""
+
+
+def until(condition, what):
+    deadline = time.monotonic() + SOON
+    while not (value := condition()):
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.02)
+    return value
+
+
+class ClientError(Exception):
+    def __init__(self, reason, message, unknown):
+        super().__init__(f"{message} ({reason})")
+        self.reason, self.unknown = reason, unknown
+
+
+class Adapter:
+    def __init__(self, command, env, **settings):
+        self._log = tempfile.TemporaryFile()  # noqa: SIM115
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": self._log}
+        self._process = subprocess.Popen(command, env=env, text=True, start_new_session=True, **pipes)
+        self._seqs, self._replies, self._events = itertools.count(1), {}, []
+        greeting = self._process.stdout.readline()
+        assert greeting, f"{command} has exited: {self.close()}"
+        self.unsupported = set(json.loads(greeting)["unsupported"])
+        self._write(settings)
+        threading.Thread(target=self._read, daemon=True).start()
+
+    def begin(self, command, **arguments):
+        """Returns the future of the command's reply."""
+        seq = next(self._seqs)
+        reply = self._replies[seq] = Future()
+        self._write({"seq": seq, "command": command, **arguments})
+        return reply
+
+    def submit(self, queue, id, **job):
+        return self.begin("submit", queue=queue, id=id, job=job).result(SOON)
+
+    def submit_many(self, queue, count, id="", **job):
+        """Returns the ids, once all packages are confirmed."""
+        assert self.begin("submit_many", queue=queue, id=id, job=job, count=count).result(2 * SOON) == count
+        return [f"{id}{number}" for number in range(count)]
+
+    def work(self, queue, name="worker", concurrency=1):
+        self.ended = self.begin("work", queue=queue, name=name, concurrency=concurrency)
+        return self
+
+    def ids(self, event):
+        """The package of each such event so far."""
+        return [each["id"] for each in self._events if each["event"] == event]
+
+    def expect(self, event, id):
+        until(lambda: id in self.ids(event), f"the event `{event}` of package {id}")
+
+    def terminate(self):
+        self._process.terminate()
+
+    def signal_all(self, number):
+        """Signals the adapter and its descendants."""
+        pids = [self._process.pid]
+        for pid in pids:
+            with suppress(OSError):
+                for thread in os.listdir(f"/proc/{pid}/task"):
+                    with suppress(OSError), open(f"/proc/{pid}/task/{thread}/children") as children:
+                        pids += map(int, children.read().split())
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    def close(self):
+        """Kills the adapter, and returns the end of its log."""
+        if self._process.returncode is None:
+            self.signal_all(signal.SIGKILL)
+        self._process.wait()
+        self._log.seek(0)
+        return self._log.read()[-3000:].decode(errors="replace")
+
+    def _write(self, message):
+        print(json.dumps(message), file=self._process.stdin, flush=True)
+
+    def _read(self):
+        for message in (json.loads(line) for line in self._process.stdout if line.startswith("{")):
+            if "event" in message:
+                self._events.append(message)
+            elif "error" in message:
+                self._replies.pop(message["seq"]).set_exception(ClientError(**message["error"]))
+            else:
+                self._replies.pop(message["seq"]).set_result(message["value"])

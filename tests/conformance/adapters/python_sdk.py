@@ -1,0 +1,54 @@
+"""The conformance adapter of the Python SDK. See ../README.md."""
+
+from protocol import connect, send, serve, wait
+
+import wharf
+
+settings = connect(unsupported=[])
+timeout = settings.pop("timeout")
+client = wharf.Client(**settings, timeout=timeout)
+
+
+def submit(queue, id, job):
+    return client.submit(queue, job, id=id).duplicate
+
+
+def submit_many(queue, id, job, count):
+    return len(client.submit_many(wharf.NewPackage(queue, job, id=f"{id}{number}") for number in range(count)))
+
+
+def watch(queue):
+    for event in client.watch(queue, states=["COMPLETED"], start_revision=1):
+        send(event="completed", id=event.package.id)
+
+
+def work(queue, name, concurrency):
+    worker = wharf.Worker(**settings, name=name, concurrency=concurrency)
+
+    @worker.handler(queue)
+    def handle(package):
+        job = package.json()
+        send(event="started", id=package.id)
+        if job.get("steps"):
+            package.step("first", lambda: send(event="step", id=package.id))
+            package.sleep("nap", 0.1)
+            package.wait_signal("go")
+        wait(job, package.id, lambda: package.cancelled)
+        if job.get("permanent"):
+            raise wharf.PermanentFailure("failed on purpose")
+        if package.attempt <= job.get("failures", 0):
+            raise RuntimeError("failed on purpose")
+        return name + " " * job.get("result_bytes", 0)
+
+    worker.run()
+
+
+serve(
+    {
+        "submit": submit,
+        "submit_many": submit_many,
+        "wait": lambda queue, id: client.wait(queue, id).state,
+        "watch": watch,
+        "work": work,
+    }
+)

@@ -1,0 +1,70 @@
+// The conformance adapter of the TypeScript SDK. See ../README.md.
+
+import { existsSync } from "node:fs";
+import { createRequire } from "node:module";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+
+const { Client, PermanentError, Worker } = createRequire(import.meta.url)("../../../sdk/typescript");
+
+const send = (message) => console.log(JSON.stringify(message));
+let client, settings;
+
+async function handle(pkg, name) {
+  const { id } = pkg;
+  const job = pkg.json();
+  send({ event: "started", id });
+  if (job.steps) {
+    await pkg.step("first", () => send({ event: "step", id }));
+    await pkg.sleep("nap", 100);
+    await pkg.waitSignal("go");
+  }
+  if (job.seconds) await sleep(1000 * job.seconds);
+  while (job.gate && !existsSync(job.gate)) {
+    if (pkg.cancelled) {
+      send({ event: "cancelled", id });
+      throw new Error("cancelled");
+    }
+    await sleep(10);
+  }
+  if (job.permanent) throw new PermanentError("failed on purpose");
+  if (pkg.attempt <= (job.failures ?? 0)) throw new Error("failed on purpose");
+  return name + " ".repeat(job.result_bytes ?? 0);
+}
+
+const commands = {
+  submit: async ({ queue, id, job }) => (await client.submit(queue, job, { id })).duplicate,
+  async submit_many({ queue, id, job, count }) {
+    const packages = Array.from({ length: count }, (_, number) => ({ queue, id: `${id}${number}`, payload: job }));
+    return (await client.submitMany(packages)).length;
+  },
+  wait: async ({ queue, id }) => (await client.wait(queue, id)).state,
+  async watch({ queue }) {
+    for await (const event of await client.watch({ queue, states: ["COMPLETED"], startRevision: 1 })) {
+      send({ event: "completed", id: event.package.id });
+    }
+  },
+  async work({ queue, name, concurrency }) {
+    const worker = new Worker({ ...settings, name, concurrency });
+    worker.handler(queue, (pkg) => handle(pkg, name));
+    await worker.run();
+  },
+};
+
+send({ unsupported: [] });
+for await (const line of createInterface({ input: process.stdin })) {
+  const { seq, command, ...values } = JSON.parse(line);
+  if (!client) {
+    settings = { addr: values.addr, followLeader: values.follow_leader };
+    client = new Client({ ...settings, timeout: 1000 * values.timeout });
+    continue;
+  }
+  commands[command](values).then(
+    (value) => send({ seq, value: value ?? null }),
+    (error) => {
+      const { reason = "", message, outcomeUnknown } = error.results?.find((each) => each instanceof Error) ?? error;
+      send({ seq, error: { reason, message, unknown: outcomeUnknown ?? true } });
+    },
+  );
+}
+process.exit();

@@ -1,0 +1,116 @@
+"""Runs each scenario once for each adapter."""
+
+import shlex
+import uuid
+from pathlib import Path
+
+import pytest
+from adapter import BUILT_IN, Adapter
+from cluster import Cluster
+from proxy import Proxy
+
+
+def pytest_addoption(parser):
+    text = f"one of {', '.join(BUILT_IN)}, or the command of an adapter; can be repeated"
+    parser.addoption("--adapter", action="append", help=text)
+    parser.addoption("--full", action="store_true", help="also run the slow scenarios")
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "needs(*features): skipped for an adapter that does not support all of them")
+    config.addinivalue_line("markers", "full: runs only with --full")
+
+
+def pytest_generate_tests(metafunc):
+    # Celery's pools differ only in when they start a task.
+    default = [name for name in BUILT_IN if name != "celery-threads" or metafunc.module.__name__ == "test_leases"]
+    metafunc.parametrize("adapter", metafunc.config.getoption("adapter") or default)
+
+
+def pytest_collection_modifyitems(config, items):
+    if not config.getoption("full"):
+        items[:] = [item for item in items if not item.get_closest_marker("full")]
+
+
+@pytest.fixture(scope="session")
+def unsupported():
+    """By adapter."""
+    return {}
+
+
+@pytest.fixture(autouse=True)
+def command(request, adapter, unsupported):
+    """The adapter's command line. Skips the scenario if it needs a feature that the adapter lacks."""
+    command = BUILT_IN.get(adapter) or shlex.split(adapter)
+    if adapter not in unsupported:
+        started = Adapter(command, None, addr="127.0.0.1:9", follow_leader=False, timeout=1)
+        unsupported[adapter] = started.unsupported
+        started.close()
+    needed = {feature for marker in request.node.iter_markers("needs") for feature in marker.args}
+    if missing := needed & unsupported[adapter]:
+        pytest.skip(f"unsupported: {', '.join(sorted(missing))}")
+    return command
+
+
+@pytest.fixture
+def connect(request, command):
+    """Starts an adapter for a cluster. With an address, it does not follow the leader unless that is requested."""
+
+    def start(cluster, addr=None, *, follow_leader=None, timeout=30, env=None, prefix=()):
+        settings = {"addr": addr or cluster.addr, "follow_leader": follow_leader or not addr, "timeout": timeout}
+        adapter = Adapter([*prefix, *command], cluster.env | cluster.variables() | (env or {}), **settings)
+        request.addfinalizer(lambda: print(adapter.close()))
+        return adapter
+
+    return start
+
+
+@pytest.fixture
+def new_cluster(request, tmp_path):
+    """Starts a cluster with the queue `jobs`."""
+
+    def create(size=1, started=True, **options):
+        cluster = Cluster(tmp_path, size, **options)
+        request.addfinalizer(cluster.close)
+        if started:
+            cluster.start_all().client.create_queue("jobs")
+        return cluster
+
+    return create
+
+
+@pytest.fixture(scope="session")
+def node(tmp_path_factory):
+    """One node that scenarios share. Each uses its own `queue`."""
+    with Cluster(tmp_path_factory.mktemp("node")) as cluster:
+        yield cluster.start_all()
+
+
+@pytest.fixture
+def queue(node):
+    return node.client.create_queue(f"q-{uuid.uuid4().hex[:12]}").name
+
+
+@pytest.fixture
+def producer(connect, node):
+    return connect(node)
+
+
+@pytest.fixture
+def link(request, node):
+    """The scenario's own link to the shared node."""
+    proxy = Proxy(node.direct[1])
+    request.addfinalizer(proxy.close)
+    return proxy
+
+
+class Gate(str):
+    """The path of a file. A job with a gate runs until it exists."""
+
+    def open(self):
+        Path(self).touch()
+
+
+@pytest.fixture
+def gate(tmp_path):
+    return Gate(tmp_path / "gate")

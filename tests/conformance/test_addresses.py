@@ -1,0 +1,101 @@
+"""An address is not a node, and users' calls are not probes."""
+
+import itertools
+import subprocess
+
+import pytest
+from adapter import SOON, until
+from proxy import Proxy
+
+HURRY = 2
+"""A timeout that is too short for a call to find out that a node is silent."""
+PADDING = "x" * 50_000
+
+
+def carries_submits(link, producer, ids):
+    before = link.uploaded
+    producer.submit("jobs", str(next(ids)), padding=PADDING)
+    return link.uploaded - before > len(PADDING)
+
+
+@pytest.mark.parametrize("fault", ["freeze", "isolate"])
+def test_a_new_client_is_not_delayed_by_a_failed_follower(connect, new_cluster, fault):
+    cluster = new_cluster(3, peer_links=fault == "isolate")
+    getattr(cluster, fault)(3)
+    addr = ",".join(cluster.links[node].addr for node in (3, 2, 1))
+    connect(cluster, addr, follow_leader=True, timeout=HURRY).submit("jobs", "a")
+
+
+@pytest.mark.parametrize("listed", [True, pytest.param(False, marks=pytest.mark.full)])
+def test_a_follower_serves_calls_until_the_leader_answers(connect, new_cluster, listed):
+    cluster, ids = new_cluster(3), itertools.count()
+    leader, addr = cluster.links[1], cluster.addr if listed else cluster.links[2].addr
+    leader.silent = True
+    producer = connect(cluster, addr, follow_leader=True, timeout=HURRY)
+    worker = connect(cluster, addr, follow_leader=True).work("jobs")
+    # The worker's speed spreads these over several attempts to reach the leader.
+    for id in map(str, range(-20, 0)):
+        producer.submit("jobs", id, seconds=0.2)
+        worker.expect("started", id)
+    leader.silent = False
+    until(lambda: carries_submits(leader, producer, ids), "the producer to move to the leader")
+    until(lambda: cluster.client.list_workers("jobs")[0].epoch > 1, "the worker to move to the leader")
+
+
+def test_a_hint_cannot_lead_to_another_cluster(connect, new_cluster, node, queue):
+    cluster = new_cluster()
+    cluster.client.create_queue(queue)
+    cluster.links[1].target = node.direct[1]
+    producer = connect(cluster, cluster.direct[1], follow_leader=True)
+    ids = map(str, itertools.count())
+    until(lambda: producer.submit(queue, next(ids)) or cluster.links[1].uploaded, "a connection to the other cluster")
+    for _ in range(20):
+        producer.submit(queue, next(ids))
+    assert [each.client.get_queue(queue).stats.ready for each in (cluster, node)] == [int(next(ids)), 0]
+
+
+def leave_cut_off_node(cluster, start, fail):
+    """Connects clients, and checks that all of them continue once `fail` has cut off their node."""
+    producer, worker = start(), start().work("jobs")
+    if observes := "waits" not in producer.unsupported:
+        watcher = start()
+        watcher.begin("watch", queue="jobs")
+    producer.submit("jobs", "before")
+    worker.expect("started", "before")
+    if observes:
+        watcher.expect("completed", "before")
+    fail()
+    producer.submit("jobs", "after")
+    assert cluster.client.wait("jobs", "after", timeout=SOON).state == "COMPLETED"
+    if observes:
+        watcher.expect("completed", "after")
+
+
+def test_clients_behind_a_balancer_leave_a_node_that_is_cut_off(connect, new_cluster):
+    cluster = new_cluster(3, peer_links=True)
+    balancer = cluster.own(Proxy(cluster.direct[3]))
+    balancer.round_trip = 0.15
+
+    def fail():
+        balancer.target = cluster.direct[2]
+        cluster.isolate(3)
+
+    leave_cut_off_node(cluster, lambda: connect(cluster, balancer.addr), fail)
+
+
+@pytest.mark.full
+def test_clients_try_every_address_of_a_name(connect, new_cluster):
+    cluster = new_cluster(3, peer_links=True)
+    (hosts := cluster.directory / "hosts").write_text("127.0.0.2 wharf.test\n127.0.0.3 wharf.test\n")
+    own_hosts = ["unshare", "-rm", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', hosts]
+    if subprocess.run([*own_hosts, "true"]).returncode:
+        pytest.skip("needs a mount namespace")
+    first = cluster.own(Proxy(cluster.direct[3], "127.0.0.2"))
+    second = cluster.own(Proxy(cluster.direct[2], "127.0.0.3", first.port))
+    second.down = True
+
+    def fail():
+        second.down = False
+        cluster.isolate(3)
+
+    leave_cut_off_node(cluster, lambda: connect(cluster, f"wharf.test:{first.port}", prefix=own_hosts), fail)

@@ -1,0 +1,87 @@
+"""The limits of an HTTP/2 proxy, with nginx's defaults: 128 streams per connection, and 1 MiB per request or stream."""
+
+import shutil
+import socket
+import subprocess
+from contextlib import suppress
+
+import pytest
+from adapter import SOON, ClientError, until
+
+from wharf.testing import free_port
+
+pytestmark = pytest.mark.full
+
+
+@pytest.fixture
+def nginx(request, node, tmp_path):
+    """Starts nginx with further directives, and returns its address."""
+
+    def start(directives=""):
+        port, kinds = free_port(), ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+        (tmp_path / "nginx.conf").write_text(f"""
+            daemon off; master_process off; pid pid; events {{ worker_connections 2048; }}
+            http {{
+                access_log off; {" ".join(f"{kind}_temp_path temp;" for kind in kinds)} {directives}
+                server {{ listen 127.0.0.1:{port} http2; location / {{ grpc_pass grpc://{node.direct[1]}; }} }}
+            }}""")
+        program = shutil.which("nginx") or "/usr/sbin/nginx"
+        process = subprocess.Popen([program, "-p", tmp_path, "-e", "stderr", "-c", "nginx.conf"])
+        request.addfinalizer(process.wait)
+        request.addfinalizer(process.kill)
+        until(lambda: accepts(port), "nginx")
+        return f"127.0.0.1:{port}"
+
+    return start
+
+
+def accepts(port):
+    with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+        return True
+
+
+@pytest.mark.needs("waits")
+def test_waits_delay_neither_submits_nor_each_other(connect, node, nginx, queue):
+    client = connect(node, nginx(), timeout=10)
+    ids = client.submit_many(queue, 300)
+    replies = [client.begin("wait", queue=queue, id=id) for id in ids]
+    node.client.cancel(queue, ids[-1])
+    assert replies[-1].result(SOON) == "CANCELLED"
+    client.submit(queue, "another")
+    node.client.purge(queue, states=["READY"])
+
+
+@pytest.mark.needs("bulk")
+def test_a_bulk_submit_exceeds_the_limit_of_a_stream(connect, node, nginx, queue):
+    connect(node, nginx()).submit_many(queue, 500, padding="x" * 20_000)
+    assert node.client.get_queue(queue).stats.ready == 500
+
+
+@pytest.mark.needs("results")
+def test_results_exceed_the_limit_of_a_stream(connect, node, producer, nginx, queue):
+    worker, ids = (
+        connect(node, nginx()).work(queue, concurrency=8),
+        producer.submit_many(queue, 100, result_bytes=50_000),
+    )
+    until(lambda: node.client.get_queue(queue).stats.completed == 100, "the completions")
+    assert sorted(worker.ids("started")) == sorted(ids)
+
+
+def test_a_package_that_is_too_large_for_the_proxy_is_refused(connect, node, nginx, queue):
+    producer = connect(node, nginx("client_max_body_size 100k;"), timeout=2 * SOON)
+    with pytest.raises(ClientError, match="413"):
+        producer.submit(queue, "large", padding="x" * 200_000)
+    producer.submit(queue, "small")
+
+
+def test_connections_and_streams_have_short_lives(connect, node, nginx, queue, gate):
+    addr = nginx("keepalive_requests 5; grpc_read_timeout 2s;")
+    producer, worker = connect(node, addr), connect(node, addr).work(queue, concurrency=2)
+    producer.submit(queue, "long", gate=gate)
+    waiting = "waits" not in producer.unsupported and producer.begin("wait", queue=queue, id="long")
+    for id in map(str, range(30)):
+        producer.submit(queue, id, seconds=0.1)
+        node.client.wait(queue, id, timeout=SOON)
+    gate.open()
+    assert not waiting or waiting.result(SOON) == "COMPLETED"
+    assert len(worker.ids("started")) == 31

@@ -1,0 +1,59 @@
+"""Submits and their outcomes."""
+
+import pytest
+from adapter import SOON, ClientError, until
+
+
+def test_a_submit_creates_a_package(node, producer, queue):
+    producer.submit(queue, "a")
+    assert [(package.id, package.state) for package in node.client.list_packages(queue)] == [("a", "READY")]
+
+
+@pytest.mark.needs("results")
+def test_a_duplicate_is_reported(producer, queue):
+    assert [producer.submit(queue, "a") for _ in range(2)] == [False, True]
+
+
+def test_a_refusal_has_its_reason_and_a_known_outcome(node, producer, queue):
+    node.client.seal_queue(queue)
+    with pytest.raises(ClientError) as caught:
+        producer.submit(queue, "a")
+    assert (caught.value.reason, caught.value.unknown) == ("QUEUE_SEALED", False)
+
+
+def test_a_submit_that_was_never_sent_has_a_known_outcome(connect, new_cluster):
+    cluster = new_cluster(started=False)
+    with pytest.raises(ClientError) as caught:
+        connect(cluster, cluster.direct[1], timeout=2).submit("jobs", "a")
+    assert (caught.value.reason, caught.value.unknown) == ("UNREACHABLE", False)
+
+
+@pytest.mark.needs("results")
+def test_a_submit_without_a_response_has_an_unknown_outcome(connect, node, link, queue):
+    producer = connect(node, link.addr, timeout=2)
+    producer.submit(queue, "a")
+    link.silent = True
+    with pytest.raises(ClientError) as caught:
+        producer.submit(queue, "b")
+    assert caught.value.unknown
+
+
+@pytest.mark.needs("bulk")
+def test_a_bulk_submit_times_out_only_without_progress(connect, node, link, queue):
+    link.bytes_per_second = 750_000
+    connect(node, link.addr, timeout=3).submit_many(queue, 160, padding="x" * 32_000)
+    assert node.client.get_queue(queue).stats.ready == 160
+    assert link.uploaded < 1.1 * 160 * 32_000, "packages were sent twice"
+
+
+@pytest.mark.needs("bulk")
+def test_a_bulk_submit_keeps_a_long_link_busy(connect, node, link, queue):
+    producer = connect(node, link.addr)
+    producer.submit_many(queue, 300, id="first", padding="x" * 32_000)
+    link.round_trip, before = 2, link.uploaded
+    reply = producer.begin("submit_many", queue=queue, id="", job={"padding": "x" * 32_000}, count=300)
+    # No response arrives while this waits, so everything that was uploaded is in flight at once.
+    until(lambda: link.uploaded - before > 6 << 20 or node.client.get_queue(queue).stats.ready > 300, "the upload")
+    assert link.uploaded - before > 6 << 20
+    link.round_trip = 0
+    assert reply.result(SOON) == 300

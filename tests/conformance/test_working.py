@@ -1,0 +1,104 @@
+"""Results, failures, cancellation, draining and steps."""
+
+import pytest
+from adapter import SOON, until
+
+
+def test_each_package_runs_once(connect, node, producer, queue):
+    worker, ids = connect(node).work(queue, concurrency=2), producer.submit_many(queue, 100)
+    until(lambda: node.client.get_queue(queue).stats.completed == 100, "the completions")
+    assert sorted(worker.ids("started")) == sorted(ids)
+
+
+@pytest.mark.needs("results", "waits")
+def test_a_wait_returns_when_the_result_is_stored(connect, node, producer, queue):
+    producer.submit(queue, "a")
+    waiting = producer.begin("wait", queue=queue, id="a")
+    connect(node).work(queue, "first")
+    assert waiting.result(SOON) == "COMPLETED"
+    assert node.client.get(queue, "a").result() in ("first", b"first")
+
+
+@pytest.mark.needs("retries")
+def test_a_failure_is_retried_unless_it_is_permanent_or_the_last(connect, node, producer, queue):
+    node.client.update_queue(queue, max_attempts=2, max_result=1000, backoff={"initial": 0.01})
+    connect(node).work(queue)
+    cases = [
+        ({"failures": 1}, "COMPLETED", 2, "failed on purpose"),
+        ({"failures": 2}, "DEAD", 2, "failed on purpose"),
+        ({"permanent": True}, "DEAD", 1, "failed on purpose"),
+        ({"result_bytes": 2000}, "DEAD", 2, "result"),
+    ]
+    for id, (job, state, attempts, message) in enumerate(cases):
+        producer.submit(queue, str(id), **job)
+        package = node.client.wait(queue, str(id), timeout=SOON)
+        assert (package.state, package.attempts) == (state, attempts), job
+        assert state == "COMPLETED" or message in package.last_failure.message
+
+
+@pytest.mark.needs("cancellation")
+def test_a_cancellation_reaches_the_handler(connect, node, producer, queue, gate):
+    worker = connect(node).work(queue)
+    producer.submit(queue, "a", gate=gate)
+    worker.expect("started", "a")
+    node.client.cancel(queue, "a")
+    worker.expect("cancelled", "a")
+    producer.submit(queue, "b")
+    assert [node.client.wait(queue, id, timeout=SOON).state for id in "ab"] == ["CANCELLED", "COMPLETED"]
+
+
+@pytest.mark.parametrize("by", ["signal", "operator"])
+def test_a_drain_finishes_the_running_package_and_takes_no_more(connect, node, producer, queue, gate, by):
+    producer.submit(queue, "a", gate=gate)
+    worker = connect(node).work(queue)
+    worker.expect("started", "a")
+    if by == "signal":
+        producer.submit(queue, "b")
+        until(lambda: node.client.get(queue, "b").state == "LEASED", "the prefetch")
+        worker.terminate()
+        until(lambda: node.client.get(queue, "b").state == "READY" or "retries" in worker.unsupported, "the release")
+    else:
+        node.client.drain_worker(node.client.list_workers(queue)[0].session)
+        producer.submit(queue, "b")
+    gate.open()
+    worker.ended.result(SOON)
+    assert [(package.state, package.attempts) for package in node.client.list_packages(queue)] == [
+        ("COMPLETED", 1),
+        ("READY", 0),
+    ]
+    assert node.client.list_workers(queue) == []
+
+
+@pytest.mark.needs("steps")
+def test_a_step_runs_once_across_waits_and_workers(connect, node, producer, queue):
+    first = connect(node).work(queue)
+    producer.submit(queue, "a", steps=True)
+    until(lambda: "go" in [step.name for step in node.client.steps(queue, "a")], "the wait for the signal")
+    first.terminate()
+    first.ended.result(SOON)
+    second = connect(node).work(queue)
+    node.client.signal(queue, "a", "go", "now")
+    package = node.client.wait(queue, "a", timeout=SOON)
+    assert (package.state, package.attempts) == ("COMPLETED", 1)
+    assert (first.ids("step"), second.ids("step"), second.ids("started")) == (["a"], [], ["a"])
+
+
+def test_the_prefetch_covers_the_round_trip(connect, node, producer, link, queue):
+    link.round_trip = 0.3
+    producer.submit_many(queue, 600, seconds=0.01)
+    connect(node, link.addr).work(queue)
+    # 100 ms of work is 10 packages, and the round trip takes 30.
+    until(lambda: any(worker.max_in_flight >= 25 for worker in node.client.list_workers(queue)), "a larger credit")
+
+
+@pytest.mark.needs("results")
+@pytest.mark.full
+def test_large_messages_cross_the_slowest_link_once(connect, node, link, queue):
+    size = 750_000
+    link.bytes_per_second = 125_000
+    worker = connect(node, link.addr).work(queue)
+    node.client.update_queue(queue, max_result=1 << 20)
+    connect(node, link.addr).submit(queue, "a", padding="x" * size, result_bytes=size)
+    package = node.client.wait(queue, "a", timeout=SOON)
+    assert (package.state, package.attempts, worker.ids("started")) == ("COMPLETED", 1, ["a"])
+    assert link.uploaded < 2.2 * size
