@@ -145,7 +145,6 @@ const UNTESTED_LIMITS: &[(&str, &[&str])] = &[
         &[
             "CLIENT_WAIT_TRY_MS",
             "CLIENT_CONNECT_MS",
-            "CLIENT_AVOID_SEED_MS",
             "PEER_CONNECT_MS",
             "FAILOVER_EVERY_MS",
             "FAILOVER_ASK_MS",

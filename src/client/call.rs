@@ -22,7 +22,7 @@ use super::backoff::Backoff;
 use super::error::{malformed, reason};
 use super::nodes::Node;
 use super::security::Channel;
-use super::{Client, Error};
+use super::{Client, Error, NodeStatus};
 
 /// The longest timeout. Adding a larger `Duration` to an `Instant` could overflow.
 pub(super) const FOREVER: Duration = Duration::from_millis(limits::CLIENT_FOREVER_MS);
@@ -134,13 +134,15 @@ impl Limit {
     }
 }
 
-/// Fails if the node at the end of `channel` belongs to another cluster than the channel names, or does not answer.
-pub(super) async fn check_cluster(channel: Channel, within: Duration) -> Result<(), Error> {
+/// Asks a node for its status. Returns `None` if it refuses, and fails if it does not answer or belongs to another cluster
+/// than the channel names.
+pub(super) async fn probe_status(channel: Channel, within: Duration) -> Result<Option<Response<NodeStatus>>, Error> {
     let outcome = Encoded::of(&GetStatusRequest::default())?.send(channel, Limit::of(within)).await;
     let outcome = outcome.ok_or_else(|| Error::deadline(format!("no response within {within:?}")))?;
     match outcome.map_err(|status| Error::from_status(&status)) {
+        Ok(response) => Ok(Some(response.map(|status| decoded(status).unwrap_or_default()))),
         Err(error) if error.is_transport() => Err(error),
-        _ => Ok(()),
+        Err(_) => Ok(None),
     }
 }
 
@@ -223,7 +225,7 @@ impl Client {
             .map_err(|_| Error::unreachable(format_args!("no connection within {attempt_timeout:?}")))??;
         // Long waits are silent by design, and a call that is not idempotent cannot move to another node.
         if repeat == Repeat::IfNotApplied || attempt_timeout > Duration::from_millis(limits::CLIENT_TRY_MS) {
-            return self.send(&node, limit, request).await;
+            return self.send(&self.nodes.for_long_call(node), limit, request).await;
         }
         self.unless_deposed(&node, self.send(&node, limit, request)).await?
     }
@@ -273,9 +275,9 @@ impl Client {
 
     /// Switches to another node or reloads the credentials, if the error calls for it.
     pub(super) fn report_error(&self, node: &Node, error: &Error) {
-        if error.is_transport() {
+        if error.needs_new_connection() {
             self.nodes.drop_connection(node);
-        } else if matches!(error.reason(), reason::NO_LEADER | reason::OUTCOME_UNKNOWN) {
+        } else if error.reason() == reason::OUTCOME_UNKNOWN {
             self.nodes.leave(node);
         } else if error.reason() == reason::CREDENTIALS_CHANGED {
             self.nodes.credentials.expire_token();

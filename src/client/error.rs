@@ -22,6 +22,7 @@ pub(super) mod reason {
     pub const QUEUE_NOT_FOUND: &str = "QUEUE_NOT_FOUND";
     pub const CHILD_REJECTED: &str = "CHILD_REJECTED";
     pub const EPOCH_OVER: &str = "EPOCH_OVER";
+    pub const MESSAGE_TOO_LARGE: &str = "MESSAGE_TOO_LARGE";
     pub const WRONG_CLUSTER: &str = "WRONG_CLUSTER";
     /// Set by the client: no connection could be made, so nothing was sent.
     pub const UNREACHABLE: &str = "UNREACHABLE";
@@ -131,6 +132,11 @@ impl Error {
         self.0.transport
     }
 
+    /// Whether the connection failed, or leads to a node that may be cut off from the others.
+    pub(super) fn needs_new_connection(&self) -> bool {
+        self.0.transport || self.0.reason == reason::NO_LEADER
+    }
+
     /// Marks the outcome as unknown if an earlier attempt may have taken effect.
     pub(super) fn or_unknown(mut self, earlier_unknown: bool) -> Self {
         self.0.unknown |= earlier_unknown;
@@ -168,11 +174,16 @@ impl Error {
             return Self::deadline("timed out waiting for a response");
         }
         let details = status.get_error_details();
-        if status.code() == Code::Internal
-            && details.error_info().is_none()
-            && let Some(http) = proxy_status(status.message())
-        {
-            return Self::new(Code::Unavailable, &format!("a proxy returned HTTP {http}"), &details, local);
+        let is_page = matches!(status.code(), Code::Internal | Code::Unknown) && details.error_info().is_none();
+        match proxy_status(status.message()).filter(|_| is_page) {
+            Some("413") => {
+                let message = "a proxy returned HTTP 413; raise its limit on the size of a request".to_owned();
+                return Self::local(Code::InvalidArgument, reason::MESSAGE_TOO_LARGE, message);
+            }
+            Some(http @ ("429" | "502" | "503" | "504")) => {
+                return Self::new(Code::Unavailable, &format!("a proxy returned HTTP {http}"), &details, local);
+            }
+            _ => {}
         }
         Self::new(status.code(), status.message(), &details, local)
     }
@@ -271,12 +282,10 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// The HTTP status of a proxy's error page, if it is one that gRPC maps to UNAVAILABLE.
-///
-/// The page fails to decode as a gRPC message, and only the text of that error has the status.
+/// The HTTP status of a proxy's error page. The page fails to decode as a gRPC response, and only the text of that error has it.
 fn proxy_status(message: &str) -> Option<&str> {
-    let (_, rest) = message.split_once("response with status: ").or_else(|| message.split_once("(HTTP status "))?;
-    rest.get(..3).filter(|http| matches!(*http, "429" | "502" | "503" | "504"))
+    let prefixes = ["response with status: ", "(HTTP status ", "mapped from HTTP status code "];
+    prefixes.iter().find_map(|prefix| message.split_once(prefix))?.1.get(..3)
 }
 
 /// Whether the status has an `E` in its chain of sources.
@@ -312,12 +321,12 @@ mod tests {
         use tonic::codec::Codec;
         use tonic::codegen::http::StatusCode;
 
-        for (http, retried) in [(429, true), (502, true), (503, true), (504, true), (404, false)] {
+        for (http, retried) in [(429, true), (502, true), (503, true), (504, true), (404, false), (413, false)] {
             let (page, http) = ("<html>error</html>".to_owned(), StatusCode::from_u16(http).unwrap());
             let decoder = wharf_base::proto::codec::Raw.decoder();
             let status = tonic::Streaming::new_response(decoder, page, http, None, None).message().await.unwrap_err();
             let error = Error::from_status(&status);
-            assert_eq!((error.is_transient(), error.is_unknown()), (retried, true), "{error}");
+            assert_eq!((error.is_transient(), error.is_unknown()), (retried, http != 413), "{error}");
         }
     }
 

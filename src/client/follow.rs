@@ -122,7 +122,7 @@ impl<F: Feed> Resumable<F> {
         let picked = timeout(within, async {
             match &fallback_addr {
                 Some(addr) => nodes.node(addr).await,
-                None => nodes.pick().await,
+                None => nodes.pick_for_long_call().await,
             }
         });
         let late = || Error::unreachable(format_args!("no response within {within:?}"));
@@ -157,8 +157,10 @@ impl<F: Feed> Resumable<F> {
             self.fallback = Some((addrs, error));
             return Ok(());
         }
-        if let Some(node) = node {
-            self.client.nodes.leave_or_drop(node, error.is_transport());
+        match node {
+            Some(node) if error.needs_new_connection() => self.client.nodes.drop_connection(node),
+            Some(node) => self.client.nodes.leave(node),
+            None => {}
         }
         let since = *self.failing_since.get_or_insert_with(Instant::now);
         let limit = if self.began { Duration::from_millis(limits::CLIENT_REATTACH_MS) } else { self.client.timeout };

@@ -16,11 +16,12 @@ use super::backoff::Backoff;
 use super::call::Repeat;
 use super::error::{malformed, reason};
 use super::security::Channel;
-use super::submitter::order::{self, Keys, Stopped};
 use super::{Client, Error, Explanation, HistoryPage, HistoryQuery, NewPackage, Package, State, ids};
 
 /// See [`retry_margin`].
 const RETRY_MARGIN: Duration = Duration::from_millis(500);
+/// The unconfirmed packages of [`Client::submit_many`].
+const BULK_WINDOW: usize = 32_000;
 
 /// Confirms that a quorum has stored a package on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,7 +104,7 @@ impl Client {
     }
 
     /// Submits packages independently and returns one result for each, in order. Large batches are split into several
-    /// requests. For sustained throughput, use a [`Submitter`](super::Submitter).
+    /// pipelined requests, and time out only if none is confirmed. For an input without end, use a [`Submitter`](super::Submitter).
     ///
     /// If a package fails for a retryable reason, such as a full queue, later ones fail too if they share its queue and
     /// its group or unique key, or name it in `after`. Repeating the call with the same ids therefore keeps their order.
@@ -121,21 +122,17 @@ impl Client {
     /// ```
     pub async fn submit_many(&self, mut packages: Vec<NewPackage>) -> Vec<Result<Submitted, Error>> {
         self.mint_missing(&mut packages);
-        let mut results = Vec::with_capacity(packages.len());
-        let mut rest = packages.as_slice();
-        let mut stopped = Stopped::default();
-        while !rest.is_empty() {
-            let (call, later) = rest.split_at(fits_one_call(rest));
-            for (package, result) in call.iter().zip(self.submit_call(call, &mut stopped).await) {
-                if let Err(error) = &result
-                    && !later.is_empty()
-                    && order::is_retryable(error)
-                {
-                    stopped.stop(&Keys::of(package), error);
-                }
-                results.push(result);
-            }
-            rest = later;
+        if fits_one_call(&packages) {
+            return self.submit_call(&packages).await;
+        }
+        let submitter = self.submitter().window(BULK_WINDOW).stop_failed_groups().without_waiting_for_space().build();
+        let mut tickets = Vec::with_capacity(packages.len());
+        for package in packages {
+            tickets.push(submitter.submit(package).await);
+        }
+        let mut results = Vec::with_capacity(tickets.len());
+        for ticket in tickets {
+            results.push(async { ticket?.await }.await);
         }
         results
     }
@@ -382,16 +379,12 @@ impl Client {
         self.call(Repeat::Safe, request).await
     }
 
-    /// Submits the packages that are not stopped in one request, and retries transient errors until the deadline.
-    async fn submit_call(&self, packages: &[NewPackage], stopped: &mut Stopped) -> Vec<Result<Submitted, Error>> {
+    /// Submits packages in one request, and retries transient errors until the deadline.
+    async fn submit_call(&self, packages: &[NewPackage]) -> Vec<Result<Submitted, Error>> {
         let deadline = Instant::now() + self.timeout;
         let mut backoff = Backoff::new(self.nodes.env().random.clone());
         let mut results: Vec<Option<Result<Submitted, Error>>> = vec![None; packages.len()];
         let mut open: Vec<usize> = (0..packages.len()).collect();
-        if !stopped.is_empty() {
-            results = packages.iter().map(|package| stopped.check(&Keys::of(package)).err().map(Err)).collect();
-            open.retain(|&at| results[at].is_none());
-        }
         while !open.is_empty() {
             let started = Instant::now();
             let left = deadline.saturating_duration_since(started);
@@ -452,14 +445,10 @@ fn fill(results: &mut [Option<Result<Submitted, Error>>], open: &[usize], error:
     }
 }
 
-/// Returns how many of the leading packages fit in one request, at least one.
-pub(super) fn fits_one_call(packages: &[NewPackage]) -> usize {
-    let mut bytes = 0;
-    let fitting = packages.iter().take(limits::MAX_PACKAGES_PER_SUBMIT).take_while(|package| {
-        bytes += package.encoded_len();
-        bytes <= limits::CLIENT_MESSAGE_BYTES
-    });
-    fitting.count().max(1)
+fn fits_one_call(packages: &[NewPackage]) -> bool {
+    let bytes = || packages.iter().map(Message::encoded_len).sum::<usize>();
+    packages.len() <= 1
+        || (packages.len() <= limits::MAX_PACKAGES_PER_SUBMIT && bytes() <= limits::CLIENT_MESSAGE_BYTES)
 }
 
 /// Converts the result of one package.

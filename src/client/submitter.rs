@@ -3,10 +3,13 @@
 //! A task owns the stream and the unconfirmed packages. It batches whatever is waiting into one request, without
 //! lingering. When the stream breaks, it reconnects and resends the unconfirmed packages with the same ids, so each is
 //! created once. [`backlog`] keeps related packages in order across these retries.
+//!
+//! After a break, the number of requests in flight starts at one and grows with each response. A proxy that ends every
+//! stream after some bytes would otherwise do so before the first response.
 
 mod backlog;
 mod inbox;
-pub(crate) mod order;
+mod order;
 mod silence;
 mod waiting;
 
@@ -14,11 +17,11 @@ use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use backlog::Backlog;
+use backlog::{Backlog, Fails};
 use futures::{FutureExt, StreamExt};
 use inbox::Inbox;
 use order::Keys;
@@ -34,7 +37,7 @@ use wharf_base::types::limits;
 
 use super::backoff::Backoff;
 use super::call::FOREVER;
-use super::error::malformed;
+use super::error::{malformed, reason};
 use super::nodes::Node;
 use super::packages::submitted;
 use super::{Client, Error, NewPackage, Submitted, SubmittedRef, ids, stream};
@@ -53,6 +56,7 @@ pub struct SubmitterBuilder {
     timeout: Duration,
     batch: usize,
     stop_failed_groups: bool,
+    waits_for_space: bool,
     on_retry: Option<Observer>,
     on_answers: Option<Box<dyn Fn() + Send>>,
 }
@@ -64,16 +68,27 @@ impl SubmitterBuilder {
     pub(super) fn new(client: Client) -> Self {
         let timeout = client.timeout;
         let (window, batch) = (limits::CLIENT_SUBMIT_WINDOW, limits::MAX_PACKAGES_PER_SUBMIT);
-        Self { client, window, timeout, batch, stop_failed_groups: false, on_retry: None, on_answers: None }
+        Self {
+            client,
+            window,
+            timeout,
+            batch,
+            stop_failed_groups: false,
+            waits_for_space: true,
+            on_retry: None,
+            on_answers: None,
+        }
     }
 
-    /// Sets how many packages may be unconfirmed before submits wait. Default: 4,096.
+    /// Sets how many packages may be unconfirmed before submits wait. Default: 4,096. They also wait while 64 MiB of
+    /// payloads are unconfirmed.
     pub fn window(mut self, packages: usize) -> Self {
         self.window = packages.clamp(1, limits::MAX_SUBMITS_PER_STREAM);
         self
     }
 
-    /// How long to retry each package. It then fails with its last refusal, if any. Default: the client's timeout.
+    /// How long to retry each package. It then fails with its last refusal, if any. The time restarts whenever an earlier
+    /// package is confirmed, so a slow link fails nothing. Default: the client's timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout.min(FOREVER);
         self
@@ -90,6 +105,11 @@ impl SubmitterBuilder {
     pub fn stop_failed_groups(mut self) -> Self {
         self.stop_failed_groups = true;
         self
+    }
+
+    /// Makes a full queue fail a package at once.
+    pub(super) fn without_waiting_for_space(self) -> Self {
+        Self { waits_for_space: false, ..self }
     }
 
     /// Sets a callback for retries after a temporary refusal or a broken stream. It receives the number of packages and
@@ -123,6 +143,8 @@ impl SubmitterBuilder {
             hold_until: None,
             silence: Silence::new(Instant::now()),
             batch: self.batch,
+            max_requests: usize::MAX,
+            waits_for_space: self.waits_for_space,
             on_retry: self.on_retry,
             on_answers: self.on_answers,
         };
@@ -153,6 +175,9 @@ impl Submitter {
 
     /// Waits for a free slot in the window and reserves it.
     pub async fn reserve(&self) -> Result<Permit<'_>, Error> {
+        if self.inbox.is_too_large() {
+            self.inbox.wait_until_smaller().await;
+        }
         let window = &self.inbox.window;
         let counts = self.reserved.fetch_add(1, Relaxed).is_multiple_of(PACKAGES_PER_AWAIT);
         let permit = match (!counts).then(|| window.try_acquire()) {
@@ -208,6 +233,7 @@ impl Permit<'_> {
         if package.id.is_empty() {
             package.id = ids::mint(client.nodes.env());
         }
+        inbox.bytes.fetch_add(package.payload.len(), SeqCst);
         inbox.put(Arrived { package, keys, answer });
         // The submitter's task frees the slot.
         self.permit.forget();
@@ -239,6 +265,9 @@ struct Pipeline {
     silence: Silence,
     /// Maximum number of packages per request.
     batch: usize,
+    /// Maximum number of requests in flight.
+    max_requests: usize,
+    waits_for_space: bool,
     on_retry: Option<Observer>,
     on_answers: Option<Box<dyn Fn() + Send>>,
 }
@@ -256,21 +285,24 @@ impl Pipeline {
             if self.backlog.unsent.is_empty() {
                 self.backlog.receive().await;
             }
-            let error = match self.open().await {
-                Ok(open) => self.pump(open).await,
-                Err(error) => Some(error),
+            let (error, was_open) = match self.open().await {
+                Ok(open) => (self.pump(open).await, true),
+                Err(error) => (Some(error), false),
             };
             self.hold_until = None;
             if let Some(error) = error {
-                self.pause(error).await;
+                self.pause(error, was_open).await;
             }
         }
     }
 
-    /// Awaits `work` while still receiving new packages.
-    async fn while_receiving<T>(&mut self, work: impl Future<Output = T>) -> T {
+    /// Awaits `work` while still receiving new packages, and sending them if there is a stream.
+    async fn while_receiving<T>(&mut self, stream: Option<&mpsc::Sender<Written>>, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
+            if let Some(requests) = stream {
+                self.fill(requests);
+            }
             tokio::select! {
                 biased;
                 done = &mut work => return done,
@@ -281,27 +313,25 @@ impl Pipeline {
 
     async fn open(&mut self) -> Result<Open, Error> {
         let client = self.client.clone();
-        let node = self.while_receiving(client.nodes.pick()).await?;
+        let node = self.while_receiving(None, client.nodes.pick_for_long_call()).await?;
         let (requests, receiver) = stream::queue(self.batch);
-        // Queue the first request now: a server may wait for it before it sends response headers.
-        if let Some(first) = self.next_request(Instant::now()) {
-            requests.try_send(first).map_err(|_| Error::unreachable("the new stream's send buffer is full"))?;
-        }
         let call = stream::open::<SubmitStreamResponse>(node.channel.clone(), METHOD, receiver);
         let bound = Duration::from_millis(limits::CLIENT_TRY_MS);
-        let answer = match self.while_receiving(client.unless_deposed(&node, timeout(bound, call))).await? {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(status)) => {
-                let error = Error::from_status(&status);
-                self.client.report_error(&node, &error);
-                self.client.nodes.learn(status.metadata());
-                return Err(error);
-            }
-            Err(_) => {
-                self.client.nodes.drop_connection(&node);
-                return Err(Error::deadline(format!("{} did not accept the stream", node.addr)));
-            }
-        };
+        // A server may wait for the first request before it sends response headers.
+        let answer =
+            match self.while_receiving(Some(&requests), client.unless_deposed(&node, timeout(bound, call))).await? {
+                Ok(Ok(answer)) => answer,
+                Ok(Err(status)) => {
+                    let error = Error::from_status(&status);
+                    self.client.report_error(&node, &error);
+                    self.client.nodes.learn(status.metadata());
+                    return Err(error);
+                }
+                Err(_) => {
+                    self.client.nodes.drop_connection(&node);
+                    return Err(Error::deadline(format!("{} did not accept the stream", node.addr)));
+                }
+            };
         self.client.nodes.learn(answer.metadata());
         self.silence.begin(Instant::now());
         Ok(Open { node, requests, responses: answer.into_inner() })
@@ -320,7 +350,7 @@ impl Pipeline {
             }
             let wake =
                 [self.hold_until, self.backlog.expire_at].into_iter().flatten().fold(self.silence.due(), Instant::min);
-            let may_send = !self.backlog.unsent.is_empty() && self.hold_until.is_none() && !moving;
+            let may_send = self.may_send() && !moving;
             tokio::select! {
                 // A fixed polling order keeps simulations deterministic.
                 biased;
@@ -393,10 +423,14 @@ impl Pipeline {
         Ok(())
     }
 
+    fn may_send(&self) -> bool {
+        self.hold_until.is_none() && !self.backlog.unsent.is_empty() && self.backlog.sent.len() < self.max_requests
+    }
+
     /// Sends requests until the stream's queue is full.
     fn fill(&mut self, requests: &mpsc::Sender<Written>) {
         let now = Instant::now();
-        while self.hold_until.is_none() && !self.backlog.unsent.is_empty() {
+        while self.may_send() {
             let Ok(permit) = requests.try_reserve() else { return };
             if let Some(request) = self.next_request(now) {
                 permit.send(request);
@@ -414,24 +448,29 @@ impl Pipeline {
     fn answered(&mut self, answer: SubmitStreamResponse, now: Instant) {
         let Some((sent_at, mut batch)) = self.backlog.sent.remove(&answer.seq) else { return };
         self.silence.begin(now);
+        self.max_requests = self.max_requests.saturating_add(1);
         if let Some(observer) = &self.on_answers {
             observer();
         }
         batch.iter().for_each(Waiting::fetch);
         let (count, mut results) = (batch.len(), answer.results.into_iter());
         let complete = results.len() == count;
-        let mut pause = None;
+        let (mut pause, mut first_done, mut done_bytes) = (None, None, 0);
         let mut retried: Option<(usize, Error)> = None;
         batch.retain_mut(|waiting| {
             let result = results.next().filter(|_| complete);
             match result.map_or_else(|| Err(malformed("a submit with the wrong number of results")), submitted) {
                 Err(error) if order::is_retryable(&error) => {
                     // Full queues and missing leaders are backpressure. The backlog expires the other failures at once.
-                    if waiting.deadline > now && (error.is_transient() || error.retry_after().is_some()) {
+                    let is_backpressure =
+                        error.is_transient() || (self.waits_for_space && error.retry_after().is_some());
+                    waiting.extend(self.backlog.progress);
+                    if waiting.deadline > now && is_backpressure {
                         pause = pause.max(error.retry_after());
                         retried.get_or_insert_with(|| (0, error.clone())).0 += 1;
                     } else {
-                        (waiting.deadline, self.backlog.expire_at) = (now, Some(now));
+                        waiting.give_up(now);
+                        self.backlog.expire_at = Some(now);
                     }
                     waiting.unknown |= error.is_unknown();
                     waiting.refusal = Some(error);
@@ -439,12 +478,17 @@ impl Pipeline {
                 }
                 result => {
                     waiting.answer(result.map(SubmittedRef::from));
+                    first_done.get_or_insert(waiting.position);
+                    done_bytes += waiting.package.payload.len();
                     false
                 }
             }
         });
+        if let Some(position) = first_done {
+            self.backlog.confirmed(position, now);
+        }
         // The slots are freed together, so that a waiting caller wakes once.
-        self.backlog.inbox.free_slots(count - batch.len());
+        self.backlog.inbox.free_slots(count - batch.len(), done_bytes);
         self.backlog.held.append(&mut batch);
         if let Some((count, error)) = retried {
             self.backlog.refused(&error, now - sent_at, now);
@@ -467,13 +511,21 @@ impl Pipeline {
         }
     }
 
-    async fn pause(&mut self, error: Error) {
-        let fatal = !error.is_transient() && !error.is_unknown();
-        self.backlog.requeue(&error, fatal, Instant::now());
+    async fn pause(&mut self, error: Error, was_open: bool) {
+        let was_alone = std::mem::replace(&mut self.max_requests, 1) == 1;
+        let fails = match error.reason() {
+            // A proxy may limit the size of the whole stream, so a request is too large only if it fails alone.
+            reason::MESSAGE_TOO_LARGE if was_alone => Fails::Sent,
+            reason::MESSAGE_TOO_LARGE => Fails::None,
+            _ if error.is_transient() || error.is_unknown() => Fails::None,
+            _ => Fails::All,
+        };
+        // A node that rejects the stream itself has read no request.
+        self.backlog.requeue(&error, fails, was_open || fails != Fails::All, Instant::now());
         tracing::debug!(error = %error, unconfirmed = self.backlog.unsent.len(), "submit stream broke");
         self.retrying(self.backlog.unsent.len(), &error);
         let pause = self.backoff.pause(error.retry_after());
-        self.while_receiving(sleep(pause)).await;
+        self.while_receiving(None, sleep(pause)).await;
     }
 }
 
@@ -498,6 +550,15 @@ mod tests {
             timeout(soon, tickets.swap_remove(0)).await.expect("by its deadline").expect_err("nothing listens");
         assert!(!answer.is_unknown(), "nothing was ever sent");
         timeout(soon, late).await.expect("soon").expect("a slot is free");
+    }
+
+    #[tokio::test]
+    async fn a_submit_waits_while_the_unconfirmed_payloads_are_too_large() {
+        let submitter = Client::new("127.0.0.1:9").expect("an address").submitter().timeout(Duration::ZERO).build();
+        let package = NewPackage::new("jobs", vec![0; limits::CLIENT_SUBMIT_WINDOW_BYTES / 8]);
+        let accepted = std::iter::from_fn(|| submitter.submit(package.clone()).now_or_never()).count();
+        assert_eq!(accepted, 8);
+        timeout(Duration::from_secs(20), submitter.submit(package)).await.expect("soon").expect("they have failed");
     }
 
     /// Tokio's cooperative budget must not limit messages to 128 packages.

@@ -3,6 +3,8 @@
 //! A lookup can take longer than its caller waits, as when the first name server is silent. It therefore runs in a task of its own,
 //! which later callers join. If it is late or fails, callers use the previous answer, so a name server that dies delays only the
 //! first connection to a host.
+//!
+//! Each connection starts with the address after that of the previous one, which may lead to a node that cannot serve.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -46,23 +48,25 @@ struct Lookup {
     answer: Shared<BoxFuture<'static, Answer>>,
     /// The last successful answer to this or an earlier lookup.
     known: Arc<Mutex<Option<Vec<SocketAddr>>>>,
+    /// Where the latest connection to the name went.
+    connected: Option<SocketAddr>,
 }
 
 impl Resolving {
     /// Starts a lookup, unless one is running.
     fn look_up(&self, addr: &str) -> Lookup {
         let mut names = self.names.lock();
-        let known = match names.get(addr) {
+        let (known, connected) = match names.get(addr) {
             Some(lookup) if !lookup.task.is_finished() => return lookup.clone(),
-            Some(lookup) => Arc::clone(&lookup.known),
-            None => Arc::default(),
+            Some(lookup) => (Arc::clone(&lookup.known), lookup.connected),
+            None => Default::default(),
         };
         let (net, name, saved) = (Arc::clone(&self.net), addr.to_owned(), Arc::clone(&known));
         let task =
             tokio::spawn(async move { net.resolve(&name).await.inspect(|addrs| *saved.lock() = Some(addrs.clone())) });
         let (started, handle) = (Instant::now(), task.abort_handle());
         let answer = task.map(|answer| answer.unwrap_or_else(|error| Err(error.into())).map_err(Arc::new));
-        let lookup = Lookup { started, task: handle, answer: answer.boxed().shared(), known };
+        let lookup = Lookup { started, task: handle, answer: answer.boxed().shared(), known, connected };
         names.insert(addr.to_owned(), lookup.clone());
         if names.len() > MAX_NAMES {
             let oldest = names.iter().min_by_key(|(_, lookup)| lookup.started).map(|(name, _)| name.clone());
@@ -72,18 +76,19 @@ impl Resolving {
     }
 
     /// Starts the next attempt when the previous one has failed or is slow, and returns the first connection.
-    async fn connect_any(&self, addrs: &[SocketAddr]) -> io::Result<BoxStream> {
+    async fn connect_any(&self, addrs: &[SocketAddr]) -> io::Result<(SocketAddr, BoxStream)> {
         let head_start = ATTEMPTS_WITHIN / addrs.len().max(1) as u32;
         let (mut untried, mut attempts) = (addrs.iter(), FuturesUnordered::new());
         let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
         loop {
-            attempts.extend(untried.next().map(|to| async move { self.net.connect(&to.to_string()).await }));
+            attempts
+                .extend(untried.next().map(|to| async move { Ok((*to, self.net.connect(&to.to_string()).await?)) }));
             let result = match untried.len() {
                 0 => Ok(attempts.next().await),
                 _ => timeout(head_start, attempts.next()).await,
             };
             match result {
-                Ok(Some(Ok(stream))) => return Ok(stream),
+                Ok(Some(Ok(connection))) => return Ok(connection),
                 // A refusal shows that the host is up, which says more than an address without a route.
                 Ok(Some(Err(error))) if failure.kind() != io::ErrorKind::ConnectionRefused => failure = error,
                 Ok(None) => return Err(failure),
@@ -99,7 +104,18 @@ impl Net for Resolving {
     }
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
-        async move { self.connect_any(&self.resolve(addr).await?).await }.boxed()
+        async move {
+            let mut addrs = self.resolve(addr).await?;
+            let previous = self.names.lock().get(addr).and_then(|lookup| lookup.connected);
+            let first = addrs.iter().position(|each| Some(*each) == previous).map_or(0, |index| index + 1);
+            addrs.rotate_left(first);
+            let (to, stream) = self.connect_any(&addrs).await?;
+            if let Some(lookup) = self.names.lock().get_mut(addr) {
+                lookup.connected = Some(to);
+            }
+            Ok(stream)
+        }
+        .boxed()
     }
 
     fn secure<'a>(&'a self, addr: &'a str, stream: BoxStream) -> BoxFuture<'a, io::Result<BoxStream>> {
@@ -139,6 +155,7 @@ mod tests {
     struct Scripted {
         answer: Mutex<(Duration, Vec<u16>)>,
         lookups: Mutex<usize>,
+        connects: Mutex<Vec<u16>>,
     }
 
     impl Net for Scripted {
@@ -148,7 +165,9 @@ mod tests {
 
         fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
             async move {
-                match addr.parse::<SocketAddr>().expect("an IP address").port() {
+                let port = addr.parse::<SocketAddr>().expect("an IP address").port();
+                self.connects.lock().push(port);
+                match port {
                     SILENT => std::future::pending().await,
                     REFUSING => Err(io::ErrorKind::ConnectionRefused.into()),
                     UNROUTABLE => Err(io::ErrorKind::NetworkUnreachable.into()),
@@ -219,6 +238,15 @@ mod tests {
         for ports in [[REFUSING, UNROUTABLE], [UNROUTABLE, REFUSING]] {
             assert_eq!(network.connect(Duration::ZERO, &ports).await, Err(io::ErrorKind::ConnectionRefused));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_use_the_addresses_in_turn() {
+        let network = Network::new();
+        for _ in 0..3 {
+            assert_eq!(network.connect(Duration::ZERO, &[OPEN, REFUSING, OPEN + 1]).await, Ok(()));
+        }
+        assert_eq!(*network.scripted.connects.lock(), [OPEN, REFUSING, OPEN + 1, OPEN]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -427,7 +427,7 @@ pub const CLIENT_WAIT_TRY_MS: u64 = 300_000;
 pub const CLIENT_LIST_PAUSE_MS: u64 = 50;
 /// The command line gives up after this if every address refuses the connection.
 pub const CLIENT_REFUSED_MS: u64 = 1_000;
-/// Time to wait for a connection before another address is tried.
+/// How long a call waits for a connection to one address.
 pub const CLIENT_CONNECT_MS: u64 = 1_000;
 /// The first and the longest delay between attempts.
 pub const CLIENT_BACKOFF_FIRST_MS: u64 = 5;
@@ -438,16 +438,21 @@ pub const CLIENT_BACKOFF_QUICK_MAX_MS: u64 = 40;
 /// HTTP/2 flow-control windows of the SDK's connections.
 pub const CLIENT_STREAM_WINDOW_BYTES: u32 = 8 << 20;
 pub const CLIENT_CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// How long the client ignores hints to a leader that it could not reach. The time is short for a seed address, and
-/// long for any other, which is probably never reachable from this client.
-pub const CLIENT_AVOID_SEED_MS: u64 = 1_000;
-pub const CLIENT_AVOID_LEADER_MS: u64 = 30_000;
+/// The first and the longest pause before a leader that has failed is probed again. Requests use another node meanwhile.
+pub const CLIENT_LEADER_RETRY_FIRST_MS: u64 = 1_000;
+pub const CLIENT_LEADER_RETRY_MAX_MS: u64 = 30_000;
+/// A search for a node tries the next address after this long.
+pub const CLIENT_STAGGER_MS: u64 = 250;
+/// Streams and waits on one connection. HTTP/2 proxies allow at least 100, which leaves some for short calls.
+pub const CLIENT_LONG_CALLS_PER_CONNECTION: usize = 90;
 /// Size of the packages or results in one message, unless it has only one.
 pub const CLIENT_MESSAGE_BYTES: usize = 512 << 10;
 /// Outgoing messages buffered per stream. A stream with a small batch size buffers more.
 pub const CLIENT_STREAM_QUEUE: usize = 16;
 /// The default number of unconfirmed packages of a `Submitter`.
 pub const CLIENT_SUBMIT_WINDOW: usize = 4_096;
+/// A `Submitter` accepts no package while its unconfirmed payloads have this size.
+pub const CLIENT_SUBMIT_WINDOW_BYTES: usize = 64 << 20;
 /// How often a worker pings, and how much silence makes it consider its stream dead.
 pub const CLIENT_PING_EVERY_MS: u64 = 1_000;
 pub const CLIENT_SILENCE_MS: u64 = 3_000;
@@ -473,8 +478,11 @@ pub const CLIENT_CLOSE_TIMEOUT_MS: u64 = 1_000;
 pub const CLIENT_RESEND_MS: u64 = 50;
 /// A watch reconnects after receiving nothing for this long.
 pub const CLIENT_WATCH_SILENCE_MS: u64 = 3 * WATCH_BOOKMARK_MS;
-/// By default a worker prefetches as many packages as it finishes in this time.
+/// By default a worker prefetches as many packages as it finishes in this time plus two round trips, up to the second time.
 pub const CLIENT_PREFETCH_MS: u64 = 100;
+pub const CLIENT_PREFETCH_MAX_MS: u64 = 2_000;
+/// A prefetched package starts only this soon after a response. An unanswered recall revokes it after `RECALL_TIMEOUT_MS`.
+pub const CLIENT_START_WITHIN_MS: u64 = 750;
 /// Pending extensions per lease.
 pub const CLIENT_MAX_EXTENSIONS_WAITING: usize = 16;
 

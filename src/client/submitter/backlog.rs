@@ -14,13 +14,21 @@ use wharf_base::types::limits;
 
 use super::inbox::Receiver;
 use super::order::{Key, Stopped};
-use super::waiting::{Arrived, Waiting};
+use super::waiting::{Arrived, Progress, Waiting};
 use crate::Error;
 use crate::call::check_message_size;
 use crate::packages::retry_margin;
 
 /// Upper bound on the encoding overhead of a package in a request.
 const FRAMING_BYTES: usize = 32;
+
+/// The packages for which the error of a stream is final.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fails {
+    None,
+    Sent,
+    All,
+}
 
 /// The submitter's window bounds the total number of packages here.
 pub(super) struct Backlog {
@@ -45,6 +53,7 @@ pub(super) struct Backlog {
     /// No package expires before this time.
     pub expire_at: Option<Instant>,
     timeout: Duration,
+    pub progress: Option<Progress>,
     seq: u64,
     received: u64,
 }
@@ -64,6 +73,7 @@ impl Backlog {
             margin: Duration::ZERO,
             expire_at: None,
             timeout,
+            progress: None,
             seq: 0,
             received: 0,
         }
@@ -82,7 +92,7 @@ impl Backlog {
         self.unsent.extend(self.arrived.drain(..).map(|Arrived { package, keys, answer }| {
             self.received += 1;
             let (position, answer) = (self.received, Some(answer));
-            Waiting { package, keys, position, answer, deadline, refusal: None, unknown: false }
+            Waiting { package, keys, position, answer, deadline, is_final: false, refusal: None, unknown: false }
         }));
     }
 
@@ -99,7 +109,7 @@ impl Backlog {
             // An oversized package would break every stream that it is sent on.
             if let Err(error) = check_message_size(size).and_then(|()| self.stopped.check(&next.keys)) {
                 next.answer(Err(error));
-                self.inbox.free_slots(1);
+                self.inbox.free_slots(1, next.package.payload.len());
             } else if next.keys.awaited().iter().any(|key| self.busy().contains(key)) {
                 self.busy().extend(next.keys.owned());
                 self.held.push(next);
@@ -140,6 +150,12 @@ impl Backlog {
         }
     }
 
+    /// Records that a package has been confirmed.
+    pub fn confirmed(&mut self, position: u64, now: Instant) {
+        let position = self.progress.map_or(position, |progress| progress.position.min(position));
+        self.progress = Some(Progress { position, deadline: now + self.timeout });
+    }
+
     /// Records that the server refused packages in a response that took `round_trip`.
     pub fn refused(&mut self, error: &Error, round_trip: Duration, now: Instant) {
         self.refusal = (!error.is_unknown() && !error.is_transport()).then(|| error.clone());
@@ -147,14 +163,17 @@ impl Backlog {
         self.expire_at = Some(now);
     }
 
-    /// Queues everything in flight again after the stream ended with `error`. If that is `fatal`, fails all packages.
-    pub fn requeue(&mut self, error: &Error, fatal: bool, now: Instant) {
+    /// Queues everything in flight again after the stream ended with `error`, except what that `fails`.
+    pub fn requeue(&mut self, error: &Error, fails: Fails, maybe_applied: bool, now: Instant) {
         let sent = std::mem::take(&mut self.sent).into_values().flat_map(|(_, batch)| batch);
-        self.held.extend(sent.map(|waiting| Waiting { unknown: true, ..waiting }));
+        let first_sent = self.held.len();
+        self.held.extend(sent.map(|waiting| Waiting { unknown: waiting.unknown || maybe_applied, ..waiting }));
+        let sent = first_sent..self.held.len();
         self.refused(error, Duration::ZERO, now);
-        for waiting in self.held.iter_mut().chain(&mut self.unsent) {
-            if fatal {
-                (waiting.refusal, waiting.deadline) = (Some(error.clone()), now);
+        for (index, waiting) in self.held.iter_mut().chain(&mut self.unsent).enumerate() {
+            if fails == Fails::All || (fails == Fails::Sent && sent.contains(&index)) {
+                waiting.refusal = Some(error.clone());
+                waiting.give_up(now);
             } else if waiting.deadline > now {
                 waiting.refusal = None;
             }
@@ -165,15 +184,18 @@ impl Backlog {
     /// Fails the packages that are out of time, and the unsent ones that must follow them.
     pub fn expire(&mut self, now: Instant) {
         self.release();
+        let progress = self.progress.take();
+        self.unsent.iter_mut().for_each(|waiting| waiting.extend(progress));
         // A package in flight keeps its slot and its keys until the node responds or the stream breaks.
         for waiting in self.sent.values_mut().flat_map(|(_, batch)| batch) {
+            waiting.extend(progress);
             if waiting.answer.is_some() && waiting.deadline <= now {
                 waiting.unknown = true;
                 waiting.expire(None, &mut self.stopped);
             }
         }
         let mut kept = Vec::with_capacity(self.unsent.len());
-        let mut failed = 0;
+        let (mut failed, mut failed_bytes) = (0, 0);
         loop {
             while let Some(mut waiting) = self.unsent.pop_front() {
                 match self.stopped.check(&waiting.keys) {
@@ -187,7 +209,7 @@ impl Backlog {
                         continue;
                     }
                 }
-                failed += 1;
+                (failed, failed_bytes) = (failed + 1, failed_bytes + waiting.package.payload.len());
             }
             // Packages in the inbox may have been submitted before these failures. The window bounds this loop.
             if self.stopped.is_empty() || !self.inbox.take(&mut self.arrived) {
@@ -196,7 +218,7 @@ impl Backlog {
             self.queue_arrived();
         }
         self.unsent = kept.into();
-        self.inbox.free_slots(failed);
+        self.inbox.free_slots(failed, failed_bytes);
         if !self.stay_stopped {
             self.stopped = Stopped::default();
         }

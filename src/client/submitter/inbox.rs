@@ -4,16 +4,22 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
+use wharf_base::types::limits;
 
 /// The sending side.
 pub struct Inbox<T> {
     /// Each item takes a permit, which the receiver returns when done. Closed when the receiver is dropped.
     pub window: Semaphore,
+    /// The size of the items that hold permits.
+    pub bytes: AtomicUsize,
+    freed: Notify,
     /// `None` once the receiver is dropped.
     arrived: Mutex<Option<VecDeque<T>>>,
     waker: AtomicWaker,
@@ -24,11 +30,29 @@ pub struct Receiver<T>(Arc<Inbox<T>>);
 
 pub fn new<T>(window: usize) -> (Arc<Inbox<T>>, Receiver<T>) {
     let (window, arrived) = (Semaphore::new(window), Mutex::new(Some(VecDeque::new())));
-    let inbox = Arc::new(Inbox { window, arrived, waker: AtomicWaker::new() });
+    let inbox = Arc::new(Inbox {
+        window,
+        bytes: AtomicUsize::new(0),
+        freed: Notify::new(),
+        arrived,
+        waker: AtomicWaker::new(),
+    });
     (inbox.clone(), Receiver(inbox))
 }
 
 impl<T> Inbox<T> {
+    pub fn is_too_large(&self) -> bool {
+        self.bytes.load(SeqCst) >= limits::CLIENT_SUBMIT_WINDOW_BYTES && !self.window.is_closed()
+    }
+
+    pub async fn wait_until_smaller(&self) {
+        while let freed = self.freed.notified()
+            && self.is_too_large()
+        {
+            freed.await;
+        }
+    }
+
     pub fn put(&self, item: T) {
         let mut arrived = self.arrived.lock();
         let Some(items) = &mut *arrived else { return };
@@ -67,8 +91,11 @@ impl<T> Receiver<T> {
         .await;
     }
 
-    /// Returns the permits of `count` finished items.
-    pub fn free_slots(&self, count: usize) {
+    /// Returns the permits of `count` finished items, which had this size in total.
+    pub fn free_slots(&self, count: usize, bytes: usize) {
+        if self.0.bytes.fetch_sub(bytes, SeqCst) >= limits::CLIENT_SUBMIT_WINDOW_BYTES {
+            self.0.freed.notify_waiters();
+        }
         self.0.window.add_permits(count);
     }
 }
@@ -76,6 +103,7 @@ impl<T> Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         self.0.window.close();
+        self.0.freed.notify_waiters();
         let left = self.0.arrived.lock().take();
         drop(left);
     }
@@ -92,7 +120,7 @@ mod tests {
         let (inbox, inbox_rx) = new::<()>(2);
         inbox.window.try_acquire_many(2).expect("the window is empty").forget();
         assert!(inbox.window.try_acquire().is_err());
-        inbox_rx.free_slots(1);
+        inbox_rx.free_slots(1, 0);
         assert!(inbox.window.try_acquire().is_ok());
     }
 

@@ -34,13 +34,36 @@ pub(super) struct Waiting {
     /// None once the caller has received an outcome.
     pub answer: Option<Answer>,
     pub deadline: Instant,
+    /// It is not sent again, whatever happens to earlier packages.
+    pub is_final: bool,
     /// The retryable error of the last attempt.
     pub refusal: Option<Error>,
     /// An earlier attempt may have been applied.
     pub unknown: bool,
 }
 
+/// The confirmations since the deadlines were last extended.
+#[derive(Clone, Copy)]
+pub(super) struct Progress {
+    /// The earliest package among them.
+    pub position: u64,
+    /// One timeout after the latest of them.
+    pub deadline: Instant,
+}
+
 impl Waiting {
+    /// The timeout restarts whenever an earlier package is confirmed.
+    pub fn extend(&mut self, progress: Option<Progress>) {
+        if let Some(progress) = progress.filter(|progress| progress.position < self.position && !self.is_final) {
+            self.deadline = self.deadline.max(progress.deadline);
+        }
+    }
+
+    /// Makes the next `Backlog::expire` fail the package.
+    pub fn give_up(&mut self, now: Instant) {
+        (self.deadline, self.is_final) = (now, true);
+    }
+
     pub fn answer(&mut self, result: Result<SubmittedRef<'_>, Error>) {
         let result = result.map_err(|error| error.or_unknown(self.unknown));
         match self.answer.take() {

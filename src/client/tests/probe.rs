@@ -79,6 +79,7 @@ fn silent_and_other() -> (Fake, Fake, Client) {
     let net = Memory::default();
     let (silent, other) = (net.node("silent:1"), net.node("other:1"));
     silent.node.mute.send_replace(true);
+    *silent.node.leader.lock() = Some(silent.addr.clone());
     (silent, other, net.client("silent:1,other:1"))
 }
 
@@ -122,10 +123,7 @@ async fn a_submitter_does_not_wait_for_a_frozen_node_to_accept_its_stream() {
         let (_frozen, _leader, client) = frozen_and_leader();
         let (submitter, began) = (client.submitter().build(), Instant::now());
         submitter.submit(NewPackage::new("jobs", "first")).await.expect("accepted").await.expect("confirmed");
-        assert!(
-            began.elapsed() >= Duration::from_millis(limits::CLIENT_PROBE_AFTER_MS),
-            "it asked the frozen one first"
-        );
+        assert!(began.elapsed() >= Duration::from_millis(limits::CLIENT_STAGGER_MS), "it asked the frozen one first");
         began.elapsed()
     })
     .await;
@@ -139,10 +137,7 @@ async fn a_worker_does_not_wait_for_the_welcome_of_a_frozen_node() {
         let run = tokio::spawn(client.worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
         let _moved = leader.stream().await;
         run.abort();
-        assert!(
-            began.elapsed() >= Duration::from_millis(limits::CLIENT_PROBE_AFTER_MS),
-            "it asked the frozen one first"
-        );
+        assert!(began.elapsed() >= Duration::from_millis(limits::CLIENT_STAGGER_MS), "it asked the frozen one first");
         began.elapsed()
     })
     .await;
@@ -233,4 +228,28 @@ async fn a_busy_worker_detects_silence_before_its_next_regular_ping() {
         began.elapsed()
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prefetched_package_starts_only_soon_after_a_response() {
+    let net = Memory::default();
+    let (mut node, started) = (net.node("node:1"), Arc::new(Mutex::new(Vec::new())));
+    let seen = started.clone();
+    let run = tokio::spawn(net.client("node:1").worker(["jobs"]).run(move |delivery: worker::Delivery| {
+        seen.lock().push(delivery.fence);
+        async {
+            tokio::time::sleep(Duration::from_millis(limits::CLIENT_START_WITHIN_MS)).await;
+            Ok::<_, Failure>(())
+        }
+    }));
+    let mut stream = node.stream().await;
+    let hello = stream.hello().await;
+    stream.welcome(&hello, &[]).await;
+    stream.deliver(&[1, 2]).await;
+    tokio::time::sleep(Duration::from_millis(limits::RECALL_TIMEOUT_MS)).await;
+    assert_eq!(*started.lock(), [1], "a recall that was lost would have revoked the second");
+    assert_eq!(stream.done().await, [1]);
+    stream.settled(&[1]).await;
+    assert_eq!(stream.done().await, [2]);
+    run.abort();
 }

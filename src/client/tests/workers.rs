@@ -121,6 +121,7 @@ async fn a_worker_skips_a_dead_node_and_follows_goaway() {
 async fn a_worker_moves_to_the_leader_unless_it_is_unreachable() {
     let (mut follower, mut leader) = (Fake::start().await, Fake::start().await);
     *follower.node.leader.lock() = Some(leader.addr.clone());
+    *leader.node.leader.lock() = Some(leader.addr.clone());
     let run = tokio::spawn(follower.client().worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
     let mut stream = follower.stream().await;
     let hello = stream.hello().await;
@@ -132,9 +133,6 @@ async fn a_worker_moves_to_the_leader_unless_it_is_unreachable() {
     // From now on, the follower reports an unreachable leader.
     *follower.node.leader.lock() = Some(CLOSED_ADDR.to_owned());
     stream.respond(ToWorker::Goaway(Goaway { leader: String::new(), reason: "leadership ended".into() })).await;
-    let mut stream = follower.stream().await;
-    let hello = stream.hello().await;
-    stream.welcome(&hello, &[]).await;
     let mut stream = follower.stream().await;
     let hello = stream.hello().await;
     stream.welcome(&hello, &[]).await;

@@ -55,7 +55,7 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// The most packages that the session may hold.
+    /// The credit if it is fixed, as it always is for an inline handler.
     pub fn credit(&self) -> u32 {
         let default = limits::DEFAULT_MAX_IN_FLIGHT.max(self.concurrency.saturating_mul(2));
         self.max_in_flight.unwrap_or(default).min(limits::MAX_IN_FLIGHT_CEILING)
@@ -198,7 +198,7 @@ impl Builder {
 
     /// Sets a fixed limit on the packages that the worker holds, running and prefetched together.
     ///
-    /// By default the worker prefetches what it finishes in about 100 ms, up to a total of 64 or twice the concurrency.
+    /// By default the worker prefetches what it finishes in about 100 ms plus two round trips, up to a total of 1,000.
     pub fn max_in_flight(mut self, packages: u32) -> Self {
         self.worker.options.max_in_flight = Some(packages.max(1));
         self

@@ -127,18 +127,20 @@ impl Link {
     }
 }
 
-/// Attaches to the preferred node, and then to the leader if that node reports a different one.
+/// Attaches to the current node, and then to the leader if that is another one and answers promptly.
 async fn attach(client: &Client, greeting: Greeting, patience: Duration) -> Result<Attached, Error> {
+    let node = client.nodes.pick().await?;
     if !patience.is_zero() && client.nodes.seeks_leader() {
         // This costs the cluster much less than a session that is opened through a follower first.
-        let node = client.nodes.pick().await?;
         let status = client
             .status_of(&node.addr, WELCOME + 3 * patience)
             .await
             .inspect_err(|_| client.nodes.drop_connection(&node))?;
         client.nodes.set_leader(&status.leader_client_addr);
     }
+    client.nodes.await_leader().await;
     let (up, welcome) = attach_once(client, greeting.clone(), patience).await?;
+    client.nodes.await_leader().await;
     if client.nodes.other_leads(&up.node) {
         // A follower adds a hop to each message. Deliveries on the dropped stream are sent again.
         drop(up);
@@ -149,7 +151,7 @@ async fn attach(client: &Client, greeting: Greeting, patience: Duration) -> Resu
 
 /// Connects, sends a Hello and waits for the Welcome.
 async fn attach_once(client: &Client, greeting: Greeting, patience: Duration) -> Result<Attached, Error> {
-    let node = client.nodes.pick().await?;
+    let node = client.nodes.pick_for_long_call().await?;
     // Opening a session takes a commit, which may be slow. A node that has begun its response is alive.
     let bound = Duration::from_millis(limits::COMMIT_DEADLINE_MS);
     let greeted = timeout(bound, greet(client, node.clone(), greeting, WELCOME + 3 * patience));

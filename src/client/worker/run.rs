@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
@@ -34,6 +35,8 @@ use crate::backoff::Backoff;
 use crate::error::reason;
 use crate::probe::PROBE_INTERVAL;
 use crate::{Client, Error};
+
+const START_WITHIN: Duration = Duration::from_millis(limits::CLIENT_START_WITHIN_MS);
 
 /// The user's handler.
 pub(super) enum Handle {
@@ -115,7 +118,7 @@ impl Runner {
         let backoff = Backoff::new(client.nodes.env().random.clone());
         let capacity = options.concurrency.min(limits::MAX_IN_FLIGHT_CEILING) as usize;
         let ledger = Ledger::new(options.concurrency as usize);
-        let prefetch = options.max_in_flight.is_none().then(|| Prefetch::new(options.concurrency, options.credit()));
+        let prefetch = options.max_in_flight.is_none().then(|| Prefetch::new(options.concurrency));
         let (extend_request, extend_requests) = mpsc::channel(capacity.max(1));
         let (executions, subscription) = (Arc::default(), Subscription::new(&options));
         let greeting = greeting(&options, &subscription, prefetch.as_ref(), &ledger);
@@ -166,6 +169,14 @@ impl Runner {
                 Step::Drain => self.start_draining(now),
                 Step::Wake => {}
             }
+            // After a pause of this process, a revocation may be waiting behind the response that was just read.
+            if now.saturating_duration_since(self.contact) >= START_WITHIN {
+                while self.link.up().is_some()
+                    && let Some(link_event) = self.link.next().now_or_never()
+                {
+                    self.link_event(link_event, now)?;
+                }
+            }
             self.options.completed.store(self.summary.completed, Relaxed);
             // Let handlers that are about to finish run first, so that their results share a message.
             if !self.tasks.is_empty() {
@@ -185,7 +196,7 @@ impl Runner {
             self.ledger.tick(now);
             self.contact = self.link.up().map_or(self.contact, |up| up.last_response);
             match now.saturating_duration_since(self.contact) {
-                silence if silence < self.spread.start_within() => self.start_handlers(now),
+                silence if silence < START_WITHIN && self.link.up().is_some() => self.start_handlers(now),
                 silence if silence >= self.spread.cancel_after() && self.link.up().is_none() => {
                     self.signals.values().for_each(CancellationToken::cancel);
                 }
@@ -363,6 +374,9 @@ impl Runner {
             }
             Response::Settled(settled) => {
                 for outcome in settled.outcomes {
+                    if let Some(prefetch) = &mut self.prefetch {
+                        prefetch.settled(outcome.fence, now);
+                    }
                     if let Some(change) = self.ledger.outcome(outcome, now) {
                         self.changed(change);
                     }
@@ -463,7 +477,7 @@ impl Runner {
                 self.conclude(fence, result);
                 // A draining worker takes no more packages, so its credit is irrelevant.
                 if let Some(prefetch) = self.prefetch.as_mut().filter(|_| self.draining.is_none()) {
-                    self.credit_changed |= prefetch.finished(took, Instant::now());
+                    self.credit_changed |= prefetch.finished(fence, took, Instant::now());
                     self.ledger.recall(prefetch.surplus(self.ledger.waiting()));
                 }
             }
@@ -582,6 +596,8 @@ impl Runner {
         } else if now >= up.suspect_at() && self.client.probe_leader(&up.node) {
             self.client.nodes.drop_connection(&up.node);
             self.detach(Error::unreachable("the node stopped responding, and another node is the leader"), now);
+        } else if self.draining.is_none() && self.client.nodes.other_leads(&up.node) {
+            self.detach(Error::unreachable("moving to the leader"), now);
         }
     }
 

@@ -46,11 +46,6 @@ impl Spread {
         by_size.min(Duration::from_millis(limits::CLIENT_RECONNECT_SPREAD_MS)).min(self.session_grace * 3 / 5)
     }
 
-    /// After this long without a response, prefetched packages may have been reassigned and are not started.
-    pub fn start_within(&self) -> Duration {
-        Duration::from_millis(3 * limits::CLIENT_PING_EVERY_MS) + self.window()
-    }
-
     /// After this long without a response, running handlers are cancelled. A large fleet takes longer to reconnect.
     pub fn cancel_after(&self) -> Duration {
         self.session_grace + Duration::from_secs(if self.window().is_zero() { 10 } else { 40 })
