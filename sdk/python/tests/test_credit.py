@@ -39,3 +39,9 @@ def test_the_credit_recovers_after_a_very_slow_package():
         credit.record(0.0001)
         credit.adjust()
     assert credit.value > 100
+
+
+def test_the_credit_covers_the_round_trip_of_many_slow_handlers():
+    credit = Credit(100, None)
+    credit.record(1)
+    assert credit.adjust(round_trip=0.16) and credit.value >= 116

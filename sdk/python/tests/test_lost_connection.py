@@ -1,7 +1,7 @@
-"""Connections that go silent without closing, when there is only one address."""
+"""Connections that go silent without closing."""
 
-import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import grpc
 import pytest
@@ -24,6 +24,27 @@ def test_a_worker_reconnects_and_keeps_its_package(client, queue, link):
     worker.handler(queue)(lambda package: runs.append(package.id) or link.silence())
     with worker.background():
         assert runs == [client.submit(queue).wait(SOON).id]
+
+
+def test_a_consumer_returns_no_package_that_may_have_been_reassigned(node, client, queue, link, stack):
+    client.submit_many([NewPackage(queue), NewPackage(queue)])
+    consumer = stack.enter_context(wharf.Consumer(queue, link.addr, follow_leader=False, prefetch=2))
+    taken = consumer.get(SOON)
+    assert taken.is_held()
+    link.cut = True
+    until(lambda: not taken.is_held(0), "the silence")
+    assert consumer.get(0) is None
+    link.cut = False
+    assert consumer.get(SOON) and taken.is_held()
+
+
+def test_callers_that_give_up_early_still_leave_a_silent_node(node, queue, link, stack):
+    client = stack.enter_context(wharf.Client([link.addr, node.addr], follow_leader=False, timeout=1))
+    until(lambda: client.submit(queue) and link.connections)
+    link.cut = True
+    with suppress(wharf.DeadlineExceeded):
+        client.submit(queue)
+    client.submit(queue)
 
 
 def test_a_large_result_is_sent_again(client, queue, link):
@@ -61,34 +82,6 @@ def test_a_worker_leaves_a_silent_stream_on_a_live_connection(stack):
     worker.handler("jobs")(print)
     with worker.background():
         until(lambda: len(hellos) == 2, "a second stream")
-
-
-def test_a_cut_off_worker_cancels_its_handlers_and_starts_nothing(node, client, queue, link):
-    started, cancelled, gate = [], threading.Event(), threading.Event()
-    worker, successor = wharf.Worker(link.addr, follow_leader=False, concurrency=2), wharf.Worker(node.addr)
-    successor.handler(queue)(lambda _: "successor")
-
-    @worker.handler(queue)
-    def handle(package):
-        started.append(package.id)
-        if package.id == "long" and package.wait_cancelled(2 * SOON):
-            cancelled.set()
-        gate.wait(SOON)
-
-    *_, prefetched = client.submit_many(NewPackage(queue, id=id) for id in ("long", "short", "prefetched"))
-    with worker.background():
-        until(lambda: len(started) == 2)
-        link.cut = True
-        with successor.background():
-            assert prefetched.result(SOON) == "successor"
-            gate.set()
-            assert cancelled.wait(SOON)
-            client.wait(queue, "long", timeout=SOON)
-            client.wait(queue, "short", timeout=SOON)
-        link.silence()
-        link.cut = False
-        client.call(queue, id="later")
-    assert sorted(started) == ["later", "long", "short"]
 
 
 OUTAGE = """

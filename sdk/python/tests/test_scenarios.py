@@ -1,11 +1,8 @@
-"""Failures of nodes, workers and links, against real clusters."""
+"""Failures that concern Python's processes, GIL and gRPC library. tests/conformance has those of every client."""
 
 import asyncio
 import os
-import shutil
 import signal
-import threading
-from collections import Counter
 
 import pytest
 
@@ -47,40 +44,6 @@ BUSY = """
 """
 
 
-@pytest.mark.parametrize(("fault", "secure"), [("kill", False), ("kill", True), ("freeze", False)])
-def test_a_leader_change_reruns_and_loses_nothing(stack, fault, secure):
-    cluster, runs, gate = stack.enter_context(Cluster(nodes=3, secure=secure)), Counter(), threading.Event()
-    client = wharf.Client(cluster.addr, ca=cluster.ca, token=cluster.token)
-    client.create_queue("jobs")
-    token = cluster.run("token", "create", "worker", "--allow", "work:jobs") if secure else None
-    worker = wharf.Worker(cluster.addr, concurrency=4, ca=cluster.ca, token=token)
-
-    @worker.handler("jobs")
-    def handle(package):
-        runs[package.id] += 1
-        if package.id == "long":
-            gate.wait(SOON)
-
-    def packages():
-        for number in range(6000):
-            if number == 5000:
-                getattr(cluster, fault)(leader)
-            yield NewPackage("jobs", number)
-
-    leader = cluster.leader()
-    with worker.background(), client.watch("jobs", id_prefix="long") as events:
-        long = client.submit("jobs", id="long")
-        until(lambda: runs)
-        client.submit_many(packages())
-        client.call("jobs")
-        gate.set()
-        assert long.wait(SOON).attempts == 1
-        assert [events.next(SOON).package.state for _ in range(3)] == ["READY", "LEASED", "COMPLETED"]
-        client.seal_queue("jobs")
-        assert client.wait_queue("jobs", timeout=SOON).stats.completed == 6002
-    assert (len(runs), set(runs.values())) == (6002, {1})
-
-
 def test_a_pending_call_survives_the_leader(cluster):
     async def main():
         client = wharf.AsyncClient(cluster.addr)
@@ -98,50 +61,6 @@ def test_a_pending_call_survives_the_leader(cluster):
     asyncio.run(main())
 
 
-def test_a_running_client_and_worker_reconnect_to_a_restored_cluster(stack):
-    cluster, fences, gate = stack.enter_context(Cluster(secure=True)), [], threading.Event()
-    options = {"ca": cluster.ca, "token": cluster.token}
-    client, worker = wharf.Client(cluster.addr, **options), wharf.Worker(cluster.addr, **options)
-    client.create_queue("jobs")
-    worker.handler("jobs")(lambda package: fences.append(package.fence) or (gate.wait(SOON) and package.fence))
-
-    def cluster_id():
-        return client.rpc(proto.GetStatusRequest(), proto.GetStatusResponse, idempotent=True).cluster_id
-
-    with worker.background(), client.watch("jobs", states=["COMPLETED"]) as events:
-        running, old_id = client.submit("jobs"), cluster_id()
-        until(lambda: fences)
-        cluster.run("backup", "create", "backup")
-        cluster.kill(1)
-        shutil.rmtree(cluster.directory / "1")
-        cluster.run("backup", "restore", "backup", "--data-dir", "1")
-        cluster.start(1)
-        assert cluster_id() != old_id
-        gate.set()
-        assert running.result(SOON) > fences[0]
-        assert client.call("jobs") == fences[2]
-        with pytest.raises(wharf.RevisionCompacted):
-            events.next(SOON)
-
-
-def test_a_revoked_token_ends_the_worker_and_a_watch(stack, program, tmp_path):
-    cluster = stack.enter_context(Cluster(secure=True))
-    client = wharf.Client(cluster.addr, ca=cluster.ca, token=cluster.token)
-    client.create_queue("jobs")
-    submitted, token = client.submit("jobs"), cluster.run("token", "create", "app", "--allow", "work,read:jobs")
-    settings = {"QUEUE": "jobs", "WHARF_CA": cluster.ca}
-    revoked = program(GATED, cluster.addr, GATE=tmp_path / "never", WHARF_TOKEN=token, **settings)
-    revoked.expect("started")
-    with wharf.Client(cluster.addr, ca=cluster.ca, token=token).watch("jobs", states=["DEAD"]) as events:
-        cluster.run("token", "revoke", "app")
-        with pytest.raises(wharf.Unauthenticated, match="revoked"):
-            events.next(SOON)
-    assert revoked.wait() == 1
-    assert "has been revoked" in revoked.output
-    successor = program(GATED, cluster.addr, GATE=tmp_path, WHARF_TOKEN=cluster.token, **settings)
-    assert submitted.result(SOON) == successor.process.pid
-
-
 def test_the_worker_waits_for_the_cluster(caplog):
     cluster = Cluster()
     with pytest.raises(wharf.Unreachable) as caught:
@@ -155,15 +74,6 @@ def test_the_worker_waits_for_the_cluster(caplog):
             client.create_queue("jobs")
             assert client.call("jobs") == "ok"
             worker.stop(drain=False)
-
-
-def test_a_killed_worker_loses_its_package(node, client, queue, program, tmp_path):
-    submitted = client.submit(queue)
-    victim = program(GATED, node.addr, QUEUE=queue, GATE=tmp_path / "never")
-    victim.expect("started")
-    victim.process.kill()
-    successor = program(GATED, node.addr, QUEUE=queue, GATE=tmp_path)
-    assert submitted.result(SOON) == successor.process.pid
 
 
 def test_a_frozen_worker_cannot_use_its_stale_fence(node, client, queue, program, tmp_path):
@@ -238,8 +148,9 @@ def test_the_worker_stops_if_its_connection_process_dies(node, client, queue, pr
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("size", [750_000, pytest.param(4 << 20, marks=pytest.mark.full)])
-def test_a_slow_link(node, client, new_queue, stack, size):
+@pytest.mark.full
+def test_probes_do_not_mistake_a_slow_link_for_a_dead_node(node, client, new_queue, stack):
+    size = 4 << 20
     queue, runs = new_queue(max_payload=size, max_result=size), []
     links = [stack.enter_context(Tunnel(node.addr, ONE_MEGABIT)).addr for _ in range(2)]
     worker = wharf.Worker(links, follow_leader=False)
@@ -247,15 +158,6 @@ def test_a_slow_link(node, client, new_queue, stack, size):
     with worker.background():
         package = client.submit(queue, bytes(size)).wait(240)
     assert (len(package.result()), package.attempts, len(runs)) == (size, 1, 1)
-
-
-def test_a_leader_hint_cannot_lead_to_another_cluster(node, client, queue):
-    with Cluster(args=["--advertise-client", node.addr]) as intended, wharf.Client(intended.addr) as pinned:
-        pinned.create_queue(queue)
-        until(lambda: not pinned._context.nodes.verifying)
-        pinned.delete_queue(queue)
-        assert pinned.list_queues(queue) == []
-    assert client.get_queue(queue).name == queue
 
 
 def test_the_client_follows_a_verified_leader_hint(node, queue):

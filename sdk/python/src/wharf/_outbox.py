@@ -27,6 +27,7 @@ from ._tasks.app import App
 from ._tasks.task import AppPackage
 from ._tasks.worker import short_name
 from ._transport import status
+from ._transport.node import BATCH_BYTES as REQUEST_BYTES
 from ._transport.node import MAX_MESSAGE_BYTES
 from ._worker import signals
 from ._worker.runtime import Shutdown
@@ -228,13 +229,18 @@ class BaseRelay(ABC):
 
 
 def _requests(rows: Iterable[_Row]) -> Iterator[list[_Row]]:
-    """The cluster lets a group continue past a package whose input is missing, but the relay may retry that package."""
+    """Splits rows into requests of the usual size, which proxies accept."""
     request: list[_Row] = []
+    size = 0
     for row in rows:
+        if (size := size + row.package.ByteSize()) > REQUEST_BYTES and request:
+            yield request
+            request, size = [], row.package.ByteSize()
         request.append(row)
+        # The cluster lets a group continue past a package whose input is missing, but the relay may retry that package.
         if row.package.after and (row.package.group_key or row.package.unique_key):
             yield request
-            request = []
+            request, size = [], 0
     yield request
 
 

@@ -12,7 +12,7 @@ from .._clock import monotonic
 from .._convert import Duration, seconds
 from .._middleware import submitting
 from .._transport import status
-from .._transport.call import ATTEMPT_SECONDS, POLL_SECONDS, Context, Repeat, Retries, invoke, serialize
+from .._transport.call import ATTEMPT_SECONDS, POLL_SECONDS, Context, Repeat, Retries, find_node, invoke, serialize
 from .._transport.node import BATCH_BYTES, MAX_MESSAGE_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane
 from .._transport.operation import Operation, Signal
 from .._transport.stream import Stream
@@ -22,7 +22,8 @@ from . import order
 from .messages import fill_package, new_id
 
 BATCH_PACKAGES = 1000
-BATCHES_IN_FLIGHT = 4
+BATCHES_IN_FLIGHT = 32
+"""Up to 8 MiB, which is also the flow control window of the stream."""
 MAX_PACKAGE_BYTES = MAX_MESSAGE_BYTES - 2 * BATCH_BYTES
 """A package of this size still fits at the end of a batch."""
 
@@ -142,9 +143,10 @@ def _batches(packages: Iterable[NewPackage], trace: Mapping[str, str]) -> Iterat
 
 
 class _Pipeline:
-    """Keeps a few batches in flight, but only one for each ordering key.
+    """Keeps several batches in flight, but only one for each ordering key.
 
-    After a break, it resends the unconfirmed packages in order, with the same ids.
+    After a break, it resends the unconfirmed packages in order, with the same ids. The window then starts at one batch
+    and grows with each response, or a proxy that ends every stream after some bytes would do so before the first.
     """
 
     def __init__(self, context: Context, batches: Iterator[_Batch], timeout: float) -> None:
@@ -155,6 +157,7 @@ class _Pipeline:
         self.input_error: Exception | None = None
         self._patience = ATTEMPT_SECONDS
         self._sent_at = 0.0
+        self._window = BATCHES_IN_FLIGHT
         # By `seq`, in input order.
         self._pending: dict[int, _Batch] = {}
         # The keys of packages that failed for a retryable reason.
@@ -167,9 +170,14 @@ class _Pipeline:
         """After an error that ends the call, only a `finite` input is read to its end."""
         try:
             while (error := (yield from self._attempt())) is not None:
-                for batch in self._pending.values():
-                    batch.uncertain |= batch.in_flight and error.outcome_unknown
+                too_large, was_alone, self._window = error.reason == "MESSAGE_TOO_LARGE", self._window == 1, 1
+                for batch in self._in_flight():
+                    batch.uncertain |= error.outcome_unknown or (too_large and not was_alone)
                     batch.in_flight = False
+                    if too_large and was_alone:
+                        self._fail_batch(batch, error)
+                if too_large:  # A proxy may limit the size of the whole stream, so each batch gets its own chance.
+                    continue
                 self._refusal = None if error.outcome_unknown or status.is_transport(error) else error
                 yield from self._retries.pause(error)
         except Error as error:
@@ -181,11 +189,14 @@ class _Pipeline:
         return [self._results[position] for position in range(len(self._results))]
 
     def _fail_pending(self, error: Error) -> None:
-        for batch in self._pending.values():
-            outcome = order.with_outcome(error, batch.uncertain or batch.in_flight)
-            for index in range(len(batch.positions)):
-                self._fail(batch, index, outcome)
-        self._pending.clear()
+        for batch in list(self._pending.values()):
+            self._fail_batch(batch, error)
+
+    def _fail_batch(self, batch: _Batch, error: Error) -> None:
+        outcome = order.with_outcome(error, batch.uncertain or batch.in_flight)
+        for index in range(len(batch.positions)):
+            self._fail(batch, index, outcome)
+        del self._pending[batch.request.seq]
 
     def _fail(self, batch: _Batch, index: int, error: Error) -> None:
         package = batch.request.packages[index]
@@ -213,7 +224,11 @@ class _Pipeline:
 
     def _attempt(self) -> Operation[Error | None]:
         """Uses one stream until the input ends or the stream fails."""
-        stream = Stream(self._nodes, self._nodes.pick(Lane.UPLOADS), _METHOD, Signal())
+        if not self._pending and not self._read():
+            return None
+        signal = Signal()
+        node = yield from find_node(self._nodes, Lane.UPLOADS, signal, self._retries)
+        stream = Stream(self._nodes, node, _METHOD, signal)
         started = monotonic()
         # After this error, the other responses are awaited, because closing the stream would leave them unknown.
         overloaded = None
@@ -251,11 +266,11 @@ class _Pipeline:
             stream.close()
 
     def _check_silence(self, stream: Stream) -> None:
-        """Gives up a connection that has stayed silent for longer than the slowest link needs for the batches."""
+        """Gives up a connection that has stayed silent for longer than the slowest link needs for a batch."""
         since = max(stream.last_heard, self._sent_at)
         if (excess := monotonic() - since - self._patience) < 0:
             return
-        size = sum(batch.request.ByteSize() for batch in self._in_flight())
+        size = max((batch.request.ByteSize() for batch in self._in_flight()), default=0)
         if excess > size / SLOW_LINK_BYTES_PER_SECOND and not self._nodes.is_only_slow(stream.node, stream.last_heard):
             self._patience *= 2
             raise stream.timed_out()
@@ -266,14 +281,15 @@ class _Pipeline:
     def _send_more(self, stream: Stream) -> bool:
         """Fills the window, and returns whether any batch is unanswered."""
         self._send_ready(stream)
-        while len(self._pending) < BATCHES_IN_FLIGHT and self._read():
+        # The input may be slow, so responses go first.
+        while len(self._pending) < self._window and not (self._pending and stream.has_response()) and self._read():
             self._send_ready(stream)
         return bool(self._pending)
 
     def _send_ready(self, stream: Stream) -> None:
         """Sends batches in order, up to the first that must wait for a response."""
         for batch in [batch for batch in self._pending.values() if not batch.in_flight]:
-            if any(batch.follows(earlier) for earlier in self._in_flight()):
+            if len(sent := self._in_flight()) >= self._window or any(map(batch.follows, sent)):
                 return
             if not self._stopped.keys().isdisjoint(batch.awaited):
                 self._fail_stopped(batch)
@@ -302,6 +318,7 @@ class _Pipeline:
         """Stores the results of a batch. Returns the error if some of its packages must be sent again."""
         batch = self._pending[response.seq]
         batch.in_flight = False
+        self._window = min(self._window + 1, BATCHES_IN_FLIGHT)
         again: list[int] = []
         transient, uncertain = None, batch.uncertain
         for index, (position, result) in enumerate(zip(batch.positions, response.results, strict=True)):

@@ -7,7 +7,9 @@ from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
+from .._transport import search
 from .._transport.call import POLL_SECONDS, Context, Repeat, Retries
+from .._transport.node import Lane
 from .._transport.nodes import method_of
 from .._transport.operation import Operation, Signal
 from .._transport.stream import Stream
@@ -75,7 +77,10 @@ class Feed(Generic[T]):
         """Handles one response and returns True, or waits for a while and returns False."""
         nodes = self._context.nodes
         if (stream := self._stream) is None:
-            node = nodes.node(self._untried.pop()) if self._untried else nodes.pick()
+            node = nodes.node(self._untried.pop()) if self._untried else nodes.find(Lane.CALLS, self._signal)
+            if node is None:
+                yield self._signal, min(wait, search.POLL)
+                return False
             stream = self._stream = Stream(nodes, node, method_of(self._request), self._signal)
             stream.send(self._request.SerializeToString())
             stream.end_requests()

@@ -4,12 +4,37 @@ from __future__ import annotations
 
 import math
 
+from .._clock import monotonic
+
 MAX_CREDIT = 1000
 PREFETCH_SECONDS = 0.1
-"""The session prefetches what the worker finishes in this time, which bounds how long an urgent package waits."""
+MAX_PREFETCH_SECONDS = 2.0
 MAX_GROWTH = 4
 MAX_SAMPLE_SECONDS = 1.0
 """Per slot. A longer sample could not lower the prefetch further, and would take many fast packages to outweigh."""
+
+
+def prefetch_seconds(round_trip: float) -> float:
+    """The session prefetches what the worker finishes in this time, which bounds how long an urgent package waits."""
+    return min(PREFETCH_SECONDS + 2 * round_trip, MAX_PREFETCH_SECONDS)
+
+
+class RoundTrip:
+    """The time from a settlement to its outcome. It rises slowly and falls at once."""
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+        self._fence, self._since = 0, -math.inf
+
+    def start(self, fence: int) -> None:
+        # A lease that is lost gets no outcome.
+        if (now := monotonic()) - self._since > MAX_PREFETCH_SECONDS:
+            self._fence, self._since = fence, now
+
+    def stop(self, fence: int) -> None:
+        if fence == self._fence:
+            took, self._fence, self._since = monotonic() - self._since, 0, -math.inf
+            self.seconds = min(took, (3 * self.seconds + took) / 4) if self.seconds else took
 
 
 class Credit:
@@ -33,14 +58,16 @@ class Credit:
         """No handler has finished for this long, so the history no longer applies."""
         self._seconds, self._packages, self._measured = min(seconds, MAX_SAMPLE_SECONDS) * self._concurrency, 1, True
 
-    def adjust(self) -> bool:
+    def adjust(self, round_trip: float = 0) -> bool:
         """Updates `value` and returns True if the change is worth a Raft log entry."""
         if not (self._adaptive and self._measured):
             return False
         self._measured = False
-        prefetch = self._concurrency * PREFETCH_SECONDS * self._packages / max(self._seconds, 1e-9)
-        aim = min(self._concurrency + max(1, int(prefetch)), MAX_GROWTH * self.value, MAX_CREDIT)
-        if self.value / 2 < aim < min(2 * self.value, MAX_CREDIT) or aim == self.value:
+        rate = self._concurrency * self._packages / max(self._seconds, 1e-9)
+        prefetch = max(1, int(rate * prefetch_seconds(round_trip)))
+        aim = min(self._concurrency + prefetch, MAX_GROWTH * self.value, MAX_CREDIT)
+        starves = self.value < min(aim, self._concurrency + rate * round_trip)
+        if (self.value / 2 < aim < min(2 * self.value, MAX_CREDIT) and not starves) or aim == self.value:
             return False
         self.value = aim
         return True

@@ -15,6 +15,7 @@ from .._frames import CHECKPOINT, DONE, FAIL, RELEASE
 from .._transport import status
 from .._transport.node import BATCH_BYTES
 from ..errors import Error
+from .credit import RoundTrip
 from .link import Link
 
 BATCH_ITEMS = 1000
@@ -60,6 +61,7 @@ class Leases:
     def __init__(self, link: Link) -> None:
         self.by_fence: dict[int, Lease] = {}
         self.credit_withheld = False
+        self.round_trip = RoundTrip()
         self._link = link
         self._due: dict[int, Lease] = {}
         self._warn_at = 0.0
@@ -69,6 +71,7 @@ class Leases:
 
     def settle(self, lease: Lease, kind: int, children: int, body: bytes) -> None:
         lease.settlement, lease.children, lease.body = kind, children, body
+        self.round_trip.start(lease.fence)
         self._due[lease.fence] = lease
 
     def checkpoint(self, lease: Lease, data: bytes) -> None:
@@ -114,6 +117,7 @@ class Leases:
 
     def conclude(self, lease: Lease, kind: int, error: Error | None, now: float) -> None:
         if error is None and kind == lease.settlement:
+            self.round_trip.stop(lease.fence)
             self._forget(lease)
             return
         self._due[lease.fence] = lease

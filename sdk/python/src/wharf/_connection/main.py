@@ -7,7 +7,6 @@ import logging
 import os
 import signal
 import socket
-import time
 from contextlib import suppress
 
 from .. import _frames, proto
@@ -132,13 +131,10 @@ class Connection:
                 session.set_limit(free + long_running.get(session.index, 0) if contended else None)
 
     def _discover_leader(self) -> None:
-        """A follower would proxy the stream for its whole life, so it is worth one call to start at the leader."""
+        """One call is cheaper than starting a session at a follower and then moving it."""
         with suppress(Error):
             context = Context(self._nodes, DISCOVERY_SECONDS)
             run(invoke(context, proto.GetStatusRequest(), proto.GetStatusResponse, Repeat.READ))
-            deadline = monotonic() + DISCOVERY_SECONDS
-            while self._nodes.verifying and monotonic() < deadline:
-                time.sleep(0.005)
 
     @staticmethod
     def _has_settlements(session: Session) -> bool:

@@ -12,7 +12,7 @@ import grpc
 
 from .. import _frames, proto
 from .._transport import status
-from .._transport.backoff import LARGE_FLEET, Backoff, spread
+from .._transport.backoff import LARGE_FLEET, Backoff, fleet_window, spread
 from .._transport.node import BATCH_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane, Node
 from .._transport.nodes import Nodes
 from .._transport.operation import Signal
@@ -28,6 +28,7 @@ SHARED_PING_SECONDS = 0.4
 """A package starts only shortly after a response on each of the worker's sessions that has leases."""
 FIRST_PROBE_SECONDS = 0.25
 MAX_PROBE_SECONDS = 10.0
+FIND_POLL_SECONDS = 0.01
 WELCOME_SECONDS = 5.0
 SLOW_WELCOME_SECONDS = 12.0
 """Replaces `WELCOME_SECONDS` while the node answers probes. It doubles whenever it is exceeded."""
@@ -145,7 +146,8 @@ class Session:
             self._check_cut_off(now)
             return
         self._attached_until = now
-        if self._subscription.outdated and not self._draining:
+        assert self._stream is not None
+        if (self._subscription.outdated or self._nodes.other_leads(self._stream.node)) and not self._draining:
             self.disconnect()
             self.wake_at = now + spread(self._workers, self._session_grace)
             return
@@ -196,6 +198,9 @@ class Session:
             self._connect(now)
 
     def _connect(self, now: float) -> None:
+        if (node := self._nodes.find(Lane.CALLS, self._signal)) is None or self._nodes.leader_is_due():
+            self.wake_at = now + FIND_POLL_SECONDS
+            return
         settings = self._settings
         self._hello_credit = self._wanted_credit() or 1  # 0 would mean the default.
         hello = proto.Hello(
@@ -211,7 +216,7 @@ class Session:
             max_silence={"seconds": self._link_silence},
         )
         self._subscription.fill(hello)
-        self._stream = Stream(self._nodes, self._nodes.pick(), _WORK, self._signal)
+        self._stream = Stream(self._nodes, node, _WORK, self._signal)
         self._send(proto.WorkRequest(hello=hello))
         self._sent_at, self.wake_at = now, math.inf
 
@@ -232,7 +237,7 @@ class Session:
         self._finish_uploads(now)
         for request in self.leases.requests(now, self._upload):
             self._send(request)
-        if self._credit.adjust():
+        if self._credit.adjust(self.leases.round_trip.seconds):
             self._set_credit()
 
     def _await_welcome(self, stream: Stream, waited: float) -> None:
@@ -266,6 +271,7 @@ class Session:
             case "pong":
                 # After a failover, the fleet looks small until it has reconnected.
                 self._workers = max(response.pong.workers, self._workers - self._workers // 16)
+                self._nodes.fleet_window = fleet_window(self._workers, self._session_grace)
                 self._subscription.repeats.clear()
                 if not self._large_deliveries and now - self._welcomed_at > WELCOME_SECONDS:
                     self._link_silence = LINK_SILENCE_SECONDS

@@ -88,12 +88,16 @@ class Calls:
         rejection = _rejection if isinstance(request, proto.SubmitRequest) else None
         nodes, deadline, unknown = self.nodes, monotonic() + timeout, False
         publishes = rejection or isinstance(request, proto.PublishRequest)
-        if publishes and "gevent.monkey" not in sys.modules and len(data := serialize(request)) <= BATCH_BYTES:
+        may_block = "gevent.monkey" not in sys.modules and not nodes.needs_search()
+        if publishes and may_block and len(data := serialize(request)) <= BATCH_BYTES:
             node, limit = nodes.pick(), min(BLOCKING_SECONDS, timeout / 2) + wall_clock_lag()
             method: Any = node.channel.unary_unary(method_of(request))
             try:
                 data, call = method.with_call(data, timeout=limit, metadata=nodes.metadata(node))
-            except grpc.RpcError as failed:
+            except BaseException as failed:
+                nodes.abandoned(node)  # Also if a signal handler has interrupted the call.
+                if not isinstance(failed, grpc.RpcError):
+                    raise
                 unknown = status.from_call(failed, node.address).outcome_unknown
             else:
                 nodes.succeeded(node, call)

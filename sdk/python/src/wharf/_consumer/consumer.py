@@ -8,6 +8,7 @@ import math
 import os
 import socket
 import threading
+import time
 import traceback
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
@@ -29,6 +30,8 @@ from . import frames, process
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
+
+HELD_POLL_SECONDS = 0.01
 
 log = logging.getLogger("wharf")
 
@@ -74,6 +77,20 @@ class Received:
         """True if the package was cancelled, or may have been given to another consumer."""
         self._consumer._catch_up()
         return self._lost is not None or self._cut_off
+
+    def is_held(self, timeout: Duration = 3) -> bool:
+        """True if the cluster cannot have taken the package back. Call it before you start one that has waited.
+
+        If the cluster is silent, it waits for a response, but not beyond `timeout` from the start of the silence.
+        """
+        consumer = self._consumer
+        while self._lost is None and monotonic() > (until := consumer._may_start_until):
+            consumer._catch_up()
+            if consumer._may_start_until == until and monotonic() > until + seconds(timeout):
+                return False
+            if monotonic() > consumer._may_start_until:
+                time.sleep(HELD_POLL_SECONDS)
+        return self._lost is None
 
     def text(self) -> str:
         """The payload as UTF-8 text."""
@@ -138,8 +155,8 @@ class Consumer:
             queues: One queue, or up to 64.
             addr: Node addresses, as a list or comma-separated. Default: `WHARF_ADDR`, or else `127.0.0.1:7411`.
             prefetch: Most packages that are delivered and not yet acknowledged, up to 1,000.
-            read_ahead: While acknowledgements are fast, also lease what the consumer takes in about 100 ms. Those
-                packages are released if they wait for half a second.
+            read_ahead: While acknowledgements are fast, also lease what the consumer takes in 100 ms plus two round
+                trips. Those packages are released if they wait for half a second plus four round trips.
             name: Name in `wharf worker list`. Default: `WHARF_WORKER`, or else the host name and process id.
             labels: Metadata for `wharf worker list`.
             connect_timeout: Time limit of the first connection. Later, the consumer reconnects indefinitely.
@@ -160,7 +177,7 @@ class Consumer:
         self._lock, self._reading = threading.RLock(), threading.RLock()
         self._offered: dict[int, Received] = {}
         self._taken: dict[int, Received] = {}
-        self._latest_fence = 0
+        self._latest_fence, self._may_start_until = 0, 0.0
         self._errors: deque[Error] = deque()
         self._generation, self._pid = 0, os.getpid()
         self._ready = self._ended = self._closing = False
@@ -261,7 +278,7 @@ class Consumer:
     def _take(self) -> Received | None:
         with self._lock:
             offered = self._offered
-            package = next((package for package in offered.values() if not package._cut_off), None)
+            package = next(iter(offered.values()), None) if monotonic() <= self._may_start_until else None
             if package is not None:
                 self._taken[package.fence] = package
                 self._latest_fence = package.fence
@@ -310,11 +327,13 @@ class Consumer:
         return True
 
     def _handle(self, frame: _frames.Frame) -> None:
-        kind, fence, count, _, body = frame
+        kind, fence, count, value, body = frame
         if kind == frames.OFFER:
             if fence == self._generation:
                 delivery = proto.Delivery.FromString(body)
                 self._offered[delivery.fence] = Received(self, delivery)
+        elif kind == _frames.TICK:
+            self._may_start_until = value
         elif kind == _frames.REVOKE:
             if package := self._offered.pop(fence, None) or self._taken.pop(fence, None):
                 package._lost = body.decode()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .._connection.session import Session
+from .._connection.session import PING_SECONDS, SHARED_PING_SECONDS, Session
 from .._connection.subscription import Subscription
 from .._transport import status
 from ..errors import Error
@@ -25,6 +25,10 @@ class ConsumerSession(Session):
             self._subscription = Subscription({queue: [] for queue in queues})
             self.disconnect()
             self.wake_at = 0
+
+    def tick(self, now: float) -> None:
+        self._ping_seconds = SHARED_PING_SECONDS if self.leases.by_fence else PING_SECONDS
+        super().tick(now)
 
     def step(self, now: float) -> None:
         super().step(now)

@@ -14,9 +14,15 @@ from typing import Any
 
 from .. import _frames, proto
 from .._clock import monotonic
-from .._connection.credit import MAX_CREDIT
+from .._connection.credit import MAX_CREDIT, prefetch_seconds
 from .._connection.link import Link
-from .._connection.main import GOODBYE_SECONDS, STOPPED_CHECK_SECONDS, TICK_SECONDS
+from .._connection.main import (
+    FROZEN_SECONDS,
+    GOODBYE_SECONDS,
+    START_WINDOW_SECONDS,
+    STOPPED_CHECK_SECONDS,
+    TICK_SECONDS,
+)
 from .._connection.session import Settings
 from .._transport import status
 from .._transport.operation import Signal
@@ -88,6 +94,7 @@ class Supplier:
         self._generation = self._settled = self._read_ahead = 0
         self._ticked_at = self._checked_at = self._stepped_at = self._subscribed_at = self._fast_at = monotonic()
         self._ready_by: float | None = self._ticked_at + values["connect_timeout"]
+        self._measured_at, self._may_start_until = self._ticked_at, 0.0
         self._exit_at = math.inf
         self._retiring = self._stopped = False
 
@@ -133,9 +140,12 @@ class Supplier:
         return not (dead and 0 < session.leases.unsettled() == len(session.leases.by_fence))
 
     def _step(self, session: ConsumerSession, now: float) -> None:
+        if now - self._ticked_at > FROZEN_SECONDS and session.attached:
+            session.disconnect()  # Responses that are waiting may be out of date.
         tick = now - self._ticked_at >= TICK_SECONDS
         if tick:
-            self._measure(now)
+            self._ticked_at = now
+            self._measure(now, session.leases.round_trip.seconds)
             session.tick(now)
         if tick or not self._queues or not session.limit:  # Each change of the credit is a log entry.
             session.set_limit(min(self._prefetch + self._read_ahead, MAX_CREDIT) if self._queues else 0)
@@ -155,19 +165,26 @@ class Supplier:
             self._retiring = True
             session.drain()
 
-    def _measure(self, now: float) -> None:
-        """Reads one tick's worth of packages ahead while the round trip to the cluster would limit the consumer."""
-        per_tick = int(self._settled * TICK_SECONDS / (now - self._ticked_at))
-        self._ticked_at, self._settled = now, 0
-        if self._may_read_ahead and per_tick >= max(MIN_READ_AHEAD, 2 * self._prefetch):
+    def _measure(self, now: float, round_trip: float) -> None:
+        """Reads ahead while the consumer is fast, or while the round trip to the cluster would limit it."""
+        if (elapsed := now - self._measured_at) < (period := prefetch_seconds(round_trip)):
+            return
+        rate, self._measured_at, self._settled = self._settled / elapsed, now, 0
+        ahead = int(rate * period)
+        is_fast = ahead >= max(MIN_READ_AHEAD, 2 * self._prefetch)
+        if self._may_read_ahead and (is_fast or 2 * rate * round_trip >= self._prefetch):
             self._fast_at = now
-            if not per_tick / 2 < self._read_ahead < per_tick * 2:
-                self._read_ahead = per_tick
+            if not ahead / 2 < self._read_ahead < ahead * 2:
+                self._read_ahead = ahead
         elif now - self._fast_at > MAX_WAITING_SECONDS / 2:
             self._read_ahead = 0
 
     def _offer(self, session: ConsumerSession, now: float) -> None:
         waiting, offered = self._link.waiting, self._link.offered
+        until = session.heard_at + START_WINDOW_SECONDS
+        if session.attached and session.leases.by_fence and until > self._may_start_until + TICK_SECONDS:
+            self._may_start_until = until
+            self._link.send(_frames.TICK, value=until)
         while waiting:
             fence, (since, delivery) = next(iter(waiting.items()))
             wanted = delivery.package.queue in self._queues
@@ -176,7 +193,7 @@ class Supplier:
             if wanted and len(offered) < self._prefetch:
                 offered[fence] = delivery
                 self._link.send(frames.OFFER, self._generation, body=delivery.SerializeToString())
-            elif wanted and now - since < MAX_WAITING_SECONDS:
+            elif wanted and now - since < MAX_WAITING_SECONDS + 4 * session.leases.round_trip.seconds:
                 return
             else:
                 session.leases.settle(session.leases.by_fence[fence], _frames.RELEASE, 0, b"")

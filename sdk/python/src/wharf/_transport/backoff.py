@@ -32,7 +32,11 @@ class Backoff:
         return max(step * _random.uniform(0.5, 1), requested or 0)
 
 
+def fleet_window(workers: int, session_grace: float) -> float:
+    """The time over which a large fleet spreads its reconnects. It is 0 in a small fleet."""
+    return min(max(workers - LARGE_FLEET, 0) * SPREAD_PER_WORKER, MAX_SPREAD, session_grace * 0.6)
+
+
 def spread(workers: int, session_grace: float) -> float:
-    """Returns a random pause that keeps a large fleet from reconnecting all at once. It is 0 in a small fleet."""
-    window = min(max(workers - LARGE_FLEET, 0) * SPREAD_PER_WORKER, MAX_SPREAD, session_grace * 0.6)
-    return _random.uniform(0, window)
+    """Returns a random pause within that time."""
+    return _random.uniform(0, fleet_window(workers, session_grace))

@@ -17,9 +17,9 @@ from .._clock import monotonic
 from .._convert import Duration, seconds
 from .._middleware import SubmitMiddleware
 from ..errors import DeadlineExceeded, Error, TlsError, UsageError
-from . import status
+from . import search, status
 from .backoff import Backoff
-from .node import BATCH_BYTES, MAX_MESSAGE_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane
+from .node import BATCH_BYTES, MAX_MESSAGE_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane, Node
 from .nodes import Nodes, method_of
 from .operation import Operation, Signal, sleep
 
@@ -93,6 +93,16 @@ class Retries:
         return self.deadline - monotonic()
 
 
+def find_node(nodes: Nodes, lane: Lane, signal: Signal, retries: Retries) -> Operation[Node]:
+    while (node := nodes.find(lane, signal)) is None:
+        if retries.left() <= 0:
+            late = DeadlineExceeded(f"no node responded in time: {', '.join(nodes.config.addresses)}")
+            late.reason = "DEADLINE"
+            raise retries.final(late)
+        yield signal, min(retries.left(), search.POLL)
+    return node
+
+
 def serialize(request: Message) -> bytes:
     data = request.SerializeToString()
     if len(data) > MAX_MESSAGE_BYTES:
@@ -145,10 +155,11 @@ def _retry(
     per_attempt += len(data) / SLOW_LINK_BYTES_PER_SECOND
     retries = Retries(nodes, timeout, repeat)
     while True:
-        started, signal = monotonic(), Signal()
-        allowed = max(min(per_attempt, retries.left()), 0.001)
+        signal = Signal()
         try:
-            node = nodes.pick(lane)
+            node = yield from find_node(nodes, lane, signal, retries)
+            node = nodes.for_long_call(node, signal) if waits else node
+            started, allowed = monotonic(), max(min(per_attempt, retries.left()), 0.001)
             call = nodes.start(node, method, data, None if allowed == math.inf else allowed)
         except UsageError as closed:
             raise retries.final(closed) from None
@@ -161,7 +172,10 @@ def _retry(
                     error = status.unresponsive(node.address)
                     break
         finally:
+            if not waits and not search.has_answered(call) and monotonic() - started >= search.STAGGER:
+                nodes.abandoned(node)
             call.cancel()
+            node.long_calls.discard(signal)
         if error is not None:
             nodes.timed_out(node, started)
         elif call.code() is grpc.StatusCode.OK:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import weakref
 from typing import Any
 
 import grpc
@@ -16,6 +17,8 @@ MAX_MESSAGE_BYTES = 16 << 20
 BATCH_BYTES = 256 << 10
 """Batches end at this size, which also keeps them below the server's limit of 65,536 items per message."""
 SLOW_LINK_BYTES_PER_SECOND = 100_000
+MAX_LONG_CALLS = 90
+"""Streams and waits on one connection. HTTP/2 proxies allow at least 100, which leaves some for short calls."""
 HANDSHAKE_SECONDS = 10
 """The server's own limit. It leaves time to replace a stuck connection within the default failover grace period."""
 
@@ -31,11 +34,17 @@ class Lane(enum.Enum):
 class Node:
     """The channel closes when the last reference is dropped, so calls that are in progress can finish."""
 
-    def __init__(self, config: Config, credentials: Credentials, address: str, lane: Lane) -> None:
+    def __init__(
+        self, config: Config, credentials: Credentials, address: str, lane: Lane, extra_of: Node | None = None
+    ) -> None:
         green.prepare()
         self.credentials = credentials
         self.address = address
         self.lane = lane
+        self.long_calls: weakref.WeakSet[object] = weakref.WeakSet()
+        self.extras: weakref.WeakSet[Node] = weakref.WeakSet()
+        """Further connections for the long calls that exceed the limit of this one."""
+        self.extra_of = extra_of
         # gRPC sends a keepalive only while it receives nothing, so a slow download is safe. During an upload, the
         # keepalive waits behind the data.
         longest_upload_ms = 1000 * MAX_MESSAGE_BYTES // SLOW_LINK_BYTES_PER_SECOND
@@ -56,6 +65,8 @@ class Node:
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.enable_http_proxy", 0),
             ("grpc.service_config_disable_resolution", 1),
+            # Otherwise every connection to a name would go to its first address, even if that node is cut off.
+            ("grpc.service_config", '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'),
             ("grpc.primary_user_agent", f"wharf-python/{__version__}"),
         ]
         if config.tls:
@@ -66,12 +77,19 @@ class Node:
 
     def is_connecting(self) -> bool:
         """Whether a connection attempt is in progress. It gets `HANDSHAKE_SECONDS`, even if no call waits for it."""
+        return self._state(connect=False) in grpc.ChannelConnectivity.CONNECTING.value
+
+    def connect(self) -> bool:
+        """Starts to connect, and returns whether the node has answered."""
+        return self._state(connect=True) in (*grpc.ChannelConnectivity.READY.value, None)
+
+    def _state(self, connect: bool) -> int | None:
         # The public `subscribe` would poll in a thread per channel, which makes `fork` unsafe.
         channel: Any = self.channel
         while hasattr(channel, "_channel"):  # Instrumentation adds a wrapper per interceptor.
             channel = channel._channel
         try:
-            state: int = channel.check_connectivity_state(False)
+            state: int = channel.check_connectivity_state(connect)
         except (AttributeError, ValueError):  # The channel is of an unknown type, or closed.
-            return False
-        return state in grpc.ChannelConnectivity.CONNECTING.value
+            return None
+        return state

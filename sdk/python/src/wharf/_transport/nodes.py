@@ -1,4 +1,7 @@
-"""Chooses the node for each call: the leader if it is known, or else the configured addresses (seeds) in turn.
+"""Chooses the node for each call, by the rules of docs/reference/client-protocol.md.
+
+Calls go to the current address. If there is none, they wait for a search among the configured addresses (seeds). When a
+response names another leader, that becomes the current address once it has answered.
 
 Only the seeds are trusted to be the right cluster. Behind a tunnel, the leader's advertised address can be unreachable
 or belong to another cluster. It is therefore verified before use, and every request to it names the cluster's id.
@@ -23,17 +26,22 @@ from .._config import Config
 from ..errors import Error, Unavailable, UsageError
 from . import status
 from .credentials import CredentialFiles
-from .node import Lane, Node
+from .node import MAX_LONG_CALLS, Lane, Node
+from .operation import Signal
+from .probe import PROBE_TIMEOUT, Probe
+from .search import STAGGER, Search, has_answered
 
 PROBE_AFTER = 1.0
 """Seconds of silence after which a caller asks whether the node is alive."""
-PROBE_TIMEOUT = 1.5
 MAX_PROBE_TIMEOUT = 12.0
 WIDEN_PROBE_AFTER = 0.25
 VERIFY_TIMEOUT = 20.0
 """Covers a queued handshake and a slow response. Calls use the seeds meanwhile."""
-AVOID_SEED = 1.0
-AVOID_HINT = 30.0
+CONNECTIONS_PER_SEARCH = 4
+"""To the only address, which may be that of a load balancer or a name with several addresses."""
+FIRST_RETRY = 1.0
+LONGEST_RETRY = 30.0
+"""The pause before a leader that has failed is tried again doubles up to this."""
 _GET_STATUS = proto.METHODS["wharf.v1.GetStatusRequest"]
 
 # A forked child must neither use nor close its parent's channels, and dropping the last reference would close them.
@@ -55,9 +63,13 @@ class Nodes:
         self._credentials = CredentialFiles(config)
         self._cursor = 0
         self._cluster: str | None = None
-        self._leader: str | None = None
-        self._latest_hint = ""
-        self._avoided_until: dict[str, float] = {}
+        self._current: str | None = None
+        self._leader = ""  # The latest hint.
+        self._maybe_cut_off = False
+        self._following_since: float | None = None
+        self._failed_leader, self._retry_pause, self._retry_at = "", 0.0, 0.0
+        self.fleet_window = 0.0
+        """The time over which a large fleet spreads its reconnects. Its searches are slower."""
         self._probe_timeouts: dict[str, float] = {}
         self._closed = False
         self._reset()
@@ -66,17 +78,65 @@ class Nodes:
         self._lock = threading.RLock()
         self._open: dict[tuple[str, Lane], Node] = {}
         self._all: weakref.WeakSet[Node] = weakref.WeakSet()
-        self._probes: weakref.WeakKeyDictionary[Node, _Probe] = weakref.WeakKeyDictionary()
+        self._probes: weakref.WeakKeyDictionary[Node, Probe] = weakref.WeakKeyDictionary()
+        self._search: Search | None = None
         self.verifying: set[str] = set()
         self._pid = os.getpid()
 
     def _check_fork(self) -> None:
         if self._pid != os.getpid():
-            _inherited.append((list(self._all), self._probes))
+            _inherited.append((list(self._all), self._probes, self._search))
             self._reset()
 
     def pick(self, lane: Lane = Lane.CALLS) -> Node:
-        return self.node(self._leader or self.config.addresses[self._cursor], lane)
+        """Returns the best node that is known now. Callers that can wait use `find`."""
+        self._check_fork()
+        with self._lock:
+            self._approach_leader(lane)
+            return self.node(self._current or self._candidates()[0], lane)
+
+    def needs_search(self) -> bool:
+        return self._current is None and (len(self.config.addresses) > 1 or self._maybe_cut_off)
+
+    def find(self, lane: Lane, signal: Signal) -> Node | None:
+        """Returns None during a search. Call it again when the signal is set, or after `search.POLL`."""
+        self._check_fork()
+        with self._lock:
+            if self.needs_search():
+
+                def ask(address: str, timeout: float) -> tuple[Node, Any]:
+                    if self._search and any(node.address == address for node, _ in self._search.probes):
+                        self._disconnect(address)
+                    return (node := self.node(address, lane)), self.ask_status(node, timeout)
+
+                addresses = self._candidates() * (1 if len(self.config.addresses) > 1 else CONNECTIONS_PER_SEARCH)
+                search = self._search = self._search or Search(addresses, self._stagger(), ask)
+                if (found := search.advance(signal)) is None:
+                    return None
+                self._conclude(search, found)
+            return self.pick(lane)
+
+    def for_long_call(self, node: Node, call: object) -> Node:
+        """Returns a connection to the same address with capacity for `call`, and adds that to its `long_calls`."""
+        with self._lock:
+            carrier = next((each for each in (node, *node.extras) if len(each.long_calls) < MAX_LONG_CALLS), None)
+            if carrier is None:
+                carrier = Node(self.config, node.credentials, node.address, node.lane, extra_of=node)
+                node.extras.add(carrier)
+                self._all.add(carrier)
+            carrier.long_calls.add(call)
+            return carrier
+
+    def other_leads(self, node: Node) -> bool:
+        """Whether the leader has answered at another address."""
+        with self._lock:
+            self._approach_leader(node.lane)
+            return self._current == self._leader != node.address
+
+    def leader_is_due(self) -> bool:
+        """Whether a stream that is costly to move should wait, because the leader will probably answer soon."""
+        since = self._following_since
+        return since is not None and monotonic() - since < self._stagger()
 
     def node(self, address: str, lane: Lane = Lane.CALLS) -> Node:
         self._check_fork()
@@ -92,7 +152,7 @@ class Nodes:
     def close(self) -> None:
         self._check_fork()
         with self._lock:
-            self._closed = True
+            self._closed, self._search = True, None
             nodes, self._open = list(self._all), {}
         for node in nodes:
             node.channel.close()
@@ -117,7 +177,14 @@ class Nodes:
                 raise UsageError("the client is closed") from None
             raise
 
+    def ask_status(self, node: Node, timeout: float, with_token: bool = True) -> Any:
+        return self.start(node, _GET_STATUS, b"", timeout, with_token)
+
     def succeeded(self, node: Node, call: Any) -> None:
+        if self._current is None:
+            with self._lock:
+                if self._search is None and self._is_open(node):
+                    self._current = self._current or node.address
         self._probe_timeouts.pop(node.address, None)
         self._learn(node, dict(call.initial_metadata() or ()))
 
@@ -140,43 +207,48 @@ class Nodes:
 
     def report(self, node: Node, error: Error) -> None:
         with self._lock:
-            if status.is_transport(error):
-                # A late report about an earlier connection must not affect its replacement.
-                if self._open.get((node.address, node.lane)) is node:
+            # A node without a leader may be cut off, and the same address may lead to another one next time.
+            if status.is_transport(error) or error.reason == "NO_LEADER":
+                if self._is_open(node):
+                    self._maybe_cut_off = error.reason == "NO_LEADER"
                     self._disconnect(node.address)
-                    self._avoid(node.address, briefly=error.reason != "WRONG_CLUSTER")
+                    self._postpone(node.address)
                     self._leave(node.address)
             elif error.code == "UNAVAILABLE":
                 self._leave(node.address)
+
+    def abandoned(self, node: Node) -> None:
+        """A caller has stopped waiting for a response. The next call first checks that the node is alive."""
+        with self._lock:
+            if self._current == node.address and len(self.config.addresses) > 1:
+                self._current = None
 
     def timed_out(self, node: Node, silent_since: float) -> None:
         """Moves on to another node, and closes the connection to this one unless it is only slow."""
         address = node.address
         with self._lock:
-            if self._open.get((address, node.lane)) is not node:
+            if not self._is_open(node):
                 return
-            if not self.is_only_slow(node, silent_since):
+            probe = self._probes.get(node)
+            # The node's NO_LEADER would have come just before the deadline, which is too late on a long link.
+            self._maybe_cut_off = bool(probe and probe.started >= silent_since and probe.found_no_leader())
+            if self._maybe_cut_off:
+                self._disconnect(address)
+            elif not self.is_only_slow(node, silent_since):
                 self._disconnect(address)
                 timeout = self._probe_timeouts.get(address, PROBE_TIMEOUT)
                 self._probe_timeouts[address] = min(2 * timeout, MAX_PROBE_TIMEOUT)
-            self._avoid(address, briefly=True)
+            self._postpone(address)
             self._leave(address)
 
-    def follow(self, address: str) -> None:
+    def follow(self, address: str, lane: Lane = Lane.CALLS) -> None:
         """Takes a hint about the leader's address."""
-        self._latest_hint = address or self._latest_hint
-        if address == self._leader or not address or not self.config.follow_leader:
-            return
-        with self._lock:
-            if self._closed or self._is_avoided(address) or self._is_connecting(address):
-                return
-            if address in self.config.addresses:
-                self._set_leader(address)
-            elif self._cluster and address not in self.verifying and self.config.may_connect(address):
-                node = self.node(address)
-                call = self.start(node, _GET_STATUS, b"", VERIFY_TIMEOUT, with_token=False)
-                self.verifying.add(address)
-                call.add_done_callback(lambda call: self._verified(node, call))
+        if address and address != self._leader and self.config.follow_leader:
+            with self._lock:
+                self._leader, self._following_since = address, None
+                wanted = {self._current, address, *self.config.addresses}
+                self._open = {key: node for key, node in self._open.items() if node.address in wanted}
+                self._approach_leader(lane)
 
     def is_unresponsive(self, node: Node, silent_since: float, response_due: bool = False) -> bool:
         """Whether a silent node has failed a probe that another node passed. Call it repeatedly while waiting.
@@ -197,13 +269,54 @@ class Nodes:
                     return True
             if probe is None or (probe.done() and now - probe.started >= PROBE_AFTER):
                 timeout = self._probe_timeouts.get(node.address, PROBE_TIMEOUT)
-                self._probes[node] = _Probe(self, node, timeout, self.is_only_slow(node, silent_since))
+                self._probes[node] = Probe(self, node, timeout, self.is_only_slow(node, silent_since))
         return False
 
     def is_only_slow(self, node: Node, silent_since: float) -> bool:
         """Whether a silent connection is still being established, or answers probes."""
         probe = self._probes.get(node)
         return node.is_connecting() or bool(probe and probe.started >= silent_since and probe.connection_is_usable())
+
+    def _stagger(self) -> float:
+        return STAGGER + 3 * self.fleet_window
+
+    def _leader_to_try(self) -> str:
+        is_postponed = self._leader == self._failed_leader and monotonic() < self._retry_at
+        return "" if self._leader == self._current or is_postponed else self._leader
+
+    def _candidates(self) -> list[str]:
+        seeds, leader = list(self.config.addresses), self._leader_to_try()
+        return sorted(seeds[self._cursor :] + seeds[: self._cursor], key=lambda seed: seed != leader)
+
+    def _conclude(self, search: Search, found: Node) -> None:
+        self._search, self._current, self._maybe_cut_off = None, found.address, False
+        self._open[found.address, found.lane] = found
+        for node, call in search.probes:
+            if node is found and has_answered(call):
+                self._learn(node, dict(call.initial_metadata() or ()))
+        search.end()
+        if any(has_answered(call) for _, call in search.probes):
+            for node, call in search.probes:
+                if node.address != found.address and not node.is_connecting():
+                    self._disconnect(node.address)
+                    if not has_answered(call):
+                        self._postpone(node.address)
+
+    def _approach_leader(self, lane: Lane) -> None:
+        """Connects to the leader in the background, and makes it the current address once it has answered."""
+        if self._closed or not (leader := self._leader_to_try()) or leader in self.verifying:
+            return
+        if leader not in self.config.addresses:
+            if self._cluster and self.config.may_connect(leader):
+                node, self._following_since = self.node(leader), monotonic()
+                self.verifying.add(leader)
+                call = self.ask_status(node, VERIFY_TIMEOUT, with_token=False)
+                call.add_done_callback(lambda call: self._verified(node, call))
+        elif self._current is not None:
+            # A call would need a thread, which makes `fork` unsafe. gRPC keeps trying to connect by itself.
+            self._following_since = self._following_since or monotonic()
+            if self.node(leader, lane).connect():
+                self._move_to_leader()
 
     def _verified(self, node: Node, call: Any) -> None:
         metadata = dict((*(call.initial_metadata() or ()), *(call.trailing_metadata() or ())))
@@ -214,81 +327,47 @@ class Nodes:
         else:
             trusted = status.from_call(call, node.address).reason == "UNAUTHENTICATED"
         with self._lock:
-            if not trusted:
-                self._open.pop((node.address, node.lane), None)
-                self._avoid(node.address, briefly=False)
-            elif node.address == self._latest_hint:
-                self._set_leader(node.address)
+            if trusted and node.address == self._leader:
+                self._move_to_leader()
+            else:
+                self._disconnect(node.address)
+                self._postpone(node.address)
             self.verifying.discard(node.address)
 
     def _learn(self, node: Node, metadata: dict[str, str]) -> None:
         if node.address in self.config.addresses:
             self._cluster = metadata.get("wharf-cluster", self._cluster)
-        self.follow(metadata.get("wharf-leader", ""))
+        self.follow(metadata.get("wharf-leader", ""), node.lane)
 
-    def _set_leader(self, address: str) -> None:
-        self._leader = address
-        wanted = {address, *self.config.addresses, *self.verifying}
-        self._open = {key: node for key, node in self._open.items() if node.address in wanted}
+    def _move_to_leader(self) -> None:
+        """Closes the other connections, which could go silent unnoticed."""
+        if self._search is not None:
+            self._search.end()
+        self._current, self._following_since, self._search = self._leader, None, None
+        self._open = {key: node for key, node in self._open.items() if node.address == self._leader}
 
     def _leave(self, address: str) -> None:
-        if self._leader == address:
-            self._leader = None
         seeds = self.config.addresses
-        if seeds[self._cursor] == address:
-            # Each attempt at a dead node would build a new channel and its TLS context.
-            turns = [(self._cursor + step + 1) % len(seeds) for step in range(len(seeds))]
-            self._cursor = next((turn for turn in turns if not self._is_avoided(seeds[turn])), turns[0])
+        if self._current in (address, None):
+            self._current = None
+            if address in seeds:
+                self._cursor = (seeds.index(address) + 1) % len(seeds)
+            if self._leader_to_try() == address:  # Otherwise it is tried again later.
+                self._leader = ""
 
-    def _is_avoided(self, address: str) -> bool:
-        return monotonic() < self._avoided_until.get(address, 0)
+    def _postpone(self, address: str) -> None:
+        """Doubles the pause before the next attempt, if this is the leader."""
+        if address != self._leader:
+            return
+        self._following_since = None
+        if address != self._failed_leader or monotonic() >= self._retry_at:
+            pause = min(2 * self._retry_pause, LONGEST_RETRY) if address == self._failed_leader else FIRST_RETRY
+            self._failed_leader, self._retry_pause, self._retry_at = address, pause, monotonic() + pause
 
-    def _is_connecting(self, address: str) -> bool:
-        nodes = (self._open.get((address, lane)) for lane in (Lane.CALLS, Lane.UPLOADS))
-        return any(node and node.is_connecting() for node in nodes)
-
-    def _avoid(self, address: str, briefly: bool) -> None:
-        now = monotonic()
-        self._avoided_until = {other: until for other, until in self._avoided_until.items() if until > now}
-        self._avoided_until[address] = now + (AVOID_SEED if briefly else AVOID_HINT)
+    def _is_open(self, node: Node) -> bool:
+        """A late report about an earlier connection must not affect its replacement."""
+        return self._open.get((node.address, node.lane)) is (node.extra_of or node)
 
     def _disconnect(self, address: str) -> None:
         for lane in Lane:
             self._open.pop((address, lane), None)
-
-
-class _Probe:
-    """Asks a silent node for its status on the silent connection itself, which usually settles the question."""
-
-    def __init__(self, nodes: Nodes, node: Node, timeout: float, was_usable: bool) -> None:
-        self.started = monotonic()
-        self._was_usable = was_usable
-        self._connecting = node.is_connecting()
-        # Leaving a node during the handshake wastes nothing, so that timeout does not grow.
-        self._timeout = PROBE_TIMEOUT if self._connecting else timeout
-        self._calls = [nodes.start(node, _GET_STATUS, b"", self._timeout)]
-        self._others: list[Any] = []
-
-    def widen(self, nodes: Nodes, address: str, others: list[str]) -> None:
-        """Also asks the other seeds, and the node on a second connection in case a large message fills the first."""
-        if self._others or _answered(self._calls[0]):
-            return
-        if not self._connecting:
-            left = max(self.started + self._timeout - monotonic(), PROBE_TIMEOUT / 2)
-            self._calls.append(nodes.start(nodes.node(address, Lane.PROBES), _GET_STATUS, b"", left))
-        # The others get less time, so that a congested link cannot pass for a dead node.
-        self._others = [nodes.start(nodes.node(other), _GET_STATUS, b"", PROBE_TIMEOUT / 3) for other in others]
-
-    def done(self) -> bool:
-        return all(call.done() for call in self._calls + self._others)
-
-    def connection_is_usable(self) -> bool:
-        call = self._calls[0]
-        return self._connecting or (_answered(call) if call.done() else self._was_usable)
-
-    def node_is_dead(self) -> bool:
-        return self.done() and not any(map(_answered, self._calls)) and any(map(_answered, self._others))
-
-
-def _answered(call: Any) -> bool:
-    return call.done() and call.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)

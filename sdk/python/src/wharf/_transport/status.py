@@ -73,6 +73,9 @@ def from_call(call: Any, address: str) -> Error:
                 return from_status(proto.Status.FromString(value))
     code, text = call.code().name, call.details() or ""
     if http := _HTTP_STATUS.search(text):
+        if http[1] == "413":
+            message = f"{address}: a proxy returned HTTP 413; raise its limit on the size of a request"
+            return errors._create("INVALID_ARGUMENT", "MESSAGE_TOO_LARGE", message)
         if http[1] in ("429", "502", "503", "504"):
             code = "UNAVAILABLE"
         elif code in _MAYBE_APPLIED:

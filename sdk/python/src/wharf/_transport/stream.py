@@ -42,7 +42,7 @@ class Stream:
     """Messages are bytes in both directions. The owner limits how many requests it leaves unanswered."""
 
     def __init__(self, nodes: Nodes, node: Node, method: str, signal: Signal) -> None:
-        self.node = node
+        self.node = node = nodes.for_long_call(node, self)
         self.signal = signal
         self.last_heard = monotonic()
         self._nodes = nodes
@@ -73,6 +73,9 @@ class Stream:
         self._space.release()
         return response
 
+    def has_response(self) -> bool:
+        return bool(self._responses)
+
     def is_established(self) -> bool:
         """Whether the server had accepted the stream, so that it may have applied requests without answering them."""
         return self._established
@@ -85,6 +88,7 @@ class Stream:
     def close(self) -> None:
         self._reader.closed = True
         self._call.cancel()
+        self.node.long_calls.discard(self)
         self.end_requests()
         self._space.release()
 

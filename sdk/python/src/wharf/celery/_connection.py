@@ -183,6 +183,13 @@ class Connection:
                 with self._limiting, suppress(Error):  # `_next` reports a consumer that has ended.
                     feed.consumer._limit(min(feed.channel.prefetch, Connection.slot_limit()))
 
+    def is_held(self, received: Received) -> bool:
+        try:
+            return received.is_held()
+        finally:
+            if self.connected:
+                self._pending.set()  # The consumer may have read messages meanwhile.
+
     def take_unread(self, queue: str) -> Received | None:
         """Takes a message from any consumer of this process. `rpc://` polls a queue while it has an idle consumer."""
         for other, feed in self._readers(queue):

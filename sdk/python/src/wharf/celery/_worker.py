@@ -16,6 +16,7 @@ from itertools import islice
 from typing import Any
 
 from celery.concurrency.asynpool import RUN, AsynPool
+from celery.concurrency.base import BasePool
 from celery.exceptions import Ignore, InvalidTaskError, Retry, TimeLimitExceeded, WorkerLostError
 from celery.worker import state
 from celery.worker.consumer import Consumer, Mingle
@@ -46,6 +47,7 @@ def install(worker: Any) -> None:
     Calls.relaying_pid = os.getpid()
     Connection.worker_name, Connection.on_drained = worker.hostname, _stop
     Connection.slot_limit = partial(_slots.limit, worker)
+    worker.pool_putlocks = True  # Otherwise a prefork pool gets tasks long before it starts them.
     _patch()
 
 
@@ -60,6 +62,7 @@ def _patch() -> None:
     Request._announce_revoked = _wrap(Request._announce_revoked, _announce_revoked)
     Consumer.on_unknown_task = _wrap(Consumer.on_unknown_task, _on_unknown_task)
     AsynPool.flush = _wrap(AsynPool.flush, _flush)
+    BasePool.apply_async = _wrap(BasePool.apply_async, _apply_async)
     commands: dict[str, Callable[..., Any]] = {
         "scheduled": _scheduled,
         "dump_schedule": _scheduled,
@@ -134,12 +137,36 @@ def _update_slots(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any
 
 
 def _revoked(original: Any, request: Any) -> Any:
-    """Celery asks this before it starts a task. One whose lease has ended was cancelled, or runs elsewhere."""
-    if _slots.has_lost_lease(request):
-        state.task_ready(request)
-        request.acknowledge()  # It only logs the reason.
-        return True
-    return original(request)
+    """Celery asks this before it gives a task to the pool."""
+    return _give_up(request) or original(request)
+
+
+def _apply_async(original: Any, pool: Any, target: Any, *args: Any, **options: Any) -> Any:
+    """In a pool of threads or greenlets, a task can wait for long before it starts."""
+    accept, succeed = options.get("accept_callback"), options.get("callback")
+    request = getattr(accept, "__self__", None)
+    if pool.uses_semaphore or not (accept and succeed and isinstance(getattr(request, "message", None), Message)):
+        return original(pool, target, *args, **options)
+    started = False
+
+    def start(*args: Any) -> None:
+        nonlocal started
+        if started := not _give_up(request):
+            accept(*args)
+
+    options.update(accept_callback=start, callback=lambda result: started and succeed(result))
+    return original(pool, lambda *args, **kwargs: started and target(*args, **kwargs), *args, **options)
+
+
+def _give_up(request: Any) -> bool:
+    """Drops a task that may have been cancelled or be running elsewhere. If its lease has survived, it is released."""
+    if not isinstance(message := request.message, Message) or not message.received or request.acknowledged:
+        return False
+    if message.channel.connection.is_held(message.received):
+        return False
+    state.task_ready(request)
+    request.reject(requeue=True)
+    return True
 
 
 def _on_failure(original: Any, request: Any, exc_info: Any, *args: Any, **kwargs: Any) -> Any:
