@@ -20,6 +20,8 @@ export const MAX_SUBSCRIPTIONS = 64;
 
 /** Bytes in a batch, unless it has a single item. This also keeps its labels under the limit of 65,536 items. */
 export const BATCH_BYTES = 256 << 10;
+/** Streams and waits on one connection. HTTP/2 proxies allow at least 100, which leaves some for short calls. */
+export const MAX_LONG_CALLS = 90;
 /** The slowest link that is not mistaken for a dead one: a little under 1 Mbit/s. */
 export const SLOW_LINK_BYTES_PER_MS = 100;
 /** A timeout doubles each time that it expires, up to this multiple. */

@@ -6,8 +6,8 @@ import { intercept, type Identified, type SubmitMiddleware } from "./middleware"
 import { BatchError, type Submitted } from "./submitted";
 import type { SubmitManyOptions } from "./types";
 
-const WINDOW_PACKAGES = 8_000;
-const WINDOW_BYTES = 4 << 20;
+const WINDOW_PACKAGES = 16_000;
+const WINDOW_BYTES = 8 << 20;
 
 export type Packages = Iterable<NewPackage> | AsyncIterable<NewPackage>;
 

@@ -126,12 +126,13 @@ export class ReconnectingFeed<M extends FeedRpc, T> implements Feed<T> {
   }
 
   #connect(): void {
+    if (this.#ended || this.nodes.searching(() => this.#connect())) return;
     const { method, request } = this.source;
     try {
       const startRevision = this.#startRevision;
       const bytes = encodeRequest(method, startRevision ? { ...request, startRevision } : request);
       const seed = this.#untried?.pop();
-      const connection = seed ? this.nodes.connection(seed) : this.nodes.pick();
+      const connection = this.nodes.forLongCall(seed ? this.nodes.connection(seed) : undefined);
       this.#call = connection.open(method, {
         message: (response, { length }) => this.#receive(response, length),
         end: (error) => this.#broken(error ?? clientError("the stream ended", "UNAVAILABLE"), connection.addr),

@@ -21,7 +21,7 @@ import type { PublishOptions, SendOptions, SubmitManyOptions, SubmitOptions } fr
 /** How long `call` tries to cancel its package after giving up. */
 const CANCEL_TIMEOUT_MS = 2_000;
 
-type Sending = SendOptions & { timeout: number; trace: TraceLabels | undefined; stopped?: Stopped };
+type Sending = SendOptions & { timeout: number; trace: TraceLabels | undefined; stopped?: Stopped; isDeadline?: boolean };
 type Done = (outcome: Submitted | Error) => void;
 
 export class Producer {
@@ -46,7 +46,7 @@ export class Producer {
           this.#submitter.withdraw(submission);
           reject(signal?.reason as Error);
         };
-        const submission = this.#enqueue(pkg, sending, (outcome) => {
+        const submission = this.#enqueue(pkg, { ...sending, isDeadline: options.timeout !== undefined }, (outcome) => {
           signal?.removeEventListener("abort", abort);
           if (outcome instanceof Error) reject(outcome);
           else resolve(outcome);
@@ -110,6 +110,7 @@ export class Producer {
       timeout: sending.timeout,
       bytes: encodePackage(pkg, sending.trace),
       keys: new Keys(pkg.queue, pkg.id, pkg),
+      isDeadline: sending.isDeadline,
       stopped: sending.stopped,
       recover: this.#recovery([pkg], sending),
       done: (outcome) => done(outcome instanceof Error ? outcome : new Submitted(this.client, outcome)),

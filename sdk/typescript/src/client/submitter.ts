@@ -4,6 +4,9 @@
  *
  * At most one batch is in flight for each ordering key. A package whose key is busy is held until the next response,
  * and unrelated packages pass it.
+ *
+ * After a failure, the window starts at one batch and grows with each response. A proxy that ends every stream after some
+ * bytes would otherwise do so before the first response.
  */
 
 import { clearInterval, clearTimeout, performance, setImmediate, setInterval, setTimeout } from "../clock";
@@ -17,9 +20,10 @@ import { encodeRequest } from "../transport/unary";
 import { itemError } from "../wire/status";
 import { isRetryable, Stopped, type Keys } from "./order";
 
-const BATCHES_IN_FLIGHT = 8;
+/** Up to 8 MiB, which is also the flow control window of the stream. */
+const BATCHES_IN_FLIGHT = 32;
 /** Bounds the search for packages that can be sent. It exceeds the window of a `submitMany`. */
-const MAX_HELD = 16_000;
+const MAX_HELD = 32_000;
 /** Refusals after which the node still answers the other requests in flight. */
 const KEEPS_STREAM = new Set(["OVERLOADED", "QUEUE_NOT_FOUND"]);
 
@@ -27,7 +31,9 @@ export interface Submission {
   readonly id: string;
   /** An encoded `NewPackage`. */
   readonly bytes: Buffer;
+  /** It restarts whenever an earlier package is confirmed, unless `isDeadline` is set. */
   readonly timeout: number;
+  readonly isDeadline?: boolean;
   readonly keys: Keys;
   /** Shared by the packages of a bulk call, so that a failure also stops those that are added later. */
   readonly stopped?: Stopped;
@@ -38,6 +44,7 @@ export interface Submission {
 }
 
 interface Progress {
+  readonly position: number;
   /** Counted in ticks, so that a blocked event loop does not use up the timeout. */
   waitedMs: number;
   /** An earlier attempt may have been applied. */
@@ -53,7 +60,7 @@ export class Submitter {
   #unsent: Submission[] = [];
   /** Submissions that were passed over because a key was busy. They precede `#unsent`. */
   #held: Submission[] = [];
-  readonly #inFlight = new Map<number, { batch: Submission[]; sentAt: number }>();
+  readonly #inFlight = new Map<number, { batch: Submission[]; sentAt: number; bytes: number }>();
   /** The keys owned by `#inFlight` and `#held`. Computed only when a package awaits a key. */
   #busy: Set<string> | undefined;
   /** Retryable failures that `#failFollowers` has not handled yet. */
@@ -64,6 +71,10 @@ export class Submitter {
   #refusedInMs: number | undefined;
   #stream: { connection: Connection; call: Call } | undefined;
   #seq = 0;
+  #added = 0;
+  /** The earliest position that was confirmed since the last tick. */
+  #confirmed = Infinity;
+  #window = BATCHES_IN_FLIGHT;
   #flushQueued = false;
   #pause: NodeJS.Timeout | undefined;
   #timer: NodeJS.Timeout | undefined;
@@ -74,7 +85,7 @@ export class Submitter {
   }
 
   add(submission: Submission): void {
-    this.#pending.set(submission, { waitedMs: 0, unknown: false, inFlight: false });
+    this.#pending.set(submission, { position: this.#added++, waitedMs: 0, unknown: false, inFlight: false });
     this.#unsent.push(submission);
     this.#timer ??= setInterval(() => this.#expire(TICK_MS), TICK_MS);
     this.#flushSoon();
@@ -94,7 +105,7 @@ export class Submitter {
     this.#finish(submission, clientError("the call was aborted", "CANCELLED"));
   }
 
-  #flushSoon(): void {
+  readonly #flushSoon = (): void => {
     if (this.#flushQueued) return;
     this.#flushQueued = true;
     setImmediate(() => {
@@ -102,28 +113,36 @@ export class Submitter {
       if (this.#pending.size === 0) this.#idle();
       else if (!this.#pause && !this.#refusal) this.#flush();
     });
-  }
+  };
 
   #idle(): void {
     this.#closeStream();
     clearInterval(this.#timer);
     clearTimeout(this.#pause);
     this.#timer = this.#pause = this.#lastError = this.#refusedInMs = undefined;
+    this.#window = BATCHES_IN_FLIGHT;
     this.#retry.reset();
   }
 
   #flush(): void {
     if (this.#inFlight.size === 0 && this.#stream && this.nodes.hasBetter(this.#stream.connection)) this.#closeStream();
-    while (this.#unsent.length > 0 && this.#inFlight.size < BATCHES_IN_FLIGHT) {
+    if (!this.#stream && this.nodes.searching(this.#flushSoon)) return;
+    while (this.#unsent.length > 0 && this.#inFlight.size < this.#window) {
       const batch = this.#takeBatch();
       const call = batch.length > 0 && (this.#stream?.call ?? this.#openStream());
       if (!call) return;
-      this.#inFlight.set(++this.#seq, { batch, sentAt: performance.now() });
-      call.write(
-        encodeRequest("PackageService/SubmitStream", { seq: this.#seq, packages: batch.map((item) => item.bytes) }),
-      );
+      const packages = batch.map((item) => item.bytes);
+      const request = encodeRequest("PackageService/SubmitStream", { seq: ++this.#seq, packages });
+      this.#inFlight.set(this.#seq, { batch, sentAt: performance.now(), bytes: request.length });
+      call.write(request);
       call.expect(this.#retry.patience);
+      this.#expectOldest(call);
     }
+  }
+
+  /** A response is due once the oldest batch has arrived. */
+  #expectOldest(call: Call): void {
+    call.unansweredBytes = this.#inFlight.values().next().value?.bytes ?? 0;
   }
 
   #takeBatch(): Submission[] {
@@ -197,6 +216,8 @@ export class Submitter {
     const stream = this.#stream;
     if (!request || !stream) return;
     this.#inFlight.delete(seq);
+    this.#expectOldest(stream.call);
+    this.#window = Math.min(this.#window + 1, BATCHES_IN_FLIGHT);
     this.#busy = undefined;
     this.#unsent.unshift(...this.#held.splice(0));
     let transient: WharfError | undefined;
@@ -207,10 +228,10 @@ export class Submitter {
         : clientError("the response has no results", "INTERNAL");
       const progress = this.#pending.get(submission);
       if (progress) progress.inFlight = false;
+      if (progress && !error) this.#confirmed = Math.min(this.#confirmed, progress.position);
       if (progress && error?.outcomeUnknown) progress.unknown = true;
       if (error && (isTransient(error) || submission.recover?.(error))) transient = error;
       else this.#finish(submission, error ?? result!);
-      stream.call.unansweredBytes -= submission.bytes.length;
     }
     this.#failFollowers();
     if (transient) {
@@ -234,7 +255,13 @@ export class Submitter {
     // Only a stream that was rejected at its start has certainly applied nothing.
     if (call.stream.accepted || error.outcomeUnknown || ["CLIENT", "SHUTTING_DOWN", "NO_LEADER"].includes(error.reason))
       this.#markSent();
-    const retryable = error === this.#refusal || this.#retry.allows(error, connection.addr);
+    // A proxy may limit the size of the whole stream, so a batch is too large only if it fails alone.
+    const tooLarge = error.reason === "MESSAGE_TOO_LARGE";
+    if (tooLarge && this.#inFlight.size > 1) this.#markSent();
+    else if (tooLarge && this.#window === 1)
+      for (const { batch } of this.#inFlight.values()) for (const submission of batch) this.#finish(submission, error);
+    this.#window = 1;
+    const retryable = tooLarge || error === this.#refusal || this.#retry.allows(error, connection.addr);
     this.#closeStream();
     this.#lastError = error;
     if (!retryable) return this.#failAll(error);
@@ -252,6 +279,7 @@ export class Submitter {
   #expire(elapsedMs: number): void {
     for (const [submission, progress] of this.#pending) {
       progress.waitedMs += elapsedMs;
+      if (progress.position > this.#confirmed && !submission.isDeadline) progress.waitedMs = 0;
       const margin = progress.inFlight || progress.unknown ? 0 : this.#retryMargin(submission.timeout);
       // A follower in flight fails too. Otherwise a retry would send it without its predecessor.
       const stopped = this.#stopped?.check(submission.keys);
@@ -260,6 +288,7 @@ export class Submitter {
       const message = `the submit was not confirmed within ${submission.timeout} ms`;
       this.#finish(submission, stopped ?? this.#lastError ?? deadlineError(message, false));
     }
+    this.#confirmed = Infinity;
     this.#stopped = undefined;
   }
 

@@ -1,7 +1,8 @@
 import { MAX_CREDIT } from "../limits";
 
-/** A session prefetches what the worker finishes in this time, which bounds how long an urgent package waits. */
+/** A session prefetches what the worker finishes in this time plus two round trips, so urgent packages wait little. */
 const PREFETCH_MS = 100;
+const MAX_PREFETCH_MS = 2_000;
 const MAX_GROWTH = 4;
 
 /** How many packages a session asks to hold. Unless it is fixed, it follows the speed of the handlers. */
@@ -10,6 +11,9 @@ export class Credit {
   #busyMs = 0;
   #packages = 0;
   #measured = false;
+  /** The time from a settlement to its outcome. It rises slowly and falls at once. */
+  #roundTripMs = 0;
+  #timed: { fence: number; since: number } | undefined;
 
   constructor(
     private readonly concurrency: number,
@@ -27,6 +31,18 @@ export class Credit {
     this.#measured = true;
   }
 
+  settling(fence: number, now: number): void {
+    // A lease that is lost or suspended gets no outcome.
+    if (!this.#timed || now - this.#timed.since > MAX_PREFETCH_MS) this.#timed = { fence, since: now };
+  }
+
+  answered(fence: number, now: number): void {
+    if (this.#timed?.fence !== fence) return;
+    const took = now - this.#timed.since;
+    this.#roundTripMs = this.#roundTripMs ? Math.min(took, (3 * this.#roundTripMs + took) / 4) : took;
+    this.#timed = undefined;
+  }
+
   /** No handler has finished for this long, so the average no longer applies. */
   stalled(ms: number): void {
     this.#busyMs = ms * this.concurrency;
@@ -38,10 +54,12 @@ export class Credit {
   adjust(): boolean {
     if (this.fixed !== undefined || !this.#measured) return false;
     this.#measured = false;
-    const prefetch = Math.floor((this.concurrency * PREFETCH_MS * this.#packages) / this.#busyMs);
+    const perMs = (this.concurrency * this.#packages) / this.#busyMs;
+    const prefetch = Math.floor(perMs * Math.min(PREFETCH_MS + 2 * this.#roundTripMs, MAX_PREFETCH_MS));
     const aim = Math.min(this.concurrency + Math.max(1, prefetch), MAX_GROWTH * this.value, MAX_CREDIT);
     const close = this.value / 2 < aim && aim < Math.min(2 * this.value, MAX_CREDIT);
-    if (close || aim === this.value) return false;
+    const starves = this.value < Math.min(aim, this.concurrency + perMs * this.#roundTripMs);
+    if ((close && !starves) || aim === this.value) return false;
     this.value = aim;
     return true;
   }

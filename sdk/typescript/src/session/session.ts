@@ -114,6 +114,7 @@ export class Session {
     if (settlement.kind === "release") return;
     this.#credit.record(busyMs);
     this.#progressAt = performance.now();
+    this.#credit.settling(lease.fence, this.#progressAt);
   }
 
   drain(): void {
@@ -192,12 +193,15 @@ export class Session {
     this.context.notify({ type: "contact", cutOff, fences: this.leases.running().map(({ fence }) => fence) });
   }
 
+  readonly #changed = (): void => this.context.changed();
+
   #connect(): void {
     for (const { queue } of this.subscription) if (this.context.missing.has(queue)) this.leases.loseQueue(queue);
     this.#subscribed = this.#existing();
     if (this.#subscribed.length === 0) return this.#retry.reset();
+    if (this.context.nodes.searching(this.#changed)) return;
     const { name, labels, maxInFlightBytes, concurrency } = this.context.settings;
-    const connection = this.context.nodes.pick();
+    const connection = this.context.nodes.forLongCall();
     const call = connection.open("WorkerService/Work", {
       message: (response, bytes) => {
         call.relax();
@@ -252,13 +256,21 @@ export class Session {
     if (pong) this.#expectedEnds.clear();
     if (deliver) this.#deliver(deliver.deliveries, bytes, now);
     else if (settled)
-      for (const { fence, status } of settled.outcomes) this.leases.answer(fence, itemError(status), now);
+      for (const { fence, status } of settled.outcomes) {
+        this.#credit.answered(fence, now);
+        this.leases.answer(fence, itemError(status), now);
+      }
     else if (recall) this.leases.recall(recall.count);
     else if (revoke) for (const { fence } of revoke.held) this.leases.revoke(fence, revoke.reason);
     else if (endOfWork) this.#endOfWork(endOfWork.queue);
-    else if (pong) this.#spread.report(pong.workers);
+    else if (pong) this.#fleetReported(pong.workers);
     else if (welcome) this.#welcome(welcome, connection, now);
     else if (goaway) this.#goaway(goaway, connection);
+  }
+
+  #fleetReported(workers: number): void {
+    this.#spread.report(workers);
+    this.context.nodes.fleetWindowMs = this.#spread.windowMs;
   }
 
   #endOfWork(queue: string): void {

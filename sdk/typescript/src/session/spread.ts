@@ -13,9 +13,13 @@ export class Spread {
     this.#workers = Math.max(workers, (this.#workers * 15) / 16);
   }
 
-  /** A random pause that ends well within the session's grace period. It is 0 in a small fleet. */
-  pause(): number {
+  /** It ends well within the session's grace period, and is 0 in a small fleet. */
+  get windowMs(): number {
     const bySize = Math.max(this.#workers - LARGE_FLEET, 0) * MS_PER_WORKER;
-    return Math.random() * Math.min(bySize, MAX_MS, this.sessionGraceMs * 0.6);
+    return Math.min(bySize, MAX_MS, this.sessionGraceMs * 0.6);
+  }
+
+  pause(): number {
+    return Math.random() * this.windowMs;
   }
 }

@@ -60,13 +60,15 @@ export class Connection {
   #bytesRead = 0;
   #silentMs = 0;
   #sincePingMs = 0;
-  #retired = false;
+  #retired: boolean;
 
-  /** Starts to connect. */
+  /** Starts to connect. With `main`, this is an extra connection for long calls, which closes after them. */
   constructor(
     readonly addr: string,
     private readonly owner: ConnectionOwner,
+    readonly main?: Connection,
   ) {
+    this.#retired = main !== undefined;
     this.#tlsContext = owner.tlsContext();
     this.#channel = new Channel(addr, this.#tlsContext, {
       ready: (session) => this.#calls.forEach((call) => call.stream.start(session)),
@@ -79,9 +81,10 @@ export class Connection {
     return this.#channel.session !== undefined;
   }
 
-  /** False if new calls need a new connection, because this one has closed or its certificates were replaced. */
+  /** False if new calls need a new connection, because this one has closed, is stuck or has old certificates. */
   get usable(): boolean {
-    return !this.#channel.closed && this.#tlsContext === this.owner.tlsContext();
+    const isStuck = !this.ready && !this.isOpening && !this.handshaking;
+    return !this.#channel.closed && !isStuck && this.#tlsContext === this.owner.tlsContext();
   }
 
   /** True if the node has accepted the socket, and can still be expected to finish the TLS and HTTP/2 handshakes. */
@@ -95,8 +98,13 @@ export class Connection {
     return this.ready ? this.#silentMs <= (this.owner.silenceLimit(this) * 2) / 3 : this.handshaking;
   }
 
-  get idle(): boolean {
-    return this.#calls.size === 0;
+  /** True if the node has not accepted the socket yet. */
+  get isOpening(): boolean {
+    return this.#channel.connectedAt === undefined;
+  }
+
+  get calls(): number {
+    return this.#calls.size;
   }
 
   /** Starts a call of any type. On the wire, a unary call is a stream with one message each way. */

@@ -1,26 +1,28 @@
 /**
- * Chooses the node for each call: the leader if it is known, otherwise the configured addresses (seeds) in turn.
+ * Chooses the node for each call, by the rules of docs/reference/client-protocol.md: the leader once it has answered, and
+ * otherwise the configured address (seed) that the latest search has found.
  *
  * Only the seeds are trusted to be the right cluster. Behind a tunnel, a leader hint can lead to another one. A hinted
  * address is therefore checked in the background before it is used, and every request to it names the expected cluster.
  */
 
 import type { SecureContext } from "node:tls";
-import { performance, sleep } from "../clock";
+import { performance, setImmediate, sleep } from "../clock";
 import { exposesToken, isAddress, type Config } from "../config";
 import { clientError, type WharfError } from "../errors";
-import type { GetStatusResponse } from "../generated/proto";
-import { MAX_TIMEOUT_FACTOR, TICK_MS } from "../limits";
+import { MAX_LONG_CALLS, MAX_TIMEOUT_FACTOR, TICK_MS } from "../limits";
 import { EMPTY } from "../wire/fields";
 import type { Metadata } from "../wire/status";
-import { Connection, type ConnectionOwner } from "./connection";
+import { Connection, type Call, type ConnectionOwner } from "./connection";
 import { tlsSource, tokenSource } from "./credentials";
+import { search, STAGGER_MS, type Answer } from "./search";
 
 const LEADER_KEY = "wharf-leader";
 const CLUSTER_KEY = "wharf-cluster";
-/** How long a failed node is passed over. An address that fails its check will probably never work. */
-const AVOID_FAILED_MS = 1_000;
-const AVOID_UNUSABLE_MS = 30_000;
+/** The pause before a leader that has failed is checked again. It doubles each time. */
+const FIRST_RETRY_MS = 1_000;
+const LONGEST_RETRY_MS = 30_000;
+const CONNECTIONS_PER_SEARCH = 4;
 const STATUS_PATIENCE_MS = 1_000;
 const SLOW_STATUS_PATIENCE_MS = 12_000;
 
@@ -29,17 +31,23 @@ export class Nodes implements ConnectionOwner {
   readonly silenceTimeout: number;
   readonly seeds: readonly string[];
   readonly token: () => string | undefined;
+  /** The time over which a large fleet spreads its reconnects. Its searches are slower. */
+  fleetWindowMs = 0;
   /** Holds the seeds, the latest leader and the hints that are being checked. */
   readonly #connections = new Map<string, Connection>();
-  /** Replaced connections that still have calls. */
+  /** Connections that close when their calls have ended: those that were replaced, and extra ones for long calls. */
   #retired: Connection[] = [];
   readonly #probing = new Set<string>();
   #cursor = 0;
+  #mustSearch = true;
+  #maybeCutOff = false;
+  /** Who waits for the search that is in progress. */
+  #searchers: Set<() => void> | undefined;
   #cluster: string | undefined;
   #leader: string | undefined;
   #latestHint: string | undefined;
   readonly #checking = new Set<string>();
-  readonly #avoidedUntil = new Map<string, number>();
+  #retry: { addr: string; pause: number; at: number } | undefined;
   readonly #silenceLimits = new Map<string, number>();
   #probedTerm = 0;
   #closed = false;
@@ -51,12 +59,38 @@ export class Nodes implements ConnectionOwner {
     this.token = tokenSource(config);
   }
 
+  /** Call this before `pick`. If it returns true, wait for `resume`. */
+  searching(resume: () => void): boolean {
+    if (this.#closed || this.#leader !== undefined || !this.#mustSearch) return false;
+    if (this.seeds.length === 1 && !this.#maybeCutOff) return false;
+    if (!this.#searchers) {
+      this.#searchers = new Set();
+      void (this.seeds.length === 1 ? this.#searchBehind(this.seeds[0]!) : this.#search()).then(() => {
+        this.#mustSearch = this.#maybeCutOff = false;
+        this.#resumeSearchers();
+        this.#searchers = undefined;
+      });
+    }
+    this.#searchers.add(resume);
+    return true;
+  }
+
   /** The connection to use now. A connected seed forwards calls while the leader's handshake is in progress. */
   pick(): Connection {
+    this.#follow();
     const seed = this.seeds[this.#cursor]!;
     const best = this.connection(this.#leader ?? seed);
     const fallback = this.#connections.get(seed);
     return best.handshaking && fallback?.ready && fallback.usable ? fallback : best;
+  }
+
+  /** A connection to the same address with capacity for a stream or a wait. */
+  forLongCall(main = this.pick()): Connection {
+    if (main.calls < MAX_LONG_CALLS) return main;
+    this.#retired = this.#retired.filter(({ calls }) => calls > 0);
+    const spare = this.#retired.find((extra) => extra.main === main && extra.usable && extra.calls < MAX_LONG_CALLS);
+    if (!spare) this.#retired.push(new Connection(main.addr, this, main));
+    return spare ?? this.#retired.at(-1)!;
   }
 
   connection(addr: string): Connection {
@@ -69,6 +103,7 @@ export class Nodes implements ConnectionOwner {
 
   /** True if another node leads and is connected. Starts to connect to it if necessary. */
   hasBetter(connection: Connection): boolean {
+    this.#follow();
     if (this.#closed || this.#leader === undefined || this.#leader === connection.addr) return false;
     return this.connection(this.#leader).ready;
   }
@@ -95,48 +130,83 @@ export class Nodes implements ConnectionOwner {
     const cluster = metadata[CLUSTER_KEY]?.toString();
     if (cluster) this.#silenceLimits.delete(addr);
     if (cluster && this.seeds.includes(addr)) this.#cluster = cluster;
-    if (cluster && cluster === this.#cluster) this.hint(metadata[LEADER_KEY]?.toString() ?? "");
+    if (!cluster || cluster !== this.#cluster) return;
+    const leader = metadata[LEADER_KEY]?.toString() ?? "";
+    if (leader === addr && this.config.followLeader && this.seeds.includes(addr)) this.#setLeader(addr);
+    else this.hint(leader);
   }
 
   /** A node says that `addr` leads. */
   hint(addr: string): void {
     if (!this.config.followLeader || this.#closed || !addr) return;
     this.#latestHint = addr;
-    if (addr === this.#leader || !isAddress(addr) || this.#isAvoided(addr)) return;
-    if (this.seeds.includes(addr)) this.#setLeader(addr);
-    else if (this.#cluster && !this.#checking.has(addr) && !exposesToken(this.config, addr)) void this.#check(addr);
+    this.#follow();
   }
 
   failed(connection: Connection, error: WharfError): void {
     const { addr } = connection;
-    if (this.#connections.get(addr) !== connection) return; // a late report about a replaced connection
+    if (this.#connections.get(addr) !== (connection.main ?? connection)) return; // a late report about a replaced connection
     const timedOut = error.code === "DEADLINE_EXCEEDED";
-    const broken = timedOut ? !connection.onlySlow : isConnectionFailure(error);
+    // A node without a leader may be cut off, and the same address may lead to another one next time.
+    const broken = timedOut ? !connection.onlySlow : isConnectionFailure(error) || error.reason === "NO_LEADER";
     if (timedOut && broken && connection.ready) {
       const longest = MAX_TIMEOUT_FACTOR * this.silenceTimeout;
       this.#silenceLimits.set(addr, Math.min(2 * this.silenceLimit(connection), longest));
     }
-    if (broken || (timedOut && addr === this.#leader && connection.ready)) this.#avoid(addr, AVOID_FAILED_MS);
+    if (broken || (timedOut && addr === this.#leader)) this.#postpone(addr);
     if (broken) this.#drop(addr);
+    // Such a node may also hold a call for longer than the call waits.
+    if (error.reason === "NO_LEADER" || (timedOut && !broken && connection.ready)) this.#maybeCutOff = true;
     if (timedOut || error.code === "UNAVAILABLE") this.leave(addr);
   }
 
   /** Uses another node next. */
   leave(addr: string): void {
-    if (this.#leader === addr) this.#leader = undefined;
-    if (this.seeds[this.#cursor] !== addr) return;
-    const turns = this.seeds.map((_, step) => (this.#cursor + step + 1) % this.seeds.length);
-    this.#cursor = turns.find((turn) => !this.#isAvoided(this.seeds[turn]!)) ?? turns[0]!;
+    if (addr !== (this.#leader ?? this.seeds[this.#cursor])) return;
+    this.#leader = undefined;
+    this.#mustSearch = true;
+    if (this.#leaderToTry() === addr) this.#latestHint = undefined; // a postponed one is checked again later
+    if (this.seeds.includes(addr)) this.#cursor = (this.seeds.indexOf(addr) + 1) % this.seeds.length;
   }
 
   isDeposed(connection: Connection): boolean {
     if (this.hasBetter(connection)) return true;
     if (!this.config.followLeader) return false;
     for (const seed of this.seeds) {
-      if (seed === connection.addr || this.#probing.has(seed) || this.#isAvoided(seed)) continue;
+      if (seed === connection.addr || this.#probing.has(seed)) continue;
       if (!this.#connections.get(seed)?.handshaking) void this.#probe(seed);
     }
     return false;
+  }
+
+  async #search(): Promise<void> {
+    const [seeds, leader] = [this.seeds, this.#leaderToTry()];
+    const addrs = [...seeds.slice(this.#cursor), ...seeds.slice(0, this.#cursor)];
+    addrs.sort((a, b) => Number(b === leader) - Number(a === leader));
+    const calls = new Map<string, Call>();
+    const ask = (addr: string): Promise<Answer> => this.#status(addr, Infinity, (call) => calls.set(addr, call));
+    const found = await search(addrs, STAGGER_MS + 3 * this.fleetWindowMs, ask);
+    for (const [addr, call] of calls) {
+      call.cancel();
+      // An attempt to open a socket would keep the process alive.
+      if (addr !== found && !this.#checking.has(addr) && this.#connections.get(addr)?.isOpening) this.#drop(addr);
+    }
+    this.#cursor = seeds.indexOf(found);
+  }
+
+  /** The only address may be that of a load balancer, or a name with several addresses. */
+  async #searchBehind(addr: string): Promise<void> {
+    for (let tries = 0; tries < CONNECTIONS_PER_SEARCH; tries++) {
+      const { status } = await this.#status(addr);
+      if (!status || status.leader) return;
+      this.#drop(addr);
+    }
+  }
+
+  #resumeSearchers(): void {
+    const searchers = [...(this.#searchers ?? [])];
+    this.#searchers?.clear();
+    for (const resume of searchers) setImmediate(resume);
   }
 
   /** Asks a seed who leads. A leader that is only slow is named again and keeps its calls. */
@@ -147,6 +217,21 @@ export class Nodes implements ConnectionOwner {
     if (!status || status.term < this.#probedTerm) return;
     this.#probedTerm = status.term;
     this.hint(status.leaderClientAddr);
+  }
+
+  #leaderToTry(): string | undefined {
+    const addr = this.#latestHint;
+    const isPostponed = this.#retry && this.#retry.addr === addr && performance.now() < this.#retry.at;
+    return addr === this.#leader || isPostponed ? undefined : addr;
+  }
+
+  /** Checks the latest hint in the background, if that is due. */
+  #follow(): void {
+    const addr = this.#leaderToTry();
+    if (!addr || this.#closed || this.#checking.has(addr)) return;
+    if (this.seeds.includes(addr) || (this.#cluster && isAddress(addr) && !exposesToken(this.config, addr))) {
+      void this.#check(addr);
+    }
   }
 
   async #check(addr: string): Promise<void> {
@@ -160,18 +245,17 @@ export class Nodes implements ConnectionOwner {
     }
     this.#checking.delete(addr);
     // A node of another cluster rejects the cluster id before it asks for credentials.
-    if (status?.clusterId !== this.#cluster && error?.reason !== "UNAUTHENTICATED") {
-      this.#drop(addr);
-      this.#avoid(addr, AVOID_UNUSABLE_MS);
-    } else if (addr === this.#latestHint) {
-      this.#setLeader(addr);
-    }
+    const isSeed = this.seeds.includes(addr);
+    const isLeader = status ? status.leader && status.clusterId === this.#cluster : error?.reason === "UNAUTHENTICATED";
+    if (isLeader && addr === this.#latestHint) return this.#setLeader(addr);
+    if (!isSeed && addr !== this.#leader) this.#drop(addr);
+    this.#postpone(addr);
   }
 
-  #status(addr: string, patience = STATUS_PATIENCE_MS): Promise<{ status?: GetStatusResponse; error?: WharfError }> {
+  #status(addr: string, patience = STATUS_PATIENCE_MS, started?: (call: Call) => void): Promise<Answer> {
     return new Promise((resolve) => {
       if (this.#closed) return resolve({});
-      let status: GetStatusResponse | undefined;
+      let status: Answer["status"];
       const call = this.connection(addr).open("ClusterService/GetStatus", {
         message: (response) => (status = response),
         end: (error) => resolve({ status, error }),
@@ -179,23 +263,24 @@ export class Nodes implements ConnectionOwner {
       call.patience = patience;
       call.write(EMPTY);
       call.closeSend();
+      started?.(call);
     });
   }
 
   #setLeader(addr: string): void {
-    this.#leader = addr;
+    if (this.#leader === addr && this.#latestHint === addr) return;
+    this.#leader = this.#latestHint = addr;
+    this.#resumeSearchers();
     for (const other of this.#connections.keys()) {
       if (other !== addr && !this.seeds.includes(other) && !this.#checking.has(other)) this.#drop(other);
     }
   }
 
-  #avoid(addr: string, ms: number): void {
-    for (const other of this.#avoidedUntil.keys()) if (!this.#isAvoided(other)) this.#avoidedUntil.delete(other);
-    this.#avoidedUntil.set(addr, performance.now() + ms);
-  }
-
-  #isAvoided(addr: string): boolean {
-    return performance.now() < (this.#avoidedUntil.get(addr) ?? 0);
+  #postpone(addr: string): void {
+    const [now, previous] = [performance.now(), this.#retry?.addr === addr ? this.#retry : undefined];
+    if (addr !== this.#latestHint || (previous && now < previous.at)) return;
+    const pause = previous ? Math.min(2 * previous.pause, LONGEST_RETRY_MS) : FIRST_RETRY_MS;
+    this.#retry = { addr, pause, at: now + pause };
   }
 
   #drop(addr: string): void {
@@ -203,7 +288,7 @@ export class Nodes implements ConnectionOwner {
     if (!connection) return;
     connection.retire();
     this.#connections.delete(addr);
-    this.#retired = [...this.#retired, connection].filter(({ idle }) => !idle);
+    this.#retired = [...this.#retired, connection].filter(({ calls }) => calls > 0);
   }
 }
 

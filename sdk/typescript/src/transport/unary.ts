@@ -68,6 +68,7 @@ export function unary<M extends keyof UnaryRpcs>(
     /** It stays the cause of the failure while only other nodes are unreachable. */
     let refusal: { error: WharfError; addr: string; margin: number } | undefined;
     let unknown = false;
+    let ended = false;
     const expiresAt = performance.now() + timeout;
 
     const deadline = positive(timeout, "timeout") <= MAX_TIMER_MS ? setTimeout(expire, timeout) : undefined;
@@ -75,6 +76,7 @@ export function unary<M extends keyof UnaryRpcs>(
     attempt();
 
     function cleanUp(): void {
+      ended = true;
       call?.cancel();
       clearTimeout(pause);
       clearTimeout(deadline);
@@ -98,11 +100,12 @@ export function unary<M extends keyof UnaryRpcs>(
     }
 
     function attempt(): void {
+      if (ended || nodes.searching(attempt)) return;
       const startedAt = performance.now();
       if (refusal && expiresAt - startedAt < refusal.margin) return fail(refusal.error);
       let response: Rpcs[M]["response"] | undefined;
       try {
-        connection = nodes.pick();
+        connection = waits ? nodes.forLongCall() : nodes.pick();
       } catch (error) {
         return fail(error as WharfError);
       }

@@ -34,6 +34,10 @@ export function itemError(status: RpcStatus | undefined): WharfError | undefined
 export function callError(trailers: Metadata, addr: string): WharfError | undefined {
   const { "grpc-status": status, "grpc-message": text = "", "grpc-status-details-bin": encoded } = trailers;
   const http = String(trailers[":status"] ?? 200);
+  if (!status && http === "413") {
+    const message = `${addr}: a proxy returned HTTP 413; raise its limit on the size of a request`;
+    return createError({ code: "INVALID_ARGUMENT", reason: "MESSAGE_TOO_LARGE", message });
+  }
   const code = status ? Number(status) : CODES.indexOf(BY_HTTP_STATUS[http] ?? "UNKNOWN");
   if (code === 0) return undefined;
   const message = status ? unescape(String(text)) : `HTTP status ${http} without a gRPC status`;

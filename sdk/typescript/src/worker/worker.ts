@@ -20,7 +20,7 @@ export interface WorkerOptions extends ConnectionOptions {
   name?: string;
   /** Metadata for `wharf worker list`. */
   labels?: Record<string, string>;
-  /** Packages held, running and prefetched together. By default, the worker prefetches about 100 ms of work. */
+  /** Packages held, running and prefetched together. By default, it prefetches for 100 ms plus two round trips. */
   maxInFlight?: number;
   /** The same limit in bytes. Default: 16 MiB. */
   maxInFlightBytes?: number;

@@ -44,21 +44,6 @@ export async function slowHandshakes(t, addr, delay = 0) {
   return Object.assign(proxy, { addr: `127.0.0.1:${await listen(t, server)}` });
 }
 
-/** `silence()` makes the open connections drop all bytes without closing. While `down` is set, new ones are closed. */
-export async function unreliableLink(t, addr) {
-  const [host, port] = addr.split(":");
-  const sockets = [];
-  const link = { down: false, silence: () => sockets.forEach((socket) => socket.unpipe().resume()) };
-  const server = createServer((near) => {
-    if (link.down) return near.destroy();
-    const far = connect(Number(port), host);
-    for (const socket of [near, far]) sockets.push(socket.on("error", () => {}));
-    near.pipe(far).pipe(near);
-  });
-  t.after(() => sockets.forEach((socket) => socket.destroy()));
-  return Object.assign(link, { options: { addr: `127.0.0.1:${await listen(t, server)}`, followLeader: false } });
-}
-
 function throttle(bytesPerSecond) {
   return new Transform({
     transform(chunk, _, done) {
