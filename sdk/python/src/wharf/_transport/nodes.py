@@ -291,16 +291,18 @@ class Nodes:
     def _conclude(self, search: Search, found: Node) -> None:
         self._search, self._current, self._maybe_cut_off = None, found.address, False
         self._open[found.address, found.lane] = found
+        is_healthy = any(has_answered(call) for _, call in search.probes)
         for node, call in search.probes:
-            if node is found and has_answered(call):
-                self._learn(node, dict(call.initial_metadata() or ()))
+            if node.address == found.address or has_answered(call) or node.is_connecting() or not is_healthy:
+                continue
+            # gRPC would keep reconnecting a failed channel, and would report a silent one as ready.
+            if call.done() or node.address == self._leader:
+                self._disconnect(node.address)
+                self._postpone(node.address)
+        answer = next(call for node, call in search.probes if node is found)
+        if has_answered(answer):
+            self._learn(found, dict(answer.initial_metadata() or ()))
         search.end()
-        if any(has_answered(call) for _, call in search.probes):
-            for node, call in search.probes:
-                if node.address != found.address and not node.is_connecting():
-                    self._disconnect(node.address)
-                    if not has_answered(call):
-                        self._postpone(node.address)
 
     def _approach_leader(self, lane: Lane) -> None:
         """Connects to the leader in the background, and makes it the current address once it has answered."""
