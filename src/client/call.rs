@@ -146,6 +146,11 @@ pub(super) async fn probe_status(channel: Channel, within: Duration) -> Result<O
     }
 }
 
+/// Whether the client created the status itself, for lack of a response.
+fn is_local(status: &Status) -> bool {
+    std::error::Error::source(status).is_some()
+}
+
 fn decoded<A: prost::Message + Default>(response: Bytes) -> Result<A, Error> {
     A::decode(response).map_err(|_| malformed("a response that cannot be decoded"))
 }
@@ -243,7 +248,12 @@ impl Client {
     async fn send(&self, node: &Node, limit: Limit, request: &Encoded) -> Result<Bytes, Error> {
         let attempt_timeout = limit.work;
         let late = || Error::deadline(format!("{} did not respond within {:.1?}", node.addr, limit.first_byte));
-        match request.send(node.channel.clone(), limit).await {
+        let is_wait = attempt_timeout > Duration::from_millis(limits::CLIENT_TRY_MS);
+        let mut due = self.nodes.due(node, (!is_wait).then(Instant::now));
+        let outcome = request.send(node.channel.clone(), limit).await;
+        due.since.take_if(|_| outcome.as_ref().is_some_and(|outcome| !outcome.as_ref().is_err_and(is_local)));
+        drop(due);
+        match outcome {
             Some(Ok(outcome)) => {
                 self.nodes.learn(outcome.metadata());
                 Ok(outcome.into_inner())
@@ -264,7 +274,7 @@ impl Client {
     }
 
     /// A frozen node accepts requests and never responds, so a timeout of an ordinary attempt counts against it. A
-    /// timeout of a long wait or a shortened attempt does not; the keepalive detects dead connections.
+    /// timeout of a long wait does not, and one of a shortened attempt only makes the next call check the node.
     fn report_attempt_error(&self, node: &Node, error: &Error, attempt_timeout: Duration) {
         let was_long_wait = error.is_timeout() && attempt_timeout > Duration::from_millis(limits::CLIENT_TRY_MS);
         let was_shortened = error.is_timeout() && attempt_timeout < Duration::from_millis(limits::CLIENT_TRY_MS);

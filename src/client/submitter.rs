@@ -5,7 +5,8 @@
 //! created once. [`backlog`] keeps related packages in order across these retries.
 //!
 //! After a break, the number of requests in flight starts at one and grows with each response. A proxy that ends every
-//! stream after some bytes would otherwise do so before the first response.
+//! stream after some bytes would otherwise do so before the first response. If that request is cut off too, it is sent as a unary
+//! call, because a proxy can report that a request is too large only before the node's response has begun.
 
 mod backlog;
 mod inbox;
@@ -21,7 +22,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use backlog::{Backlog, Fails};
+use backlog::Backlog;
 use futures::{FutureExt, StreamExt};
 use inbox::Inbox;
 use order::Keys;
@@ -31,12 +32,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Code, Status};
 use waiting::{Answer, Arrived, Waiting};
 use wharf_base::proto::incoming::Incoming;
-use wharf_base::proto::v1::SubmitStreamResponse;
+use wharf_base::proto::v1::{SubmitRequest, SubmitStreamResponse};
 use wharf_base::proto::write::Written;
 use wharf_base::types::limits;
 
 use super::backoff::Backoff;
-use super::call::FOREVER;
+use super::call::{FOREVER, Repeat};
 use super::error::{malformed, reason};
 use super::nodes::Node;
 use super::packages::submitted;
@@ -291,8 +292,32 @@ impl Pipeline {
             };
             self.hold_until = None;
             if let Some(error) = error {
+                let was_alone = std::mem::replace(&mut self.max_requests, 1) == 1;
+                let was_cut = error.reason() == reason::MESSAGE_TOO_LARGE || (was_open && error.is_transport());
                 self.pause(error, was_open).await;
+                if was_alone && was_cut {
+                    self.send_as_call().await;
+                }
             }
+        }
+    }
+
+    async fn send_as_call(&mut self) {
+        let now = Instant::now();
+        let Some((seq, batch)) = self.backlog.next_request(self.batch, now).and(self.backlog.sent.last_key_value())
+        else {
+            return;
+        };
+        let (seq, packages) = (*seq, batch.1.iter().map(|waiting| (*waiting.package).clone()).collect());
+        let client = self.client.with_timeout(batch.1[0].deadline.saturating_duration_since(now));
+        match self.while_receiving(None, client.call(Repeat::Safe, SubmitRequest { packages, atomic: false })).await {
+            Ok(response) => {
+                let mut answer = SubmitStreamResponse::from(response.results);
+                answer.seq = seq;
+                self.answered(answer, Instant::now());
+                self.backlog.release();
+            }
+            Err(error) => self.backlog.fail_sent(&error, Instant::now()),
         }
     }
 
@@ -339,6 +364,8 @@ impl Pipeline {
 
     /// Sends and receives until the stream breaks. Returns `None` if it drained the stream to move to the leader.
     async fn pump(&mut self, mut open: Open) -> Option<Error> {
+        let (nodes, node) = (self.client.nodes.clone(), open.node.clone());
+        let mut due = nodes.due(&node, None);
         loop {
             // A follower adds a hop, so move to the leader once the requests in flight are answered.
             let moving = self.client.nodes.other_leads(&open.node);
@@ -348,6 +375,7 @@ impl Pipeline {
             if !moving {
                 self.fill(&open.requests);
             }
+            due.since = self.backlog.sent.first_key_value().map(|(_, (sent_at, _))| *sent_at);
             let wake =
                 [self.hold_until, self.backlog.expire_at].into_iter().flatten().fold(self.silence.due(), Instant::min);
             let may_send = self.may_send() && !moving;
@@ -512,16 +540,10 @@ impl Pipeline {
     }
 
     async fn pause(&mut self, error: Error, was_open: bool) {
-        let was_alone = std::mem::replace(&mut self.max_requests, 1) == 1;
-        let fails = match error.reason() {
-            // A proxy may limit the size of the whole stream, so a request is too large only if it fails alone.
-            reason::MESSAGE_TOO_LARGE if was_alone => Fails::Sent,
-            reason::MESSAGE_TOO_LARGE => Fails::None,
-            _ if error.is_transient() || error.is_unknown() => Fails::None,
-            _ => Fails::All,
-        };
+        // A proxy may limit the size of the whole stream.
+        let fatal = !error.is_transient() && !error.is_unknown() && error.reason() != reason::MESSAGE_TOO_LARGE;
         // A node that rejects the stream itself has read no request.
-        self.backlog.requeue(&error, fails, was_open || fails != Fails::All, Instant::now());
+        self.backlog.requeue(&error, fatal, was_open || !fatal, Instant::now());
         tracing::debug!(error = %error, unconfirmed = self.backlog.unsent.len(), "submit stream broke");
         self.retrying(self.backlog.unsent.len(), &error);
         let pause = self.backoff.pause(error.retry_after());

@@ -3,15 +3,17 @@
 import os
 import secrets
 import signal
+import socket
+import struct
 import subprocess
 from contextlib import ExitStack, suppress
-from pathlib import Path
 
 from adapter import until
 from proxy import Proxy
 
 import wharf
-from wharf.testing import free_port
+
+NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
 
 
 class Cluster(ExitStack):
@@ -20,7 +22,7 @@ class Cluster(ExitStack):
     def __init__(self, directory, size=1, secure=False, peer_links=False):
         super().__init__()
         self.directory, self.nodes, self.cut_off, self.processes = directory, range(1, size + 1), set(), {}
-        self.direct, self._peers = ({node: f"127.0.0.1:{free_port()}" for node in self.nodes} for _ in range(2))
+        self.direct, self._peers = ({node: f"127.0.0.1:{self.reserve_port()}" for node in self.nodes} for _ in range(2))
         self.links = {node: self.own(Proxy(self.direct[node])) for node in self.nodes}
         self.peer_links = {node: self.own(_PeerLink(self, node)) for node in self.nodes if peer_links}
         self.addr = ",".join(link.addr for link in self.links.values())
@@ -36,6 +38,13 @@ class Cluster(ExitStack):
         self.callback(resource.close)
         return resource
 
+    def reserve_port(self):
+        """Keeps a port from other scenarios, also while no server listens on it."""
+        holder = self.own(socket.socket())
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        return holder.getsockname()[1]
+
     def start_all(self):
         for node in self.nodes:
             self.start(node)
@@ -49,7 +58,10 @@ class Cluster(ExitStack):
         command = [os.environ["WHARF_BIN"], "serve", f"--node={node}", f"--data-dir={node}"]
         command += [f"--listen-client={self.direct[node]}", f"--advertise-client={self.links[node].addr}"]
         command += [f"--listen-peer={self._peers[node]}", f"--advertise-peer={peers[node]}"]
-        command += [f"--listen-admin=127.0.0.1:{free_port()}", *(f"--cluster-node={n}={a}" for n, a in peers.items())]
+        command += [
+            f"--listen-admin=127.0.0.1:{self.reserve_port()}",
+            *(f"--cluster-node={n}={a}" for n, a in peers.items()),
+        ]
         command += [f"--tls-dir=tls/node-{node}", "--admin-token-file=admin.token"] if self.credentials else []
         with open(self.directory / f"{node}.log", "ab") as log:
             process = subprocess.Popen(command, cwd=self.directory, env=self.env, stdout=log, stderr=log)
@@ -89,8 +101,8 @@ class _PeerLink(Proxy):
     """It is silent if the node at either end is cut off."""
 
     def __init__(self, cluster, node):
-        super().__init__(cluster._peers[node])
         self._cluster, self._node, self._callers = cluster, node, {}
+        super().__init__(cluster._peers[node])
 
     def is_blocked(self, near):
         if not (cut_off := set(self._cluster.cut_off)):
@@ -101,11 +113,22 @@ class _PeerLink(Proxy):
 
     def _caller(self, port):
         """The node that has connected from this port."""
-        ends = [f"0100007F:{end:04X}" for end in (port, self.port)]
-        rows = map(str.split, Path("/proc/net/tcp").read_text().splitlines())
-        sockets = {f"socket:[{row[9]}]" for row in rows if row[1:3] == ends}
-        for node, process in self._cluster.processes.items():
-            for descriptor in Path(f"/proc/{process.pid}/fd").glob("*"):
-                with suppress(OSError):
-                    if os.readlink(descriptor) in sockets:
-                        return node
+        link = f"socket:[{_inode(port, self.port)}]"
+        for node, process in list(self._cluster.processes.items()):
+            with suppress(OSError):
+                for descriptor in os.scandir(f"/proc/{process.pid}/fd"):
+                    with suppress(OSError):
+                        if os.readlink(descriptor) == link:
+                            return node
+
+
+def _inode(source, destination):
+    """Of the loopback socket with these ports, or None. See sock_diag(7); /proc/net/tcp skips rows while it changes."""
+    ends = struct.pack(">HH", source, destination) + 2 * socket.inet_aton("127.0.0.1").ljust(16, b"\0")
+    request = struct.pack("=BBxxi", socket.AF_INET, socket.IPPROTO_TCP, -1) + ends + struct.pack("=Iq", 0, -1)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as diag:
+        diag.send(struct.pack("=IHH8x", 16 + len(request), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST) + request)
+        reply = diag.recv(4096)
+    return (
+        struct.unpack_from("=I", reply, 84)[0] if struct.unpack_from("=H", reply, 4)[0] == SOCK_DIAG_BY_FAMILY else None
+    )

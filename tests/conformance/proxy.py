@@ -22,7 +22,7 @@ class Proxy:
         """Accept connections, but pass nothing on."""
         self.down = False
         """Close each new connection at once."""
-        self.uploaded = 0
+        self.uploaded = self.downloaded = 0
         self._free_at = {True: 0, False: 0}
         self._sockets, self._lost = set(), set()
         listener = socket.create_server((host, port))
@@ -60,6 +60,7 @@ class Proxy:
         with suppress(OSError):
             while data := await source.read(max(4096, int((self.bytes_per_second or 1e8) / 200))):
                 self.uploaded += is_upload * len(data)
+                self.downloaded += (not is_upload) * len(data)
                 sent_at = _loop.time()
                 if rate := self.bytes_per_second:
                     # A timer that fires late must not lower the rate.

@@ -2,9 +2,10 @@
 
 import itertools
 import subprocess
+from contextlib import suppress
 
 import pytest
-from adapter import SOON, until
+from adapter import SOON, ClientError, until
 from proxy import Proxy
 
 HURRY = 2
@@ -81,6 +82,25 @@ def test_clients_behind_a_balancer_leave_a_node_that_is_cut_off(connect, new_clu
         cluster.isolate(3)
 
     leave_cut_off_node(cluster, lambda: connect(cluster, balancer.addr), fail)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("count", [None, 3])
+def test_callers_in_a_hurry_leave_a_node_that_is_cut_off(connect, new_cluster, count):
+    cluster, ids = new_cluster(3, peer_links=True), map(str, itertools.count())
+    balancer = cluster.own(Proxy(cluster.direct[3]))
+    balancer.round_trip = 0.15
+    producer = connect(cluster, balancer.addr, timeout=HURRY)
+
+    def succeeds():
+        with suppress(ClientError):
+            producer.submit_many("jobs", count, f"{next(ids)}-") if count else producer.submit("jobs", next(ids))
+            return True
+
+    until(succeeds, "a first submit")
+    balancer.target = cluster.direct[2]
+    cluster.isolate(3)
+    until(succeeds, "a submit through another node")
 
 
 @pytest.mark.full

@@ -59,3 +59,13 @@ def test_a_long_outage_cancels_the_running_handler(link, busy):
     link.silent = True
     busy.expect("cancelled", "running")
     assert busy.ids("started") == ["running"]
+
+
+@pytest.mark.full
+def test_a_slow_download_costs_no_lease(connect, node, producer, link, queue):
+    link.bytes_per_second = 125_000
+    ids = producer.submit_many(queue, 4, padding="x" * 600_000, seconds=5.5)
+    worker = connect(node, link.addr).work(queue)
+    worker.expect("started", ids[-1])
+    assert worker.ids("started") == ids
+    assert link.downloaded < 1.1 * 4 * 600_000, "a package was delivered twice"

@@ -4,11 +4,11 @@ import shutil
 import socket
 import subprocess
 from contextlib import suppress
+from functools import partial
 
 import pytest
 from adapter import SOON, ClientError, until
-
-from wharf.testing import free_port
+from proxy import Proxy
 
 pytestmark = pytest.mark.full
 
@@ -18,7 +18,7 @@ def nginx(request, node, tmp_path):
     """Starts nginx with further directives, and returns its address."""
 
     def start(directives=""):
-        port, kinds = free_port(), ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+        port, kinds = node.reserve_port(), ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
         (tmp_path / "nginx.conf").write_text(f"""
             daemon off; master_process off; pid pid; events {{ worker_connections 2048; }}
             http {{
@@ -67,11 +67,31 @@ def test_results_exceed_the_limit_of_a_stream(connect, node, producer, nginx, qu
     assert sorted(worker.ids("started")) == sorted(ids)
 
 
-def test_a_package_that_is_too_large_for_the_proxy_is_refused(connect, node, nginx, queue):
-    producer = connect(node, nginx("client_max_body_size 100k;"), timeout=2 * SOON)
-    with pytest.raises(ClientError, match="413"):
-        producer.submit(queue, "large", padding="x" * 200_000)
+@pytest.fixture
+def slow_nginx(request, nginx):
+    """The node's response headers pass before nginx has read a large request, so it can only reset a stream."""
+    link = Proxy(nginx("client_max_body_size 100k;"))
+    link.bytes_per_second = 2_000_000
+    request.addfinalizer(link.close)
+    return link.addr
+
+
+def test_a_package_that_is_too_large_for_the_proxy_is_refused(connect, node, slow_nginx, queue):
+    producer = connect(node, slow_nginx, timeout=2 * SOON)
+    for submit in (lambda **job: producer.submit(queue, "large", **job), partial(producer.submit_many, queue, 3)):
+        with pytest.raises(ClientError, match="MESSAGE_TOO_LARGE"):
+            submit(padding="x" * 400_000)
     producer.submit(queue, "small")
+
+
+@pytest.mark.needs("results", "retries")
+def test_a_result_that_is_too_large_for_the_proxy_fails_only_its_package(connect, node, producer, slow_nginx, queue):
+    node.client.update_queue(queue, max_attempts=1)
+    producer.submit(queue, "large", result_bytes=200_000)
+    ids = producer.submit_many(queue, 5)
+    connect(node, slow_nginx).work(queue)
+    assert "HTTP 413" in node.client.wait(queue, "large", timeout=SOON).last_failure.message
+    assert {node.client.wait(queue, id, timeout=SOON).state for id in ids} == {"COMPLETED"}
 
 
 def test_connections_and_streams_have_short_lives(connect, node, nginx, queue, gate):

@@ -45,3 +45,9 @@ def test_the_credit_covers_the_round_trip_of_many_slow_handlers():
     credit = Credit(100, None)
     credit.record(1)
     assert credit.adjust(round_trip=0.16) and credit.value >= 116
+
+
+def test_a_stall_does_not_raise_the_credit():
+    credit = Credit(1, None)
+    credit.stalled(0.3)
+    assert not credit.adjust(round_trip=1)

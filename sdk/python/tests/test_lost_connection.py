@@ -32,10 +32,10 @@ def test_a_consumer_returns_no_package_that_may_have_been_reassigned(node, clien
     taken = consumer.get(SOON)
     assert taken.is_held()
     link.cut = True
-    until(lambda: not taken.is_held(0), "the silence")
+    until(lambda: not taken.is_held(), "the silence")
     assert consumer.get(0) is None
     link.cut = False
-    assert consumer.get(SOON) and taken.is_held()
+    assert consumer.get(SOON)
 
 
 def test_callers_that_give_up_early_still_leave_a_silent_node(node, queue, link, stack):

@@ -17,6 +17,8 @@ pub(super) struct AddressBook {
     cursor: usize,
     /// The connection that requests use.
     pub current: Option<Node>,
+    /// A node may be cut off from the others, so even the only address needs a search.
+    pub maybe_cut_off: bool,
     /// The latest hint.
     leader: Option<String>,
     retry: Option<Retry>,
@@ -34,7 +36,16 @@ struct Retry {
 
 impl AddressBook {
     pub fn new(seeds: Vec<String>) -> Self {
-        Self { seeds, cursor: 0, current: None, leader: None, retry: None, open: HashMap::new(), connects: 0 }
+        Self {
+            seeds,
+            cursor: 0,
+            current: None,
+            maybe_cut_off: false,
+            leader: None,
+            retry: None,
+            open: HashMap::new(),
+            connects: 0,
+        }
     }
 
     pub fn leader(&self) -> Option<&str> {
@@ -79,12 +90,16 @@ impl AddressBook {
     }
 
     pub fn close(&mut self, node: &Node, now: Instant) {
-        let was_open = self.open.get(&*node.addr).is_some_and(|open| open.number == node.number);
-        if was_open {
+        if self.open.get(&*node.addr).is_some_and(|open| open.number == node.number) {
             self.open.remove(&*node.addr);
             self.failed(&node.addr, now);
         }
         self.stop_using(node);
+    }
+
+    /// Makes the next request search first, if it would use this connection.
+    pub fn recheck(&mut self, node: &Node) {
+        self.maybe_cut_off |= self.current.take_if(|current| current.number == node.number).is_some();
     }
 
     pub fn close_all(&mut self) {
@@ -98,10 +113,10 @@ impl AddressBook {
         }
     }
 
-    /// Returns whether requests were using this connection. The next search then tries its address last.
+    /// Returns whether requests were using this connection. The next search tries its address last.
     fn stop_using(&mut self, node: &Node) -> bool {
         let was_current = self.current.take_if(|current| current.number == node.number).is_some();
-        if let Some(index) = self.seeds.iter().position(|seed| was_current && **seed == *node.addr) {
+        if let Some(index) = self.seeds.iter().position(|seed| self.current.is_none() && **seed == *node.addr) {
             self.cursor = (index + 1) % self.seeds.len();
         }
         was_current

@@ -15,6 +15,23 @@ use crate::call::probe_status;
 use crate::error::reason;
 
 const STAGGER: Duration = Duration::from_millis(limits::CLIENT_STAGGER_MS);
+/// With few addresses, one that leads to a node without a leader is tried again, on a new connection.
+const CONNECTIONS_PER_SEARCH: usize = 4;
+
+/// A response that is due. If its caller stops waiting for it, the next request first checks that the node can serve it.
+pub struct Due<'a> {
+    nodes: &'a Nodes,
+    node: &'a Node,
+    pub since: Option<Instant>,
+}
+
+impl Drop for Due<'_> {
+    fn drop(&mut self) {
+        if self.since.is_some_and(|since| since.elapsed() >= STAGGER) {
+            self.nodes.book.lock().recheck(self.node);
+        }
+    }
+}
 
 impl Nodes {
     /// Returns the current connection, and searches for one if there is none.
@@ -35,6 +52,10 @@ impl Nodes {
     /// Like [`Self::pick`], for a stream or a wait.
     pub async fn pick_for_long_call(self: &Arc<Self>) -> Result<Node, Error> {
         Ok(self.for_long_call(self.pick().await?))
+    }
+
+    pub fn due<'a>(&'a self, node: &'a Node, since: Option<Instant>) -> Due<'a> {
+        Due { nodes: self, node, since }
     }
 
     /// Whether the leader has answered at another address than that of `node`.
@@ -60,13 +81,15 @@ impl Nodes {
     /// Returns the first node that knows a leader. If none does, an election is probably in progress, and any will do.
     async fn search(self: &Arc<Self>) -> Result<Node, Error> {
         let candidates = self.book.lock().candidates(Instant::now());
-        if let [only] = &candidates[..] {
+        let maybe_cut_off = std::mem::take(&mut self.book.lock().maybe_cut_off);
+        if let ([only], false) = (&candidates[..], maybe_cut_off) {
             return self.node(only).await;
         }
+        let repeats = if maybe_cut_off { (CONNECTIONS_PER_SEARCH / candidates.len()).saturating_sub(1) } else { 0 };
         let (mut untried, mut probes) = (candidates.iter(), FuturesUnordered::new());
         let mut best = Err(Error::unreachable("there is no address"));
         loop {
-            probes.extend(untried.next().map(|addr| self.probe(addr, self.patiently(CONNECT))));
+            probes.extend(untried.next().map(|addr| self.probe_behind(addr, repeats)));
             match timeout(self.patiently(STAGGER), probes.next()).await {
                 Ok(Some(Ok((node, true)))) => return Ok(node),
                 Ok(Some(outcome)) if best.as_ref().is_err_and(|error| error.reason() != reason::TLS_FAILED) => {
@@ -76,6 +99,16 @@ impl Nodes {
                 Err(_) if untried.len() == 0 && best.is_ok() => return best,
                 Ok(Some(_)) | Err(_) => {}
             }
+        }
+    }
+
+    async fn probe_behind(self: &Arc<Self>, addr: &str, mut repeats: usize) -> Result<(Node, bool), Error> {
+        loop {
+            match self.probe(addr, self.patiently(CONNECT)).await {
+                Ok((node, false)) if repeats > 0 => self.drop_connection(&node),
+                outcome => return outcome,
+            }
+            repeats -= 1;
         }
     }
 

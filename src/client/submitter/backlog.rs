@@ -22,14 +22,6 @@ use crate::packages::retry_margin;
 /// Upper bound on the encoding overhead of a package in a request.
 const FRAMING_BYTES: usize = 32;
 
-/// The packages for which the error of a stream is final.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fails {
-    None,
-    Sent,
-    All,
-}
-
 /// The submitter's window bounds the total number of packages here.
 pub(super) struct Backlog {
     pub inbox: Receiver<Arrived>,
@@ -163,20 +155,28 @@ impl Backlog {
         self.expire_at = Some(now);
     }
 
-    /// Queues everything in flight again after the stream ended with `error`, except what that `fails`.
-    pub fn requeue(&mut self, error: &Error, fails: Fails, maybe_applied: bool, now: Instant) {
+    /// Queues everything in flight again after the stream ended with `error`. If that is `fatal`, fails all packages.
+    pub fn requeue(&mut self, error: &Error, fatal: bool, maybe_applied: bool, now: Instant) {
         let sent = std::mem::take(&mut self.sent).into_values().flat_map(|(_, batch)| batch);
-        let first_sent = self.held.len();
         self.held.extend(sent.map(|waiting| Waiting { unknown: waiting.unknown || maybe_applied, ..waiting }));
-        let sent = first_sent..self.held.len();
         self.refused(error, Duration::ZERO, now);
-        for (index, waiting) in self.held.iter_mut().chain(&mut self.unsent).enumerate() {
-            if fails == Fails::All || (fails == Fails::Sent && sent.contains(&index)) {
+        for waiting in self.held.iter_mut().chain(&mut self.unsent) {
+            if fatal {
                 waiting.refusal = Some(error.clone());
                 waiting.give_up(now);
             } else if waiting.deadline > now {
                 waiting.refusal = None;
             }
+        }
+        self.expire(now);
+    }
+
+    /// Fails the packages in flight.
+    pub fn fail_sent(&mut self, error: &Error, now: Instant) {
+        for mut waiting in std::mem::take(&mut self.sent).into_values().flat_map(|(_, batch)| batch) {
+            waiting.refusal = Some(error.clone());
+            waiting.give_up(now);
+            self.held.push(waiting);
         }
         self.expire(now);
     }

@@ -15,13 +15,13 @@ use tonic::Code;
 use wharf_base::proto::durations::{duration, std_duration};
 use wharf_base::proto::v1::verdict::Kind as VerdictKind;
 use wharf_base::proto::v1::work_request::Request;
-use wharf_base::proto::v1::{Delivery, Extend, Extension, Held, Outcome, SetCredit, Verdict, WorkRequest};
+use wharf_base::proto::v1::{self, Delivery, Extend, Extension, Held, Outcome, SetCredit, Verdict, WorkRequest};
 use wharf_base::proto::write::{self, Written};
 use wharf_base::types::limits;
 
 use super::delivery::{Completion, Failure};
 use super::event::{Kind, Name};
-use super::settle::{self, Refusal};
+use super::settle::{self, Refusal, Settlement};
 use crate::Error;
 use crate::error::reason;
 
@@ -44,6 +44,8 @@ pub(super) struct Ledger {
     extend: BTreeSet<u64>,
     /// The highest fence received.
     received_fence: u64,
+    /// See [`Self::take_upload`].
+    uploads: Vec<u64>,
     /// The cluster withholds credit until the next Done, Fail or SetCredit.
     credit_withheld: bool,
     concurrency: usize,
@@ -60,6 +62,8 @@ struct Entry {
     /// The duration that the handler last requested. `None` means the queue's setting.
     by: Option<Duration>,
     stage: Stage,
+    /// How many streams have broken while its settlement awaited an outcome.
+    breaks: u8,
     /// The extension in flight. It is boxed because few leases have one.
     in_flight: Option<Box<Renewal>>,
     /// Extensions to send after that one.
@@ -142,6 +146,7 @@ impl Ledger {
             manual: false,
             by: None,
             stage,
+            breaks: 0,
             in_flight: None,
             pending: VecDeque::new(),
             due: None,
@@ -267,6 +272,25 @@ impl Ledger {
         self.warning.take()
     }
 
+    /// Returns a completion to send as a unary call, because two streams have broken on it. It may be too large for a
+    /// proxy, which can report that only for a unary call.
+    pub fn take_upload(&mut self) -> Option<v1::Completion> {
+        std::iter::from_fn(|| self.uploads.pop()).find_map(|fence| {
+            let Entry { name, stage: Stage::Settling { result, .. }, .. } = &**self.leases.get(&fence)? else {
+                return None;
+            };
+            match Settlement::of(&name.queue.text(), &name.id.text(), fence, result.clone()) {
+                Settlement::Done(completion) => Some(completion),
+                Settlement::Fail(_) | Settlement::Release(_) => None,
+            }
+        })
+    }
+
+    pub fn uploaded(&mut self, fence: u64, result: Result<(), Error>, now: Instant) -> Option<Change> {
+        let is_awaited = matches!(self.leases.get(&fence)?.stage, Stage::Settling { result: Ok(_), .. });
+        is_awaited.then(|| self.settled(fence, result, now, false))?
+    }
+
     /// Applies the verdicts of a Welcome, and queues all unacknowledged requests for resending.
     pub fn reattached(&mut self, verdicts: Vec<Verdict>, now: Instant) -> Vec<Change> {
         self.unsent.clear();
@@ -281,10 +305,15 @@ impl Ledger {
             match &mut entry.stage {
                 Stage::Queued(_) => {}
                 Stage::Running(_) => running.push(fence),
-                Stage::Settling { sent, .. } => {
-                    *sent = false;
+                Stage::Settling { sent, result } => {
+                    entry.breaks = entry.breaks.saturating_add(u8::from(*sent));
+                    *sent = entry.breaks >= 2 && result.is_ok();
                     entry.pending.drain(..).for_each(|renewal| renewal.answer(Err(unanswered())));
-                    self.unsent.insert(fence);
+                    if *sent {
+                        self.uploads.push(fence);
+                    } else {
+                        self.unsent.insert(fence);
+                    }
                 }
             }
             if !entry.pending.is_empty() {

@@ -32,6 +32,7 @@ use super::spread::Spread;
 use super::steps;
 use super::subscription::Subscription;
 use crate::backoff::Backoff;
+use crate::call::Repeat;
 use crate::error::reason;
 use crate::probe::PROBE_INTERVAL;
 use crate::{Client, Error};
@@ -49,8 +50,8 @@ pub(super) enum Handle {
 /// The fence, the result and the time that the handler took.
 type Finished = (u64, Result<Completion, Failure>, Duration);
 
-/// The fence, and the response to its suspension.
-type Suspended = (u64, Result<(), Error>);
+/// The fence, and the response to a unary call for its lease.
+type Called = (u64, Result<(), Error>);
 
 pub(super) struct Runner {
     client: Client,
@@ -72,7 +73,8 @@ pub(super) struct Runner {
     executions: Arc<Executions>,
     /// Leases whose suspension has no response yet. The ledger still extends them.
     suspending: BTreeMap<u64, Name>,
-    suspensions: JoinSet<Suspended>,
+    suspensions: JoinSet<Called>,
+    uploads: JoinSet<Called>,
     subscription: Subscription,
     drain: BoxFuture<'static, ()>,
     draining: Option<Draining>,
@@ -103,7 +105,8 @@ struct Draining {
 enum Step {
     LinkEvent(LinkEvent),
     Finished(Result<Finished, JoinError>),
-    Suspended(Suspended),
+    Suspended(Called),
+    Uploaded(Called),
     QueueBack(String),
     ExtendRequest(ExtendRequest),
     Drain,
@@ -137,6 +140,7 @@ impl Runner {
             executions,
             suspending: BTreeMap::new(),
             suspensions: JoinSet::new(),
+            uploads: JoinSet::new(),
             subscription,
             drain,
             draining: None,
@@ -160,6 +164,11 @@ impl Runner {
                 Step::LinkEvent(link_event) => self.link_event(link_event, now)?,
                 Step::Finished(finished) => self.finished(finished),
                 Step::Suspended(suspended) => self.suspended(suspended),
+                Step::Uploaded((fence, result)) => {
+                    if let Some(change) = self.ledger.uploaded(fence, result, now) {
+                        self.changed(change);
+                    }
+                }
                 Step::QueueBack(queue) => {
                     tracing::debug!(queue, "an ended queue is back; reconnecting");
                     self.give_up_at.get_or_insert(now + Duration::from_millis(limits::CLIENT_REATTACH_MS));
@@ -232,6 +241,7 @@ impl Runner {
             link_event = self.link.next() => Step::LinkEvent(link_event),
             Some(finished) = self.tasks.join_next() => Step::Finished(finished),
             Some(Ok(ended)) = self.suspensions.join_next(), if !self.suspensions.is_empty() => Step::Suspended(ended),
+            Some(Ok(ended)) = self.uploads.join_next(), if !self.uploads.is_empty() => Step::Uploaded(ended),
             Some(extend_request) = self.extend_requests.recv() => Step::ExtendRequest(extend_request),
             () = permit => Step::Wake,
             () = sleep_until(wake) => Step::Wake,
@@ -309,6 +319,11 @@ impl Runner {
         }
         for change in self.ledger.reattached(welcome.verdicts, now) {
             self.changed(change);
+        }
+        while let Some(completion) = self.ledger.take_upload() {
+            let (client, fence) = (self.client.clone(), completion.fence);
+            let request = v1::CompletePackageRequest { completion: Some(completion) };
+            self.uploads.spawn(async move { (fence, client.call(Repeat::Safe, request).await.map(drop)) });
         }
     }
 
@@ -521,7 +536,7 @@ impl Runner {
         });
     }
 
-    fn suspended(&mut self, (fence, result): Suspended) {
+    fn suspended(&mut self, (fence, result): Called) {
         let Some(lease) = self.suspending.remove(&fence) else { return };
         if let Err(error) = &result
             && !steps::is_lease_lost(error)

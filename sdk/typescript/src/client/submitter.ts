@@ -6,12 +6,13 @@
  * and unrelated packages pass it.
  *
  * After a failure, the window starts at one batch and grows with each response. A proxy that ends every stream after some
- * bytes would otherwise do so before the first response.
+ * bytes would otherwise do so before the first response. If that batch is cut off too, it is sent as a unary call, because
+ * a proxy can report that a request is too large only before the node's response has begun.
  */
 
 import { clearInterval, clearTimeout, performance, setImmediate, setInterval, setTimeout } from "../clock";
 import { clientError, deadlineError, isTransient, withId, withOutcome, type WharfError } from "../errors";
-import type { SubmitResult, SubmitStreamResponse } from "../generated/proto";
+import type { SubmitResult } from "../generated/proto";
 import { BATCH_BYTES, MAX_BATCH_ITEMS, TICK_MS } from "../limits";
 import type { Call, Connection } from "../transport/connection";
 import type { Nodes } from "../transport/nodes";
@@ -75,6 +76,7 @@ export class Submitter {
   /** The earliest position that was confirmed since the last tick. */
   #confirmed = Infinity;
   #window = BATCHES_IN_FLIGHT;
+  #asCall = false;
   #flushQueued = false;
   #pause: NodeJS.Timeout | undefined;
   #timer: NodeJS.Timeout | undefined;
@@ -116,7 +118,9 @@ export class Submitter {
   };
 
   #idle(): void {
+    if (this.#stream && this.#inFlight.size > 0) this.nodes.abandoned(this.#stream.connection);
     this.#closeStream();
+    this.#asCall = false;
     clearInterval(this.#timer);
     clearTimeout(this.#pause);
     this.#timer = this.#pause = this.#lastError = this.#refusedInMs = undefined;
@@ -132,9 +136,13 @@ export class Submitter {
       const call = batch.length > 0 && (this.#stream?.call ?? this.#openStream());
       if (!call) return;
       const packages = batch.map((item) => item.bytes);
-      const request = encodeRequest("PackageService/SubmitStream", { seq: ++this.#seq, packages });
-      this.#inFlight.set(this.#seq, { batch, sentAt: performance.now(), bytes: request.length });
+      const seq = ++this.#seq;
+      const request = this.#asCall
+        ? encodeRequest("PackageService/Submit", { packages })
+        : encodeRequest("PackageService/SubmitStream", { seq, packages });
+      this.#inFlight.set(seq, { batch, sentAt: performance.now(), bytes: request.length });
       call.write(request);
+      if (this.#asCall) call.closeSend();
       call.expect(this.#retry.patience);
       this.#expectOldest(call);
     }
@@ -194,10 +202,11 @@ export class Submitter {
       this.#failAll(error as WharfError);
       return undefined;
     }
-    const call = connection.open("PackageService/SubmitStream", {
-      message: (response) => this.#receive(response),
-      end: (error) => this.#broken(error ?? withOutcome(clientError("the stream ended early", "UNAVAILABLE"), true)),
-    });
+    const end = (error?: WharfError): void =>
+      this.#broken(error ?? withOutcome(clientError("the stream ended early", "UNAVAILABLE"), true));
+    const call = this.#asCall
+      ? connection.open("PackageService/Submit", { message: ({ results }) => this.#receive(this.#seq, results), end })
+      : connection.open("PackageService/SubmitStream", { message: ({ seq, results }) => this.#receive(seq, results), end });
     this.#stream = { connection, call };
     return call;
   }
@@ -211,7 +220,7 @@ export class Submitter {
     for (const progress of this.#pending.values()) progress.inFlight = false;
   }
 
-  #receive({ seq, results }: SubmitStreamResponse): void {
+  #receive(seq: number, results: SubmitResult[]): void {
     const request = this.#inFlight.get(seq);
     const stream = this.#stream;
     if (!request || !stream) return;
@@ -247,6 +256,8 @@ export class Submitter {
     this.#retry.reset();
     this.#lastError = this.#refusedInMs = undefined;
     if (this.#inFlight.size === 0) stream.call.relax();
+    if (this.#asCall) this.#closeStream();
+    this.#asCall = false;
     this.#flushSoon();
   }
 
@@ -255,11 +266,10 @@ export class Submitter {
     // Only a stream that was rejected at its start has certainly applied nothing.
     if (call.stream.accepted || error.outcomeUnknown || ["CLIENT", "SHUTTING_DOWN", "NO_LEADER"].includes(error.reason))
       this.#markSent();
-    // A proxy may limit the size of the whole stream, so a batch is too large only if it fails alone.
     const tooLarge = error.reason === "MESSAGE_TOO_LARGE";
-    if (tooLarge && this.#inFlight.size > 1) this.#markSent();
-    else if (tooLarge && this.#window === 1)
-      for (const { batch } of this.#inFlight.values()) for (const submission of batch) this.#finish(submission, error);
+    if (tooLarge && this.#asCall) this.#failInFlight(error);
+    else if (tooLarge) this.#markSent(); // a proxy may limit the size of the whole stream
+    this.#asCall = !this.#asCall && this.#window === 1 && (tooLarge || (call.stream.accepted && !error.reason));
     this.#window = 1;
     const retryable = tooLarge || error === this.#refusal || this.#retry.allows(error, connection.addr);
     this.#closeStream();
@@ -270,6 +280,13 @@ export class Submitter {
       this.#expire(0);
       this.#flushSoon();
     }, this.#retry.after(error));
+  }
+
+  #failInFlight(error: WharfError): void {
+    for (const submission of [...this.#inFlight.values()].flatMap(({ batch }) => batch)) {
+      submission.stopped?.stop(submission.keys, error);
+      this.#finish(submission, error);
+    }
   }
 
   #markSent(): void {

@@ -11,6 +11,7 @@ export class Credit {
   #busyMs = 0;
   #packages = 0;
   #measured = false;
+  #isStalled = false;
   /** The time from a settlement to its outcome. It rises slowly and falls at once. */
   #roundTripMs = 0;
   #timed: { fence: number; since: number } | undefined;
@@ -28,6 +29,7 @@ export class Credit {
     const decay = Math.exp(-busyMs / (PREFETCH_MS * this.concurrency));
     this.#busyMs = this.#busyMs * decay + busyMs;
     this.#packages = this.#packages * decay + 1;
+    this.#isStalled = false;
     this.#measured = true;
   }
 
@@ -43,8 +45,9 @@ export class Credit {
     this.#timed = undefined;
   }
 
-  /** No handler has finished for this long, so the average no longer applies. */
+  /** No handler has finished for this long, so the average no longer applies. This can only lower the credit. */
   stalled(ms: number): void {
+    this.#isStalled = true;
     this.#busyMs = ms * this.concurrency;
     this.#packages = 1;
     this.#measured = true;
@@ -56,7 +59,8 @@ export class Credit {
     this.#measured = false;
     const perMs = (this.concurrency * this.#packages) / this.#busyMs;
     const prefetch = Math.floor(perMs * Math.min(PREFETCH_MS + 2 * this.#roundTripMs, MAX_PREFETCH_MS));
-    const aim = Math.min(this.concurrency + Math.max(1, prefetch), MAX_GROWTH * this.value, MAX_CREDIT);
+    const growth = this.#isStalled ? 1 : MAX_GROWTH;
+    const aim = Math.min(this.concurrency + Math.max(1, prefetch), growth * this.value, MAX_CREDIT);
     const close = this.value / 2 < aim && aim < Math.min(2 * this.value, MAX_CREDIT);
     const starves = this.value < Math.min(aim, this.concurrency + perMs * this.#roundTripMs);
     if ((close && !starves) || aim === this.value) return false;

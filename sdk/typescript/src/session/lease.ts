@@ -16,6 +16,8 @@ export interface Checkpoint {
 export class Lease {
   /** The request that awaits its outcome. Outcomes do not name their request, so there is at most one. */
   outstanding: RequestKind | undefined;
+  /** The streams that have broken while its completion awaited an outcome. */
+  breaks = 0;
   settlement: Settlement | undefined;
   /** The newest checkpoint that is not yet committed, and the one that the outstanding extension carries. */
   checkpoint: Checkpoint | undefined;

@@ -125,6 +125,7 @@ export class Leases {
       else if (lease && kind === "SETTLED") this.#lose(lease, "the package was settled by another client");
     }
     for (const lease of this.byFence.values()) {
+      if (lease.outstanding === "done") lease.breaks++;
       lease.outstanding = undefined;
       lease.extendAt = Math.min(lease.extendAt, now + lease.interval / 2);
     }
@@ -138,7 +139,9 @@ export class Leases {
     if (lease.sentCheckpoint) return "extend";
     if (ready && lease.settlement && !lease.progress?.pending) {
       const { kind } = lease.settlement;
-      if (kind !== "suspend" && (kind !== "done" || lease.size("done") <= BATCH_BYTES)) return kind;
+      // A proxy can report that a request is too large only for a unary call.
+      const needsCall = kind === "done" && (lease.size("done") > BATCH_BYTES || lease.breaks >= 2);
+      if (kind !== "suspend" && !needsCall) return kind;
       void this.#startUpload(lease);
     }
     return now >= lease.extendAt ? "extend" : undefined;

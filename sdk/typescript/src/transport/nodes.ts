@@ -22,6 +22,7 @@ const CLUSTER_KEY = "wharf-cluster";
 /** The pause before a leader that has failed is checked again. It doubles each time. */
 const FIRST_RETRY_MS = 1_000;
 const LONGEST_RETRY_MS = 30_000;
+/** With few addresses, one that leads to a node without a leader is tried again, on a new connection. */
 const CONNECTIONS_PER_SEARCH = 4;
 const STATUS_PATIENCE_MS = 1_000;
 const SLOW_STATUS_PATIENCE_MS = 12_000;
@@ -40,6 +41,7 @@ export class Nodes implements ConnectionOwner {
   readonly #probing = new Set<string>();
   #cursor = 0;
   #mustSearch = true;
+  /** If so, even the only address needs a search. */
   #maybeCutOff = false;
   /** Who waits for the search that is in progress. */
   #searchers: Set<() => void> | undefined;
@@ -65,11 +67,7 @@ export class Nodes implements ConnectionOwner {
     if (this.seeds.length === 1 && !this.#maybeCutOff) return false;
     if (!this.#searchers) {
       this.#searchers = new Set();
-      void (this.seeds.length === 1 ? this.#searchBehind(this.seeds[0]!) : this.#search()).then(() => {
-        this.#mustSearch = this.#maybeCutOff = false;
-        this.#resumeSearchers();
-        this.#searchers = undefined;
-      });
+      void this.#search();
     }
     this.#searchers.add(resume);
     return true;
@@ -160,6 +158,13 @@ export class Nodes implements ConnectionOwner {
     if (timedOut || error.code === "UNAVAILABLE") this.leave(addr);
   }
 
+  /** A caller has stopped waiting for a response. The next call first checks that the node can serve it. */
+  abandoned({ addr }: Connection): void {
+    if (addr !== (this.#leader ?? this.seeds[this.#cursor])) return;
+    this.#leader = undefined;
+    this.#mustSearch = this.#maybeCutOff = true;
+  }
+
   /** Uses another node next. */
   leave(addr: string): void {
     if (addr !== (this.#leader ?? this.seeds[this.#cursor])) return;
@@ -184,23 +189,23 @@ export class Nodes implements ConnectionOwner {
     const addrs = [...seeds.slice(this.#cursor), ...seeds.slice(0, this.#cursor)];
     addrs.sort((a, b) => Number(b === leader) - Number(a === leader));
     const calls = new Map<string, Call>();
-    const ask = (addr: string): Promise<Answer> => this.#status(addr, Infinity, (call) => calls.set(addr, call));
-    const found = await search(addrs, STAGGER_MS + 3 * this.fleetWindowMs, ask);
+    let found: string | undefined = undefined;
+    const ask = async (addr: string, tries = Math.floor(CONNECTIONS_PER_SEARCH / seeds.length)): Promise<Answer> => {
+      const answer = await this.#status(addr, Infinity, (call) => calls.set(addr, call));
+      if (!answer.status || answer.status.leader || tries <= 1 || found) return answer;
+      this.#drop(addr);
+      return ask(addr, tries - 1);
+    };
+    found = await search(addrs, STAGGER_MS + 3 * this.fleetWindowMs, ask);
     for (const [addr, call] of calls) {
       call.cancel();
       // An attempt to open a socket would keep the process alive.
       if (addr !== found && !this.#checking.has(addr) && this.#connections.get(addr)?.isOpening) this.#drop(addr);
     }
     this.#cursor = seeds.indexOf(found);
-  }
-
-  /** The only address may be that of a load balancer, or a name with several addresses. */
-  async #searchBehind(addr: string): Promise<void> {
-    for (let tries = 0; tries < CONNECTIONS_PER_SEARCH; tries++) {
-      const { status } = await this.#status(addr);
-      if (!status || status.leader) return;
-      this.#drop(addr);
-    }
+    this.#mustSearch = this.#maybeCutOff = false;
+    this.#resumeSearchers();
+    this.#searchers = undefined;
   }
 
   #resumeSearchers(): void {

@@ -77,6 +77,7 @@ export function unary<M extends keyof UnaryRpcs>(
 
     function cleanUp(): void {
       ended = true;
+      if (call && connection && !waits) nodes.abandoned(connection);
       call?.cancel();
       clearTimeout(pause);
       clearTimeout(deadline);

@@ -16,7 +16,7 @@ from .._transport.call import ATTEMPT_SECONDS, POLL_SECONDS, Context, Repeat, Re
 from .._transport.node import BATCH_BYTES, MAX_MESSAGE_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane
 from .._transport.operation import Operation, Signal
 from .._transport.stream import Stream
-from ..errors import BatchError, DeadlineExceeded, Error, UsageError
+from ..errors import BatchError, DeadlineExceeded, Error, InvalidArgument, UsageError
 from ..types import NewPackage, Receipt
 from . import order
 from .messages import fill_package, new_id
@@ -25,7 +25,6 @@ BATCH_PACKAGES = 1000
 BATCHES_IN_FLIGHT = 32
 """Up to 8 MiB, which is also the flow control window of the stream."""
 MAX_PACKAGE_BYTES = MAX_MESSAGE_BYTES - 2 * BATCH_BYTES
-"""A package of this size still fits at the end of a batch."""
 
 _METHOD = proto.METHODS["wharf.v1.SubmitStreamRequest"]
 
@@ -123,7 +122,7 @@ def _batches(packages: Iterable[NewPackage], trace: Mapping[str, str]) -> Iterat
     batch, size, sent = _Batch(), 0, False
     for position, package in enumerate(packages):
         try:
-            size += _fill(batch.request.packages.add(), package, trace)
+            added = _fill(batch.request.packages.add(), package, trace)
         except UsageError as error:
             # Programs written for release 0.1 catch this error, and rely on nothing having been submitted.
             if not sent and batch.request.packages[-1].ByteSize() <= MAX_PACKAGE_BYTES:
@@ -132,6 +131,11 @@ def _batches(packages: Iterable[NewPackage], trace: Mapping[str, str]) -> Iterat
             id = str(package.options.get("id") or new_id())
             batch.invalid[position] = _about(error, str(package.queue), id)
             continue
+        if added > BATCH_BYTES and batch.positions:  # A proxy may accept it only alone.
+            alone = _Batch(proto.SubmitStreamRequest(packages=[batch.request.packages.pop()]))
+            yield batch
+            batch = alone
+        size += added
         batch.positions.append(position)
         if package.options and not order.OPTIONS.isdisjoint(package.options):
             batch.awaited.update(order.awaited(batch.request.packages[-1]))
@@ -147,10 +151,12 @@ class _Pipeline:
 
     After a break, it resends the unconfirmed packages in order, with the same ids. The window then starts at one batch
     and grows with each response, or a proxy that ends every stream after some bytes would do so before the first.
+    If that batch is cut off too, it is sent as a unary call, because a proxy can report that a request is too large
+    only before the node's response has begun.
     """
 
     def __init__(self, context: Context, batches: Iterator[_Batch], timeout: float) -> None:
-        self._nodes = context.nodes
+        self._context, self._nodes = context, context.nodes
         self._batches = batches
         self._timeout = timeout
         self._results: dict[int, Receipt | Error] = {}
@@ -172,14 +178,13 @@ class _Pipeline:
             while (error := (yield from self._attempt())) is not None:
                 too_large, was_alone, self._window = error.reason == "MESSAGE_TOO_LARGE", self._window == 1, 1
                 for batch in self._in_flight():
-                    batch.uncertain |= error.outcome_unknown or (too_large and not was_alone)
+                    batch.uncertain |= error.outcome_unknown or too_large  # A proxy may limit the whole stream.
                     batch.in_flight = False
-                    if too_large and was_alone:
-                        self._fail_batch(batch, error)
-                if too_large:  # A proxy may limit the size of the whole stream, so each batch gets its own chance.
-                    continue
-                self._refusal = None if error.outcome_unknown or status.is_transport(error) else error
-                yield from self._retries.pause(error)
+                self._refusal = None if error.outcome_unknown or too_large or status.is_transport(error) else error
+                if not too_large:
+                    yield from self._retries.pause(error)
+                if was_alone and self._pending and (too_large or (error.outcome_unknown and not error.reason)):
+                    yield from self._send_as_call(next(iter(self._pending.values())))
         except Error as error:
             if not self._pending and not self._results:
                 raise
@@ -187,6 +192,17 @@ class _Pipeline:
             while finite and self._read():
                 self._fail_pending(error)
         return [self._results[position] for position in range(len(self._results))]
+
+    def _send_as_call(self, batch: _Batch) -> Operation[None]:
+        request, left = proto.SubmitRequest(packages=batch.request.packages), max(self._retries.left(), 0.001)
+        try:
+            response = yield from invoke(self._context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, left)
+        except InvalidArgument as error:
+            self._stopped.update((key, error) for package in request.packages for key in order.owned(package))
+            self._fail_batch(batch, error)
+            self._progress()
+        else:
+            self._record(proto.SubmitStreamResponse(seq=batch.request.seq, results=response.results))
 
     def _fail_pending(self, error: Error) -> None:
         for batch in list(self._pending.values()):
@@ -264,6 +280,8 @@ class _Pipeline:
             return overloaded
         finally:
             stream.close()
+            if self._in_flight():
+                self._nodes.abandoned(node)
 
     def _check_silence(self, stream: Stream) -> None:
         """Gives up a connection that has stayed silent for longer than the slowest link needs for a batch."""

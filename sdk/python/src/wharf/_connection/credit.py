@@ -10,7 +10,7 @@ MAX_CREDIT = 1000
 PREFETCH_SECONDS = 0.1
 MAX_PREFETCH_SECONDS = 2.0
 MAX_GROWTH = 4
-MAX_SAMPLE_SECONDS = 1.0
+MAX_SAMPLE_SECONDS = MAX_PREFETCH_SECONDS
 """Per slot. A longer sample could not lower the prefetch further, and would take many fast packages to outweigh."""
 
 
@@ -43,7 +43,7 @@ class Credit:
         self._concurrency = concurrency
         self._adaptive = fixed is None
         self._seconds = self._packages = 0.0
-        self._measured = False
+        self._measured = self._is_stalled = False
 
     def record(self, seconds: float) -> None:
         """Adds a handler's duration to the moving average."""
@@ -52,10 +52,11 @@ class Credit:
         decay = math.exp(-seconds / (PREFETCH_SECONDS * self._concurrency))
         self._seconds = self._seconds * decay + seconds
         self._packages = self._packages * decay + 1
-        self._measured = True
+        self._measured, self._is_stalled = True, False
 
     def stalled(self, seconds: float) -> None:
-        """No handler has finished for this long, so the history no longer applies."""
+        """No handler has finished for this long, so the history no longer applies. This can only lower the credit."""
+        self._is_stalled = True
         self._seconds, self._packages, self._measured = min(seconds, MAX_SAMPLE_SECONDS) * self._concurrency, 1, True
 
     def adjust(self, round_trip: float = 0) -> bool:
@@ -65,7 +66,7 @@ class Credit:
         self._measured = False
         rate = self._concurrency * self._packages / max(self._seconds, 1e-9)
         prefetch = max(1, int(rate * prefetch_seconds(round_trip)))
-        aim = min(self._concurrency + prefetch, MAX_GROWTH * self.value, MAX_CREDIT)
+        aim = min(self._concurrency + prefetch, (1 if self._is_stalled else MAX_GROWTH) * self.value, MAX_CREDIT)
         starves = self.value < min(aim, self._concurrency + rate * round_trip)
         if (self.value / 2 < aim < min(2 * self.value, MAX_CREDIT) and not starves) or aim == self.value:
             return False

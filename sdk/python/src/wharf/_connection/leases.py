@@ -28,6 +28,7 @@ _REJECTED = ("INVALID_ARGUMENT", "OUT_OF_RANGE", "PERMISSION_DENIED")
 class Lease:
     __slots__ = (
         "body",
+        "breaks",
         "checkpoints",
         "children",
         "extend_at",
@@ -48,6 +49,7 @@ class Lease:
         self.settlement = 0  # DONE, FAIL or RELEASE, once the handler has ended.
         self.body, self.children = b"", 0
         self.resend_at = 0.0
+        self.breaks = 0  # The streams that have broken while its completion awaited an outcome.
         self.checkpoints: deque[bytes] | None = None
         self.upload: Any = None  # The unary call that carries a large completion.
 
@@ -85,7 +87,10 @@ class Leases:
                 self._due[lease.fence] = lease
 
     def requests(self, now: float, upload: Callable[[Lease], None]) -> Iterator[proto.WorkRequest]:
-        """Batches everything that is due. Large completions go to `upload`, so that they do not block the stream."""
+        """Batches everything that is due. Large completions go to `upload`, so that they do not block the stream.
+
+        So do those on which two streams have broken. A proxy can report that a request is too large only for a call.
+        """
         groups: dict[int, list[Lease]] = {}
         for lease in self._due.values():
             if lease.outstanding:
@@ -93,7 +98,7 @@ class Leases:
             ready = now >= lease.resend_at and lease.upload is None
             if lease.checkpoints and ready:
                 lease.outstanding = CHECKPOINT
-            elif lease.settlement and ready and len(lease.body) > BATCH_BYTES:
+            elif lease.settlement == DONE and ready and (len(lease.body) > BATCH_BYTES or lease.breaks >= 2):
                 upload(lease)
                 continue
             elif lease.settlement and ready:
@@ -165,6 +170,7 @@ class Leases:
             elif verdict.kind == proto.Verdict.SETTLED:
                 self._forget(lease)
             else:
+                lease.breaks += lease.outstanding == DONE
                 lease.outstanding = 0
                 lease.extend_at = min(lease.extend_at, now + lease.interval / 2)
         self.credit_withheld = False

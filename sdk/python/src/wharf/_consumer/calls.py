@@ -95,9 +95,11 @@ class Calls:
             try:
                 data, call = method.with_call(data, timeout=limit, metadata=nodes.metadata(node))
             except BaseException as failed:
-                nodes.abandoned(node)  # Also if a signal handler has interrupted the call.
-                if not isinstance(failed, grpc.RpcError):
+                if not isinstance(failed, grpc.RpcError):  # A signal handler has interrupted the call.
+                    nodes.abandoned(node)
                     raise
+                if failed.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+                    nodes.abandoned(node)
                 unknown = status.from_call(failed, node.address).outcome_unknown
             else:
                 nodes.succeeded(node, call)

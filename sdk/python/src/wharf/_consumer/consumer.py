@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
 HELD_POLL_SECONDS = 0.01
+FAILOVER_SECONDS = 3.0
 
 log = logging.getLogger("wharf")
 
@@ -60,6 +61,7 @@ class Received:
         self._consumer, self._delivery = consumer, delivery
         self._lost: str | None = None
         self._cut_off = False
+        self._confirmed: bool | None = None
 
     def __repr__(self) -> str:
         return f"<Received {self.queue}/{self.id}, attempt {self.attempt}>"
@@ -78,18 +80,25 @@ class Received:
         self._consumer._catch_up()
         return self._lost is not None or self._cut_off
 
-    def is_held(self, timeout: Duration = 3) -> bool:
+    def is_held(self) -> bool:
         """True if the cluster cannot have taken the package back. Call it before you start one that has waited.
 
-        If the cluster is silent, it waits for a response, but not beyond `timeout` from the start of the silence.
+        If the cluster has been silent, it asks and waits for a few seconds.
         """
-        consumer = self._consumer
-        while self._lost is None and monotonic() > (until := consumer._may_start_until):
-            consumer._catch_up()
-            if consumer._may_start_until == until and monotonic() > until + seconds(timeout):
-                return False
-            if monotonic() > consumer._may_start_until:
+        consumer, asked = self._consumer, False
+        while self._lost is None and monotonic() > consumer._may_start_until:
+            if asked:
                 time.sleep(HELD_POLL_SECONDS)
+            consumer._catch_up()
+            if (silence := monotonic() - consumer._may_start_until) <= 0 or self._lost is not None:
+                break
+            if not asked:
+                self._confirmed, asked = None, True
+                consumer._send(frames.CONFIRM, self.fence)
+            elif self._confirmed:
+                return True
+            elif self.fence not in consumer._taken or (self._confirmed is False and silence > FAILOVER_SECONDS):
+                return False
         return self._lost is None
 
     def text(self) -> str:
@@ -334,6 +343,9 @@ class Consumer:
                 self._offered[delivery.fence] = Received(self, delivery)
         elif kind == _frames.TICK:
             self._may_start_until = value
+        elif kind == frames.CONFIRMED:
+            if package := self._taken.get(fence):
+                package._confirmed = bool(count)
         elif kind == _frames.REVOKE:
             if package := self._offered.pop(fence, None) or self._taken.pop(fence, None):
                 package._lost = body.decode()

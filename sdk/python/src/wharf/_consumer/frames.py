@@ -10,6 +10,7 @@ PREFETCH = 101  # count
 CLOSE = 102
 CALL = 103  # fence: monotonic time; count: a Repeat; value: timeout; body: the request's type, a space, the request
 POST = 104  # like CALL, without a reply
+CONFIRM = 105  # fence
 
 # From the connection process.
 READY = 110
@@ -17,3 +18,4 @@ OFFER = 111  # fence: generation; body: a Delivery. A SUBSCRIBE withdraws the of
 MISSING = 112  # body: the Status for a queue that does not exist
 RESPONSE = 113  # body: the response
 ERROR = 114  # count: 1 if the outcome is unknown; body: a Status
+CONFIRMED = 115  # fence; count: 1 if the cluster has just extended the lease

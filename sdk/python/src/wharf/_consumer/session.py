@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import grpc
+
+from .. import proto
 from .._connection.session import PING_SECONDS, SHARED_PING_SECONDS, Session
 from .._connection.subscription import Subscription
 from .._transport import status
+from .._transport.node import Lane
+from .._transport.nodes import method_of
 from ..errors import Error
 from . import frames
+
+CONFIRM_SECONDS = 3.0
 
 
 class ConsumerSession(Session):
@@ -25,6 +32,16 @@ class ConsumerSession(Session):
             self._subscription = Subscription({queue: [] for queue in queues})
             self.disconnect()
             self.wake_at = 0
+
+    def confirm(self, fence: int) -> None:
+        """Extends a lease over another connection. On a slow link, a large delivery makes the stream look silent."""
+        if not (self.attached and self._stream and (lease := self.leases.by_fence.get(fence))):
+            self._link.send(frames.CONFIRMED, fence)
+            return
+        request = proto.ExtendPackageRequest(extension={"queue": lease.queue, "id": lease.id, "fence": fence})
+        node = self._nodes.node(self._stream.node.address, Lane.PROBES)
+        call = self._nodes.start(node, method_of(request), request.SerializeToString(), CONFIRM_SECONDS)
+        call.add_done_callback(lambda call: self._link.send(frames.CONFIRMED, fence, call.code() is grpc.StatusCode.OK))
 
     def tick(self, now: float) -> None:
         self._ping_seconds = SHARED_PING_SECONDS if self.leases.by_fence else PING_SECONDS

@@ -209,6 +209,8 @@ class Supplier:
             elif kind == frames.SUBSCRIBE:
                 self._generation = fence
                 self._subscribe(now, *json.loads(body))
+            elif kind == frames.CONFIRM and self._session is not None:
+                self._session.confirm(fence)
             elif kind == frames.CLOSE:
                 self._exit_at = now + SETTLE_SECONDS
                 self._subscribe(now, [], [])

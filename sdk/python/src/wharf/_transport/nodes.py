@@ -37,8 +37,6 @@ MAX_PROBE_TIMEOUT = 12.0
 WIDEN_PROBE_AFTER = 0.25
 VERIFY_TIMEOUT = 20.0
 """Covers a queued handshake and a slow response. Calls use the seeds meanwhile."""
-CONNECTIONS_PER_SEARCH = 4
-"""To the only address, which may be that of a load balancer or a name with several addresses."""
 FIRST_RETRY = 1.0
 LONGEST_RETRY = 30.0
 """The pause before a leader that has failed is tried again doubles up to this."""
@@ -65,7 +63,7 @@ class Nodes:
         self._cluster: str | None = None
         self._current: str | None = None
         self._leader = ""  # The latest hint.
-        self._maybe_cut_off = False
+        self._maybe_cut_off = False  # If so, even the only address needs a search.
         self._following_since: float | None = None
         self._failed_leader, self._retry_pause, self._retry_at = "", 0.0, 0.0
         self.fleet_window = 0.0
@@ -104,13 +102,12 @@ class Nodes:
         with self._lock:
             if self.needs_search():
 
-                def ask(address: str, timeout: float) -> tuple[Node, Any]:
-                    if self._search and any(node.address == address for node, _ in self._search.probes):
+                def ask(address: str, timeout: float, reconnect: bool) -> tuple[Node, Any]:
+                    if reconnect:
                         self._disconnect(address)
                     return (node := self.node(address, lane)), self.ask_status(node, timeout)
 
-                addresses = self._candidates() * (1 if len(self.config.addresses) > 1 else CONNECTIONS_PER_SEARCH)
-                search = self._search = self._search or Search(addresses, self._stagger(), ask)
+                search = self._search = self._search or Search(self._candidates(), self._stagger(), ask)
                 if (found := search.advance(signal)) is None:
                     return None
                 self._conclude(search, found)
@@ -184,7 +181,7 @@ class Nodes:
         if self._current is None:
             with self._lock:
                 if self._search is None and self._is_open(node):
-                    self._current = self._current or node.address
+                    self._current, self._maybe_cut_off = self._current or node.address, False
         self._probe_timeouts.pop(node.address, None)
         self._learn(node, dict(call.initial_metadata() or ()))
 
@@ -218,10 +215,10 @@ class Nodes:
                 self._leave(node.address)
 
     def abandoned(self, node: Node) -> None:
-        """A caller has stopped waiting for a response. The next call first checks that the node is alive."""
+        """A caller has stopped waiting for a response. The next call first checks that the node can serve it."""
         with self._lock:
-            if self._current == node.address and len(self.config.addresses) > 1:
-                self._current = None
+            if self._current in (node.address, None):
+                self._current, self._maybe_cut_off = None, True
 
     def timed_out(self, node: Node, silent_since: float) -> None:
         """Moves on to another node, and closes the connection to this one unless it is only slow."""
@@ -229,12 +226,8 @@ class Nodes:
         with self._lock:
             if not self._is_open(node):
                 return
-            probe = self._probes.get(node)
-            # The node's NO_LEADER would have come just before the deadline, which is too late on a long link.
-            self._maybe_cut_off = bool(probe and probe.started >= silent_since and probe.found_no_leader())
-            if self._maybe_cut_off:
-                self._disconnect(address)
-            elif not self.is_only_slow(node, silent_since):
+            self._maybe_cut_off = self.is_only_slow(node, silent_since)
+            if not self._maybe_cut_off:
                 self._disconnect(address)
                 timeout = self._probe_timeouts.get(address, PROBE_TIMEOUT)
                 self._probe_timeouts[address] = min(2 * timeout, MAX_PROBE_TIMEOUT)
@@ -290,7 +283,6 @@ class Nodes:
 
     def _conclude(self, search: Search, found: Node) -> None:
         self._search, self._current, self._maybe_cut_off = None, found.address, False
-        self._open[found.address, found.lane] = found
         is_healthy = any(has_answered(call) for _, call in search.probes)
         for node, call in search.probes:
             if node.address == found.address or has_answered(call) or node.is_connecting() or not is_healthy:

@@ -1,15 +1,12 @@
-"""Finds out whether a silent node is dead, or only slow."""
+"""Finds out whether a silent node is dead or cut off from the others, or only slow."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-import grpc
-
-from .. import proto
 from .._clock import monotonic
 from .node import Lane, Node
-from .search import has_answered
+from .search import has_answered, lacks_leader
 
 if TYPE_CHECKING:
     from .nodes import Nodes
@@ -31,9 +28,9 @@ class Probe:
 
     def widen(self, nodes: Nodes, address: str, others: list[str]) -> None:
         """Also asks the other seeds, and the node on a second connection in case a large message fills the first."""
-        if self._others or has_answered(self._calls[0]):
+        if self._others or _can_serve(self._calls[0]):
             return
-        if not self._connecting:
+        if not self._connecting and not has_answered(self._calls[0]):
             left = max(self.started + self._timeout - monotonic(), PROBE_TIMEOUT / 2)
             self._calls.append(nodes.ask_status(nodes.node(address, Lane.PROBES), left))
         # The others get less time, so that a congested link cannot pass for a dead node.
@@ -46,10 +43,9 @@ class Probe:
         call = self._calls[0]
         return self._connecting or (has_answered(call) if call.done() else self._was_usable)
 
-    def found_no_leader(self) -> bool:
-        call = self._calls[0]
-        is_ok = call.done() and call.code() is grpc.StatusCode.OK
-        return is_ok and not proto.GetStatusResponse.FromString(call.result()).leader
-
     def node_is_dead(self) -> bool:
-        return self.done() and not any(map(has_answered, self._calls)) and any(map(has_answered, self._others))
+        return self.done() and not any(map(_can_serve, self._calls)) and any(map(_can_serve, self._others))
+
+
+def _can_serve(call: Any) -> bool:
+    return has_answered(call) and not lacks_leader(call)

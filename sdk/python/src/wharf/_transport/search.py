@@ -8,6 +8,7 @@ from typing import Any
 
 import grpc
 
+from .. import proto
 from .._clock import monotonic
 from .node import Node
 from .operation import Signal
@@ -15,6 +16,8 @@ from .operation import Signal
 STAGGER = 0.25
 """Seconds after which the next address is tried too."""
 LAST_WAIT = 1.0
+CONNECTIONS = 4
+"""With few addresses, one that leads to a node without a leader is tried again, on a new connection."""
 POLL = 0.05
 """How often callers must call `advance`, besides whenever their signal is set."""
 
@@ -22,10 +25,13 @@ POLL = 0.05
 class Search:
     """One round through the addresses. It has no thread, so its callers advance it. Not thread-safe."""
 
-    def __init__(self, addresses: list[str], stagger: float, ask: Callable[[str, float], tuple[Node, Any]]) -> None:
-        """`ask` starts a status call with a timeout."""
+    def __init__(
+        self, addresses: list[str], stagger: float, ask: Callable[[str, float, bool], tuple[Node, Any]]
+    ) -> None:
+        """`ask` starts a status call with a timeout, on a new connection if its last argument is true."""
         self.probes: list[tuple[Node, Any]] = []
         self._untried, self._stagger, self._ask = list(addresses), stagger, ask
+        self._repeats = dict.fromkeys(addresses, CONNECTIONS // len(addresses) - 1)
         self._asked_at = 0.0
         self._waiting: weakref.WeakSet[Signal] = weakref.WeakSet()
         self._waiters: list[weakref.ref[Signal]] = []
@@ -35,14 +41,16 @@ class Search:
         if signal not in self._waiting:
             self._waiting.add(signal)
             self._waiters.append(weakref.ref(signal))
+        for node, call in list(self.probes):
+            if lacks_leader(call) and self._repeats[node.address] > 0:
+                self._repeats[node.address] -= 1
+                self.probes.remove((node, call))
+                self._start(node.address, True)
         ended = [(node, call) for node, call in self.probes if call.done()]
         found = [node for node, call in ended if has_answered(call) and "wharf-leader" in _metadata(call)]
         is_idle, waited = len(ended) == len(self.probes), monotonic() - self._asked_at
         if not found and self._untried and (is_idle or waited >= self._stagger):
-            timeout = len(self._untried) * self._stagger + LAST_WAIT
-            self.probes.append(self._ask(self._untried.pop(0), timeout))
-            self._asked_at = monotonic()
-            self.probes[-1][1].add_done_callback(self._wake)
+            self._start(self._untried.pop(0), False)
         elif not found and not self._untried:
             if is_idle or waited >= self._stagger:  # An election is probably in progress.
                 found = [node for node, call in ended if has_answered(call)]
@@ -56,6 +64,11 @@ class Search:
             call.cancel()
         self._wake(None)
 
+    def _start(self, address: str, reconnect: bool) -> None:
+        self.probes.append(self._ask(address, (len(self._untried) + 1) * self._stagger + LAST_WAIT, reconnect))
+        self._asked_at = monotonic()
+        self.probes[-1][1].add_done_callback(self._wake)
+
     def _wake(self, _call: object) -> None:
         for waiter in list(self._waiters):
             if signal := waiter():
@@ -65,6 +78,15 @@ class Search:
 def has_answered(call: Any) -> bool:
     silent = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
     return call.done() and call.code() not in silent
+
+
+def lacks_leader(call: Any) -> bool:
+    """Whether a status call has found a node that knows no leader."""
+    return (
+        call.done()
+        and call.code() is grpc.StatusCode.OK
+        and not proto.GetStatusResponse.FromString(call.result()).leader
+    )
 
 
 def _metadata(call: Any) -> dict[str, str]:
