@@ -297,6 +297,7 @@ impl Pipeline {
                 self.pause(error, was_open).await;
                 if was_alone && was_cut {
                     self.send_as_call().await;
+                    self.hold_until = None;
                 }
             }
         }
@@ -316,6 +317,9 @@ impl Pipeline {
                 answer.seq = seq;
                 self.answered(answer, Instant::now());
                 self.backlog.release();
+            }
+            Err(error) if error.is_transient() || error.is_unknown() => {
+                self.backlog.requeue(&error, false, true, Instant::now());
             }
             Err(error) => self.backlog.fail_sent(&error, Instant::now()),
         }

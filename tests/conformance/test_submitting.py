@@ -48,12 +48,14 @@ def test_a_bulk_submit_times_out_only_without_progress(connect, node, link, queu
 
 @pytest.mark.needs("bulk")
 def test_a_bulk_submit_keeps_a_long_link_busy(connect, node, link, queue):
-    producer = connect(node, link.addr)
-    producer.submit_many(queue, 300, id="first", padding="x" * 32_000)
-    link.round_trip, before = 2, link.uploaded
-    reply = producer.begin("submit_many", queue=queue, id="", job={"padding": "x" * 32_000}, count=300)
-    # No response arrives while this waits, so everything that was uploaded is in flight at once.
-    until(lambda: link.uploaded - before > 6 << 20 or node.client.get_queue(queue).stats.ready > 300, "the upload")
-    assert link.uploaded - before > 6 << 20
+    link.round_trip, size = 1, 32_000
+    reply = connect(node, link.addr).begin("submit_many", queue=queue, id="", job={"padding": "x" * size}, count=1000)
+
+    def in_transit():
+        uploaded = link.uploaded
+        return uploaded - size * node.client.get_queue(queue).stats.ready
+
+    until(lambda: in_transit() > 5 << 20, "5 MiB in transit")
     link.round_trip = 0
-    assert reply.result(SOON) == 300
+    assert reply.result(SOON) == 1000
+    node.client.delete_queue(queue, force=True)

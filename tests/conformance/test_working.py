@@ -69,6 +69,13 @@ def test_a_drain_finishes_the_running_package_and_takes_no_more(connect, node, p
     assert node.client.list_workers(queue) == []
 
 
+def test_an_idle_worker_exits_when_it_is_drained(connect, node, link, queue):
+    link.round_trip = 0.8  # The end of the stream then follows a silence.
+    worker = connect(node, link.addr).work(queue)
+    node.client.drain_worker(until(lambda: node.client.list_workers(queue), "the session")[0].session)
+    worker.ended.result(SOON)
+
+
 @pytest.mark.needs("steps")
 def test_a_step_runs_once_across_waits_and_workers(connect, node, producer, queue):
     first = connect(node).work(queue)

@@ -253,3 +253,16 @@ async fn a_prefetched_package_starts_only_soon_after_a_response() {
     assert_eq!(stream.done().await, [2]);
     run.abort();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_worker_exits_if_its_session_is_closed_after_a_silence() {
+    let net = Memory::default();
+    let mut node = net.node("node:1");
+    let run = tokio::spawn(net.client("node:1").worker(["jobs"]).run(|_| async { Ok::<_, Failure>(()) }));
+    let mut stream = node.stream().await;
+    let hello = stream.hello().await;
+    stream.welcome(&hello, &[]).await;
+    tokio::time::sleep(Duration::from_millis(limits::CLIENT_PING_EVERY_MS)).await;
+    drop(stream);
+    run.await.expect("no panic").expect("it was drained");
+}

@@ -180,7 +180,8 @@ impl Runner {
             }
             // After a pause of this process, a revocation may be waiting behind the response that was just read.
             if now.saturating_duration_since(self.contact) >= START_WITHIN {
-                while self.link.up().is_some()
+                while !self.is_done
+                    && self.link.up().is_some()
                     && let Some(link_event) = self.link.next().now_or_never()
                 {
                     self.link_event(link_event, now)?;

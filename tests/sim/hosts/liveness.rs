@@ -148,6 +148,7 @@ fn check(seed: u64) {
     }
     if has_standby {
         broken.iter().for_each(|(node, fault)| cluster.set_fault(*node, *fault, false));
+        cluster.sim.set_lookup_time(Duration::ZERO);
         let has_caught_up = (0..2 * COMMIT_WITHIN.as_secs()).any(|_| {
             cluster.pass(seconds(1));
             lag(&cluster.standby()) == Some(Duration::ZERO)

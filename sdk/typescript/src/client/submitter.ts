@@ -5,7 +5,7 @@
  * At most one batch is in flight for each ordering key. A package whose key is busy is held until the next response,
  * and unrelated packages pass it.
  *
- * After a failure, the window starts at one batch and grows with each response. A proxy that ends every stream after some
+ * The window grows with each response, and starts at one batch after a failure. A proxy that ends every stream after some
  * bytes would otherwise do so before the first response. If that batch is cut off too, it is sent as a unary call, because
  * a proxy can report that a request is too large only before the node's response has begun.
  */
@@ -22,7 +22,9 @@ import { itemError } from "../wire/status";
 import { isRetryable, Stopped, type Keys } from "./order";
 
 /** Up to 8 MiB, which is also the flow control window of the stream. */
-const BATCHES_IN_FLIGHT = 32;
+const MAX_WINDOW = 32;
+/** In batches. It limits what an early abort leaves with an unknown outcome. */
+const FIRST_WINDOW = 8;
 /** Bounds the search for packages that can be sent. It exceeds the window of a `submitMany`. */
 const MAX_HELD = 32_000;
 /** Refusals after which the node still answers the other requests in flight. */
@@ -75,7 +77,7 @@ export class Submitter {
   #added = 0;
   /** The earliest position that was confirmed since the last tick. */
   #confirmed = Infinity;
-  #window = BATCHES_IN_FLIGHT;
+  #window = FIRST_WINDOW;
   #asCall = false;
   #flushQueued = false;
   #pause: NodeJS.Timeout | undefined;
@@ -124,7 +126,7 @@ export class Submitter {
     clearInterval(this.#timer);
     clearTimeout(this.#pause);
     this.#timer = this.#pause = this.#lastError = this.#refusedInMs = undefined;
-    this.#window = BATCHES_IN_FLIGHT;
+    this.#window = FIRST_WINDOW;
     this.#retry.reset();
   }
 
@@ -226,7 +228,7 @@ export class Submitter {
     if (!request || !stream) return;
     this.#inFlight.delete(seq);
     this.#expectOldest(stream.call);
-    this.#window = Math.min(this.#window + 1, BATCHES_IN_FLIGHT);
+    this.#window = Math.min(this.#window + 1, MAX_WINDOW);
     this.#busy = undefined;
     this.#unsent.unshift(...this.#held.splice(0));
     let transient: WharfError | undefined;
