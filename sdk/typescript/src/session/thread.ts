@@ -18,6 +18,8 @@ import { Turns } from "./turns";
 
 /** Under load, settlements accumulate for this long and are then sent in one message. */
 const BATCH_MS = 1;
+/** After a pause of this thread for this long, waiting responses may be out of date, so the sessions reconnect. */
+const FROZEN_MS = 1_000;
 
 class ConnectionThread implements SessionContext {
   readonly nodes: Nodes;
@@ -31,6 +33,7 @@ class ConnectionThread implements SessionContext {
   readonly #turns: Turns;
   readonly #timer = setInterval(() => this.#tick(), TICK_MS);
   #flushQueued = false;
+  #flushedAt = performance.now();
   #settledAt = 0;
   #settlements = 0;
   #heartbeat = 0;
@@ -157,6 +160,8 @@ class ConnectionThread implements SessionContext {
     if (this.#finished) return;
     const now = performance.now();
     const sessions = this.#sessions;
+    if (now - this.#flushedAt > FROZEN_MS) for (const session of sessions) session.disconnect();
+    this.#flushedAt = now;
     if (this.#settlements > 1) this.#settledAt = now;
     this.#settlements = 0;
     this.#drainTogether();
