@@ -89,7 +89,7 @@ class Cluster(ExitStack):
     def run(self, *args):
         env = {**self.env, **self.variables(), "WHARF_ADDR": ",".join(self.direct.values())}
         command = [os.environ["WHARF_BIN"], *args]
-        return subprocess.check_output(command, cwd=self.directory, env=env, text=True).strip()
+        return subprocess.check_output(command, cwd=self.directory, env=env, text=True, stderr=subprocess.PIPE).strip()
 
     def _try(self, *args):
         with suppress(subprocess.CalledProcessError):
