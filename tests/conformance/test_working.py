@@ -36,6 +36,22 @@ def test_a_failure_is_retried_unless_it_is_permanent_or_the_last(connect, node, 
         assert state == "COMPLETED" or message in package.last_failure.message
 
 
+@pytest.mark.needs("results")
+def test_a_parked_package_frees_its_slot_and_spends_no_attempt(connect, node, producer, queue):
+    replies = node.client.create_queue(f"{queue}-replies").name
+    node.client.submit(queue, {"result_bytes": 50_000}, id="a", reply_to=replies)
+    node.client.submit(replies, bytes(2000))
+    node.run("quota", "set", replies, "--ceiling", "1000")
+    worker = connect(node).work(queue)
+    until(lambda: node.client.get(queue, "a").state == "SCHEDULED", "the parking")
+    producer.submit(queue, "b")
+    assert node.client.wait(queue, "b", timeout=SOON).state == "COMPLETED"
+    node.client.set_ceiling(replies, 1 << 20)
+    package = node.client.wait(queue, "a", timeout=SOON)
+    assert (package.state, package.attempts, worker.ids("started")) == ("COMPLETED", 1, ["a", "b", "a"])
+    assert node.client.get(replies, "a").state == "READY"
+
+
 @pytest.mark.needs("cancellation")
 def test_a_cancellation_reaches_the_handler(connect, node, producer, queue, gate):
     worker = connect(node).work(queue)

@@ -3,12 +3,14 @@ import logging
 import sys
 import threading
 from contextlib import ExitStack
+from unittest.mock import Mock
 
 import pytest
 
 import wharf
 from support import SOON, until
-from wharf import NewPackage
+from wharf import NewPackage, errors
+from wharf._connection.leases import DONE, Lease, Leases
 from wharf.testing import Cluster, free_port
 
 
@@ -312,7 +314,19 @@ def test_errors_that_stop_the_worker(node):
             worker.run()
 
 
-def test_refused_completions_are_logged_once_and_retried(stack: ExitStack, caplog: pytest.LogCaptureFixture) -> None:
+def test_refused_completions_are_logged_once_and_retried() -> None:
+    leases = Leases(link := Mock())
+    lease = leases.by_fence[1] = Lease("jobs", "stuck", 1, interval=60, extend_at=60)
+    leases.settle(lease, DONE, 0, b"")
+    for now in range(3):
+        leases.conclude(lease, DONE, errors._create("RESOURCE_EXHAUSTED", "DISK_FULL", "refused"), now)
+    assert [request.done.completions[0].id for request in leases.requests(3, Mock())] == ["stuck"]
+    [warning] = [call.args[1] for call in link.log.call_args_list]
+    assert "jobs/stuck was refused; retrying" in warning
+    assert "DISK_FULL" in warning
+
+
+def test_completions_wait_for_the_memory_budget(stack: ExitStack) -> None:
     node = stack.enter_context(Cluster())
     client = stack.enter_context(wharf.Client(node.addr))
     for queue in ("jobs", "next"):
@@ -329,9 +343,6 @@ def test_refused_completions_are_logged_once_and_retried(stack: ExitStack, caplo
 
     stack.enter_context(worker.background())
     stack.callback(worker.stop, drain=False)
-    until(lambda: "was refused; retrying" in caplog.text)
+    until(lambda: client.get_queue("jobs").stats.suspended == 3)
     node.run("cluster", "set", "--memory-budget-bytes", "1GiB")
     until(lambda: client.get_queue("next").stats.ready == 30)
-    [warning] = [message for message in caplog.messages if "was refused" in message]
-    assert "jobs/stuck-" in warning
-    assert "MEMORY_BUDGET" in warning

@@ -105,7 +105,7 @@ export class AlreadyFinishedError extends FailedPreconditionError {}
 export class LeaseLostError extends FailedPreconditionError {}
 export class ResourceExhaustedError extends WharfError {}
 export class QueueFullError extends ResourceExhaustedError {}
-/** The queues that share a quota are at its limit. `metadata` has `quota`, `unit` and `limit`. */
+/** A quota is at a limit. `metadata` has `quota`, `unit` and, unless the unit is `rate`, `limit`. */
 export class QuotaExceededError extends ResourceExhaustedError {}
 /** The object is not at `ifRevision`. */
 export class RevisionMismatchError extends WharfError {}

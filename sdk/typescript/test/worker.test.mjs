@@ -2,6 +2,9 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 import { LeaseLostError, PermanentError, QueueNotFoundError, RetryAfterError, Worker } from "wharf";
+import { encodeContent } from "../dist/content.js";
+import { createError } from "../dist/errors.js";
+import { Leases } from "../dist/session/leases.js";
 import { Cluster } from "./support/cluster.mjs";
 import { collect, Fixture, gate, ownCluster, sharedNode, until } from "./support/fixtures.mjs";
 
@@ -206,7 +209,21 @@ test("mistakes in the setup are reported", async (t) => {
   );
 });
 
-test("refused completions are logged once and retried", async (t) => {
+test("refused completions are logged once and retried", () => {
+  const logs = [];
+  const leases = new Leases({ issue: () => 1 }, ({ message }) => logs.push(message));
+  leases.add({ package: { queue: "jobs", id: "stuck" }, fence: 1, lease: 60_000 }, false, 0);
+  leases.settle(leases.byFence.get(1), { kind: "done", result: encodeContent("result") });
+  for (const now of [0, 1000, 2000]) {
+    const [{ done }] = [...leases.requests(now)];
+    assert.equal(done.completions[0].id, "stuck");
+    leases.answer(1, createError({ code: "RESOURCE_EXHAUSTED", reason: "DISK_FULL", message: "refused" }), now);
+  }
+  assert.equal(logs.length, 1);
+  assert.match(logs[0], /jobs\/stuck was refused; retrying.*DISK_FULL/);
+});
+
+test("completions wait for the memory budget", async (t) => {
   const own = await ownCluster(t, 1);
   const [queue, next] = [await own.queue(), await own.queue()];
   for (let n = 0; n < 3; n++) await own.client.submit(queue, n, { id: `stuck-${n}` });
@@ -214,12 +231,9 @@ test("refused completions are logged once and retried", async (t) => {
   const fanOut = (pkg) => {
     for (let n = 0; n < 10; n++) pkg.addChild(next, n);
   };
-  const { worker, logs } = own.worker(t, (worker) => worker.handler(queue, fanOut), { concurrency: 3 });
-  const warnings = () => logs.filter((line) => line.includes("was refused; retrying"));
-  await until(() => warnings().length > 0);
+  const { worker } = own.worker(t, (worker) => worker.handler(queue, fanOut), { concurrency: 3 });
+  await until(async () => (await own.client.getQueue(queue)).stats.suspended === 3);
   await own.cluster.run("cluster", "set", "--memory-budget-bytes", "1GiB");
   await until(async () => (await own.client.getQueue(next)).stats.ready === 30);
   await worker.stop();
-  assert.equal(warnings().length, 1);
-  assert.match(warnings()[0], new RegExp(`${queue}/stuck-.*MEMORY_BUDGET`));
 });

@@ -297,7 +297,7 @@ class QueueFull(ResourceExhausted):
 
 
 class QuotaExceeded(ResourceExhausted):
-    """The queues that share a quota are at its limit. `metadata` has `quota`, `unit` and `limit`."""
+    """A quota is at a limit. `metadata` has `quota`, `unit` and, unless the unit is `rate`, `limit`."""
 
     reason = "QUOTA_EXCEEDED"
 

@@ -778,229 +778,6 @@ class DeleteBatchResponse(_Message):
     revision: _b.int
     def __init__(self, *, revision: _t.Any = ...) -> None: ...
 
-class Member(_Message):
-    node: _b.int
-    client_addr: _b.str
-    peer_addr: _b.str
-    admin_addr: _b.str
-    voter: _b.bool
-    leader: _b.bool
-    reachable: _b.bool
-    matched_index: _b.int
-    lag: _b.int
-    incarnation: _b.str
-    machine_version: _b.int
-    caught_up: _b.bool
-    round_trip: _t.Any
-    priority: _b.int
-    standby: _b.bool
-    standby_lag: _t.Any
-    def __init__(self, *, node: _t.Any = ..., client_addr: _t.Any = ..., peer_addr: _t.Any = ..., admin_addr: _t.Any = ..., voter: _t.Any = ..., leader: _t.Any = ..., reachable: _t.Any = ..., matched_index: _t.Any = ..., lag: _t.Any = ..., incarnation: _t.Any = ..., machine_version: _t.Any = ..., caught_up: _t.Any = ..., round_trip: _t.Any = ..., priority: _t.Any = ..., standby: _t.Any = ..., standby_lag: _t.Any = ...) -> None: ...
-
-class StateHash(_Message):
-    index: _b.int
-    hash: _b.str
-    violations: _c.RepeatedScalarFieldContainer[_b.str]
-    def __init__(self, *, index: _t.Any = ..., hash: _t.Any = ..., violations: _t.Any = ...) -> None: ...
-
-class Disk(_Message):
-    path: _b.str
-    free_bytes: _b.int
-    total_bytes: _b.int
-    log_bytes: _b.int
-    snapshot_bytes: _b.int
-    status: _b.str
-    payload_bytes: _b.int
-    def __init__(self, *, path: _t.Any = ..., free_bytes: _t.Any = ..., total_bytes: _t.Any = ..., log_bytes: _t.Any = ..., snapshot_bytes: _t.Any = ..., status: _t.Any = ..., payload_bytes: _t.Any = ...) -> None: ...
-
-class Alarm(_Message):
-    name: _b.str
-    message: _b.str
-    since: _t.Any
-    remedy: _b.str
-    def __init__(self, *, name: _t.Any = ..., message: _t.Any = ..., since: _t.Any = ..., remedy: _t.Any = ...) -> None: ...
-
-class GetStatusRequest(_Message):
-    fingerprint_index: _b.int
-    def __init__(self, *, fingerprint_index: _t.Any = ...) -> None: ...
-
-class GetStatusResponse(_Message):
-    cluster_id: _b.str
-    node: _b.int
-    version: _b.str
-    machine_version: _b.int
-    leader: _b.int
-    leader_client_addr: _b.str
-    term: _b.int
-    last_log_index: _b.int
-    committed_index: _b.int
-    applied_index: _b.int
-    snapshot_index: _b.int
-    purged_index: _b.int
-    members: _c.RepeatedCompositeFieldContainer[Member]
-    disk: Disk
-    alarms: _c.RepeatedCompositeFieldContainer[Alarm]
-    state_hash: StateHash
-    queues: _b.int
-    packages: _b.int
-    sessions: _b.int
-    uptime: _t.Any
-    revision: _b.int
-    change_under_way: _b.bool
-    waiting: _b.str
-    last_backup_time: _t.Any
-    time: _t.Any
-    packages_bytes: _b.int
-    memory_budget_bytes: _b.int
-    fsync_p99: _t.Any
-    payload_bytes: _b.int
-    def __init__(self, *, cluster_id: _t.Any = ..., node: _t.Any = ..., version: _t.Any = ..., machine_version: _t.Any = ..., leader: _t.Any = ..., leader_client_addr: _t.Any = ..., term: _t.Any = ..., last_log_index: _t.Any = ..., committed_index: _t.Any = ..., applied_index: _t.Any = ..., snapshot_index: _t.Any = ..., purged_index: _t.Any = ..., members: _t.Any = ..., disk: _t.Any = ..., alarms: _t.Any = ..., state_hash: _t.Any = ..., queues: _t.Any = ..., packages: _t.Any = ..., sessions: _t.Any = ..., uptime: _t.Any = ..., revision: _t.Any = ..., change_under_way: _t.Any = ..., waiting: _t.Any = ..., last_backup_time: _t.Any = ..., time: _t.Any = ..., packages_bytes: _t.Any = ..., memory_budget_bytes: _t.Any = ..., fsync_p99: _t.Any = ..., payload_bytes: _t.Any = ...) -> None: ...
-
-class TransferLeadershipRequest(_Message):
-    to: _b.int
-    def __init__(self, *, to: _t.Any = ...) -> None: ...
-
-class TransferLeadershipResponse(_Message):
-    leader: _b.int
-    revision: _b.int
-    def __init__(self, *, leader: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
-class TakeSnapshotRequest(_Message):
-    def __init__(self) -> None: ...
-
-class TakeSnapshotResponse(_Message):
-    snapshot_index: _b.int
-    revision: _b.int
-    def __init__(self, *, snapshot_index: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
-class FingerprintRequest(_Message):
-    def __init__(self) -> None: ...
-
-class FingerprintResponse(_Message):
-    index: _b.int
-    revision: _b.int
-    def __init__(self, *, index: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
-class ClusterSettings(_Message):
-    session_grace: _t.Any
-    failover_grace: _t.Any
-    auto_create_queues: _b.bool
-    memory_budget_bytes: _b.int
-    dedup_budget: _b.int
-    max_queues: _b.int
-    max_sessions: _b.int
-    def __init__(self, *, session_grace: _t.Any = ..., failover_grace: _t.Any = ..., auto_create_queues: _t.Any = ..., memory_budget_bytes: _t.Any = ..., dedup_budget: _t.Any = ..., max_queues: _t.Any = ..., max_sessions: _t.Any = ...) -> None: ...
-
-class SetClusterRequest(_Message):
-    settings: ClusterSettings
-    def __init__(self, *, settings: _t.Any = ...) -> None: ...
-
-class SetClusterResponse(_Message):
-    settings: ClusterSettings
-    revision: _b.int
-    def __init__(self, *, settings: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
-class AddMemberRequest(_Message):
-    node: _b.int
-    peer_addr: _b.str
-    replace: _b.bool
-    force: _b.bool
-    def __init__(self, *, node: _t.Any = ..., peer_addr: _t.Any = ..., replace: _t.Any = ..., force: _t.Any = ...) -> None: ...
-
-class AddMemberResponse(_Message):
-    members: _c.RepeatedCompositeFieldContainer[Member]
-    changed: _b.bool
-    revision: _b.int
-    def __init__(self, *, members: _t.Any = ..., changed: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
-class PromoteMemberRequest(_Message):
-    nodes: _c.RepeatedScalarFieldContainer[_b.int]
-    def __init__(self, *, nodes: _t.Any = ...) -> None: ...
-
-class PromoteMemberResponse(_Message):
-    members: _c.RepeatedCompositeFieldContainer[Member]
-    changed: _b.bool
-    revision: _b.int
-    def __init__(self, *, members: _t.Any = ..., changed: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
-class RemoveMemberRequest(_Message):
-    nodes: _c.RepeatedScalarFieldContainer[_b.int]
-    force: _b.bool
-    def __init__(self, *, nodes: _t.Any = ..., force: _t.Any = ...) -> None: ...
-
-class RemoveMemberResponse(_Message):
-    members: _c.RepeatedCompositeFieldContainer[Member]
-    revision: _b.int
-    def __init__(self, *, members: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
-class SafeToStopRequest(_Message):
-    node: _b.int
-    def __init__(self, *, node: _t.Any = ...) -> None: ...
-
-class SafeToStopResponse(_Message):
-    safe: _b.bool
-    reason: _b.str
-    revision: _b.int
-    def __init__(self, *, safe: _t.Any = ..., reason: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
-class FinalizeUpgradeRequest(_Message):
-    def __init__(self) -> None: ...
-
-class FinalizeUpgradeResponse(_Message):
-    machine_version: _b.int
-    waiting_for: _c.RepeatedScalarFieldContainer[_b.int]
-    revision: _b.int
-    def __init__(self, *, machine_version: _t.Any = ..., waiting_for: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
-class FailureGroup(_Message):
-    queue: _b.str
-    pattern: _b.str
-    count: _b.int
-    partial: _b.bool
-    first_time: _t.Any
-    last_time: _t.Any
-    ids: _c.RepeatedScalarFieldContainer[_b.str]
-    message: _b.str
-    origin_queue: _b.str
-    origin_queues: _c.RepeatedScalarFieldContainer[_b.str]
-    def __init__(self, *, queue: _t.Any = ..., pattern: _t.Any = ..., count: _t.Any = ..., partial: _t.Any = ..., first_time: _t.Any = ..., last_time: _t.Any = ..., ids: _t.Any = ..., message: _t.Any = ..., origin_queue: _t.Any = ..., origin_queues: _t.Any = ...) -> None: ...
-
-class ListFailuresRequest(_Message):
-    queue: _b.str
-    def __init__(self, *, queue: _t.Any = ...) -> None: ...
-
-class ListFailuresResponse(_Message):
-    groups: _c.RepeatedCompositeFieldContainer[FailureGroup]
-    partial: _b.bool
-    revision: _b.int
-    def __init__(self, *, groups: _t.Any = ..., partial: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
-class FailureSelector(_Message):
-    queue: _b.str
-    pattern: _b.str
-    max_revision: _b.int
-    def __init__(self, *, queue: _t.Any = ..., pattern: _t.Any = ..., max_revision: _t.Any = ...) -> None: ...
-
-class RetryFailuresRequest(_Message):
-    selector: FailureSelector
-    validate_only: _b.bool
-    def __init__(self, *, selector: _t.Any = ..., validate_only: _t.Any = ...) -> None: ...
-
-class RetryFailuresResponse(_Message):
-    count: _b.int
-    revision: _b.int
-    def __init__(self, *, count: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
-class PurgeFailuresRequest(_Message):
-    selector: FailureSelector
-    validate_only: _b.bool
-    def __init__(self, *, selector: _t.Any = ..., validate_only: _t.Any = ...) -> None: ...
-
-class PurgeFailuresResponse(_Message):
-    count: _b.int
-    revision: _b.int
-    def __init__(self, *, count: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
 class Backoff(_Message):
     initial: _t.Any
     max: _t.Any
@@ -1230,6 +1007,285 @@ class DrainWorkerResponse(_Message):
     worker: Worker
     revision: _b.int
     def __init__(self, *, worker: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class QuotaPolicy(_Message):
+    pattern: _b.str
+    ceiling_bytes: _b.int
+    is_default_ceiling: _b.bool
+    memory_bytes: _b.int
+    memory_ceiling_bytes: _b.int
+    parked: _b.int
+    submit_rate: RateLimit
+    def __init__(self, *, pattern: _t.Any = ..., ceiling_bytes: _t.Any = ..., is_default_ceiling: _t.Any = ..., memory_bytes: _t.Any = ..., memory_ceiling_bytes: _t.Any = ..., parked: _t.Any = ..., submit_rate: _t.Any = ...) -> None: ...
+
+class UpdateQuotaPolicyRequest(_Message):
+    pattern: _b.str
+    ceiling_bytes: _b.int
+    submit_rate: RateLimit
+    def __init__(self, *, pattern: _t.Any = ..., ceiling_bytes: _t.Any = ..., submit_rate: _t.Any = ...) -> None: ...
+
+class UpdateQuotaPolicyResponse(_Message):
+    policy: QuotaPolicy
+    revision: _b.int
+    def __init__(self, *, policy: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ListQuotaPoliciesRequest(_Message):
+    stale_ok: _b.bool
+    def __init__(self, *, stale_ok: _t.Any = ...) -> None: ...
+
+class ListQuotaPoliciesResponse(_Message):
+    policies: _c.RepeatedCompositeFieldContainer[QuotaPolicy]
+    revision: _b.int
+    def __init__(self, *, policies: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class RoutePolicy(_Message):
+    name: _b.str
+    required: _b.bool
+    missed: _b.int
+    def __init__(self, *, name: _t.Any = ..., required: _t.Any = ..., missed: _t.Any = ...) -> None: ...
+
+class UpdateRoutePolicyRequest(_Message):
+    name: _b.str
+    required: _b.bool
+    def __init__(self, *, name: _t.Any = ..., required: _t.Any = ...) -> None: ...
+
+class UpdateRoutePolicyResponse(_Message):
+    policy: RoutePolicy
+    revision: _b.int
+    def __init__(self, *, policy: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ListRoutePoliciesRequest(_Message):
+    prefix: _b.str
+    stale_ok: _b.bool
+    def __init__(self, *, prefix: _t.Any = ..., stale_ok: _t.Any = ...) -> None: ...
+
+class ListRoutePoliciesResponse(_Message):
+    policies: _c.RepeatedCompositeFieldContainer[RoutePolicy]
+    revision: _b.int
+    def __init__(self, *, policies: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class Member(_Message):
+    node: _b.int
+    client_addr: _b.str
+    peer_addr: _b.str
+    admin_addr: _b.str
+    voter: _b.bool
+    leader: _b.bool
+    reachable: _b.bool
+    matched_index: _b.int
+    lag: _b.int
+    incarnation: _b.str
+    machine_version: _b.int
+    caught_up: _b.bool
+    round_trip: _t.Any
+    priority: _b.int
+    standby: _b.bool
+    standby_lag: _t.Any
+    def __init__(self, *, node: _t.Any = ..., client_addr: _t.Any = ..., peer_addr: _t.Any = ..., admin_addr: _t.Any = ..., voter: _t.Any = ..., leader: _t.Any = ..., reachable: _t.Any = ..., matched_index: _t.Any = ..., lag: _t.Any = ..., incarnation: _t.Any = ..., machine_version: _t.Any = ..., caught_up: _t.Any = ..., round_trip: _t.Any = ..., priority: _t.Any = ..., standby: _t.Any = ..., standby_lag: _t.Any = ...) -> None: ...
+
+class StateHash(_Message):
+    index: _b.int
+    hash: _b.str
+    violations: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, index: _t.Any = ..., hash: _t.Any = ..., violations: _t.Any = ...) -> None: ...
+
+class Disk(_Message):
+    path: _b.str
+    free_bytes: _b.int
+    total_bytes: _b.int
+    log_bytes: _b.int
+    snapshot_bytes: _b.int
+    status: _b.str
+    payload_bytes: _b.int
+    def __init__(self, *, path: _t.Any = ..., free_bytes: _t.Any = ..., total_bytes: _t.Any = ..., log_bytes: _t.Any = ..., snapshot_bytes: _t.Any = ..., status: _t.Any = ..., payload_bytes: _t.Any = ...) -> None: ...
+
+class Alarm(_Message):
+    name: _b.str
+    message: _b.str
+    since: _t.Any
+    remedy: _b.str
+    def __init__(self, *, name: _t.Any = ..., message: _t.Any = ..., since: _t.Any = ..., remedy: _t.Any = ...) -> None: ...
+
+class GetStatusRequest(_Message):
+    fingerprint_index: _b.int
+    def __init__(self, *, fingerprint_index: _t.Any = ...) -> None: ...
+
+class GetStatusResponse(_Message):
+    cluster_id: _b.str
+    node: _b.int
+    version: _b.str
+    machine_version: _b.int
+    leader: _b.int
+    leader_client_addr: _b.str
+    term: _b.int
+    last_log_index: _b.int
+    committed_index: _b.int
+    applied_index: _b.int
+    snapshot_index: _b.int
+    purged_index: _b.int
+    members: _c.RepeatedCompositeFieldContainer[Member]
+    disk: Disk
+    alarms: _c.RepeatedCompositeFieldContainer[Alarm]
+    state_hash: StateHash
+    queues: _b.int
+    packages: _b.int
+    sessions: _b.int
+    uptime: _t.Any
+    revision: _b.int
+    change_under_way: _b.bool
+    waiting: _b.str
+    last_backup_time: _t.Any
+    time: _t.Any
+    packages_bytes: _b.int
+    memory_budget_bytes: _b.int
+    fsync_p99: _t.Any
+    payload_bytes: _b.int
+    def __init__(self, *, cluster_id: _t.Any = ..., node: _t.Any = ..., version: _t.Any = ..., machine_version: _t.Any = ..., leader: _t.Any = ..., leader_client_addr: _t.Any = ..., term: _t.Any = ..., last_log_index: _t.Any = ..., committed_index: _t.Any = ..., applied_index: _t.Any = ..., snapshot_index: _t.Any = ..., purged_index: _t.Any = ..., members: _t.Any = ..., disk: _t.Any = ..., alarms: _t.Any = ..., state_hash: _t.Any = ..., queues: _t.Any = ..., packages: _t.Any = ..., sessions: _t.Any = ..., uptime: _t.Any = ..., revision: _t.Any = ..., change_under_way: _t.Any = ..., waiting: _t.Any = ..., last_backup_time: _t.Any = ..., time: _t.Any = ..., packages_bytes: _t.Any = ..., memory_budget_bytes: _t.Any = ..., fsync_p99: _t.Any = ..., payload_bytes: _t.Any = ...) -> None: ...
+
+class TransferLeadershipRequest(_Message):
+    to: _b.int
+    def __init__(self, *, to: _t.Any = ...) -> None: ...
+
+class TransferLeadershipResponse(_Message):
+    leader: _b.int
+    revision: _b.int
+    def __init__(self, *, leader: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class TakeSnapshotRequest(_Message):
+    def __init__(self) -> None: ...
+
+class TakeSnapshotResponse(_Message):
+    snapshot_index: _b.int
+    revision: _b.int
+    def __init__(self, *, snapshot_index: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class FingerprintRequest(_Message):
+    def __init__(self) -> None: ...
+
+class FingerprintResponse(_Message):
+    index: _b.int
+    revision: _b.int
+    def __init__(self, *, index: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ClusterSettings(_Message):
+    session_grace: _t.Any
+    failover_grace: _t.Any
+    auto_create_queues: _b.bool
+    memory_budget_bytes: _b.int
+    dedup_budget: _b.int
+    max_queues: _b.int
+    max_sessions: _b.int
+    def __init__(self, *, session_grace: _t.Any = ..., failover_grace: _t.Any = ..., auto_create_queues: _t.Any = ..., memory_budget_bytes: _t.Any = ..., dedup_budget: _t.Any = ..., max_queues: _t.Any = ..., max_sessions: _t.Any = ...) -> None: ...
+
+class SetClusterRequest(_Message):
+    settings: ClusterSettings
+    def __init__(self, *, settings: _t.Any = ...) -> None: ...
+
+class SetClusterResponse(_Message):
+    settings: ClusterSettings
+    revision: _b.int
+    def __init__(self, *, settings: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class AddMemberRequest(_Message):
+    node: _b.int
+    peer_addr: _b.str
+    replace: _b.bool
+    force: _b.bool
+    def __init__(self, *, node: _t.Any = ..., peer_addr: _t.Any = ..., replace: _t.Any = ..., force: _t.Any = ...) -> None: ...
+
+class AddMemberResponse(_Message):
+    members: _c.RepeatedCompositeFieldContainer[Member]
+    changed: _b.bool
+    revision: _b.int
+    def __init__(self, *, members: _t.Any = ..., changed: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class PromoteMemberRequest(_Message):
+    nodes: _c.RepeatedScalarFieldContainer[_b.int]
+    def __init__(self, *, nodes: _t.Any = ...) -> None: ...
+
+class PromoteMemberResponse(_Message):
+    members: _c.RepeatedCompositeFieldContainer[Member]
+    changed: _b.bool
+    revision: _b.int
+    def __init__(self, *, members: _t.Any = ..., changed: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class RemoveMemberRequest(_Message):
+    nodes: _c.RepeatedScalarFieldContainer[_b.int]
+    force: _b.bool
+    def __init__(self, *, nodes: _t.Any = ..., force: _t.Any = ...) -> None: ...
+
+class RemoveMemberResponse(_Message):
+    members: _c.RepeatedCompositeFieldContainer[Member]
+    revision: _b.int
+    def __init__(self, *, members: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class SafeToStopRequest(_Message):
+    node: _b.int
+    def __init__(self, *, node: _t.Any = ...) -> None: ...
+
+class SafeToStopResponse(_Message):
+    safe: _b.bool
+    reason: _b.str
+    revision: _b.int
+    def __init__(self, *, safe: _t.Any = ..., reason: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class FinalizeUpgradeRequest(_Message):
+    def __init__(self) -> None: ...
+
+class FinalizeUpgradeResponse(_Message):
+    machine_version: _b.int
+    waiting_for: _c.RepeatedScalarFieldContainer[_b.int]
+    revision: _b.int
+    def __init__(self, *, machine_version: _t.Any = ..., waiting_for: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class FailureGroup(_Message):
+    queue: _b.str
+    pattern: _b.str
+    count: _b.int
+    partial: _b.bool
+    first_time: _t.Any
+    last_time: _t.Any
+    ids: _c.RepeatedScalarFieldContainer[_b.str]
+    message: _b.str
+    origin_queue: _b.str
+    origin_queues: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, queue: _t.Any = ..., pattern: _t.Any = ..., count: _t.Any = ..., partial: _t.Any = ..., first_time: _t.Any = ..., last_time: _t.Any = ..., ids: _t.Any = ..., message: _t.Any = ..., origin_queue: _t.Any = ..., origin_queues: _t.Any = ...) -> None: ...
+
+class ListFailuresRequest(_Message):
+    queue: _b.str
+    def __init__(self, *, queue: _t.Any = ...) -> None: ...
+
+class ListFailuresResponse(_Message):
+    groups: _c.RepeatedCompositeFieldContainer[FailureGroup]
+    partial: _b.bool
+    revision: _b.int
+    def __init__(self, *, groups: _t.Any = ..., partial: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class FailureSelector(_Message):
+    queue: _b.str
+    pattern: _b.str
+    max_revision: _b.int
+    def __init__(self, *, queue: _t.Any = ..., pattern: _t.Any = ..., max_revision: _t.Any = ...) -> None: ...
+
+class RetryFailuresRequest(_Message):
+    selector: FailureSelector
+    validate_only: _b.bool
+    def __init__(self, *, selector: _t.Any = ..., validate_only: _t.Any = ...) -> None: ...
+
+class RetryFailuresResponse(_Message):
+    count: _b.int
+    revision: _b.int
+    def __init__(self, *, count: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class PurgeFailuresRequest(_Message):
+    selector: FailureSelector
+    validate_only: _b.bool
+    def __init__(self, *, selector: _t.Any = ..., validate_only: _t.Any = ...) -> None: ...
+
+class PurgeFailuresResponse(_Message):
+    count: _b.int
+    revision: _b.int
+    def __init__(self, *, count: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
 class ListNodesRequest(_Message):
     def __init__(self) -> None: ...

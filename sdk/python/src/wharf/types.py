@@ -447,6 +447,28 @@ class Quota:
 
 
 @dataclass(frozen=True)
+class QuotaPolicy:
+    """The ceilings and the submit rate of a quota. None means no limit. `parked` packages wait for space in it."""
+
+    pattern: str
+    ceiling_bytes: int | None
+    is_default_ceiling: bool
+    memory_bytes: int
+    memory_ceiling_bytes: int
+    parked: int
+    submit_rate: RateLimit | None
+
+
+@dataclass(frozen=True)
+class RoutePolicy:
+    """Whether a route's queue can refuse another team's publish, and how many copies it has missed instead."""
+
+    name: str
+    required: bool
+    missed: int
+
+
+@dataclass(frozen=True)
 class Reference:
     """An object that sends packages to `queue`. `type` is ROUTE, ALERT, SCHEDULE, QUEUE or BATCH."""
 

@@ -61,11 +61,11 @@ def test_a_backlog_drains_at_its_limits(app, worker, node, client, namespace, ta
 @full
 def test_a_running_task_waits_for_space(new_app, worker, node, client, namespace):
     app = new_app(task_ignore_result=True)
-    node.run("quota", "set", f"{namespace}/next", "--packages", "1")
+    node.run("quota", "set", f"{namespace}/next", "--ceiling", "1")
     for number in range(12):
         (app.signature("echo", [number]) | app.signature("echo", queue="next")).delay()
     worker(app).expect("waiting for space")
-    node.run("quota", "set", f"{namespace}/next", "--packages", "12")
+    node.run("quota", "set", f"{namespace}/next", "--ceiling", "1MiB")
     until(lambda: client.get_queue(f"{namespace}/next").stats.ready == 12)
 
 

@@ -23,7 +23,7 @@ import { ReconnectingFeed, type Feed } from "./feed";
 import { Producer } from "./producer";
 import { change, encodeFilter, toFailureGroups, toFound } from "./selection";
 import type { Changed, ChangeOptions, FailureGroups, Filter, FoundPackage } from "./selection";
-import { changedPaths, toSettings, type QueueChanges, type QueueSettings } from "./settings";
+import { changedPaths, toRateLimit, toSettings, type QueueChanges, type QueueSettings, type RateLimit } from "./settings";
 import type { Submitted } from "./submitted";
 import { emitWarnings, toAttribute, toBatch, toQueue, toSchedule } from "./types";
 import type {
@@ -526,6 +526,37 @@ export class Client {
   /** Returns the quotas that the caller may read, with their usage, in pattern order. */
   async listQuotas(options?: Options<proto.ListQuotasRequestInit>): Promise<proto.Quota[]> {
     return (await this.#call("QuotaService/ListQuotas", { ...options }, READ)).quotas;
+  }
+
+  /**
+   * Sets the size at which a quota's accepted work is parked. `null` restores the default of four times its `maxBytes`.
+   * Requires `admin`.
+   */
+  async setCeiling(pattern: string, bytes: number | null, options?: CallOptions): Promise<proto.QuotaPolicy> {
+    const request = { ...options, pattern, ceilingBytes: bytes ?? 0 };
+    return required((await this.#call("CapacityService/UpdateQuotaPolicy", request, IDEMPOTENT)).policy, "policy");
+  }
+
+  /** Limits a quota's new packages to a rate such as `"500/s"`. `null` removes the limit. Requires `admin`. */
+  async setSubmitRate(pattern: string, rate: RateLimit | null, options?: CallOptions): Promise<proto.QuotaPolicy> {
+    const request = { ...options, pattern, submitRate: toRateLimit(rate, "rate") ?? { count: 0 } };
+    return required((await this.#call("CapacityService/UpdateQuotaPolicy", request, IDEMPOTENT)).policy, "policy");
+  }
+
+  /** Returns the ceilings and submit rates of the quotas that the caller may read, in pattern order. */
+  async listQuotaPolicies(options?: Options<proto.ListQuotaPoliciesRequestInit>): Promise<proto.QuotaPolicy[]> {
+    return (await this.#call("CapacityService/ListQuotaPolicies", { ...options }, READ)).policies;
+  }
+
+  /** Sets whether a route's queue can refuse another team's publish, instead of missing its copy. Requires `admin`. */
+  async setRouteRequired(name: string, isRequired: boolean, options?: CallOptions): Promise<proto.RoutePolicy> {
+    const request = { ...options, name, required: isRequired };
+    return required((await this.#call("CapacityService/UpdateRoutePolicy", request, IDEMPOTENT)).policy, "policy");
+  }
+
+  /** Returns the routes that are required or have missed a copy, in name order. */
+  async listRoutePolicies(options?: Options<proto.ListRoutePoliciesRequestInit>): Promise<proto.RoutePolicy[]> {
+    return (await this.#call("CapacityService/ListRoutePolicies", { ...options }, READ)).policies;
   }
 
   /** Lists the objects that send to `queue`, or to any queue, with their owners. */

@@ -25,7 +25,7 @@ export function toSettings(settings: QueueChanges): proto.QueueSettingsInit {
   };
 }
 
-function toRateLimit(limit: RateLimit | null | undefined, field: string): proto.RateLimitInit | undefined {
+export function toRateLimit(limit: RateLimit | null | undefined, field: string): proto.RateLimitInit | undefined {
   if (limit == null) return undefined;
   if (typeof limit !== "object") return parseRate(limit, field);
   if (!("rate" in limit)) return limit;
