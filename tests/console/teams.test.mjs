@@ -31,7 +31,7 @@ async function assertNoCards() {
 
 test("quotas and references are hidden if there are none, or the node lacks the RPCs", async () => {
   await assertNoCards();
-  await page.route(/List(Quotas|References)$/, (route) => route.fulfill({ status: 404, json: {} }));
+  await page.route(/List(Quotas|QuotaPolicies|References)$/, (route) => route.fulfill({ status: 404, json: {} }));
   await assertNoCards();
   await page.unrouteAll();
 });
@@ -46,6 +46,37 @@ test("the queues page shows each quota's usage", async () => {
   await tab.column("Quotas", "Queues", ["1 / no limit", "0 / 0"]);
   await tab.see("0 B / 1 MiB", tab.row("Quotas", "b/*"));
   await tab.assertPresentable();
+});
+
+test("the queues page shows each quota's ceiling, parked packages and submit rate", async () => {
+  const submitRate = { count: 500, period: "1s" };
+  await cluster.change("CapacityService/UpdateQuotaPolicy", { pattern: "a/*", ceilingBytes: 1, submitRate });
+  const { deliveries } = await cluster.change("WorkerService/LeasePackages", {
+    queues: ["a/jobs"],
+    session: "s",
+    max: 1,
+  });
+  const children = Array(10).fill({ queue: "a/jobs" });
+  const completion = { queue: "a/jobs", id: deliveries[0].package.id, fence: deliveries[0].fence, children };
+  await assert.rejects(cluster.change("WorkerService/CompletePackage", { completion }));
+  await page.reload();
+  await tab.column("Quotas", "Parked", ["1", "0"]);
+  await tab.column("Quotas", "Submit rate", ["500/s", "no limit"]);
+  await tab.see("4 MiB", tab.row("Quotas", "b/*"));
+  await tab.assertPresentable();
+});
+
+test("a route shows whether it is required, and its missed copies", async () => {
+  await cluster.createQueue("audit");
+  await cluster.change("RouteService/CreateRoute", { route: { name: "audit", glob: "a.>", queue: "audit" } });
+  await tab.go("/flow");
+  for (const required of [false, true]) {
+    await cluster.change("CapacityService/UpdateRoutePolicy", { name: "audit", required });
+    await page.reload();
+    await page.getByRole("button", { name: /^route audit/ }).click();
+    await tab.see(`Required${required ? "Yes" : "No"}Missed copies0`, tab.dialog);
+    await tab.button("Close").click();
+  }
 });
 
 test("a queue's page shows its references, their owners and whether they are suspended", async () => {

@@ -5,8 +5,8 @@ import { count, seconds, span } from "./format.js";
 import { durationText } from "./settings.js";
 
 /**
- * @import { Alert, Queue, Route, Schedule } from "./types.js"
- * @typedef {{ type: "route", name: string, route: Route }
+ * @import { Alert, Queue, Route, RoutePolicy, Schedule } from "./types.js"
+ * @typedef {{ type: "route", name: string, route: Route & Partial<RoutePolicy> }
  *   | { type: "schedule", name: string, schedule: Schedule }
  *   | { type: "queue", name: string, queue?: Queue, takesDeadLetters?: boolean }
  *   | { type: "alert" | "webhook", name: string, alert: Alert }} FlowNode
@@ -30,9 +30,11 @@ export async function loadTopology(filter, signal) {
   /** @param {string} prefix */
   const listSchedules = (prefix) =>
     call("ScheduleService/ListSchedules", { prefix, pageSize: SCHEDULE_PAGE_SIZE, staleOk: true }, { signal });
-  const [first, routes, alerts, sources, deepest] = await Promise.all([
+  const [first, routes, listed, alerts, sources, deepest] = await Promise.all([
     listSchedules(""),
     call("RouteService/ListRoutes", { staleOk: true }, { signal }),
+    // An older node lacks this RPC.
+    call("CapacityService/ListRoutePolicies", { staleOk: true }, { signal }).catch(() => undefined),
     call("AlertService/ListAlerts", { staleOk: true }, { signal }),
     search({ withDeadLetterQueue: true }),
     search({ order: "DEPTH", descending: true }),
@@ -43,7 +45,10 @@ export async function loadTopology(filter, signal) {
   const schedules = new Map([...first.schedules, ...named].map((schedule) => [schedule.name, schedule]));
   const queues = new Map([...sources.queues, ...matching, ...deepest.queues].map((queue) => [queue.name, queue]));
   const isPartial = hasMore || Boolean(first.nextPageToken || routes.nextPageToken || alerts.nextPageToken);
-  return { ...connect([...schedules.values()], routes.routes, queues, alerts.alerts), isPartial };
+  const policies = new Map(listed?.policies.map((policy) => [policy.name, policy]));
+  const unlisted = listed && { required: false, missed: "0" };
+  const withPolicies = routes.routes.map((route) => ({ ...route, ...(policies.get(route.name) ?? unlisted) }));
+  return { ...connect([...schedules.values()], withPolicies, queues, alerts.alerts), isPartial };
 }
 
 /**

@@ -64,6 +64,9 @@
  *   lastFireTime?: string }} Alert
  * @typedef {{ pattern: string, maxPackages?: string, maxBytes?: string, maxQueues?: string,
  *   usage: { packages: string, bytes: string, queues: string, exhausted: string } }} Quota
+ * @typedef {{ pattern: string, ceilingBytes?: string, memoryCeilingBytes: string, parked: string,
+ *   submitRate?: RateLimit }} QuotaPolicy
+ * @typedef {{ name: string, required: boolean, missed: string }} RoutePolicy
  * @typedef {{ type: string, name: string, owner: string, suspended: boolean, ownerExpired: boolean }} Reference
  * @typedef {{ enabled: boolean, principal: string, allow: string[] }} Auth
  * @typedef {{ revision: string }} Changed
@@ -79,6 +82,8 @@
  *   "BatchService/GetBatch": { batch: Batch },
  *   "BatchService/ListBatches": { batches: Batch[], nextPageToken: string },
  *   "BatchService/SealBatch": Changed,
+ *   "CapacityService/ListQuotaPolicies": { policies: QuotaPolicy[] },
+ *   "CapacityService/ListRoutePolicies": { policies: RoutePolicy[] },
  *   "ClusterService/GetStatus": Status,
  *   "InspectService/FindPackages": { packages: Package[] },
  *   "InspectService/GetActivity": { samples: Sample[] },

@@ -14,7 +14,7 @@ import * as ui from "../ui/widgets.js";
 /**
  * @import { Point } from "../core/graph.js"
  * @import { FlowNode, Topology } from "../core/topology.js"
- * @import { Alert, Page, Route } from "../core/types.js"
+ * @import { Alert, Page, Route, RoutePolicy } from "../core/types.js"
  */
 
 const MAX_NODES = 150;
@@ -175,7 +175,7 @@ function describe(node) {
 /** @type {(route: Route) => string} */
 const subjects = ({ exact, glob, regex }) => exact ?? glob ?? `/${regex}/`;
 
-/** @param {Route} route */
+/** @param {Route & Partial<RoutePolicy>} route */
 function showRoute(route) {
   openDialog(`Route ${route.name}`, {
     body: ui.facts([
@@ -186,6 +186,8 @@ function showRoute(route) {
       ["Priority", route.priority],
       ["Time to live", route.ttl && span(seconds(route.ttl))],
       ["Fallback", route.alternate && "Applies only if no other route matches"],
+      ["Required", route.required !== undefined && (route.required ? "Yes" : "No")],
+      ["Missed copies", route.missed && count(route.missed)],
     ]),
   });
 }

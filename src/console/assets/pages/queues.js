@@ -5,11 +5,12 @@ import { h } from "../core/dom.js";
 import { bytes, count, plural } from "../core/format.js";
 import { SLOW, poll } from "../core/resource.js";
 import { hrefWith, param } from "../core/router.js";
+import { rateText } from "../core/settings.js";
 import { QUEUE_COLUMNS, depth, queueTable } from "../ui/lists.js";
 import { sorting, table, tableFooter } from "../ui/table.js";
 import { badge, card, clipped, empty, filterField, linkButton, loaded, muted, pageHeader } from "../ui/widgets.js";
 
-/** @import { Page, Quota, Responses } from "../core/types.js" */
+/** @import { Page, Quota, QuotaPolicy, Responses } from "../core/types.js" */
 
 const PAGE_SIZE = 50;
 
@@ -38,6 +39,10 @@ export function queuesPage() {
     every: SLOW,
     optional: true,
   });
+  const policies = poll((signal) => call("CapacityService/ListQuotaPolicies", { staleOk: true }, { signal }), {
+    every: SLOW,
+    optional: true,
+  });
 
   /** @param {Responses["InspectService/SearchQueues"]} data */
   function list({ queues, count: total }) {
@@ -59,14 +64,27 @@ export function queuesPage() {
     return [
       pageHeader("Queues", { summary, actions: filterField("q", "Filter by name") }),
       h("div.card", null, loaded(result, list)),
-      Boolean(quotas.data?.length) && card("Quotas", loaded(quotas, quotaTable)),
+      Boolean(quotas.data?.length) &&
+        card(
+          "Quotas",
+          loaded(quotas, (rows) => quotaTable(rows, policies.data?.policies ?? [])),
+        ),
     ];
   }
   return { title: "Queues", view };
 }
 
-/** @param {Quota[]} quotas */
-function quotaTable(quotas) {
+/**
+ * @param {Quota[]} quotas
+ * @param {QuotaPolicy[]} policies Empty before machine version 7.
+ */
+function quotaTable(quotas, policies) {
+  const byPattern = new Map(policies.map((policy) => [policy.pattern, policy]));
+  /** @param {(policy: QuotaPolicy) => import("../core/dom.js").Child} cell */
+  const ofPolicy = (cell) => (/** @type {Quota} */ quota) => {
+    const policy = byPattern.get(quota.pattern);
+    return policy && cell(policy);
+  };
   /** @type {(value: string, limit: string | undefined, format: typeof count) => import("../core/dom.js").Child} */
   const used = (value, limit, format) => [format(value), muted(` / ${limit ? format(limit) : "no limit"}`)];
   return table({
@@ -82,6 +100,19 @@ function quotaTable(quotas) {
       { label: "Packages", kind: "number", cell: (quota) => used(quota.usage.packages, quota.maxPackages, count) },
       { label: "Size", kind: "number", cell: (quota) => used(quota.usage.bytes, quota.maxBytes, bytes) },
       { label: "Queues", kind: "number", cell: (quota) => used(quota.usage.queues, quota.maxQueues, count) },
+      { label: "Ceiling", kind: "number", cell: ofPolicy(ceilings) },
+      { label: "Parked", kind: "number", cell: ofPolicy(({ parked }) => count(parked)) },
+      {
+        label: "Submit rate",
+        kind: "number",
+        cell: ofPolicy(({ submitRate }) => (submitRate ? rateText(submitRate) : muted("no limit"))),
+      },
     ],
   });
 }
+
+/** @param {QuotaPolicy} policy */
+const ceilings = ({ ceilingBytes, memoryCeilingBytes }) => [
+  ceilingBytes && `${bytes(ceilingBytes)}, `,
+  muted(`${bytes(memoryCeilingBytes)} in memory`),
+];

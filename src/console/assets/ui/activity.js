@@ -107,7 +107,7 @@ export function statTiles(stats, queue) {
       list("completed", "complete_rate"),
     ),
     tile("Scheduled", count(stats.scheduled), "delayed, retrying or waiting", list("scheduled")),
-    tile("Suspended", count(stats.suspended), "by their handlers", packages("suspended")),
+    tile("Suspended", count(stats.suspended), "waiting or parked", packages("suspended")),
     tile("Retrying", count(stats.retrying), "after a failed attempt", packages("retrying"), isRetrying),
     tile("Dead", count(stats.dead), "excluding dead letters", failures, Number(stats.dead) > 0),
   );
