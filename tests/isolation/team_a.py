@@ -42,9 +42,10 @@ WEIGHTS = {
     "ChangePackages": 3,
 }
 MUST_SUCCEED = ("CreateQueue", "Submit", "LeasePackages", "FailPackage", "RedriveQueue", "CompletePackage", "Publish")
-MUST_SUCCEED += ("ListQuotas", "ListReferences", "RemoveReference")
+MUST_SUCCEED += ("ListQuotas", "ListQuotaPolicies", "ListRoutePolicies", "ListReferences", "RemoveReference")
 MUST_SUCCEED += ("RecordSteps", "SuspendPackage", "SignalPackage", "SearchPackages", "ChangePackages")
 MUST_FAIL = ("SetQuota", "DeleteQuota", "AdoptReferences", "GetCertificatePolicy")
+MUST_FAIL += ("UpdateQuotaPolicy", "UpdateRoutePolicy")
 # These get a new lease first, because most of the remembered ones have ended.
 ON_A_LEASE = ("RecordSteps", "SuspendPackage", "ReportProgress")
 # A reaches only the second.

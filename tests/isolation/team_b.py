@@ -19,8 +19,8 @@ IDS += ("suspended", "child")
 CONTENT = {"payload": SECRET.encode(), "kind": f"{SECRET}-kind", "labels": {"note": SECRET}}
 
 # Fences and session epochs come from cluster-wide counters, like revisions. A dead letter's id ends in a revision,
-# whose length counts towards sizes.
-VOLATILE_FIELD = re.compile(r"revision$|^fence$|^epoch$|^(finished_)?bytes$|_rate$|_age$|^time_to_drain$")
+# whose length counts towards sizes. A quota's memory ceiling depends on what all other queues use.
+VOLATILE_FIELD = re.compile(r"revision$|^fence$|^epoch$|^(finished_|memory_\w*)?bytes$|_rate$|_age$|^time_to_drain$")
 VOLATILE_TEXT = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z|127\.0\.0\.1:\d+|(?<=#)\d+")
 # Node status is public, and history is written asynchronously.
 UNCOMPARED = ("ListNodes", "ListHistory")
@@ -104,6 +104,8 @@ class TeamB:
 
         for name, queue in ((f"b/{tag}-route", events), (hidden, self.private[tag])):
             self.do("CreateRoute", route={"name": name, "glob": f"b.{tag}.>", "queue": queue})
+            # Only then does ListRoutePolicies return it.
+            self.node.admin.call("UpdateRoutePolicy", name=name, required=True)
         self.do("Publish", subject=f"b.{tag}.paid", package={"id": f"{SECRET}-{tag}", **CONTENT})
         package = {"queue": hidden, **CONTENT}
         self.do("CreateSchedule", schedule={"name": f"b/{tag}-schedule", "cron": "0 0 29 2 *", "package": package})
