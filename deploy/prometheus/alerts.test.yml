@@ -419,3 +419,21 @@ tests:
             exp_annotations:
               summary: Quota shop/* is refusing submits
               runbook_url: docs/operations/runbook.md#wharfquotaexhausted
+
+  - name: only work that stays parked fires, once per cluster
+    interval: 1m
+    input_series:
+      - {series: 'wharf_parked_packages{job="wharf", instance="a"}', values: 3x10}
+      - {series: 'wharf_parked_packages{job="wharf", instance="b"}', values: 3x10}
+      - {series: 'wharf_parked_packages{job="burst", instance="c"}', values: 3x2 0x7}
+      - {series: 'wharf_alarm{job="wharf", instance="a", alarm="WORK_PARKED"}', values: 1x10}
+    alert_rule_test:
+      - {alertname: WharfAlarm, eval_time: 2m, exp_alerts: []}
+      - {alertname: WharfWorkParked, eval_time: 2m, exp_alerts: []}
+      - alertname: WharfWorkParked
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: wharf}
+            exp_annotations:
+              summary: 3 packages of wharf are parked
+              runbook_url: docs/operations/runbook.md#wharfworkparked

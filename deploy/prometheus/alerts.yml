@@ -69,7 +69,7 @@ groups:
 
       # All other alarms, including those that a later release adds.
       - alert: WharfAlarm
-        expr: wharf_alarm{alarm!~"DISK_FULL|DISK_STALLED|LOG_REVERTED|NODE_STALE|NO_QUORUM|PAYLOAD_DAMAGED|REPLICATION_STALLED|STANDBY_BEHIND|STATE_DIVERGED|STORAGE_DAMAGED"}
+        expr: wharf_alarm{alarm!~"DISK_FULL|DISK_STALLED|LOG_REVERTED|NODE_STALE|NO_QUORUM|PAYLOAD_DAMAGED|REPLICATION_STALLED|STANDBY_BEHIND|STATE_DIVERGED|STORAGE_DAMAGED|WORK_PARKED"}
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has raised {{ $labels.alarm }}"
@@ -199,3 +199,12 @@ groups:
         annotations:
           summary: "Quota {{ $labels.quota }} is refusing submits"
           runbook_url: docs/operations/runbook.md#wharfquotaexhausted
+
+      # A pipeline that drains can park packages briefly, so WharfAlarm ignores WORK_PARKED.
+      - alert: WharfWorkParked
+        expr: max by (job) (wharf_parked_packages) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} packages of {{ $labels.job }} are parked"
+          runbook_url: docs/operations/runbook.md#wharfworkparked
