@@ -25,6 +25,7 @@ const PUBLIC: &[&str] = &[
     "wharf/v1/selection.proto",
     "wharf/v1/step.proto",
     "wharf/v1/member.proto",
+    "wharf/v1/capacity.proto",
 ];
 const INTERNAL: &[&str] =
     &["wharf/internal/v1/stored.proto", "wharf/internal/v1/snapshot.proto", "wharf/internal/v1/peer.proto"];
@@ -54,6 +55,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.internal.v1.NewPackage.flow")
         .boxed(".wharf.internal.v1.DurableStep.child")
         .boxed(".wharf.internal.v1.SnapshotRare.run")
+        .boxed(".wharf.internal.v1.SnapshotRare.claim")
         .extern_path(".google.rpc", "::tonic_types::pb")
         // Implemented in `proto/lists.rs`.
         .extern_path(".wharf.v1.Deliver", "crate::proto::v1::Deliver")

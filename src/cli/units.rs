@@ -54,7 +54,7 @@ impl From<prost_types::Duration> for Span {
 }
 
 /// A rate limit, written as `100/s`, `500/1h` or `none`.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Rate(Option<(u32, Duration)>);
 

@@ -66,6 +66,7 @@ mod batches;
 mod builder;
 mod call;
 mod call_worker;
+mod capacity;
 mod cluster;
 mod compat;
 mod error;
@@ -120,9 +121,9 @@ pub use wharf_base::proto::v1::{
     GetStatusResponse as NodeStatus, History, HistoryEntry, HistoryGap, Input, ListFailuresResponse as Failures,
     ListHistoryRequest as HistoryQuery, ListHistoryResponse as HistoryPage, ListReferencesRequest as ReferenceQuery,
     Member, Names, NewPackage, NodeReport, Package, PackageRef, Principal, Queue, QueueSettings, QueueStats, Quota,
-    QuotaUsage, RateLimit, Reference, Route, Schedule, State, StateHash, Topology, Worker as WorkerInfo, alert,
-    batch::Status as BatchStatus, difference::Of as DifferenceOf, reference::Type as ReferenceType, route::Pattern,
-    schedule, worker::Status as WorkerStatus,
+    QuotaPolicy, QuotaUsage, RateLimit, Reference, Route, RoutePolicy, Schedule, State, StateHash, Topology,
+    Worker as WorkerInfo, alert, batch::Status as BatchStatus, difference::Of as DifferenceOf,
+    reference::Type as ReferenceType, route::Pattern, schedule, worker::Status as WorkerStatus,
 };
 pub use worker::{Completion, Delivery, Failure, StepValue, Worker};
 // Crates and modules whose types appear in this API.

@@ -57,4 +57,5 @@ pub mod view {
         AlertView, AttributeView, Difference, FailureView, PackageView, QueueView, RouteView, SessionStatus,
         SessionView, Summary,
     };
+    pub use crate::queries::capacity::Shortage;
 }

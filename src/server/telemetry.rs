@@ -159,6 +159,10 @@ pub mod metric {
     pub const QUOTA_USED: &str = "quota_used";
     pub const QUOTA_LIMIT: &str = "quota_limit";
     pub const QUOTA_EXHAUSTED: &str = "quota_exhausted";
+    pub const QUOTA_CEILING: &str = "quota_ceiling_bytes";
+    pub const QUOTA_PARKED: &str = "quota_parked_packages";
+    pub const PARKED: &str = "parked_packages";
+    pub const ROUTE_MISSED: &str = "route_missed_copies";
     pub const SCHEDULES: &str = "schedules";
     pub const SCHEDULE_OCCURRENCES: &str = "schedule_occurrences";
     pub const BATCHES: &str = "batches";

@@ -5,17 +5,19 @@
 //! record.
 //!
 //! Invariants: a row's key is derived from its event, so writes are idempotent. Rows and the covered revision are written
-//! atomically. Missing revisions are recorded as gaps. Age and size are bounded, and the oldest rows are deleted first.
+//! atomically. Missing revisions are recorded as gaps. Age and size are bounded, and each namespace's oldest rows are deleted first.
 
 mod failing;
 mod kv;
 mod rows;
+mod shares;
 
 use std::path::Path;
 
 use kv::{Kv, Memory, Sled, Writes};
 pub use rows::{Attempt, Failure, Finished, Gap, Row};
 use rows::{Bounds, Key};
+use shares::Shares;
 use wharf_base::types::{Wall, limits};
 
 pub use crate::compat::history::*;
@@ -73,6 +75,7 @@ pub struct History {
     keep: Retention,
     covered: u64,
     sums: Totals,
+    shares: Shares,
     unflushed: bool,
 }
 
@@ -93,7 +96,7 @@ impl History {
     /// An in-memory store, for simulations and tests.
     pub fn in_memory(keep: Retention) -> Self {
         let (kv, sums) = (Box::new(Memory::default()), Totals::default());
-        Self { kv, keep, covered: 0, sums, unflushed: false }
+        Self { kv, keep, covered: 0, sums, shares: Shares::default(), unflushed: false }
     }
 
     fn with_store(kv: Box<dyn Kv>, keep: Retention) -> Result<Self, Error> {
@@ -104,7 +107,7 @@ impl History {
         };
         let covered = number(COVERED)?;
         let sums = Totals { rows: number(ROWS)?, bytes: number(BYTES)? };
-        Ok(Self { kv, keep, covered, sums, unflushed: false })
+        Ok(Self { kv, keep, covered, sums, shares: Shares::default(), unflushed: false })
     }
 
     /// The last revision that has been recorded, skipped or included in a gap. 0 for an empty store.
@@ -130,7 +133,7 @@ impl History {
         self.commit(writes, sums, self.covered.max(covered))
     }
 
-    fn put(&self, row: &Row, writes: &mut Writes, sums: &mut Totals) -> Result<(), Error> {
+    fn put(&mut self, row: &Row, writes: &mut Writes, sums: &mut Totals) -> Result<(), Error> {
         let (key, value) = (row.key(), row.to_bytes());
         // A batch can have two rows with the same key. The second replaces the first.
         let before = match writes.get(&key) {
@@ -143,6 +146,7 @@ impl History {
         let size = |value: &[u8]| (key.len() + value.len()) as u64;
         sums.bytes = (sums.bytes + size(&value)).saturating_sub(before.as_deref().map_or(0, size));
         sums.rows += u64::from(matches!(row, Row::Finished(_)) && before.is_none());
+        self.shares.count(&key, true);
         for index in row.indexes() {
             let bytes = (index.len() + key.len()) as u64;
             // A replaced row may already have this index entry.
@@ -182,19 +186,24 @@ impl History {
         let mut sums = self.sums;
         let mut oldest = Vec::new();
         self.kv.scan(&Bounds::by_age(), false, &mut |index, key| {
-            oldest.push((index.to_vec(), key.to_vec()));
-            oldest.len() < limits::HISTORY_TRIM_ROWS
+            let is_old = Key::cursor_of(index).is_none_or(|cursor| cursor.finish.plus(self.keep.age_ms) <= now);
+            oldest.extend(is_old.then(|| (index.to_vec(), key.to_vec())));
+            is_old && oldest.len() < limits::HISTORY_TRIM_ROWS
         })?;
-        let mut more = oldest.len() == limits::HISTORY_TRIM_ROWS;
+        let (by_size, has_more_old) = (oldest.is_empty(), oldest.len() == limits::HISTORY_TRIM_ROWS);
+        if by_size && sums.bytes > self.keep.bytes {
+            oldest = self.shares.excess(&*self.kv)?;
+        }
         for (index, key) in oldest {
             let cursor =
                 Key::cursor_of(&index).ok_or_else(|| Error::Damaged("an index entry has no timestamp".to_owned()))?;
-            if cursor.finish.plus(self.keep.age_ms) > now && sums.bytes <= self.keep.bytes {
-                more = false;
+            if by_size && sums.bytes <= self.keep.bytes {
                 break;
             }
             self.drop_row(&index, &key, cursor, &mut writes, &mut sums)?;
+            self.shares.count(&key, false);
         }
+        let more = has_more_old || (!writes.is_empty() && sums.bytes > self.keep.bytes);
         if !writes.is_empty() {
             self.commit(writes, sums, self.covered)?;
         }

@@ -140,3 +140,41 @@ async fn a_joining_node_serves_no_payload_before_it_knows_the_permissions() {
     });
     tokio::join!(ctx.sh(&add), read).0.ok();
 }
+
+#[tokio::test]
+async fn a_submit_rate_refuses_only_its_own_team() {
+    let ctx = teams().await;
+    let quota = ctx.sh_as("admin", "wharf quota set 'a/*' --bytes 1MiB --submit-rate 2/1h -o json").await.json();
+    assert_eq!(quota["ceiling_bytes"], 4 << 20);
+    ctx.sh_as("a", "wharf submit a/q x; wharf submit a/q x").await.ok();
+    refused(&ctx, "a", "submit a/q x", "submit rate").await;
+    refused(&ctx, "a", "quota set 'a/*' --submit-rate none", "DENIED").await;
+    ctx.sh_as("b", "wharf submit b/q x").await.ok();
+    let script = r#"printf '[quota."a/*"]\nbytes = "1MiB"\nceiling = "9MiB"\nsubmit_rate = "none"\n' > quota.toml
+        wharf apply -f quota.toml >&2; wharf quota show 'a/*' -o json"#;
+    assert_eq!(ctx.sh_as("admin", script).await.json()["ceiling_bytes"], 9 << 20);
+    ctx.sh_as("a", "wharf submit a/q x").await.ok();
+}
+
+#[tokio::test]
+async fn a_subscriber_misses_what_it_cannot_accept_unless_its_route_is_required() {
+    let ctx = teams().await;
+    ctx.sh_as("admin", "wharf token create press --allow 'publish:news.>' > press.token").await.ok();
+    for team in ["a", "b"] {
+        ctx.sh_as(team, &format!("wharf route create {team}/news --glob 'news.>' --queue {team}/q")).await.ok();
+    }
+    ctx.sh_as("a", r#"echo '{"type": "object"}' > schema.json; wharf queue update a/q --schema schema.json"#)
+        .await
+        .ok();
+    ctx.sh_as("press", "wharf publish news.one 1").await.ok();
+    assert_eq!((count(&ctx, "a/q").await, count(&ctx, "b/q").await), (0, 1));
+    assert_eq!(ctx.sh_as("a", "wharf route show a/news -o json").await.json()["missed"], 1);
+    let status = async |team| ctx.sh_as(team, "wharf cluster status -o json").await.out;
+    until("the alarm", async || status("a").await.contains("a/news").then_some(())).await;
+    assert!(!status("b").await.contains("a/news"));
+
+    refused(&ctx, "a", "route require a/news", "DENIED").await;
+    ctx.sh_as("admin", "wharf route require a/news").await.ok();
+    refused(&ctx, "press", "publish news.two 2", "").await;
+    assert_eq!(count(&ctx, "b/q").await, 1);
+}

@@ -16,13 +16,14 @@ use wharf_base::proto::internal::route::Pattern;
 use wharf_base::proto::internal::{DurableStep, record_steps, suspend};
 use wharf_base::proto::internal::{alert, report};
 use wharf_machine::command::{
-    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, ChangePackages, CheckState, CloseSession,
-    ClusterSettings, Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert,
+    Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, ChangePackages, ChargeQueues, CheckState,
+    CloseSession, ClusterSettings, Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert,
     DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed,
-    Fingerprint, Heard, LeaderStarted, Lease, MemberSettings, Names, NewPackage, NoteBackup, Op, OpenSession,
+    Fingerprint, Heard, LeaderStarted, Lease, MemberSettings, Names, NewPackage, NoteBackup, Op, OpenSession, Park,
     PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, RecordSteps, Redrive, Release, Report,
     ReportProgress, ResolveDead, Restore, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster, SetCredit,
-    SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, Suspend, Tick, UpdateQueue,
+    SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, Suspend, Tick, Unpark, UpdateQueue, UpdateQuotaPolicy,
+    UpdateRoutePolicy,
 };
 use wharf_machine::{rows, version};
 
@@ -73,6 +74,11 @@ fn name(op: &Op) -> &'static str {
         Op::Report(_) => "report",
         Op::SetNodeMemory(_) => "set_node_memory",
         Op::SetMemberSettings(_) => "set_member_settings",
+        Op::UpdateQuotaPolicy(_) => "update_quota_policy",
+        Op::UpdateRoutePolicy(_) => "update_route_policy",
+        Op::Park(_) => "park",
+        Op::Unpark(_) => "unpark",
+        Op::ChargeQueues(_) => "charge_queues",
         Op::RewindClock(_) => "rewind_clock",
         Op::ChangeAccess(_) => "change_access",
         Op::Restore(_) => "restore",
@@ -94,7 +100,7 @@ fn name(op: &Op) -> &'static str {
 }
 
 /// The number of variants of `Command.op` in stored.proto.
-const COMMANDS: usize = 57;
+const COMMANDS: usize = 62;
 
 fn access(change: Change) -> Op {
     Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
@@ -267,6 +273,21 @@ fn samples() -> Vec<Op> {
         Op::SetMemberSettings(SetMemberSettings {
             members: [(4, MemberSettings { priority: 9, standby: true })].into(),
         }),
+        Op::UpdateQuotaPolicy(UpdateQuotaPolicy {
+            pattern: "a/*".into(),
+            ceiling_bytes: Some(1 << 33),
+            submit_rate: Some(wharf_machine::command::RateLimit { count: 5, period_ms: 1_000, burst: 2 }),
+        }),
+        Op::UpdateRoutePolicy(UpdateRoutePolicy { name: "audit".into(), required: true }),
+        Op::Park(Park {
+            speaker: None,
+            items: vec![wharf_base::proto::internal::park::Item {
+                lease: Some(Lease { queue: "mail".into(), id: "p1".into(), fence: 7 }),
+                disk_bytes: 9,
+            }],
+        }),
+        Op::Unpark(Unpark { disk_bytes: 1 << 33 }),
+        Op::ChargeQueues(ChargeQueues { principal: "a".into(), queues: vec!["private/inbox".into()] }),
         Op::RewindClock(RewindClock {}),
         Op::CheckState(CheckState {}),
         Op::Restore(Restore {
@@ -551,7 +572,15 @@ fn isolation_samples() -> Vec<(&'static str, Op)> {
     let submit = Op::Submit(Submit { packages: vec![stamped, package()], atomic: false });
     let queue_kinds = vec![Names { names: vec!["letter".into()] }, Names::default()];
     vec![
-        ("", Op::OnBehalf(Box::new(internal::OnBehalf { principal: "a".into(), is_admin: true, command }))),
+        (
+            "",
+            Op::OnBehalf(Box::new(internal::OnBehalf {
+                principal: "a".into(),
+                is_admin: true,
+                invalid_for: Vec::new(),
+                command,
+            })),
+        ),
         ("", Op::ChangeQuota(internal::ChangeQuota { quota: Some(quota), delete: true })),
         ("", Op::Adopt(internal::Adopt { from: "a".into(), to: "admin".into() })),
         (".authority", in_rows(submit.clone())),

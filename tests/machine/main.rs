@@ -7,6 +7,7 @@
 //! - `scheduling`: the scheduling features combined at random, against their own model.
 //! - `combined`: the same with restores, full queues and an upgrade. Following `explain` unblocks every package.
 //! - `teams`: quotas against the shared budgets, and owners across snapshots.
+//! - `pipelines`: the ceiling of a quota, in every order of small pipelines and in random large ones.
 //! - `alerts`: their limits, and that every event is reported.
 //! - `fairness`: equal workers get equal shares.
 //! - `memory`: the memory budget covers what packages allocate.
@@ -29,6 +30,7 @@ mod logs;
 mod memory;
 mod model;
 mod parse;
+mod pipelines;
 mod random;
 mod render;
 mod scheduling;

@@ -50,6 +50,7 @@ scripts! { commands:
     create_route delete_route publish set_attribute delete_attribute apply_topology create_alert delete_alert report
     set_node_memory rewind_clock check_state change_access restore note_backup resolve_dead change_schedule fire_schedules change_batch
     change_quota on_behalf adopt change_packages record_steps suspend signal report_progress set_member_settings
+    update_quota_policy update_route_policy park unpark charge_queues
 }
 
 scripts! { stories:
@@ -60,5 +61,5 @@ scripts! { stories:
     lease_calls lease_calls_drain lease_calls_failover lists purge_exact validation bounded_renewals bounded_losses completions_at_budget
     group_order group_turns rate_limits rate_and_prefetch unique_keys debounce batches dependencies cascades attribute_ttl declared_schedules
     redrive_intact undo_purge group_progress callback_queue net_limits schedules_fire_once concurrent_purges
-    steps_deadlock steps_resume steps_at_quota alerts_at_budget
+    steps_deadlock steps_resume steps_at_quota alerts_at_budget ceilings other_quotas suspended_route shared_webhooks
 }

@@ -49,6 +49,10 @@ fn submit(harness: &mut Harness, package: NewPackage) -> bool {
 }
 
 fn complete(harness: &mut Harness, result: usize, children: Vec<NewPackage>) {
+    assert!(try_complete(harness, result, children));
+}
+
+fn try_complete(harness: &mut Harness, result: usize, children: Vec<NewPackage>) -> bool {
     let listed =
         harness.machine.list("a/in", &Wanted::default(), 0, u64::MAX, usize::MAX, usize::MAX).unwrap().packages;
     let leased = listed.iter().find(|view| view.state == State::Leased).unwrap();
@@ -62,7 +66,7 @@ fn complete(harness: &mut Harness, result: usize, children: Vec<NewPackage>) {
     };
     let reply =
         format!("{:?}", apply(harness, Op::Complete(Complete { speaker: None, completions: vec![completion] })));
-    assert!(!reply.contains("Err"), "{reply}");
+    !reply.contains("Err")
 }
 
 #[test]
@@ -99,8 +103,11 @@ fn results_are_evicted_instead_of_blocking_submits() {
         let request = package(&harness, "a/in");
         assert!(submit(&mut harness, request));
         complete(&mut harness, 6_000, Vec::new());
-        assert!((6_000..=20_000).contains(&harness.machine.quotas().next().unwrap().finished_bytes));
     }
+    let kept = |harness: &Harness| harness.machine.quotas().next().unwrap().finished_bytes;
+    assert!(kept(&harness) > 20 * 6_000, "their callers have five seconds to read them");
+    (0..50).for_each(|_| drop(apply(&mut harness, Op::Tick(Tick {}))));
+    assert!((6_000..=20_000).contains(&kept(&harness)));
     harness.check_replay().unwrap();
 }
 
@@ -112,6 +119,7 @@ fn a_route_follows_its_owners_permissions() {
         Op::OnBehalf(Box::new(OnBehalf {
             principal: "a".into(),
             is_admin: false,
+            invalid_for: Vec::new(),
             command: Some(Box::new(Command { op: Some(op) })),
         }))
     };
@@ -157,7 +165,7 @@ fn the_number_of_quotas_is_limited() {
 }
 
 #[test]
-fn a_pipeline_beyond_its_margin_still_feeds_an_idle_stage() {
+fn a_limit_on_packages_does_not_stop_children() {
     let mut harness = with_quota(ClusterSettings::default(), Quota { max_packages: Some(2), ..Default::default() });
     apply(&mut harness, create("a/last")).unwrap();
     for _ in 0..2 {
@@ -207,7 +215,8 @@ fn the_results_of_dependencies_leave_memory_for_others() {
             NewPackage { flow: Some(Box::new(Flow { after, ..Default::default() })), ..package(&harness, "a/out") };
         assert!(submit(&mut harness, input) && submit(&mut harness, join));
     }
-    (0..30).for_each(|n| complete(&mut harness, 10_000 + n, Vec::new()));
+    let refused = (0..30).filter(|n| !try_complete(&mut harness, 10_000 + n, Vec::new())).count();
+    assert!(refused > 0 && harness.machine.parked() == refused as u64, "results wait instead of being omitted");
     for _ in 0..60 {
         let other = package(&harness, "b/in");
         assert!(submit(&mut harness, other));

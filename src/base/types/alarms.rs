@@ -21,6 +21,8 @@ pub const NAMES: &[&str] = &[
     "STANDBY_BEHIND",
     "STATE_DIVERGED",
     "STORAGE_DAMAGED",
+    "SUBSCRIBER_MISSED",
+    "WORK_PARKED",
 ];
 
 /// What an operator should do about an alarm. Commands are in backticks.
@@ -54,6 +56,12 @@ pub fn remedy(name: &str) -> &'static str {
         "STANDBY_BEHIND" => "check that the standby is running, and that its link and disk keep up with the writes",
         "STATE_DIVERGED" => "run `wharf check`, and replace the node whose hash differs",
         "STORAGE_DAMAGED" => "check the node's disk, and do not stop the node until it has repaired itself",
+        "SUBSCRIBER_MISSED" => {
+            "find the route with `wharf route list`; drain its queue, or check its limits, seal and schema"
+        }
+        "WORK_PARKED" => {
+            "drain or purge the queue that holds the space, or raise the ceiling; see `wharf quota list` and `wharf explain`"
+        }
         _ => "see docs/reference/alarms.md of the node's release",
     }
 }

@@ -78,6 +78,11 @@ impl QueueName {
         self.0.starts_with(PRIVATE)
     }
 
+    /// The namespace of a canonical name. That of the default namespace is empty.
+    pub fn namespace_of(name: &str) -> &str {
+        name.split_once('/').map_or("", |(namespace, _)| namespace)
+    }
+
     /// The canonical text.
     #[inline]
     pub fn as_str(&self) -> &str {

@@ -155,6 +155,20 @@ impl Permissions {
         patterns.filter(|pattern| *pattern != "*" && !pattern.starts_with(PRIVATE))
     }
 
+    /// The patterns of the principal's own team: those that it manages, or else works on, or else submits to. The permission to
+    /// submit to a single queue is how a client calls another team's service, so it does not count.
+    pub fn own_patterns(&self) -> Vec<&str> {
+        let of = |action| {
+            let patterns = self.patterns(action).filter(|pattern| *pattern != "*" && !pattern.starts_with(PRIVATE));
+            patterns.filter(|pattern| action != Action::Submit || pattern.contains('*')).collect::<Vec<_>>()
+        };
+        [Action::Manage, Action::Work, Action::Submit]
+            .into_iter()
+            .map(of)
+            .find(|found| !found.is_empty())
+            .unwrap_or_default()
+    }
+
     /// Only the permission `read`, on the same names.
     pub fn metadata_only(&self) -> Self {
         Self(self.patterns(Action::Read).map(|pattern| (Action::Read, pattern.to_owned())).collect())

@@ -3,12 +3,13 @@
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use wharf_base::types::permission::check_pattern;
-use wharf_client::{Client, Quota, QuotaUsage};
+use wharf_client::{Client, Quota, QuotaPolicy, QuotaUsage};
 
 use crate::exit::{Exit, Failure};
 use crate::input::args::{self, Output};
-use crate::input::quota::{Limit, count, limit};
+use crate::input::quota::{self, Limit, Limits, count, limit};
 use crate::output::{self, Row};
+use crate::units::Rate;
 
 /// Manage quotas, which limit what a team's queues can hold together.
 #[derive(Args, Debug)]
@@ -16,6 +17,7 @@ use crate::output::{self, Row};
 Examples:
   wharf quota set 'billing/*' --packages 100000 --bytes 1GiB --queues 50
   wharf quota set 'billing/*' --queues none
+  wharf quota set 'billing/*' --ceiling 10GiB --submit-rate 500/s
   wharf quota list")]
 pub struct QuotaCommand {
     #[command(subcommand)]
@@ -57,6 +59,12 @@ struct Set {
     /// Maximum number of queues, or `none`.
     #[arg(long, group = "limit", value_name = "N", value_parser = count)]
     queues: Option<Limit>,
+    /// Size at which accepted work is parked, or `default` for four times --bytes.
+    #[arg(long, group = "limit", value_name = "SIZE", value_parser = quota::ceiling)]
+    ceiling: Option<Limit>,
+    /// Maximum rate of new packages, such as 500/s, or `none`.
+    #[arg(long, group = "limit", value_name = "RATE")]
+    submit_rate: Option<Rate>,
 }
 
 #[derive(Serialize)]
@@ -71,10 +79,16 @@ struct Printed {
     finished_bytes: u64,
     remembered_ids: u64,
     exhausted: String,
+    ceiling_bytes: Limit,
+    memory_bytes: Limit,
+    memory_ceiling_bytes: Limit,
+    parked: u64,
+    submit_rate: Option<Rate>,
 }
 
-impl From<Quota> for Printed {
-    fn from(Quota { pattern, max_packages, max_bytes, max_queues, usage }: Quota) -> Self {
+impl From<(Quota, Option<QuotaPolicy>)> for Printed {
+    fn from((quota, policy): (Quota, Option<QuotaPolicy>)) -> Self {
+        let (Quota { pattern, max_packages, max_bytes, max_queues, usage }, policy) = (quota, policy.as_ref());
         let QuotaUsage { packages, bytes, queues, finished_bytes, remembered_ids, exhausted } =
             usage.unwrap_or_default();
         Self {
@@ -88,19 +102,36 @@ impl From<Quota> for Printed {
             finished_bytes,
             remembered_ids,
             exhausted,
+            ceiling_bytes: policy.and_then(|policy| policy.ceiling_bytes),
+            memory_bytes: policy.map(|policy| policy.memory_bytes),
+            memory_ceiling_bytes: policy.map(|policy| policy.memory_ceiling_bytes),
+            parked: policy.map_or(0, |policy| policy.parked),
+            submit_rate: policy.and_then(|policy| Rate::of(policy.submit_rate).0),
         }
     }
 }
 
 impl Row for Printed {
-    const HEAD: &'static [&'static str] =
-        &["QUOTA", "PACKAGES", "BYTES", "QUEUES", "RESULTS", "REMEMBERED IDS", "EXHAUSTED"];
+    const HEAD: &'static [&'static str] = &[
+        "QUOTA",
+        "PACKAGES",
+        "BYTES",
+        "QUEUES",
+        "RESULTS",
+        "REMEMBERED IDS",
+        "EXHAUSTED",
+        "CEILING",
+        "PARKED",
+        "SUBMIT RATE",
+    ];
 
     fn cells(&self) -> Vec<String> {
         let of = |used, limit: Limit, text: fn(u64) -> String| {
             limit.map_or_else(|| text(used), |limit| format!("{} of {}", text(used), text(limit)))
         };
         let number = |count: u64| count.to_string();
+        let memory = self.memory_ceiling_bytes.map(|bytes| format!("{} in memory", output::size_text(bytes)));
+        let ceilings: Vec<_> = self.ceiling_bytes.map(output::size_text).into_iter().chain(memory).collect();
         vec![
             self.pattern.clone(),
             of(self.packages, self.max_packages, number),
@@ -109,6 +140,9 @@ impl Row for Printed {
             output::size_text(self.finished_bytes),
             number(self.remembered_ids),
             self.exhausted.clone(),
+            ceilings.join(", "),
+            number(self.parked),
+            self.submit_rate.map(String::from).unwrap_or_default(),
         ]
     }
 }
@@ -116,29 +150,31 @@ impl Row for Printed {
 impl QuotaCommand {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let find = async |pattern: &str| {
-            anyhow::Ok(client.list_quotas().await?.into_iter().find(|quota| quota.pattern == pattern))
+            anyhow::Ok(quota::list(client).await?.into_iter().find(|(quota, _)| quota.pattern == pattern))
         };
         let missing = |pattern: &str| {
             Failure::new(Exit::NotFound, format!("there is no quota `{pattern}`")).next("wharf quota list")
         };
         match self.command {
-            Commands::Set(Set { named: Named { pattern, output }, packages, bytes, queues }) => {
-                let old = find(&pattern).await?.unwrap_or_default();
-                let new = Quota {
-                    pattern,
-                    max_packages: packages.unwrap_or(old.max_packages),
-                    max_bytes: bytes.unwrap_or(old.max_bytes),
-                    max_queues: queues.unwrap_or(old.max_queues),
-                    usage: None,
+            Commands::Set(Set { named: Named { pattern, output }, packages, bytes, queues, ceiling, submit_rate }) => {
+                let (old, _) = find(&pattern).await?.unwrap_or_default();
+                let limits = Limits {
+                    packages: packages.unwrap_or(old.max_packages),
+                    bytes: bytes.unwrap_or(old.max_bytes),
+                    queues: queues.unwrap_or(old.max_queues),
+                    ceiling,
+                    submit_rate,
                 };
-                let shown = Printed::from(client.set_quota(new).await?);
+                limits.check().map_err(|problem| Failure::new(Exit::Usage, format!("--ceiling: {problem}")))?;
+                limits.set(client, &pattern).await?;
+                let shown = Printed::from(find(&pattern).await?.ok_or_else(|| missing(&pattern))?);
                 output::one(output.output, &shown)?;
                 if shown.queues == 0 {
                     output::note(format_args!("`{}` matches no queue yet", shown.pattern));
                 }
             }
             Commands::List(Output { output: format }) => {
-                output::list(format, &client.list_quotas().await?.into_iter().map(Printed::from).collect::<Vec<_>>())?
+                output::list(format, &quota::list(client).await?.into_iter().map(Printed::from).collect::<Vec<_>>())?
             }
             Commands::Show(Named { pattern, output }) => {
                 output::one(output.output, &Printed::from(find(&pattern).await?.ok_or_else(|| missing(&pattern))?))?

@@ -33,6 +33,7 @@ pub struct RouteCommand {
 #[derive(Subcommand, Debug)]
 enum Commands {
     Create(Create),
+    Require(Require),
     /// List routes.
     List(resource::List),
     /// Show a route.
@@ -69,6 +70,17 @@ struct Create {
     alternate: bool,
     #[command(flatten)]
     output: Output,
+}
+
+/// Let a route's queue refuse another team's publish, instead of missing its copy. Requires the permission `admin`.
+#[derive(Args, Debug)]
+struct Require {
+    /// Route name.
+    #[arg(value_parser = args::queue)]
+    name: String,
+    /// Make the route optional again.
+    #[arg(long)]
+    off: bool,
 }
 
 /// Publish a package under a subject, to all matching queues and listeners.
@@ -123,6 +135,15 @@ struct Route {
     ttl: Option<Period>,
     alternate: bool,
     revision: u64,
+    /// Absent if the caller or the cluster cannot read policies.
+    #[serde(flatten)]
+    policy: Option<Policy>,
+}
+
+#[derive(Clone, Copy, Default, Serialize)]
+struct Policy {
+    required: bool,
+    missed: u64,
 }
 
 #[derive(Serialize)]
@@ -150,12 +171,13 @@ impl From<client::Route> for Route {
             ttl: route.ttl.map(Period::of),
             alternate: route.alternate,
             revision: route.revision,
+            policy: None,
         }
     }
 }
 
 impl Row for Route {
-    const HEAD: &'static [&'static str] = &["NAME", "PATTERN", "QUEUE", "FILTER", "OVERRIDES"];
+    const HEAD: &'static [&'static str] = &["NAME", "PATTERN", "QUEUE", "FILTER", "OVERRIDES", "REQUIRED", "MISSED"];
 
     fn cells(&self) -> Vec<String> {
         let pattern = match &self.pattern {
@@ -170,7 +192,9 @@ impl Row for Route {
         let priority = self.priority.map(|priority| format!("priority {priority}"));
         let ttl = self.ttl.as_ref().map(|ttl| format!("ttl {ttl}"));
         let sets: Vec<String> = priority.into_iter().chain(ttl).collect();
-        vec![self.name.clone(), pattern, self.queue.clone(), only.join(", "), sets.join(", ")]
+        let (required, missed) =
+            self.policy.map(|policy| (policy.required.to_string(), policy.missed.to_string())).unwrap_or_default();
+        vec![self.name.clone(), pattern, self.queue.clone(), only.join(", "), sets.join(", "), required, missed]
     }
 }
 
@@ -190,6 +214,17 @@ impl Row for Published {
     }
 }
 
+/// Adds the policies to routes whose names start with `prefix`.
+async fn with_policies(client: &Client, prefix: &str, routes: Vec<client::Route>) -> Vec<Route> {
+    let policies = client.list_route_policies(prefix).await.ok();
+    let policy_of = |name: &str| {
+        let policies = policies.as_ref()?;
+        let found = policies.binary_search_by(|policy| policy.name.as_str().cmp(name)).map(|at| &policies[at]);
+        Some(found.map(|policy| Policy { required: policy.required, missed: policy.missed }).unwrap_or_default())
+    };
+    routes.into_iter().map(|route| Route { policy: policy_of(&route.name), ..route.into() }).collect()
+}
+
 impl RouteCommand {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         match &self.command {
@@ -203,12 +238,19 @@ impl RouteCommand {
             Commands::Create(command) => {
                 let format = command.output.output;
                 let route = client.create_route(command.route()).await?;
-                output::one(format, &Route::from(route))?;
+                output::one(format, &with_policies(client, &route.name.clone(), vec![route]).await[0])?;
             }
-            Commands::List(command) => command.print::<Route>(client.list_routes(&command.prefix).await?)?,
+            Commands::Require(Require { name, off }) => {
+                client.set_route_required(&name, !off).await?;
+                output::note(format_args!("route {name} is {}", if off { "optional" } else { "required" }));
+            }
+            Commands::List(command) => {
+                let routes = client.list_routes(&command.prefix).await?;
+                command.print::<Route>(with_policies(client, &command.prefix, routes).await)?
+            }
             Commands::Show(command) => {
                 let route = client.get_route(&command.name).await?;
-                output::one(command.output.output, &Route::from(route))?;
+                output::one(command.output.output, &with_policies(client, &route.name.clone(), vec![route]).await[0])?;
             }
             Commands::Delete(command) => {
                 client.delete_route(&command.name, command.if_revision).await?;

@@ -14,7 +14,8 @@ use wharf_client::{ApplyOptions, Client, DeclaredQueue, Difference, DifferenceOf
 use crate::exit::{Exit, Failure};
 use crate::input::args::Output;
 use crate::input::manifest::{self, Manifest};
-use crate::input::quota::Limits;
+use crate::input::quota::{self, Limits};
+use crate::input::resource::supported;
 use crate::input::rule::Rule;
 use crate::input::schedule::Declared;
 use crate::output::{self, Format};
@@ -115,11 +116,7 @@ impl Apply {
         }
         let prefix = manifest.prefix.clone();
         let options = ApplyOptions { prune: self.prune, prefix, dry_run: self.dry_run, only_first: false };
-        for (pattern, limit) in manifest
-            .quotas
-            .iter()
-            .filter_map(|(pattern, limits)| Some((pattern, limits.for_pattern(pattern).max_queues?)))
-        {
+        for (pattern, limit) in manifest.quotas.iter().filter_map(|(pattern, limits)| Some((pattern, limits.queues?))) {
             let declared = manifest.queues.keys().filter(|name| matches_queue(pattern, name)).count();
             anyhow::ensure!(
                 declared as u64 <= limit,
@@ -144,7 +141,7 @@ impl Apply {
         if !quotas.is_empty() && !self.dry_run {
             apply(true).await?;
             for (pattern, _, limits) in &quotas {
-                client.set_quota(limits.for_pattern(pattern)).await?;
+                limits.set(client, pattern).await?;
             }
         }
         let of_quotas = quotas.iter().map(|(pattern, before, after)| {
@@ -155,7 +152,17 @@ impl Apply {
                 output::note("the file's quotas were set before this error");
             }
         })?;
-        let rows: Vec<Row> = of_quotas.chain(differences.into_iter().filter_map(Row::of)).collect();
+        let mut rows: Vec<Row> = of_quotas.chain(differences.into_iter().filter_map(Row::of)).collect();
+        for (name, required) in manifest.changed_requirements(client).await? {
+            if !self.dry_run {
+                client.set_route_required(name, required).await.inspect_err(|_| {
+                    output::note(format_args!("the file was applied, except `required` of route {name}"));
+                })?;
+            }
+            let [before, after] =
+                [!required, required].map(|value| Some(fields(&BTreeMap::from([("required", value)]))));
+            rows.push(Row::new("route", name.to_owned(), before, after));
+        }
         for row in &rows {
             match self.output.output {
                 Format::Table => output::line(row.line())?,
@@ -289,14 +296,19 @@ impl Export {
             .map_or_else(Permissions::admin, |status| Permissions::stored(&status.allow));
         let is_own = |name: &str| permissions.allows(permission::Action::Read, name);
         if permissions.allows_some(permission::Action::Admin) {
-            let quotas = supported(client.list_quotas().await)?
+            let quotas = supported(quota::list(client).await)?
                 .into_iter()
-                .filter(|quota| quota.pattern.starts_with(&self.prefix));
-            manifest.quotas = quotas.map(|quota| (quota.pattern.clone(), Limits::of(&quota))).collect();
+                .filter(|(quota, _)| quota.pattern.starts_with(&self.prefix));
+            manifest.quotas = quotas.map(|quota| (quota.0.pattern.clone(), Limits::of(&quota))).collect();
         }
         for route in client.list_routes(&self.prefix).await? {
             if !private.contains(&route.queue) && is_own(&route.name) {
                 manifest.routes.insert(route.name.clone(), route.into());
+            }
+        }
+        if permissions.allows_some(permission::Action::Admin) {
+            for policy in supported(client.list_route_policies(&self.prefix).await)? {
+                manifest.routes.entry(policy.name).and_modify(|route| route.required = policy.required.then_some(true));
             }
         }
         for alert in client.list_alerts(&self.prefix).await? {
@@ -318,11 +330,6 @@ impl Export {
         output::raw(format!("{}\n", toml::to_string(&manifest)?.trim_end()).as_bytes())?;
         Ok(Exit::Ok)
     }
-}
-
-/// An empty result, if an older release lacks the RPC.
-fn supported<T: Default>(result: Result<T, wharf_client::Error>) -> Result<T, wharf_client::Error> {
-    result.or_else(|error| if error.code() == tonic::Code::Unimplemented { Ok(T::default()) } else { Err(error) })
 }
 
 /// The cluster's default queue settings, from a dry run that creates a queue without any.

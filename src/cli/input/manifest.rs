@@ -14,7 +14,8 @@ use wharf_client::{
 
 use crate::exit::{self, Exit, Failure};
 use crate::input::args;
-use crate::input::quota::Limits;
+use crate::input::quota::{self, Limits};
+use crate::input::resource::supported;
 use crate::input::rule::{Rule, SecretFiles};
 use crate::input::schedule::Declared;
 use crate::output::fields;
@@ -134,6 +135,9 @@ pub struct Route {
     pub ttl: Option<Span>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub alternate: bool,
+    /// Only an administrator can change it, so it is kept if omitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub required: Option<bool>,
 }
 
 /// An alert, with the files that hold its webhook's secrets.
@@ -195,8 +199,8 @@ impl Manifest {
                 return Err(invalid(file.error_in(&["route", name], message)).into());
             }
         }
-        for pattern in manifest.quotas.keys() {
-            wharf_base::types::permission::check_pattern(pattern).map_err(|problem| {
+        for (pattern, limits) in &manifest.quotas {
+            wharf_base::types::permission::check_pattern(pattern).and(limits.check()).map_err(|problem| {
                 invalid(file.error_in(&["quota", pattern], format!("quota `{pattern}`: {problem}")))
             })?;
         }
@@ -266,10 +270,29 @@ impl Manifest {
         &self,
         client: &wharf_client::Client,
     ) -> Result<Vec<(&str, Option<Limits>, Limits)>, wharf_client::Error> {
-        let current = if self.quotas.is_empty() { Vec::new() } else { client.list_quotas().await? };
-        let before = |pattern: &str| current.iter().find(|quota| quota.pattern == pattern).map(Limits::of);
-        let all = self.quotas.iter().map(|(pattern, after)| (pattern.as_str(), before(pattern), *after));
+        let current = if self.quotas.is_empty() { Vec::new() } else { quota::list(client).await? };
+        let before = |pattern: &str| current.iter().find(|(quota, _)| quota.pattern == pattern).map(Limits::of);
+        let all = self
+            .quotas
+            .iter()
+            .map(|(pattern, after)| (pattern.as_str(), before(pattern).map(|before| before.like(after)), *after));
         Ok(all.filter(|(_, before, after)| *before != Some(*after)).collect())
+    }
+
+    /// The declared routes whose `required` differs from the cluster's, with its declared value.
+    pub async fn changed_requirements(
+        &self,
+        client: &wharf_client::Client,
+    ) -> Result<Vec<(&str, bool)>, wharf_client::Error> {
+        let mut declared: Vec<_> =
+            self.routes.iter().filter_map(|(name, route)| Some((name.as_str(), route.required?))).collect();
+        if !declared.is_empty() {
+            let policies = supported(client.list_route_policies("").await)?;
+            declared.retain(|(name, required)| {
+                *required != policies.iter().any(|policy| policy.required && policy.name == *name)
+            });
+        }
+        Ok(declared)
     }
 
     /// Converts it to the API's message.
@@ -380,7 +403,7 @@ impl From<QueueSettings> for Queue {
 
 impl From<Route> for ClientRoute {
     fn from(route: Route) -> Self {
-        let Route { exact, glob, regex, queue, kinds, labels, priority, ttl, alternate } = route;
+        let Route { exact, glob, regex, queue, kinds, labels, priority, ttl, alternate, required: _ } = route;
         let pattern = exact.map(Pattern::Exact).or(glob.map(Pattern::Glob)).or(regex.map(Pattern::Regex));
         Self { pattern, queue, kinds, labels, priority, ttl: ttl.map(Into::into), alternate, ..Self::default() }
     }
@@ -396,7 +419,7 @@ impl From<ClientRoute> for Route {
             None => {}
         }
         let ClientRoute { queue, kinds, labels, priority, ttl, alternate, .. } = route;
-        Self { exact, glob, regex, queue, kinds, labels, priority, ttl: ttl.map(Into::into), alternate }
+        Self { exact, glob, regex, queue, kinds, labels, priority, ttl: ttl.map(Into::into), alternate, required: None }
     }
 }
 

@@ -68,6 +68,7 @@ impl Machine {
                 }
             }
         }
+        self.return_parked();
         self.match_packages(outcomes.iter().flatten().map(packages).sum());
         if self.fire_due_alerts() {
             self.match_packages(0);
@@ -112,6 +113,9 @@ impl Machine {
             Step::Complete(speaker, completions) => self.on_complete(*speaker, completions),
             Step::Other(op) => self.run(meta, op),
         };
+        while let Some(session) = self.pending.released_sessions.pop_first() {
+            self.after_release(session);
+        }
         self.expire_overdue();
         self.follow_up();
         Outcome { revision: self.state.revision, result }
@@ -181,6 +185,11 @@ impl Machine {
             Op::OnBehalf(op) => self.on_behalf(meta, op),
             Op::Adopt(op) => Ok(self.on_adopt(op)),
             Op::ChangeQuota(op) => self.on_change_quota(op),
+            Op::UpdateQuotaPolicy(op) => self.on_update_quota_policy(op),
+            Op::UpdateRoutePolicy(op) => self.on_update_route_policy(op),
+            Op::Park(op) => self.on_park(op),
+            Op::Unpark(op) => Ok(self.on_unpark(op)),
+            Op::ChargeQueues(op) => Ok(self.on_charge_queues(op)),
             // `advance_clocks` has already set the clock.
             Op::RewindClock(_) => self.rewind_schedules(),
             // It acts on the batch as a whole.

@@ -7,7 +7,7 @@ use wharf_base::proto::internal::change_batch::{Change, Open};
 use wharf_base::types::{QueueName, Wall, limits};
 
 use crate::machine::Machine;
-use crate::machine::quotas::{Added, Margin};
+use crate::machine::quotas::Added;
 use crate::model::command::{ChangeBatch, NewPackage, Reply};
 use crate::model::reject::{Reject, Result};
 use crate::model::scheduling::{BatchStatus, BatchView, owned};
@@ -20,12 +20,10 @@ impl Machine {
             Some(Change::Open(open)) => self.open_batch(&op.name, open)?,
             Some(Change::Seal(_)) => match self.batch(&op.name)?.status {
                 BatchStatus::Open => {
-                    // An empty batch would otherwise be a way around the quota.
                     let batch = self.batch(&op.name)?;
-                    for at in self.quotas_of(&batch.callback.queue).iter().filter(|_| batch.pending == 0) {
-                        self.check_quota(*at, self.size_of(&(&*batch.callback).into()).into(), Margin::Derived)?;
+                    if batch.pending == 0 {
+                        self.check_callback(&batch.callback)?;
                     }
-
                     self.state.next_revision();
                     self.change_batch(&op.name, |batch| batch.status = BatchStatus::Sealed);
                     self.finish_batch(&op.name);
@@ -71,7 +69,7 @@ impl Machine {
         };
         // The callback itself is never refused.
         for at in self.quotas_of(&callback.queue).iter() {
-            self.check_quota(*at, self.size_of(&(&callback).into()).into(), Margin::None)?;
+            self.check_quota(*at, self.size_of(&(&callback).into()).into())?;
         }
         let mut batch = BatchView {
             name: name.into(),

@@ -6,6 +6,7 @@ use crate::index::Timer;
 use crate::machine::{Machine, Meta};
 use crate::model::command::{LeaderStarted, RaiseVersion, Reply, SetCluster};
 use crate::model::reject::Result;
+use crate::model::version;
 
 impl Machine {
     pub(crate) fn on_set_cluster(&mut self, op: &SetCluster) -> Result<Reply> {
@@ -30,6 +31,9 @@ impl Machine {
 
     /// `version::check` has already rejected versions that this binary does not support.
     pub(crate) fn on_raise_version(&mut self, op: &RaiseVersion) -> Result<Reply> {
+        if !self.has_ceilings() && op.version >= version::CEILINGS {
+            self.replace_margins();
+        }
         self.state.version = self.state.version.max(op.version);
         self.index.resubscribed.extend(self.index.queue_by_name.values());
         self.state.next_revision();

@@ -8,6 +8,7 @@ pub mod batch;
 pub mod cluster;
 pub mod owners;
 pub mod package;
+pub mod park;
 pub mod queue;
 pub mod quota;
 pub mod restore;

@@ -1,4 +1,4 @@
-//! `OnBehalf` and `Adopt`, which assign owners, and the suspension of what an owner is no longer permitted to do.
+//! `OnBehalf`, `ChargeQueues` and `Adopt`, which assign owners, and the suspension of what an owner is no longer permitted to do.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use wharf_base::types::QueueName;
 use wharf_base::types::permission::Action;
 
 use crate::machine::{Machine, Meta};
-use crate::model::command::{Adopt, CreateQueue, OnBehalf, Op, Reply};
+use crate::model::command::{Adopt, ChargeQueues, CreateQueue, OnBehalf, Op, Reply};
 use crate::model::owners::{Owner, PrivateQueue, Referrer};
 use crate::model::reject::{Reject, Result};
 use crate::model::version;
@@ -44,7 +44,8 @@ impl Machine {
         self.state.has(version::ISOLATION)
             && match op {
                 Op::Publish(op) => {
-                    !self.state.quotas.is_empty()
+                    self.state.has(version::OWNER_PAYS)
+                        || !self.state.quotas.is_empty()
                         || op.package.iter().any(|new| !new.reply_to.is_empty() || !new.forward_to.is_empty())
                         || op.package.iter().flat_map(|new| new.authority).any(|authority| authority.continuation)
                 }
@@ -71,9 +72,11 @@ impl Machine {
         // A private queue gets its owner first, because that selects its quotas.
         let (before, revision) = (self.state.private_queues.clone(), self.state.revision);
         self.pending.publisher = (!by.is_admin).then(|| by.principal.clone());
+        self.pending.invalid_for.extend(by.invalid_for.iter().cloned());
         let result =
             queues.iter().try_for_each(|queue| self.claim_private_queue(by, queue)).and_then(|()| self.run(meta, op));
         self.pending.publisher = None;
+        self.pending.invalid_for.clear();
         if result.is_err() {
             self.state.private_queues = before;
             return result;
@@ -102,12 +105,7 @@ impl Machine {
         if self.index.queue_by_name.contains_key(&name) {
             return Ok(());
         }
-        let permissions = self.stored_permissions(&by.principal);
-        let home = permissions
-            .homes()
-            .min_by_key(|home| Reverse(self.state.quotas_for(home).len()))
-            .unwrap_or(name.as_str())
-            .into();
+        let home = self.home_of(&by.principal).unwrap_or_else(|| name.as_str().into());
         let owners = &mut Arc::make_mut(&mut self.state.private_queues).0;
         // An administrator's permanent queue is an ordinary one that happens to be in this namespace.
         if by.is_admin && queue.settings.as_ref().and_then(|settings| settings.expire_after_idle_ms).unwrap_or(0) == 0 {
@@ -116,6 +114,40 @@ impl Machine {
             owners.insert(name, PrivateQueue { owner: by.principal.as_str().into(), home, deleted: 0 });
         }
         Ok(())
+    }
+
+    /// The pattern whose quotas a principal's private queues count against.
+    fn home_of(&self, principal: &str) -> Option<Arc<str>> {
+        let permissions = self.stored_permissions(principal);
+        let homes = if self.state.has(version::OWNER_PAYS) {
+            permissions.own_patterns()
+        } else {
+            permissions.homes().collect()
+        };
+        homes.into_iter().min_by_key(|home| Reverse(self.state.quotas_for(home).len())).map(Arc::from)
+    }
+
+    /// Whether a queue needs a `ChargeQueues` before a principal's package can create it.
+    pub fn needs_charge(&self, principal: &str, queue: &str) -> bool {
+        self.state.has(version::OWNER_PAYS)
+            && self.state.cluster.auto_create_queues
+            && !self.state.private_queues.0.contains_key(queue)
+            && self.index.queue(queue).is_none()
+            && self.home_of(principal).is_some()
+    }
+
+    /// Until a queue is created, its record is kept like that of a deleted one.
+    pub(crate) fn on_charge_queues(&mut self, op: &ChargeQueues) -> Reply {
+        let Some(home) = self.home_of(&op.principal) else { return Reply::Done };
+        for name in op.queues.iter().filter_map(|name| QueueName::parse(name).ok()).filter(QueueName::is_private) {
+            if self.needs_charge(&op.principal, name.as_str()) {
+                let queue =
+                    PrivateQueue { owner: Arc::default(), home: home.clone(), deleted: self.state.next_revision().0 };
+                Arc::make_mut(&mut self.state.private_queues).0.insert(name, queue);
+            }
+        }
+        Arc::make_mut(&mut self.state.private_queues).forget_deleted();
+        Reply::Done
     }
 
     fn set_owner(&mut self, referrers: Vec<(Referrer, Arc<str>)>, principal: &str, is_admin: bool) {

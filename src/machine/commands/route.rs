@@ -1,14 +1,15 @@
-//! `CreateRoute`, `DeleteRoute`, and validation of routes.
+//! `CreateRoute`, `UpdateRoutePolicy`, `DeleteRoute`, and validation of routes.
 
 use std::sync::Arc;
 
+use wharf_base::proto::internal::RoutePolicy;
 use wharf_base::proto::internal::route::Pattern;
 use wharf_base::types::{QueueName, limits};
 
 use crate::commands::expect;
 use crate::lifecycle::validate::check_labels;
 use crate::machine::Machine;
-use crate::model::command::{CreateRoute, DeleteRoute, Op, Reply, Route as Stored};
+use crate::model::command::{CreateRoute, DeleteRoute, Op, Reply, Route as Stored, UpdateRoutePolicy};
 use crate::model::owners::Referrer;
 use crate::model::queue::Route;
 use crate::model::reject::{Reject, Result};
@@ -39,18 +40,28 @@ impl Machine {
         if at_regex_limit && matches!(stored.pattern, Some(Pattern::Regex(_))) {
             return Err(Reject::TooManyRoutes { limit: limits::MAX_REGEX_ROUTES as u64 });
         }
-        Ok(Reply::Route(Arc::new(route_view(&self.insert_route(name, stored)))))
+        Ok(Reply::Route(Arc::new(route_view(&self.insert_route(name, stored, None)))))
     }
 
-    /// Stores a validated route.
-    pub(crate) fn insert_route(&mut self, name: QueueName, stored: Stored) -> Arc<Route> {
+    /// Stores a validated route. `policy` is that of the route which it replaces.
+    pub(crate) fn insert_route(&mut self, name: QueueName, stored: Stored, policy: Option<RoutePolicy>) -> Arc<Route> {
+        let policy = policy
+            .unwrap_or(RoutePolicy { is_optional: self.state.has(version::OWNER_PAYS), ..RoutePolicy::default() });
         if let Some(pattern) = &stored.pattern {
             self.index.patterns.insert(&name, pattern);
         }
         self.index.references.set_route(&stored, true);
-        let route = Arc::new(Route { stored, revision: self.state.next_revision() });
+        let route = Arc::new(Route { stored, policy, revision: self.state.next_revision() });
         self.state.routes.insert(name, route.clone());
         route
+    }
+
+    pub(crate) fn on_update_route_policy(&mut self, op: &UpdateRoutePolicy) -> Result<Reply> {
+        let route =
+            self.state.routes.get_mut(&*op.name).ok_or_else(|| Reject::RouteNotFound { route: op.name.clone() })?;
+        Arc::make_mut(route).policy.is_optional = !op.required;
+        self.state.next_revision();
+        Ok(Reply::Done)
     }
 
     pub(crate) fn on_delete_route(&mut self, op: &DeleteRoute) -> Result<Reply> {

@@ -9,11 +9,11 @@ use wharf_base::types::{Blob, Cause, Fence, State as Phase, limits, mutant};
 use crate::lifecycle::admit::Decision;
 use crate::lifecycle::capacity::Plan;
 use crate::lifecycle::finish::FailedAttempt;
-use crate::lifecycle::forward::CompletionLimits;
+use crate::lifecycle::forward::{CompletionLimits, Forwarding};
 use crate::lifecycle::lease::LeaseStatus;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
-use crate::model::command::{Extend, Extension, Fail, Failed, Lease, NewPackage, Release, Reply, Speaker};
+use crate::model::command::{Extend, Extension, Fail, Failed, Lease, Release, Reply, Speaker};
 use crate::model::entry::{WrittenCompletion, WrittenPackage, written};
 use crate::model::package::Settlement;
 use crate::model::reject::{Reject, Result};
@@ -40,13 +40,10 @@ impl Machine {
             self.trim(queue);
             self.pending.worked.insert(queue);
         }
-        while let Some(session) = self.pending.completed_sessions.pop_first() {
-            self.after_release(session);
-        }
         Ok(Reply::Settled(settled))
     }
 
-    /// Completes one package. [`Machine::on_complete`] then trims the queue and updates the session.
+    /// Completes one package. The queue is trimmed and the session updated at the end of the command.
     #[inline(always)]
     fn complete(
         &mut self,
@@ -62,7 +59,7 @@ impl Machine {
         };
         self.check_holder(slot, only)?;
         let package = self.state.packages.at(slot);
-        let (queue, forwards) = (package.queue, package.body.forward_to().is_some());
+        let queue = package.queue;
         let max = self.state.queues.at(queue).settings.max_result;
         if op.result.len() as u64 > max {
             return Err(Reject::BadField {
@@ -71,15 +68,11 @@ impl Machine {
             });
         }
         check_length(op.result_content_type, || format!("completions[{position}].result_content_type"))?;
-        let forwarding = if forwards { Some(self.plan_forwarding(slot, position, op, remaining)?) } else { None };
-        if self.enforces_quotas()
-            && (forwards || !op.children.is_empty() || self.state.packages.at(slot).body.reply_to().is_some())
-        {
-            self.check_completion_quotas(slot, op, forwarding.as_ref())?;
-        }
-        if !op.children.is_empty() {
-            self.admit_children(slot, position, &op.children, remaining)?;
-        }
+        let has_output = package.body.forward_to().is_some()
+            || package.body.reply_to().is_some()
+            || !op.children.is_empty()
+            || !(op.result.is_empty() || self.index.dependents.is_empty());
+        let forwarding = if has_output { Some(self.admit_output(slot, position, op, remaining)?) } else { None };
         let session = self.detach_lease(slot);
         let package = self.settle(slot, Settlement::Done);
         package.attempts += 1;
@@ -96,19 +89,30 @@ impl Machine {
             self.forward(forwarding, number);
         }
         self.pending.completed_queues.insert(queue);
-        self.pending.completed_sessions.insert(session);
+        self.pending.released_sessions.insert(session);
         Ok(())
     }
 
-    /// Admits all children of a completion, or rejects the completion. This precedes finishing the parent, so that a
+    /// Checks everything that a completion creates, and admits its children. This precedes finishing the parent, so that a
     /// sealed queue does not appear to end in between.
-    fn admit_children(
+    #[inline(never)]
+    fn admit_output(
         &mut self,
         parent: Slot,
         position: usize,
-        children: &[NewPackage],
+        op: &WrittenCompletion<'_>,
         remaining: &mut CompletionLimits,
-    ) -> Result<()> {
+    ) -> Result<Forwarding> {
+        if self.has_ceilings() {
+            self.update_quota_usage();
+        }
+        let forwarding = self.plan_forwarding(parent, position, op, remaining)?;
+        let mut allowance = 0;
+        if !self.has_ceilings() {
+            self.check_completion_margins(parent, op, &forwarding)?;
+            allowance = self.completion_allowance(self.state.packages.at(parent));
+        }
+        let children = &op.children[..];
         let left = remaining.children.checked_sub(children.len()).ok_or_else(|| Reject::BadField {
             field: format!("completions[{position}].children"),
             problem: format!("exceeds the limit of {} per message", limits::MAX_PACKAGES_PER_SUBMIT),
@@ -118,26 +122,30 @@ impl Machine {
         self.pending.parent = Some(parent);
         let parent_queue = self.state.packages.at(parent).queue;
         let origin = |index| Origin::Child { completion: position, index, parent_queue };
-        let allowance = self.completion_allowance(self.state.packages.at(parent));
-        let result = self.check_children(allowance, origin, &children).map(|decisions| {
+        let result = self.check_children(allowance, origin, &children).and_then(|(decisions, plan)| {
+            if self.has_ceilings() {
+                self.claim_completion(parent, op, &plan, &forwarding)?;
+            }
             remaining.children = left;
             for (index, (child, decision)) in children.iter().zip(decisions).enumerate() {
                 if !mutant::is(Mutant::ForgetChildren) {
                     self.commit(origin(index), child, decision);
                 }
             }
+            Ok(forwarding)
         });
         self.pending.parent = None;
         result
     }
 
-    /// Checks all children of a completion. On success, [`Machine::commit`] must follow before any other change.
-    pub(crate) fn check_children(
+    /// Checks all children of a command. The caller claims their space, and calls [`Machine::commit`] before any other change.
+    /// Only machine versions without ceilings have an `allowance`.
+    pub(crate) fn check_children<'a>(
         &mut self,
         allowance: u64,
         origin: impl Fn(usize) -> Origin<'static>,
-        children: &[WrittenPackage<'_>],
-    ) -> Result<Vec<Decision>> {
+        children: &'a [WrittenPackage<'a>],
+    ) -> Result<(Vec<Decision>, Plan<'a>)> {
         let mut plan = Plan { allowance, ..Plan::default() };
 
         let mut decisions = Vec::with_capacity(children.len());
@@ -150,10 +158,10 @@ impl Machine {
                 Err(cause) => return Err(Reject::ChildRejected { index: position as u32, cause: Box::new(cause) }),
             }
         }
-        if !self.reserve_memory_within(plan.memory, plan.allowance) {
+        if !self.has_ceilings() && !children.is_empty() && !self.reserve_memory_within(plan.memory, plan.allowance) {
             return Err(self.over_budget());
         }
-        Ok(decisions)
+        Ok((decisions, plan))
     }
 
     pub(crate) fn on_fail(&mut self, op: &Fail) -> Result<Reply> {
@@ -189,7 +197,7 @@ impl Machine {
 
     /// `only`: see [`Machine::required_holder`].
     #[inline(always)]
-    fn check_holder(&self, slot: Slot, only: Option<SessionNo>) -> Result<()> {
+    pub(super) fn check_holder(&self, slot: Slot, only: Option<SessionNo>) -> Result<()> {
         let package = self.state.packages.at(slot);
         match only {
             Some(session) if session != package.session => Err(Reject::LeaseLost { current: package.fence }),
@@ -221,7 +229,7 @@ impl Machine {
             });
         }
         self.update_quota_usage();
-        self.check_checkpoint(self.state.packages.at(slot), op.checkpoint.len())?;
+        self.claim_checkpoint(slot, op.checkpoint.len())?;
         if !op.checkpoint.is_empty() {
             let package = self.state.packages.at_mut(slot);
             let before = package.bytes();

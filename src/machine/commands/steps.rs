@@ -59,7 +59,7 @@ impl Machine {
         };
         let bytes = data_bytes(&step).saturating_sub(earlier.map_or(0, data_bytes));
         package.check_step_limits(&step.name, usize::from(earlier.is_none()), bytes)?;
-        self.check_run_growth(package, STEP_BYTES + bytes)?;
+        self.claim_step(slot, bytes)?;
         if !mutant::is(Mutant::ForgetStep) {
             self.change_run(slot, |run| run.put(step));
         }
@@ -87,14 +87,9 @@ impl Machine {
             ..DurableStep::default()
         };
         let (bytes, is_awaited) = (data_bytes(&signal), package.active_steps().any(|step| step.signal == op.name));
-        if is_awaited {
-            // A package that is at its limit of steps must still be able to wake.
-            package.check_step_limits(&op.name, 0, bytes)?;
-            self.check_run_growth(package, STEP_BYTES + bytes)?;
-        } else {
-            package.check_step_limits(&op.name, 1, bytes)?;
-            self.check_optional_growth(package, STEP_BYTES + bytes)?;
-        }
+        // A package that is at its limit of steps must still be able to wake.
+        package.check_step_limits(&op.name, usize::from(!is_awaited), bytes)?;
+        self.check_signal(package, STEP_BYTES + bytes, is_awaited)?;
         self.change_run(slot, |run| run.put(signal));
         if is_awaited && !mutant::is(Mutant::LoseWakeUp) {
             self.wake(slot);
@@ -113,7 +108,7 @@ impl Machine {
     pub(crate) fn on_report_progress(&mut self, op: &ReportProgress) -> Result<Reply> {
         let slot = self.leased(&op.lease)?;
         let package = self.state.packages.at(slot);
-        self.check_run_growth(package, 0)?;
+        self.check_progress(package)?;
         let message = truncate(&op.message, limits::MAX_PROGRESS_BYTES).to_owned();
         let progress = Progress { millionths: op.millionths, message, time: self.state.wall.0, fence: package.fence.0 };
         self.change_run(slot, |run| run.progress = Some(progress.into()));

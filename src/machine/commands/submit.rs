@@ -50,7 +50,7 @@ impl Machine {
                 Err(cause) => return Err(Reject::AtomicRefused { index: index as u32, cause: Box::new(cause) }),
             }
         }
-        if !self.reserve_memory(plan.memory) {
+        if !self.reserve_planned(&plan) {
             let cause = Box::new(self.over_budget());
             return Err(Reject::AtomicRefused { index: 0, cause });
         }
@@ -77,32 +77,49 @@ impl Machine {
             });
         }
         let mut plan = Plan::default();
-        let mut decisions = Vec::with_capacity(copies.len());
+        let (mut decisions, mut missed, mut optional) = (Vec::with_capacity(copies.len()), Vec::new(), None);
         let queues = self.index.queues(copies.iter().map(|copy| copy.queue.as_str()));
         for (copy, queue) in copies.iter().zip(queues) {
             copy.apply_to(&mut package);
-            let refused = |cause| Reject::NotPublished { queue: copy.queue.clone(), cause: Box::new(cause) };
             let new = WrittenPackage::of(&package, named.clone());
-            let decision = self.check_admission(Origin::Publish, queue, &new, &plan).map_err(refused)?;
-            self.add_alone_to_plan(&copy.queue, &decision, &mut plan);
-            decisions.push(decision);
+            let checked = match self.pending.invalid_for.contains(&copy.queue) {
+                true => Err(Reject::Invalid { queue: copy.queue.clone(), violations: Vec::new() }),
+                false => self.check_admission(Origin::Publish, queue, &new, &plan),
+            };
+            match checked {
+                Ok(decision) => {
+                    self.add_alone_to_plan(&copy.queue, &decision, &mut plan);
+                    decisions.push((copy, decision));
+                }
+                Err(cause) => {
+                    let route = self.pending.publisher.as_ref().and_then(|principal| {
+                        optional.get_or_insert_with(|| self.optional_subscribers(op, principal)).remove(&copy.queue)
+                    });
+                    let route = route.filter(|_| self.is_subscribers_fault(&new, &cause));
+                    missed.push(
+                        route.ok_or_else(|| Reject::NotPublished { queue: copy.queue.clone(), cause: cause.into() })?,
+                    );
+                }
+            }
         }
-        if !self.reserve_memory(plan.memory) {
+        if !self.reserve_planned(&plan) {
             return Err(self.over_budget());
         }
-        if copies.is_empty() {
+        missed.iter().for_each(|route| self.count_missed_copy(route));
+        if decisions.is_empty() {
             // A publication that only reaches listeners still needs a revision.
             self.state.next_revision();
         }
-        let repeated = !copies.is_empty() && decisions.iter().all(|decision| matches!(decision, Decision::Duplicate));
+        let repeated =
+            !decisions.is_empty() && decisions.iter().all(|(_, decision)| matches!(decision, Decision::Duplicate));
         let mut published = Vec::with_capacity(copies.len());
         package = under(&op.subject, package);
-        self.pending.fan_out = FanOut::new(&package.payload, copies.len());
-        for (copy, decision) in copies.into_iter().zip(decisions) {
+        self.pending.fan_out = FanOut::new(&package.payload, decisions.len());
+        for (copy, decision) in decisions {
             copy.apply_to(&mut package);
             let Submitted { duplicate, holder } =
                 self.commit(Origin::Publish, &WrittenPackage::of(&package, named.clone()), decision);
-            published.push(Published { queue: copy.queue, duplicate, holder });
+            published.push(Published { queue: copy.queue.clone(), duplicate, holder });
         }
         self.pending.fan_out = None;
         if self.listens && !repeated {

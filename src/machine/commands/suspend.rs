@@ -26,7 +26,7 @@ use crate::model::scheduling::Cascade;
 use crate::scheduling::deadlock::Search;
 use crate::tables::ids::hash_of;
 
-/// The snooze of a package whose waits do not fit, and how often it doubles. Part of the machine version.
+/// The snooze of a package whose waits cannot start yet, and how often it doubles. Part of the machine version.
 const FIRST_SNOOZE_MS: u64 = 250;
 const MAX_DOUBLINGS: u32 = 10;
 
@@ -56,6 +56,13 @@ impl Machine {
         };
         let refusal = match self.start_waits(slot, &op.waits) {
             Ok(()) => &*op.refusal,
+            // It is parked, which for its worker is a suspension like any other.
+            Err(Reject::LeaseLost { .. }) => {
+                if self.state.packages.get(slot).is_some_and(|package| package.is_parked()) {
+                    self.settle(slot, Settlement::Released);
+                }
+                return Ok(Reply::Done);
+            }
             Err(Reject::MemoryBudget { .. }) => "MEMORY_BUDGET",
             Err(Reject::DedupBudget { .. }) => "DEDUP_BUDGET",
             Err(Reject::QuotaExceeded { .. }) => "QUOTA_EXCEEDED",
@@ -84,9 +91,9 @@ impl Machine {
     }
 
     fn start_waits(&mut self, parent: Slot, waits: &[Wait]) -> Result<()> {
-        let planned = self.plan_waits(parent, waits)?;
+        let (planned, bytes) = self.plan_waits(parent, waits)?;
         self.pending.parent = Some(parent);
-        let admitted = self.admit_awaited(parent, &planned);
+        let admitted = self.admit_awaited(parent, &planned, bytes);
         self.pending.parent = None;
         admitted?;
         for Planned { step, child, .. } in planned {
@@ -118,8 +125,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Checks everything but the admission of children, and leaves out the steps that have finished.
-    fn plan_waits(&self, parent: Slot, waits: &[Wait]) -> Result<Vec<Planned>> {
+    /// Checks everything but the admission of children, and leaves out the steps that have finished. Also returns the size of the new steps.
+    fn plan_waits(&self, parent: Slot, waits: &[Wait]) -> Result<(Vec<Planned>, usize)> {
         let (package, now) = (self.state.packages.at(parent), self.state.wall);
         let (mut planned, mut names, mut search) = (Vec::new(), BTreeSet::new(), Search::new(self, parent));
         let (mut count, mut bytes) = (0, 0);
@@ -173,10 +180,11 @@ impl Machine {
             let child = child.as_ref().map(|new| self.plan_child(&step, new, former, &mut search)).transpose()?;
             planned.push(Planned { index, step, child });
         }
-        if count > 0 {
-            self.check_run_growth(package, count * STEP_BYTES + bytes)?;
+        let bytes = count * STEP_BYTES + bytes;
+        if count > 0 && !self.has_ceilings() {
+            self.check_step_margin(package, bytes)?;
         }
-        Ok(planned)
+        Ok((planned, bytes))
     }
 
     fn plan_child<'a>(
@@ -257,22 +265,19 @@ impl Machine {
         DurableStep { child: Some(child.into()), ..step }
     }
 
-    /// Admits all new children, or none.
-    fn admit_awaited(&mut self, parent: Slot, planned: &[Planned]) -> Result<()> {
+    /// Claims the space for `bytes` of steps and for the new children, and admits all of those or none.
+    fn admit_awaited(&mut self, parent: Slot, planned: &[Planned], bytes: usize) -> Result<()> {
         let new = planned.iter().filter_map(|wait| match &wait.child {
             Some(Child::New(new)) => Some((wait.index, NewPackage::clone(new))),
             _ => None,
         });
         let (indexes, children): (Vec<_>, Vec<_>) = new.unzip();
-        if children.is_empty() {
-            return Ok(());
-        }
         let (children, parent_queue) = (self.in_batch_of(parent, &children), self.state.packages.at(parent).queue);
-        let allowance = self.allowance_for_awaited(&children)?;
+        let allowance = if self.has_ceilings() { 0 } else { self.allowance_for_awaited(&children)? };
         let children: Vec<WrittenPackage<'_>> = written(&children);
         let origin = |at: usize| Origin::AwaitedChild { wait: indexes[at], parent_queue };
         let rejected = |at: usize, cause| Reject::ChildRejected { index: indexes[at] as u32, cause };
-        let decisions = self.check_children(allowance, origin, &children).map_err(|reject| match reject {
+        let (decisions, plan) = self.check_children(allowance, origin, &children).map_err(|reject| match reject {
             Reject::ChildRejected { index, cause } => rejected(index as usize, cause),
             other => other,
         })?;
@@ -289,6 +294,9 @@ impl Machine {
                 at,
                 Reject::BadField { field: format!("{}.{field}", origin(at)), problem: problem.to_owned() }.into(),
             ));
+        }
+        if self.has_ceilings() {
+            self.claim_waits(parent, bytes, &plan)?;
         }
         for (at, (child, decision)) in children.iter().zip(decisions).enumerate() {
             self.commit(origin(at), child, decision);

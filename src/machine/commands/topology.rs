@@ -11,7 +11,7 @@ use crate::commands::alert::{check_alert, subject};
 use crate::commands::route::{check_declared_expressions, check_route};
 use crate::index::quotas::Usage;
 use crate::machine::Machine;
-use crate::machine::quotas::{Added, Margin};
+use crate::machine::quotas::Added;
 use crate::model::QueueNo;
 use crate::model::command::{Alert, ApplyTopology, Reply, Route, Schedule};
 use crate::model::owners::Referrer;
@@ -177,7 +177,7 @@ impl Machine {
             self.add_usage(&mut pruned, self.state.queues.at(*number).name.as_str(), one);
         }
         for (at, added) in added {
-            self.check_quota(at, added.minus(pruned.remove(&at).unwrap_or_default()), Margin::None)?;
+            self.check_quota(at, added.minus(pruned.remove(&at).unwrap_or_default()))?;
         }
         let routes = self.other_routes(plan).map(|(_, route)| route).chain(plan.routes.values());
         let is_regex: Vec<bool> = routes.map(|route| matches!(route.pattern, Some(Pattern::Regex(_)))).collect();
@@ -308,8 +308,9 @@ impl Machine {
         }
         for (name, stored) in plan.routes.into_iter().filter(|_| !mutant::is(Mutant::ApplyInPart)) {
             if self.state.routes.get(&name).is_none_or(|route| route.stored != stored) {
+                let policy = self.state.routes.get(&name).map(|route| route.policy);
                 self.remove_route(&name);
-                self.insert_route(name, stored);
+                self.insert_route(name, stored, policy);
             }
         }
         for name in plan.pruned_alerts {

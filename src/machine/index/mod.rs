@@ -2,6 +2,7 @@
 //! verifies.
 
 pub mod group;
+pub mod parking;
 pub mod queue;
 pub mod quotas;
 pub mod references;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 
 use wharf_base::types::{QueueName, State as Phase, Ticks, Wall};
 
+use crate::index::parking::Parking;
 use crate::index::queue::QueueIndex;
 use crate::index::quotas::QuotaIndex;
 use crate::index::references::References;
@@ -86,6 +88,7 @@ pub struct Index {
     pub quotas: Vec<QuotaIndex>,
     /// Queues whose changes `quotas` does not include yet. Empty between log entries.
     pub outdated_usage: Vec<QueueNo>,
+    pub parking: Parking,
 }
 
 /// Timers in cluster time (ticks).
@@ -290,7 +293,7 @@ impl Index {
                 queue_index.retrying += 1;
                 self.timers.insert((package.ticks, Timer::Backoff(slot)));
             }
-            Phase::Scheduled if package.suspension().is_some() => {
+            Phase::Scheduled if package.is_suspended() => {
                 queue_index.suspended += 1;
                 rearm(&mut self.alarms, Alarm::Due(slot), None, package.due());
             }
@@ -319,6 +322,7 @@ impl Index {
         {
             self.alarms.insert((expire, Alarm::Expire(slot)));
         }
+        self.parking.count(slot, package, true);
         if package.body.relations().is_some() {
             self.relate(slot, package, true);
         }
@@ -343,7 +347,7 @@ impl Index {
                 queue_index.retrying -= 1;
                 self.timers.remove(&(package.ticks, Timer::Backoff(slot)));
             }
-            Phase::Scheduled if package.suspension().is_some() => {
+            Phase::Scheduled if package.is_suspended() => {
                 queue_index.suspended -= 1;
                 rearm(&mut self.alarms, Alarm::Due(slot), package.due(), None);
             }
@@ -373,6 +377,7 @@ impl Index {
         {
             self.alarms.remove(&(expire, Alarm::Expire(slot)));
         }
+        self.parking.count(slot, package, false);
         if package.body.relations().is_some() {
             self.relate(slot, package, false);
         }

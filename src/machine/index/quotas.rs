@@ -24,6 +24,11 @@ pub struct Usage {
 }
 
 impl Usage {
+    /// Data that is added to a package, and never moves to disk.
+    pub fn in_memory(bytes: usize) -> Self {
+        Self { bytes: bytes as u64, memory: bytes as u64, ..Self::default() }
+    }
+
     pub fn plus(self, other: Self) -> Self {
         self.combine(other, u64::saturating_add)
     }

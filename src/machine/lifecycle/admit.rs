@@ -9,7 +9,7 @@ use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{PackageId, QueueName, State as Phase, limits, mutant};
 
 use crate::lifecycle::capacity::{EMPTY_PLAN, Plan, PlannedQueue, Size};
-use crate::lifecycle::origin::{Id, Inherits, Joins, Key, Origin, Validation};
+use crate::lifecycle::origin::{Id, Inherits, Joins, Key, Limits, Origin, Validation};
 use crate::lifecycle::validate::{check_fields, check_rules, has_rules};
 use crate::machine::Machine;
 use crate::model::command::{Flow, NewPackage, PackageRef, Submitted};
@@ -130,7 +130,10 @@ impl Machine {
             None => {
                 if !plan.queues.contains_key(&*name) {
                     self.check_queue_count(plan.new_queues)?;
-                    self.check_queue_quotas(name.as_str(), &plan.quotas)?;
+                    // A parent is parked instead.
+                    if !(origin.rules().limits == Limits::Ceiling && self.has_ceilings()) {
+                        self.check_queue_quotas(name.as_str(), &plan.quotas)?;
+                    }
                 }
                 defaults = Settings::default();
                 &defaults

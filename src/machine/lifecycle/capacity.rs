@@ -10,6 +10,7 @@ use crate::lifecycle::admit::{Decision, Target};
 use crate::lifecycle::origin::{Limits, Origin, Validation};
 use crate::machine::Machine;
 use crate::machine::quotas::Added;
+use crate::model::claim::Level;
 use crate::model::command::Flow;
 use crate::model::entry::WrittenPackage;
 use crate::model::options::cost;
@@ -64,6 +65,12 @@ pub(crate) struct PlannedQueue<'a> {
 }
 
 impl Plan<'_> {
+    /// What the packages that were added with [`Machine::plan_admission`] add to the cluster.
+    pub fn total(&self) -> Usage {
+        let queues = self.queues.values().map(|queue| Size { packages: queue.packages, bytes: queue.bytes, memory: 0 });
+        queues.fold(Usage { memory: self.memory, ..Usage::default() }, |total, size| total.plus(size.into()))
+    }
+
     pub fn has(&self, queue: &str, id: &HashedId) -> bool {
         self.queues.get(queue).is_some_and(|queue| queue.ids.contains_key(id)) || self.duplicates.contains(&(queue, id))
     }
@@ -97,6 +104,12 @@ impl Machine {
             bytes: size.bytes.saturating_sub(freed.bytes),
             memory: size.memory.saturating_sub(freed.memory),
         }
+    }
+
+    /// Evicts finished packages for a plan, and returns whether it fits the memory budget.
+    pub(crate) fn reserve_planned(&mut self, plan: &Plan<'_>) -> bool {
+        // With ceilings, each package has been checked against its own threshold.
+        self.reserve_memory(plan.memory) || self.has_ceilings()
     }
 
     /// Adds a package that is the only one for its queue.
@@ -171,6 +184,13 @@ impl Machine {
             let steps = details.run.iter().flat_map(|run| &run.steps);
             size.memory += steps.map(|step| (STEP_BYTES + data_bytes(step)) as u64).sum::<u64>();
         }
+        if (rule == Limits::Ceiling || self.is_continuation(origin, new)) && self.has_ceilings() {
+            // The children of a command claim their space together, afterwards.
+            if rule != Limits::Ceiling {
+                self.check_needs(&self.needs_in(&self.quotas_of(new.queue), size.into(), Level::Ceiling))?;
+            }
+            return self.check_kinds(number, name, new, planned).map(|()| size);
+        }
         if rule == Limits::All
             && let Some(number) = number
         {
@@ -189,14 +209,7 @@ impl Machine {
                 })?,
             }
         }
-        let (kinds, new_kinds) =
-            (number.map(|number| &self.index.of_queue(number).kinds), planned.map(|planned| &planned.new_kinds));
-        if kinds.map_or(0, BTreeMap::len) + new_kinds.map_or(0, BTreeSet::len) >= limits::MAX_KINDS_PER_QUEUE
-            && !kinds.is_some_and(|kinds| kinds.contains_key(new.kind))
-            && !new_kinds.is_some_and(|kinds| kinds.contains(new.kind))
-        {
-            return Err(Reject::TooManyKinds { queue: name.to_string(), limit: limits::MAX_KINDS_PER_QUEUE as u64 });
-        }
+        self.check_kinds(number, name, new, planned)?;
         if self.index.tombstones >= self.dedup_budget() {
             return Err(Reject::DedupBudget { limit: self.dedup_budget() });
         }
@@ -207,6 +220,25 @@ impl Machine {
             return Err(self.over_budget());
         }
         Ok(size)
+    }
+
+    #[inline(always)]
+    fn check_kinds(
+        &self,
+        number: Option<QueueNo>,
+        name: &QueueName,
+        new: &WrittenPackage<'_>,
+        planned: Option<&PlannedQueue<'_>>,
+    ) -> Result<()> {
+        let (kinds, new_kinds) =
+            (number.map(|number| &self.index.of_queue(number).kinds), planned.map(|planned| &planned.new_kinds));
+        if kinds.map_or(0, BTreeMap::len) + new_kinds.map_or(0, BTreeSet::len) >= limits::MAX_KINDS_PER_QUEUE
+            && !kinds.is_some_and(|kinds| kinds.contains_key(new.kind))
+            && !new_kinds.is_some_and(|kinds| kinds.contains(new.kind))
+        {
+            return Err(Reject::TooManyKinds { queue: name.to_string(), limit: limits::MAX_KINDS_PER_QUEUE as u64 });
+        }
+        Ok(())
     }
 
     /// `max_packages` and `max_bytes`. What adds nothing fits even in a queue that is over its limit.

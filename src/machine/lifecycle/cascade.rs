@@ -15,6 +15,7 @@ impl Machine {
     #[inline]
     pub(crate) fn follow_up(&mut self) {
         self.pending.duplicates.clear();
+        self.pending.promised = Default::default();
         for package in std::mem::take(&mut self.pending.replies) {
             self.send_reply(&package);
         }

@@ -7,6 +7,7 @@ use wharf_base::types::{QueueName, State as Phase, limits, mutant};
 
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
+use crate::machine::quotas::Added;
 use crate::model::command::NewPackage;
 use crate::model::labels::{dead_letter_labels, metadata_of, outcome_of};
 use crate::model::package::Package;
@@ -74,6 +75,7 @@ impl Machine {
     pub(crate) fn destination_queue(&mut self, name: &QueueName) -> Option<QueueNo> {
         match self.index.queue_by_name.get(name).copied() {
             Some(queue) => (!self.state.queues.at(queue).deleting).then_some(queue),
+            None if self.has_ceilings() && self.check_queue_quotas(name.as_str(), &Added::new()).is_err() => None,
             None if self.state.cluster.auto_create_queues && self.check_queue_count(0).is_ok() => {
                 Some(self.auto_create_queue(name.clone()))
             }

@@ -8,13 +8,12 @@ use wharf_base::types::{QueueName, limits};
 use crate::lifecycle::capacity::Size;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
-use crate::machine::quotas::Margin;
 use crate::model::alert::{ALERT, Alert, EVENT, Event, EventDetail, KIND, Notification, WEBHOOKS, targets};
-use crate::model::command::NewPackage;
+use crate::model::command::{Flow, NewPackage};
 use crate::model::owners::Referrer;
 use crate::model::package::OVERHEAD_BYTES;
-use crate::model::reject::{Reject, Result};
-use crate::model::{QueueNo, truncate, version};
+use crate::model::reject::Result;
+use crate::model::{QueueNo, Slot, truncate, version};
 use crate::tables::ids::hash_of;
 
 /// An alert may exceed the memory budget while each of its queues holds less than this. Part of the machine version.
@@ -32,13 +31,25 @@ impl Machine {
         let number = alert.fired + 1;
         let payload = self.payload(&alert, number, &notification);
         let targets: Vec<QueueNo> = targets(&alert.stored).filter_map(|target| self.index.queue(target)).collect();
-        self.check_alert_capacity(&targets, payload.len(), self.has_alert_reserve(name, &alert))?;
+        self.check_alert_capacity(name, &alert, &targets, payload.len())?;
         let event = match (&notification, &alert.stored.when) {
             (Notification::Test, _) | (_, None) => "test",
             (_, Some(when)) => Event::of(when).0.as_str(),
         };
         for target in targets {
+            let is_shared = self.is_shared_by_webhooks(target);
+            // In a full queue, a call replaces the alert's previous one, which may be DEAD.
+            if is_shared
+                && !self.is_calling(name, &alert)
+                && self.check_queue_limits(target, Size { packages: 1, bytes: 1, memory: 0 }, None).is_err()
+                && let Some(previous) = self.previous_call(name, &alert)
+            {
+                self.remove(previous, true);
+                self.trim(target);
+            }
             let package = NewPackage {
+                // Groups take turns, so a webhook that hangs does not occupy every slot of the notifier.
+                flow: is_shared.then(|| Flow { group: name.to_string(), ..Flow::default() }.into()),
                 id: notification_id(name, number),
                 kind: KIND.into(),
                 content_type: "application/json".into(),
@@ -64,30 +75,52 @@ impl Machine {
         Ok(())
     }
 
+    fn is_shared_by_webhooks(&self, queue: QueueNo) -> bool {
+        self.state.has(version::OWNER_PAYS) && self.state.queues.at(queue).name.as_str() == WEBHOOKS
+    }
+
+    fn previous_call(&self, name: &QueueName, alert: &Alert) -> Option<Slot> {
+        self.locate(WEBHOOKS, &notification_id(name, alert.fired))
+    }
+
+    fn is_calling(&self, name: &QueueName, alert: &Alert) -> bool {
+        self.previous_call(name, alert).is_some_and(|slot| !self.state.packages.at(slot).phase.is_finished())
+    }
+
     /// Whether an alert may exceed the budget, so that it can report a full cluster. Alerts that nothing consumes stop at the
     /// reserve, and leave the headroom to completions. Webhooks share one queue, in which each may always have one call.
     fn has_alert_reserve(&self, name: &QueueName, alert: &Alert) -> bool {
-        let previous_call = self.locate(WEBHOOKS, &notification_id(name, alert.fired));
-        let is_calling = previous_call.is_some_and(|slot| !self.state.packages.at(slot).phase.is_finished());
         let is_short =
             |target: &str| self.index.queue(target).is_none_or(|queue| self.queue_bytes(queue) < RESERVE_BYTES);
         self.state.has(version::ALERT_RESERVE)
             && self.memory_needed() <= self.usable_memory()
-            && targets(&alert.stored).all(|target| is_short(target) || (target == WEBHOOKS && !is_calling))
+            && targets(&alert.stored)
+                .all(|target| is_short(target) || (target == WEBHOOKS && !self.is_calling(name, alert)))
     }
 
     /// Checks queue limits and the memory budget, so that alerts cannot exhaust memory. Seals do not apply.
-    fn check_alert_capacity(&mut self, targets: &[QueueNo], payload: usize, has_reserve: bool) -> Result<()> {
+    fn check_alert_capacity(
+        &mut self,
+        name: &QueueName,
+        alert: &Alert,
+        targets: &[QueueNo],
+        payload: usize,
+    ) -> Result<()> {
+        let has_reserve = self.has_alert_reserve(name, alert);
         let bytes = (payload + limits::MAX_ID_BYTES + OVERHEAD_BYTES) as u64;
         self.update_quota_usage();
         for target in targets {
-            self.check_queue_limits(*target, Size { packages: 1, bytes, memory: 0 }, None)?;
-            // An alert about a full queue must get through.
-            for at in &self.index.of_queue(*target).charge.quotas {
-                match self.check_quota(*at, Size { packages: 1, bytes, memory: bytes }.into(), Margin::Derived) {
-                    // Other teams can use up a quota's share of the budgets.
-                    Err(Reject::QuotaExceeded { unit: "memory" | "ids", .. }) if has_reserve => {}
-                    result => result?,
+            // The calls of one alert cannot fill the shared queue for another.
+            if !self.is_shared_by_webhooks(*target) || self.is_calling(name, alert) {
+                self.check_queue_limits(*target, Size { packages: 1, bytes, memory: 0 }, None)?;
+            }
+            for at in self.quotas_at(*target) {
+                let added = Size { packages: 1, bytes, memory: bytes }.into();
+                match self.has_ceilings() {
+                    // An alert about a full quota must get through.
+                    true if has_reserve => {}
+                    true => self.check_quota(*at, added)?,
+                    false => self.check_alert_margin(*at, added, has_reserve)?,
                 }
             }
         }

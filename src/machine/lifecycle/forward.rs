@@ -1,8 +1,7 @@
 //! Forwards a result in the command that completes its package. `forward_to` names a queue or, if there is no such
 //! queue at completion, a subject to publish to.
 //!
-//! The package's own admission covers one copy of the result, which is never rejected. Further copies must fit the
-//! memory budget and the command's limits. Otherwise the completion is rejected and must be sent again.
+//! The copies are part of what the completion claims. If a route is suspended, the package is parked until it resumes.
 
 use wharf_base::types::{QueueName, State as Phase, limits};
 
@@ -17,12 +16,16 @@ use crate::model::payload::FanOut;
 use crate::model::reject::{Reject, Result};
 use crate::tables::pattern;
 
-/// The copies of a result, which have passed their checks and can no longer be rejected.
+/// The copies of a result.
 #[derive(Default)]
 pub(crate) struct Forwarding {
     pub copies: Vec<NewPackage>,
     /// The publication for listeners.
     pub published: Option<Box<Publish>>,
+    /// A suspended route that must not miss the result.
+    pub awaited_route: Option<String>,
+    /// The routes that miss it.
+    missed: Vec<String>,
 }
 
 /// What the completions of one command may still create. This bounds the command's work.
@@ -73,7 +76,7 @@ impl Machine {
             .any(|route| self.is_active(route) && route.takes(&result))
     }
 
-    /// Resolves the destinations of a package's result, and reserves capacity for the copies.
+    /// Resolves the destinations of a package's result.
     pub(crate) fn plan_forwarding(
         &mut self,
         slot: Slot,
@@ -96,9 +99,8 @@ impl Machine {
             return Err(Reject::TooManyCopies);
         }
         let bytes: u64 = more.iter().map(|copy| cost(&copy.into())).sum();
-        let memory = more.iter().map(|copy| self.size_of(&copy.into()).memory).sum();
-        if !self.reserve_memory_within(memory, self.completion_allowance(self.state.packages.at(slot))) {
-            return Err(self.over_budget());
+        if !self.has_ceilings() {
+            self.reserve_copies(slot, more)?;
         }
         remaining.copies = remaining.copies.saturating_sub(more.len());
         remaining.copied_bytes = remaining.copied_bytes.saturating_sub(bytes);
@@ -115,21 +117,60 @@ impl Machine {
         };
         // Queues come and go, so the name may no longer mean what the submitter was authorized for.
         let Authority { no_queue, no_subject, .. } = package.authority().unwrap_or_default();
-        if !no_queue && self.resolves_to_queue(to, || under(to, result.clone())) {
+        let publish =
+            |result| Publish { subject: to.to_owned(), package: Some(under(to, result)), ..Publish::default() };
+        // A queue of that name must not be created in place of a route that is only suspended.
+        let has_route = || {
+            self.has_ceilings()
+                && !no_subject
+                && self.index.queue(to).is_none()
+                && self.matching_routes(&publish(result.clone())).next().is_some()
+        };
+        if !no_queue && self.resolves_to_queue(to, || under(to, result.clone())) && !has_route() {
             result.queue = to.to_owned();
-            return Ok(Forwarding { copies: vec![result], published: None });
+            return Ok(Forwarding { copies: vec![result], ..Forwarding::default() });
         }
         if no_subject || pattern::check_subject(to).is_err() {
             // It named a queue that has been deleted.
             return Ok(Forwarding::default());
         }
-        let publish = Publish { subject: to.to_owned(), package: Some(under(to, result)), ..Publish::default() };
+        let publish = publish(result);
         let copies = match self.copies(&publish) {
             // No route matches any more, but there may be listeners.
             Err(Reject::Unroutable { .. }) => Vec::new(),
             copies => copies?,
         };
-        Ok(Forwarding { copies, published: Some(publish.into()) })
+        let mut forwarding = Forwarding { copies, ..Forwarding::default() };
+        if self.has_ceilings() {
+            self.sort_out_routes(package.body.queue().as_str(), &publish, &mut forwarding);
+        }
+        Ok(Forwarding { published: Some(publish.into()), ..forwarding })
+    }
+
+    /// Finds the routes that cannot take a result from `source` now.
+    fn sort_out_routes(&self, source: &str, publish: &Publish, forwarding: &mut Forwarding) {
+        let Forwarding { copies, awaited_route, missed, .. } = forwarding;
+        for route in self.matching_routes(publish).filter(|route| !self.is_active(route)).map(|route| &route.stored) {
+            if copies.iter().any(|copy| route.alternate || copy.queue == route.queue) {
+                continue;
+            }
+            // Its owner has lost the permissions that showed which team it belongs to.
+            match copies.is_empty() || QueueName::namespace_of(&route.queue) == QueueName::namespace_of(source) {
+                true => *awaited_route = Some(route.name.clone()),
+                false => missed.push(route.name.clone()),
+            }
+        }
+        let mut optional = self.optional_receivers(publish, source);
+        copies.retain(|copy| {
+            let fits = || {
+                self.index.queue(&copy.queue).is_some_and(|queue| {
+                    let size = self.size_of(&copy.into());
+                    self.check_queue_limits(queue, size, None).is_ok()
+                        && self.quotas_at(queue).iter().all(|at| self.check_quota(*at, size.into()).is_ok())
+                })
+            };
+            optional.remove(&copy.queue).filter(|_| !fits()).map(|route| missed.push(route)).is_none()
+        });
     }
 
     /// Admits the planned copies. The package's unique `finish_seq` is the suffix if an id is taken.
@@ -142,6 +183,7 @@ impl Machine {
             self.admit_derived(Origin::Forward, queue, &copy, finish_seq).expect("its capacity was reserved");
         }
         self.pending.fan_out = None;
+        forwarding.missed.iter().for_each(|route| self.count_missed_copy(route));
         if let Some(publish) = forwarding.published.filter(|_| self.listens) {
             self.notify_listeners(&publish);
         }

@@ -40,8 +40,8 @@ pub(crate) struct Rules {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Limits {
     All,
-    /// Running work must be able to finish, so only the budgets apply, with headroom.
-    Budgets,
+    /// Running work must be able to finish, so only the ceilings apply.
+    Ceiling,
     /// The caller has reserved capacity in all of its queues together.
     Reserved,
     Exempt,
@@ -118,7 +118,7 @@ impl Origin<'_> {
             Self::Publish        => (Limits::All,      Seal::Applies,   Validation::Full,    Id::Deduplicate, Key::Deduplicate, Order::Last,     Joins::None,   Inherits::Nothing),
             Self::Schedule       => (Limits::All,      Seal::Applies,   Validation::Full,    Id::Deduplicate, Key::Deduplicate, Order::Last,     Joins::None,   Inherits::Nothing),
             Self::AwaitedChild { .. } |
-            Self::Child { .. }   => (Limits::Budgets,  Seal::Elsewhere, Validation::Full,    Id::Deduplicate, Key::Deduplicate, Order::Last,     Joins::Parent, Inherits::Nothing),
+            Self::Child { .. }   => (Limits::Ceiling,  Seal::Elsewhere, Validation::Full,    Id::Deduplicate, Key::Deduplicate, Order::Last,     Joins::Parent, Inherits::Nothing),
             Self::Restore(..)    => (Limits::All,      Seal::Applies,   Validation::Relaxed, Id::Reuse,       Key::Deduplicate, Order::Original, Joins::Former, Inherits::All),
             Self::Alert          => (Limits::Reserved, Seal::Exempt,    Validation::Exempt,  Id::Rename,      Key::None,        Order::Last,     Joins::None,   Inherits::Nothing),
             Self::Callback       => (Limits::Exempt,   Seal::Exempt,    Validation::Exempt,  Id::Rename,      Key::None,        Order::Last,     Joins::None,   Inherits::Nothing),

@@ -1,26 +1,25 @@
-//! Enforces quotas on groups of queues, so that one team cannot exhaust a shared cluster.
+//! Applies the limits of quotas to new work, and evicts the finished packages that no longer fit.
 //!
-//! A submit must fit the quotas of its queue and of its reply or forward destination. Children, replies and dead letters may exceed
-//! a quota by a [`Margin`], so that accepted work can finish. Finished packages that no longer fit are evicted.
+//! A submit must fit the quotas of its queue, and its reply or forward destination must have space. What accepted work adds is
+//! checked in [`growth`](super::growth).
 
 use wharf_base::types::permission::Action;
-use wharf_base::types::{QueueName, Ticks, limits};
+use wharf_base::types::{Ticks, limits};
 
 use crate::index::quotas::Usage;
 use crate::lifecycle::capacity::{Plan, Size};
-use crate::lifecycle::forward::Forwarding;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
-use crate::machine::quotas::{Added, Margin};
-use crate::model::command::{NewPackage, Publish};
-use crate::model::entry::{WrittenCompletion, WrittenPackage};
+use crate::machine::quotas::Added;
+use crate::model::command::Publish;
+use crate::model::entry::WrittenPackage;
 use crate::model::labels::{result_of, under};
-use crate::model::package::{OVERHEAD_BYTES, Package};
+use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, Slot, version};
 
-/// A result is kept this long for its caller, unless results alone exceed the quota. Part of the machine version.
-const RESULT_GRACE_MS: u64 = 5_000;
+/// A result is kept this long for its caller, unless memory runs out. Part of the machine version.
+pub(super) const RESULT_GRACE_MS: u64 = 5_000;
 /// Results can use this fraction of a quota that waiting packages fill. Part of the machine version.
 const RESULTS_DIVISOR: u64 = 8;
 
@@ -38,24 +37,6 @@ impl Machine {
         !self.state.quotas.is_empty() || self.limits_overflow()
     }
 
-    #[inline(always)]
-    fn limits_overflow(&self) -> bool {
-        self.state.access.is_enabled()
-            && self.state.has(version::ISOLATION)
-            && self.memory_needed() > self.memory_budget() / 2
-    }
-
-    /// Applies a queue's own limits to derived packages, if authentication is enabled, over half of the memory budget is in use,
-    /// and the queue uses more memory than remains free.
-    pub(super) fn check_overflow(&self, queue: &str) -> Result<()> {
-        match self.limits_overflow().then(|| self.index.queue(queue)).flatten() {
-            Some(number) if self.index.usage_of(&self.state, number).memory > self.free_memory() => {
-                self.check_queue_limits(number, Size { packages: 1, bytes: 1, memory: 0 }, None)
-            }
-            _ => Ok(()),
-        }
-    }
-
     /// Checks new work against the quotas of its queue, and of the queues that its reply or result will reach.
     #[inline(never)]
     pub(super) fn check_submit_quotas(
@@ -68,11 +49,11 @@ impl Machine {
         let own = self.quotas_of(new.queue);
         for at in own.iter() {
             let added = Usage { queues: 0, ..plan.quotas.get(at).copied().unwrap_or_default() }.plus(size.into());
-            self.check_quota(*at, added, Margin::None).or_else(|reject| {
+            self.check_quota(*at, added).or_else(|reject| {
                 match self.is_continuation(origin, new)
                     || (matches!(origin, Origin::Publish) && self.is_foreign(new.queue))
                 {
-                    true => self.check_quota(*at, added, Margin::Derived),
+                    true => self.check_indirect(*at, added),
                     false => Err(reject),
                 }
             })?;
@@ -81,7 +62,12 @@ impl Machine {
         self.check_subscriber_quotas(new, &own)
     }
 
-    /// Rejects the request if a subscriber's quota is full. Rejecting its result later would block this team's workers.
+    /// Checks new work that enters a quota by another way than a submit to its queues.
+    fn check_indirect(&self, at: usize, added: Usage) -> Result<()> {
+        if self.has_ceilings() { self.check_quota(at, added) } else { self.check_derived_margin(at, added) }
+    }
+
+    /// Rejects the request if a required subscriber's quota is full.
     fn check_subscriber_quotas(&self, new: &WrittenPackage<'_>, own: &[usize]) -> Result<()> {
         let subject = &new.more.forward_to;
         if subject.is_empty() || self.index.queue(subject).is_some() {
@@ -92,10 +78,11 @@ impl Machine {
             package: Some(under(subject, result_of(&new.bare()))),
             ..Publish::default()
         };
-        for copy in self.copies(&publish).unwrap_or_default() {
+        let optional = self.optional_receivers(&publish, new.queue);
+        for copy in self.copies(&publish).iter().flatten().filter(|copy| !optional.contains_key(&copy.queue)) {
             for at in self.quotas_of(&copy.queue).iter().filter(|at| !own.contains(at)) {
                 if let Err(Reject::QuotaExceeded { unit, .. }) =
-                    self.check_quota(*at, Size { packages: 1, bytes: 1, memory: 1 }.into(), Margin::Derived)
+                    self.check_indirect(*at, Size { packages: 1, bytes: 1, memory: 1 }.into())
                 {
                     return Err(Reject::QuotaExceeded { quota: String::new(), limit: 0, unit });
                 }
@@ -104,7 +91,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Checks the quotas of the reply and forward queues at submit, because a completion checks only the request's own quotas.
+    /// Checks the quotas of the reply and forward queues at submit, so that their limits stop new work.
     pub(super) fn check_destination_quotas(&self, new: &WrittenPackage<'_>, own: &[usize]) -> Result<()> {
         let is_queue =
             |to: &&String| !to.is_empty() && self.resolves_to_queue(to, || under(to, result_of(&new.bare())));
@@ -118,7 +105,7 @@ impl Machine {
                 self.check_queue_quotas(queue, &Added::new())?;
             }
             for at in self.quotas_of(queue).iter().filter(|at| !own.contains(at)) {
-                self.check_quota(*at, Size { packages: 1, bytes: 1, memory: 1 }.into(), Margin::None)?;
+                self.check_quota(*at, Size { packages: 1, bytes: 1, memory: 1 }.into())?;
             }
         }
         Ok(())
@@ -140,15 +127,12 @@ impl Machine {
     /// By how much a package that is admitted by itself may exceed the memory budget.
     #[inline(always)]
     pub(super) fn headroom(&self, origin: Origin<'_>, new: &WrittenPackage<'_>) -> u64 {
-        if self.is_continuation(origin, new) { self.memory_budget() / limits::COMPLETION_HEADROOM_DIVISOR } else { 0 }
-    }
-
-    /// Whether the publisher reaches a queue only through another team's route.
-    pub(super) fn is_foreign(&self, queue: &str) -> bool {
-        self.pending.publisher.as_deref().is_some_and(|principal| {
-            let allows = self.permissions_of(principal);
-            ![Action::Submit, Action::Work, Action::Manage].into_iter().any(|action| allows(action, queue))
-        })
+        match self.is_continuation(origin, new) {
+            false => 0,
+            // It has been checked against the ceiling.
+            true if self.has_ceilings() => u64::MAX,
+            true => self.memory_budget() / limits::COMPLETION_HEADROOM_DIVISOR,
+        }
     }
 
     /// Checks a dead letter or a redriven copy against the quotas that it enters.
@@ -160,89 +144,11 @@ impl Machine {
         self.quotas_of(queue)
             .iter()
             .filter(|at| !own.contains(at))
-            .try_for_each(|at| self.check_quota(*at, self.usage_by(source), Margin::Derived))
+            .try_for_each(|at| self.check_indirect(*at, self.usage_by(source)))
     }
 
-    fn usage_by(&self, package: &Package) -> Usage {
+    pub(super) fn usage_by(&self, package: &Package) -> Usage {
         Size { packages: 1, bytes: self.unshared_bytes(package), memory: self.memory_of(package) }.into()
-    }
-
-    /// Checks the net effect of a completion's children, forwarded copies and reply.
-    #[inline(never)]
-    pub(crate) fn check_completion_quotas(
-        &mut self,
-        slot: Slot,
-        op: &WrittenCompletion<'_>,
-        forwarding: Option<&Forwarding>,
-    ) -> Result<()> {
-        self.update_quota_usage();
-        let parent = self.state.packages.at(slot);
-        let own = &self.index.of_queue(parent.queue).charge.quotas;
-        let copies = forwarding.map_or(&[][..], |forwarding| &forwarding.copies);
-        let results =
-            || parent.body.reply_to().map(QueueName::as_str).into_iter().chain(copies.iter().map(|copy| &*copy.queue));
-        let mut added = Added::new();
-        if let Some(queue) = parent.body.reply_to() {
-            let reply = Size { packages: 1, bytes: (OVERHEAD_BYTES + op.result.len()) as u64, memory: 0 };
-            self.add_usage(&mut added, queue.as_str(), reply.into());
-        }
-        for copy in copies {
-            self.add_usage(&mut added, &copy.queue, self.size_of(&copy.into()).into());
-        }
-        added.retain(|at, _| own.contains(at));
-        for new in op.children.iter() {
-            self.add_usage(&mut added, &new.queue, Usage { tombstones: 1, ..self.size_of(&new.into()).into() });
-        }
-        let is_continuation = |new: &&NewPackage| self.index.queue(&new.queue) == Some(parent.queue);
-        let published = if forwarding.is_some_and(|forwarding| forwarding.published.is_some()) { copies } else { &[] };
-        for new in op.children.iter().chain(published).filter(|new| !is_continuation(new) || op.children.len() > 1) {
-            self.check_overflow(&new.queue).map_err(|_| self.over_budget())?;
-        }
-        let is_idle = |queue: &str, can_wait: bool| {
-            let index = self.index.queue(queue).map(|queue| self.index.of_queue(queue));
-            index.is_none_or(|index| index.ready + index.leased == 0 && (!can_wait || index.scheduled == 0))
-        };
-        let session = self.state.sessions.at(parent.session);
-        let is_own =
-            |new: &NewPackage| self.index.queue(&new.queue).is_some_and(|queue| session.subscribes(queue, &new.kind));
-        let continuations = op.children.iter().filter(is_continuation).count();
-        // Without the last condition, every package of a queue could grow by replacing itself.
-        let feeds_idle_stages = results().all(|queue| is_idle(queue, false))
-            && op
-                .children
-                .iter()
-                .all(|new| is_continuation(&new) || is_idle(&new.queue, new.schedule.is_some() || new.flow.is_some()))
-            && (continuations == 0 || (continuations == 1 && op.children.len() > 1));
-        let margin = match op.children.iter().chain(copies).any(is_own) {
-            _ if feeds_idle_stages => Margin::IdleStage,
-            true => Margin::OwnChildren,
-            false => Margin::Derived,
-        };
-        added.into_iter().try_for_each(|(at, added)| {
-            self.check_quota(at, if own.contains(&at) { added.minus(self.usage_by(parent)) } else { added }, margin)
-        })
-    }
-
-    /// Checks awaited children against their quotas, and returns by how much they may exceed the memory budget. Their parent frees
-    /// nothing until they have run, so queues that have no other work get more.
-    pub(crate) fn allowance_for_awaited(&self, children: &[NewPackage]) -> Result<u64> {
-        let is_idle = |new: &NewPackage| {
-            self.index.queue(&new.queue).is_none_or(|queue| {
-                let index = self.index.of_queue(queue);
-                index.ready == 0 && (new.schedule.is_none() || index.scheduled == index.suspended)
-            })
-        };
-        let (are_idle, mut added) = (children.iter().all(is_idle), Added::new());
-        for new in children {
-            if !are_idle {
-                self.check_overflow(&new.queue).map_err(|_| self.over_budget())?;
-            }
-            self.add_usage(&mut added, &new.queue, Usage { tombstones: 1, ..self.size_of(&new.into()).into() });
-        }
-        let margin = if are_idle { Margin::LargeStep } else { Margin::Derived };
-        added.into_iter().try_for_each(|(at, added)| self.check_quota(at, added, margin))?;
-        let excess = if are_idle { self.memory_needed().saturating_sub(self.memory_budget()) } else { 0 };
-        Ok(excess + self.memory_budget() / limits::COMPLETION_HEADROOM_DIVISOR)
     }
 
     /// Evicts the finished packages that their quotas have no space for. It runs at the end of each log entry.
@@ -263,12 +169,7 @@ impl Machine {
                 self.trim(queue);
                 self.update_quota_usage();
             }
-            let (quota, used) = (&mut self.state.quotas[at], self.index.quotas[at].usage);
-            if quota.max_packages.is_none_or(|max| used.packages <= max)
-                && quota.max_bytes.is_none_or(|max| used.bytes <= max)
-            {
-                (quota.initial_packages, quota.initial_bytes) = (0, 0);
-            }
+            self.forget_initial_backlog(at);
         }
     }
 
@@ -284,9 +185,16 @@ impl Machine {
         });
         exceeded
             .map(|(limit, _)| {
-                Ticks(self.state.ticks.0.saturating_sub(if used.finished_bytes > limit { 0 } else { RESULT_GRACE_MS }))
+                let now = self.state.ticks.0;
+                match self.has_ceilings() {
+                    // Only a lack of memory shortens the grace period; see `retention`.
+                    true => now.checked_sub(RESULT_GRACE_MS).map(Ticks),
+                    false => {
+                        Some(Ticks(now.saturating_sub(if used.finished_bytes > limit { 0 } else { RESULT_GRACE_MS })))
+                    }
+                }
             })
-            .max()
+            .max()?
     }
 
     fn finished_beyond_quota(&self, at: usize, queue: QueueNo) -> Option<Slot> {

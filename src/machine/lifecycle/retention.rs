@@ -1,12 +1,20 @@
 //! Removes packages: when a queue keeps too many finished ones, when memory is needed, or on request.
 
+use std::cmp::Reverse;
+
 use wharf_base::types::{State as Phase, limits};
 
+use crate::lifecycle::quotas::RESULT_GRACE_MS;
 use crate::machine::Machine;
 use crate::machine::preload::Lookahead;
 use crate::model::{QueueNo, Slot, version};
 use crate::tables::ids::{HashedId, IdTarget};
 use crate::tables::tombstones::Tombstone;
+
+/// Fractions (1/n) of the memory budget, and part of the machine version: what an eviction frees beyond the need, and what
+/// recent results may keep.
+const EVICTION_STEP_DIVISOR: u64 = 1024;
+const UNREAD_DIVISOR: u64 = 4;
 
 impl Machine {
     /// Removes a package permanently.
@@ -81,6 +89,10 @@ impl Machine {
     #[cold]
     fn evict(&mut self, bytes: u64) -> bool {
         let budget = self.memory_budget();
+        if self.has_ceilings() {
+            self.evict_for(bytes);
+            return self.memory_needed().saturating_add(bytes) <= budget;
+        }
         let mut left = limits::MAX_CHANGES_PER_COMMAND;
         while self.memory_used().saturating_add(bytes) > budget && left > 0 {
             let Some(queue) = self.index.with_finished.first().copied() else { break };
@@ -90,6 +102,42 @@ impl Machine {
             left -= 1;
         }
         self.memory_used().saturating_add(bytes) <= budget
+    }
+
+    /// Makes space for `bytes` by evicting finished packages, from the queue that keeps the most. A result that its caller may
+    /// not have read yet stays until results alone take a quarter of the budget.
+    pub(super) fn evict_for(&mut self, bytes: u64) {
+        let (budget, mut left) = (self.memory_budget(), limits::MAX_CHANGES_PER_COMMAND);
+        if self.memory_used().saturating_add(bytes) <= budget {
+            return;
+        }
+        let mut queues: Vec<QueueNo> = self.index.with_finished.iter().copied().collect();
+        queues.sort_by_key(|queue| Reverse(self.index.of_queue(*queue).finished_bytes));
+        // Freeing a little more spares the next packages this search.
+        let target = (budget - budget / EVICTION_STEP_DIVISOR).saturating_sub(bytes);
+        for (spares_unread, queue) in
+            [true, false].into_iter().flat_map(|pass| queues.iter().map(move |queue| (pass, *queue)))
+        {
+            while left > 0
+                && self.memory_used() > target
+                && let Some((_, slot)) = self.index.of_queue(queue).finished.first()
+                && if spares_unread {
+                    !self.may_be_unread(slot)
+                } else {
+                    self.index.finished_bytes > budget / UNREAD_DIVISOR
+                }
+            {
+                self.remove(slot, true);
+                self.index.arm_queue(&self.state, queue);
+                left -= 1;
+            }
+        }
+    }
+
+    fn may_be_unread(&self, slot: Slot) -> bool {
+        let package = self.state.packages.at(slot);
+        package.ticks.plus(RESULT_GRACE_MS) > self.state.ticks
+            && package.carried().is_some_and(|carried| !carried.result.is_empty())
     }
 
     /// Results grow the state while nothing is submitted, so completions remove finished packages too.

@@ -74,6 +74,12 @@ impl Machine {
         }
     }
 
+    /// The routes that match a publish, including the alternate and the suspended ones.
+    pub(super) fn matching_routes(&self, op: &Publish) -> impl Iterator<Item = &Route> {
+        let routes = self.routes_of(&self.index.patterns.matching(&op.subject)).into_iter();
+        routes.filter(|route| op.package.as_ref().is_some_and(|package| route.takes(package)))
+    }
+
     pub(super) fn is_active(&self, route: &Route) -> bool {
         !self.state.owners.is_suspended(Referrer::Route, &route.stored.name)
     }
@@ -127,7 +133,7 @@ impl<'a> Destinations<'a> {
     }
 }
 
-fn canonical(queue: &str) -> String {
+pub(super) fn canonical(queue: &str) -> String {
     QueueName::parse(queue).map_or_else(|_| queue.to_owned(), |name| name.to_string())
 }
 

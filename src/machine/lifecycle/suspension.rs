@@ -10,9 +10,6 @@ use crate::model::package::Settlement;
 use crate::model::run::{CHILD_FAILED, DurableStep, Run, STEP_LIMIT, completed, failed};
 use crate::model::scheduling::Cascade;
 
-/// A child frees at least this much when it finishes, so such a result is always stored. Part of the machine version.
-const SMALL_RESULT_BYTES: usize = 256;
-
 impl Machine {
     /// Changes the run of an unfinished or DEAD package without changing its state.
     pub(crate) fn change_run<T>(&mut self, slot: Slot, change: impl FnOnce(&mut Run) -> T) -> T {
@@ -91,7 +88,7 @@ impl Machine {
             None if package.check_step_limits(&step.name, 0, len).is_err() => {
                 not_stored("exceeds what is left of the 2 MiB for a package's steps")
             }
-            None if len > SMALL_RESULT_BYTES && self.check_run_growth(package, 0).is_err() => {
+            None if self.is_result_beyond_margin(package, len) => {
                 not_stored("does not fit in the quota or the memory budget")
             }
             None => DurableStep {

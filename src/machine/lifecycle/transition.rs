@@ -25,6 +25,9 @@ impl Machine {
         let (before, was_live) = (package.bytes(), !package.phase.is_finished());
         package.turn = 0;
         change(package);
+        if package.has_outdated_claim() {
+            package.extra().claim = None;
+        }
         package.changed = revision;
         self.index.link(slot, package);
         if was_live == package.phase.is_finished() {
@@ -89,7 +92,7 @@ impl Machine {
         waits && package.body.expire().is_some_and(|expire| expire <= self.state.wall)
     }
 
-    fn expire_if_due(&mut self, slot: Slot) {
+    pub(super) fn expire_if_due(&mut self, slot: Slot) {
         if self.is_due_to_expire(slot) {
             self.finish(slot, Phase::Expired);
         }

@@ -5,10 +5,9 @@ use wharf_base::types::{limits, mutant};
 
 use crate::index::queue::QueueIndex;
 use crate::machine::Machine;
-use crate::machine::quotas::Margin;
 use crate::model::package::Package;
 use crate::model::payload::PayloadBytes;
-use crate::model::reject::{Reject, Result};
+use crate::model::reject::Reject;
 use crate::model::{QueueNo, overhead, version};
 
 /// Packages get this share of a node's memory. A node holds two states while it installs a snapshot, and the allocator
@@ -16,14 +15,6 @@ use crate::model::{QueueNo, overhead, version};
 const PACKAGES_DIVISOR: u64 = 3;
 /// One tombstone is allowed for this much memory. It takes about a quarter of that.
 const BYTES_PER_TOMBSTONE: u64 = 256;
-/// What is kept of a failure message while the budget and its headroom are exceeded.
-const SHORT_FAILURE_BYTES: usize = 100;
-/// A checkpoint of this size is always accepted.
-const SMALL_CHECKPOINT_BYTES: usize = 256;
-
-/// Steps up to this size are refused last, so that the packages which hold the memory can finish.
-const SMALL_STEP_BYTES: usize = 4 << 10;
-
 impl Machine {
     /// The smallest memory limit among the members, as the leader last recorded it. 0: none has a limit.
     pub fn node_memory(&self) -> u64 {
@@ -88,62 +79,8 @@ impl Machine {
             && bytes > budget.saturating_add(budget / limits::COMPLETION_HEADROOM_DIVISOR)
     }
 
-    /// A failure cannot be refused, and every waiting package can fail, so its message is shortened instead.
-    pub(crate) fn max_failure_bytes(&self, package: &Package) -> usize {
-        if self.check_growth(package).is_err() || self.exceeds_headroom(self.memory_needed()) {
-            SHORT_FAILURE_BYTES
-        } else {
-            limits::MAX_MESSAGE_BYTES
-        }
-    }
-
-    /// Refusing a checkpoint delays work that would free memory, so the limit is half of a node's memory and not the
-    /// budget.
-    pub(crate) fn check_checkpoint(&self, package: &Package, len: usize) -> Result<()> {
-        let is_small =
-            len <= package.carried().map_or(0, |carried| carried.checkpoint.len()).max(SMALL_CHECKPOINT_BYTES);
-        if is_small || !self.state.has(version::FULL_ACCOUNTING) {
-            return Ok(());
-        }
-        if self.memory_needed() > self.usable_memory() / 2 {
-            Err(self.over_budget())
-        } else {
-            self.check_growth(package)
-        }
-    }
-
-    /// Checks that a package's steps may grow by `bytes`. Refusing a step repeats its work and frees nothing, so only what
-    /// protects the nodes and other teams applies.
-    pub(crate) fn check_run_growth(&self, package: &Package, bytes: usize) -> Result<()> {
-        let (sixteenths, margin) =
-            if bytes <= SMALL_STEP_BYTES { (8, Margin::IdleStage) } else { (7, Margin::LargeStep) };
-        if self.memory_needed() > self.usable_memory() / 16 * sixteenths {
-            return Err(self.over_budget());
-        }
-        self.check_growth_within(package, margin)
-    }
-
-    /// Like [`Machine::check_run_growth`], for a signal that nothing waits for yet.
-    pub(crate) fn check_optional_growth(&self, package: &Package, bytes: usize) -> Result<()> {
-        if package.run().map_or(0, |run| run.bytes()) + bytes <= SMALL_STEP_BYTES {
-            return self.check_run_growth(package, bytes);
-        }
-        if self.exceeds_headroom(self.memory_needed()) { Err(self.over_budget()) } else { self.check_growth(package) }
-    }
-
     pub(crate) fn over_budget(&self) -> Reject {
         Reject::MemoryBudget { limit_bytes: self.memory_budget() }
-    }
-
-    /// By how much the packages that a completion creates may exceed the memory budget. `freed`: the package that it
-    /// completes. A completion that does not grow the state always fits.
-    pub(crate) fn completion_allowance(&self, freed: &Package) -> u64 {
-        if self.state.version < version::BOUNDED {
-            return 0;
-        }
-        let budget = self.memory_budget();
-        let excess = self.memory_needed().saturating_sub(budget);
-        excess.max(budget / limits::COMPLETION_HEADROOM_DIVISOR) + self.memory_of(freed)
     }
 
     /// Whether payloads may move to disk.

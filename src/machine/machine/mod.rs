@@ -1,6 +1,7 @@
 //! The [`Machine`]: the state, its index, and what the current log entry has produced so far.
 
 pub mod budget;
+pub mod ceilings;
 pub mod lookup;
 pub mod owners;
 pub mod preload;
@@ -11,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_base::types::{PackageId, QueueName};
 
 use crate::index::Index;
+use crate::index::parking::Amounts;
 use crate::model::alert::Tallies;
 use crate::model::change::{AttributeChange, ChangeList, Publication};
 use crate::model::effect::Effect;
@@ -53,9 +55,10 @@ pub(crate) struct Pending {
     pub overdue: Vec<Slot>,
     /// Queues that lost their last unfinished package, and so may have ended.
     pub emptied: Vec<QueueNo>,
-    /// The queues and sessions whose packages the current command completed.
+    /// The queues whose packages the current command completed.
     pub completed_queues: BTreeSet<QueueNo>,
-    pub completed_sessions: BTreeSet<SessionNo>,
+    /// The sessions whose packages it completed or parked.
+    pub released_sessions: BTreeSet<SessionNo>,
     /// Like `completed_queues`, for the whole log entry.
     pub worked: BTreeSet<QueueNo>,
     /// The `Extra` of the last package that finished without one of its own, kept for sharing.
@@ -78,6 +81,12 @@ pub(crate) struct Pending {
     pub fan_out: Option<FanOut>,
     /// The principal of the current publish, unless it is an administrator.
     pub publisher: Option<String>,
+    /// See `OnBehalf::invalid_for`.
+    pub invalid_for: BTreeSet<String>,
+    /// The results that the current command has accepted, and that parents and dependents store at its end.
+    pub promised: Amounts,
+    /// The space on the disks, during an `Unpark`. Otherwise 0.
+    pub disk_space: u64,
     /// Batches that may have finished.
     pub batches: Vec<std::sync::Arc<str>>,
 }

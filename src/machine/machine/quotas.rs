@@ -1,4 +1,4 @@
-//! Decides whether something fits a quota.
+//! Decides whether new work fits the limits of a quota.
 //!
 //! Besides its own limits, a quota has a share of the memory and deduplication budgets: as much as it leaves free. However
 //! many quotas are full, a part of each budget remains for the other queues.
@@ -8,34 +8,17 @@ use std::collections::BTreeMap;
 
 use crate::index::quotas::{TOMBSTONE_BYTES, Usage};
 use crate::machine::Machine;
+use crate::machine::ceilings::{ceiling_bytes, limit_bytes};
 use crate::model::QueueNo;
+use crate::model::claim::{Bound, Level, Unit};
 use crate::model::command::Quota;
-use crate::model::package::{OVERHEAD_BYTES, Package};
+use crate::model::package::OVERHEAD_BYTES;
 use crate::model::reject::{Reject, Result};
-
-/// How far above a quota the usage may already be. The numbers are factors, and part of the machine version.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Margin {
-    /// New work must fit.
-    None = 1,
-    /// Accepted work must be able to finish.
-    Derived = 2,
-    /// The worker that creates the packages also runs them, so it cannot wait for them to drain.
-    OwnChildren = 8,
-    /// The next stage of a pipeline has no work, so waiting would free nothing. Only the shares of the budgets apply.
-    IdleStage,
-    /// Like `IdleStage`, with a smaller share.
-    LargeStep,
-}
-
-/// With a margin, a quota's share of a budget is this multiple of what is free.
-const SHARE_WITH_MARGIN: u64 = 3;
-const SHARE_FOR_IDLE_STAGE: u64 = 7;
 
 /// What a request adds, by the position of the quota.
 pub(crate) type Added = BTreeMap<usize, Usage>;
 
-/// A quota and its usage, as in `wharf.v1.QuotaUsage`.
+/// A quota and its usage, as in `wharf.v1.QuotaUsage` and `wharf.v1.QuotaPolicy`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct QuotaView {
@@ -46,6 +29,10 @@ pub struct QuotaView {
     pub finished_bytes: u64,
     pub remembered_ids: u64,
     pub exhausted: Option<&'static str>,
+    pub ceiling_bytes: Option<u64>,
+    pub memory_bytes: u64,
+    pub memory_ceiling_bytes: u64,
+    pub parked: u64,
 }
 
 impl Machine {
@@ -63,7 +50,11 @@ impl Machine {
                 memory: size.min(memory / packages.max(1)).max(1),
                 ..Usage::default()
             };
-            let exhausted = self.exceeded_limit(at, average, Margin::None).map(|(unit, _)| unit);
+            let exhausted = self.exceeded_limit(at, average).map(|(unit, _)| unit);
+            let memory_ceiling =
+                |scope: &str| self.gauge(&Bound { scope: scope.into(), unit: Unit::Memory, level: Level::Ceiling });
+            let waiting = self.index.parking.waiting.iter();
+            let waiting = waiting.filter(|(bound, _)| *bound.scope == *quota.pattern && bound.unit != Unit::Route);
             QuotaView {
                 quota: quota.clone(),
                 packages,
@@ -72,6 +63,12 @@ impl Machine {
                 finished_bytes,
                 remembered_ids: tombstones,
                 exhausted,
+                ceiling_bytes: ceiling_bytes(quota).filter(|_| self.has_ceilings()),
+                memory_bytes: memory,
+                memory_ceiling_bytes: memory_ceiling(&quota.pattern)
+                    .or_else(|| memory_ceiling(""))
+                    .map_or(0, |gauge| gauge.threshold),
+                parked: waiting.map(|(_, packages)| packages.len() as u64).sum(),
             }
         })
     }
@@ -84,10 +81,18 @@ impl Machine {
         }
     }
 
+    pub(crate) fn quota_position(&self, pattern: &str) -> Option<usize> {
+        self.state.quotas.binary_search_by(|quota| quota.pattern.as_str().cmp(pattern)).ok()
+    }
+
+    pub(crate) fn quotas_at(&self, queue: QueueNo) -> &[usize] {
+        &self.index.of_queue(queue).charge.quotas
+    }
+
     /// The quotas of a queue, which need not exist yet.
     pub(crate) fn quotas_of(&self, queue: &str) -> Cow<'_, [usize]> {
         match self.index.queue(queue) {
-            Some(number) => Cow::Borrowed(&self.index.of_queue(number).charge.quotas),
+            Some(number) => Cow::Borrowed(self.quotas_at(number)),
             None => Cow::Owned(self.state.quotas_for(queue)),
         }
     }
@@ -99,8 +104,8 @@ impl Machine {
         }
     }
 
-    pub(crate) fn check_quota(&self, at: usize, added: Usage, margin: Margin) -> Result<()> {
-        let Some((unit, limit)) = self.exceeded_limit(at, added, margin) else { return Ok(()) };
+    pub(crate) fn check_quota(&self, at: usize, added: Usage) -> Result<()> {
+        let Some((unit, limit)) = self.exceeded_limit(at, added) else { return Ok(()) };
         Err(Reject::QuotaExceeded { quota: self.state.quotas[at].pattern.clone(), limit, unit })
     }
 
@@ -108,68 +113,33 @@ impl Machine {
     pub(crate) fn check_queue_quotas(&self, name: &str, planned: &Added) -> Result<()> {
         self.state.quotas_for(name).into_iter().try_for_each(|at| {
             let queues = 1 + planned.get(&at).map_or(0, |usage| usage.queues);
-            self.check_quota(at, Usage { queues, ..Usage::default() }, Margin::None)
+            self.check_quota(at, Usage { queues, ..Usage::default() })
         })
-    }
-
-    /// Checks that a stored package may grow, by a checkpoint or a failure message.
-    pub(crate) fn check_growth(&self, package: &Package) -> Result<()> {
-        self.check_growth_within(package, Margin::Derived)
-    }
-
-    pub(crate) fn check_growth_within(&self, package: &Package, margin: Margin) -> Result<()> {
-        let mut quotas = self.index.of_queue(package.queue).charge.quotas.iter();
-        quotas.try_for_each(|at| self.check_quota(*at, Usage { bytes: 1, memory: 1, ..Usage::default() }, margin))
     }
 
     pub(crate) fn free_memory(&self) -> u64 {
         self.memory_budget().saturating_sub(self.memory_needed())
     }
 
-    /// The part of the free memory that a queue's quotas allow derived data to use.
-    pub(crate) fn free_memory_for(&self, queue: QueueNo) -> u64 {
-        let (free, quotas) = (self.free_memory(), &self.index.of_queue(queue).charge.quotas);
-        let used = quotas
-            .iter()
-            .filter(|at| self.state.quotas[**at].pattern != "*")
-            .map(|at| self.index.quotas[*at].usage.memory);
-        used.max().map_or(free, |used| free.saturating_sub(used.saturating_add(free) / (SHARE_WITH_MARGIN + 1)))
-    }
-
-    fn exceeded_limit(&self, at: usize, added: Usage, margin: Margin) -> Option<(&'static str, u64)> {
+    fn exceeded_limit(&self, at: usize, added: Usage) -> Option<(&'static str, u64)> {
         let (quota, used) = (&self.state.quotas[at], self.index.quotas[at].usage);
-        for (unit, limit, initial, used, added) in [
-            ("queues", quota.max_queues, 0, used.queues, added.queues),
-            ("packages", quota.max_packages, quota.initial_packages, used.packages, added.packages),
-            ("bytes", quota.max_bytes, quota.initial_bytes, used.bytes, added.bytes),
-        ] {
-            let is_exceeded = |limit: &u64| match margin {
-                Margin::None => used + added > *limit,
-                Margin::IdleStage | Margin::LargeStep => false,
-                _ => used >= initial.max(*limit).saturating_mul(margin as u64),
-            };
-            if let Some(limit) = limit.filter(|_| added > 0).filter(is_exceeded) {
-                return Some((unit, limit));
-            }
-        }
-        let is_initial_backlog = margin != Margin::None && quota.initial_packages + quota.initial_bytes > 0;
-        if quota.pattern == "*" || is_initial_backlog {
-            return None;
-        }
+        let share = |used: u64, free: u64| (quota.pattern != "*").then(|| used.saturating_add(free) / 2);
         let free_ids = self.dedup_budget().saturating_sub(self.index.tombstones);
-        // Each waiting package will become a tombstone.
-        let (share, coming_memory, coming_ids) = match margin {
-            Margin::None => (1, added.memory, used.packages + added.packages),
-            Margin::IdleStage => (SHARE_FOR_IDLE_STAGE, 0, 0),
-            _ => (SHARE_WITH_MARGIN, 0, 0),
-        };
-        let shares = [
-            ("memory", added.memory, used.memory, coming_memory, self.free_memory()),
-            ("ids", added.packages + added.tombstones, used.tombstones, coming_ids, free_ids),
-        ];
-        shares.into_iter().find_map(|(unit, added, used, coming, free)| {
-            let limit = used.saturating_add(free) / (share + 1) * share;
-            (added > 0 && used + coming > limit).then_some((unit, limit))
-        })
+        let after = used.plus(added);
+        [
+            ("queues", added.queues, after.queues, quota.max_queues),
+            ("packages", added.packages, after.packages, quota.max_packages),
+            ("bytes", added.bytes, after.bytes, limit_bytes(quota)),
+            ("memory", added.memory, after.memory, share(used.memory, self.free_memory())),
+            // Each waiting package will become a tombstone.
+            (
+                "ids",
+                added.packages + added.tombstones,
+                used.tombstones + after.packages,
+                share(used.tombstones, free_ids),
+            ),
+        ]
+        .into_iter()
+        .find_map(|(unit, added, after, limit)| Some((unit, limit.filter(|limit| added > 0 && after > *limit)?)))
     }
 }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 pub use wharf_base::proto::internal::command::Op;
 pub use wharf_base::proto::internal::{
     Adopt, Advance, Alert, ApplyTopology, Attribute, Authority, Batch, Cancel, ChangeAccess, ChangeBatch,
-    ChangePackages, ChangeQuota, ChangeSchedule, CheckState, CloseSession, ClusterSettings, Command, Complete,
-    CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
-    DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, FireSchedules, Flow, Heard,
-    LeaderStarted, Lease, MemberSettings, Names, NewPackage, NoteBackup, OnBehalf, OpenSession, PackageRef, PauseQueue,
-    Principal, Publish, Purge, QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim, RecordSteps, Redrive, Release,
-    Report, ReportProgress, ResolveDead, Restore, RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue,
-    SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows,
-    Suspend, Tick, UpdateQueue,
+    ChangePackages, ChangeQuota, ChangeSchedule, ChargeQueues, CheckState, CloseSession, ClusterSettings, Command,
+    Complete, CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute,
+    DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, FireSchedules,
+    Flow, Heard, LeaderStarted, Lease, MemberSettings, Names, NewPackage, NoteBackup, OnBehalf, OpenSession,
+    PackageRef, Park, PauseQueue, Principal, Publish, Purge, QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim,
+    RecordSteps, Redrive, Release, Report, ReportProgress, ResolveDead, Restore, RestoredResult, Retry, RewindClock,
+    Route, Schedule, SealQueue, SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker,
+    Submit, SubmitRows, Suspend, Tick, Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
 };
 use wharf_base::types::{PackageId, Revision, State as Phase};
 

@@ -3,6 +3,7 @@
 pub mod alert;
 pub mod body;
 pub mod change;
+pub mod claim;
 pub mod command;
 pub mod effect;
 pub mod entry;

@@ -78,6 +78,7 @@ impl Owners {
 
 #[derive(Clone, Debug)]
 pub(crate) struct PrivateQueue {
+    /// Empty if the queue was created automatically.
     pub owner: Arc<str>,
     /// The queue also counts against the quotas that match this. See [`Permissions::home`].
     pub home: Arc<str>,
@@ -95,7 +96,7 @@ impl PrivateQueues {
     const MAX_DELETED: usize = 8_192;
 
     pub fn owner(&self, queue: &str) -> Option<&str> {
-        self.0.get(queue).map(|queue| &*queue.owner)
+        self.0.get(queue).map(|queue| &*queue.owner).filter(|owner| !owner.is_empty())
     }
 
     /// Whether ownership keeps a principal that is not an administrator from acting on this name.

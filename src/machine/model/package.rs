@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use wharf_base::types::{Blob, Fence, Revision, State as Phase, Ticks, Wall};
 
 use crate::model::body::PackageBody;
+use crate::model::claim::Claim;
 use crate::model::command::Authority;
 use crate::model::run::Run;
 use crate::model::scheduling::{Input, Inputs, SharedResult};
@@ -106,6 +107,8 @@ pub struct Extra {
     /// Shared with the package's change events.
     pub carried: Option<Arc<Carried>>,
     pub run: Option<Arc<Run>>,
+    /// It does not count against budgets, because parking must not use the space that it waits for.
+    pub claim: Option<Arc<Claim>>,
     /// The number of leases before the current or last one.
     pub redeliveries: u32,
     /// A parent has waited for it, and finds it again by its id.

@@ -67,6 +67,7 @@ impl Queue {
 pub struct Route {
     /// The definition, with names in canonical form.
     pub stored: internal::Route,
+    pub policy: internal::RoutePolicy,
     pub revision: Revision,
 }
 

@@ -18,7 +18,8 @@ pub enum Broken {
 
 pub(crate) type Result<T> = std::result::Result<T, Reject>;
 
-/// Why a command, or a part of it, was rejected. The rejected part changed nothing.
+/// Why a command, or a part of it, was rejected. The rejected part changed nothing, except that a package which is parked
+/// gets `LeaseLost`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reject {
     /// The package has changed its state since it was selected.
@@ -229,7 +230,7 @@ pub enum Reject {
         limit: u64,
         unit: &'static str,
     },
-    /// `unit` is `packages`, `bytes`, `queues`, `memory` or `ids`.
+    /// `unit` is `packages`, `bytes`, `queues`, `memory` or `ids`. With `rate`, `limit` is the delay in milliseconds.
     QuotaExceeded {
         quota: String,
         limit: u64,

@@ -237,6 +237,15 @@ impl Package {
         self.run()?.suspension.as_ref()
     }
 
+    /// Its run for readers, to whom a parked package is suspended.
+    pub fn visible_run(&self) -> Option<Arc<Run>> {
+        let mut run = self.run().cloned();
+        if self.is_parked() {
+            Arc::make_mut(run.get_or_insert_default()).suspension = Some(Suspension::default());
+        }
+        run
+    }
+
     pub fn has_steps(&self) -> bool {
         self.run().is_some_and(|run| !run.steps.is_empty())
     }
@@ -253,7 +262,7 @@ impl Package {
     pub fn due(&self) -> Option<Wall> {
         match self.suspension() {
             Some(suspension) => (suspension.due != 0).then_some(Wall(suspension.due)),
-            None => self.body.not_before(),
+            None => self.body.not_before().filter(|_| !self.is_parked()),
         }
     }
 

@@ -199,7 +199,7 @@ pub struct SharedResult(pub Blob);
 
 impl SharedResult {
     /// A smaller result is not worth an index entry. Part of the machine version.
-    const MIN_BYTES: usize = 1024;
+    pub const MIN_BYTES: usize = 1024;
 
     pub fn of(result: &Blob) -> Option<Self> {
         (result.len() >= Self::MIN_BYTES).then(|| Self(result.clone()))

@@ -77,6 +77,11 @@ pub const ALERT_RESERVE: u32 = 6;
 
 /// From this version on there is the command `SetMemberSettings`.
 pub const MEMBER_SETTINGS: u32 = 7;
+/// From this version on, accepted work continues up to a ceiling, where it is parked. Quotas have submit rates.
+pub const CEILINGS: u32 = 7;
+/// From this version on, new routes are optional, webhooks take turns, and a private queue counts only against its creator's
+/// own quotas.
+pub const OWNER_PAYS: u32 = 7;
 
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
 /// command must not be proposed. New packages are checked one by one, for their `flow`.
@@ -112,6 +117,8 @@ pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
         Some(Op::RecordSteps(_) | Op::Suspend(_) | Op::Signal(_) | Op::ReportProgress(_)) => Some(STEPS),
         Some(Op::OnBehalf(_) | Op::ChangeQuota(_) | Op::Adopt(_)) => Some(ISOLATION),
         Some(Op::SetMemberSettings(_)) => Some(MEMBER_SETTINGS),
+        Some(Op::UpdateQuotaPolicy(_) | Op::Park(_) | Op::Unpark(_)) => Some(CEILINGS),
+        Some(Op::UpdateRoutePolicy(_) | Op::ChargeQueues(_)) => Some(OWNER_PAYS),
         Some(Op::OpenSession(op)) if !op.queue_kinds.is_empty() => Some(QUEUE_KINDS),
         Some(op) if uses_scheduling(op) => Some(SCHEDULING),
         _ => None,

@@ -67,6 +67,7 @@ impl Machine {
                 expect(!package.is_running() || armed || !runs, &|| format!("{}: running without a timer", name()));
                 expect(!unary || package.is_running(), &|| format!("{}: prefetched without a stream", name()));
             }
+            expect(!package.has_outdated_claim(), &|| format!("{}: its claim disagrees with its state", name()));
             let finished = package.phase.is_finished();
             expect(!finished || !package.suspect, &|| format!("{}: finished but still suspect", name()));
             expect(!package.is_removable() || package.body.payload_len() == 0, &|| {
@@ -129,6 +130,7 @@ impl Machine {
         same("references to queues", live.references == fresh.references);
         same("shared results", live.repeated_result_bytes == fresh.repeated_result_bytes);
         same("quotas", live.quotas == fresh.quotas && live.outdated_usage.is_empty());
+        same("parked packages and reservations", live.parking == fresh.parking);
         same("dependents", live.dependents == fresh.dependents);
         same("schedules, batches and expiring attributes", live.catalog == fresh.catalog);
         same("unsettled groups", live.dirty.is_empty());

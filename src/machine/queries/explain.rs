@@ -130,7 +130,7 @@ pub enum Why {
     UniqueKeyBusy {
         id: Arc<str>,
     },
-    /// Its handler has suspended it. Its run has the details.
+    /// Its handler has suspended it, or it is parked. Its run or [`Machine::shortage_of`] has the details.
     Suspended,
     /// This awaited child cannot start before its parent finishes, because a setting or a restore has changed the order.
     Deadlocked {
@@ -168,7 +168,7 @@ impl Machine {
         let until = self.state.wall.plus(package.ticks.since(self.state.ticks));
         let reasons = match package.phase {
             Phase::Ready => self.why_waiting(number, slot, package),
-            Phase::Scheduled if package.suspension().is_some() => {
+            Phase::Scheduled if package.is_suspended() => {
                 self.why_deadlocked(slot).into_iter().chain([Why::Suspended]).collect()
             }
             Phase::Scheduled if package.awaited().next().is_some() => package.why_awaiting(),

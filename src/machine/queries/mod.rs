@@ -1,5 +1,6 @@
 //! Reads of the state, and checks of its invariants. Nothing here mutates.
 
+pub mod capacity;
 pub mod catalog;
 pub mod check;
 pub mod check_scheduling;

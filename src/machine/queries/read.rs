@@ -99,7 +99,7 @@ impl Machine {
             moved_to: carried.moved_to,
             last_failure: carried.failure.as_deref().cloned(),
             inputs: carried.inputs,
-            run: package.run().cloned(),
+            run: package.visible_run(),
             seq: package.seq,
             create_revision: package.create_revision,
             revision: package.revision(),
@@ -395,5 +395,6 @@ impl Machine {
             || !self.index.in_review.is_empty()
             || !self.state.cascades.is_empty()
             || self.state.stale_cursor.is_some()
+            || self.can_return_parked()
     }
 }

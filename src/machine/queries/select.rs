@@ -138,7 +138,7 @@ impl Package {
         among.iter().copied().find(|condition| match condition {
             Condition::Dead => self.is_dead(),
             Condition::Retrying => self.phase == Phase::Scheduled && self.ticks.0 != 0,
-            Condition::Suspended => self.suspension().is_some(),
+            Condition::Suspended => self.is_suspended(),
         })
     }
 
@@ -160,6 +160,7 @@ impl Package {
                 self.phase == Phase::Scheduled
                     && self.awaited().next().is_none()
                     && self.active_steps().next().is_none()
+                    && !self.is_parked()
             }
             Action::Cancel => !self.phase.is_finished(),
             Action::Purge => self.phase != Phase::Leased,

@@ -9,6 +9,7 @@ use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{Blob, QueueName, State as Phase, limits, mutant};
 
 use crate::machine::Machine;
+use crate::model::claim::Level;
 use crate::model::command::{PackageRef, RestoredResult};
 use crate::model::package::Package;
 use crate::model::scheduling::{Cascade, Input, SharedResult, key};
@@ -74,7 +75,17 @@ impl Input {
 impl Machine {
     /// How many more bytes of results a package can take that has `taken` so far.
     pub(crate) fn input_space(&self, queue: QueueNo, taken: usize) -> InputSpace {
-        let memory = usize::try_from(self.free_memory_for(queue)).unwrap_or(usize::MAX);
+        let memory = match self.has_ceilings() {
+            // A completion has claimed the space for its result. This bounds the dependents that it could not count.
+            true => {
+                if self.lacks_memory(queue, Level::Reserve) {
+                    0
+                } else {
+                    usize::MAX
+                }
+            }
+            false => usize::try_from(self.input_margin(queue)).unwrap_or(usize::MAX),
+        };
         InputSpace { package: limits::MAX_INPUT_BYTES.saturating_sub(taken), memory }
     }
 

@@ -69,8 +69,7 @@ impl Machine {
         self.state.has(version::RETURNING_PACKAGES)
             && blocks
             && !is_cascading
-            && holders
-                .all(|holder| holder.phase != Phase::Leased && holder.suspension().is_none() && holder.seq > dead.seq)
+            && holders.all(|holder| holder.phase != Phase::Leased && !holder.is_suspended() && holder.seq > dead.seq)
     }
 
     /// Records that a package was not created because `holder` has its key. Its dependents in this command wait for the

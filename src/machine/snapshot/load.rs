@@ -21,6 +21,7 @@ use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as
 
 use crate::model::alert::{Alert, EventDetail};
 use crate::model::body::{BodyOptions, PackageBody, Profile};
+use crate::model::claim::Claim;
 use crate::model::package::{Activity, Carried, Extra, Package, Settlement};
 use crate::model::payload::StoredRef;
 use crate::model::queue::{Queue, Route, Sweep, SweepKind};
@@ -394,7 +395,9 @@ fn load_extra(stored: SnapshotRare, results: &mut scheduling::Results) -> Result
         failure: failure.transpose()?,
         inputs: scheduling::load_inputs(stored.inputs, results)?,
     };
+    let claim = stored.claim.map(|claim| Claim::from_stored(*claim).ok_or_else(|| broken("an invalid claim")));
     Ok(Extra {
+        claim: claim.transpose()?.map(Arc::new),
         carried: (carried != Carried::default()).then(|| Arc::new(carried)),
         result_evicted: stored.result_evicted,
         renewals: stored.renewals.try_into().map_err(broken)?,
@@ -427,13 +430,13 @@ fn unpack(mut packed: Bytes, queue: &mut Queue) -> Result<(), Broken> {
 }
 
 fn load_route(stored: SnapshotRoute) -> Result<(QueueName, Route), Broken> {
-    let SnapshotRoute { route, revision } = stored;
+    let SnapshotRoute { route, policy, revision } = stored;
     let stored = route.ok_or_else(|| broken("a route without content"))?;
     let name = QueueName::parse(&stored.name).map_err(broken)?;
     if stored.pattern.is_none() {
         return Err(broken("a route with a pattern of a later version"));
     }
-    Ok((name, Route { stored, revision: Revision(revision) }))
+    Ok((name, Route { stored, policy: policy.unwrap_or_default(), revision: Revision(revision) }))
 }
 
 fn load_attribute(stored: SnapshotAttribute) -> Result<AttributeView, Broken> {

@@ -209,8 +209,9 @@ impl Frozen {
             out.put(Record::Sweep(store_sweep(*number, sweep)))?;
         }
         for route in self.state.routes.values() {
-            let Route { stored, revision } = &**route;
-            out.put(Record::Route(SnapshotRoute { route: Some(stored.clone()), revision: revision.0 }))?;
+            let Route { stored, policy, revision } = &**route;
+            let policy = Some(*policy).filter(|policy| *policy != Default::default());
+            out.put(Record::Route(SnapshotRoute { route: Some(stored.clone()), policy, revision: revision.0 }))?;
         }
         for attribute in self.state.attributes.values() {
             out.put(Record::Attribute(store_attribute(attribute)))?;

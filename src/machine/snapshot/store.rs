@@ -195,6 +195,7 @@ fn store_extra(extra: &Extra, finish_seq: u64, turn: u64) -> SnapshotRare {
         from_schedule: extra.from_schedule,
         authority: extra.authority,
         run: extra.run.as_ref().map(|run| run.to_stored().into()),
+        claim: extra.claim.as_ref().map(|claim| claim.to_stored().into()),
         redeliveries: extra.redeliveries,
         is_awaited: extra.is_awaited,
         inputs: carried.inputs.iter().flat_map(|inputs| inputs.iter()).map(scheduling::store_input).collect(),

@@ -224,7 +224,18 @@ impl Encoder<'_> {
             .quotas
             .iter()
             .map(|view| ([("quota", view.quota.pattern.as_str())], u64::from(view.exhausted.is_some())));
-        self.gauges(metric::QUOTA_EXHAUSTED, "1 while the quota refuses all submits", exhausted)
+        self.gauges(metric::QUOTA_EXHAUSTED, "1 while the quota refuses all submits", exhausted)?;
+        let quotas = sample.quotas.iter().map(|view| ([("quota", view.quota.pattern.as_str())], view));
+        let ceilings = quotas.clone().filter_map(|(labels, view)| Some((labels, view.ceiling_bytes?)));
+        self.gauges(metric::QUOTA_CEILING, "Size at which the quota's accepted work is parked", ceilings)?;
+        self.gauges(
+            metric::QUOTA_PARKED,
+            "Packages that wait for space in the quota",
+            quotas.map(|(labels, view)| (labels, view.parked)),
+        )?;
+        self.gauge(metric::PARKED, "Packages that are parked for any reason", sample.parked)?;
+        let missed = sample.missed_copies.iter().map(|(route, missed)| ([("route", route.as_str())], *missed));
+        self.counters(metric::ROUTE_MISSED, "Copies that the route's queue could not accept", missed)
     }
 
     fn scheduling(&mut self, sample: &Sample) -> fmt::Result {
@@ -468,6 +479,8 @@ mod tests {
             schedules: Vec::new(),
             schedule_count: 0,
             quotas: Vec::new(),
+            parked: 0,
+            missed_copies: Vec::new(),
             batch_count: 0,
         }
     }

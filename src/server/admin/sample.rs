@@ -27,6 +27,9 @@ pub struct Sample {
     pub schedules: Vec<std::sync::Arc<ScheduleView>>,
     pub schedule_count: usize,
     pub quotas: Vec<QuotaView>,
+    pub parked: u64,
+    /// By route, for those that have missed any.
+    pub missed_copies: Vec<(String, u64)>,
     pub batch_count: usize,
     /// Successful and failed webhook calls.
     pub notified: (u64, u64),
@@ -69,6 +72,14 @@ impl Sample {
             priority: handle
                 .view(|machine| machine.member_settings().get(&handle.node()).map_or(0, |own| own.priority)),
             quotas: handle.view(|machine| machine.quotas().collect()),
+            parked: handle.view(Machine::parked),
+            missed_copies: handle.view(|machine| {
+                machine
+                    .route_policies()
+                    .filter(|(_, policy)| policy.missed > 0)
+                    .map(|(name, policy)| (name.to_owned(), policy.missed))
+                    .collect()
+            }),
             summary,
             queues,
             alerts,
@@ -93,6 +104,7 @@ impl Sample {
         self.queues.retain(|queue| visible(queue.name.as_str()));
         self.schedules.retain(|view| visible(&view.stored.name));
         self.quotas.retain(|view| visible(&view.quota.pattern));
+        self.missed_copies.retain(|(route, _)| visible(route));
         self.alerts.retain(|view| visible(&view.alert.name));
         self.status.metrics.refused.retain(|refused| visible(&refused.queue));
     }

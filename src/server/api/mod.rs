@@ -62,6 +62,7 @@ use wharf_base::proto::v1::attribute_service_server::AttributeServiceServer;
 use wharf_base::proto::v1::auth_service_server::AuthServiceServer;
 use wharf_base::proto::v1::backup_service_server::BackupServiceServer;
 use wharf_base::proto::v1::batch_service_server::BatchServiceServer;
+use wharf_base::proto::v1::capacity_service_server::CapacityServiceServer;
 use wharf_base::proto::v1::cluster_service_server::ClusterServiceServer;
 use wharf_base::proto::v1::failure_service_server::FailureServiceServer;
 use wharf_base::proto::v1::inspect_service_server::InspectServiceServer;
@@ -120,6 +121,7 @@ impl Api {
             .add_service(limited!(AlertServiceServer))
             .add_service(limited!(ClusterServiceServer))
             .add_service(limited!(MemberServiceServer))
+            .add_service(limited!(CapacityServiceServer))
             .add_service(limited!(InspectServiceServer))
             .add_service(limited!(FailureServiceServer))
             .add_service(limited!(ScheduleServiceServer))

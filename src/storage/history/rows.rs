@@ -188,6 +188,14 @@ impl Key {
         [&[kind][..], queue.as_bytes(), &[0], &(id.len() as u32).to_be_bytes(), id.as_bytes()].concat()
     }
 
+    /// The namespace of a row's queue. It is empty for the default namespace, and for a gap.
+    pub fn namespace(key: &[u8]) -> &[u8] {
+        match key.iter().position(|byte| matches!(byte, 0 | b'/')) {
+            Some(end) if key[0] != b'x' && key[end] == b'/' => key.get(1..end).unwrap_or_default(),
+            _ => &[],
+        }
+    }
+
     pub fn is_finished(key: &[u8]) -> bool {
         key.first() == Some(&b'p')
     }

@@ -304,3 +304,21 @@ fn stored_rows_read_back() {
     assert_eq!(Attempt::from_bytes(b"{\"fence\":7,\"of a later version\":1}").unwrap().fence, 7);
     assert!(matches!(Finished::from_bytes(b"\xff"), Err(Error::Damaged(_))));
 }
+
+#[test]
+fn a_busy_namespace_evicts_only_its_own_history() {
+    let keep = Retention { bytes: 20_000, ..KEEP };
+    for (mut history, _dir) in both(keep) {
+        history.write(&[finished("quiet/q", "a", 2), finished("q", "b", 3)], 3).unwrap();
+        for revision in 4..400 {
+            history
+                .write(&[finished(&format!("busy/{}", revision % 3), &revision.to_string(), revision)], revision)
+                .unwrap();
+            while history.trim(Wall(0)).unwrap() {}
+            assert!(history.sums().bytes <= keep.bytes);
+        }
+        for (queue, newest) in [("quiet/q", "a"), ("q", "b"), ("busy/0", "399")] {
+            assert_eq!(ids(&history.list(&query(queue)).unwrap()).first(), Some(&newest));
+        }
+    }
+}

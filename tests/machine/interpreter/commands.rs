@@ -1,14 +1,16 @@
 //! Script lines that are machine commands.
 
 use bytes::Bytes;
+use wharf_base::proto::internal::park::Item;
 use wharf_base::proto::internal::report::{Event, NodeAlarm, SubmitsRefused};
 use wharf_machine::command::{
-    Adopt, Advance, ApplyTopology, Attribute, Cancel, ChangeAccess, ChangeQuota, CheckState, CloseSession, Command,
-    Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute, DeleteQueue,
-    DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard, LeaderStarted,
-    Lease, MemberSettings, NewPackage, NoteBackup, OnBehalf, Op, OpenSession, PauseQueue, Publish, Purge, Quota,
-    RaiseVersion, Reclaim, Redrive, Release, Report, ResolveDead, Restore, Retry, RewindClock, SealQueue, SetAttribute,
-    SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Speaker, Submit, Tick, UpdateQueue,
+    Adopt, Advance, ApplyTopology, Attribute, Cancel, ChangeAccess, ChangeQuota, ChargeQueues, CheckState,
+    CloseSession, Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute,
+    DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard,
+    LeaderStarted, Lease, MemberSettings, NewPackage, NoteBackup, OnBehalf, Op, OpenSession, Park, PauseQueue, Publish,
+    Purge, Quota, RaiseVersion, Reclaim, Redrive, Release, Report, ResolveDead, Restore, Retry, RewindClock, SealQueue,
+    SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Speaker, Submit, Tick, Unpark, UpdateQueue,
+    UpdateQuotaPolicy, UpdateRoutePolicy,
 };
 
 use super::{Pending, Result, Runner};
@@ -231,6 +233,23 @@ impl Runner {
             "check_state" => Op::CheckState(CheckState {}),
             "access" => Op::ChangeAccess(access(args)?),
             "adopt" => Op::Adopt(Adopt { from: args.word("owner")?, to: "admin".into() }),
+            "ceiling" => Op::UpdateQuotaPolicy(UpdateQuotaPolicy {
+                pattern: args.word("pattern")?,
+                ceiling_bytes: args.number("bytes")?,
+                submit_rate: None,
+            }),
+            "require" => {
+                Op::UpdateRoutePolicy(UpdateRoutePolicy { name: args.word("route")?, required: !args.flag("off")? })
+            }
+            "park" => {
+                let (session, id) = (args.word("session")?, args.word("package")?);
+                let item =
+                    Item { lease: Some(self.lease(&session, &id)?), disk_bytes: args.number("bytes")?.unwrap_or(0) };
+                ids = vec![id];
+                Op::Park(Park { speaker: None, items: vec![item] })
+            }
+            "unpark" => Op::Unpark(Unpark { disk_bytes: args.number("bytes")?.unwrap_or(0) }),
+            "charge" => Op::ChargeQueues(ChargeQueues { principal: args.word("principal")?, queues: args.rest() }),
             "quota" => {
                 let quota = Quota {
                     pattern: args.word("pattern")?,
@@ -275,6 +294,7 @@ impl Runner {
             Some(principal) => Op::OnBehalf(Box::new(OnBehalf {
                 principal,
                 is_admin: false,
+                invalid_for: args.text("invalid_for").into_iter().collect(),
                 command: Some(Box::new(Command { op: Some(op) })),
             })),
             None => op,

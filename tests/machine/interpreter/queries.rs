@@ -174,6 +174,26 @@ impl Runner {
                 }
             }
             "settings_of_cluster" => writeln!(out, "{}", render::cluster(&machine.cluster_settings()))?,
+            "shortages" => {
+                for found in machine.shortages() {
+                    let largest = found.largest_queue.map(|queue| format!(", mostly in {queue}")).unwrap_or_default();
+                    writeln!(
+                        out,
+                        "{} parked for {} of `{}` at {}{largest}",
+                        found.parked, found.unit, found.scope, found.threshold
+                    )?;
+                }
+            }
+            "ceilings" => {
+                for view in machine.quotas() {
+                    writeln!(out, "{}: {} queues, ceiling {:?}", view.quota.pattern, view.queues, view.ceiling_bytes)?;
+                }
+            }
+            "missed" => {
+                for (name, policy) in machine.route_policies() {
+                    writeln!(out, "{name} optional={} missed={}", policy.is_optional, policy.missed)?;
+                }
+            }
             "members" => {
                 for (node, settings) in machine.member_settings() {
                     writeln!(out, "node {node} priority={} standby={}", settings.priority, settings.standby)?;

@@ -49,8 +49,12 @@ fn submits_past_the_memory_budget_are_rejected() {
 }
 
 fn setup_current() -> Harness {
+    setup_at(version::CURRENT)
+}
+
+fn setup_at(version: u32) -> Harness {
     let mut harness = setup();
-    assert_ok(one(&mut harness, Op::RaiseVersion(RaiseVersion { version: version::CURRENT })));
+    assert_ok(one(&mut harness, Op::RaiseVersion(RaiseVersion { version })));
     harness
 }
 
@@ -62,10 +66,10 @@ fn packages_get_a_third_of_a_node_s_memory_above_its_base() {
 }
 
 #[test]
-fn children_may_exceed_the_memory_budget_by_its_headroom() {
+fn in_version_6_children_may_exceed_the_memory_budget_by_its_headroom() {
     const BUDGET: u64 = 64 << 10;
     const MARGIN: u64 = 2 << 10;
-    let mut harness = setup_current();
+    let mut harness = setup_at(6);
     let settings = ClusterSettings { memory_budget_bytes: Some(BUDGET), ..ClusterSettings::default() };
     assert_ok(one(&mut harness, Op::SetCluster(SetCluster { settings: Some(settings) })));
     let fence = leased(&mut harness, "parent");
@@ -121,9 +125,9 @@ fn memory_pressure_evicts_finished_packages() {
 }
 
 #[test]
-fn checkpoints_and_failure_messages_stop_growing_when_memory_runs_out() {
+fn in_version_6_checkpoints_and_failure_messages_stop_growing_when_memory_runs_out() {
     use wharf_machine::command::{Extend, Extension, Fail, Failed};
-    let mut harness = setup_current();
+    let mut harness = setup_at(6);
     let (queue, id, fence) = ("mail".to_owned(), "a".to_owned(), leased(&mut harness, "a"));
     // A quarter of it is usable.
     assert_ok(one(&mut harness, Op::SetNodeMemory(SetNodeMemory { bytes: 40_000 })));
@@ -166,4 +170,29 @@ fn results_are_evicted_although_nothing_is_submitted() {
     let is_kept =
         |id| harness.machine.package("mail", id).is_ok_and(|done| done.body.is_some() && !done.result_evicted);
     assert_eq!(["a", "b", "c"].map(is_kept), [false, true, true]);
+}
+
+#[test]
+fn at_the_ceiling_of_the_memory_budget_checkpoints_are_parked_and_failure_messages_are_short() {
+    use wharf_machine::command::{Extend, Extension, Fail, Failed};
+    let mut harness = setup_current();
+    let [a, b, c] = ["a", "b", "c"].map(|id| {
+        assert_ok(submit(&mut harness, package(id)));
+        assert_ok(one(&mut harness, Op::OpenSession(hello(id))));
+        (id, harness.machine.package("mail", id).unwrap().fence.0)
+    });
+    let settings = ClusterSettings { memory_budget_bytes: Some(40_000), ..ClusterSettings::default() };
+    assert_ok(one(&mut harness, Op::SetCluster(SetCluster { settings: Some(settings) })));
+    for ((id, fence), len, is_parked) in
+        [(a, 48_000, false), (b, 5_000, false), (b, 5_000, false), (c, 4_000, false), (b, 5_001, true)]
+    {
+        let extension =
+            Extension { queue: "mail".into(), id: id.into(), fence, by_ms: None, checkpoint: vec![0; len].into() };
+        assert_ok(one(&mut harness, Op::Extend(Extend { speaker: None, extensions: vec![extension] })));
+        assert_eq!(harness.machine.shortage_of("mail", id).map(|found| found.threshold), is_parked.then_some(50_000));
+    }
+    let failed =
+        vec![Failed { queue: "mail".into(), id: "a".into(), fence: a.1, message: long(4_000), ..Failed::default() }];
+    assert_ok(one(&mut harness, Op::Fail(Fail { speaker: None, failed })));
+    assert_eq!(harness.machine.package("mail", "a").unwrap().last_failure.unwrap().message.len(), 100);
 }

@@ -20,7 +20,7 @@ const UNATTENDED: Duration = Duration::from_secs(60);
 const MAX_QUEUES_SHOWN: usize = 10;
 
 /// For each alarm: its check and its level.
-const ALARMS: [(&str, &str, Level); 19] = [
+const ALARMS: [(&str, &str, Level); 21] = [
     ("CERTIFICATE_EXPIRING", "certificates", Level::Failure),
     ("CLOCK_JUMP", "clocks", Level::Warning),
     ("CLOCK_SKEW", "clocks", Level::Failure),
@@ -40,6 +40,8 @@ const ALARMS: [(&str, &str, Level); 19] = [
     ("STANDBY_BEHIND", "lag", Level::Warning),
     ("STATE_DIVERGED", "alarms", Level::Failure),
     ("STORAGE_DAMAGED", "disk", Level::Failure),
+    ("SUBSCRIBER_MISSED", "alarms", Level::Warning),
+    ("WORK_PARKED", "alarms", Level::Warning),
 ];
 
 pub struct Facts {

@@ -54,8 +54,11 @@ pub async fn apply(client: Client, manifest: Manifest) {
             for (pattern, before, limits) in if is_first { manifest.changed_quotas(&client).await? } else { Vec::new() }
             {
                 if before.is_none() {
-                    client.set_quota(limits.for_pattern(pattern)).await?;
+                    limits.set(&client, pattern).await?;
                 }
+            }
+            for (name, required) in if is_first { manifest.changed_requirements(&client).await? } else { Vec::new() } {
+                client.set_route_required(name, required).await?;
             }
             Ok(differences)
         };

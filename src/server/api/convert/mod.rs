@@ -20,7 +20,7 @@ use wharf_machine::{command as stored, effect};
 
 pub use self::flow::{has_flow, public_package, restore_inputs, restored_inputs, template};
 pub use self::resources::{alert, find_quota, principal, quota, reference, route, schedule};
-pub use self::settings::{masked_settings, new_settings, settings};
+pub use self::settings::{masked_settings, new_rate_limit, new_settings, rate_limit, settings};
 pub use self::steps::steps;
 use crate::api::admission::content_hash;
 use crate::api::admission::validate::{At, Problems};

@@ -73,7 +73,16 @@ pub fn schedule(Schedule { name, cron, time_zone, every_ms, package, allow_overl
 
 pub fn quota(view: QuotaView) -> v1::Quota {
     let QuotaView { quota, packages, bytes, queues, finished_bytes, remembered_ids, exhausted, .. } = view;
-    let Quota { pattern, max_packages, max_bytes, max_queues, initial_packages: _, initial_bytes: _ } = quota;
+    let Quota {
+        pattern,
+        max_packages,
+        max_bytes,
+        max_queues,
+        initial_packages: _,
+        initial_bytes: _,
+        ceiling_bytes: _,
+        submit_rate: _,
+    } = quota;
     let usage = v1::QuotaUsage {
         packages,
         bytes,

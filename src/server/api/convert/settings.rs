@@ -265,12 +265,12 @@ pub fn masked_settings(
     masked
 }
 
-fn rate_limit(limit: Option<stored::RateLimit>) -> Option<v1::RateLimit> {
+pub fn rate_limit(limit: Option<stored::RateLimit>) -> Option<v1::RateLimit> {
     let stored::RateLimit { count, period_ms, burst } = limit.filter(|limit| limit.count > 0)?;
     Some(v1::RateLimit { count, period: Some(duration(period_ms)), burst })
 }
 
-fn new_rate_limit(
+pub fn new_rate_limit(
     limit: Option<v1::RateLimit>,
     at: At,
     field: &str,

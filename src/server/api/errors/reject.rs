@@ -24,6 +24,12 @@ fn of_quota(quota: &str, limit: u64, unit: &str) -> Parts {
         let message = "a subscriber of the `forward_to` subject has exceeded its quota. Retry later".to_owned();
         return Parts::new(Code::ResourceExhausted, "QUOTA_EXCEEDED", message).meta("unit", unit).retry_ms(1_000);
     }
+    if unit == "rate" {
+        let message =
+            format!("quota `{quota}` has reached its submit rate. Retry in {limit} ms. See `wharf quota list`");
+        let parts = Parts::new(Code::ResourceExhausted, "QUOTA_EXCEEDED", message).quota(format!("quota:{quota}"));
+        return parts.meta("quota", quota).meta("unit", unit).retry_ms(limit);
+    }
     let (what, remedy) = match unit {
         "queues" => ("queues", "Use fewer queues"),
         "memory" => ("bytes of the cluster's memory budget now", "Retry when workers have caught up"),
@@ -124,7 +130,7 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::LeaseLost { current } => Parts::new(
             FailedPrecondition,
             "LEASE_LOST",
-            format!("the lease has ended (the current fence is {current}). Stop working on the package"),
+            format!("the lease has ended (the current fence is {current}). Stop working on the package; `wharf explain` shows whether it is parked or runs elsewhere"),
         )
         .meta("current_fence", current),
         Reject::AlreadyFinished { state } => Parts::new(

@@ -29,6 +29,7 @@ pub enum Kind {
     Alert,
     Schedule,
     Quota,
+    QuotaPolicy,
     Principal,
     Cluster,
     /// The owner of a reference, and whether it is suspended.
@@ -99,6 +100,7 @@ impl Kind {
             Self::Alert => ("alert", "Alert"),
             Self::Schedule => ("schedule", "Schedule"),
             Self::Quota => ("quota", "Quota"),
+            Self::QuotaPolicy => ("quota", "QuotaPolicy"),
             Self::Principal => ("principal", "Principal"),
             Self::Cluster => ("cluster", "ClusterSettings"),
             Self::Ownership(_) => ("ownership", "Reference"),
@@ -137,6 +139,11 @@ impl Kind {
                 (shown.encode_to_vec(), view.revision.0)
             }
             Self::Quota => (v1::Quota { usage: None, ..convert::find_quota(machine, name)? }.encode_to_vec(), 0),
+            Self::QuotaPolicy => {
+                let quota = machine.quotas().find(|view| view.quota.pattern == name)?.quota;
+                let (ceiling_bytes, submit_rate) = (quota.ceiling_bytes, convert::rate_limit(quota.submit_rate));
+                (v1::QuotaPolicy { ceiling_bytes, submit_rate, ..Default::default() }.encode_to_vec(), 0)
+            }
             Self::Principal => (convert::principal(machine.access().principals.get(name)?).encode_to_vec(), 0),
             Self::Cluster => (convert::cluster(&machine.cluster_settings()).encode_to_vec(), 0),
             Self::Ownership(referrer) => {

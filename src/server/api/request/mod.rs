@@ -19,6 +19,7 @@ pub mod paging;
 mod rpc;
 pub mod rules;
 mod shutdown;
+mod teams;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 use wharf_base::env::Env;
 use wharf_base::types::{Revision, limits};
-use wharf_machine::command::{Command, OnBehalf, Op};
+use wharf_machine::command::{Command, Op};
 use wharf_machine::{Machine, Outcome, Reject, Reply, version};
 
 pub use self::authorize::Check;
@@ -47,6 +48,7 @@ use crate::api::local::listeners::Listeners;
 use crate::api::local::rates::Rates;
 use crate::api::local::refusals::Refusals;
 use crate::api::local::release_delay;
+use crate::api::local::submit_rates::SubmitRates;
 use crate::auth::Authenticator;
 use crate::raft::handle::{Lane, ProposeError};
 use crate::{dispatch, history, raft};
@@ -91,6 +93,7 @@ pub(crate) struct Core {
     audit_locks: audit::Locks,
     pub env: Env,
     pub rates: Rates,
+    pub submit_rates: SubmitRates,
     pub activity: Activity,
     pub schemas: Validator,
     pub rejections: Reporter,
@@ -127,6 +130,7 @@ impl Core {
             history,
             env,
             rates: Rates::default(),
+            submit_rates: SubmitRates::default(),
             audit_locks: Default::default(),
             activity: Activity::default(),
             releases: release_delay::ByPackage::default(),
@@ -149,11 +153,18 @@ impl Core {
         }
         let is_frequent = matches!(op, Op::Submit(_) | Op::Complete(_));
         if call.grant().is_enforced() && !is_frequent && self.raft.view(|machine| machine.needs_principal(&op)) {
-            let (principal, command) = (call.grant().name().to_owned(), Some(Command { op: Some(op) }.into()));
-            op = Op::OnBehalf(OnBehalf { principal, is_admin: call.grant().is_admin(), command }.into());
+            op = call.on_behalf(op, Vec::new());
         }
-        let Outcome { revision, result } = self.raft.propose(lane, Command { op: Some(op) }, call.left()).await?;
+        let (team, command) = (call.team(&op), Command { op: Some(op) });
+        let Outcome { revision, result } = self.raft.propose_for(team, lane, command, call.left()).await?;
         Ok((result?, revision))
+    }
+
+    /// Backpressure: waits for space in the submit lane, until the call's deadline.
+    pub async fn ready_to_submit(&self, op: &Op, call: &Call) -> Result<(), ProposeError> {
+        tokio::time::timeout_at(call.ends(), self.raft.ready_for(call.team(op), false))
+            .await
+            .map_err(|_| ProposeError::Overloaded)
     }
 
     /// Fails while some member could not apply a command of this machine version.

@@ -223,6 +223,10 @@ rules! { r, c, m;
         => r.quota.iter().map(|quota| (Kind::Quota, quota.pattern.clone())).collect();
     DeleteQuotaRequest: c.admin(), audit r.pattern.clone() => vec![(Kind::Quota, r.pattern.clone())];
     ListQuotasRequest: c.some(Read);
+    UpdateQuotaPolicyRequest: c.admin(), audit r.pattern.clone() => vec![(Kind::QuotaPolicy, r.pattern.clone())];
+    ListQuotaPoliciesRequest: c.some(Read);
+    UpdateRoutePolicyRequest: c.admin(), audit format!("{} to {}", r.name, if r.required { "required" } else { "optional" });
+    ListRoutePoliciesRequest: c.some(Read);
 
     ListReferencesRequest: c.one_or_some(Read, &r.queue);
     RemoveReferenceRequest: c.need(Manage, &r.queue), audit format!("{} {}", r.queue, r.name) => audit::reference(r);

@@ -187,12 +187,9 @@ impl Rpc for v1::RestorePackagesRequest {
         }
         core.check_forward_listeners(&mut packages).await;
         let names: Vec<_> = packages.iter().map(|new| (new.queue.clone(), new.id.clone())).collect();
-        tokio::time::timeout_at(call.ends(), core.raft.ready(Lane::Submit))
-            .await
-            .map_err(|_| ProposeError::Overloaded)?;
-        let (Reply::Restored(each), revision) =
-            core.propose(Lane::Submit, Op::Restore(Restore { packages, details }), call).await?
-        else {
+        let op = Op::Restore(Restore { packages, details });
+        core.ready_to_submit(&op, call).await?;
+        let (Reply::Restored(each), revision) = core.propose(Lane::Submit, op, call).await? else {
             return Err(Refusal::Internal("unexpected state machine reply to a restore"));
         };
         let skipped = each.iter().map(|result| result.as_ref().ok()?.as_ref().map(ToString::to_string));

@@ -121,6 +121,7 @@ impl Rpc for v1::OpenBatchRequest {
             expire_after_idle.map_or(DEFAULT_IDLE_MS, |idle| problems.lifetime_ms(At::Top, "expire_after_idle", &idle));
         problems.check()?;
         Check { core, call }.stamp(&mut callback);
+        Check { core, call }.charge_queues(&callback, &[]).await?;
         core.schemas.check_templates(&callback, &[], |_| "callback.payload".to_owned()).await?;
         let name = if name.is_empty() { convert::mint_id(&core.env) } else { name };
         let open = Open { callback: callback.into_iter().next(), idle_ms };

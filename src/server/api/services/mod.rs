@@ -6,6 +6,7 @@ pub mod attribute;
 pub mod auth;
 pub mod backup;
 mod batch;
+mod capacity;
 pub mod cluster;
 mod failure;
 pub mod health;

@@ -1,5 +1,6 @@
 //! `StepService`: records durable steps, suspends and signals packages, and reports progress.
 
+use futures::future::join_all;
 use wharf_base::proto::internal::record_steps::Record;
 use wharf_base::proto::internal::suspend::Wait;
 use wharf_base::proto::internal::suspend::wait::Due;
@@ -12,7 +13,7 @@ use wharf_machine::command::{Lease, Op, RecordSteps, ReportProgress, Signal, Sus
 use wharf_machine::steps::{DurableStep, ERROR_BYTES, Status};
 use wharf_machine::{Reject, Reply, version};
 
-use super::worker::capacity::fits_step;
+use super::worker::capacity::{Fit, fit_step, fits_step, park};
 use super::worker::settle::{child_id, held, refused_children};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
@@ -41,7 +42,7 @@ fn check_name(problems: &mut Problems, at: At, field: &str, name: &str) {
     }
 }
 
-fn record(check: Check<'_>, index: usize, record: v1::StepRecord) -> Result<Record, Refusal> {
+async fn record(check: Check<'_>, index: usize, record: v1::StepRecord) -> Result<Record, Refusal> {
     let v1::StepRecord { held: lease, name, status, value, content_type, error, error_code } = record;
     let (at, lease, mut problems) = (At::Item("records", index), lease.unwrap_or_default(), Problems::default());
     check.lease(&lease.queue, &lease.id, lease.fence)?;
@@ -55,8 +56,10 @@ fn record(check: Check<'_>, index: usize, record: v1::StepRecord) -> Result<Reco
     if value.len() > limits::MAX_STEP_BYTES {
         return Err(Reject::StepLimit { step: name, limit: limits::MAX_STEP_BYTES as u64, unit: "bytes" }.into());
     }
-    if !fits_step(check.core, value.len()) {
-        return Err(ProposeError::DiskFull.into());
+    match fit_step(check.core, &lease, value.len()) {
+        Fit::Yes => {}
+        Fit::NotNow => return Err(ProposeError::DiskFull.into()),
+        Fit::Park(item) => return Err(park(check.core, check.call, item).await),
     }
     let (error, code) = (cut(error, ERROR_BYTES), cut(error_code, limits::MAX_CODE_BYTES));
     Ok(Record {
@@ -73,9 +76,8 @@ impl Rpc for v1::RecordStepsRequest {
         core.require_version(version::STEPS)?;
         let mut records = Vec::new();
         let each = self.records.iter().cloned().enumerate();
-        let mut results: Vec<_> = each
-            .map(|(index, one)| record(Check { core, call }, index, one).map(|valid| records.push(valid)))
-            .collect();
+        let checked = join_all(each.map(|(index, one)| record(Check { core, call }, index, one))).await;
+        let mut results: Vec<_> = checked.into_iter().map(|one| one.map(|valid| records.push(valid))).collect();
         if !records.is_empty() {
             let (Reply::Settled(applied), _) =
                 core.propose(Lane::Settle, Op::RecordSteps(RecordSteps { records }), call).await?
@@ -141,7 +143,10 @@ impl Rpc for v1::SuspendPackageRequest {
         if let Some((at, cause)) = refused_children(Check { core, call }, &mut children, field).await? {
             return Err(Reject::ChildRejected { index: indexes[at] as u32, cause: cause.into() }.into());
         }
-        let fits = fits_step(core, children.iter().map(prost::Message::encoded_len).sum());
+        let fits = match fit_step(core, &lease, children.iter().map(prost::Message::encoded_len).sum()) {
+            Fit::Park(item) => return Err(park(core, call, item).await),
+            fit => matches!(fit, Fit::Yes),
+        };
         indexes.into_iter().zip(children).for_each(|(index, child)| waits[index].child = Some(child));
         let (waits, refusal) = if fits { (waits, String::new()) } else { (Vec::new(), "DISK_FULL".to_owned()) };
         let (_, revision) = core

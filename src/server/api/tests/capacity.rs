@@ -261,6 +261,42 @@ async fn continuations_use_the_reserve_of_a_full_disk_but_do_not_exhaust_it() {
     refused(node.submit(vec![next("late")]).await, Code::ResourceExhausted, "DISK_FULL");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_completion_that_grows_is_parked_at_the_ceiling_of_the_disk() {
+    let mut node = with_queue().await;
+    node.create("next", v1::QueueSettings::default()).await.unwrap();
+    eventually("the current version", async || node.raft.has_version(wharf_machine::version::CEILINGS)).await;
+    let mut worker = node.worker(hello("s", "jobs")).await;
+    worker.welcome().await;
+    node.submit(vec![package("jobs", "grows"), package("jobs", "ends")]).await.unwrap();
+    let completion = |delivery: v1::Delivery| {
+        let id = delivery.package.unwrap().id;
+        let children = Vec::from_iter((id == "grows").then(|| large("next", "", 10_000)));
+        v1::Completion { queue: "jobs".into(), id, fence: delivery.fence, children, ..Default::default() }
+    };
+    let done = |all: Vec<_>| WorkerRequest::Done(v1::Done { completions: all.into_iter().map(completion).collect() });
+    let deliveries = worker.delivered_at_least(2).await;
+    let used = (1 << 40) - node.raft.status().disk.free_bytes;
+    node.disk.set_capacity(Some(used + limits::DISK_RESERVE_BYTES / 2 - 1));
+    eventually("the ceiling", async || node.raft.disk_headroom() == 0).await;
+
+    worker.send(done(deliveries)).await;
+    let mut outcomes = Vec::new();
+    while outcomes.len() < 2 {
+        outcomes.extend(worker.settled().await.into_iter().map(|one| (one.id, one.status.map(|status| status.code))));
+    }
+    assert_eq!(outcomes, [("grows".into(), Some(Code::FailedPrecondition as i32)), ("ends".into(), None)]);
+    let request = v1::ExplainPackageRequest { queue: "jobs".into(), id: "grows".into() };
+    assert!(node.packages.explain_package(request).await.unwrap().into_inner().reasons[0].why.contains("DISK_FULL"));
+    eventually("the alarm", async || node.raft.status().alarms.iter().any(|alarm| alarm.name == "WORK_PARKED")).await;
+
+    node.disk.set_capacity(Some(used + limits::DISK_RESERVE_BYTES - 1));
+    let returned = worker.delivered().await;
+    assert_eq!(returned[0].attempt, 1);
+    worker.send(done(returned)).await;
+    assert_eq!(worker.settled().await[0].status, None, "while submits are still refused");
+}
+
 /// The children do not fit on the disk, so the worker keeps retrying both completions. The state machine considers one
 /// of the two packages prefetched, and another worker is idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -274,15 +310,15 @@ async fn a_package_whose_completion_does_not_fit_is_not_reassigned() {
         queue: "jobs".into(),
         id: delivery.package.as_ref().unwrap().id.clone(),
         fence: delivery.fence,
-        // More than the completion frees.
-        children: vec![package("jobs", ""); 2],
+        // No more than the completion frees, so it is not parked.
+        children: vec![package("jobs", "")],
         ..Default::default()
     };
     let done = || WorkerRequest::Done(v1::Done { completions: deliveries.iter().map(completion).collect() });
 
     let used = (1 << 40) - node.raft.status().disk.free_bytes;
-    node.disk.set_capacity(Some(used + limits::DISK_RESERVE_BYTES - 1));
-    eventually("the full disk is detected", async || node.raft.is_disk_full()).await;
+    node.disk.set_capacity(Some(used + limits::SEGMENT_BYTES - 1));
+    eventually("the floor", async || !node.raft.admits_completion(1, 0, 0)).await;
     let full =
         |outcome: &v1::Outcome| outcome.status.as_ref().is_some_and(|s| s.code == Code::ResourceExhausted as i32);
     let mut idle = node.worker(hello("idle", "jobs")).await;

@@ -43,6 +43,8 @@ pub struct State {
     pub cache: Cache,
     /// The number of queues with a schema. While it is 0, submits need not lock the machine.
     pub schemas: AtomicU64,
+    /// Whether any quota has a submit rate.
+    pub(crate) has_submit_rates: std::sync::atomic::AtomicBool,
     pub routes: AtomicUsize,
     pub creates_queues: AtomicBool,
     pub access: watch::Sender<Arc<Access>>,
@@ -90,6 +92,7 @@ impl State {
             blocking,
             cache: Cache::default(),
             schemas: AtomicU64::new(0),
+            has_submit_rates: false.into(),
             routes: AtomicUsize::new(0),
             creates_queues: AtomicBool::new(false),
             access: watch::Sender::default(),
@@ -148,6 +151,7 @@ impl State {
 
     fn update_derived(&self, machine: &Machine) {
         self.cache.update(machine);
+        self.has_submit_rates.store(machine.has_submit_rates(), Ordering::Release);
         self.schemas.store(machine.schemas(), Ordering::Release);
         self.version.store(machine.version(), Ordering::Relaxed);
         self.routes.store(machine.route_count(), Ordering::Relaxed);

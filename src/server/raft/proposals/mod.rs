@@ -1,6 +1,7 @@
 //! The leader's side of the commit path. `proposer` groups commands into log entries, `stamper` timestamps them, `ticker`
 //! proposes the commands that advance time, and `read_index` makes reads linearizable.
 
+pub mod fair_queue;
 mod pacing;
 pub(crate) mod proposer;
 pub(crate) mod read_index;

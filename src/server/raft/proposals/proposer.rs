@@ -4,11 +4,12 @@
 //! - Every command gets exactly one result, even if leadership ends, the node stops or the commit times out.
 //! - A command is reported as not applied only if it was never passed to Raft, or Raft refused to append it. Any other failure is
 //!   `Unknown`. Nothing is retried here.
-//! - Completions go before submits. Within a lane, commands keep their order, and blocked senders resume in FIFO order.
+//! - Completions go before submits. Teams take turns in the submit lane. Within a lane, a team's commands keep their order, and
+//!   its blocked senders resume in FIFO order.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,6 +30,7 @@ use wharf_machine::rows::{self, Framed};
 use wharf_machine::{Outcome, Reply};
 use wharf_storage::Log;
 
+use super::fair_queue::{FairQueue, Team};
 use super::pacing::Pace;
 use super::slots::{Load, Schedule, Slots};
 use super::stamper::Stamper;
@@ -112,8 +114,8 @@ fn respond(responder: Responder, result: Result<Outcome, ProposeError>) {
 
 struct Queue {
     phase: Phase,
-    settle: VecDeque<Waiting>,
-    submit: VecDeque<Waiting>,
+    settle: FairQueue<Waiting>,
+    submit: FairQueue<Waiting>,
     bytes: usize,
     /// When a batch last carried a completion.
     settled: Option<Instant>,
@@ -122,6 +124,8 @@ struct Queue {
     large: bool,
     /// The last commit took at least [`SLOW_COMMIT`].
     is_slow: bool,
+    /// The entries in flight already take [`SLOW_COMMIT`] to commit. Nothing overtakes an entry, so large submits wait here.
+    is_congested: bool,
 }
 
 impl Queue {
@@ -150,6 +154,12 @@ impl Queue {
         }
     }
 
+    /// A team with next to nothing in the queue does not wait for the others.
+    fn is_ready_for(&self, team: Team) -> bool {
+        self.is_ready(Lane::Submit)
+            || (self.submit.backlog(team) < SMALL_COMMAND_BYTES as u64 && self.has_capacity(Lane::Submit))
+    }
+
     /// Removes the commands for the next batch. The result is empty if none may be proposed now.
     ///
     /// Completions go first. While they are arriving, submits are paced, so that they do not take the CPU time that completions
@@ -171,8 +181,12 @@ impl Queue {
             capacity.packages = earned;
         }
         self.large = false;
+        if self.is_congested {
+            capacity.bytes = capacity.bytes.min(SMALL_ENTRY_BYTES);
+        }
         if capacity.packages > 0
             && let Some(next) = self.submit.front()
+            && !(self.is_congested && next.framed.len() > SMALL_ENTRY_BYTES)
         {
             let settle_bytes = group.iter().map(|waiting| waiting.framed.len()).sum::<usize>();
             if !group.is_empty() && settle_bytes + next.framed.len() > limits::MAX_BATCH_BYTES {
@@ -208,7 +222,7 @@ impl Queue {
 
     fn take_all(&mut self) -> Vec<Waiting> {
         self.bytes = 0;
-        self.settle.drain(..).chain(self.submit.drain(..)).collect()
+        std::iter::from_fn(|| self.settle.pop().or_else(|| self.submit.pop())).collect()
     }
 }
 
@@ -218,7 +232,7 @@ struct Capacity {
 }
 
 /// Moves commands into `group` while they fit, and the first one even if it does not. Returns their number of packages.
-fn fill(from: &mut VecDeque<Waiting>, group: &mut Vec<Waiting>, capacity: &mut Capacity) -> usize {
+fn fill(from: &mut FairQueue<Waiting>, group: &mut Vec<Waiting>, capacity: &mut Capacity) -> usize {
     let mut moved = 0;
     let mut first = true;
     while let Some(next) = from.front() {
@@ -230,9 +244,17 @@ fn fill(from: &mut VecDeque<Waiting>, group: &mut Vec<Waiting>, capacity: &mut C
         capacity.bytes = capacity.bytes.saturating_sub(next.framed.len());
         capacity.packages = capacity.packages.saturating_sub(next.packages);
         moved += next.packages;
-        group.extend(from.pop_front());
+        group.extend(from.pop());
     }
     moved
+}
+
+/// The senders of one team that wait for capacity. Only one stream queues among the calls at a time, so that a unary call does not
+/// spend its deadline behind hundreds of streams.
+#[derive(Default)]
+struct Submitters {
+    calls: tokio::sync::Mutex<()>,
+    streams: tokio::sync::Mutex<()>,
 }
 
 pub struct Proposer {
@@ -241,8 +263,7 @@ pub struct Proposer {
     capacity: Notify,
     /// Fair mutexes, which serve as FIFO queues for the senders that wait for capacity.
     settlers: tokio::sync::Mutex<()>,
-    submitters: tokio::sync::Mutex<()>,
-    streams: tokio::sync::Mutex<()>,
+    submitters: Mutex<BTreeMap<Team, Weak<Submitters>>>,
     /// A copy of the queue's phase, through which in-flight proposals learn that leadership has ended.
     phase: watch::Sender<Phase>,
     disk_full: AtomicBool,
@@ -257,19 +278,19 @@ impl Proposer {
         Self {
             queue: Mutex::new(Queue {
                 phase: Phase::Closed,
-                settle: VecDeque::new(),
-                submit: VecDeque::new(),
+                settle: FairQueue::new(),
+                submit: FairQueue::new(),
                 bytes: 0,
                 settled: None,
                 pace: Pace::new(Instant::now()),
                 large: false,
                 is_slow: false,
+                is_congested: false,
             }),
             work: Notify::new(),
             capacity: Notify::new(),
             settlers: tokio::sync::Mutex::default(),
-            submitters: tokio::sync::Mutex::default(),
-            streams: tokio::sync::Mutex::default(),
+            submitters: Mutex::default(),
             phase: watch::Sender::new(Phase::Closed),
             disk_full: AtomicBool::new(false),
             standing,
@@ -345,16 +366,20 @@ impl Proposer {
     }
 
     pub fn send(&self, lane: Lane, command: &Command, responder: Responder) {
-        self.send_framed(lane, self.frame(command), responder);
+        self.send_for(Team::default(), lane, command, responder);
+    }
+
+    pub(crate) fn send_for(&self, team: Team, lane: Lane, command: &Command, responder: Responder) {
+        self.enqueue(team, lane, self.frame(command), responder, |phase| matches!(phase, Phase::Open(_)));
     }
 
     pub fn send_framed(&self, lane: Lane, command: Framed, responder: Responder) {
-        self.enqueue(lane, command, responder, |phase| matches!(phase, Phase::Open(_)));
+        self.enqueue(Team::default(), lane, command, responder, |phase| matches!(phase, Phase::Open(_)));
     }
 
     /// Proposes `LeaderStarted`, before this node accepts other commands.
     pub fn send_first(&self, command: &Command, responder: Responder) {
-        self.enqueue(Lane::Settle, self.frame(command), responder, |phase| phase.term().is_some());
+        self.enqueue(Team::default(), Lane::Settle, self.frame(command), responder, |phase| phase.term().is_some());
     }
 
     /// Encodes a command in the caller's task, so that the proposer's task only has to concatenate.
@@ -362,7 +387,7 @@ impl Proposer {
         rows::frame(command, self.version.load(Ordering::Relaxed))
     }
 
-    fn enqueue(&self, lane: Lane, command: Framed, responder: Responder, may: impl Fn(Phase) -> bool) {
+    fn enqueue(&self, team: Team, lane: Lane, command: Framed, responder: Responder, may: impl Fn(Phase) -> bool) {
         let Framed { bytes: framed, packages } = command;
         if framed.len() > limits::MAX_COMMAND_BYTES {
             return respond(responder, Err(ProposeError::TooLarge { len: framed.len() }));
@@ -382,8 +407,8 @@ impl Proposer {
                     waiting.answer_once(Ok(fake_outcome(waiting.packages)));
                 }
                 match lane {
-                    Lane::Settle => queue.settle.push_back(waiting),
-                    Lane::Submit => queue.submit.push_back(waiting),
+                    Lane::Settle => queue.settle.push(Team::default(), waiting.framed.len(), waiting),
+                    Lane::Submit => queue.submit.push(team, waiting.framed.len(), waiting),
                 }
                 None
             }
@@ -397,25 +422,41 @@ impl Proposer {
 
     /// Waits, in FIFO order, until `lane` has capacity. On a follower it returns at once.
     pub async fn ready(&self, lane: Lane) {
-        let waiters = match lane {
-            Lane::Settle => &self.settlers,
-            Lane::Submit => &self.submitters,
+        match lane {
+            Lane::Settle => self.wait_until(&self.settlers, |queue| queue.is_ready(lane)).await,
+            Lane::Submit => self.ready_for(Team::default(), false).await,
+        }
+    }
+
+    /// Like [`Self::ready`], for a stream of submits.
+    pub async fn ready_for_stream(&self) {
+        self.ready_for(Team::default(), true).await;
+    }
+
+    /// Like [`Self::ready`], for a team's submits.
+    pub(crate) async fn ready_for(&self, team: Team, is_stream: bool) {
+        let submitters = {
+            let mut all = self.submitters.lock();
+            all.get(&team).and_then(Weak::upgrade).unwrap_or_else(|| {
+                let new = Arc::default();
+                all.retain(|_, known| known.strong_count() > 0);
+                all.insert(team, Arc::downgrade(&new));
+                new
+            })
         };
+        let _first_stream = OptionFuture::from(is_stream.then(|| submitters.streams.lock())).await;
+        self.wait_until(&submitters.calls, |queue| queue.is_ready_for(team)).await;
+    }
+
+    async fn wait_until(&self, waiters: &tokio::sync::Mutex<()>, is_ready: impl Fn(&Queue) -> bool) {
         let _first = waiters.lock().await;
         loop {
             let capacity = self.capacity.notified();
-            if self.queue.lock().is_ready(lane) {
+            if is_ready(&self.queue.lock()) {
                 return;
             }
             capacity.await;
         }
-    }
-
-    /// Like [`Self::ready`], for a stream of submits. Only one stream queues at a time, so that a unary call does not spend its
-    /// deadline behind hundreds of streams.
-    pub async fn ready_for_stream(&self) {
-        let _first = self.streams.lock().await;
-        self.ready(Lane::Submit).await;
     }
 
     pub fn waiting(&self) -> usize {
@@ -427,7 +468,7 @@ impl Proposer {
     fn load(&self) -> Option<Load> {
         let queue = self.queue.lock();
         let small =
-            queue.bytes <= SMALL_ENTRY_BYTES && queue.settle.iter().all(|waiting| waiting.packages < MANY_PACKAGES);
+            queue.bytes <= SMALL_ENTRY_BYTES && queue.settle.items().all(|waiting| waiting.packages < MANY_PACKAGES);
         match queue.settle.len() + queue.submit.len() {
             0 => None,
             // `LeaderStarted` must not wait for entries that are still in flight from an earlier term.
@@ -452,7 +493,7 @@ impl Proposer {
     pub async fn run(self: Arc<Self>, raft: Raft, stamper: Arc<Stamper>, log: Arc<dyn Log>) {
         let mut slots = Slots::new(Instant::now());
         let mut answers = FuturesUnordered::new();
-        let mut bytes_in_flight = 0;
+        let (mut bytes_in_flight, mut window) = (0, 0);
         loop {
             let wake_at = loop {
                 let Some(load) = self.load() else { break None };
@@ -461,6 +502,7 @@ impl Proposer {
                 if log.room().now_or_never().is_none() {
                     break Some(now + RECHECK_AFTER);
                 }
+                self.queue.lock().is_congested = bytes_in_flight > window.max(limits::MAX_BATCH_BYTES as u64);
                 let (term, mut group) = match slots.schedule(load, now) {
                     Schedule::Now => match self.take() {
                         Some(taken) => taken,
@@ -483,7 +525,10 @@ impl Proposer {
                 if let Err(fatal) = handed {
                     tracing::debug!(%fatal, "Raft no longer accepts proposals");
                 }
-                answers.push(self.await_outcome(term, group, deadline, answer).map(move |()| (now.elapsed(), bytes)));
+                answers.push(
+                    self.await_outcome(term, group, deadline, answer)
+                        .map(move |()| (now.elapsed(), bytes, bytes_in_flight)),
+                );
             };
             self.counters.proposals_in_flight.store(slots.in_flight() as u64, Ordering::Relaxed);
             if self.queue.lock().phase == Phase::Stopped && answers.is_empty() {
@@ -491,10 +536,11 @@ impl Proposer {
             }
             tokio::select! {
                 biased;
-                Some((after, bytes)) = answers.next(), if !answers.is_empty() => {
+                Some((after, bytes, committed_bytes)) = answers.next(), if !answers.is_empty() => {
                     slots.answered(after);
                     self.queue.lock().is_slow = after >= SLOW_COMMIT;
                     bytes_in_flight -= bytes;
+                    window = (committed_bytes as f64 * SLOW_COMMIT.div_duration_f64(after)) as u64;
                 }
                 () = self.work.notified(), if slots.in_flight() < limits::MAX_PROPOSALS_IN_FLIGHT => {}
                 Some(()) = OptionFuture::from(wake_at.map(sleep_until)) => {}

@@ -25,6 +25,8 @@ const TICK_EVERY: Duration = Duration::from_millis(limits::TICK_EVERY_MS);
 const CHECK_EVERY: Duration = Duration::from_millis(5);
 /// Between the steps of a sweep, while the cluster has other work.
 const SWEEP_PAUSE: Duration = Duration::from_millis(1);
+/// A sweep goes after the commands that are waiting, but a saturating load cannot stop it.
+const MAX_SWEEP_PAUSES: usize = 5;
 
 /// The task. It runs until the node stops.
 pub async fn run(
@@ -59,7 +61,10 @@ pub async fn run(
         match next {
             Some(Step::Advance) => {
                 propose(&proposer, Op::Advance(Advance {})).await;
-                if state.machine.read().sweeps_are_yielding() {
+                for pause in 0..MAX_SWEEP_PAUSES {
+                    if !state.machine.read().sweeps_are_yielding() || (pause > 0 && proposer.waiting() == 0) {
+                        break;
+                    }
                     sleep(SWEEP_PAUSE).await;
                 }
             }

@@ -4,6 +4,9 @@
 //! its disk, and would then be unable to apply the entries that free it. So it pauses replication at a *floor* that leaves space
 //! for a snapshot and a log segment, and catches up from a snapshot once the backlog fits.
 //!
+//! Accepted work grows up to a *ceiling*, halfway between the start of the reserve and the floor. There the API parks it, and this
+//! task returns it when space is free again.
+//!
 //! Invariant: nothing here waits for Raft's core, which may be waiting for space.
 
 use std::sync::Arc;
@@ -13,11 +16,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
+use wharf_machine::command::{Command, Op, Unpark};
 use wharf_storage::payloads::PayloadFiles;
 use wharf_storage::space::{SpaceStatus, reserve_bytes};
 
 use crate::raft::apply::State;
-use crate::raft::common::{Alarms, list_nodes};
+use crate::raft::common::{Alarms, Lane, Responder, list_nodes};
 use crate::raft::proposals::Proposer;
 use crate::raft::store::DataDir;
 use crate::raft::transport::{PeerView, Peers};
@@ -57,6 +61,7 @@ struct Reading {
     allowance: u64,
     log_allowance: u64,
     growth_allowance: u64,
+    headroom: u64,
 }
 
 impl DiskSpace {
@@ -79,8 +84,22 @@ impl DiskSpace {
         while !files.is_closed() {
             self.recent_bytes.fetch_sub(self.recent_bytes.load(Relaxed) / 2, Relaxed);
             self.check();
+            let disk_bytes = self.headroom();
+            if self.state.machine.read().can_unpark(disk_bytes) {
+                // A follower's proposer ignores it.
+                self.proposer.send(
+                    Lane::Settle,
+                    &Command { op: Some(Op::Unpark(Unpark { disk_bytes })) },
+                    Responder::None,
+                );
+            }
             sleep(CHECK_EVERY).await;
         }
+    }
+
+    /// How many more bytes accepted work may store, including those that are reserved.
+    pub fn headroom(&self) -> u64 {
+        self.latest.lock().headroom
     }
 
     pub fn free_bytes(&self) -> u64 {
@@ -193,7 +212,10 @@ impl DiskSpace {
         let quorum_free = free.iter().nth_back(voters.len() / 2).map_or(0, |free| free_bytes.min(*free));
         let allowance = quorum_free.saturating_sub(segment + snapshot) / ALLOWANCE_DIVISOR;
         let growth_floor = (segment + snapshot).midpoint(reserve_bytes(state_bytes));
-        let growth_allowance = quorum_free.saturating_sub(growth_floor) / ALLOWANCE_DIVISOR;
+        let below_ceiling = if self.state.cache.is_failing() { 0 } else { quorum_free.saturating_sub(growth_floor) };
+        let growth_allowance = below_ceiling.div_ceil(ALLOWANCE_DIVISOR);
+        // A payload is written twice. Nothing stays parked while submits are accepted.
+        let headroom = (below_ceiling / 2).max(u64::from(!is_full));
         // The rest of the log is kept for an operator's purge.
         let log_space = quorum_free.saturating_sub(snapshot) + self.disk.preallocated_bytes();
         let log_allowance = log_space.saturating_sub(segment / 8) / ALLOWANCE_DIVISOR;
@@ -208,6 +230,7 @@ impl DiskSpace {
             allowance,
             log_allowance,
             growth_allowance,
+            headroom,
         };
     }
 

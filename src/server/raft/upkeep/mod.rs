@@ -7,3 +7,4 @@ pub(crate) mod maintenance;
 pub(crate) mod monitor;
 pub(crate) mod reclaim;
 pub(crate) mod scrub;
+pub mod shortages;

@@ -14,6 +14,7 @@ use wharf_base::types::{NodeId, limits};
 use wharf_machine::command::{CheckState, Command, Op, SetNodeMemory};
 use wharf_machine::version;
 
+use super::shortages;
 use crate::raft::apply::{Raft, State};
 use crate::raft::cluster::membership::reconfig::Reconfig;
 use crate::raft::common::{Alarms, Lane, Responder, Standing, list_nodes};
@@ -91,6 +92,7 @@ impl Monitor {
             self.check_replication(&others);
             self.check_states(&others, &mut diverged, &mut checked);
             self.check_memory(&others);
+            self.check_shortages();
         }
     }
 
@@ -202,6 +204,15 @@ impl Monitor {
         }
         let message = |nodes| format!("the state of node {} differs from that of {nodes}", self.peers.node);
         self.alarms.set("STATE_DIVERGED", list_nodes(diverged.iter().copied()).map(message));
+    }
+
+    fn check_shortages(&self) {
+        let now = self.peers.env().clock.wall();
+        let machine = self.state.machine.read();
+        let visible = |_: &str| !machine.access().is_enabled();
+        for alarm in shortages::ALARMS {
+            self.alarms.set(alarm, shortages::message(alarm, &machine, now, &visible));
+        }
     }
 
     fn check_memory(&self, others: &[PeerView]) {

@@ -32,6 +32,7 @@ pub const WAKE_UP: &str = "no signal or wake-up is lost";
 pub const AWAITED_CHILDREN: &str = "awaited children end with their parent";
 pub const SELECTION: &str = "an action changes what was counted";
 pub const QUEUE_KINDS: &str = "kinds apply per queue";
+pub const CEILING: &str = "pipelines follow the ceiling";
 
 pub const INVARIANTS: &[&str] = &[
     GROUP_ORDER,
@@ -52,6 +53,7 @@ pub const INVARIANTS: &[&str] = &[
     AWAITED_CHILDREN,
     SELECTION,
     QUEUE_KINDS,
+    CEILING,
 ];
 
 /// Allows for rounding and for drift between the cluster's elapsed time and the recorder's.

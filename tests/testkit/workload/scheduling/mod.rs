@@ -2,12 +2,13 @@
 //!
 //! `mixed` combines a random subset of the features in one queue, and the checkers replay its changes. `scenarios`
 //! has short scripts with an exact expected outcome, for promises that such a replay cannot decide.
-//! `durable` runs jobs with steps.
+//! `durable` runs jobs with steps, and `pipeline` runs a pipeline against the ceiling of a quota.
 
 mod advice;
 mod backups;
 mod durable;
 mod mixed;
+mod pipeline;
 mod scenarios;
 mod trial;
 
@@ -56,6 +57,7 @@ impl Scheduling {
                 tasks.spawn(trial::run(self.clone(), scenario, rng.ms(0, span_ms * 3 / 4)));
             }
         }
+        tasks.spawn(pipeline::run(self.clone(), Rng::new(seed ^ 0xce11)));
         tasks.spawn(durable::run(self, rng));
         tasks
     }

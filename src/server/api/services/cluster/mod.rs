@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::cluster_service_server::ClusterService;
+use wharf_base::types::permission::Action;
 use wharf_base::types::{alarms, limits};
 use wharf_machine::Reply;
 use wharf_machine::command::{Fingerprint, Op, SetCluster};
@@ -16,6 +17,7 @@ use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::{Call, Core, Placement, Rpc, unary_service};
 use crate::raft::handle::{FingerprintResult, Lane, MICROS_BUCKETS, ProposeError, TransferError};
+use crate::raft::shortages;
 
 unary_service! {
     ClusterService {
@@ -50,9 +52,11 @@ impl Rpc for v1::GetStatusRequest {
         });
         let leader = status.leader.as_ref();
         let leader_node = leader.map_or(0, |leader| leader.node);
+        let (now, visible) = (core.env.clock.wall(), |name: &str| call.grant().allows(Action::Read, name));
+        let for_caller = |alarm| core.raft.view(|machine| shortages::message(alarm, machine, now, &visible));
         let alarms = status.alarms.iter().map(|alarm| v1::Alarm {
             name: alarm.name.to_owned(),
-            message: alarm.message.clone(),
+            message: for_caller(alarm.name).unwrap_or_else(|| alarm.message.clone()),
             since: Some(convert::timestamp(alarm.since)),
             remedy: alarms::remedy(alarm.name).to_owned(),
         });

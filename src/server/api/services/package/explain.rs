@@ -3,6 +3,7 @@
 use wharf_base::proto::text::escape;
 use wharf_base::proto::v1::reason::Code;
 use wharf_base::proto::v1::{self};
+use wharf_base::types::permission::Action;
 use wharf_base::types::{State, Wall};
 use wharf_machine::explain::Why;
 use wharf_machine::steps::{DurableStep, Kind, Run, Status};
@@ -12,6 +13,7 @@ use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::{Call, Core, Placement, Rpc};
 use crate::api::text::shell_quote;
+use crate::raft::shortages;
 
 impl Rpc for v1::ExplainPackageRequest {
     fn placement(&self) -> Placement {
@@ -35,7 +37,15 @@ impl Rpc for v1::ExplainPackageRequest {
                 why_suspended(&queue, &self.id, package.run.as_ref().filter(|_| explained.reasons == [Why::Suspended])?)
             }
         });
-        let reasons = specific
+        let parked = core.raft.view(|machine| machine.shortage_of(&queue, &self.id)).map(|shortage| {
+            let why = shortages::describe(&shortage, &|name| call.grant().allows(Action::Read, name));
+            let (why, remedy) =
+                (format!("it is parked, and will run again: {why}"), shortages::remedy(&shortage).to_owned());
+            vec![v1::Reason { code: Code::Suspended.into(), why, remedy }]
+        });
+        let reasons = parked
+            .filter(|_| state == State::Scheduled)
+            .or(specific)
             .unwrap_or_else(|| explained.reasons.iter().map(|why| in_words(&queue, &self.id, state, why)).collect());
         Ok(v1::ExplainPackageResponse { state: state as i32, reasons, revision: revision.0 })
     }

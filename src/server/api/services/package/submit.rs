@@ -31,8 +31,8 @@ use crate::api::request::authorize::Verdict;
 use crate::api::request::coalesce::{Coalesce, Inbound, SMALL_REQUEST_ITEMS, Size};
 use crate::api::request::oversize::unreadable;
 use crate::api::request::{BoxStream, Call, Check, Core, Rpc};
-use crate::api::services::worker::capacity::lane_for;
-use crate::raft::handle::{Lane, ProposeError, Responder, Sink};
+use crate::api::services::worker::capacity::{is_continuation, lane_for};
+use crate::raft::handle::{ProposeError, Responder, Sink};
 
 impl Rpc for v1::SubmitRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<v1::SubmitResponse, Refusal> {
@@ -46,11 +46,9 @@ impl Rpc for v1::SubmitRequest {
             let revision = core.raft.view(|machine| machine.revision().0);
             return Ok(v1::SubmitResponse { results: bounded(results), revision });
         }
-        // Backpressure: wait for space in the submit lane until the deadline.
-        let ready = core.raft.ready(Lane::Submit);
-        tokio::time::timeout_at(call.ends(), ready).await.map_err(|_| ProposeError::Overloaded)?;
-        let lane = lane_for(core, &submit.packages);
-        let (reply, revision) = match core.propose(lane, Op::Submit(submit), call).await {
+        let (lane, op) = (lane_for(core, &submit.packages), Op::Submit(submit));
+        core.ready_to_submit(&op, call).await?;
+        let (reply, revision) = match core.propose(lane, op, call).await {
             Ok(taken) => taken,
             Err(refusal) => return Err(core.rejections.report_request(&results, refusal).await),
         };
@@ -125,6 +123,29 @@ async fn check_schemas(core: &Core, submit: &mut Submit, results: &mut [v1::Subm
     Ok(())
 }
 
+/// Refuses the first package beyond a submit rate and all that follow it, which may depend on it.
+fn check_rates(core: &Core, submit: &mut Submit, results: &mut [v1::SubmitResult]) -> Result<(), Refusal> {
+    if !core.raft.knows_submit_rates() {
+        return Ok(());
+    }
+    let taken = core.raft.view(|machine| {
+        let limits = |new| if is_continuation(new) { Vec::new() } else { machine.submit_rates(&new.queue) };
+        core.submit_rates.take(&submit.packages.iter().map(limits).collect::<Vec<_>>(), submit.atomic)
+    });
+    let Err((accepted, reject)) = taken else { return Ok(()) };
+    if submit.atomic {
+        return Err(reject.into());
+    }
+    submit.packages.truncate(accepted);
+    let error = Some(errors::message(reject.into()));
+    results
+        .iter_mut()
+        .filter(|result| result.error.is_none())
+        .skip(accepted)
+        .for_each(|result| result.error.clone_from(&error));
+    Ok(())
+}
+
 /// A submit request after admission.
 struct Admitted {
     /// The packages to propose.
@@ -135,7 +156,7 @@ struct Admitted {
     refusal: Option<Refusal>,
 }
 
-/// Checks a unary or streamed submit: its size, then each package's permissions and fields, then the payload schemas.
+/// Checks a unary or streamed submit: its size, then each package's permissions and fields, the payload schemas and the submit rates.
 async fn admit(core: &Core, call: &Call, packages: Cow<'_, [v1::NewPackage]>, atomic: bool) -> Admitted {
     if let Some(refused) = refuse_count(packages.len()) {
         return refused;
@@ -147,7 +168,12 @@ async fn admit(core: &Core, call: &Call, packages: Cow<'_, [v1::NewPackage]>, at
         return admitted;
     }
     check.stamp(&mut admitted.submit.packages);
-    if let Err(refusal) = check_schemas(core, &mut admitted.submit, &mut admitted.results).await {
+    let checked = async {
+        check_schemas(core, &mut admitted.submit, &mut admitted.results).await?;
+        check_rates(core, &mut admitted.submit, &mut admitted.results)?;
+        Ok::<_, Refusal>(check.charge_queues(&admitted.submit.packages, &[]).await?)
+    };
+    if let Err(refusal) = checked.await {
         admitted.submit.packages.clear();
         refuse_open(&mut admitted.results, refusal.clone());
         admitted.refusal = Some(refusal);
@@ -251,7 +277,7 @@ pub fn serve(
 
 async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStreamRequest>, pending: Arc<Pending>) {
     let permits = Arc::new(Semaphore::new(limits::MAX_SUBMITS_PER_STREAM));
-    let mut token = 0;
+    let (mut token, mut team) = (0, None);
     let mut standing = core.raft.standing();
     let ending = loop {
         let next = tokio::select! {
@@ -289,9 +315,11 @@ async fn read(core: Arc<Core>, call: Call, mut inbound: Inbound<v1::SubmitStream
             pending.respond(waiting, core.raft.view(|machine| machine.revision().0));
             continue;
         }
-        core.raft.ready_for_stream().await;
-        let lane = lane_for(&core, &submit.packages);
-        core.raft.send(lane, Command { op: Some(Op::Submit(submit)) }, pending.responder(&mut token, waiting));
+        let (lane, op) = (lane_for(&core, &submit.packages), Op::Submit(submit));
+        // A stream stays with one team, so that its commands keep their order.
+        let team = *team.get_or_insert_with(|| call.team(&op));
+        core.raft.ready_for(team, true).await;
+        core.raft.send_for(team, lane, Command { op: Some(op) }, pending.responder(&mut token, waiting));
     };
     // Every request that was read gets its response before the stream ends.
     let everything = permits.acquire_many(limits::MAX_SUBMITS_PER_STREAM as u32);

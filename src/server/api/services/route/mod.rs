@@ -2,6 +2,8 @@
 
 pub mod subscribe;
 
+use std::collections::BTreeMap;
+
 use wharf_base::proto::internal::route::Pattern as Stored;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::route::Pattern;
@@ -17,10 +19,11 @@ use crate::api::admission::content_hash;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
+use crate::api::local::submit_rates::Limits;
 use crate::api::request::authorize::knows;
 use crate::api::request::{Call, Check, Core, Placement, Rpc, unary_service};
-use crate::api::services::worker::capacity::lane_for_publish;
-use crate::raft::handle::{Lane, ProposeError};
+use crate::api::services::worker::capacity::{is_continuation, lane_for_publish};
+use crate::raft::handle::Lane;
 
 unary_service! {
     RouteService {
@@ -184,20 +187,27 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
             queues.into_iter().map(|queue| result(Published { queue, duplicate: false, holder: None })).collect();
         return Ok(v1::PublishResponse { results, revision: revision.0 });
     }
+    let mut invalid_for = Vec::new();
     if core.raft.knows_schemas() {
         // Uses the current routes. The state machine reports any other error.
         let copies = core.raft.view(|machine| machine.copies(&publish)).unwrap_or_default();
         let cases = core.schemas.cases(&copies, |_| "package.payload".to_owned());
-        if let Some((index, cause)) = core.schemas.validate(cases).await?.into_iter().next() {
+        let mut optional = None;
+        for (index, cause) in core.schemas.validate(cases).await? {
             let queue = copies[index].queue.clone();
-            return Err(Reject::NotPublished { queue, cause: Box::new(cause) }.into());
+            if !optional.get_or_insert_with(|| optional_subscribers(core, call, &publish)).contains_key(&queue) {
+                return Err(Reject::NotPublished { queue, cause: Box::new(cause) }.into());
+            }
+            invalid_for.push(queue);
         }
     }
-    // Backpressure, as for submits.
-    let ready = core.raft.ready(Lane::Submit);
-    tokio::time::timeout_at(call.ends(), ready).await.map_err(|_| ProposeError::Overloaded)?;
+    check_rates(core, call, &publish)?;
+    Check { core, call }.charge_queues(publish.package.as_slice(), &publish.queues).await?;
+    let op = Op::Publish(publish.clone());
+    let op = if invalid_for.is_empty() { op } else { call.on_behalf(op, invalid_for) };
+    core.ready_to_submit(&op, call).await?;
     let lane = lane_for_publish(Check { core, call }, &publish);
-    let mut outcome = core.propose(lane, Op::Publish(publish.clone()), call).await;
+    let mut outcome = core.propose(lane, op, call).await;
     // Listeners are not replicated, so the state machine considered only the routes.
     if matches!(&outcome, Err(Refusal::Reject(Reject::Unroutable { .. }))) && core.has_listener(&publish).await {
         publish.unrouted_ok = true;
@@ -209,4 +219,30 @@ async fn publish(request: &v1::PublishRequest, core: &Core, call: &Call) -> Resu
         }
         _ => Err(Refusal::Internal("unexpected state machine reply to a publish")),
     }
+}
+
+fn optional_subscribers(core: &Core, call: &Call, publish: &Publish) -> BTreeMap<String, String> {
+    match call.grant() {
+        grant if !grant.is_enforced() || grant.is_admin() => BTreeMap::new(),
+        grant => core.raft.view(|machine| machine.optional_subscribers(publish, grant.name())),
+    }
+}
+
+/// Each copy counts against the submit rates of its queue. An optional subscriber cannot refuse a publish, so its rate is ignored.
+fn check_rates(core: &Core, call: &Call, publish: &Publish) -> Result<(), Reject> {
+    if !core.raft.knows_submit_rates() {
+        return Ok(());
+    }
+    let (optional, continues) =
+        (optional_subscribers(core, call, publish), publish.package.iter().any(is_continuation));
+    core.raft.view(|machine| {
+        let mut queues = machine.destinations(publish).unwrap_or_default();
+        queues.retain(|queue| !(optional.contains_key(queue) || (continues && call.grant().allows(Action::Work, queue))));
+        let limits: Vec<_> = queues.iter().map(|queue| machine.submit_rates(queue)).collect();
+        core.submit_rates.take(&limits, true).map_err(|(_, cause)| {
+            let is_full = |limits: &Limits<'_>| matches!(&cause, Reject::QuotaExceeded { quota, .. } if limits.iter().any(|(name, _)| name == quota));
+            let queue = limits.iter().position(is_full).map(|at| queues[at].clone()).unwrap_or_default();
+            Reject::NotPublished { queue, cause: cause.into() }
+        })
+    })
 }

@@ -11,7 +11,7 @@ use wharf_base::proto::v1::work_request::Request as WorkerRequest;
 use wharf_base::types::limits;
 use wharf_base::types::permission::Action;
 use wharf_machine::Reject;
-use wharf_machine::command::{Command, Complete, DrainSession, Extend, Fail, Heard, Op, Release, SetCredit};
+use wharf_machine::command::{Command, Complete, DrainSession, Extend, Fail, Heard, Op, Park, Release, SetCredit};
 
 use super::{HEARD, LiveStream, PERMITS, PendingOutcomes, bad, settle};
 use crate::api::admission::validate::{At, Problems};
@@ -145,6 +145,7 @@ impl<'a> Reader<'a> {
 
     async fn done(&mut self, done: v1::Done, others: Vec<v1::WorkRequest>) -> Result<(), Refusal> {
         let mut batch = Batch::new("done.completions", done.completions.len() + others.len())?;
+        let mut parked = None;
         batch.pending.joined = others.len() as u32;
         let others = others.into_iter().filter_map(|other| match other.request {
             Some(WorkerRequest::Done(done)) => Some(done),
@@ -157,7 +158,11 @@ impl<'a> Reader<'a> {
                 continue;
             }
             let at = At::Item("done.completions", index);
-            let item = settle::completion(item, at, &mut batch.problems, self.core);
+            let (item, parking) = settle::completion(item, at, &mut batch.problems, self.core);
+            if let Some(parking) = parking {
+                batch.move_item(parked.get_or_insert_with(|| Batch::with_capacity(0)), parking);
+                continue;
+            }
             if let Some(item) = batch.add(item)
                 && !item.children.is_empty()
                 && let Some(reject) = settle::refused_child(self.check, item, at).await?
@@ -166,6 +171,9 @@ impl<'a> Reader<'a> {
             }
         }
         let speaker = Some(self.live.stream.speaker());
+        if let Some(parked) = parked {
+            self.finish(parked, |items| Op::Park(Park { speaker: speaker.clone(), items })).await?;
+        }
         self.finish(batch, |completions| Op::Complete(Complete { speaker, completions })).await
     }
 
@@ -269,7 +277,11 @@ impl<T> Batch<T> {
         let mut problems = Problems::default();
         problems.items(field, len, limits::MAX_SETTLEMENTS_PER_MESSAGE, false);
         problems.check()?;
-        Ok(Self {
+        Ok(Self::with_capacity(len))
+    }
+
+    fn with_capacity(len: usize) -> Self {
+        Self {
             items: Vec::with_capacity(len),
             pending: PendingOutcomes {
                 settled: responses::with_capacity(len),
@@ -279,7 +291,7 @@ impl<T> Batch<T> {
             refused: Settled::default(),
             last: 0,
             problems: Problems::default(),
-        })
+        }
     }
 
     /// Starts the next item by encoding its outcome as the client named it. Validation and [`Self::add`] follow.
@@ -305,6 +317,15 @@ impl<T> Batch<T> {
         }
         self.items.push(item);
         self.items.last_mut()
+    }
+
+    /// Makes the current item part of another command.
+    fn move_item<U>(&mut self, other: &mut Batch<U>, item: U) {
+        other.pending.indexes.extend(self.pending.indexes.pop());
+        other.pending.settled.written.extend(self.pending.settled.written.drain(self.last..));
+        self.pending.settled.count -= 1;
+        other.pending.settled.count += 1;
+        other.items.push(item);
     }
 
     /// Refuses the item that was just added.

@@ -1,12 +1,13 @@
 //! Validates settlements (complete, fail, extend and release) for the `Work` stream and the unary RPCs, and serves the
 //! latter. A unary settlement names no session, so its fence alone identifies the lease.
 
+use wharf_base::proto::internal::park::Item;
 use wharf_base::proto::v1;
 use wharf_base::types::limits;
 use wharf_machine::command::{Complete, Completion, Extend, Extension, Fail, Failed, Lease, NewPackage, Op, Release};
 use wharf_machine::{Reject, Reply};
 
-use super::capacity;
+use super::capacity::{self, Fit};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
@@ -21,7 +22,8 @@ fn lease(queue: String, id: String, fence: u64, at: At, problems: &mut Problems)
     Lease { queue, id, fence }
 }
 
-pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &Core) -> Completion {
+/// Also returns the parking to propose instead, if the disks are at their ceiling.
+pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &Core) -> (Completion, Option<Item>) {
     problems.result(at, item.result.len(), &item.result_content_type);
     let Lease { queue, id, fence } = lease(item.queue, item.id, item.fence, at, problems);
     if item.children.len() > limits::MAX_PACKAGES_PER_SUBMIT {
@@ -40,11 +42,15 @@ pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &
     }
     let completion =
         Completion { queue, id, fence, result: item.result, result_content_type: item.result_content_type, children };
-    if !capacity::fits(core, &completion) {
-        core.refusals.note(fence, &ProposeError::DiskFull.into());
-        problems.disk_full();
+    match capacity::fit(core, &completion) {
+        Fit::Park(item) if problems.is_empty() => return (completion, Some(item)),
+        Fit::Yes | Fit::Park(_) => {}
+        Fit::NotNow => {
+            core.refusals.note(fence, &ProposeError::DiskFull.into());
+            problems.disk_full();
+        }
     }
-    completion
+    (completion, None)
 }
 
 /// Validates a completion's children against their schemas. A violation is reported like the state machine's own
@@ -61,6 +67,7 @@ pub async fn refused_children(
     field: impl Fn(usize) -> String,
 ) -> Result<Option<(usize, Reject)>, ProposeError> {
     check.stamp(children);
+    check.charge_queues(children, &[]).await?;
     check.core.check_forward_listeners(children).await;
     Ok(check.core.schemas.validate(check.core.schemas.cases(children, field)).await?.into_iter().next())
 }
@@ -98,43 +105,41 @@ pub fn held(item: v1::Held, at: At, problems: &mut Problems) -> Lease {
     lease(item.queue, item.id, item.fence, at, problems)
 }
 
-/// Implements a unary settlement RPC from its request field, its validation and its command.
-macro_rules! settle_by_call {
-    ($request:ident, $response:ident, $field:ident, $check:expr, $($check_children:ident,)? |$item:ident| $op:expr) => {
-        impl Rpc for v1::$request {
-            async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-                let mut problems = Problems::default();
-                let check: fn(_, At, &mut Problems, &Core) -> _ = $check;
-                let item = self.$field.clone().unwrap_or_default();
-                let $item = check(item, At::In(stringify!($field)), &mut problems, core);
-                problems.check()?;
-                $(let mut $item = $item;
-                if let Some(reject) = $check_children(Check { core, call }, &mut $item, At::In(stringify!($field))).await? {
-                    return Err(reject.into());
-                })?
-                Ok(v1::$response { revision: settled(core, $op, call).await? })
-            }
+impl Rpc for v1::CompletePackageRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let (at, mut problems) = (At::In("completion"), Problems::default());
+        let (mut item, parking) = completion(self.completion.clone().unwrap_or_default(), at, &mut problems, core);
+        problems.check()?;
+        if let Some(parking) = parking {
+            return Err(capacity::park(core, call, parking).await);
         }
-    };
+        if let Some(reject) = refused_child(Check { core, call }, &mut item, at).await? {
+            return Err(reject.into());
+        }
+        let op = Op::Complete(Complete { speaker: None, completions: vec![item] });
+        Ok(v1::CompletePackageResponse { revision: settled(core, op, call).await? })
+    }
 }
 
-settle_by_call!(CompletePackageRequest, CompletePackageResponse, completion, completion, refused_child, |item| {
-    Op::Complete(Complete { speaker: None, completions: vec![item] })
-});
-settle_by_call!(
-    FailPackageRequest,
-    FailPackageResponse,
-    failed,
-    |item, at, problems, _| failed(item, at, problems),
-    |item| Op::Fail(Fail { speaker: None, failed: vec![item] })
-);
-settle_by_call!(
-    ExtendPackageRequest,
-    ExtendPackageResponse,
-    extension,
-    |item, at, problems, _| extension(item, at, problems),
-    |item| Op::Extend(Extend { speaker: None, extensions: vec![item] })
-);
+impl Rpc for v1::FailPackageRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let failed = vec![failed(self.failed.clone().unwrap_or_default(), At::In("failed"), &mut problems)];
+        problems.check()?;
+        Ok(v1::FailPackageResponse { revision: settled(core, Op::Fail(Fail { speaker: None, failed }), call).await? })
+    }
+}
+
+impl Rpc for v1::ExtendPackageRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let mut problems = Problems::default();
+        let extensions =
+            vec![extension(self.extension.clone().unwrap_or_default(), At::In("extension"), &mut problems)];
+        problems.check()?;
+        let op = Op::Extend(Extend { speaker: None, extensions });
+        Ok(v1::ExtendPackageResponse { revision: settled(core, op, call).await? })
+    }
+}
 
 impl Rpc for v1::ReleasePackageRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {

@@ -355,3 +355,19 @@ fn with_slow_commits_a_stream_delays_a_call_by_one_batch() {
     proposer.take().unwrap();
     assert_eq!(proposer.waiting(), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_small_submit_overtakes_another_teams_import() {
+    let ((proposer, _), import, web) = (proposer(), Team::named("import"), Team::named("web"));
+    proposer.open(1);
+    while proposer.ready_for(import, true).now_or_never().is_some() {
+        proposer.send_for(import, Lane::Submit, &submit(400_000), Responder::None);
+    }
+    assert!(proposer.ready_for(web, false).now_or_never().is_some());
+    proposer.send_for(web, Lane::Submit, &submit(1), Responder::None);
+    let small = || proposer.take().map(|(_, group)| group.iter().map(|one| one.framed.len() < 100).collect::<Vec<_>>());
+    proposer.queue.lock().is_congested = true;
+    assert_eq!([small(), small()], [Some(vec![true]), None], "the import waits for the entries in flight");
+    proposer.queue.lock().is_congested = false;
+    assert_eq!(small(), Some(vec![false, false]));
+}

@@ -37,6 +37,7 @@ pub use crate::raft::common::{
     ProposeError, Responder, Sink, Standing, Status,
 };
 use crate::raft::common::{Alarms, Tuning, TypeConfig};
+use crate::raft::proposals::fair_queue::Team;
 use crate::raft::proposals::{Proposer, Reads, Stamper};
 pub use crate::raft::replication::payloads::Unreadable;
 use crate::raft::replication::{DiskSpace, Payloads};
@@ -78,8 +79,18 @@ impl Handle {
 
     /// Proposes a command, and waits up to `deadline` for its outcome. A follower returns `NotLeader` at once.
     pub async fn propose(&self, lane: Lane, command: Command, deadline: Duration) -> Result<Outcome, ProposeError> {
+        self.propose_for(Team::default(), lane, command, deadline).await
+    }
+
+    pub(crate) async fn propose_for(
+        &self,
+        team: Team,
+        lane: Lane,
+        command: Command,
+        deadline: Duration,
+    ) -> Result<Outcome, ProposeError> {
         let (answer, answered) = oneshot::channel();
-        self.send(lane, command, Responder::Oneshot(answer));
+        self.send_for(team, lane, command, Responder::Oneshot(answer));
         match timeout(deadline, answered).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(ProposeError::Unknown { why: "the node stopped" }),
@@ -89,10 +100,14 @@ impl Handle {
 
     /// Proposes a command without waiting. `responder` gets exactly one result, which may be an error.
     pub fn send(&self, lane: Lane, command: Command, responder: Responder) {
+        self.send_for(Team::default(), lane, command, responder);
+    }
+
+    pub(crate) fn send_for(&self, team: Team, lane: Lane, command: Command, responder: Responder) {
         if lane == Lane::Submit && mutant::is(Mutant::DeliverBeforeCommit) {
             self.inner.state.deliver_ahead(&command);
         }
-        self.inner.proposer.send(lane, &command, responder);
+        self.inner.proposer.send_for(team, lane, &command, responder);
     }
 
     /// Whether every member supports groups, unique keys, batches and dependencies. Once true, it stays true.
@@ -113,6 +128,16 @@ impl Handle {
     /// Waits until `lane` has capacity. Streams use this for backpressure.
     pub async fn ready(&self, lane: Lane) {
         self.inner.proposer.ready(lane).await;
+    }
+
+    /// Like [`Self::ready`], for a team's submits.
+    pub(crate) async fn ready_for(&self, team: Team, is_stream: bool) {
+        self.inner.proposer.ready_for(team, is_stream).await;
+    }
+
+    /// The disk space below the ceiling at which accepted work is parked.
+    pub(crate) fn disk_headroom(&self) -> u64 {
+        self.inner.space.headroom()
     }
 
     /// Like [`Self::ready`], for a stream of submits. It lets unary calls go ahead.
@@ -183,6 +208,10 @@ impl Handle {
     /// Whether any queue has a payload schema. Every submit calls this, so it does not lock the state.
     pub fn knows_schemas(&self) -> bool {
         self.inner.state.schemas.load(Ordering::Acquire) > 0
+    }
+
+    pub(crate) fn knows_submit_rates(&self) -> bool {
+        self.inner.state.has_submit_rates.load(Ordering::Acquire)
     }
 
     /// Runs slow work on a blocking thread.

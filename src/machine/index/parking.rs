@@ -1,0 +1,68 @@
+//! The parked packages, and the space that is reserved for those that have returned.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use wharf_base::types::State as Phase;
+
+use crate::index::mark;
+use crate::model::claim::{Bound, Claim, Need, Unit};
+use crate::model::package::Package;
+use crate::model::{QueueNo, Slot};
+
+/// Amounts by scope and unit, whatever the level.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Amounts(BTreeMap<(Arc<str>, Unit), u64>);
+
+impl Amounts {
+    pub fn get(&self, bound: &Bound) -> u64 {
+        self.0.get(&(bound.scope.clone(), bound.unit)).copied().unwrap_or(0)
+    }
+
+    /// Adds or subtracts the needs.
+    pub fn count(&mut self, needs: &[Need], present: bool) {
+        for Need { bound, amount } in needs {
+            let key = (bound.scope.clone(), bound.unit);
+            let before = self.0.remove(&key).unwrap_or(0);
+            let after = if present { before.saturating_add(*amount) } else { before.saturating_sub(*amount) };
+            self.0.extend((after > 0).then_some((key, after)));
+        }
+    }
+}
+
+/// None of its sets is empty.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Parking {
+    /// The parked packages in submit order, by what they wait for.
+    pub waiting: BTreeMap<Bound, BTreeSet<(u64, Slot)>>,
+    /// The READY packages that have a reservation, by queue and kind.
+    pub returned: BTreeMap<(QueueNo, Arc<str>), BTreeSet<Slot>>,
+    pub reserved: Amounts,
+}
+
+impl Parking {
+    /// Adds or removes a package's claim, if it has one.
+    #[inline(always)]
+    pub fn count(&mut self, slot: Slot, package: &Package, present: bool) {
+        if let Some(claim) = package.claim() {
+            self.count_claim(slot, package, claim, present);
+        }
+    }
+
+    #[cold]
+    fn count_claim(&mut self, slot: Slot, package: &Package, claim: &Claim, present: bool) {
+        if let Some(need) = claim.awaited() {
+            return mark_in(&mut self.waiting, need.bound.clone(), (package.seq, slot), present);
+        }
+        self.reserved.count(&claim.needs, present);
+        if package.phase == Phase::Ready {
+            mark_in(&mut self.returned, (package.queue, package.body.kind().clone()), slot, present);
+        }
+    }
+}
+
+fn mark_in<K: Ord, V: Ord>(sets: &mut BTreeMap<K, BTreeSet<V>>, key: K, value: V, present: bool) {
+    let mut set = sets.remove(&key).unwrap_or_default();
+    mark(&mut set, value, present);
+    sets.extend((!set.is_empty()).then_some((key, set)));
+}

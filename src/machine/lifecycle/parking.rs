@@ -1,0 +1,121 @@
+//! Parks a package whose command does not fit, and returns it once the space is reserved (`docs/adr/0038`).
+//!
+//! A worker completes a package with children while its quota is at the ceiling. [`Machine::claim_space`] ends the lease, and
+//! the package is SCHEDULED with a [`Claim`] that records what the command needed. At the end of each log entry,
+//! [`Machine::return_parked`] makes the oldest ones READY while there is space. Their claims now count as used, so the same
+//! command is accepted when the handler has run again.
+
+use std::sync::Arc;
+
+use wharf_base::types::{Cause, State as Phase, Ticks, limits};
+
+use crate::machine::Machine;
+use crate::model::change::LeaseEnd;
+use crate::model::claim::{Bound, Claim, Need, Unit};
+use crate::model::reject::{Reject, Result};
+use crate::model::{NONE, Slot};
+
+impl Machine {
+    /// Checks the needs of a command on a leased package, and uses up its reservation. If one must wait, the package is
+    /// parked. Call it after every other check.
+    pub(crate) fn claim_space(&mut self, slot: Slot, needs: &[Need]) -> Result<()> {
+        let package = self.state.packages.at(slot);
+        if let Some(at) = needs.iter().position(|need| self.must_wait(need, package.reserved(&need.bound))) {
+            return Err(self.park(slot, needs, at));
+        }
+        if needs.iter().any(|need| package.reserved(&need.bound) > 0) {
+            self.set_claim(slot, None);
+        }
+        Ok(())
+    }
+
+    /// Ends a lease without counting an attempt, and returns the refusal for its worker.
+    #[cold]
+    pub(crate) fn park(&mut self, slot: Slot, needs: &[Need], waits_for: usize) -> Reject {
+        // The next run may produce a little more. If it produces much more, each further parking doubles the claim.
+        let rounded = |need: &Need| match need.bound.unit {
+            Unit::Bytes | Unit::Memory | Unit::Disk => {
+                Need { amount: need.amount.checked_next_power_of_two().unwrap_or(need.amount), ..need.clone() }
+            }
+            _ => need.clone(),
+        };
+        let claim = self.shared(Claim { needs: needs.iter().map(rounded).collect(), waits_for: Some(waits_for) });
+        let (lease, session) = (self.lease_ref(slot), self.detach_lease(slot));
+        let current = lease.fence;
+        self.revoke(session, vec![lease], "the package is parked and will run again; see `wharf explain`");
+        self.pending.released_sessions.insert(session);
+        self.transition(slot, LeaseEnd::free(Cause::Released), |package| {
+            (package.phase, package.session, package.ticks) = (Phase::Scheduled, NONE, Ticks(0));
+            package.clear_suspicion();
+            package.extra().claim = Some(claim);
+        });
+        self.expire_if_due(slot);
+        Reject::LeaseLost { current }
+    }
+
+    /// The packages of a backlog mostly have equal claims, and share one allocation.
+    fn shared(&self, claim: Claim) -> Arc<Claim> {
+        let newest = claim.awaited().and_then(|need| self.index.parking.waiting.get(&need.bound)?.last());
+        let known = newest.and_then(|(_, slot)| self.state.packages.at(*slot).claim());
+        known.filter(|known| ***known == claim).cloned().unwrap_or_else(|| claim.into())
+    }
+
+    fn set_claim(&mut self, slot: Slot, claim: Option<Arc<Claim>>) {
+        let package = self.state.packages.at_mut(slot);
+        self.index.parking.count(slot, package, false);
+        package.extra().claim = claim;
+        self.index.parking.count(slot, package, true);
+    }
+
+    /// Takes a bounded number of steps. `Advance` continues with the rest.
+    #[inline]
+    pub(crate) fn return_parked(&mut self) {
+        let parking = &self.index.parking;
+        if parking.waiting.is_empty() && parking.returned.is_empty() {
+            return;
+        }
+        let unserved: Vec<Slot> = self.unserved_reservations().take(limits::MAX_CHANGES_PER_COMMAND).collect();
+        unserved.into_iter().for_each(|slot| self.set_claim(slot, None));
+        self.update_quota_usage();
+        let mut budget = limits::MAX_CHANGES_PER_COMMAND;
+        for bound in self.index.parking.waiting.keys().cloned().collect::<Vec<_>>() {
+            while budget > 0
+                && let Some((slot, claim)) = self.next_to_return(&bound)
+            {
+                let waits_for = claim.needs.iter().position(|need| self.must_wait(need, 0));
+                let claim = self.shared(Claim { waits_for, needs: claim.needs.clone() });
+                match waits_for {
+                    Some(_) => self.set_claim(slot, Some(claim)),
+                    // If it is overdue, the next `Tick` expires it.
+                    None => self.transition(slot, None, |package| {
+                        (package.phase, package.extra().claim) = (Phase::Ready, Some(claim));
+                    }),
+                }
+                budget -= 1;
+            }
+        }
+    }
+
+    /// Whether [`Machine::return_parked`] has anything to do.
+    pub(crate) fn can_return_parked(&self) -> bool {
+        self.unserved_reservations().next().is_some()
+            || self.index.parking.waiting.keys().any(|bound| self.next_to_return(bound).is_some())
+    }
+
+    /// The oldest package that waits for `bound`, if that has space now.
+    fn next_to_return(&self, bound: &Bound) -> Option<(Slot, &Claim)> {
+        let (_, slot) = self.index.parking.waiting.get(bound)?.first()?;
+        let claim = self.state.packages.at(*slot).claim()?;
+        (!self.must_wait(claim.awaited()?, 0)).then_some((*slot, claim))
+    }
+
+    /// The returned packages that no worker can receive. They lose their reservations, which would block the others.
+    fn unserved_reservations(&self) -> impl Iterator<Item = Slot> {
+        let unserved = self.index.parking.returned.iter().filter(|((queue, kind), _)| {
+            let index = self.index.of_queue(*queue);
+            let has_worker = index.sessions > 0 && (index.served_kinds.is_empty() || index.served_kinds.contains(kind));
+            !has_worker || self.state.queues.at(*queue).paused
+        });
+        unserved.flat_map(|(_, slots)| slots.iter().copied())
+    }
+}

@@ -1,0 +1,202 @@
+//! Decides whether accepted work may grow (`docs/adr/0038`).
+//!
+//! Every resource of a quota or of the cluster has three thresholds, which [`Machine::gauge`] defines. New work stops at the
+//! *limit*, accepted work at the *ceiling*, and small steps at the end of a *reserve* above that. A command states what it adds
+//! as a [`Demand`], and is accepted whole if each of those resources is below its threshold. The numbers are part of the machine
+//! version.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::index::quotas::Usage;
+use crate::machine::Machine;
+use crate::machine::quotas::Added;
+use crate::model::claim::{Bound, Level, Need, Unit};
+use crate::model::command::Quota;
+use crate::model::owners::Referrer;
+use crate::model::package::Package;
+use crate::model::reject::{Reject, Result};
+use crate::model::{QueueNo, version};
+
+/// A quota's default ceiling, as a multiple of its `max_bytes`.
+const CEILING_FACTOR: u64 = 4;
+/// A ceiling is this fraction (1/n) of a budget above the limit, and the reserve this fraction above the ceiling.
+const HEADROOM_DIVISOR: u64 = 4;
+const RESERVE_DIVISOR: u64 = 8;
+/// A step, checkpoint or result up to this size may use the reserve.
+const SMALL_BYTES: u64 = 4 << 10;
+
+pub(crate) fn ceiling_bytes(quota: &Quota) -> Option<u64> {
+    quota.ceiling_bytes.or(quota.max_bytes.map(|bytes| bytes.saturating_mul(CEILING_FACTOR)))
+}
+
+/// Without a limit on bytes, new work stops at the ceiling.
+pub(crate) fn limit_bytes(quota: &Quota) -> Option<u64> {
+    quota.max_bytes.or(quota.ceiling_bytes)
+}
+
+/// The threshold for a step, checkpoint or result of this size.
+pub(crate) fn level_for(bytes: u64) -> Level {
+    if bytes <= SMALL_BYTES { Level::Reserve } else { Level::Ceiling }
+}
+
+/// The name of a unit in errors.
+pub(crate) fn unit_name(unit: Unit) -> &'static str {
+    match unit {
+        Unit::Queues => "queues",
+        Unit::Packages => "packages",
+        Unit::Bytes => "bytes",
+        Unit::Memory => "memory",
+        Unit::Ids => "ids",
+        Unit::Disk => "disk",
+        Unit::Route => "route",
+    }
+}
+
+/// What a command adds.
+#[derive(Default)]
+pub(crate) struct Demand {
+    pub cluster: Usage,
+    pub quotas: Added,
+    /// The quotas in which it is new work.
+    pub entered: BTreeSet<usize>,
+}
+
+impl Demand {
+    pub fn add(&mut self, quotas: &[usize], usage: Usage) {
+        self.change(quotas, |total| total.plus(usage));
+    }
+
+    pub fn subtract(&mut self, quotas: &[usize], usage: Usage) {
+        self.change(quotas, |total| total.minus(usage));
+    }
+
+    fn change(&mut self, quotas: &[usize], change: impl Fn(Usage) -> Usage) {
+        self.cluster = change(self.cluster);
+        for at in quotas {
+            let total = self.quotas.entry(*at).or_default();
+            *total = change(*total);
+        }
+    }
+}
+
+/// The usage of a resource, without reservations, and a threshold on it.
+pub(crate) struct Gauge {
+    pub used: u64,
+    pub threshold: u64,
+}
+
+impl Machine {
+    #[inline(always)]
+    pub(crate) fn has_ceilings(&self) -> bool {
+        self.state.has(version::CEILINGS)
+    }
+
+    /// None: there is no such threshold, for example because its quota was deleted.
+    pub(crate) fn gauge(&self, Bound { scope, unit, level }: &Bound) -> Option<Gauge> {
+        let above_limit = |budget: u64| match level {
+            Level::Limit => 0,
+            Level::Ceiling => budget / HEADROOM_DIVISOR,
+            Level::Reserve => budget / HEADROOM_DIVISOR + budget / RESERVE_DIVISOR,
+        };
+        let (total, budget) = match unit {
+            Unit::Ids => (self.index.tombstones, self.dedup_budget()),
+            _ => (self.memory_needed(), self.memory_budget()),
+        };
+        if scope.is_empty() {
+            let threshold = match (unit, level) {
+                (Unit::Memory, Level::Reserve) => self.usable_memory() / 2,
+                (Unit::Memory | Unit::Ids, _) => budget.saturating_add(above_limit(budget)),
+                _ => return None,
+            };
+            return Some(Gauge { used: total, threshold });
+        }
+        let at = self.quota_position(scope)?;
+        let (quota, usage) = (&self.state.quotas[at], self.index.quotas[at].usage);
+        let share = |used: u64| {
+            let left_by_others = budget.saturating_sub(total.saturating_sub(used));
+            (quota.pattern != "*").then_some((used, left_by_others / 2 + above_limit(budget)))
+        };
+        let (used, threshold) = match (unit, level) {
+            (Unit::Queues, _) => (usage.queues, quota.max_queues?),
+            (Unit::Packages, Level::Limit) => (usage.packages, quota.max_packages?),
+            (Unit::Bytes, Level::Limit) => (usage.bytes, limit_bytes(quota)?),
+            (Unit::Bytes, Level::Ceiling) => (usage.bytes, ceiling_bytes(quota)?),
+            (Unit::Bytes, Level::Reserve) => {
+                (usage.bytes, ceiling_bytes(quota)?.saturating_add(budget / RESERVE_DIVISOR))
+            }
+            (Unit::Memory, _) => share(usage.memory)?,
+            (Unit::Ids, _) => share(usage.tombstones)?,
+            (Unit::Packages | Unit::Disk | Unit::Route, _) => return None,
+        };
+        Some(Gauge { used, threshold })
+    }
+
+    /// Whether a need must wait. `own` is the amount that is reserved for its package.
+    pub(crate) fn must_wait(&self, Need { bound, amount }: &Need, own: u64) -> bool {
+        let reserved =
+            || (self.index.parking.reserved.get(bound) + self.pending.promised.get(bound)).saturating_sub(own);
+        match bound.unit {
+            Unit::Route => self.state.owners.is_suspended(Referrer::Route, &bound.scope),
+            // Queues do not drain, so they must fit.
+            Unit::Queues => self.gauge(bound).is_some_and(|gauge| gauge.used + amount > gauge.threshold),
+            Unit::Disk => reserved() >= self.pending.disk_space,
+            _ => *amount > own && self.gauge(bound).is_some_and(|gauge| gauge.used + reserved() >= gauge.threshold),
+        }
+    }
+
+    /// The needs of a command for which `level` applies wherever it is not new work.
+    pub(crate) fn needs(&self, demand: &Demand, level: Level) -> Vec<Need> {
+        let quotas = demand.quotas.iter().map(|(at, usage)| {
+            let level = if demand.entered.contains(at) { Level::Limit } else { level };
+            (Arc::from(&*self.state.quotas[*at].pattern), usage, level)
+        });
+        let scopes = quotas.chain([(Arc::<str>::default(), &demand.cluster, level)]);
+        let needs = scopes.flat_map(|(scope, usage, level)| {
+            [
+                (Unit::Queues, usage.queues, Level::Limit),
+                (Unit::Packages, usage.packages, level),
+                (Unit::Bytes, usage.bytes, level),
+                (Unit::Memory, usage.memory, level),
+                // Each package will leave a tombstone.
+                (Unit::Ids, usage.packages + usage.tombstones, level),
+            ]
+            .into_iter()
+            .filter(|(_, amount, _)| *amount > 0)
+            .map(move |(unit, amount, level)| Need { bound: Bound { scope: scope.clone(), unit, level }, amount })
+        });
+        needs.filter(|need| self.gauge(&need.bound).is_some()).collect()
+    }
+
+    /// The needs of `usage` more in these quotas.
+    pub(crate) fn needs_in(&self, quotas: &[usize], usage: Usage, level: Level) -> Vec<Need> {
+        let mut demand = Demand::default();
+        demand.add(quotas, usage);
+        self.needs(&demand, level)
+    }
+
+    /// The needs of a package that grows.
+    pub(crate) fn growth(&self, package: &Package, bytes: usize, level: Level) -> Vec<Need> {
+        self.needs_in(self.quotas_at(package.queue), Usage::in_memory(bytes), level)
+    }
+
+    /// Whether a queue has reached a threshold on memory.
+    pub(crate) fn lacks_memory(&self, queue: QueueNo, level: Level) -> bool {
+        let needs = self.needs_in(self.quotas_at(queue), Usage { memory: 1, ..Usage::default() }, level);
+        needs.iter().filter_map(|need| self.gauge(&need.bound)).any(|gauge| gauge.used >= gauge.threshold)
+    }
+
+    /// Checks a request that has no lease. The refusal is retryable.
+    pub(crate) fn check_needs(&self, needs: &[Need]) -> Result<()> {
+        let Some(Need { bound, .. }) = needs.iter().find(|need| self.must_wait(need, 0)) else { return Ok(()) };
+        Err(match (&*bound.scope, bound.unit) {
+            ("", Unit::Ids) => Reject::DedupBudget { limit: self.dedup_budget() },
+            ("", _) => self.over_budget(),
+            (quota, unit) => Reject::QuotaExceeded {
+                quota: quota.to_owned(),
+                limit: self.gauge(bound).map_or(0, |gauge| gauge.threshold),
+                unit: unit_name(unit),
+            },
+        })
+    }
+}
