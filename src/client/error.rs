@@ -170,7 +170,10 @@ impl Error {
         if local && caused_by::<tonic::ConnectError>(status) {
             return Self::unreachable(status.message());
         }
-        if local && caused_by::<tonic::TimeoutExpired>(status) {
+        // The node's transport has the same deadline, and reports it as a cancellation if it is first.
+        let expired_at_node =
+            status.code() == Code::Cancelled && status.message() == tonic::TimeoutExpired(()).to_string();
+        if expired_at_node || (local && caused_by::<tonic::TimeoutExpired>(status)) {
             return Self::deadline("timed out waiting for a response");
         }
         let details = status.get_error_details();
@@ -356,6 +359,7 @@ mod tests {
 
         assert!(Error::from_status(&Status::unavailable("from a proxy")).is_unknown());
         assert!(Error::from_status(&Status::cancelled("gone")).is_unknown());
+        assert!(Error::from_status(&Status::cancelled("Timeout expired")).is_timeout());
         assert!(!Error::unreachable("refused").is_unknown());
     }
 

@@ -209,20 +209,27 @@ async fn a_backlog_that_fills_the_disk_is_refused_and_can_be_drained() {
         }
     };
     assert_eq!(refusal.reason(), "DISK_FULL", "{refusal}");
-    // So that the node cannot leave the reserve by purging its log.
-    disk.fill(wharf::types::limits::DISK_RESERVE_BYTES / 2);
+    // So that the node cannot get below the ceiling by purging its log.
+    disk.fill(wharf::types::limits::DISK_RESERVE_BYTES / 3);
+    let has_noticed = async || {
+        (ctx.cluster.status(1).await.ok()?.disk?.free_bytes < wharf::types::limits::DISK_RESERVE_BYTES / 2)
+            .then_some(())
+    };
+    wait::until("the ceiling", SOON, has_noticed).await.unwrap();
     let full = disk.free_bytes();
 
     ctx.queue("next", QueueSettings::default()).await;
     let mut worker = client.call_worker("test", [QUEUE]);
     let lease = worker.lease(1, SOON / 10).await.unwrap().leases.remove(0);
     let with_child = |bytes| Ok(Completion::default().with_child(NewPackage::new("next", vec![0; bytes])));
-    assert_eq!(worker.settle(&lease, with_child(payload(0).len() + 1)).await.unwrap_err().reason(), "DISK_FULL");
-    assert!(sh(&ctx, &format!("wharf explain {QUEUE} 0")).await.ok().contains("refused with DISK_FULL"));
-    worker.settle(&lease, with_child(payload(0).len())).await.expect("it frees as much as it adds");
+    assert_eq!(worker.settle(&lease, with_child(payload(0).len() + 1)).await.unwrap_err().reason(), "LEASE_LOST");
+    assert!(sh(&ctx, &format!("wharf explain {QUEUE} 0")).await.ok().contains("DISK_FULL"));
+    sh(&ctx, &format!("wharf cancel {QUEUE} 0")).await.ok();
+    let lease = worker.lease(1, SOON / 10).await.unwrap().leases.remove(0);
+    worker.settle(&lease, with_child(payload(1).len())).await.expect("it frees as much as it adds");
     assert_eq!(client.purge_packages("next", &[State::Ready], false).await.unwrap(), 1);
 
-    assert_eq!(drain(&ctx, QUEUE, count - 1).await, (1..count).collect());
+    assert_eq!(drain(&ctx, QUEUE, count - 2).await, (2..count).collect());
     let is_freed = async || (ctx.cluster.status(1).await.ok()?.disk?.payload_bytes == 0).then_some(());
     wait::until("payload files to be removed", SOON, is_freed).await.unwrap();
     assert!(disk.free_bytes() > full);

@@ -161,7 +161,7 @@ async fn the_cluster_has_limits() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_logs_a_refused_completion_and_retries_it() {
+async fn a_worker_logs_a_parked_package_and_runs_it_again() {
     let ctx = setup().await;
     let client = &ctx.client;
     // The copies of the result need more memory than the completion frees.
@@ -175,11 +175,12 @@ async fn a_worker_logs_a_refused_completion_and_retries_it() {
 
     let args = ["work", "--queue", QUEUE, "--verbose", "--exec", "seq 1000"];
     let worker = Background::start(&ctx.cluster.addrs(), &args, ctx.cluster.dir().join("work.log"));
-    worker.wait_for_log("MEMORY_BUDGET").await;
+    worker.wait_for_log("parked").await;
+    let explained = wharf(&ctx.cluster.addrs(), &["explain", QUEUE, "stuck"]).await;
+    assert!(explained.ok().contains("--memory-budget-bytes"));
     client.set_cluster(default).await.unwrap();
     worker.wait_for_log(": completed").await;
-    let log = worker.log();
-    assert!(log.contains(&format!("the completion of {QUEUE}/stuck#")) && log.contains("refused; retrying"), "{log}");
+    assert_eq!(client.get_package(QUEUE, "stuck").await.unwrap().attempts, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -146,7 +146,7 @@ async fn a_submit_rate_refuses_only_its_own_team() {
     let ctx = teams().await;
     let quota = ctx.sh_as("admin", "wharf quota set 'a/*' --bytes 1MiB --submit-rate 2/1h -o json").await.json();
     assert_eq!(quota["ceiling_bytes"], 4 << 20);
-    ctx.sh_as("a", "wharf submit a/q x; wharf submit a/q x").await.ok();
+    ctx.sh_as("a", "wharf submit a/q x; wharf submit a/q x --id last; wharf submit a/q x --id last").await.ok();
     refused(&ctx, "a", "submit a/q x", "submit rate").await;
     refused(&ctx, "a", "quota set 'a/*' --submit-rate none", "DENIED").await;
     ctx.sh_as("b", "wharf submit b/q x").await.ok();
@@ -163,7 +163,7 @@ async fn a_subscriber_misses_what_it_cannot_accept_unless_its_route_is_required(
     for team in ["a", "b"] {
         ctx.sh_as(team, &format!("wharf route create {team}/news --glob 'news.>' --queue {team}/q")).await.ok();
     }
-    ctx.sh_as("a", r#"echo '{"type": "object"}' > schema.json; wharf queue update a/q --schema schema.json"#)
+    ctx.sh_as("a", r#"echo '{"type": "object"}' > schema.json; wharf queue update a/q --payload-schema schema.json"#)
         .await
         .ok();
     ctx.sh_as("press", "wharf publish news.one 1").await.ok();

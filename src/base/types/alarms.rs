@@ -2,6 +2,7 @@
 
 /// The name of every alarm.
 pub const NAMES: &[&str] = &[
+    "CEILING_REACHED",
     "CERTIFICATE_EXPIRING",
     "CLOCK_JUMP",
     "CLOCK_SKEW",
@@ -59,7 +60,7 @@ pub fn remedy(name: &str) -> &'static str {
         "SUBSCRIBER_MISSED" => {
             "find the route with `wharf route list`; drain its queue, or check its limits, seal and schema"
         }
-        "WORK_PARKED" => {
+        "CEILING_REACHED" | "WORK_PARKED" => {
             "drain or purge the queue that holds the space, or raise the ceiling; see `wharf quota list` and `wharf explain`"
         }
         _ => "see docs/reference/alarms.md of the node's release",

@@ -165,7 +165,7 @@ impl QuotaCommand {
                     ceiling,
                     submit_rate,
                 };
-                limits.check().map_err(|problem| Failure::new(Exit::Usage, format!("--ceiling: {problem}")))?;
+                limits.check().map_err(|problem| Failure::new(Exit::Usage, problem))?;
                 limits.set(client, &pattern).await?;
                 let shown = Printed::from(find(&pattern).await?.ok_or_else(|| missing(&pattern))?);
                 output::one(output.output, &shown)?;

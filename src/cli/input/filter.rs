@@ -33,7 +33,7 @@ pub struct FilterFlags {
     /// Only packages in the backoff after a failed attempt.
     #[arg(long)]
     retrying: bool,
-    /// Only packages that their handler has suspended.
+    /// Only packages that their handler has suspended, or that are parked.
     #[arg(long)]
     suspended: bool,
     /// Only packages of this kind.

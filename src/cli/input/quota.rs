@@ -86,7 +86,14 @@ impl Limits {
         Self { ceiling, submit_rate: declared.submit_rate.map(|_| self.submit_rate.unwrap_or_default()), ..self }
     }
 
+    /// Finds what the cluster would refuse only after the limits have been set.
     pub fn check(&self) -> Result<(), String> {
+        if Rate::limit(self.submit_rate, None)
+            .and_then(|rate| rate.period)
+            .is_some_and(|period| period.seconds > 365 * 86_400)
+        {
+            return Err("the period of the submit rate must be at most 365 days".to_owned());
+        }
         match self.ceiling.flatten().zip(self.bytes).filter(|(ceiling, bytes)| ceiling < bytes) {
             Some((ceiling, bytes)) => {
                 Err(format!("the ceiling of {ceiling} bytes is below the limit of {bytes} bytes"))

@@ -61,7 +61,7 @@ impl Machine {
             Some(_) => Ok(None),
             None => {
                 let name = QueueName::parse(WEBHOOKS).expect("the constant is a valid queue name");
-                Ok(Some((name, webhook_settings())))
+                Ok(Some((name, webhook_settings(self.state.version))))
             }
         }
     }

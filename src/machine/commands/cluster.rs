@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use crate::index::Timer;
 use crate::machine::{Machine, Meta};
+use crate::model::alert::{CALLS_PER_WEBHOOK, WEBHOOKS};
 use crate::model::command::{LeaderStarted, RaiseVersion, Reply, SetCluster};
 use crate::model::reject::Result;
+use crate::model::settings::Settings;
 use crate::model::version;
 
 impl Machine {
@@ -33,6 +35,10 @@ impl Machine {
     pub(crate) fn on_raise_version(&mut self, op: &RaiseVersion) -> Result<Reply> {
         if !self.has_ceilings() && op.version >= version::CEILINGS {
             self.replace_margins();
+            if let Some(queue) = self.index.queue(WEBHOOKS) {
+                let settings = self.state.queues.at(queue).settings.clone();
+                self.set_settings(queue, Settings { group_concurrency: CALLS_PER_WEBHOOK, ..settings });
+            }
         }
         self.state.version = self.state.version.max(op.version);
         self.index.resubscribed.extend(self.index.queue_by_name.values());

@@ -308,7 +308,9 @@ impl Machine {
         }
         for (name, stored) in plan.routes.into_iter().filter(|_| !mutant::is(Mutant::ApplyInPart)) {
             if self.state.routes.get(&name).is_none_or(|route| route.stored != stored) {
-                let policy = self.state.routes.get(&name).map(|route| route.policy);
+                // Only an administrator can make a route required for other subjects.
+                let keeps_policy = |old: &Route| old.pattern == stored.pattern || self.pending.publisher.is_none();
+                let policy = self.state.routes.get(&name).filter(|old| keeps_policy(&old.stored)).map(|old| old.policy);
                 self.remove_route(&name);
                 self.insert_route(name, stored, policy);
             }

@@ -6,23 +6,23 @@ use std::sync::Arc;
 use wharf_base::types::State as Phase;
 
 use crate::index::mark;
-use crate::model::claim::{Bound, Claim, Need, Unit};
+use crate::model::claim::{Bound, Claim, Level, Need};
 use crate::model::package::Package;
 use crate::model::{QueueNo, Slot};
 
-/// Amounts by scope and unit, whatever the level.
+/// Amounts by bound, whatever its level.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Amounts(BTreeMap<(Arc<str>, Unit), u64>);
+pub struct Amounts(BTreeMap<Bound, u64>);
 
 impl Amounts {
     pub fn get(&self, bound: &Bound) -> u64 {
-        self.0.get(&(bound.scope.clone(), bound.unit)).copied().unwrap_or(0)
+        self.0.get(&Bound { level: Level::Ceiling, ..bound.clone() }).copied().unwrap_or(0)
     }
 
     /// Adds or subtracts the needs.
     pub fn count(&mut self, needs: &[Need], present: bool) {
         for Need { bound, amount } in needs {
-            let key = (bound.scope.clone(), bound.unit);
+            let key = Bound { level: Level::Ceiling, ..bound.clone() };
             let before = self.0.remove(&key).unwrap_or(0);
             let after = if present { before.saturating_add(*amount) } else { before.saturating_sub(*amount) };
             self.0.extend((after > 0).then_some((key, after)));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use wharf_base::types::{State as Phase, limits};
+use wharf_base::types::{QueueName, State as Phase, limits};
 
 use crate::index::quotas::Usage;
 use crate::lifecycle::capacity::Plan;
@@ -26,7 +26,8 @@ impl Machine {
     /// The children in `plan` are new work in the quotas that their parent is not in.
     fn demand_of_children(&self, parent: &Package, plan: &Plan<'_>) -> Demand {
         let own = self.quotas_at(parent.queue);
-        let entered = plan.quotas.keys().copied().filter(|at| !own.contains(at)).collect();
+        let sender = QueueName::namespace_of(parent.body.queue().as_str());
+        let entered = plan.quotas.keys().filter(|at| !own.contains(at)).map(|at| (*at, sender.into())).collect();
         Demand { cluster: plan.total(), quotas: plan.quotas.clone(), entered }
     }
 
@@ -64,10 +65,12 @@ impl Machine {
         demand.subtract(self.quotas_at(parent.queue), freed);
 
         let mut needs = self.needs(&demand, level);
-        needs.extend(forwarding.awaited_route.iter().map(|route| Need {
-            bound: Bound { scope: route.as_str().into(), unit: Unit::Route, level: Level::Limit },
-            amount: 1,
-        }));
+        needs.extend(
+            forwarding
+                .awaited_route
+                .iter()
+                .map(|route| Need { bound: Bound::new(route.as_str(), Unit::Route, Level::Limit), amount: 1 }),
+        );
         self.claim_space(slot, &needs)?;
         let inputs = self.needs(&inputs, level);
         self.pending.promised.count(&inputs, true);
@@ -116,10 +119,14 @@ impl Machine {
         }
     }
 
-    /// An awaited signal lets a package finish, so it may use the reserve.
+    /// An awaited signal lets a package finish, so it may use the reserve. Small steps can fill that, so a small
+    /// one only has to fit the nodes.
     pub(crate) fn check_signal(&self, package: &Package, bytes: usize, is_awaited: bool) -> Result<()> {
         if !self.has_ceilings() {
             return self.check_signal_margin(package, bytes, is_awaited);
+        }
+        if is_awaited && level_for(bytes as u64) == Level::Reserve && self.memory_needed() <= self.usable_memory() {
+            return Ok(());
         }
         self.check_needs(&self.growth(package, bytes, if is_awaited { Level::Reserve } else { Level::Ceiling }))
     }

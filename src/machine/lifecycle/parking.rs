@@ -16,15 +16,20 @@ use crate::model::reject::{Reject, Result};
 use crate::model::{NONE, Slot};
 
 impl Machine {
-    /// Checks the needs of a command on a leased package, and uses up its reservation. If one must wait, the package is
+    /// Checks the needs of a command on a leased package, and deducts them from its reservation. If one must wait, the package is
     /// parked. Call it after every other check.
     pub(crate) fn claim_space(&mut self, slot: Slot, needs: &[Need]) -> Result<()> {
         let package = self.state.packages.at(slot);
         if let Some(at) = needs.iter().position(|need| self.must_wait(need, package.reserved(&need.bound))) {
             return Err(self.park(slot, needs, at));
         }
-        if needs.iter().any(|need| package.reserved(&need.bound) > 0) {
-            self.set_claim(slot, None);
+        if let Some(claim) = package.claim() {
+            let rest = claim.needs.iter().map(|Need { bound, amount }| {
+                let used = needs.iter().find(|need| need.bound == *bound).map_or(0, |need| need.amount);
+                Need { bound: bound.clone(), amount: amount.saturating_sub(used) }
+            });
+            let rest = Claim { needs: rest.collect(), waits_for: None };
+            self.set_claim(slot, Some(rest.into()));
         }
         Ok(())
     }
@@ -32,14 +37,22 @@ impl Machine {
     /// Ends a lease without counting an attempt, and returns the refusal for its worker.
     #[cold]
     pub(crate) fn park(&mut self, slot: Slot, needs: &[Need], waits_for: usize) -> Reject {
-        // The next run may produce a little more. If it produces much more, each further parking doubles the claim.
-        let rounded = |need: &Need| match need.bound.unit {
-            Unit::Bytes | Unit::Memory | Unit::Disk => {
-                Need { amount: need.amount.checked_next_power_of_two().unwrap_or(need.amount), ..need.clone() }
-            }
-            _ => need.clone(),
+        // The next run may need more. A claim includes the package's steps and reservation so far, so each parking doubles it.
+        let (package, awaited) = (self.state.packages.at(slot), &needs[waits_for].bound);
+        let steps = package.run().map_or(0, |run| run.bytes() as u64);
+        let claimed = |Need { bound, amount }: &Need| {
+            let amount = match bound.unit {
+                Unit::Bytes | Unit::Memory | Unit::Disk => {
+                    (amount + steps + package.reserved(bound)).next_power_of_two()
+                }
+                // Queues are not reserved, and others may create them meanwhile.
+                Unit::Queues if bound != awaited => return None,
+                _ => *amount,
+            };
+            Some(Need { bound: bound.clone(), amount })
         };
-        let claim = self.shared(Claim { needs: needs.iter().map(rounded).collect(), waits_for: Some(waits_for) });
+        let needs: Box<[Need]> = needs.iter().filter_map(claimed).collect();
+        let claim = self.shared(Claim { waits_for: needs.iter().position(|need| need.bound == *awaited), needs });
         let (lease, session) = (self.lease_ref(slot), self.detach_lease(slot));
         let current = lease.fence;
         self.revoke(session, vec![lease], "the package is parked and will run again; see `wharf explain`");

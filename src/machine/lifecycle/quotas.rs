@@ -18,7 +18,7 @@ use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, Slot, version};
 
-/// A result is kept this long for its caller, unless memory runs out. Part of the machine version.
+/// A result is kept this long for its caller, up to [`Machine::max_unread_bytes`]. Part of the machine version.
 pub(super) const RESULT_GRACE_MS: u64 = 5_000;
 /// Results can use this fraction of a quota that waiting packages fill. Part of the machine version.
 const RESULTS_DIVISOR: u64 = 8;
@@ -185,13 +185,10 @@ impl Machine {
         });
         exceeded
             .map(|(limit, _)| {
-                let now = self.state.ticks.0;
-                match self.has_ceilings() {
-                    // Only a lack of memory shortens the grace period; see `retention`.
-                    true => now.checked_sub(RESULT_GRACE_MS).map(Ticks),
-                    false => {
-                        Some(Ticks(now.saturating_sub(if used.finished_bytes > limit { 0 } else { RESULT_GRACE_MS })))
-                    }
+                let unread = if self.has_ceilings() { self.max_unread_bytes() } else { limit };
+                match self.state.ticks.0.checked_sub(if used.finished_bytes > unread { 0 } else { RESULT_GRACE_MS }) {
+                    None if self.has_ceilings() => None,
+                    cutoff => Some(Ticks(cutoff.unwrap_or(0))),
                 }
             })
             .max()?

@@ -124,7 +124,7 @@ impl Machine {
                 && if spares_unread {
                     !self.may_be_unread(slot)
                 } else {
-                    self.index.finished_bytes > budget / UNREAD_DIVISOR
+                    self.index.finished_bytes > self.max_unread_bytes()
                 }
             {
                 self.remove(slot, true);
@@ -132,6 +132,10 @@ impl Machine {
                 left -= 1;
             }
         }
+    }
+
+    pub(super) fn max_unread_bytes(&self) -> u64 {
+        self.memory_budget() / UNREAD_DIVISOR
     }
 
     fn may_be_unread(&self, slot: Slot) -> bool {

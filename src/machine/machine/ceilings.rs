@@ -5,7 +5,7 @@
 //! as a [`Demand`], and is accepted whole if each of those resources is below its threshold. The numbers are part of the machine
 //! version.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::index::quotas::Usage;
@@ -58,8 +58,8 @@ pub(crate) fn unit_name(unit: Unit) -> &'static str {
 pub(crate) struct Demand {
     pub cluster: Usage,
     pub quotas: Added,
-    /// The quotas in which it is new work.
-    pub entered: BTreeSet<usize>,
+    /// The quotas in which it is new work, with [`Bound::sender`].
+    pub entered: BTreeMap<usize, Arc<str>>,
 }
 
 impl Demand {
@@ -93,7 +93,7 @@ impl Machine {
     }
 
     /// None: there is no such threshold, for example because its quota was deleted.
-    pub(crate) fn gauge(&self, Bound { scope, unit, level }: &Bound) -> Option<Gauge> {
+    pub(crate) fn gauge(&self, Bound { scope, unit, level, sender: _ }: &Bound) -> Option<Gauge> {
         let above_limit = |budget: u64| match level {
             Level::Limit => 0,
             Level::Ceiling => budget / HEADROOM_DIVISOR,
@@ -145,14 +145,14 @@ impl Machine {
         }
     }
 
-    /// The needs of a command for which `level` applies wherever it is not new work.
+    /// The needs of a command at `level`, and also at the limits of the quotas in which it is new work.
     pub(crate) fn needs(&self, demand: &Demand, level: Level) -> Vec<Need> {
-        let quotas = demand.quotas.iter().map(|(at, usage)| {
-            let level = if demand.entered.contains(at) { Level::Limit } else { level };
-            (Arc::from(&*self.state.quotas[*at].pattern), usage, level)
-        });
-        let scopes = quotas.chain([(Arc::<str>::default(), &demand.cluster, level)]);
-        let needs = scopes.flat_map(|(scope, usage, level)| {
+        let pattern = |at: &usize| Arc::<str>::from(&*self.state.quotas[*at].pattern);
+        let entered =
+            demand.entered.iter().map(|(at, sender)| (pattern(at), &demand.quotas[at], Level::Limit, Some(sender)));
+        let quotas = demand.quotas.iter().map(|(at, usage)| (pattern(at), usage, level, None));
+        let scopes = entered.chain(quotas).chain([(Arc::default(), &demand.cluster, level, None)]);
+        let needs = scopes.flat_map(|(scope, usage, level, sender)| {
             [
                 (Unit::Queues, usage.queues, Level::Limit),
                 (Unit::Packages, usage.packages, level),
@@ -163,7 +163,10 @@ impl Machine {
             ]
             .into_iter()
             .filter(|(_, amount, _)| *amount > 0)
-            .map(move |(unit, amount, level)| Need { bound: Bound { scope: scope.clone(), unit, level }, amount })
+            .map(move |(unit, amount, level)| Need {
+                bound: Bound { scope: scope.clone(), unit, level, sender: sender.cloned() },
+                amount,
+            })
         });
         needs.filter(|need| self.gauge(&need.bound).is_some()).collect()
     }

@@ -51,8 +51,7 @@ impl Machine {
                 ..Usage::default()
             };
             let exhausted = self.exceeded_limit(at, average).map(|(unit, _)| unit);
-            let memory_ceiling =
-                |scope: &str| self.gauge(&Bound { scope: scope.into(), unit: Unit::Memory, level: Level::Ceiling });
+            let memory_ceiling = |scope: &str| self.gauge(&Bound::new(scope, Unit::Memory, Level::Ceiling));
             let waiting = self.index.parking.waiting.iter();
             let waiting = waiting.filter(|(bound, _)| *bound.scope == *quota.pattern && bound.unit != Unit::Route);
             QuotaView {

@@ -143,8 +143,9 @@ pub(crate) const EVENT: &str = "wharf.event";
 pub const NOTIFIER: &str = "wharf-notifier";
 
 /// The webhook queue retries a call for about a day. Part of the machine version.
-pub(crate) fn webhook_settings() -> Settings {
+pub(crate) fn webhook_settings(version: u32) -> Settings {
     Settings {
+        group_concurrency: if version >= crate::model::version::OWNER_PAYS { CALLS_PER_WEBHOOK } else { 1 },
         lease_ms: limits::WEBHOOK_LEASE_MS,
         max_attempts: limits::WEBHOOK_ATTEMPTS,
         max_packages: limits::WEBHOOKS_WAITING,
@@ -152,6 +153,9 @@ pub(crate) fn webhook_settings() -> Settings {
         ..Settings::default()
     }
 }
+
+/// With 1, a call that keeps failing would block the later ones. Part of the machine version.
+pub(crate) const CALLS_PER_WEBHOOK: u32 = 2;
 
 /// The count and the latest of each group of similar events in a log entry.
 pub(crate) type Tallies = BTreeMap<(Event, String, String), (u64, EventDetail)>;

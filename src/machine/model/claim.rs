@@ -16,23 +16,30 @@ pub struct Bound {
     pub scope: Arc<str>,
     pub unit: Unit,
     pub level: Level,
+    /// For children that enter another quota, their parent's namespace. Each namespace waits and reserves on its own, so that one
+    /// team's slow worker does not hold back another team's calls.
+    pub sender: Option<Arc<str>>,
 }
 
 impl Bound {
+    pub fn new(scope: impl Into<Arc<str>>, unit: Unit, level: Level) -> Self {
+        Self { scope: scope.into(), unit, level, sender: None }
+    }
+
     pub fn disk() -> Self {
-        Self { scope: Arc::default(), unit: Unit::Disk, level: Level::Ceiling }
+        Self::new(Arc::default(), Unit::Disk, Level::Ceiling)
     }
 }
 
 /// What a command adds to a resource, and the threshold that applies to it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Need {
     pub bound: Bound,
     pub amount: u64,
 }
 
 /// The needs of the command that parked a package.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Claim {
     pub needs: Box<[Need]>,
     /// The position of the need that the package waits for. None: it has returned, and all needs are reserved.
@@ -45,7 +52,8 @@ impl Claim {
     }
 
     pub fn to_stored(&self) -> SnapshotClaim {
-        let stored = |Need { bound: Bound { scope, unit, level }, amount }: &Need| StoredNeed {
+        let stored = |Need { bound: Bound { scope, unit, level, sender }, amount }: &Need| StoredNeed {
+            sender: sender.as_deref().map(str::to_owned),
             scope: scope.to_string(),
             unit: (*unit).into(),
             level: (*level).into(),
@@ -56,8 +64,13 @@ impl Claim {
 
     /// None: the record is invalid.
     pub fn from_stored(SnapshotClaim { needs, waits_for }: SnapshotClaim) -> Option<Self> {
-        let need = |StoredNeed { scope, unit, level, amount }| {
-            let bound = Bound { scope: scope.into(), unit: unit.try_into().ok()?, level: level.try_into().ok()? };
+        let need = |StoredNeed { scope, unit, level, amount, sender }| {
+            let bound = Bound {
+                scope: scope.into(),
+                unit: unit.try_into().ok()?,
+                level: level.try_into().ok()?,
+                sender: sender.map(Into::into),
+            };
             Some(Need { bound, amount })
         };
         let needs = needs.into_iter().map(need).collect::<Option<_>>()?;

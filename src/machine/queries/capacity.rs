@@ -23,6 +23,8 @@ pub struct Shortage {
     pub is_limit: bool,
     /// 0 for a disk or a route.
     pub threshold: u64,
+    /// The threshold is reached only with the space that is reserved for returned packages.
+    pub is_reserved: bool,
     pub parked: u64,
     /// The queue that uses the most of it.
     pub largest_queue: Option<QueueName>,
@@ -31,6 +33,18 @@ pub struct Shortage {
 impl Machine {
     pub fn shortages(&self) -> impl ExactSizeIterator<Item = Shortage> {
         self.index.parking.waiting.keys().map(|bound| self.shortage(bound))
+    }
+
+    /// The ceilings that are reached although no package is parked there. They refuse requests that have no lease.
+    pub fn reached_ceilings(&self) -> impl Iterator<Item = Shortage> {
+        let scopes = self.state.quotas.iter().map(|quota| &*quota.pattern).chain([""]).filter(|_| self.has_ceilings());
+        scopes
+            .flat_map(|scope| {
+                [Unit::Bytes, Unit::Memory, Unit::Ids].map(|unit| Bound::new(scope, unit, Level::Ceiling))
+            })
+            .filter(|bound| self.gauge(bound).is_some_and(|gauge| gauge.used >= gauge.threshold.max(1)))
+            .filter(|bound| !self.index.parking.waiting.contains_key(bound))
+            .map(|bound| self.shortage(&bound))
     }
 
     /// What a package waits for, if it is parked.
@@ -69,6 +83,8 @@ impl Machine {
             unit: unit_name(bound.unit),
             is_limit: bound.level == Level::Limit,
             threshold: self.gauge(&named).map_or(0, |gauge| gauge.threshold),
+            is_reserved: bound.unit != Unit::Queues
+                && self.gauge(bound).is_some_and(|gauge| gauge.used < gauge.threshold),
             parked: self.index.parking.waiting.get(bound).map_or(0, |packages| packages.len() as u64),
             largest_queue: used.filter(|(used, _)| *used > 0).max().map(|(_, name)| name.clone()),
         }
@@ -91,6 +107,11 @@ impl Machine {
 
     pub fn has_submit_rates(&self) -> bool {
         self.state.quotas.iter().any(|quota| quota.submit_rate.is_some())
+    }
+
+    /// Whether a submit with this id would be a duplicate or a conflict.
+    pub fn knows_id(&self, queue: &str, id: &str) -> bool {
+        self.index.queue(queue).is_some_and(|queue| self.content_hash_of(queue, &id.into()).is_some())
     }
 
     /// The patterns and submit rates of a queue's quotas. The leader enforces them.

@@ -1,6 +1,6 @@
 //! Reads the state back from the records of a snapshot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufReader, Read};
 use std::mem::take;
 use std::ops::Range;
@@ -131,6 +131,7 @@ pub fn read_state(
         }
         Some(_) => Err(broken("an invalid payload location")),
     };
+    let mut claims = BTreeSet::new();
     for records in 1u64.. {
         let bytes = read_record(from, &mut buffer)?;
         // There are millions of packages, so they reuse one message.
@@ -142,6 +143,7 @@ pub fn read_state(
                 &queues,
                 &mut profiles,
                 &mut results,
+                &mut claims,
             )?));
             continue;
         }
@@ -163,6 +165,7 @@ pub fn read_state(
                     &queues,
                     &mut profiles,
                     &mut results,
+                    &mut claims,
                 )?));
             }
             Record::Tombstones(tombstones) => {
@@ -300,6 +303,7 @@ fn load_package(
     queues: &[Slot<Queue>],
     profiles: &mut Profiles,
     results: &mut scheduling::Results,
+    claims: &mut BTreeSet<Arc<Claim>>,
 ) -> Result<Package, Broken> {
     let Some(Slot::Used(queue)) = queues.get(stored.queue as usize) else {
         return Err(broken("a package of a queue that is not there"));
@@ -328,7 +332,7 @@ fn load_package(
         changed: Revision(if stored.revision == stored.create_revision { 0 } else { stored.revision }),
         finish_seq: stored.rare.as_ref().map_or(0, |extra| extra.finish_seq),
         turn: stored.rare.as_ref().map_or(0, |extra| extra.turn),
-        extra: stored.rare.take().map(|extra| load_extra(extra, results)).transpose()?.map(Extra::into_shared),
+        extra: stored.rare.take().map(|extra| load_extra(extra, results, claims)).transpose()?.map(Extra::into_shared),
     };
     Ok(Package {
         body,
@@ -376,7 +380,11 @@ fn load_name(text: &str) -> Result<Option<QueueName>, Broken> {
     (!text.is_empty()).then(|| QueueName::parse(text)).transpose().map_err(broken)
 }
 
-fn load_extra(stored: SnapshotRare, results: &mut scheduling::Results) -> Result<Extra, Broken> {
+fn load_extra(
+    stored: SnapshotRare,
+    results: &mut scheduling::Results,
+    claims: &mut BTreeSet<Arc<Claim>>,
+) -> Result<Extra, Broken> {
     let failure = stored.failure.map(|failure| {
         let cause = Cause::from_number(failure.cause).ok_or_else(|| broken("an unknown cause"))?;
         Ok(Arc::new(FailureView {
@@ -396,8 +404,10 @@ fn load_extra(stored: SnapshotRare, results: &mut scheduling::Results) -> Result
         inputs: scheduling::load_inputs(stored.inputs, results)?,
     };
     let claim = stored.claim.map(|claim| Claim::from_stored(*claim).ok_or_else(|| broken("an invalid claim")));
+    let claim = claim.transpose()?.map(|claim| claims.get(&claim).cloned().unwrap_or_else(|| claim.into()));
+    claims.extend(claim.clone());
     Ok(Extra {
-        claim: claim.transpose()?.map(Arc::new),
+        claim,
         carried: (carried != Carried::default()).then(|| Arc::new(carried)),
         result_evicted: stored.result_evicted,
         renewals: stored.renewals.try_into().map_err(broken)?,

@@ -50,11 +50,12 @@ impl Shares {
     fn oldest_of_largest(&mut self, kv: &dyn Kv) -> Result<Vec<Entry>, Error> {
         let mut found = Vec::new();
         self.0.retain(|_, share| share.rows > 0);
+        let total: usize = self.0.values().map(|share| share.rows).sum();
         let Some((namespace, share)) = self.0.iter_mut().max_by_key(|(_, share)| share.rows) else { return Ok(found) };
         let mut bounds = Bounds::by_age();
         bounds.from = share.start.take().unwrap_or(bounds.from);
-        // After half of its rows, another namespace may be the largest.
-        let wanted = share.rows.div_ceil(2).min(limits::HISTORY_TRIM_ROWS);
+        // It keeps half of its rows, or as many as the others have. Then another may be the largest.
+        let wanted = (share.rows - (share.rows / 2).min(total - share.rows)).min(limits::HISTORY_TRIM_ROWS);
         kv.scan(&bounds, false, &mut |index, key| {
             found.extend((Key::namespace(key) == namespace).then(|| (index.to_vec(), key.to_vec())));
             found.len() < wanted

@@ -61,6 +61,9 @@ pub fn describe(invariant: &str) -> Option<&'static str> {
         scheduling::AWAITED_CHILDREN => "Cancelling a suspended package leaves none of its children unfinished.",
         scheduling::SELECTION => "An action at the revision of a count changes exactly the counted packages.",
         scheduling::QUEUE_KINDS => "A session receives from each queue exactly the kinds that it named for it.",
+        scheduling::CEILING => {
+            "A pipeline exceeds its quota's ceiling by at most one command. It ends, or raises the alarm and ends once the ceiling is raised."
+        }
         _ => return None,
     })
 }

@@ -20,7 +20,8 @@ const UNATTENDED: Duration = Duration::from_secs(60);
 const MAX_QUEUES_SHOWN: usize = 10;
 
 /// For each alarm: its check and its level.
-const ALARMS: [(&str, &str, Level); 21] = [
+const ALARMS: [(&str, &str, Level); 22] = [
+    ("CEILING_REACHED", "alarms", Level::Warning),
     ("CERTIFICATE_EXPIRING", "certificates", Level::Failure),
     ("CLOCK_JUMP", "clocks", Level::Warning),
     ("CLOCK_SKEW", "clocks", Level::Failure),

@@ -39,37 +39,30 @@ impl Bucket {
 pub struct SubmitRates(Mutex<BTreeMap<String, Bucket>>);
 
 impl SubmitRates {
-    /// Counts a request. The error has the number of leading packages that are accepted, and the refusal of the others. An
-    /// atomic request is accepted whole if each of its buckets has a token.
-    pub fn take(&self, packages: &[Limits<'_>], atomic: bool) -> Result<(), (usize, Reject)> {
-        let (mut buckets, now) = (self.0.lock(), Instant::now());
+    /// Takes a token for each of `limits`, if each of their buckets has at least one. `waiting` is the number of packages that
+    /// the caller still wants to submit.
+    pub fn take(&self, limits: &Limits<'_>, waiting: usize, now: Instant) -> Result<(), Reject> {
+        let mut buckets = self.0.lock();
         // Only deleted quotas can have made it this large.
         if buckets.len() > 2 * MAX_QUOTAS {
             buckets.clear();
         }
-        for (accepted, group) in packages.chunks(if atomic { usize::MAX } else { 1 }).enumerate() {
-            for (quota, limit) in group.iter().flatten() {
-                let full = || Bucket { limit: *limit, tokens: f64::INFINITY, filled_at: now };
-                let bucket = buckets.entry((*quota).to_owned()).or_insert_with(full);
-                if bucket.limit != *limit {
-                    *bucket = full();
-                }
-                bucket.refill(now);
-                if bucket.tokens < 1.0 {
-                    // A bulk submit returns when a good part of it fits, but before tokens are wasted.
-                    let wanted = ((packages.len() - accepted) as f64)
-                        .min(bucket.capacity().min(bucket.per_second()) / 2.0)
-                        .max(1.0);
-                    let delay_ms = ((wanted - bucket.tokens) / bucket.per_second() * 1e3).ceil() as u64;
-                    return Err((
-                        accepted,
-                        Reject::QuotaExceeded { quota: (*quota).to_owned(), limit: delay_ms, unit: "rate" },
-                    ));
-                }
+        for (quota, limit) in limits {
+            let full = || Bucket { limit: *limit, tokens: f64::INFINITY, filled_at: now };
+            let bucket = buckets.entry((*quota).to_owned()).or_insert_with(full);
+            if bucket.limit != *limit {
+                *bucket = full();
             }
-            for (quota, _) in group.iter().flatten() {
-                buckets.get_mut(*quota).into_iter().for_each(|bucket| bucket.tokens -= 1.0);
+            bucket.refill(now.max(bucket.filled_at));
+            if bucket.tokens < 1.0 {
+                // A bulk submit returns when a good part of it fits, but before tokens are wasted.
+                let wanted = (waiting as f64).min(bucket.capacity().min(bucket.per_second()) / 2.0).max(1.0);
+                let limit = ((wanted - bucket.tokens) / bucket.per_second() * 1e3).ceil() as u64;
+                return Err(Reject::QuotaExceeded { quota: (*quota).to_owned(), limit, unit: "rate" });
             }
+        }
+        for (quota, _) in limits {
+            buckets.get_mut(*quota).into_iter().for_each(|bucket| bucket.tokens -= 1.0);
         }
         Ok(())
     }
@@ -81,21 +74,24 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_follows_the_delays_gets_the_rate() {
-        for (atomic, size) in [(false, 1), (false, 1000), (true, 250)] {
+        for (size, waiting) in [(1, 1), (1, 1000), (250, 1)] {
             let (rates, began, mut sent) = (SubmitRates::default(), Instant::now(), 0);
-            let request = vec![vec![("a/*", RateLimit { count: 100, period_ms: 1000, burst: 0 })]; size];
+            let request = vec![("a/*", RateLimit { count: 100, period_ms: 1000, burst: 0 }); size];
             while began.elapsed() < Duration::from_secs(60) {
-                match rates.take(&request, atomic) {
+                match rates.take(&request, waiting, Instant::now()) {
                     Ok(()) => sent += size,
-                    Err((accepted, Reject::QuotaExceeded { limit, .. })) => {
-                        sent += accepted;
+                    Err(Reject::QuotaExceeded { limit, .. }) => {
                         tokio::time::sleep(Duration::from_millis(limit)).await;
                     }
                     Err(other) => panic!("{other:?}"),
                 }
             }
             assert!((6_000..=6_350).contains(&sent), "{sent} in requests of {size}");
-            assert_eq!(rates.take(&[Limits::new()], false), Ok(()), "another quota is not affected");
+            assert_eq!(
+                rates.take(&vec![("b/*", request[0].1)], 1, Instant::now()),
+                Ok(()),
+                "another quota is not affected"
+            );
         }
     }
 }

@@ -6,7 +6,7 @@ use tonic::Code;
 use tonic_types::StatusExt;
 use wharf_base::proto::codec::Raw;
 use wharf_base::types::{QueueName, limits};
-use wharf_machine::command::{Command, Op, Submit, Tick};
+use wharf_machine::command::{Command, Op, RaiseVersion, Submit, Tick};
 
 use super::forwarding::three;
 use super::*;
@@ -265,7 +265,8 @@ async fn continuations_use_the_reserve_of_a_full_disk_but_do_not_exhaust_it() {
 async fn a_completion_that_grows_is_parked_at_the_ceiling_of_the_disk() {
     let mut node = with_queue().await;
     node.create("next", v1::QueueSettings::default()).await.unwrap();
-    eventually("the current version", async || node.raft.has_version(wharf_machine::version::CEILINGS)).await;
+    let op = Some(Op::RaiseVersion(RaiseVersion { version: wharf_machine::version::CURRENT }));
+    node.raft.propose(Lane::Settle, Command { op }, WAIT).await.unwrap();
     let mut worker = node.worker(hello("s", "jobs")).await;
     worker.welcome().await;
     node.submit(vec![package("jobs", "grows"), package("jobs", "ends")]).await.unwrap();
@@ -278,7 +279,7 @@ async fn a_completion_that_grows_is_parked_at_the_ceiling_of_the_disk() {
     let deliveries = worker.delivered_at_least(2).await;
     let used = (1 << 40) - node.raft.status().disk.free_bytes;
     node.disk.set_capacity(Some(used + limits::DISK_RESERVE_BYTES / 2 - 1));
-    eventually("the ceiling", async || node.raft.disk_headroom() == 0).await;
+    eventually("the ceiling", async || node.raft.is_disk_full() && node.raft.disk_headroom() == 0).await;
 
     worker.send(done(deliveries)).await;
     let mut outcomes = Vec::new();
@@ -318,7 +319,7 @@ async fn a_package_whose_completion_does_not_fit_is_not_reassigned() {
 
     let used = (1 << 40) - node.raft.status().disk.free_bytes;
     node.disk.set_capacity(Some(used + limits::SEGMENT_BYTES - 1));
-    eventually("the floor", async || !node.raft.admits_completion(1, 0, 0)).await;
+    eventually("the floor", async || node.raft.is_disk_full() && !node.raft.admits_completion(1, 0, 0)).await;
     let full =
         |outcome: &v1::Outcome| outcome.status.as_ref().is_some_and(|s| s.code == Code::ResourceExhausted as i32);
     let mut idle = node.worker(hello("idle", "jobs")).await;

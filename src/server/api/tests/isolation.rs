@@ -75,12 +75,15 @@ async fn only_a_manager_can_submit_a_queues_dead_letters() {
 }
 
 #[tokio::test]
-async fn only_a_worker_can_continue_beyond_a_quota_and_only_within_its_margin() {
+async fn only_a_worker_can_continue_beyond_a_quota_and_only_up_to_its_ceiling() {
     let cluster = Secured::start(1).await;
     let settings = Some(v1::QueueSettings { max_packages: Some(1), ..Default::default() });
     cluster.call(ADMIN, v1::CreateQueueRequest { name: "jobs".into(), settings }).await.unwrap();
     let quota = Some(v1::Quota { pattern: "jobs".into(), max_packages: Some(2), ..Default::default() });
     cluster.call(ADMIN, v1::SetQuotaRequest { quota }).await.unwrap();
+    let ceiling =
+        v1::UpdateQuotaPolicyRequest { pattern: "jobs".into(), ceiling_bytes: Some(1_000), submit_rate: None };
+    cluster.call(ADMIN, ceiling).await.unwrap();
     for (name, allow, expected) in [("producer", "submit:jobs", 1), ("worker", "submit,work:jobs", 3)] {
         let token = cluster.token(name, &[allow]).await;
         let packages = (0..5).map(|n| v1::NewPackage { continuation: true, ..package("jobs", &format!("{name}{n}")) });

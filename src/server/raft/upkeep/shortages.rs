@@ -1,22 +1,27 @@
 //! Describes parked packages and missed copies, for alarms and `explain`. Every principal can read alarms, so a message has
 //! only the names that are `visible` to its reader.
 
+use std::collections::BTreeSet;
+
 use bytesize::ByteSize;
 use wharf_base::types::{Wall, limits};
 use wharf_machine::Machine;
 use wharf_machine::view::Shortage;
 
-pub const ALARMS: [&str; 2] = ["WORK_PARKED", "SUBSCRIBER_MISSED"];
+pub const ALARMS: [&str; 3] = ["CEILING_REACHED", "WORK_PARKED", "SUBSCRIBER_MISSED"];
 /// The most causes in one message.
 const MAX_SHOWN: usize = 5;
 
 /// The message of one of the [`ALARMS`], while it is raised.
 pub fn message(alarm: &str, machine: &Machine, now: Wall, visible: &dyn Fn(&str) -> bool) -> Option<String> {
-    let (summary, details): (_, Vec<_>) = match alarm {
-        "WORK_PARKED" if machine.parked() > 0 => {
-            let shown = machine.shortages().filter(|shortage| shortage.scope.is_empty() || visible(&shortage.scope));
-            ("packages are parked", shown.take(MAX_SHOWN).map(|shortage| describe(&shortage, visible)).collect())
-        }
+    let described = |shortages: &mut dyn Iterator<Item = Shortage>| {
+        let all = std::iter::once(shortages.next()?).chain(shortages);
+        let shown = all.filter(|shortage| shortage.scope.is_empty() || visible(&shortage.scope));
+        Some(shown.take(MAX_SHOWN).map(|shortage| describe(&shortage, visible)).collect())
+    };
+    let (summary, details): (_, BTreeSet<_>) = match alarm {
+        "CEILING_REACHED" => ("accepted work cannot grow", described(&mut machine.reached_ceilings())?),
+        "WORK_PARKED" => ("packages are parked", described(&mut machine.shortages())?),
         "SUBSCRIBER_MISSED" => {
             let mut recent = machine
                 .route_policies()
@@ -28,7 +33,11 @@ pub fn message(alarm: &str, machine: &Machine, now: Wall, visible: &dyn Fn(&str)
         }
         _ => return None,
     };
-    Some(if details.is_empty() { summary.to_owned() } else { format!("{summary}: {}", details.join("; ")) })
+    Some(if details.is_empty() {
+        summary.to_owned()
+    } else {
+        format!("{summary}: {}", Vec::from_iter(details).join("; "))
+    })
 }
 
 /// What is full, and what holds the space.
@@ -50,6 +59,9 @@ pub fn describe(shortage: &Shortage, visible: &dyn Fn(&str) -> bool) -> String {
         _ => format!("a quota is at its {bound} on {unit}"),
     };
     match largest_queue.as_ref().filter(|queue| visible(queue.as_str())) {
+        _ if shortage.is_reserved => {
+            format!("{what}, counting the space that is reserved for packages that were parked earlier")
+        }
         Some(queue) => format!("{what}, and queue `{queue}` holds the most"),
         None => what,
     }
@@ -57,6 +69,7 @@ pub fn describe(shortage: &Shortage, visible: &dyn Fn(&str) -> bool) -> String {
 
 pub fn remedy(shortage: &Shortage) -> &'static str {
     match shortage.unit {
+        _ if shortage.is_reserved => "let those packages run, or pause their queue to release the space",
         "route" => "adopt or delete the route; see: wharf token objects --orphaned",
         "disk" => "drain or purge other packages, or add disk space; see: wharf cluster status",
         "memory" => "drain or purge other packages, or raise the budget with `wharf cluster set --memory-budget-bytes`",

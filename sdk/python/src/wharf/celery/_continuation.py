@@ -17,8 +17,7 @@ from .._clock import monotonic
 from .._consumer.calls import Calls
 from ..errors import ResourceExhausted
 
-WAIT_SECONDS = 60
-"""Without a limit, all tasks could wait for space that only they can free."""
+WARN_EVERY_SECONDS = 60
 RETRY_SECONDS = 0.5
 _FULL = ("QUEUE_FULL", "QUOTA_EXCEEDED", "MEMORY_BUDGET", "DEDUP_BUDGET", "DISK_FULL")
 
@@ -35,15 +34,15 @@ def _in_task() -> bool:
 
 
 def waiting_for_space(send: Callable[[], bool]) -> bool:
-    """Only a running task waits."""
-    deadline = None
+    """Only a running task waits. It cannot be parked, because Celery has usually acknowledged it already."""
+    warn_at = 0.0
     while True:
         try:
             return send()
         except ResourceExhausted as error:
-            if error.reason not in _FULL or not _in_task() or (deadline and monotonic() >= deadline):
+            if error.reason not in _FULL or not _in_task():
                 raise
-            if deadline is None:
-                deadline = monotonic() + WAIT_SECONDS
-                log.warning("waiting for space for up to %ds: %s", WAIT_SECONDS, error)
+            if monotonic() >= warn_at:
+                warn_at = monotonic() + WARN_EVERY_SECONDS
+                log.warning("waiting for space: %s", error)
         time.sleep(RETRY_SECONDS)

@@ -19,7 +19,7 @@ use wharf_base::env::Env;
 use wharf_base::proto::incoming::Incoming;
 use wharf_base::proto::v1;
 use wharf_base::types::limits;
-use wharf_machine::command::{Command, Op, Submit, Submitted};
+use wharf_machine::command::{Command, NewPackage, Op, Submit, Submitted};
 use wharf_machine::{Outcome, Reject, Reply};
 
 use crate::api::admission::rejections;
@@ -123,27 +123,33 @@ async fn check_schemas(core: &Core, submit: &mut Submit, results: &mut [v1::Subm
     Ok(())
 }
 
-/// Refuses the first package beyond a submit rate and all that follow it, which may depend on it.
+/// Moves packages beyond a submit rate from `submit` to errors in `results`. The later packages of their queues, and those that
+/// depend on them, must not overtake them.
 fn check_rates(core: &Core, submit: &mut Submit, results: &mut [v1::SubmitResult]) -> Result<(), Refusal> {
     if !core.raft.knows_submit_rates() {
         return Ok(());
     }
-    let taken = core.raft.view(|machine| {
-        let limits = |new| if is_continuation(new) { Vec::new() } else { machine.submit_rates(&new.queue) };
-        core.submit_rates.take(&submit.packages.iter().map(limits).collect::<Vec<_>>(), submit.atomic)
-    });
-    let Err((accepted, reject)) = taken else { return Ok(()) };
-    if submit.atomic {
-        return Err(reject.into());
-    }
-    submit.packages.truncate(accepted);
-    let error = Some(errors::message(reject.into()));
-    results
-        .iter_mut()
-        .filter(|result| result.error.is_none())
-        .skip(accepted)
-        .for_each(|result| result.error.clone_from(&error));
-    Ok(())
+    core.raft.view(|machine| {
+        let is_known = |new: &NewPackage| machine.knows_id(&new.queue, &new.id);
+        let limits = |new: &NewPackage| {
+            if is_continuation(new) || is_known(new) { Vec::new() } else { machine.submit_rates(&new.queue) }
+        };
+        let (now, count) = (tokio::time::Instant::now(), submit.packages.len());
+        if submit.atomic {
+            return Ok(core.submit_rates.take(&submit.packages.iter().flat_map(limits).collect(), 1, now)?);
+        }
+        let (mut open, mut refused) = (results.iter_mut().filter(|result| result.error.is_none()), BTreeMap::new());
+        submit.packages.retain(|new| {
+            let mut queues = new.flow.iter().flat_map(|flow| &flow.after).map(|after| &after.queue).chain([&new.queue]);
+            let earlier = queues.find_map(|queue| refused.get(queue).cloned()).filter(|_| !is_known(new));
+            let own =
+                || core.submit_rates.take(&limits(new), count, now).err().map(|reject| errors::message(reject.into()));
+            let Some((result, error)) = open.next().zip(earlier.or_else(own)) else { return true };
+            result.error = Some(refused.entry(new.queue.clone()).or_insert(error).clone());
+            false
+        });
+        Ok(())
+    })
 }
 
 /// A submit request after admission.

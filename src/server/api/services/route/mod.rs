@@ -238,8 +238,9 @@ fn check_rates(core: &Core, call: &Call, publish: &Publish) -> Result<(), Reject
     core.raft.view(|machine| {
         let mut queues = machine.destinations(publish).unwrap_or_default();
         queues.retain(|queue| !(optional.contains_key(queue) || (continues && call.grant().allows(Action::Work, queue))));
+        queues.retain(|queue| !publish.package.iter().any(|package| machine.knows_id(queue, &package.id)));
         let limits: Vec<_> = queues.iter().map(|queue| machine.submit_rates(queue)).collect();
-        core.submit_rates.take(&limits, true).map_err(|(_, cause)| {
+        core.submit_rates.take(&limits.concat(), 1, tokio::time::Instant::now()).map_err(|cause| {
             let is_full = |limits: &Limits<'_>| matches!(&cause, Reject::QuotaExceeded { quota, .. } if limits.iter().any(|(name, _)| name == quota));
             let queue = limits.iter().position(is_full).map(|at| queues[at].clone()).unwrap_or_default();
             Reject::NotPublished { queue, cause: cause.into() }
