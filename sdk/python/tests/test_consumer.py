@@ -1,6 +1,7 @@
 """The consumer with manual acknowledgement."""
 
 import re
+import select
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
@@ -100,6 +101,17 @@ def test_closing_or_draining_ends_the_iteration(consume, client, queue):
             packages = thread.submit(list, consumer)
             end(consumer)
             assert packages.result(SOON) == []
+
+
+def test_a_drain_is_not_reported_as_an_error_of_another_call(consume, client, queue):
+    consumer = consume(queue)
+    client.drain_worker(client.list_workers(queue)[0].session)
+    hangup = select.poll()
+    hangup.register(consumer, select.POLLHUP)
+    assert hangup.poll(SOON * 1000)
+    consumer.set_prefetch(2)
+    consumer.set_queues([queue])
+    assert (consumer.get(SOON), consumer.closed) == (None, True)
 
 
 def test_a_consumer_that_stalls_returns_what_it_has_read_ahead(consume, client, queue):

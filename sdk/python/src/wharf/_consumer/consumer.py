@@ -94,7 +94,7 @@ class Received:
                 break
             if not asked:
                 self._confirmed, asked = None, True
-                consumer._send(frames.CONFIRM, self.fence)
+                consumer._request(frames.CONFIRM, self.fence)
             elif self._confirmed:
                 return True
             elif self.fence not in consumer._taken or (self._confirmed is False and silence > FAILOVER_SECONDS):
@@ -234,7 +234,7 @@ class Consumer:
         with self._lock:
             self._generation += 1
             self._offered = {}
-            self._send(frames.SUBSCRIBE, self._generation, body=json.dumps([names, list(self._taken)]).encode())
+            self._request(frames.SUBSCRIBE, self._generation, body=json.dumps([names, list(self._taken)]).encode())
 
     def set_prefetch(self, prefetch: int) -> None:
         """Changes the prefetch. Packages that were already delivered are kept."""
@@ -242,7 +242,7 @@ class Consumer:
 
     def _limit(self, prefetch: int) -> None:
         """0 stops the deliveries."""
-        self._send(frames.PREFETCH, count=prefetch)
+        self._request(frames.PREFETCH, count=prefetch)
 
     def fileno(self) -> int:
         """A descriptor for an event loop. Before each wait for it, call `get(0)` until that returns None."""
@@ -303,6 +303,14 @@ class Consumer:
                 raise UsageError(f"package {package.queue}/{package.id} was already acknowledged, released or failed")
             self._send(kind, package.fence, body=body)
             self._taken.pop(package.fence, None)
+
+    def _request(self, kind: int, fence: int = 0, count: int = 0, body: bytes = b"") -> None:
+        """The consumer can end at any moment. Only `get` reports that, because it can tell a drain from a failure."""
+        try:
+            self._send(kind, fence, count, body)
+        except Unavailable:
+            if self._closing:
+                raise
 
     def _send(self, kind: int, fence: int = 0, count: int = 0, body: bytes = b"") -> None:
         with self._lock:
