@@ -137,8 +137,8 @@ pub fn authority(
     // The state machine checks the queues of a publish.
     authority.continuation =
         package.authority.is_some_and(|asked| asked.continuation) && (queue.is_empty() || allows(Action::Work, queue));
-    // A queue's manager may import its dead letters, for example from an archive.
+    // A queue's manager may import its dead letters, for example from an archive. A publish would put them in other teams' queues.
     authority.forged_labels = claimed_origin(&package.labels)
-        .is_some_and(|origin| !(allows(Action::Manage, origin) && allows(Action::Submit, origin)));
+        .is_some_and(|origin| queue.is_empty() || !(allows(Action::Manage, origin) && allows(Action::Submit, origin)));
     (authority != Authority::default()).then_some(authority)
 }
