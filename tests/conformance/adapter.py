@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -48,6 +49,8 @@ class Adapter:
         greeting = self._process.stdout.readline()
         assert greeting, f"{command} has exited: {self.close()}"
         self.unsupported = set(json.loads(greeting)["unsupported"])
+        self._reading, self._partial = threading.Lock(), b""
+        os.set_blocking(self._process.stdout.fileno(), False)
         self._write(settings)
         threading.Thread(target=self._read, daemon=True).start()
 
@@ -71,7 +74,8 @@ class Adapter:
         return self
 
     def ids(self, event):
-        """The package of each such event so far."""
+        """The package of each such event that the adapter has printed."""
+        self._catch_up()
         return [each["id"] for each in self._events if each["event"] == event]
 
     def expect(self, event, id):
@@ -104,7 +108,22 @@ class Adapter:
         print(json.dumps(message), file=self._process.stdin, flush=True)
 
     def _read(self):
-        for message in (json.loads(line) for line in self._process.stdout if line.startswith("{")):
+        output = select.poll()
+        output.register(self._process.stdout, select.POLLIN)
+        while self._catch_up():
+            output.poll()
+
+    def _catch_up(self):
+        """Handles all output so far. Returns False at its end."""
+        with self._reading, suppress(BlockingIOError):
+            while data := os.read(self._process.stdout.fileno(), 1 << 16):
+                *lines, self._partial = (self._partial + data).split(b"\n")
+                self._handle(lines)
+            return False
+        return True
+
+    def _handle(self, lines):
+        for message in (json.loads(line) for line in lines if line.startswith(b"{")):
             if "event" in message:
                 self._events.append(message)
             elif "error" in message:
