@@ -211,11 +211,10 @@ async fn a_backlog_that_fills_the_disk_is_refused_and_can_be_drained() {
     assert_eq!(refusal.reason(), "DISK_FULL", "{refusal}");
     // So that the node cannot get below the ceiling by purging its log.
     disk.fill(wharf::types::limits::DISK_RESERVE_BYTES / 3);
-    let has_noticed = async || {
-        (ctx.cluster.status(1).await.ok()?.disk?.free_bytes < wharf::types::limits::DISK_RESERVE_BYTES / 2)
-            .then_some(())
-    };
-    wait::until("the ceiling", SOON, has_noticed).await.unwrap();
+    ctx.queue("probes", QueueSettings::default()).await;
+    let is_refused =
+        async || client.submit(NewPackage { continuation: true, ..NewPackage::new("probes", "") }).await.err();
+    wait::until("the ceiling", SOON, is_refused).await.unwrap();
     let full = disk.free_bytes();
 
     ctx.queue("next", QueueSettings::default()).await;

@@ -6,7 +6,8 @@ use tonic::Code;
 use tonic_types::StatusExt;
 use wharf_base::proto::codec::Raw;
 use wharf_base::types::{QueueName, limits};
-use wharf_machine::command::{Command, Op, RaiseVersion, Submit, Tick};
+use wharf_machine::command::{Command, Op, Submit, Tick};
+use wharf_machine::version;
 
 use super::forwarding::three;
 use super::*;
@@ -263,10 +264,11 @@ async fn continuations_use_the_reserve_of_a_full_disk_but_do_not_exhaust_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_completion_that_grows_is_parked_at_the_ceiling_of_the_disk() {
-    let mut node = with_queue().await;
-    node.create("next", v1::QueueSettings::default()).await.unwrap();
-    let op = Some(Op::RaiseVersion(RaiseVersion { version: wharf_machine::version::CURRENT }));
-    node.raft.propose(Lane::Settle, Command { op }, WAIT).await.unwrap();
+    let mut node = nodes_of_version(1, 1, version::CURRENT).await.remove(0);
+    eventually("the current version", async || node.raft.has_version(version::CURRENT)).await;
+    for queue in ["jobs", "next"] {
+        node.create(queue, v1::QueueSettings::default()).await.unwrap();
+    }
     let mut worker = node.worker(hello("s", "jobs")).await;
     worker.welcome().await;
     node.submit(vec![package("jobs", "grows"), package("jobs", "ends")]).await.unwrap();
