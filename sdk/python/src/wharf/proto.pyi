@@ -222,6 +222,9 @@ class Step(_Message):
     WAIT: _b.int
     CALL: _b.int
     SIGNAL: _b.int
+    RECEIVE: _b.int
+    MESSAGE: _b.int
+    CANCELLATION: _b.int
     STATUS_UNSPECIFIED: _b.int
     PENDING: _b.int
     COMPLETED: _b.int
@@ -238,7 +241,12 @@ class Step(_Message):
     due_time: _t.Any
     signal: _b.str
     child: PackageRef
-    def __init__(self, *, name: _t.Any = ..., type: _t.Any = ..., status: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ..., error: _t.Any = ..., error_code: _t.Any = ..., create_time: _t.Any = ..., finish_time: _t.Any = ..., due_time: _t.Any = ..., signal: _t.Any = ..., child: _t.Any = ...) -> None: ...
+    order: _b.int
+    handled: _b.bool
+    attempts: _b.int
+    child_code: _b.str
+    run_id: _b.str
+    def __init__(self, *, name: _t.Any = ..., type: _t.Any = ..., status: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ..., error: _t.Any = ..., error_code: _t.Any = ..., create_time: _t.Any = ..., finish_time: _t.Any = ..., due_time: _t.Any = ..., signal: _t.Any = ..., child: _t.Any = ..., order: _t.Any = ..., handled: _t.Any = ..., attempts: _t.Any = ..., child_code: _t.Any = ..., run_id: _t.Any = ...) -> None: ...
 
 class PackageRef(_Message):
     queue: _b.str
@@ -1963,7 +1971,19 @@ class StepRecord(_Message):
     content_type: _b.str
     error: _b.str
     error_code: _b.str
-    def __init__(self, *, held: _t.Any = ..., name: _t.Any = ..., status: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ..., error: _t.Any = ..., error_code: _t.Any = ...) -> None: ...
+    order: _b.int
+    attempts: _b.int
+    backoff: _t.Any
+    observation: Observation
+    def __init__(self, *, held: _t.Any = ..., name: _t.Any = ..., status: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ..., error: _t.Any = ..., error_code: _t.Any = ..., order: _t.Any = ..., attempts: _t.Any = ..., backoff: _t.Any = ..., observation: _t.Any = ...) -> None: ...
+
+class Observation(_Message):
+    seen: _b.bool
+    handled: _b.bool
+    signal: _b.str
+    message: _b.str
+    abandoned: _b.bool
+    def __init__(self, *, seen: _t.Any = ..., handled: _t.Any = ..., signal: _t.Any = ..., message: _t.Any = ..., abandoned: _t.Any = ...) -> None: ...
 
 class RecordStepsRequest(_Message):
     records: _c.RepeatedCompositeFieldContainer[StepRecord]
@@ -1972,7 +1992,8 @@ class RecordStepsRequest(_Message):
 class RecordStepsResponse(_Message):
     outcomes: _c.RepeatedCompositeFieldContainer[Outcome]
     revision: _b.int
-    def __init__(self, *, outcomes: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+    cancelling: _c.RepeatedScalarFieldContainer[_b.int]
+    def __init__(self, *, outcomes: _t.Any = ..., revision: _t.Any = ..., cancelling: _t.Any = ...) -> None: ...
 
 class Wait(_Message):
     name: _b.str
@@ -1980,14 +2001,18 @@ class Wait(_Message):
     sleep_until: _t.Any
     signal: _b.str
     child: NewPackage
+    message: _b.str
+    resume: _b.bool
     timeout: _t.Any
-    def __init__(self, *, name: _t.Any = ..., sleep: _t.Any = ..., sleep_until: _t.Any = ..., signal: _t.Any = ..., child: _t.Any = ..., timeout: _t.Any = ...) -> None: ...
+    group: _b.int
+    def __init__(self, *, name: _t.Any = ..., sleep: _t.Any = ..., sleep_until: _t.Any = ..., signal: _t.Any = ..., child: _t.Any = ..., message: _t.Any = ..., resume: _t.Any = ..., timeout: _t.Any = ..., group: _t.Any = ...) -> None: ...
 
 class SuspendPackageRequest(_Message):
     held: Held
     waits: _c.RepeatedCompositeFieldContainer[Wait]
     snooze: _t.Any
-    def __init__(self, *, held: _t.Any = ..., waits: _t.Any = ..., snooze: _t.Any = ...) -> None: ...
+    wake_on_any: _b.bool
+    def __init__(self, *, held: _t.Any = ..., waits: _t.Any = ..., snooze: _t.Any = ..., wake_on_any: _t.Any = ...) -> None: ...
 
 class SuspendPackageResponse(_Message):
     revision: _b.int
@@ -2089,6 +2114,68 @@ class ApplyTopologyResponse(_Message):
     omitted_differences: _b.int
     warnings: _c.RepeatedScalarFieldContainer[_b.str]
     def __init__(self, *, differences: _t.Any = ..., revision: _t.Any = ..., abridged_differences: _t.Any = ..., omitted_differences: _t.Any = ..., warnings: _t.Any = ...) -> None: ...
+
+class SendMessageRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    name: _b.str
+    value: _b.bytes
+    content_type: _b.str
+    key: _b.str
+    start: NewPackage
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., name: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ..., key: _t.Any = ..., start: _t.Any = ...) -> None: ...
+
+class SendMessageResponse(_Message):
+    id: _b.str
+    duplicate: _b.bool
+    started: _b.bool
+    revision: _b.int
+    def __init__(self, *, id: _t.Any = ..., duplicate: _t.Any = ..., started: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ContinuePackageRequest(_Message):
+    held: Held
+    payload: _b.bytes
+    content_type: _b.str
+    read_signals: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, held: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., read_signals: _t.Any = ...) -> None: ...
+
+class ContinuePackageResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
+class RequestCancellationRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    reason: _b.str
+    deadline: _t.Any
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., reason: _t.Any = ..., deadline: _t.Any = ...) -> None: ...
+
+class RequestCancellationResponse(_Message):
+    package: Package
+    revision: _b.int
+    def __init__(self, *, package: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class RetryFromStepRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    step: _b.str
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., step: _t.Any = ...) -> None: ...
+
+class RetryFromStepResponse(_Message):
+    forgotten: _b.int
+    revision: _b.int
+    def __init__(self, *, forgotten: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class EndSleepRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    step: _b.str
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., step: _t.Any = ...) -> None: ...
+
+class EndSleepResponse(_Message):
+    ended: _b.bool
+    revision: _b.int
+    def __init__(self, *, ended: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
 class ErrorInfo(_Message):
     reason: _b.str
