@@ -229,6 +229,8 @@ def is_shared(value: Any) -> bool:
             return is_shared(value.event.attribute)
         case "Package":
             return value.queue == CATCH_ALL and value.labels.get("wharf.subject", "").startswith("a.")
+        case "RoutePolicy":  # It counts the copies of A's publishes that the route has missed.
+            return value.name == CATCH_ALL and not value.required
         case "Route" | "Alert" | "Schedule" | "Attribute":
             return value.name.startswith("private/")
         case "Reference":

@@ -238,8 +238,9 @@ impl Row {
             "ttl",
             "above",
         ];
-        const SIZES: [&str; 5] = ["bytes", "max_bytes", "max_payload", "max_result", "keep_finished_bytes"];
+        const SIZES: [&str; 6] = ["bytes", "ceiling", "max_bytes", "max_payload", "max_result", "keep_finished_bytes"];
         let shown = |field: &str, value: &Value| match (value, value.as_u64()) {
+            (Value::Null, _) if field == "ceiling" => "default".to_owned(),
             (Value::Null, _) => "none".to_owned(),
             (_, Some(bytes)) if SIZES.contains(&field) => output::size_text(bytes),
             (Value::String(text), _) if DURATIONS.contains(&field) => {

@@ -272,10 +272,10 @@ impl Manifest {
     ) -> Result<Vec<(&str, Option<Limits>, Limits)>, wharf_client::Error> {
         let current = if self.quotas.is_empty() { Vec::new() } else { quota::list(client).await? };
         let before = |pattern: &str| current.iter().find(|(quota, _)| quota.pattern == pattern).map(Limits::of);
-        let all = self
-            .quotas
-            .iter()
-            .map(|(pattern, after)| (pattern.as_str(), before(pattern).map(|before| before.like(after)), *after));
+        let all = self.quotas.iter().map(|(pattern, declared)| {
+            let after = declared.replacing(&before(pattern).unwrap_or_default());
+            (pattern.as_str(), before(pattern).map(|before| before.like(&after)), after)
+        });
         Ok(all.filter(|(_, before, after)| *before != Some(*after)).collect())
     }
 

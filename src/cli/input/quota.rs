@@ -80,6 +80,12 @@ impl Limits {
         }
     }
 
+    /// Declares the default ceiling if the new `bytes` resets the current one, so that the change is shown.
+    pub fn replacing(self, current: &Self) -> Self {
+        let is_reset = |ceiling: &u64| self.bytes.map_or(current.bytes.is_some(), |bytes| bytes > *ceiling);
+        Self { ceiling: self.ceiling.or(current.ceiling.flatten().filter(is_reset).map(|_| None)), ..self }
+    }
+
     /// With exactly the optional keys that `declared` has, for comparing the two.
     pub fn like(self, declared: &Self) -> Self {
         let ceiling = declared.ceiling.map(|_| self.ceiling.flatten());
@@ -114,5 +120,17 @@ impl Limits {
             client.set_submit_rate(pattern, Rate::limit(submit_rate, None)).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ceiling_is_declared_only_if_the_new_limit_resets_it() {
+        let current = Limits { bytes: Some(10), ceiling: Some(Some(50)), ..Limits::default() };
+        let ceiling = |bytes| Limits { bytes, ..Limits::default() }.replacing(&current).ceiling;
+        assert_eq!([Some(50), Some(51), None].map(ceiling), [None, Some(None), Some(None)]);
     }
 }

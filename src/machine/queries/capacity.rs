@@ -52,6 +52,20 @@ impl Machine {
         Some(self.shortage(&self.stored(queue, id)?.claim()?.awaited()?.bound))
     }
 
+    /// The reply queue of a finished package, if there is no such queue.
+    pub fn missing_reply_queue(&self, queue: &str, id: &str) -> Option<QueueName> {
+        let target = self.stored(queue, id).filter(|package| package.phase.is_finished())?.body.reply_to()?;
+        self.index.queue(target.as_str()).is_none().then(|| target.clone())
+    }
+
+    /// Whether a package is DEAD in a queue that has a dead-letter queue.
+    pub fn lacks_dead_letter(&self, queue: &str, id: &str) -> bool {
+        self.stored(queue, id).is_some_and(|package| {
+            let target = &self.state.queues.at(package.queue).settings.dead_letter_queue;
+            package.phase.is_finished() && package.is_dead() && !target.is_empty()
+        })
+    }
+
     pub fn parked(&self) -> u64 {
         self.index.parking.waiting.values().map(|packages| packages.len() as u64).sum()
     }

@@ -4,7 +4,8 @@ use wharf_base::proto::text::escape;
 use wharf_base::proto::v1::reason::Code;
 use wharf_base::proto::v1::{self};
 use wharf_base::types::permission::Action;
-use wharf_base::types::{State, Wall};
+use wharf_base::types::{QueueName, State, Wall};
+use wharf_machine::Machine;
 use wharf_machine::explain::Why;
 use wharf_machine::steps::{DurableStep, Kind, Run, Status};
 
@@ -43,12 +44,27 @@ impl Rpc for v1::ExplainPackageRequest {
                 (format!("it is parked, and will run again: {why}"), shortages::remedy(&shortage).to_owned());
             vec![v1::Reason { code: Code::Suspended.into(), why, remedy }]
         });
-        let reasons = parked
+        let mut reasons = parked
             .filter(|_| state == State::Scheduled)
             .or(specific)
             .unwrap_or_else(|| explained.reasons.iter().map(|why| in_words(&queue, &self.id, state, why)).collect());
+        reasons.extend(core.raft.view(|machine| why_undelivered(machine, call, &queue, &self.id)));
         Ok(v1::ExplainPackageResponse { state: state as i32, reasons, revision: revision.0 })
     }
+}
+
+/// A failure is never refused, so its reply or dead letter can lack a destination.
+fn why_undelivered(machine: &Machine, call: &Call, queue: &str, id: &str) -> Vec<v1::Reason> {
+    let is_visible = |target: &QueueName| call.grant().allows(Action::Read, target.as_str());
+    let reply = machine.missing_reply_queue(queue, id).filter(is_visible).map(|target| {
+        format!("its reply queue `{target}` does not exist: it was deleted, or no more queues were allowed")
+    });
+    let letter = machine.lacks_dead_letter(queue, id).then(|| {
+        "it has no dead letter: when it died, the dead-letter queue's quota was full or the setting was not active"
+            .to_owned()
+    });
+    let reason = |why| v1::Reason { code: Code::Finished.into(), why, remedy: "see: wharf quota list".to_owned() };
+    reply.into_iter().chain(letter).map(reason).collect()
 }
 
 /// A package as the arguments of a command. Queue names never need quoting, and an id must not be parsed as a flag.
