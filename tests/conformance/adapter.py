@@ -18,6 +18,7 @@ ADAPTERS = Path(__file__).parent / "adapters"
 BUILT_IN = {
     "rust": [ADAPTERS.parents[2] / "target/release/examples/conformance-adapter"],
     "python": [sys.executable, ADAPTERS / "python_sdk.py"],
+    "python-asyncio": [sys.executable, ADAPTERS / "python_sdk.py", "asyncio"],
     "typescript": ["node", ADAPTERS / "typescript_sdk.mjs"],
     "celery": [sys.executable, ADAPTERS / "celery_app.py", "prefork"],
     "celery-threads": [sys.executable, ADAPTERS / "celery_app.py", "threads"],
@@ -46,6 +47,7 @@ class Adapter:
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": self._log}
         self._process = subprocess.Popen(command, env=env, text=True, start_new_session=True, **pipes)
         self._seqs, self._replies, self._events = itertools.count(1), {}, []
+        self.on_event, self._writing = self._events.append, threading.Lock()
         greeting = self._process.stdout.readline()
         assert greeting, f"{command} has exited: {self.close()}"
         self.unsupported = set(json.loads(greeting)["unsupported"])
@@ -101,11 +103,15 @@ class Adapter:
         if self._process.returncode is None:
             self.signal_all(signal.SIGKILL)
         self._process.wait()
-        self._log.seek(0)
-        return self._log.read()[-3000:].decode(errors="replace")
+        return self.log()
+
+    def log(self):
+        file = self._log.fileno()
+        return os.pread(file, 3000, max(0, os.fstat(file).st_size - 3000)).decode(errors="replace")
 
     def _write(self, message):
-        print(json.dumps(message), file=self._process.stdin, flush=True)
+        with self._writing:
+            print(json.dumps(message), file=self._process.stdin, flush=True)
 
     def _read(self):
         output = select.poll()
@@ -125,7 +131,7 @@ class Adapter:
     def _handle(self, lines):
         for message in (json.loads(line) for line in lines if line.startswith(b"{")):
             if "event" in message:
-                self._events.append(message)
+                self.on_event(message)
             elif "error" in message:
                 self._replies.pop(message["seq"]).set_exception(ClientError(**message["error"]))
             else:

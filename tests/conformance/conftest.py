@@ -9,11 +9,16 @@ from adapter import BUILT_IN, Adapter
 from cluster import Cluster
 from proxy import Proxy
 
+QUICK_SEEDS, FULL_SEEDS = 12, 90
+# Celery's pools differ only in when they start a task, and Python's adapters only in how they run programs.
+ONLY_IN = {"celery-threads": "test_leases", "python-asyncio": "test_steps"}
+
 
 def pytest_addoption(parser):
     text = f"one of {', '.join(BUILT_IN)}, or the command of an adapter; can be repeated"
     parser.addoption("--adapter", action="append", help=text)
     parser.addoption("--full", action="store_true", help="also run the slow scenarios")
+    parser.addoption("--seed", action="append", type=int, help="run only this random program; can be repeated")
 
 
 def pytest_configure(config):
@@ -22,14 +27,18 @@ def pytest_configure(config):
 
 
 def pytest_generate_tests(metafunc):
-    # Celery's pools differ only in when they start a task.
-    default = [name for name in BUILT_IN if name != "celery-threads" or metafunc.module.__name__ == "test_leases"]
-    metafunc.parametrize("adapter", metafunc.config.getoption("adapter") or default)
+    module, option = metafunc.module.__name__, metafunc.config.getoption
+    default = [name for name in BUILT_IN if ONLY_IN.get(name, module) == module]
+    metafunc.parametrize("adapter", option("adapter") or default)
+    if "seed" in metafunc.fixturenames:
+        metafunc.parametrize("seed", option("seed") or range(FULL_SEEDS if option("full") else QUICK_SEEDS))
 
 
 def pytest_collection_modifyitems(config, items):
     if not config.getoption("full"):
         items[:] = [item for item in items if not item.get_closest_marker("full")]
+    if config.getoption("seed"):
+        items[:] = [item for item in items if "seed" in item.fixturenames]
 
 
 @pytest.fixture(scope="session")

@@ -1,10 +1,14 @@
 """The conformance adapter of the Python SDK. See ../README.md."""
 
+import sys
+
 from protocol import connect, send, serve, wait
+from python_programs import finish, handle_async, handle_blocking
 
 import wharf
 
-settings = connect(unsupported=[])
+is_async = "asyncio" in sys.argv
+settings = connect(unsupported=[] if is_async else ["gather", "race"])
 timeout = settings.pop("timeout")
 client = wharf.Client(**settings, timeout=timeout)
 
@@ -43,6 +47,12 @@ def work(queue, name, concurrency):
     worker.run()
 
 
+def interpret(queue, concurrency):
+    worker = wharf.Worker(**settings, concurrency=concurrency)
+    worker.handler(queue)(handle_async if is_async else handle_blocking)
+    worker.run()
+
+
 serve(
     {
         "submit": submit,
@@ -50,5 +60,7 @@ serve(
         "wait": lambda queue, id: client.wait(queue, id).state,
         "watch": watch,
         "work": work,
+        "interpret": interpret,
+        "finish": finish,
     }
 )

@@ -5,6 +5,8 @@ import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 
+import { finish, interpret } from "./typescript_programs.mjs";
+
 const { Client, PermanentError, Worker } = createRequire(import.meta.url)("../../../sdk/typescript");
 
 const send = (message) => console.log(JSON.stringify(message));
@@ -49,6 +51,12 @@ const commands = {
     worker.handler(queue, (pkg) => handle(pkg, name));
     await worker.run();
   },
+  async interpret({ queue, concurrency }) {
+    const worker = new Worker({ ...settings, concurrency });
+    worker.handler(queue, (pkg) => interpret(pkg, send));
+    await worker.run();
+  },
+  finish,
 };
 
 send({ unsupported: [] });

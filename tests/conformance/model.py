@@ -1,0 +1,272 @@
+"""The reference interpreter of programs: a handler that runs once, and is never replayed.
+
+Whenever the program is blocked, the model chooses the next outside event at random, such as the end of a function or a
+signal. The resulting `Plan` lists those events, and what a real handler must have done after each.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from random import Random
+from typing import Any
+
+from programs import AT_ONCE, Program, generate, walk
+
+FAILURE_RATE = 0.25
+OUTCOMES = range(5, 13)
+"""How many a plan may have."""
+
+
+@dataclass
+class Stage:
+    """An event, and the state once the handler is blocked again."""
+
+    event: tuple[Any, ...]
+    seen: int
+    """Number of outcomes that the handler has seen."""
+    running: set[str]
+    cancelled: set[str]
+    """Children that must have been cancelled by now."""
+    all_handled: bool
+    """Whether a failed attempt would forget nothing."""
+
+
+@dataclass
+class Plan:
+    program: Program
+    stages: list[Stage] = field(default_factory=list)
+    seen: list[tuple[str, Any]] = field(default_factory=list)
+    """Each call's name and outcome, in order."""
+    completed: set[str] = field(default_factory=set)
+    dropped: dict[str, int] = field(default_factory=dict)
+    """Functions that lost while they ran, with the number of outcomes by then. An SDK may cancel or record them."""
+    children: dict[str, str] = field(default_factory=dict)
+    """Their states."""
+    unread: list[str] = field(default_factory=list)
+    result: Any = None
+
+
+class Failure(str):
+    """The description of an error."""
+
+
+class Unspecified(Exception):
+    """A correct SDK could see these events in another order."""
+
+
+@dataclass
+class Branch:
+    parent: "Branch | None" = None
+    caught: set[str] = field(default_factory=set)
+    """The failures that its next call handles."""
+
+    def is_within(self, other: "Branch") -> bool:
+        return self is other or (self.parent is not None and self.parent.is_within(other))
+
+
+Resume = Callable[[Any], None]
+
+
+def plan_for(seed: int, joins: Sequence[str]) -> Plan:
+    random = Random(seed)
+    while True:
+        with suppress(Unspecified):
+            plan = Model(generate(random, joins), random).run()
+            if len(plan.seen) in OUTCOMES:
+                return plan
+
+
+def children_of(call: Program) -> list[str]:
+    if call["op"] == "call_all":
+        return [f"{call['name']}.{index}" for index in range(len(call["of"]))]
+    return [call["name"]] if call["op"] == "call" else []
+
+
+class Model:
+    def __init__(self, program: Program, random: Random) -> None:
+        self.plan, self.random = Plan(program), random
+        self.blocked: dict[str, tuple[Program, Branch, Resume]] = {}
+        self.running: set[str] = set()
+        # The time and outcome of finished waits and children, and the time and value of unread messages, by name.
+        self.finished: dict[str, tuple[int, Any]] = {}
+        self.mailbox: dict[str, list[tuple[int, str]]] = {}
+        self.unhandled: set[str] = set()
+        # What the SDK need not commit before the next function or suspension.
+        self.handled: set[str] = set()
+        self.abandoned: set[str] = set()
+        self.has_observed = False
+
+    def run(self) -> Plan:
+        plan = self.plan
+        self.evaluate(plan.program, Branch(), self.complete)
+        event: tuple[Any, ...] = ("submit",)
+        while True:
+            self.advance()
+            cancelled = self.children("CANCELLED")
+            plan.stages.append(Stage(event, len(plan.seen), set(self.running), cancelled, not self.unhandled))
+            if plan.result is not None:
+                return plan
+            event = self.finish_function() if self.running else self.finish_wait()
+
+    def evaluate(self, program: Program, branch: Branch, resume: Resume) -> None:
+        def sequence(values: list[Any]) -> None:
+            if values and isinstance(values[-1], Failure):
+                resume(values[-1])
+            elif len(values) == len(program["of"]):
+                resume(values)
+            else:
+                self.evaluate(program["of"][len(values)], branch, lambda value: sequence([*values, value]))
+
+        def catch(value: Any) -> None:
+            if isinstance(value, Failure):
+                self.follow(str(value), program["of"][1], branch, resume)
+            else:
+                resume(value)
+
+        if "name" in program:
+            self.handled |= branch.caught
+            self.blocked[program["name"]] = program, branch, resume
+        elif program["op"] == "seq":
+            sequence([])
+        elif program["op"] == "try":
+            self.evaluate(program["of"][0], branch, catch)
+        else:
+            self.join(program, branch, resume)
+
+    def follow(self, before: Any, program: Program, branch: Branch, resume: Resume) -> None:
+        self.evaluate(program, branch, lambda value: resume(value if isinstance(value, Failure) else [before, value]))
+
+    def join(self, program: Program, parent: Branch, resume: Resume) -> None:
+        op, branches = program["op"], [Branch(parent, set(parent.caught)) for _ in program["of"]]
+        values: dict[int, Any] = {}
+
+        def decides(value: Any) -> bool:
+            return op in ("first", "race") or (op == "all" and isinstance(value, Failure))
+
+        def end(index: int, value: Any) -> None:
+            if any(map(decides, values.values())):
+                return
+            values[index] = value
+            if decides(value):
+                parent.caught |= branches[index].caught
+                for branch in branches if op == "first" else ():
+                    self.abandon(branch)
+                if isinstance(value, Failure):
+                    resume(value)
+                else:
+                    self.follow(value, program["then"][index], parent, resume)
+            elif len(values) == len(branches):
+                parent.caught.update(*(branch.caught for branch in branches))
+                resume([values[each] for each in sorted(values)])
+
+        for index, branch in enumerate(branches):
+            self.evaluate(program["of"][index], branch, partial(end, index))
+
+    def abandon(self, loser: Branch | None) -> None:
+        """Abandons the calls of a branch, or all calls."""
+        for name, (call, branch, _) in list(self.blocked.items()):
+            if loser is None or branch.is_within(loser):
+                del self.blocked[name]
+                self.abandoned |= self.children("RUNNING").intersection(children_of(call))
+                if name in self.running:
+                    self.require_committed_order()
+                    self.running.remove(name)
+                    self.plan.dropped[name] = len(self.plan.seen)
+        if self.abandoned and any(self.children("DEAD").intersection(children_of(call)) for call in self.calls()):
+            raise Unspecified("the next delivery, whenever that is, reveals a withheld failure")
+
+    def require_committed_order(self) -> None:
+        if self.has_observed:
+            raise Unspecified("after a crash, a function's record can overtake an observation")
+
+    def complete(self, result: Any) -> None:
+        self.abandon(None)
+        self.commit()
+        self.plan.result = result
+        self.plan.unread = sorted(value for messages in self.mailbox.values() for _, value in messages)
+
+    def calls(self) -> list[Program]:
+        return [call for call, _, _ in self.blocked.values()]
+
+    def children(self, state: str) -> set[str]:
+        return {name for name, each in self.plan.children.items() if each == state}
+
+    def commit(self) -> None:
+        self.unhandled -= self.handled
+        self.plan.children |= dict.fromkeys(self.abandoned, "CANCELLED")
+        self.abandoned, self.has_observed = set(), False
+
+    def advance(self) -> None:
+        """Starts functions and observes finished waits, until neither is possible."""
+        while True:
+            if starting := {call["name"] for call in self.calls() if call["op"] == "step"} - self.running:
+                self.commit()
+                self.running |= starting
+            ready = sorted((found[0], call["name"], found[1]) for call in self.calls() if (found := self.outcome(call)))
+            if not ready:
+                return
+            time, name, value = ready[0]
+            if any(other == time for other, _, _ in ready[1:]):
+                raise Unspecified("two calls can take the same message")
+            if name not in self.finished and (message := self.blocked[name][0].get("message")):
+                self.mailbox[message].pop(0)
+                self.commit()
+            else:
+                self.has_observed = True
+            self.resume(name, value)
+
+    def outcome(self, call: Program) -> tuple[int, Any] | None:
+        if not (children := children_of(call)):
+            return self.finished.get(call["name"]) or next(iter(self.mailbox.get(call.get("message", ""), ())), None)
+        if not all(child in self.finished for child in children):
+            return None
+        times, values = zip(*(self.finished[child] for child in children), strict=True)
+        if self.children("DEAD").intersection(children):
+            return None if self.children("RUNNING") else (max(times), Failure("CHILD_FAILED"))
+        return max(times), list(values) if call["op"] == "call_all" else values[0]
+
+    def resume(self, name: str, value: Any) -> None:
+        _, branch, resume = self.blocked.pop(name)
+        self.plan.seen.append((name, value))
+        if isinstance(value, Failure):
+            branch.caught.add(name)
+            self.unhandled.add(name)
+        resume(value)
+
+    def finish_function(self) -> tuple[Any, ...]:
+        self.require_committed_order()
+        name, fails = self.random.choice(sorted(self.running)), self.random.random() < FAILURE_RATE
+        self.running.remove(name)
+        if not fails:
+            self.plan.completed.add(name)
+        self.resume(name, Failure(f"{name} failed") if fails else name)
+        return "finish", name, fails
+
+    def finish_wait(self) -> tuple[Any, ...]:
+        """Suspends the package, and chooses an event. A signal or a message can precede its wait."""
+        self.commit()
+        now = len(self.plan.stages)
+        for call in self.calls():
+            self.plan.children = dict.fromkeys(children_of(call), "RUNNING") | self.plan.children
+        match [call for call in self.calls() if call.get("seconds") == AT_ONCE]:
+            case [call]:
+                code = "SIGNAL_TIMEOUT" if call["op"] == "signal" else "MESSAGE_TIMEOUT"
+                self.finished[call["name"]] = now, Failure(code)
+                return "timeout", call["name"]
+            case [_, *_]:
+                raise Unspecified("two timeouts end together")
+        early = [call for call in walk(self.plan.program) if call["op"] in ("signal", "receive")]
+        waits = [call for call in self.calls() + early if not children_of(call) and call.get("seconds") != AT_ONCE]
+        events = [(call["op"], call.get("message", call["name"])) for call in waits]
+        events += [("child", name) for name in sorted(self.children("RUNNING"))] * 2
+        op, name = self.random.choice([event for event in events if event[1] not in self.finished])
+        if op == "receive":
+            self.mailbox.setdefault(name, []).append((now, f"{name}{now}"))
+            return "send", name, f"{name}{now}"
+        self.finished[name] = now, {"sleep": None, "signal": name, "child": "work"}[op]
+        if op == "child":
+            fails = self.random.random() < FAILURE_RATE
+            self.plan.children[name] = "DEAD" if fails else "COMPLETED"
+            return op, name, fails
+        return op, name

@@ -1,0 +1,126 @@
+"""Carries out a plan of the model with a real worker, interrupts it, and checks that it does what the model did."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from jobs import Interpreter, Run
+from model import Plan, Stage
+
+
+@dataclass(frozen=True)
+class Interruption:
+    fault: str = "none"
+    after: str | None = None
+    """Right after the handler has seen the outcome of this call."""
+    stage: int | None = None
+    """While the functions of this stage run."""
+
+
+def points(plan: Plan) -> Iterator[list[Interruption]]:
+    """For each point at which a worker holds the package, the interruptions that must change nothing."""
+    faults = ["crash", "suspension"]
+    for name, _ in plan.seen:
+        yield [Interruption(fault, after=name) for fault in faults]
+    for index, stage in enumerate(plan.stages):
+        if stage.running:
+            yield [Interruption(fault, stage=index) for fault in faults + ["failure"] * stage.all_handled]
+
+
+class Trial:
+    def __init__(self, interpreter: Interpreter, plan: Plan, interruption: Interruption, directory: Path) -> None:
+        self.plan, self.interruption = plan, interruption
+        self.gate = directory / f"{interruption.fault}-{interruption.after}"
+        self.pause = interruption.after
+        pause = {"after": self.pause, "gate": str(self.gate)} if self.pause else None
+        self.job = interpreter.submit(plan.program, pause)
+        self.functions = set(plan.dropped).union(*(stage.running for stage in plan.stages))
+        self.last_fence: dict[str, int] = {}
+        """For each function that has ended or lost, the last run that may call it."""
+
+    def run(self) -> None:
+        job, stages = self.job, self.plan.stages
+        try:
+            for index, stage in enumerate(stages):
+                self.cause(stage)
+                run = self.reach(stage)
+                self.last_fence = dict.fromkeys(self.dropped(stage.seen), run.fence) | self.last_fence
+                if index == self.interruption.stage:
+                    job.interrupt(run, self.interruption.fault)
+                    self.reach(stage)
+                if stage is stages[-1]:
+                    self.check_effects()
+                elif stage.running:
+                    for name in stage.cancelled:
+                        assert job.child(name).get().state == "CANCELLED", f"the abandoned {name} is not cancelled"
+                elif stages[index + 1].event[0] != "timeout":
+                    job.suspended()
+        except AssertionError as error:
+            problem = str(error).partition("\n")[0]
+            raise AssertionError(f"{self.interruption}: {problem}\n{job.describe()}") from None
+        finally:
+            self.gate.touch()
+            for each in (job, *map(job.child, self.plan.children)):
+                each.close()
+
+    def cause(self, stage: Stage) -> None:
+        job = self.job
+        match stage.event:
+            case "finish", name, fails:
+                self.last_fence[name] = job.running(name).fence
+                job.finish(name, fails)
+            case "child", name, fails:
+                job.child(name).finish("work", fails)
+                job.child(name).ended()
+            case "signal", name:
+                job.client.signal(*job.ref, name, name)
+            case "send", name, value:
+                job.client.send(*job.ref, name, value)
+            case "sleep", name:
+                job.client.end_sleep(*job.ref, name)
+
+    def reach(self, stage: Stage) -> Run:
+        def is_paused(run: Run) -> bool:
+            return self.pause in dict(run.seen)
+
+        def has_reached(run: Run) -> bool:
+            self.check_runs()
+            if is_paused(run):
+                return True
+            for name in run.running & self.dropped(len(run.seen)):
+                self.job.end_function(run, name)
+            return len(run.seen) >= stage.seen and stage.running <= run.running
+
+        while is_paused(run := self.job.wait(has_reached, str(stage))):
+            self.job.interrupt(run, self.interruption.fault)
+            self.pause = None
+            self.gate.touch()
+        return run
+
+    def dropped(self, seen: int) -> set[str]:
+        return {name for name, since in self.plan.dropped.items() if since <= seen}
+
+    def check_runs(self) -> None:
+        for run in self.job.runs.values():
+            for actual, expected in zip(run.seen, self.plan.seen, strict=False):
+                assert actual == expected, f"run {run.fence} saw {actual} instead of {expected}"
+            for name in run.started:
+                assert name in self.functions, f"run {run.fence} started {name}, which the model never does"
+                is_repeat = run.started.count(name) > 1 or run.fence > self.last_fence.get(name, run.fence)
+                assert not is_repeat, f"run {run.fence} started {name} again"
+
+    def check_effects(self) -> None:
+        job, plan = self.job, self.plan
+        result, steps = job.result(), job.client.steps(*job.ref)
+        self.check_runs()
+        completed = {step.name for step in steps if (step.type, step.status) == ("RUN", "COMPLETED")}
+        children = [step.name.replace("/", ".") for step in steps if step.child]
+        effects = {
+            "result": result,
+            "completed": completed - set(plan.dropped),
+            "children": {name: job.child(name).ended().state for name in children},
+            "unread": sorted(step.value for step in steps if step.type == "MESSAGE"),
+        }
+        for what, actual in effects.items():
+            assert actual == getattr(plan, what), f"{what}: {actual} instead of {getattr(plan, what)}"
+        assert all(len(set(keys)) == 1 for keys in job.keys.values()), f"an idempotency key changed: {job.keys}"

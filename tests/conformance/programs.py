@@ -1,0 +1,81 @@
+"""Programs of durable steps, which each adapter interprets. README.md specifies the operations."""
+
+import itertools
+from collections.abc import Iterator, Sequence
+from random import Random
+from typing import Any
+
+Program = dict[str, Any]
+
+AT_ONCE = 0.001
+"""A timeout that ends as soon as the package is suspended."""
+NEVER = 3600
+"""A duration that only the test ends."""
+DETACHING = ("race", "all")
+"""The joins whose remaining branches continue."""
+
+
+def leaf(op: str, name: str, **options: Any) -> Program:
+    return {"op": op, "name": name, **options}
+
+
+def block(op: str, *of: Program, **options: Any) -> Program:
+    return {"op": op, "of": list(of), **options}
+
+
+def step(name: str, **options: Any) -> Program:
+    return leaf("step", name, **options)
+
+
+def sleep(name: str) -> Program:
+    return leaf("sleep", name, seconds=NEVER)
+
+
+def call(name: str, **options: Any) -> Program:
+    return leaf("call", name, **{"of": [step("work")], **options})
+
+
+def walk(program: Program) -> Iterator[Program]:
+    yield program
+    for part in (*program.get("of", ()), *program.get("then", ())):
+        yield from walk(part)
+
+
+def generate(random: Random, joins: Sequence[str]) -> Program:
+    """A program with at least one of these joins, from which no failure escapes."""
+    numbers = itertools.count(1)
+
+    def single(op: str) -> Program:
+        name = f"{op}-{next(numbers)}"
+        match op:
+            case "sleep":
+                return sleep(name)
+            case "receive":
+                return leaf(op, name, message=random.choice("aab"))
+            case "timeout":
+                return leaf(random.choice(("signal", "receive")), name, message="unsent", seconds=AT_ONCE)
+            case "call":
+                return call(name)
+            case "call_all":
+                return leaf(op, name, of=[step("work")] * 2)
+        return leaf(op, name)
+
+    def join(depth: int, joins: Sequence[str]) -> Program:
+        op = random.choice(joins)
+        # Languages disagree on whether abandoning a branch also abandons those that it has left running.
+        inner = [each for each in joins if op != "first" or each not in DETACHING]
+        branches = [part(depth - 1, inner) for _ in range(random.choice((2, 2, 3)))]
+        if op in ("first", "race"):
+            return block(op, *branches, then=[single("step") for _ in branches], native=random.random() < 0.5)
+        return block(op, *branches)
+
+    def part(depth: int, joins: Sequence[str]) -> Program:
+        shape = random.choice(("single", "single", "seq", "try", "join")) if depth else "single"
+        if shape == "single":
+            weights = {"step": 9, "sleep": 2, "signal": 3, "receive": 4, "call": 3, "call_all": 1, "timeout": 1}
+            return single(*random.choices(list(weights), list(weights.values())))
+        return join(depth, joins) if shape == "join" else block(shape, part(depth - 1, joins), part(depth - 1, joins))
+
+    parts = [block("try", each, single("step")) for each in (join(3, joins), part(2, joins))]
+    random.shuffle(parts)
+    return block("seq", *parts)

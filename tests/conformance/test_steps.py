@@ -1,0 +1,210 @@
+"""A handler whose branches await only Wharf's calls takes the same decisions in every run, and in every SDK."""
+
+import json
+import os
+import shlex
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from random import Random
+
+import pytest
+from adapter import Adapter
+from jobs import Interpreter
+from model import plan_for
+from oracle import Interruption, Trial, points
+from programs import AT_ONCE, NEVER, block, call, leaf, sleep, step
+
+pytestmark = pytest.mark.needs("steps")
+
+JOINS = (["first"], ["first", "gather", "gather"], ["first", "gather", "race", "race", "all"])
+"""Seeds take turns, because not every language has every join."""
+PARALLEL_TRIALS = 4
+
+
+@pytest.fixture(scope="session")
+def interpreters():
+    """By adapter."""
+    started = {}
+    yield started
+    for each in started.values():
+        each.adapter.close()
+
+
+@pytest.fixture
+def worker(interpreters, adapter, command, node):
+    if adapter not in interpreters:
+        queue = node.client.create_queue(f"q-{uuid.uuid4().hex[:12]}").name
+        process = Adapter(command, node.env, addr=node.direct[1], follow_leader=False, timeout=30)
+        interpreters[adapter] = Interpreter(process, node.client, queue)
+    yield interpreters[adapter]
+    print(interpreters[adapter].adapter.log())
+
+
+def test_a_random_program_does_what_the_model_does(request, worker, adapter, seed, tmp_path):
+    joins, full = JOINS[seed % len(JOINS)], request.config.getoption("full")
+    if missing := worker.adapter.unsupported.intersection(joins):
+        pytest.skip(f"unsupported: {', '.join(sorted(missing))}")
+    plan, random = plan_for(seed, joins), Random(seed)
+    repeat = ["tests/conformance/check", "--adapter", adapter, "--seed", str(seed), *["--full"] * full]
+    print(f"repeat with: WHARF_BIN={shlex.quote(os.environ['WHARF_BIN'])} {shlex.join(repeat)}")
+    print(json.dumps(plan.program), *plan.stages, f"outcomes: {plan.seen}", sep="\n")
+
+    def check(interruption):
+        Trial(worker, plan, interruption, tmp_path).run()
+
+    check(Interruption())
+    interruptions = [each for point in points(plan) for each in (point if full else [random.choice(point)])]
+    with ThreadPoolExecutor(PARALLEL_TRIALS) as pool:
+        list(pool.map(check, interruptions))
+
+
+def calls(job):
+    """How often each function was called."""
+    return {name: len(keys) for name, keys in job.keys.items()}
+
+
+def test_a_failed_attempt_does_not_repeat_a_compensated_step(worker):
+    job = worker.submit(block("try", step("ship"), step("refund")))
+    job.finish("ship", fails=True)
+    job.finish("refund", fails=True)
+    job.finish("refund")
+    assert job.result() == ["ship failed", "refund"]
+    assert calls(job) == {"ship": 1, "refund": 2}
+
+
+@pytest.mark.needs("gather")
+def test_a_step_of_another_branch_does_not_handle_a_failure(worker):
+    job = worker.submit(block("gather", step("flaky"), block("seq", step("one"), step("two"))))
+    job.finish("flaky", fails=True)
+    job.wait(lambda run: run.seen, "the failure")
+    job.finish("one")
+    job.interrupt(job.running("two"), "failure")
+    job.finish("flaky")
+    job.finish("two")
+    assert job.result() == ["flaky", ["one", "two"]]
+
+
+def test_progress_restores_the_attempts(worker):
+    job = worker.submit(block("seq", *map(step, "abc")), max_attempts=2)
+    for name in "abc":
+        job.interrupt(job.running(name), "failure")
+        job.finish(name)
+    assert job.result() == ["a", "b", "c"]
+
+
+def test_a_step_has_its_own_attempts_and_backoff(worker):
+    job = worker.submit(step("charge", attempts=3, seconds=NEVER), max_attempts=1)
+    for attempts in (1, 2):
+        job.finish("charge", fails=True)
+        job.suspended()
+        assert [each.attempts for each in job.steps("RUN")] == [attempts] == [calls(job)["charge"]]
+        job.client.end_sleep(*job.ref, "charge")
+    job.interrupt(job.running("charge"), "crash")
+    job.finish("charge")
+    assert job.result() == "charge"
+
+
+def test_only_the_last_failure_of_a_step_is_an_outcome(worker):
+    job = worker.submit(block("try", *(step(name, attempts=2, seconds=AT_ONCE) for name in ("ship", "refund"))))
+    for name in ("ship", "ship", "refund", "refund"):
+        job.finish(name, fails=True)
+    assert job.ended().state == "DEAD"
+    job.client.retry(*job.ref)
+    job.finish("refund", fails=True)
+    job.finish("refund")
+    assert job.result() == ["ship failed", "refund"]
+    assert calls(job) == {"ship": 2, "refund": 4}
+
+
+def test_a_call_that_times_out_cancels_its_child(worker):
+    job = worker.submit(block("try", call("slow", of=[sleep("nap")], seconds=AT_ONCE), step("undo")))
+    job.interrupt(job.running("undo"), "crash")
+    assert job.child("slow").get().state == "CANCELLED"
+    job.finish("undo")
+    assert job.result() == ["CHILD_TIMEOUT", "undo"]
+
+
+@pytest.mark.parametrize("fault", ["crash", "failure"])
+@pytest.mark.parametrize("interrupted", [step("next"), sleep("next")], ids=["running", "suspended"])
+def test_a_graceful_cancellation_is_raised_at_the_same_point_in_every_run(worker, interrupted, fault):
+    job = worker.submit(
+        block("try", block("seq", step("book"), interrupted), block("seq", step("undo"), sleep("rest")))
+    )
+    if interrupted["op"] == "step":
+        job.running("book")
+        job.client.cancel(*job.ref, graceful=True)
+        job.finish("book")
+    else:
+        job.finish("book")
+        job.suspended()
+        job.client.cancel(*job.ref, graceful=True)
+    job.interrupt(job.running("undo"), fault)
+    job.finish("undo")
+    job.suspended()
+    job.client.end_sleep(*job.ref, "rest")
+    last = job.wait(lambda run: "rest" in dict(run.seen), "the end of the clean-up")
+    assert last.seen == [("book", "book"), ("next", "CANCEL_REQUESTED"), ("undo", "undo"), ("rest", None)]
+    assert job.ended().state == "CANCELLED"
+    assert calls(job) == {"book": 1, "undo": 2}
+    assert {each.name: each.value for each in job.steps("RUN")}["book"] == "book"
+
+
+def test_a_child_cleans_up_before_its_parent(worker):
+    job = worker.submit(block("try", call("child", of=[block("try", sleep("nap"), step("undo"))]), step("undo")))
+    job.suspended()
+    child = job.child("child")
+    child.suspended()
+    job.client.cancel(*job.ref, graceful=True)
+    child.running("undo")
+    assert job.get().suspended
+    child.finish("undo")
+    assert job.running("undo").seen == [("child", "CANCEL_REQUESTED")]
+    job.finish("undo")
+    assert [job.ended().state, child.ended().state] == ["CANCELLED"] * 2
+
+
+def test_a_cancellation_that_escapes_ends_the_package(worker):
+    job = worker.submit(leaf("receive", "next", message="item"))
+    job.suspended()
+    job.client.cancel(*job.ref, graceful=True)
+    job.wait(lambda run: run.seen == [("next", "CANCEL_REQUESTED")], "the cancellation")
+    assert job.ended().state == "CANCELLED"
+
+
+def test_the_deadline_ends_a_clean_up(worker):
+    job = worker.submit(block("try", sleep("nap"), step("undo")))
+    job.suspended()
+    job.client.cancel(*job.ref, graceful=True)
+    job.running("undo")
+    job.client.cancel(*job.ref, graceful=True, deadline=AT_ONCE)
+    assert job.ended().state == "CANCELLED"
+    job.close()
+
+
+def test_continue_as_keeps_only_unread_messages_and_signals(worker):
+    turn = [step("work"), leaf("signal", "go"), leaf("receive", "next", message="item")]
+    job = worker.submit(block("seq", *turn, block("continue", block("seq", *turn, leaf("signal", "stop")))))
+    for value in ("one", "two"):
+        job.client.send(*job.ref, "item", value)
+    for name in ("go", "stop"):
+        job.client.signal(*job.ref, name, "early")
+    job.finish("work")
+    job.finish("work")
+    job.suspended()
+    job.client.signal(*job.ref, "go", "late")
+    assert job.result() == ["work", "late", "two", "early"]
+    assert len(set(job.keys["work"])) == 2
+
+
+def test_a_retry_from_a_step_repeats_the_later_steps_with_new_keys(worker):
+    program = block("seq", step("a"), step("b"), leaf("receive", "next", message="item"), step("c"))
+    job = worker.submit(program, max_attempts=1)
+    job.client.send(*job.ref, "item", "one")
+    for name in "abc":
+        job.finish(name, fails=name == "c")
+    assert job.ended().state == "DEAD"
+    job.client.retry(*job.ref, from_step="b")
+    for name in "bc":
+        job.finish(name)
+    assert job.result() == ["a", "b", "one", "c"]
+    assert {name: len(set(keys)) for name, keys in job.keys.items()} == calls(job) == {"a": 1, "b": 2, "c": 2}
