@@ -1,4 +1,4 @@
-"""Three orders are charged and wait for approval while no worker runs. One is shipped, and two are refunded.
+"""Four orders are charged and wait for approval while no worker runs. One is shipped, and three are refunded.
 
 sdk/python/run examples/steps
 """
@@ -12,7 +12,7 @@ from worker import payments, worker
 import wharf
 from wharf.testing import Cluster
 
-ORDERS = [(500, "1 Quay Street", "yes"), (700, "2 Dock Road", "no"), (900, "", "yes")]
+ORDERS = [(500, "1 Quay Street", "yes"), (700, "2 Dock Road", "no"), (900, "", "yes"), (300, "4 Pier Lane", None)]
 
 if __name__ == "__main__":
     with Cluster() as cluster, wharf.Client(cluster.addr) as client:
@@ -28,11 +28,15 @@ if __name__ == "__main__":
                 time.sleep(0.05)
         print(f"{client.get_queue('orders').stats.suspended} orders are waiting, and the worker has stopped")
         for job, (_cents, _address, answer) in zip(jobs, ORDERS, strict=True):
-            job.signal("approved", answer)
+            if answer is None:
+                job.cancel("the customer withdrew", graceful=True)
+            else:
+                job.signal("approved", answer)
         with worker.background():
             for job in jobs:
-                print(f"{job.id}: {job.result(timeout=60)}")
+                end = job.wait(timeout=60)
+                print(f"{job.id}: {'cancelled' if end.state == 'CANCELLED' else end.result()}")
                 for step in job.steps():
-                    print(f"  {step.name:12} {step.type:7} {step.status}")
-    if sorted(payments.values()) != [-900, -700, 500, 700, 900]:
+                    print(f"  {step.name:12} {step.type:12} {step.status}")
+    if sorted(payments.values()) != [-900, -700, -300, 300, 500, 700, 900]:
         sys.exit(f"FAILED: unexpected payments {payments}")

@@ -1,4 +1,4 @@
-"""An order in durable steps. If it is not approved or cannot be shipped, a compensating step refunds the charge."""
+"""An order in durable steps. If it is rejected, cancelled or cannot be shipped, a step refunds the charge."""
 
 import wharf
 
@@ -20,13 +20,13 @@ def book(cents: int, key: str) -> str:
 @worker.handler("orders")
 def order(package: wharf.Delivery) -> str:
     details = package.json()
-    charge = package.step("charge", book, details["cents"], package.idempotency_key("charge"))
-    package.sleep("cooling-off", 0.2)
+    charge = package.retrying(max_attempts=3).step("charge", book, details["cents"], package.idempotency_key("charge"))
     try:
+        package.sleep("cooling-off", 0.2)
         if package.wait_signal("approved", timeout=86400) != "yes":
             raise NotApproved
-        label = package.call("label", "labels", {"charge": charge, "address": details["address"]})
-    except (NotApproved, wharf.SignalTimeout, wharf.ChildFailed) as error:
+        label = package.call("label", "labels", {"charge": charge, "address": details["address"]}, timeout=600)
+    except (NotApproved, wharf.SignalTimeout, wharf.ChildFailed, wharf.Cancelled) as error:
         package.step("refund", book, -details["cents"], package.idempotency_key("refund"))
         return f"refunded after {type(error).__name__}"
     return f"shipped with {label}"

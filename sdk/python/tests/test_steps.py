@@ -139,6 +139,103 @@ def test_children(client, new_queue, serve):
     assert "ZeroDivisionError" in failure.message
 
 
+def test_a_child_has_a_code_and_a_timeout_and_is_cancelled_if_it_loses(client, new_queue, serve):
+    parents, failing, unserved = new_queue(), new_queue(), new_queue()
+
+    def parent(package):
+        with pytest.raises(wharf.ChildFailed) as failed:
+            package.call("fails", failing)
+        with pytest.raises(wharf.ChildTimeout):
+            package.call("late", unserved, id="late", timeout=0.01)
+        package.first(lambda: package.call("loser", unserved, id="loser"), lambda: package.sleep("limit", 0))
+        states = package.step("look", lambda: [client.get(unserved, id).state for id in ("late", "loser")])
+        return failed.value.child_code, *states
+
+    serve({parents: parent, failing: Mock(side_effect=wharf.PermanentFailure(code="SOLD_OUT"))})
+    assert client.call(parents) == ["SOLD_OUT", "CANCELLED", "CANCELLED"]
+
+
+def collect(package):
+    items = package.json()
+    index, item = package.first(lambda: package.receive("item", "add"), lambda: package.wait_signal("close"))
+    return items if index else package.continue_as([*items, [item, package.idempotency_key("item")]])
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_an_entity_takes_each_message_once(client, queue, serve, pool):
+    jobs = [client.submit(queue, [], id="cart", message=wharf.NewMessage("add", n, key=str(n))) for n in (1, 1, 2)]
+    assert [job.duplicate for job in jobs] == [False, True, True]
+    serve({queue: collect}, pool=pool)
+    until(lambda: jobs[0].get().suspended)
+    jobs[0].send("add", 3)
+    jobs[0].signal("close")
+    items, keys = zip(*jobs[0].result(SOON), strict=True)
+    assert (items, len(set(keys))) == ((1, 2, 3), 3)
+
+
+def test_a_payload_that_the_queue_rejects_fails_continue_as(client, new_queue, serve):
+    queue = new_queue(max_attempts=1)
+    serve({queue: lambda package: package.continue_as(bytes(9 << 20))})
+    assert "cannot be continued" in client.submit(queue).wait(SOON).last_failure.message
+
+
+async def cancels_itself(package):
+    async def cancel():
+        async with wharf.AsyncClient(package.text()) as client:
+            await client.cancel(package.queue, package.id, reason="not wanted", graceful=True, deadline=600)
+
+    await package.step("charge", cancel)
+    try:
+        await package.step("ship", int)
+    except wharf.Cancelled as error:
+        await package.sleep("replay", 0)
+        await package.step("refund", str, error.reason)
+        raise
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_a_graceful_cancellation_reaches_a_running_handler(node, client, queue, serve, pool, caplog):
+    serve({queue: cancels_itself}, pool=pool)
+    job = client.submit(queue, node.addr)
+    assert job.wait(SOON).state == "CANCELLED"
+    steps = {step.name: step for step in job.steps()}
+    assert (steps["ship"].error_code, steps["refund"].value()) == ("CANCEL_REQUESTED", "not wanted")
+    assert "failed" not in caplog.text
+
+
+@pytest.mark.parametrize("dead_letters", [False, True])
+def test_repair_after_a_step_has_spent_its_attempts(client, new_queue, serve, dead_letters):
+    letters = new_queue() if dead_letters else None
+    queue, keys, send = new_queue(dead_letter_queue=letters), [], Mock(side_effect=[OSError, OSError, None])
+
+    def handler(package):
+        package.step("kept", int)
+        package.step("again", keys.append, [package.idempotency_key(name) for name in ("kept", "again")])
+        package.retrying(max_attempts=2, backoff=3600).step("send", send)
+
+    serve({queue: handler})
+    job = client.submit(queue)
+    until(lambda: job.get().suspended)
+    assert job.end_sleep("send")
+    assert (job.wait(SOON).last_failure.code, job.get().attempts, send.call_count) == ("OSError", 1, 2)
+    (dead,) = client.list_packages(letters or queue)
+    assert client.retry(dead.queue, dead.id, from_step="again").id == dead.id
+    until(lambda: send.call_count == 3)
+    assert [before == after for before, after in zip(*keys, strict=True)] == [True, False]
+
+
+def test_an_error_that_cannot_be_logged_fails_only_its_package(client, new_queue, serve):
+    class Recursive(Exception):
+        def __getattr__(self, name):
+            return self.missing
+
+    def handler(package):
+        raise Recursive
+
+    serve({(queue := new_queue(max_attempts=1)): handler})
+    assert [client.submit(queue).wait(SOON).last_failure.code for _ in range(2)] == ["Recursive"] * 2
+
+
 def test_refusals_by_the_server(client, new_queue, serve):
     queue = new_queue(max_attempts=2, backoff={"initial": 0.01})
     mistakes = {

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import re
 import sys
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import date, datetime, timezone
@@ -79,6 +80,10 @@ def test_a_suspension_cannot_be_caught(afterwards):
         ("STEP_INVALID", lambda p: p.step("a", asyncio.sleep, 0)),
         ("STEP_INVALID", lambda p: p.step("a\n", int)),
         ("STEP_INVALID", lambda p: p.call("a", "q", object())),
+        ("STEP_INVALID", lambda p: p.continue_as(object())),
+        ("STEP_INVALID", lambda p: [p.add_child("q"), p.continue_as()]),
+        ("STEP_NESTED", lambda p: p.step("a", p.first, int)),
+        ("STEP_REPEATED", lambda p: p.first(lambda: p.sleep("a", 1), lambda: p.sleep("a", 1))),
         ("STEP_CONFLICT", lambda p: p.sleep("old", 1)),
         ("STEP_LIMIT", lambda p: p.step("a", bytes, 3 << 20)),
         ("STEP_LIMIT", lambda p: p.call_all("a", [wharf.NewPackage("q")] * 3000)),
@@ -126,6 +131,18 @@ def replayed(error):
 
     run_handler(handler)
     return seen[1]
+
+
+@pytest.mark.parametrize("method", ["__getattr__", "__repr__", "__str__", "__bool__", "__len__", "__eq__", "__hash__"])
+def test_a_replayed_failure_is_usable_without_the_state_that_its_methods_need(method):
+    def forward(self, *args):
+        return getattr(self.state, "__getattribute__" if method == "__getattr__" else method)(*args)
+
+    error = type(f"Needs{method}", (Exception,), {"__hash__": object.__hash__, method: forward})("declined")
+    error.state = range(1)
+    again = replayed(error)
+    assert (isinstance(again, type(error)), str(again), hasattr(again, "other")) == (True, str(error), False)
+    assert all([again, again == again, repr(again), {again}, traceback.format_exception(again)])
 
 
 def test_a_replayed_failure_has_the_status_of_its_response_but_no_credentials():
@@ -195,35 +212,13 @@ def test_a_wait_does_not_hide_the_failure_of_a_concurrent_step(together):
     assert isinstance(error, ZeroDivisionError)
 
 
-@pytest.mark.parametrize("signals", [{}, {"approved": 1}])
-@pytest.mark.parametrize("other", [lambda p: p.sleep("deadline", 60), lambda p: p.wait_signal("rejected")])
-def test_a_race_between_waits_fails_before_either_branch_runs(other, signals):
-    async def handler(package):
-        tasks = [asyncio.create_task(each) for each in (package.wait_signal("approved"), other(package))]
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        await package.step("decide", pytest.fail)
-
-    with pytest.raises(wharf.PermanentFailure, match="first of several"):
-        run_handler(handler, signals=signals)
-
-
 @pytest.mark.parametrize("return_when", [asyncio.ALL_COMPLETED, asyncio.FIRST_EXCEPTION])
-def test_waiting_for_all_tasks_is_not_a_race(return_when):
+def test_waiting_for_all_tasks(return_when):
     async def handler(package):
         tasks = [asyncio.create_task(package.sleep(name, 60)) for name in "ab"]
         await asyncio.wait(tasks, return_when=return_when)
 
     assert list(run_handler(handler).steps) == ["a", "b"]
-
-
-def test_a_race_between_waits_that_have_already_started_fails():
-    async def handler(package):
-        tasks = [asyncio.create_task(package.wait_signal(name)) for name in "ab"]
-        await package.step("ask", asyncio.to_thread, int)
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-
-    with pytest.raises(wharf.PermanentFailure, match="first of several"):
-        run_handler(handler)
 
 
 def test_one_wait_can_race_with_a_local_event():
@@ -236,7 +231,7 @@ def test_one_wait_can_race_with_a_local_event():
     assert list(run_handler(handler).steps) == ["nap"]
 
 
-def test_a_pool_of_branches_is_not_a_race():
+def test_a_pool_of_branches():
     async def handler(package):
         async def branch(name):
             await package.sleep(name, 60)
@@ -246,14 +241,6 @@ def test_a_pool_of_branches_is_not_a_race():
             _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
 
     assert list(run_handler(handler, calls={"c": 1}).steps) == ["a", "b", "c"]
-
-
-def test_a_sleep_that_a_signal_prolongs_logs_a_warning(caplog):
-    async def handler(package):
-        await asyncio.gather(package.wait_signal("approved"), package.sleep("reminder", 60))
-
-    assert run_handler(handler).waiting == ["approved"]
-    assert "sleep 'reminder' also waits for signal 'approved'" in caplog.text
 
 
 def test_concurrent_steps_can_be_retried_together():
@@ -346,6 +333,59 @@ def test_tasks():
         run_task(year)
 
 
+def test_a_task_continues_with_new_arguments():
+    @wharf.App().task
+    def count(total: int) -> None:
+        package = wharf.current_delivery()
+        package.continue_as(count.package(total + package.receive("next", "add")))
+
+    assert run_handler(count.handle, {"total": 1}, messages=[("add", 2)]).continued.json() == {"total": 3}
+
+
+def test_a_step_with_its_own_attempts():
+    def run(*outcomes):
+        function = Mock(side_effect=outcomes)
+
+        def handler(package):
+            for _ in range(2):
+                with suppress(OSError):
+                    return package.retrying(max_attempts=3).step("a", function)
+            package.sleep("replay", 1)
+
+        return run_handler(handler).result, function.call_count
+
+    assert run(OSError, OSError, 7) == (7, 3)
+    assert run(OSError, OSError, OSError, 7) == (None, 3)
+    with pytest.raises(wharf.PermanentFailure):
+        run(wharf.PermanentFailure, 7)
+
+
+@pytest.mark.parametrize(("limit", "tries"), [(0.5, 1), (2.5, 2), (5.5, 3), (6.5, 4)])
+def test_the_backoff_doubles_up_to_its_maximum(limit, tries):
+    down = Mock(side_effect=OSError)
+    run_handler(lambda p: p.first(lambda: p.retrying(9, 1, 3).step("a", down), lambda: p.sleep("limit", limit)))
+    assert down.call_count == tries
+
+
+@pytest.mark.parametrize(("during", "reached"), [("a", 1), ("b", 2), ("c", 3), ("d/0", 3)])
+def test_a_graceful_cancellation_is_raised_at_the_same_point_in_every_run(during, reached):
+    points = []
+
+    def handler(package):
+        done = []
+        try:
+            done.append(package.step("a", int))
+            done.append(package.step("b", int))
+            done.append(package.receive("c", "item"))
+            package.call_all("d", [wharf.NewPackage("q")] * 2, return_exceptions=True)
+        except wharf.Cancelled:
+            points.append(len(done))
+            package.sleep("replay", 1)
+
+    run_handler(handler, messages=[("item", 1)], cancel_during=during)
+    assert points == [reached] * 2
+
+
 def test_snooze_and_cancellation():
     assert run_handler(lambda package: package.snooze(30)).snoozed == 30
     outcome = run_handler(lambda package: package.step("poll", package.snooze, 5))
@@ -358,10 +398,12 @@ class SoldOut(Exception):
     pass
 
 
-def test_the_guide():
-    names = {name: Mock(return_value=1) for name in ("charge_card", "reserve_room", "refund", "send_reminder")}
+def test_the_guide_and_the_reference():
+    functions = ("charge_card", "reserve_room", "refund", "send_reminder", "bill")
+    names = {name: Mock(return_value=1) for name in functions}
     names.update(SoldOut=SoldOut, send_contract=AsyncMock(return_value=None))
-    exec("".join(re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/steps.md").read_text(), re.S)), names)
-    assert (names["refund"].call_count, names["send_reminder"].call_count) == (1, 1)
+    text = "".join((ROOT / f"docs/{part}/steps.md").read_text() for part in ("guides", "reference"))
+    exec("".join(re.findall(r"```python\n(.*?)```", text, re.S)), names)
+    assert (names["refund"].call_count, names["send_reminder"].call_count) == (2, 1)
     assert run_handler(names["album"], [1, 2], calls={"resize/0": 3, "resize/1": 4}).result == [3, 4]
     assert run_handler(names["contract"], signals={"buyer": 1}).waiting == ["seller"]

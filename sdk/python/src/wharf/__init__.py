@@ -14,8 +14,16 @@ from ._middleware import HandlerMiddleware, SubmitMiddleware
 from ._tasks.app import App
 from ._tasks.task import AsyncJob, AsyncTask, BadArguments, Job, Task, current_delivery
 from ._version import __version__
-from ._worker.delivery import AsyncDelivery, Delivery, PermanentFailure, RetryAfter
-from ._worker.exceptions import ChildFailed, SignalTimeout, StepFailed, Suspended
+from ._worker.delivery import AsyncDelivery, AsyncRetrying, Delivery, PermanentFailure, RetryAfter, Retrying
+from ._worker.exceptions import (
+    Cancelled,
+    ChildFailed,
+    ChildTimeout,
+    MessageTimeout,
+    SignalTimeout,
+    StepFailed,
+    Suspended,
+)
 from ._worker.worker import Worker
 from .errors import (
     Aborted,
@@ -35,6 +43,7 @@ from .errors import (
     InputUnavailable,
     InvalidArgument,
     LeaseLost,
+    MailboxFull,
     NoLeader,
     NoResult,
     NotDead,
@@ -93,6 +102,7 @@ from .types import (
     FoundPackage,
     Input,
     Message,
+    NewMessage,
     NewPackage,
     Package,
     PackageFilter,
@@ -129,6 +139,7 @@ __all__ = [
     "AsyncDelivery",
     "AsyncJob",
     "AsyncOpenBatch",
+    "AsyncRetrying",
     "AsyncStream",
     "AsyncSubmitted",
     "AsyncTask",
@@ -145,8 +156,10 @@ __all__ = [
     "BatchExpired",
     "BatchNotFound",
     "BatchSealed",
+    "Cancelled",
     "Changed",
     "ChildFailed",
+    "ChildTimeout",
     "Client",
     "ConnectOptions",
     "Consumer",
@@ -166,7 +179,10 @@ __all__ = [
     "InvalidArgument",
     "Job",
     "LeaseLost",
+    "MailboxFull",
     "Message",
+    "MessageTimeout",
+    "NewMessage",
     "NewPackage",
     "NoLeader",
     "NoResult",
@@ -207,6 +223,7 @@ __all__ = [
     "ResourceExhausted",
     "ResultEvicted",
     "RetryAfter",
+    "Retrying",
     "RevisionCompacted",
     "RevisionMismatch",
     "Route",

@@ -47,9 +47,21 @@ class AsyncSubmitted(Receipt):
         """Returns the package's current state."""
         return await self._client.get(self.queue, self.id)
 
-    async def cancel(self, reason: str = "") -> Package:
-        """Cancels the package."""
-        return await self._client.cancel(self.queue, self.id, reason=reason)
+    async def cancel(self, reason: str = "", *, graceful: bool = False, deadline: Duration | None = None) -> Package:
+        """Cancels the package. See `Client.cancel`."""
+        return await self._client.cancel(self.queue, self.id, reason=reason, graceful=graceful, deadline=deadline)
+
+    async def retry(self, *, from_step: str | None = None) -> Package:
+        """Retries the DEAD package. See `Client.retry`."""
+        return await self._client.retry(self.queue, self.id, from_step=from_step)
+
+    async def send(self, name: str, value: object = None, key: str | None = None) -> None:
+        """Appends a message to the package's mailbox. See `Client.send`."""
+        await self._client.send(self.queue, self.id, name, value, key)
+
+    async def end_sleep(self, step: str) -> bool:
+        """Ends a sleep, or the backoff of a step. Returns False if it had already ended."""
+        return await self._client.end_sleep(self.queue, self.id, step)
 
     async def signal(self, name: str, value: object = None) -> None:
         """Sends a signal to the package. See `Client.signal`."""
@@ -255,6 +267,8 @@ class AsyncClient:
     cancel_packages = _method(selection.cancel_packages)
     purge_packages = _method(selection.purge_packages)
     signal = _method(steps.signal)
+    send = _method(steps.send)
+    end_sleep = _method(steps.end_sleep)
     steps = _method(steps.steps)
 
     async def search(

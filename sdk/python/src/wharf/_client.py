@@ -47,9 +47,21 @@ class Submitted(Receipt):
         """Returns the package's current state."""
         return self._client.get(self.queue, self.id)
 
-    def cancel(self, reason: str = "") -> Package:
-        """Cancels the package."""
-        return self._client.cancel(self.queue, self.id, reason=reason)
+    def cancel(self, reason: str = "", *, graceful: bool = False, deadline: Duration | None = None) -> Package:
+        """Cancels the package. See `Client.cancel`."""
+        return self._client.cancel(self.queue, self.id, reason=reason, graceful=graceful, deadline=deadline)
+
+    def retry(self, *, from_step: str | None = None) -> Package:
+        """Retries the DEAD package. See `Client.retry`."""
+        return self._client.retry(self.queue, self.id, from_step=from_step)
+
+    def send(self, name: str, value: object = None, key: str | None = None) -> None:
+        """Appends a message to the package's mailbox. See `Client.send`."""
+        self._client.send(self.queue, self.id, name, value, key)
+
+    def end_sleep(self, step: str) -> bool:
+        """Ends a sleep, or the backoff of a step. Returns False if it had already ended."""
+        return self._client.end_sleep(self.queue, self.id, step)
 
     def signal(self, name: str, value: object = None) -> None:
         """Sends a signal to the package. See `Client.signal`."""
@@ -255,6 +267,8 @@ class Client:
     cancel_packages = _method(selection.cancel_packages)
     purge_packages = _method(selection.purge_packages)
     signal = _method(steps.signal)
+    send = _method(steps.send)
+    end_sleep = _method(steps.end_sleep)
     steps = _method(steps.steps)
 
     def search(

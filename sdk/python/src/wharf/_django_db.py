@@ -22,6 +22,16 @@ def in_transaction() -> bool:
     return any(not getattr(block, "_from_testcase", False) for block in blocks)
 
 
+def close_connections() -> None:
+    """Closes the connections of a thread that is about to end."""
+    if "django.db" in sys.modules:
+        from django import db
+        from django.conf import settings
+
+        if settings.configured:
+            db.connections.close_all()
+
+
 def wrap(function: Callable[[Any], Any], is_async: bool) -> Callable[[Any], Any]:
     """Returns the handler unchanged unless the application has imported Django."""
     if "django.conf" not in sys.modules:

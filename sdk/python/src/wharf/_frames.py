@@ -18,6 +18,8 @@ GROUP = 16  # value: the process group of a pool child; count: 1 when it starts,
 SUSPEND = 18  # fence; value: handler seconds; body: a SuspendPackageRequest without the lease
 RECORD = 19  # fence; value: a request number; body: a StepRecord without the lease
 PROGRESS = 20  # fence; body: a ReportProgressRequest without the lease
+RECORDS = 22  # like RECORD; body: a RecordStepsRequest without the leases, whose records stay in one request
+CONTINUE = 23  # like SUSPEND; body: a ContinuePackageRequest without the lease
 
 # From the connection process.
 DELIVER = 9  # fence: session index; body: a WorkResponse
@@ -28,7 +30,7 @@ TICK = 13  # value: the monotonic time until which prefetched packages may be st
 LOG = 14  # count: level; body: the message
 EXIT = 15  # body: a Status
 CUT_OFF = 17  # fence; count: 1 once the package may have been reassigned, 0 when the cluster confirms the lease
-RECORDED = 21  # fence; value: the request number; body: a Status
+RECORDED = 21  # fence; count: 1 if a graceful cancellation is pending; value: the request number; body: a Status
 
 Frame = tuple[int, int, int, float, bytes]
 """Kind, fence, count, value and body."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from . import _encoding, _frames, proto
@@ -14,7 +14,8 @@ from ._api.messages import fill_package, new_id, to_package
 from ._offline_steps import OfflineSteps
 from ._tasks.task import AsyncTask, P, R, Task
 from ._worker.delivery import AsyncDelivery, BaseDelivery, Delivery
-from ._worker.steps import call_handler, call_handler_async
+from ._worker.steps.asynchronous import call_handler_async
+from ._worker.steps.blocking import call_handler
 from .errors import LeaseLost, UsageError
 from .types import Package, PackageOptions
 
@@ -41,6 +42,10 @@ class AttemptOptions(PackageOptions, total=False):
     """The signals that the package has received. A wait for any other times out, if it has a timeout."""
     calls: Mapping[str, object]
     """The results of children by step name, such as `label` or `parts/0`. An exception makes the child fail."""
+    messages: Sequence[tuple[str, object]]
+    """The names and values in the mailbox, oldest first. A further `receive` times out, if it has a timeout."""
+    cancel_during: str
+    """A graceful cancellation arrives while this step runs or waits."""
 
 
 @dataclass(frozen=True)
@@ -53,17 +58,19 @@ class Outcome:
     steps: dict[str, Any] = field(default_factory=dict)
     """The values of the completed steps, in order."""
     waiting: list[str] = field(default_factory=list)
-    """The steps at which the handler is suspended, because their signal or result was not given."""
+    """The steps at which the handler is suspended, because their signal, message or result was not given."""
     snoozed: float | None = None
     """The seconds for which the handler has snoozed."""
     progress: tuple[float, str] | None = None
     """The last report."""
+    continued: Package | None = None
+    """The package with its new payload, if the handler has called `continue_as`."""
 
 
 def run_handler(handler: Callable[[Any], Any], payload: object = None, **options: Unpack[AttemptOptions]) -> Outcome:
     """Runs one attempt in the calling thread, without middleware. The handler's exception is raised.
 
-    Sleeps end at once. As in a worker, the handler runs again from the top after each wait.
+    Timers end at once, the earliest first. As in a worker, the handler runs again from the top after each wait.
     """
     if inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__):
         return asyncio.run(run_handler_async(handler, payload, **options))
@@ -97,8 +104,9 @@ async def run_task_async(task: AsyncTask[P, R], /, *args: P.args, **kwargs: P.kw
 
 
 def _result(task: Task[P, R] | AsyncTask[P, R], outcome: Outcome) -> R:
-    if outcome.waiting or outcome.snoozed is not None:
-        state = f"waits at step {outcome.waiting[0]!r}" if outcome.waiting else "has snoozed"
+    if outcome.waiting or outcome.snoozed is not None or outcome.continued is not None:
+        ended = "has snoozed" if outcome.continued is None else "has called continue_as"
+        state = f"waits at step {outcome.waiting[0]!r}" if outcome.waiting else ended
         raise UsageError(f"task {task.name} {state}; use run_handler(task.handle, arguments, signals=..., calls=...)")
     return task._load_result(outcome.result)
 
@@ -112,7 +120,13 @@ class _Attempt:
         )
         checkpoint, _ = _encoding.encode(options.pop("checkpoint", None))
         redeliveries = options.pop("redeliveries", max(number - 1, 0))
-        self._steps = OfflineSteps(options.pop("steps", {}), options.pop("signals", {}), options.pop("calls", {}))
+        self._steps = OfflineSteps(
+            options.pop("steps", {}),
+            options.pop("signals", {}),
+            options.pop("calls", {}),
+            options.pop("messages", ()),
+            options.pop("cancel_during", None),
+        )
         new = proto.NewPackage()
         fill_package(new, options.pop("queue", "default"), payload, options, {})
         package = _accepted(new)
@@ -139,30 +153,37 @@ class _Attempt:
 
     def outcome(self, value: object) -> Outcome | None:
         """Returns None if the handler has to run again."""
-        delivery, waiting, snoozed, progress = self.delivery, [], None, None
+        delivery, waiting, snoozed, progress, continued = self.delivery, [], None, None, None
         added = delivery._children or []
-        if delivery.suspended:
-            request, value, added = delivery._steps().suspension(), None, []
-            if request.HasField("snooze"):
+        if (request := delivery._steps().ending) is not None:
+            value, added = None, []
+            if isinstance(request, proto.ContinuePackageRequest):
+                continued = replace(
+                    to_package(delivery._package), payload=request.payload, content_type=request.content_type
+                )
+            elif request.HasField("snooze"):
                 snoozed = request.snooze.ToTimedelta().total_seconds()
-            elif not (waiting := self._steps.finish(request.waits)):
+            elif not (waiting := self._steps.suspend(request.waits)):
                 return None
         if delivery._progress is not None:
             report = proto.ReportProgressRequest.FromString(delivery._progress)
             progress = report.fraction, report.message
         children = [to_package(_accepted(child)) for child in self._steps.children + added]
         result = _encoding.decode(*_encoding.encode(value))
-        return Outcome(result, children, self._checkpoints, self._steps.values(), waiting, snoozed, progress)
+        return Outcome(result, children, self._checkpoints, self._steps.values(), waiting, snoozed, progress, continued)
 
-    def _store(self, kind: int, _fence: int, data: bytes) -> Future[None]:
+    def _store(self, kind: int, _fence: int, data: bytes) -> Future[bool]:
         if self.delivery.cancelled:
             raise LeaseLost("the lease has ended")
         if kind == _frames.CHECKPOINT:
             self._checkpoints.append(data)
-        else:
+        elif kind == _frames.RECORD:
             self._steps.record(proto.StepRecord.FromString(data))
-        saved: Future[None] = Future()
-        saved.set_result(None)
+        else:
+            for record in proto.RecordStepsRequest.FromString(data).records:
+                self._steps.record(record)
+        saved: Future[bool] = Future()
+        saved.set_result(self._steps.cancelling)
         return saved
 
 

@@ -1,70 +1,152 @@
-"""The server's part in durable steps, for handlers that a test calls directly."""
+"""The server's part in durable steps, for handlers that a test calls directly. Its clock jumps from timer to timer."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import time
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from . import _encoding, proto
 from ._api.messages import new_id
 from ._worker import step_errors
-from ._worker.exceptions import PermanentFailure
-from ._worker.waits import MAX_STEPS
+from ._worker.exceptions import CANCEL_REQUESTED, ChildTimeout, PermanentFailure
+from ._worker.steps.waits import MAX_STEPS
+from .proto import Step
+
+_TYPES = {"signal": Step.WAIT, "message": Step.RECEIVE, "child": Step.CALL, "resume": Step.RUN}
+_TIMEOUTS = {Step.WAIT: "SIGNAL_TIMEOUT", Step.RECEIVE: "MESSAGE_TIMEOUT", Step.CALL: "CHILD_TIMEOUT"}
 
 
 class OfflineSteps:
-    def __init__(self, steps: Mapping[str, object], signals: Mapping[str, object], calls: Mapping[str, object]) -> None:
+    def __init__(
+        self,
+        steps: Mapping[str, object],
+        signals: Mapping[str, object],
+        calls: Mapping[str, object],
+        messages: Sequence[tuple[str, object]],
+        cancel_during: str | None,
+    ) -> None:
         self.children: list[proto.NewPackage] = []
-        self._steps = {name: _finished(name, proto.Step.RUN, value) for name, value in steps.items()}
-        self._signals = [_finished(name, proto.Step.SIGNAL, value) for name, value in signals.items()]
-        self._calls = calls
+        self.cancelling = False
+        self._steps = {name: _given(name, Step.RUN, value) for name, value in steps.items()}
+        self._signals = [_given(name, Step.SIGNAL, value) for name, value in signals.items()]
+        self._messages = [_given(name, Step.MESSAGE, value) for name, value in messages]
+        self._calls, self._cancel_during = calls, cancel_during
+        self._running_children: set[str] = set()
+        self._now = time.time_ns()
 
-    def entries(self) -> list[proto.Step]:
-        return [*self._signals, *self._steps.values()]
+    def entries(self) -> list[Step]:
+        steps = [
+            Step(name=step.name, type=step.type, status=Step.PENDING) if self._is_withheld(step) else step
+            for step in self._steps.values()
+        ]
+        return [*self._signals, *self._messages, *steps]
 
     def values(self) -> dict[str, Any]:
-        completed = [step for step in self._steps.values() if step.status == proto.Step.COMPLETED]
+        completed = [step for step in self._steps.values() if step.status == Step.COMPLETED and step.type != Step.WAIT]
         return {step.name: _encoding.decode(step.value, step.content_type) for step in completed}
 
     def record(self, record: proto.StepRecord) -> None:
-        self._add(_to_step(record, proto.Step.RUN))
+        name, observation = record.name, record.observation
+        if record.status:
+            step = self._add(_to_step(record, Step.RUN))
+            if record.HasField("backoff"):
+                step.due_time.FromNanoseconds(self._now + record.backoff.ToNanoseconds())
+        elif observation.signal:
+            step = self._add(Step(name=name, type=Step.WAIT, status=Step.COMPLETED, signal=observation.signal))
+        elif observation.message:
+            step = self._messages.pop([each.name for each in self._messages].index(observation.message))
+            step.name, step.type = name, Step.RECEIVE
+            self._add(step)
+        else:
+            step = self._steps[name]
+            step.handled |= observation.handled
+            self._running_children.discard(name)
+        step.order = step.order or record.order
 
-    def finish(self, waits: Iterable[proto.Wait]) -> list[str]:
-        """Returns the names of the waits that cannot finish."""
-        unfinished = []
-        for wait in waits:
-            if (step := self._outcome(wait)) is None:
-                unfinished.append(wait.name)
-            else:
-                self._add(step)
-        return unfinished
+    def suspend(self, waits: Sequence[proto.Wait]) -> list[str]:
+        """Returns nothing once the package wakes, or else the names of the waits that cannot finish."""
+        steps = [self._steps.get(wait.name) or self._start(wait) for wait in waits]
+        for step in filter(_is_pending, steps):
+            if self.cancelling:
+                self._finish(step, Step(status=Step.FAILED, error_code=CANCEL_REQUESTED))
+            elif step.type == Step.CALL and step.name in self._calls:
+                self._finish(step, _child_outcome(step.name, self._calls[step.name]))
+        self.cancelling = False
+        while not self._can_continue(waits):
+            if not (timers := [step for step in steps if _is_pending(step) and step.HasField("due_time")]):
+                return [step.name for step in steps if _is_pending(step)] or sorted(self._running_children)
+            self._now = max(self._now, min(step.due_time.ToNanoseconds() for step in timers))
+            for step in timers:
+                if step.due_time.ToNanoseconds() <= self._now:
+                    self._expire(step)
+        return []
 
-    def _add(self, step: proto.Step) -> None:
+    def _add(self, step: Step) -> Step:
         """The limit also ends a handler that sleeps in an endless loop."""
+        self.cancelling |= step.name == self._cancel_during and step.name not in self._steps
         self._steps[step.name] = step
         if len(self._steps) + len(self._signals) > MAX_STEPS:
             raise PermanentFailure(f"step {step.name!r} exceeds the limit of {MAX_STEPS:,} steps", code="STEP_LIMIT")
-
-    def _outcome(self, wait: proto.Wait) -> proto.Step | None:
-        if wait.HasField("signal"):
-            return _finished(wait.name, proto.Step.WAIT, TimeoutError()) if wait.HasField("timeout") else None
-        if not wait.HasField("child"):
-            return _finished(wait.name, proto.Step.SLEEP, None)
-        wait.child.id = wait.child.id or new_id()
-        self.children.append(wait.child)
-        if wait.name not in self._calls:
-            return None
-        step = _finished(wait.name, proto.Step.CALL, self._calls[wait.name])
-        step.child.queue, step.child.id = wait.child.queue, wait.child.id
         return step
 
+    def _start(self, wait: proto.Wait) -> Step:
+        type = _TYPES.get(wait.WhichOneof("target") or "", Step.SLEEP)
+        step = Step(name=wait.name, type=type, status=Step.PENDING, signal=wait.signal or wait.message)
+        if wait.HasField("sleep_until"):
+            step.due_time.FromNanoseconds(wait.sleep_until.ToNanoseconds())
+        elif wait.HasField("sleep") or wait.HasField("timeout"):
+            step.due_time.FromNanoseconds(self._now + wait.sleep.ToNanoseconds() + wait.timeout.ToNanoseconds())
+        if type == Step.CALL and not self.cancelling:
+            step.child.queue = wait.child.queue
+            step.child.id = wait.child.id = wait.child.id or new_id()
+            self.children.append(wait.child)
+            self._running_children.add(wait.name)
+        return self._add(step)
 
-def _finished(name: str, type: int, outcome: object) -> proto.Step:
+    def _expire(self, step: Step) -> None:
+        if step.type == Step.RUN:
+            step.ClearField("due_time")
+        elif step.type == Step.SLEEP:
+            self._finish(step, Step(status=Step.COMPLETED))
+        else:
+            self._finish(step, Step(status=Step.FAILED, error="timed out", error_code=_TIMEOUTS[step.type]))
+
+    def _finish(self, step: Step, outcome: Step) -> None:
+        step.MergeFrom(outcome)
+        step.order = 0
+        step.finish_time.FromNanoseconds(self._now)
+        self._running_children.discard(step.name)
+
+    def _is_withheld(self, step: Step) -> bool:
+        return bool(self._running_children) and step.type == Step.CALL and step.status == Step.FAILED and not step.order
+
+    def _can_continue(self, waits: Sequence[proto.Wait]) -> bool:
+        groups: dict[object, list[bool]] = {}
+        for wait in waits:
+            step = self._steps[wait.name]
+            ready = wait.resume and not step.HasField("due_time") if _is_pending(step) else not self._is_withheld(step)
+            groups.setdefault(wait.group or wait.name, []).append(ready)
+        return any(map(all, groups.values()))
+
+
+def _is_pending(step: Step) -> bool:
+    return step.status == Step.PENDING
+
+
+def _given(name: str, type: int, outcome: object) -> Step:
     if isinstance(outcome, Exception):
-        return _to_step(step_errors.failed(name, outcome), type)
+        return _to_step(step_errors.record(name, Step.FAILED, outcome), type)
     value, content_type = _encoding.encode(outcome)
-    return proto.Step(name=name, type=type, status=proto.Step.COMPLETED, value=value, content_type=content_type)
+    return Step(name=name, type=type, status=Step.COMPLETED, value=value, content_type=content_type)
 
 
-def _to_step(record: proto.StepRecord, type: int) -> proto.Step:
-    return proto.Step(type=type, **{field.name: value for field, value in record.ListFields()})
+def _child_outcome(name: str, outcome: object) -> Step:
+    step = _given(name, Step.CALL, outcome)
+    if step.status == Step.FAILED and not isinstance(outcome, ChildTimeout) and step.error_code != "STEP_LIMIT":
+        step.error_code, step.child_code = "CHILD_FAILED", step.error_code
+    return step
+
+
+def _to_step(record: proto.StepRecord, type: int) -> Step:
+    return Step(type=type, **{field.name: value for field, value in record.ListFields() if field.name != "backoff"})

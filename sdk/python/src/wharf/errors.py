@@ -188,7 +188,7 @@ class UniqueKeyHeld(AlreadyExists):
 
 
 class StepConflict(AlreadyExists):
-    """The signal or step is already recorded with different content."""
+    """The signal, step or message key is already recorded with different content."""
 
     reason = "STEP_CONFLICT"
 
@@ -294,6 +294,12 @@ class QueueFull(ResourceExhausted):
     """The queue is at `max_packages` or `max_bytes`."""
 
     reason = "QUEUE_FULL"
+
+
+class MailboxFull(ResourceExhausted):
+    """The package is at the limit for the number or size of its unread messages."""
+
+    reason = "MAILBOX_FULL"
 
 
 class QuotaExceeded(ResourceExhausted):

@@ -137,6 +137,16 @@ class NewPackage:
         return value
 
 
+@dataclass(frozen=True)
+class NewMessage:
+    """A message that `submit` puts into the package's mailbox. It takes the same arguments as `send`."""
+
+    name: str
+    value: object = None
+    key: str | None = None
+    content_type: str | None = None
+
+
 @dataclass
 class Receipt:
     """Confirms that a quorum has a package on disk."""
@@ -169,9 +179,10 @@ class Progress:
 
 @dataclass(frozen=True)
 class Step:
-    """A durable step or a signal.
+    """A durable step, a signal, an unread message or a graceful cancellation.
 
-    `type` is RUN, SLEEP, WAIT, CALL or SIGNAL. `status` is PENDING, COMPLETED or FAILED. `child` is a queue and an id.
+    `type` is RUN, SLEEP, WAIT, RECEIVE, CALL, SIGNAL, MESSAGE or CANCELLATION. `status` is PENDING, COMPLETED or
+    FAILED. `child` is a queue and an id. `order` is the position of its outcome among those that the handler has seen.
     """
 
     name: str
@@ -187,6 +198,10 @@ class Step:
     signal: str
     child: tuple[str, str] | None
     redacted: bool
+    order: int = 0
+    handled: bool = False
+    attempts: int = 0
+    child_code: str = ""
 
     def value(self) -> Any:
         """Parsed JSON, text or bytes. None if the value is empty, or was discarded when the package finished."""

@@ -14,10 +14,11 @@ from .._transport import status
 from .._transport.call import Context, Repeat, invoke, invoke_waiting
 from .._transport.nodes import method_of
 from .._transport.operation import Operation
-from ..errors import Error
-from ..types import Event, NewPackage, Package, PackageOptions, Receipt, State
+from ..errors import Error, UsageError
+from ..types import Event, NewMessage, NewPackage, Package, PackageOptions, Receipt, State
 from .feed import Feed
 from .messages import build, fill_package, list_all, new_id, to_package
+from .steps import send_message
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -31,6 +32,7 @@ def submit(
     payload: object = None,
     *,
     timeout: Duration | None = None,
+    message: NewMessage | None = None,
     **options: Unpack[PackageOptions],
 ) -> Operation[Receipt]:
     """Submits a package, and returns once a quorum has it on disk.
@@ -40,6 +42,8 @@ def submit(
     `outcome_unknown`, the error's `metadata["id"]` has that id.
 
     If an unfinished package holds the `unique_key`, the handle is that package's, and its `duplicate` is true.
+
+    A `message` goes to the package that has this id or unique key. If there is none, both are stored atomically.
     """
     with submitting(context.middleware, [NewPackage(queue, payload, **options)]) as (package,):
         id = package.options.get("id") or new_id()
@@ -48,7 +52,11 @@ def submit(
             fill_package(request.packages.add(), package.queue, package.payload, package.options, trace)
             request.packages[0].id = id
             try:
-                return (yield from _submit_one(context, request, timeout))
+                if message is None:
+                    return (yield from _submit_one(context, request, timeout))
+                start = proto.SendMessageRequest(start=request.packages[0])
+                sent = yield from send_message(context, start, message, timeout)
+                return Receipt(package.queue, sent.id, not sent.started)
             except Error as error:
                 error.metadata.setdefault("id", id)
                 raise
@@ -152,16 +160,48 @@ def list_packages(
 
 
 def cancel(
-    context: Context, queue: str, id: str, *, reason: str = "", if_revision: int | None = None
+    context: Context,
+    queue: str,
+    id: str,
+    *,
+    reason: str = "",
+    if_revision: int | None = None,
+    graceful: bool = False,
+    deadline: Duration | None = None,
 ) -> Operation[Package]:
-    """Cancels an unfinished package. If it is running, its handler gets the cancellation signal."""
+    """Cancels an unfinished package. If it is running, its handler gets the cancellation signal.
+
+    With `graceful`, the handler's next step or wait raises `Cancelled`, and it can clean up in further steps. The
+    package is cancelled by force after `deadline`, by default 10 minutes.
+    """
+    if graceful:
+        if if_revision is not None:
+            raise UsageError("graceful and if_revision cannot both be set")
+        asked = build(proto.RequestCancellationRequest, queue=queue, id=id, reason=reason, deadline=deadline)
+        with status.requiring("graceful cancellation"):
+            answer = yield from invoke(context, asked, proto.RequestCancellationResponse, Repeat.IDEMPOTENT)
+        return to_package(answer.package)
+    if deadline is not None:
+        raise UsageError("deadline needs graceful=True")
     request = build(proto.CancelPackageRequest, queue=queue, id=id, reason=reason, if_revision=if_revision)
     response = yield from invoke(context, request, proto.CancelPackageResponse, Repeat.unless_conditional(if_revision))
     return to_package(response.package)
 
 
-def retry(context: Context, queue: str, id: str, *, if_revision: int | None = None) -> Operation[Package]:
-    """Makes a DEAD package READY again and resets its attempt count. Raises `UniqueKeyHeld` if its key is taken."""
+def retry(
+    context: Context, queue: str, id: str, *, if_revision: int | None = None, from_step: str | None = None
+) -> Operation[Package]:
+    """Makes a DEAD package READY again and resets its attempt count. Raises `UniqueKeyHeld` if its key is taken.
+
+    With `from_step`, that step and the later ones are forgotten, and run again with new idempotency keys.
+    """
+    if from_step is not None:
+        if if_revision is not None:
+            raise UsageError("from_step and if_revision cannot both be set")
+        repair = proto.RetryFromStepRequest(queue=queue, id=id, step=from_step)
+        with status.requiring("from_step"):
+            yield from invoke(context, repair, proto.RetryFromStepResponse, Repeat.NEVER)
+        return (yield from get(context, queue, id, with_payload=False))
     request = build(proto.RetryPackageRequest, queue=queue, id=id, if_revision=if_revision)
     return to_package((yield from invoke(context, request, proto.RetryPackageResponse, Repeat.NEVER)).package)
 

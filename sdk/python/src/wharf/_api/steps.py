@@ -1,13 +1,15 @@
-"""Signals, and the durable steps of a package."""
+"""Signals, messages, and the durable steps of a package."""
 
 from __future__ import annotations
 
 from .. import _encoding, proto
-from .._convert import to_dict
+from .._convert import Duration, to_dict
 from .._transport import status
 from .._transport.call import Context, Repeat, invoke
 from .._transport.operation import Operation
-from ..types import Step, _build
+from ..errors import Error, UsageError
+from ..types import NewMessage, Step, _build
+from .messages import new_id
 
 
 def signal(
@@ -24,8 +26,50 @@ def signal(
         yield from invoke(context, request, proto.SignalPackageResponse, Repeat.IDEMPOTENT)
 
 
+def send(
+    context: Context,
+    queue: str,
+    id: str,
+    name: str,
+    value: object = None,
+    key: str | None = None,
+    *,
+    content_type: str | None = None,
+) -> Operation[None]:
+    """Appends a message to a package's mailbox, for the handler's `receive`. The value is encoded like a payload.
+
+    A repeat with the same `key` has no effect. By default a key is generated, and an error has it in `metadata["key"]`.
+    Raises `MailboxFull`. To start the package if it is absent, use `submit` with `message`.
+    """
+    request = proto.SendMessageRequest(queue=queue, id=id)
+    yield from send_message(context, request, NewMessage(name, value, key, content_type), None)
+
+
+def send_message(
+    context: Context, request: proto.SendMessageRequest, message: NewMessage, timeout: Duration | None
+) -> Operation[proto.SendMessageResponse]:
+    if not isinstance(message, NewMessage):
+        raise UsageError(f"message must be a wharf.NewMessage, not {type(message).__name__}")
+    request.name, request.key = message.name, message.key or new_id()
+    request.value, inferred = _encoding.encode(message.value)
+    request.content_type = inferred if message.content_type is None else message.content_type
+    try:
+        with status.requiring("messages"):
+            return (yield from invoke(context, request, proto.SendMessageResponse, Repeat.IDEMPOTENT, timeout))
+    except Error as error:
+        error.metadata.setdefault("key", request.key)
+        raise
+
+
+def end_sleep(context: Context, queue: str, id: str, step: str) -> Operation[bool]:
+    """Ends a sleep, or the backoff of a step. Returns False if it had already ended."""
+    request = proto.EndSleepRequest(queue=queue, id=id, step=step)
+    with status.requiring("end_sleep"):
+        return (yield from invoke(context, request, proto.EndSleepResponse, Repeat.IDEMPOTENT)).ended
+
+
 def steps(context: Context, queue: str, id: str) -> Operation[list[Step]]:
-    """Returns a package's steps and signals, oldest first. Their values are discarded together with its payload."""
+    """Returns a package's steps, signals and unread messages, oldest first. A completion discards steps' values."""
     request = proto.ListStepsRequest(queue=queue, id=id, with_values=True)
     with status.requiring("durable steps"):
         response = yield from invoke(context, request, proto.ListStepsResponse, Repeat.READ)

@@ -150,8 +150,8 @@ class Connection:
                         continue
                     if kind == _frames.DONE:
                         session.settle(lease, kind, count, value, body, now)
-                    elif kind == _frames.RECORD:
-                        self._step_calls.record(session, lease, value, body)
+                    elif kind in (_frames.RECORD, _frames.RECORDS):
+                        self._step_calls.record(session, lease, kind, value, body)
                     elif kind == _frames.PROGRESS:
                         self._step_calls.report(session, lease, body)
                     elif kind == _frames.CHECKPOINT:

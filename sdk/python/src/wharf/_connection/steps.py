@@ -1,4 +1,4 @@
-"""The unary calls that belong to a lease: step records, suspensions and progress reports.
+"""The unary calls that belong to a lease: step records, suspensions, continuations and progress reports.
 
 They are sent while the lease's session is attached, and repeated for as long as the lease lives.
 """
@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import logging
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any
 
 import grpc
@@ -34,16 +36,18 @@ REFUSED_SECONDS = 60.0
 """How long a call is repeated while the cluster has no capacity for it, or has not finalized its upgrade."""
 REPORT_SECONDS = 1.0
 _LEASE_ENDED = ("LEASE_LOST", "ALREADY_FINISHED", "PACKAGE_NOT_FOUND", "QUEUE_NOT_FOUND")
+_ENDINGS = {_frames.SUSPEND: proto.SuspendPackageRequest, _frames.CONTINUE: proto.ContinuePackageRequest}
 
 
 @dataclass(slots=True)
 class _Item:
-    """A record, suspension or report. `body` is its message without the lease."""
+    """A suspension, a report, or records that share a request. `body` is its message without the lease."""
 
     session: Session
     lease: Lease
     body: bytes
     number: float = 0
+    records: Sequence[proto.StepRecord] = ()
     send_at: float = 0
     timeout: float = FIRST_TIMEOUT_SECONDS
     refused_at: float = math.inf
@@ -57,9 +61,18 @@ class _Item:
 
     def fill(self, message: Any) -> Any:
         message.MergeFromString(self.body)
+        return self.add_lease(message)
+
+    def add_lease(self, message: Any) -> Any:
         held, lease = message.held, self.lease
         held.queue, held.id, held.fence = lease.queue, lease.id, lease.fence
         return message
+
+    def drop_observations(self) -> bool:
+        """Returns whether there were any. A handler can go on without them, unless it takes a message."""
+        count = len(self.records)
+        self.records = [each for each in self.records if each.status or each.observation.message]
+        return len(self.records) < count
 
 
 @dataclass(slots=True)
@@ -87,9 +100,14 @@ class StepCalls:
         self._recording: list[_Call] = []
         self._suspending: list[_Call] = []
         self._reporting: list[_Call] = []
+        self._warned_of_version = False
 
-    def record(self, session: Session, lease: Lease, number: float, body: bytes) -> None:
-        self._records.append(_Item(session, lease, body, number))
+    def record(self, session: Session, lease: Lease, kind: int, number: float, body: bytes) -> None:
+        single = kind == _frames.RECORD
+        records = [proto.StepRecord.FromString(body)] if single else proto.RecordStepsRequest.FromString(body).records
+        self._records.append(item := _Item(session, lease, body, number, records))
+        for record in records:
+            item.add_lease(record)
 
     def report(self, session: Session, lease: Lease, body: bytes) -> None:
         """The worker repeats its latest report on every tick."""
@@ -98,7 +116,7 @@ class StepCalls:
 
     def settled(self, session: Session, lease: Lease) -> None:
         """Keeps a settlement off the stream if it is a suspension, or a failure that must follow the last report."""
-        if lease.settlement == _frames.SUSPEND:
+        if lease.settlement in _ENDINGS:
             lease.upload = self
             self._suspensions.append(_Item(session, lease, lease.body))
         elif lease.settlement == _frames.FAIL and lease.fence in self._reports:
@@ -117,35 +135,60 @@ class StepCalls:
 
     def _send_records(self, now: float) -> None:
         while self._records and len(self._recording) < MAX_RECORD_CALLS:
-            request, size = proto.RecordStepsRequest(), 0
+            size = 0
+            records: list[proto.StepRecord] = []
             batch: list[_Item] = []
             waiting, self._records = self._records, []
             for item in filter(_Item.is_held, waiting):
-                if item.is_due(now) and size < BATCH_BYTES and len(batch) < BATCH_ITEMS:
-                    item.fill(request.records.add())
+                if item.is_due(now) and size < BATCH_BYTES and len(records) + len(item.records) <= BATCH_ITEMS:
+                    records += item.records
                     batch.append(item)
                     size += len(item.body)
                 else:
                     self._records.append(item)
             if not batch:
                 return
-            self._recording.append(self._start(batch, request))
+            self._recording.append(self._start(batch, proto.RecordStepsRequest(records=records)))
 
     def _finish_records(self, now: float) -> None:
         for call, failure in self._finished(self._recording):
-            results = [failure] * len(call.items)
             if failure is None:
-                outcomes = proto.RecordStepsResponse.FromString(call.future.result()).outcomes
-                results = [status.from_status(each.status) if each.status.code else None for each in outcomes]
-            for item, error in zip(call.items, results, strict=True):
-                if error is not None and _plan_retry(item, error, now):
-                    self._records.append(item)
-                elif error is not None and error.reason in _LEASE_ENDED:
-                    if not item.lease.settlement:
-                        item.session.leases.revoke(item.lease.fence, str(error))
-                else:
-                    body = b"" if error is None else status.to_status(error).SerializeToString()
-                    self._link.send(_frames.RECORDED, item.lease.fence, value=item.number, body=body)
+                response = proto.RecordStepsResponse.FromString(call.future.result())
+                outcomes, cancelling = iter(response.outcomes), set(response.cancelling)
+                for item in call.items:
+                    refusals = [each.status for each in islice(outcomes, len(item.records)) if each.status.code]
+                    error = status.from_status(refusals[0]) if refusals else None
+                    if error is None or not self._resend_without_observations([item], error, now):
+                        self._answer(item, error, now, item.lease.fence in cancelling)
+            elif not self._resend_without_observations(call.items, failure, now):
+                for item in call.items:
+                    self._answer(item, failure, now)
+
+    def _resend_without_observations(self, items: list[_Item], error: errors.Error, now: float) -> bool:
+        """Returns whether the error means that the cluster is too old for them."""
+        too_old = error.code == "INVALID_ARGUMENT" or error.reason == "VERSION_TOO_LOW"
+        if not too_old or not sum(item.drop_observations() for item in items):
+            return False
+        if not self._warned_of_version:
+            self._warned_of_version = True
+            advice = "races between steps need machine version 7"
+            self._link.log(logging.WARNING, f"the cluster cannot record the order of outcomes; {advice}: {error}")
+        for item in items:
+            if item.records:
+                self._records.append(item)
+            else:
+                self._answer(item, None, now)
+        return True
+
+    def _answer(self, item: _Item, error: errors.Error | None, now: float, cancelling: bool = False) -> None:
+        if error is not None and _plan_retry(item, error, now):
+            self._records.append(item)
+        elif error is not None and error.reason in _LEASE_ENDED:
+            if not item.lease.settlement:
+                item.session.leases.revoke(item.lease.fence, str(error))
+        else:
+            body = b"" if error is None else status.to_status(error).SerializeToString()
+            self._link.send(_frames.RECORDED, item.lease.fence, count=cancelling, value=item.number, body=body)
 
     def _send_suspensions(self, now: float) -> None:
         waiting, self._suspensions = self._suspensions, []
@@ -156,7 +199,7 @@ class StepCalls:
             if not item.is_held():
                 continue
             if item.is_due(now) and item.lease.fence not in self._reports:
-                self._suspending.append(self._start([item], item.fill(proto.SuspendPackageRequest())))
+                self._suspending.append(self._start([item], item.fill(_ENDINGS[item.lease.settlement]())))
             else:
                 self._suspensions.append(item)
 
@@ -165,13 +208,14 @@ class StepCalls:
             (item,) = call.items
             lease, leases = item.lease, item.session.leases
             if error is None:
-                leases.conclude(lease, _frames.SUSPEND, None, now)
+                leases.conclude(lease, lease.settlement, None, now)
             elif _plan_retry(item, error, now):
                 self._suspensions.append(item)
             elif error.reason in _LEASE_ENDED:
                 leases.revoke(lease.fence, str(error))
             elif item.is_held():
-                message = f"the package cannot be suspended: {error}"[:4096]
+                action = "suspended" if lease.settlement == _frames.SUSPEND else "continued"
+                message = f"the package cannot be {action}: {error}"[:4096]
                 self._link.log(logging.ERROR, f"package {lease.queue}/{lease.id} failed: {message}")
                 permanent = error.reason in PERMANENT_REASONS
                 failed = proto.Failed(message=message, code=error.reason or error.code, permanent=permanent)
@@ -228,7 +272,8 @@ class StepCalls:
     def _error_of(self, call: _Call) -> errors.Error | None:
         if call.future.code() is grpc.StatusCode.OK:
             return None
-        return status.explain_unimplemented(self._nodes.failed(call.node, call.future), "durable steps")
+        feature = "continue_as" if call.items[0].lease.settlement == _frames.CONTINUE else "durable steps"
+        return status.explain_unimplemented(self._nodes.failed(call.node, call.future), feature)
 
 
 def _plan_retry(item: _Item, error: errors.Error, now: float) -> bool:

@@ -12,11 +12,14 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, NoReturn
 
 from .. import _encoding, _tracing, proto
-from .._frames import DONE, FAIL, RELEASE, SUSPEND
+from .._frames import CONTINUE, DONE, FAIL, RELEASE, SUSPEND
 from .._transport.node import MAX_MESSAGE_BYTES
+from . import step_errors
 from .delivery import CUT_OFF, BaseDelivery, PermanentFailure, RetryAfter
+from .exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY
 from .handlers import Handler
-from .steps import call_handler, call_handler_async
+from .steps.asynchronous import call_handler_async
+from .steps.blocking import call_handler
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Tracer
@@ -26,7 +29,6 @@ MAX_CHILDREN = 1000
 MAX_COMPLETION_BYTES = MAX_MESSAGE_BYTES - 4096
 MAX_FAILURE_BYTES = 4096
 MAX_SUMMARY_BYTES = 1024
-MAX_RETRY_DELAY = timedelta(days=3650)
 
 Settlement = tuple[int, int, bytes]
 """The kind, count and body of a frame."""
@@ -102,8 +104,8 @@ def _completed(delivery: BaseDelivery, value: object, pid: int) -> Settlement:
         _exit_fork(SystemExit())
     if delivery._cancel_reason == CUT_OFF:
         return _released(delivery)
-    if delivery._run is not None and delivery._run.suspended:
-        return SUSPEND, 0, delivery._run.suspension().SerializeToString()
+    if delivery._run is not None and (ending := delivery._run.ending) is not None:
+        return CONTINUE if isinstance(ending, proto.ContinuePackageRequest) else SUSPEND, 0, ending.SerializeToString()
     if value is None and delivery._children is None:
         return _NO_RESULT
     try:
@@ -133,11 +135,9 @@ def _raised(delivery: BaseDelivery, error: BaseException, pid: int) -> Settlemen
         return _released(delivery)
     if isinstance(error, _BadResult):
         return failure(delivery, error.code, str(error))
-    code, summary, trace = type(error).__name__, type(error).__name__, ""
+    code, summary, trace = step_errors.code_of(error), type(error).__name__, ""
     failed = proto.Failed(permanent=isinstance(error, PermanentFailure))
     try:
-        if isinstance(error, (PermanentFailure, RetryAfter)):
-            code = str(error.code or code)
         if delivery._run is not None and (final_code := delivery._run.final_code(error)):
             failed.permanent, code = True, final_code
         elif isinstance(error, RetryAfter):
@@ -152,16 +152,20 @@ def _raised(delivery: BaseDelivery, error: BaseException, pid: int) -> Settlemen
         summary += " (its message cannot be formatted)"
     failed.code = _shorten(code, 256)
     failed.message = f"{summary}\n{_shorten(trace, MAX_FAILURE_BYTES - len(summary.encode()) - 1)}".rstrip()
-    if delivery._cancel_reason is None:
-        level = logging.WARNING if isinstance(error, RetryAfter) else logging.ERROR
-        details = (delivery.queue, delivery.id, delivery.attempt, summary)
-        log.log(
-            level,
-            "package %s/%s failed on attempt %d: %s",
-            *details,
-            exc_info=error if level == logging.ERROR else None,
-        )
+    if delivery._cancel_reason is None and code != CANCEL_REQUESTED:
+        _log_failure(delivery, error, summary)
     return FAIL, 0, failed.SerializeToString()
+
+
+def _log_failure(delivery: BaseDelivery, error: BaseException, summary: str) -> None:
+    line = ("package %s/%s failed on attempt %d: %s", delivery.queue, delivery.id, delivery.attempt, summary)
+    if isinstance(error, RetryAfter):
+        log.warning(*line)
+        return
+    try:
+        log.error(*line, exc_info=error)
+    except BaseException:  # Formatting calls the exception's own methods, and logging passes on some of their errors.
+        log.error(*line)
 
 
 def _shorten(text: str, limit: int) -> str:

@@ -67,7 +67,7 @@ class Child:
         self._handlers = handlers
         self._send_lock = threading.Lock()
         self._deliveries: queue.SimpleQueue[BaseDelivery | None] = queue.SimpleQueue()
-        self._requests: queue.SimpleQueue[Future[None]] = queue.SimpleQueue()
+        self._requests: queue.SimpleQueue[Future[bool]] = queue.SimpleQueue()
         self._current: BaseDelivery | None = None
         self._tracer = _tracing.tracer()
 
@@ -101,8 +101,8 @@ class Child:
         with self._send_lock:
             self._pipe.send((kind, value))
 
-    def _store(self, kind: int, fence: int, data: bytes) -> Future[None]:
-        future: Future[None] = Future()
+    def _store(self, kind: int, fence: int, data: bytes) -> Future[bool]:
+        future: Future[bool] = Future()
         future.set_running_or_notify_cancel()
         with self._send_lock:
             self._requests.put(future)
@@ -133,8 +133,8 @@ class Child:
                     delivery._cancel(value)
                 elif kind == "cut off" and delivery is not None:
                     delivery._set_cut_off(value)
-                elif kind == "stored" and value is None:
-                    self._requests.get().set_result(None)
+                elif kind == "stored" and isinstance(value, bool):
+                    self._requests.get().set_result(value)
                 elif kind == "stored":
                     self._requests.get().set_exception(value)
                 elif kind == "exit":

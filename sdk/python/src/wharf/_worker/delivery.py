@@ -6,22 +6,26 @@ import asyncio
 import hashlib
 import json
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
 
 from .. import _encoding, _frames, _tracing, proto
 from .._api.messages import build, fill_package, to_inputs
 from .._convert import Duration, seconds, to_dict
 from ..errors import UsageError
 from ..types import BatchCounts, Input, NewPackage, PackageOptions, _batch_counts
-from . import waits
 from .exceptions import PermanentFailure as PermanentFailure
 from .exceptions import RetryAfter as RetryAfter
-from .steps import Run
+from .steps import waits
+from .steps.asynchronous import AsyncDriver
+from .steps.blocking import BlockingDriver
+from .steps.calls import Call
+from .steps.functions import FunctionCall, RetryPolicy
+from .steps.run import Run
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -30,10 +34,11 @@ MAX_CHECKPOINT_BYTES = 64 << 10
 MAX_PROGRESS_CHARACTERS = 200
 CUT_OFF = "the worker has lost contact with the cluster"
 
-Store = Callable[[int, int, bytes], "Future[None]"]
-"""Sends a checkpoint or a step record. It takes the kind of frame, the fence and the body."""
+Store = Callable[[int, int, bytes], "Future[bool]"]
+"""Sends a checkpoint or step records: see `Runtime.store`. It takes the kind of frame, the fence and the body."""
 
 P = ParamSpec("P")
+D = TypeVar("D", BlockingDriver, AsyncDriver)
 _first_step = threading.Lock()
 
 
@@ -44,6 +49,7 @@ class BaseDelivery:
         "_cancel_reason",
         "_children",
         "_cut_off",
+        "_driver",
         "_event",
         "_message",
         "_on_cancel",
@@ -59,7 +65,8 @@ class BaseDelivery:
         self._package = message.package
         self._store = store
         self._run: Run | None = None
-        self._root = 0
+        self._driver: BlockingDriver | AsyncDriver | None = None
+        self._root: object = None  # The task of the handler itself, or the id of its thread.
         self._progress: bytes | None = None
         self._children: list[proto.NewPackage] | None = None
         self._cancel_reason: str | None = None
@@ -138,8 +145,8 @@ class BaseDelivery:
 
     @property
     def suspended(self) -> bool:
-        """True once this run ends in a wait or a snooze. Middleware and `finally` blocks can check it."""
-        return self._run is not None and self._run.suspended
+        """True once this run ends in a wait, a snooze or `continue_as`. Middleware and `finally` can check it."""
+        return self._run is not None and self._run.ending is not None
 
     @property
     def max_attempts(self) -> int:
@@ -196,11 +203,27 @@ class BaseDelivery:
 
     def snooze(self, duration: Duration) -> NoReturn:
         """Ends this run, and delivers the package again after this long. It counts no attempt and records no step."""
-        self._steps().snooze(build(proto.SuspendPackageRequest, snooze=waits.length(duration)))
+        self._steps().leave(build(proto.SuspendPackageRequest, snooze=waits.length(duration)))
+
+    def continue_as(self, payload: object = None) -> NoReturn:
+        """Ends this run, and starts the package again with this payload and no steps.
+
+        It keeps its id, its options, and its unread messages and signals. In a task, pass `task.package(...)`.
+        """
+        if isinstance(payload, NewPackage):
+            if (kind := payload.options.get("kind") or self.kind) != self.kind and self.kind:
+                raise UsageError(f"continue_as cannot change the kind from {self.kind!r} to {kind!r}")
+            payload = payload.payload
+        self._steps().continue_as(payload)
 
     def idempotency_key(self, name: str) -> str:
-        """A key with which another service can deduplicate a step. It is the same in every run of this package."""
-        run_id = self._message.run_id or f"{self.queue}/{self.id}@{self._package.create_time.ToMilliseconds()}"
+        """A key with which another service can deduplicate a step. It is the same in every run of this package.
+
+        It changes with `continue_as`, and when a retry `from_step` forgets the step.
+        """
+        step = self._steps().history.steps.get(name)
+        run_id = (step is not None and step.run_id) or self._message.run_id
+        run_id = run_id or f"{self.queue}/{self.id}@{self._package.create_time.ToMilliseconds()}"
         return hashlib.sha256(f"{run_id}\n{name}".encode()).hexdigest()[:32]
 
     def _steps(self) -> Run:
@@ -208,6 +231,16 @@ class BaseDelivery:
             with _first_step:
                 self._run = self._run or Run(self)
         return self._run
+
+    def _driven_by(self, cls: type[D]) -> D:
+        if not isinstance(driver := self._driver, cls):
+            run = self._steps()
+            with run.lock:
+                driver = self._driver = self._driver if isinstance(self._driver, cls) else cls(run)
+        return driver
+
+    def _in_root(self) -> bool:
+        return self._root == (asyncio.current_task() if self._is_async else threading.get_ident())
 
     @property
     def _is_async(self) -> bool:
@@ -222,7 +255,7 @@ class BaseDelivery:
         finally:
             self.__class__, self._root = own
 
-    def _checkpoint(self, value: object) -> Future[None]:
+    def _checkpoint(self, value: object) -> Future[bool]:
         data, _ = _encoding.encode(value)
         if not 0 < len(data) <= MAX_CHECKPOINT_BYTES:
             raise UsageError(f"a checkpoint must have 1 to {MAX_CHECKPOINT_BYTES:,} bytes, not {len(data):,}")
@@ -266,43 +299,81 @@ class Delivery(BaseDelivery):
         The result is encoded like a payload and decoded again, so a tuple is a list in every run. After a crash, the
         function may run again: see `idempotency_key`.
         """
-        return self._steps().step(name, _bind(function, *args, **kwargs))
+        return self._perform(FunctionCall(self._steps(), name, _bind(function, args, kwargs), None))
+
+    def retrying(self, max_attempts: int = 3, backoff: Duration = 1, max_backoff: Duration = 60) -> Retrying:
+        """Gives a step its own attempts: `package.retrying(max_attempts=5).step(name, function)`.
+
+        The package is suspended during the backoff, which doubles. Only the last failure, or a `PermanentFailure`, is
+        raised. Unless the handler catches it, the package is DEAD.
+        """
+        return Retrying(self, _policy(max_attempts, backoff, max_backoff))
 
     def sleep(self, name: str, duration: Duration) -> None:
         """Suspends the package for this long. That frees the worker and does not count as an attempt."""
-        self._wait(*waits.sleep(self._steps(), name, duration))
+        self._perform(waits.Sleep(self._steps(), name, sleep=waits.length(duration)))
 
     def sleep_until(self, name: str, time: datetime) -> None:
         """Suspends the package until a time, which needs a time zone."""
-        self._wait(*waits.sleep_until(self._steps(), name, time))
+        self._perform(waits.Sleep(self._steps(), name, sleep_until=time))
 
     def wait_signal(self, name: str, timeout: Duration | None = None, *, step: str | None = None) -> Any:
         """Suspends the package until it has the signal, and returns its value. Raises `SignalTimeout`.
 
         The step has the signal's name. To wait for the same signal again, name another `step`.
         """
-        return self._wait(*waits.signal(self._steps(), name, timeout, step))
+        return self._perform(waits.Signal(self._steps(), name, timeout, step))
+
+    def receive(self, step: str, name: str, timeout: Duration | None = None) -> Any:
+        """Takes the oldest message with this name and returns its value, or suspends the package until there is one.
+
+        Raises `MessageTimeout`. See `Client.send`.
+        """
+        return self._perform(waits.Receive(self._steps(), step, name, timeout))
 
     def call(
-        self, name: str, queue: str | NewPackage, payload: object = None, **options: Unpack[PackageOptions]
+        self,
+        name: str,
+        queue: str | NewPackage,
+        payload: object = None,
+        *,
+        timeout: Duration | None = None,
+        **options: Unpack[PackageOptions],
     ) -> Any:
         """Submits a child, waits for it while suspended, and returns its result or raises `ChildFailed`.
 
-        To call a task, pass `task.package(...)` in place of the queue.
+        After the timeout, it cancels the child and raises `ChildTimeout`. To call a task, pass `task.package(...)` in
+        place of the queue.
         """
-        return self._wait(*waits.call(self._steps(), name, queue, payload, options))
+        return self._perform(waits.call(self._steps(), name, queue, payload, timeout, options))[0]
 
-    def call_all(self, name: str, packages: Iterable[NewPackage], *, return_exceptions: bool = False) -> list[Any]:
+    def call_all(
+        self,
+        name: str,
+        packages: Iterable[NewPackage],
+        *,
+        return_exceptions: bool = False,
+        timeout: Duration | None = None,
+    ) -> list[Any]:
         """Like `call` for several children, whose steps are `name/0`, `name/1` and so on. Returns the results in order.
 
         It waits for all, and then raises the first `ChildFailed`. With `return_exceptions`, those are in the list.
         """
-        return list(self._wait(*waits.call_all(self._steps(), name, packages, return_exceptions)))
+        call = waits.call_all(self._steps(), name, packages, timeout, return_exceptions)
+        return [] if call is None else list(self._perform(call))
 
-    def _wait(self, pending: list[proto.Wait], value: Any) -> Any:
-        if pending:
-            self._steps().suspend(pending)
-        return value
+    def first(self, *branches: Callable[[], object]) -> tuple[int, Any]:
+        """Runs the branches until one ends, and returns its index and value or raises its exception.
+
+            index, value = package.first(lambda: package.wait_signal("approve"), lambda: package.sleep("limit", 3600))
+
+        A branch has its own thread, and can make several calls. The same one wins in every run. The others make no more
+        calls and their children are cancelled, but a step's function that is running finishes.
+        """
+        return self._driven_by(BlockingDriver).first(_check_branches(branches))
+
+    def _perform(self, call: Call) -> Any:
+        return self._driven_by(BlockingDriver).perform(call)
 
 
 class AsyncDelivery(BaseDelivery):
@@ -316,41 +387,95 @@ class AsyncDelivery(BaseDelivery):
 
     async def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Like `Delivery.step`. The function is called on the event loop, and an awaitable result is awaited."""
-        return await self._steps().step_async(name, _bind(function, *args, **kwargs))
+        return await self._driven_by(AsyncDriver).perform(FunctionCall, name, _bind(function, args, kwargs), None)
+
+    def retrying(self, max_attempts: int = 3, backoff: Duration = 1, max_backoff: Duration = 60) -> AsyncRetrying:
+        """See `Delivery.retrying`."""
+        return AsyncRetrying(self, _policy(max_attempts, backoff, max_backoff))
 
     async def sleep(self, name: str, duration: Duration) -> None:
         """See `Delivery.sleep`."""
-        await self._wait(self.sleep, *waits.sleep(self._steps(), name, duration))
+        await self._driven_by(AsyncDriver).perform(waits.Sleep, name, sleep=waits.length(duration))
 
     async def sleep_until(self, name: str, time: datetime) -> None:
         """See `Delivery.sleep_until`."""
-        await self._wait(self.sleep_until, *waits.sleep_until(self._steps(), name, time))
+        await self._driven_by(AsyncDriver).perform(waits.Sleep, name, sleep_until=time)
 
     async def wait_signal(self, name: str, timeout: Duration | None = None, *, step: str | None = None) -> Any:
         """See `Delivery.wait_signal`."""
-        return await self._wait(self.wait_signal, *waits.signal(self._steps(), name, timeout, step))
+        return await self._driven_by(AsyncDriver).perform(waits.Signal, name, timeout, step)
+
+    async def receive(self, step: str, name: str, timeout: Duration | None = None) -> Any:
+        """See `Delivery.receive`."""
+        return await self._driven_by(AsyncDriver).perform(waits.Receive, step, name, timeout)
 
     async def call(
-        self, name: str, queue: str | NewPackage, payload: object = None, **options: Unpack[PackageOptions]
+        self,
+        name: str,
+        queue: str | NewPackage,
+        payload: object = None,
+        *,
+        timeout: Duration | None = None,
+        **options: Unpack[PackageOptions],
     ) -> Any:
         """See `Delivery.call`."""
-        return await self._wait(self.call, *waits.call(self._steps(), name, queue, payload, options))
+        return (await self._driven_by(AsyncDriver).perform(waits.call, name, queue, payload, timeout, options))[0]
 
     async def call_all(
-        self, name: str, packages: Iterable[NewPackage], *, return_exceptions: bool = False
+        self,
+        name: str,
+        packages: Iterable[NewPackage],
+        *,
+        return_exceptions: bool = False,
+        timeout: Duration | None = None,
     ) -> list[Any]:
         """See `Delivery.call_all`."""
-        return list(await self._wait(self.call_all, *waits.call_all(self._steps(), name, packages, return_exceptions)))
+        driver = self._driven_by(AsyncDriver)
+        return await driver.perform(waits.call_all, name, packages, timeout, return_exceptions) or []
 
-    async def _wait(self, caller: Callable[..., object], pending: list[proto.Wait], value: Any) -> Any:
-        if self._steps().races.add(caller, is_child=caller in (self.call, self.call_all)):
-            self._steps().fail_race()
-        if pending:
-            await self._steps().suspend_async(pending)
-        return value
+    async def first(self, *branches: Callable[[], object]) -> tuple[int, Any]:
+        """Like `Delivery.first`. Each branch is called in a task of its own, and an awaitable result is awaited."""
+        return await self._driven_by(AsyncDriver).first(_check_branches(branches))
 
 
-def _bind(function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Callable[[], object]:
+class Retrying:
+    """The result of `Delivery.retrying`. It can run any number of steps."""
+
+    def __init__(self, delivery: Delivery, policy: RetryPolicy) -> None:
+        self._delivery, self._policy = delivery, policy
+
+    def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Like `Delivery.step`, with its own attempts."""
+        delivery = self._delivery
+        return delivery._perform(FunctionCall(delivery._steps(), name, _bind(function, args, kwargs), self._policy))
+
+
+class AsyncRetrying:
+    """The result of `AsyncDelivery.retrying`. It can run any number of steps."""
+
+    def __init__(self, delivery: AsyncDelivery, policy: RetryPolicy) -> None:
+        self._delivery, self._policy = delivery, policy
+
+    async def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Like `AsyncDelivery.step`, with its own attempts."""
+        driver = self._delivery._driven_by(AsyncDriver)
+        return await driver.perform(FunctionCall, name, _bind(function, args, kwargs), self._policy)
+
+
+def _bind(function: Callable[..., object], args: Sequence[object], kwargs: dict[str, object]) -> Callable[[], object]:
     if not callable(function):
         raise UsageError(f"step takes a function, not {type(function).__name__}; write step(name, lambda: ...)")
     return partial(function, *args, **kwargs)
+
+
+def _policy(max_attempts: int, backoff: Duration, max_backoff: Duration) -> RetryPolicy:
+    if not isinstance(max_attempts, int) or max_attempts < 1:
+        raise UsageError(f"max_attempts must be an integer of at least 1, not {max_attempts!r}")
+    initial = waits.length(backoff)
+    return RetryPolicy(max_attempts, initial, max(initial, waits.length(max_backoff)))
+
+
+def _check_branches(branches: Sequence[Callable[[], object]]) -> Sequence[Callable[[], object]]:
+    if not branches or not all(map(callable, branches)):
+        raise UsageError("first takes one or more functions; write first(lambda: ..., lambda: ...)")
+    return branches

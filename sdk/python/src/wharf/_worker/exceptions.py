@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 from .._convert import Duration, seconds
 
 PERMANENT_REASONS = ("STEP_LIMIT", "STEP_CONFLICT", "WOULD_DEADLOCK")
 """The server's errors about a step that another attempt would get too."""
+CANCEL_REQUESTED = "CANCEL_REQUESTED"
+MAX_RETRY_DELAY = timedelta(days=3650)
 
 
 class PermanentFailure(Exception):
@@ -33,15 +37,42 @@ class SignalTimeout(PermanentFailure):
         self.signal = signal
 
 
-class ChildFailed(PermanentFailure):
-    """The child of a `call` was not completed. Unless the handler catches it, the package is DEAD."""
+class MessageTimeout(PermanentFailure):
+    """`receive` timed out. Unless the handler catches it, the package is DEAD, and a retry waits again."""
 
-    def __init__(self, message: str = "", *, queue: str = "", id: str = "") -> None:
-        super().__init__(message, code="CHILD_FAILED")
-        self.message, self.queue, self.id = message, queue, id
+    def __init__(self, message: str = "", *, name: str = "") -> None:
+        super().__init__(message, code="MESSAGE_TIMEOUT")
+        self.name = name
+
+
+class ChildFailed(PermanentFailure):
+    """The child of a `call` was not completed. Unless the handler catches it, the package is DEAD.
+
+    `child_code` is the code of the child's last failure.
+    """
+
+    _CODE = "CHILD_FAILED"
+
+    def __init__(self, message: str = "", *, queue: str = "", id: str = "", child_code: str = "") -> None:
+        super().__init__(message, code=self._CODE)
+        self.message, self.queue, self.id, self.child_code = message, queue, id, child_code
 
     def __str__(self) -> str:
         return f"child {self.queue}/{self.id}: {self.message}"
+
+
+class ChildTimeout(ChildFailed):
+    """The `timeout` of a `call` has passed, and its child was cancelled."""
+
+    _CODE = "CHILD_TIMEOUT"
+
+
+class Cancelled(PermanentFailure):
+    """A graceful cancellation has interrupted this call. Later steps run, and the package then ends CANCELLED."""
+
+    def __init__(self, reason: str = "") -> None:
+        super().__init__(reason or "the package was cancelled", code=CANCEL_REQUESTED)
+        self.reason = reason
 
 
 class StepFailed(PermanentFailure):

@@ -10,7 +10,8 @@ from typing import Any
 
 from .. import _django_db, _middleware
 from ..errors import UsageError
-from .steps import call_handler, call_handler_async
+from .steps.asynchronous import call_handler_async
+from .steps.blocking import call_handler
 
 MAX_SUBSCRIPTION = 64
 """Limit of a session's pairs of a queue and a kind."""

@@ -154,7 +154,8 @@ class Slot:
                     if kind == "progress":
                         delivery._progress = value
                     else:
-                        self._pipe.send(("stored", self._runtime.store(*value).exception()))
+                        stored = self._runtime.store(*value)
+                        self._pipe.send(("stored", stored.exception() or stored.result()))
                 elif not self._process.is_alive():
                     break
                 if cut_off != delivery._cut_off:

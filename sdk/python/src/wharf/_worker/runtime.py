@@ -69,8 +69,8 @@ class Runtime:
         self._send_lock = threading.Lock()
         self._prefetched: deque[tuple[int, proto.Delivery]] = deque()
         self._running: dict[int, Attempt] = {}
-        self._checkpoints: dict[int, deque[Future[None]]] = {}
-        self._records: dict[int, dict[int, Future[None]]] = {}
+        self._checkpoints: dict[int, deque[Future[bool]]] = {}
+        self._records: dict[int, dict[int, Future[bool]]] = {}
         self._record_number = 0
         self._groups: set[int] = set()
         self._unavailable_since: list[float] = []
@@ -167,9 +167,9 @@ class Runtime:
         if running.fence in self._running:
             self.finish(running, (_frames.RELEASE, 0, b""))
 
-    def store(self, kind: int, fence: int, data: bytes) -> Future[None]:
-        """Sends a checkpoint or a step record."""
-        future: Future[None] = Future()
+    def store(self, kind: int, fence: int, data: bytes) -> Future[bool]:
+        """Sends a checkpoint or step records. The result is whether a graceful cancellation is pending."""
+        future: Future[bool] = Future()
         future.set_running_or_notify_cancel()
         with self._lock:
             if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf:
@@ -231,7 +231,7 @@ class Runtime:
             elif kind == _frames.CHECKPOINTED:
                 self._checkpointed(fence, proto.Status.FromString(body))
             elif kind == _frames.RECORDED:
-                self._recorded(fence, int(value), proto.Status.FromString(body))
+                self._recorded(fence, int(value), proto.Status.FromString(body), bool(count))
             elif kind == _frames.CUT_OFF:
                 if running := self._running.get(fence):
                     running.delivery._set_cut_off(bool(count))
@@ -328,11 +328,11 @@ class Runtime:
                 del self._checkpoints[fence]
         _resolve(future, outcome)
 
-    def _recorded(self, fence: int, number: int, outcome: proto.Status) -> None:
+    def _recorded(self, fence: int, number: int, outcome: proto.Status, cancelling: bool) -> None:
         with self._lock:
             if (future := self._records.get(fence, {}).pop(number, None)) is None:
                 return
-        _resolve(future, outcome)
+        _resolve(future, outcome, cancelling)
 
     def _fail_requests(self, fence: int, reason: str) -> None:
         with self._lock:
@@ -352,8 +352,8 @@ class Runtime:
             self.on_change()
 
 
-def _resolve(future: Future[None], outcome: proto.Status) -> None:
+def _resolve(future: Future[bool], outcome: proto.Status, cancelling: bool = False) -> None:
     if outcome.code:
         future.set_exception(status.from_status(outcome))
     else:
-        future.set_result(None)
+        future.set_result(cancelling)

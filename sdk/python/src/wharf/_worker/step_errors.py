@@ -8,10 +8,12 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
+import traceback
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NoReturn
 
 from .. import _encoding, proto
 from .exceptions import PermanentFailure, RetryAfter, StepFailed
@@ -32,28 +34,27 @@ class StepCancelled(asyncio.TimeoutError):
 
 
 def code_of(error: BaseException) -> str:
-    own = error.code if isinstance(error, (PermanentFailure, RetryAfter)) else ""
-    return _truncate(str(own or type(error).__name__), MAX_CODE_BYTES)
+    code = type(error).__name__
+    with suppress(Exception):  # A subclass may not have set its code.
+        if isinstance(error, (PermanentFailure, RetryAfter)):
+            code = str(error.code or code)
+    return _truncate(code, MAX_CODE_BYTES)
 
 
-def pending(name: str, error: Exception) -> proto.StepRecord:
-    """The record of a step that will run again."""
-    return proto.StepRecord(name=name, status=proto.Step.PENDING, error=_message(error), error_code=code_of(error))
+def record(name: str, status: int, error: Exception) -> proto.StepRecord:
+    failed = proto.StepRecord(name=name, status=status, error=_message(error), error_code=code_of(error))
+    with suppress(Exception):  # Without the details, a replay has only the message.
+        failed.value, failed.content_type = _encoding.encode(_save(error))
+    return failed
 
 
-def failed(name: str, error: Exception) -> proto.StepRecord:
-    """The record of a step whose failure the handler has handled."""
-    record = pending(name, error)
-    record.status = proto.Step.FAILED
-    record.value, record.content_type = _encoding.encode(_save(error))
-    return record
-
-
-def restore(step: proto.Step) -> Exception:
+def restore(step: proto.Step | proto.StepRecord) -> Exception:
     """Returns an instance of the most specific class that can be rebuilt. Its `__init__` is not called."""
-    with suppress(ValueError, LookupError, TypeError):  # A worker in another language may have recorded the step.
-        return _load({**json.loads(step.value), "message": step.error}, _defined_classes())
-    return StepFailed(step.error, code=step.error_code)
+    error: Exception = StepFailed(step.error, code=step.error_code)
+    with suppress(Exception):  # A worker in another language may have recorded the step.
+        error = _load({**json.loads(step.value), "message": step.error}, _defined_classes())
+    # StepFailed is permanent, and the failure of a PENDING step is not.
+    return Exception(step.error) if type(error) is StepFailed and step.status == proto.Step.PENDING else error
 
 
 def _save(error: Exception) -> dict[str, Any]:
@@ -90,8 +91,9 @@ def _load(details: dict[str, Any], defined: dict[str, type]) -> Exception:
     for name in details["classes"]:
         with suppress(Exception):
             error = _rebuild(defined[name], details)
-            if _message(error) != details["message"]:
-                error = _rebuild(_with_message(defined[name], details["message"]), details)
+            if (broken := _broken_methods(error)) or _message(error) != details["message"]:
+                error = _rebuild(_repaired(defined[name], details["message"], broken), details)
+            traceback.format_exception(error)
             return error
     return StepFailed(details["message"], code=details["classes"][0].rpartition(".")[2])
 
@@ -104,10 +106,35 @@ def _rebuild(cls: type[Exception], details: dict[str, Any]) -> Exception:
     return error
 
 
+def _no_attribute(error: Exception, name: str) -> NoReturn:
+    raise AttributeError(f"{name!r} of this {type(error).__name__} was not recorded with its step")
+
+
+# The methods that logging and asyncio call on any exception, each with a test and a replacement.
+_METHODS: dict[str, tuple[Callable[[Exception], object], Callable[..., object]]] = {
+    "__getattr__": (lambda error: hasattr(error, "__notes__") | hasattr(error, "not_recorded"), _no_attribute),
+    "__repr__": (repr, Exception.__repr__),
+    "__bool__": (bool, lambda _: True),
+    "__eq__": (lambda error: error == error, object.__eq__),
+    "__hash__": (lambda error: type(error).__hash__ is None or hash(error), object.__hash__),
+}
+
+
+def _broken_methods(error: Exception) -> tuple[str, ...]:
+    broken = []
+    for name, (test, _) in _METHODS.items():
+        try:
+            test(error)
+        except Exception:
+            broken.append(name)
+    return tuple(broken)
+
+
 @lru_cache(maxsize=256)
-def _with_message(cls: type, message: str) -> type[Exception]:
-    """A subclass for an exception whose own `__str__` needs state that was not stored."""
-    return type(cls.__name__, (cls,), {"__str__": lambda _: message})
+def _repaired(cls: type, message: str, broken: tuple[str, ...]) -> type[Exception]:
+    """A subclass for an exception whose own methods need state that was not stored."""
+    methods = {"__str__": lambda _: message, "__hash__": cls.__hash__}  # Defining __eq__ would remove __hash__.
+    return type(cls.__name__, (cls,), {**methods, **{name: _METHODS[name][1] for name in broken}})
 
 
 def _defined_classes() -> dict[str, type]:
@@ -126,7 +153,7 @@ def _name(cls: type) -> str:
 def _is_storable(value: object) -> bool:
     try:
         return len(_encoding.encode([value])[0]) <= MAX_ATTRIBUTE_BYTES
-    except (TypeError, ValueError, RecursionError):
+    except Exception:
         return False
 
 

@@ -30,7 +30,8 @@ from .._tasks.app import App
 from .._tasks.task import AppPackage, P, R, running
 from .._tasks.worker import AppWorker, Fallbacks, reject_unknown, short_name
 from .._worker.delivery import Delivery, PermanentFailure
-from .._worker.steps import call_handler, call_handler_async
+from .._worker.steps.asynchronous import call_handler_async
+from .._worker.steps.blocking import call_handler
 from .._worker.worker import Worker
 from ..errors import InvalidArgument, NotFound
 from ..types import PackageOptions

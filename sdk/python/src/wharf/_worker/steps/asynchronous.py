@@ -1,0 +1,304 @@
+"""Drives the calls of an `async def` handler. The scheduler advances whenever all of its tasks are blocked."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import Context, ContextVar
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any
+
+from ..._clock import monotonic
+from ..exceptions import Suspended
+from . import idle
+from .calls import Call, Failure
+from .functions import FunctionCall
+from .joins import Joins, Node, blocker_of
+from .run import Run, inside
+
+if TYPE_CHECKING:
+    from ..delivery import BaseDelivery
+
+CANCELLATION_GRACE_SECONDS = 1.0
+
+_caught: ContextVar[tuple[Failure, ...]] = ContextVar("wharf.caught", default=())
+"""The failures that were raised in this task, or in its creator before it was created."""
+_branches: ContextVar[tuple[tuple[asyncio.Future[int], int], ...]] = ContextVar("wharf.branches", default=())
+"""For each enclosing `first`, the index of its winner and that of this branch."""
+
+
+async def call_handler_async(function: Callable[[Any], Awaitable[Any]], delivery: BaseDelivery) -> Any:
+    """Calls a handler, and lets its running steps finish. A suspension returns normally."""
+    delivery._root = asyncio.current_task()
+    token = idle.owner.set(id(delivery))
+    try:
+        value = await function(delivery)
+    except BaseException as error:
+        if (run := delivery._run) is not None and await _conclude(run, error):
+            return None
+        raise
+    else:
+        if (run := delivery._run) is not None:
+            await _conclude(run, None)
+        return value
+    finally:
+        with suppress(ValueError):  # The garbage collector closes a coroutine in another context.
+            idle.owner.reset(token)
+
+
+async def _conclude(run: Run, error: BaseException | None) -> bool:
+    if isinstance(driver := run.delivery._driver, AsyncDriver):
+        driver.close()
+    if (drained := run.close()) is not None:
+        await asyncio.shield(asyncio.wrap_future(drained))
+    return run.conclude(error)
+
+
+class AsyncDriver:
+    def __init__(self, run: Run) -> None:
+        root = run.delivery._root
+        assert isinstance(root, asyncio.Future)
+        self.run = run
+        self._root: Node = root
+        self._loop = root.get_loop()
+        self._tasks: dict[Call, Node] = {}
+        self._new: list[tuple[Call, Sequence[Failure]]] = []
+        """The calls since all tasks were last blocked, with the failures that their own tasks have caught."""
+        self._functions: set[Node] = set()
+        self._unwinding: dict[Node, object] | None = None
+        self._cancelled_root = False
+
+    @cached_property
+    def _joins(self) -> Joins:
+        return Joins(self.run.is_open)
+
+    async def perform(self, create: Callable[..., Call | None], /, *args: object, **kwargs: object) -> Any:
+        """Creates a call, waits until it is its turn, and returns its outcome."""
+        run, task = self.run, asyncio.current_task()
+        assert task is not None
+        call = None
+        try:
+            if _branches.get() and _has_lost():
+                raise asyncio.CancelledError
+            if (call := create(run, *args, **kwargs)) is None:
+                return None
+            self._add(call, task)
+            await self._complete(call, task.get_loop())
+            if call.interrupt is not None:
+                raise call.interrupt
+            return call.result()
+        except Suspended:
+            if task is not self._root:
+                self._silence(task)
+            raise
+        finally:
+            if call is not None:
+                self._leave(call, task)
+
+    async def first(self, functions: Sequence[Callable[[], object]]) -> tuple[int, Any]:
+        self.run.check_active()
+        self.run.check_not_nested("first")
+        winner: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+
+        async def branch(index: int) -> object:
+            _branches.set((*_branches.get(), (winner, index)))
+            value = functions[index]()
+            return await value if inspect.isawaitable(value) else value
+
+        def ended(task: asyncio.Task[object]) -> None:
+            _read(task)
+            if not winner.done():
+                winner.set_result(tasks.index(task))
+
+        tasks = [asyncio.create_task(branch(index)) for index in range(len(functions))]
+        for task in tasks:
+            task.add_done_callback(ended)
+        try:
+            index = await winner
+            return index, tasks[index].result()
+        finally:
+            if self.run.ending is None:  # Otherwise they are already unwinding.
+                for task in tasks:
+                    task.cancel()
+
+    def close(self) -> None:
+        if self._cancelled_root and sys.version_info >= (3, 11) and isinstance(self._root, asyncio.Task):
+            self._cancelled_root = False
+            self._root.uncancel()
+
+    def _add(self, call: Call, task: Node) -> None:
+        run = self.run
+        with run.lock:
+            run.scheduler.add(call)
+            self._tasks[call] = task
+            if not call.is_repeat and (run.failures or task is not self._root):
+                self._new.append((call, [*_caught.get(), *run.being_caught()]))
+        self._watch()
+
+    def _leave(self, call: Call, task: Node) -> None:
+        run = self.run
+        self._tasks.pop(call, None)
+        if (failure := call.failure) is not None:
+            run.failures[failure.name] = failure
+            _caught.set((*filter(run.is_open, _caught.get()), failure))
+        if run.failures:
+            self._joins.resumed(task, failure)
+        if run.scheduler.blocked or task is not self._root:
+            self._watch()
+
+    async def _complete(self, call: Call, loop: asyncio.AbstractEventLoop) -> None:
+        started, executed = monotonic(), False
+        try:
+            await self._woken(call, loop, until_start=True)
+            if call.running:
+                assert isinstance(call, FunctionCall)
+                executed = True
+                await (self._execute_apart(call) if _branches.get() else self._execute(call))
+                await self._woken(call, loop, until_start=False)
+        except BaseException as error:
+            with self.run.lock:
+                self.run.scheduler.abandon(call)
+                if call.running and not executed:
+                    self.run.scheduler.stopped(call, None)
+            if isinstance(error, asyncio.CancelledError) and isinstance(call, FunctionCall) and not _has_lost():
+                call.cancelled(monotonic() - started)
+            raise
+
+    def _woken(self, call: Call, loop: asyncio.AbstractEventLoop, until_start: bool) -> asyncio.Future[None]:
+        future = loop.create_future()
+        with self.run.lock:
+            call.wake = partial(_wake, future)
+            if call.done or (until_start and call.running):
+                future.set_result(None)
+        return future
+
+    async def _execute_apart(self, call: FunctionCall) -> None:
+        """Runs the function in a task of its own, so that it can finish after its branch has lost."""
+        self._functions.add(task := asyncio.create_task(self._execute(call)))
+        task.add_done_callback(self._functions.discard)
+        try:
+            await asyncio.shield(task)
+        except asyncio.CancelledError:
+            task.add_done_callback(_read)
+            if not _has_lost() or call.pause is not None:
+                task.cancel()
+            raise
+
+    async def _execute(self, call: FunctionCall) -> None:
+        run, token, sent = self.run, inside.set(call), None
+        try:
+            if call.pause is not None:
+                # The handler takes the same branch if its timeout can cancel the step again.
+                await asyncio.sleep(call.pause + CANCELLATION_GRACE_SECONDS)
+                with run.lock:
+                    run.scheduler.resume(call)
+                return
+            try:
+                if inspect.isawaitable(value := call.function()):
+                    value = await value
+            except Exception as error:
+                if error is run.fatal:
+                    raise
+                record = call.raised(error)
+            else:
+                record = call.returned(value)
+            with run.lock:
+                sent = run.scheduler.record(call, record)
+            sent.add_done_callback(partial(self._schedule, self._stopped, call))
+        finally:
+            inside.reset(token)
+            if sent is None:
+                self._stopped(call, None)
+
+    def _stopped(self, call: Call, sent: Future[bool] | None) -> None:
+        with self.run.lock:
+            self.run.scheduler.stopped(call, sent)
+        self._watch()
+
+    def _schedule(self, callback: Callable[..., None], *args: object) -> None:
+        try:  # noqa: SIM105 (this runs once per step)
+            self._loop.call_soon_threadsafe(callback, *args, context=Context())
+        except RuntimeError:
+            pass  # The event loop has closed.
+
+    def _watch(self, _cause: object = None) -> None:
+        if asyncio._get_running_loop() is self._loop:
+            idle.when_blocked(self._loop, id(self.run.delivery), self._on_blocked)
+        else:
+            self._schedule(self._watch)
+
+    def _on_blocked(self) -> None:
+        run = self.run
+        with run.lock:
+            try:
+                if run.ending is None and run.fatal is None:
+                    self._advance()
+                else:
+                    self._unwind_root()
+            except Exception as error:  # The event loop would only log it, and the handler would hang.
+                run.halt(error)
+
+    def _advance(self) -> None:
+        run, scheduler = self.run, self.run.scheduler
+        if self._new or run.failures:
+            new, self._new = [each for each in self._new if not each[0].done], []
+            joined = self._joins.handled_by([self._tasks[call] for call, _ in new])
+            for failure in [*(each for _, caught in new for each in caught), *joined]:
+                run.handle(failure)
+        if not scheduler.advance():
+            return
+        if run.ending is not None or run.fatal is not None:
+            self._begin_unwinding()
+        elif scheduler.flush is not None:
+            scheduler.flush.add_done_callback(self._watch)
+        elif any(not call.running or call.order for call in scheduler.blocked):
+            self._watch()
+
+    def _begin_unwinding(self) -> None:
+        run = self.run
+        if run.failures and run.is_waiting:
+            # A wait may depend on the effect of a background step, whose failure would otherwise go unnoticed.
+            for failure in self._joins.never_awaited():
+                if failure.of_function and run.is_open(failure) and run.final_code(failure.error) is None:
+                    run.halt(failure.error)
+        if not any(call.running or task is self._root for call, task in self._tasks.items()):
+            nodes = self._joins.trace(self._tasks.values()) | {self._root}
+            self._unwinding = {node: blocker_of(node) for node in nodes}
+            for node in nodes - {self._root}:
+                node.add_done_callback(self._watch)
+
+    def _unwind_root(self) -> None:
+        """Cancels a handler that `Suspended` cannot reach, because it awaits its tasks through an event or queue."""
+        if self._unwinding is None or self.run.closed:
+            return
+        if all(node.done() or blocker_of(node) is blocker for node, blocker in self._unwinding.items()):
+            self._unwinding, self._cancelled_root = None, self._root.cancel()
+
+    def _silence(self, task: Node) -> None:
+        """asyncio logs the exception of a task that is never awaited."""
+        for node in self._joins.trace([task]) - {self._root}:
+            node.remove_done_callback(_read)
+            node.add_done_callback(_read)
+
+
+def _has_lost() -> bool:
+    return any(winner.done() and not winner.cancelled() and winner.result() != own for winner, own in _branches.get())
+
+
+def _wake(future: asyncio.Future[None]) -> None:
+    if future.done():
+        return
+    if asyncio._get_running_loop() is future.get_loop():
+        future.set_result(None)
+    else:
+        with suppress(RuntimeError):  # The event loop has closed.
+            future.get_loop().call_soon_threadsafe(_wake, future)
+
+
+def _read(node: Node) -> None:
+    if not node.cancelled():
+        node.exception()

@@ -1,0 +1,242 @@
+"""Drives the calls of a blocking handler. A thread that is blocked in a call also advances the scheduler.
+
+Each branch of `first` has a thread, but outside the functions of steps only one of them runs at a time. The handler's
+own threads cannot be tracked, so their calls advance without waiting for other branches.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from contextvars import copy_context
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from ... import _django_db
+from ..exceptions import Suspended
+from . import executors
+from .calls import Call, Failure
+from .functions import FunctionCall
+from .run import Run, inside
+
+if TYPE_CHECKING:
+    from ..delivery import BaseDelivery
+
+
+def call_handler(function: Callable[[Any], Any], delivery: BaseDelivery) -> Any:
+    """Calls a blocking handler, and lets its running steps finish. A suspension returns normally."""
+    delivery._root = threading.get_ident()
+    try:
+        value = function(delivery)
+    except BaseException as error:
+        if (run := delivery._run) is None:
+            raise
+        if run.is_waiting and run.being_caught():  # One thread's wait must not hide the failure of another.
+            run.halt(error)
+        if _conclude(run, error):
+            return None
+        raise
+    if (run := delivery._run) is not None:
+        _conclude(run, None)
+    return value
+
+
+def _conclude(run: Run, error: BaseException | None) -> bool:
+    if (drained := run.close()) is not None:
+        drained.result()
+    return run.conclude(error)
+
+
+class Abandoned(Suspended):
+    """Unwinds a branch that has lost `first`."""
+
+
+@dataclass(eq=False)
+class _Race:
+    in_root: bool
+    in_transaction: bool
+    branches: list[_Branch] = field(default_factory=list)
+    starting: bool = True
+    winner: _Branch | None = None
+
+    def is_active(self) -> bool:
+        return self.starting or self.winner is not None or self.has_active_branch()
+
+    def has_active_branch(self) -> bool:
+        return any(branch.is_active() for branch in self.branches)
+
+
+@dataclass(eq=False)
+class _Branch:
+    race: _Race
+    blocker: Call | _Race | None = None
+    ended: bool = False
+    lost: bool = False
+    value: object = None
+    error: BaseException | None = None
+
+    def is_active(self) -> bool:
+        if isinstance(self.blocker, _Race):
+            return self.blocker.is_active()
+        return not self.ended and (self.blocker is None or (self.blocker.done and not self.blocker.running))
+
+
+class BlockingDriver:
+    def __init__(self, run: Run) -> None:
+        self.run = run
+        self._changed: threading.Condition | None = None
+        self._branches: dict[int, _Branch] = {}
+        self._races: list[_Race] = []
+        self._jobs: dict[Failure, executors.Job] = {}
+
+    def perform(self, call: Call) -> Any:
+        """Blocks until it is the call's turn, and returns its outcome."""
+        run = self.run
+        branch = self._current_branch() if self._branches else None
+        try:
+            with run.lock:
+                self._add(call, branch)
+                self._block(call, branch)
+            if call.running:
+                assert isinstance(call, FunctionCall)
+                self._execute(call, branch)
+        except BaseException:
+            with run.lock:
+                run.scheduler.abandon(call)
+                if call.running:
+                    run.scheduler.stopped(call, None)
+                self._notify()
+            raise
+        if call.interrupt is not None:
+            raise call.interrupt
+        try:
+            return call.result()
+        finally:
+            if (failure := call.failure) is not None:
+                if not self._in_root(branch) and (future := executors.current()) is not None:
+                    self._jobs[failure] = executors.Job(future)
+                run.failures[failure.name] = failure
+
+    def first(self, functions: Sequence[Callable[[], object]]) -> tuple[int, Any]:
+        with self.run.lock:
+            self.run.check_active()
+            self.run.check_not_nested("first")
+            parent = self._current_branch()
+            in_transaction = _django_db.in_transaction() or (parent is not None and parent.race.in_transaction)
+            race = _Race(self._in_root(parent), in_transaction)
+            self._races.append(race)
+            if parent is not None:
+                parent.blocker = race
+            try:
+                winner = self._decide(race, functions)
+            finally:
+                self._abandon(race)
+                while race.has_active_branch():
+                    self._wait()
+                self._races.remove(race)
+                if parent is not None:
+                    parent.blocker = None
+                self._notify()
+        if winner.error is not None:
+            raise winner.error
+        return race.branches.index(winner), winner.value
+
+    def _add(self, call: Call, branch: _Branch | None) -> None:
+        run = self.run
+        run.scheduler.add(call)
+        call.wake = self._notify
+        if branch is not None:
+            branch.blocker = call
+            call.in_transaction |= branch.race.in_transaction
+            self._notify()
+        if run.failures and not call.is_repeat:
+            in_root, caught = self._in_root(branch), run.being_caught()
+            future = None if in_root else executors.current()
+            for failure in list(run.failures.values()):
+                job = self._jobs.get(failure)
+                follows = in_root if job is None else job.future is future or (in_root and not job.holds_failure())
+                if follows or failure in caught:
+                    run.handle(failure)
+
+    def _block(self, call: Call, branch: _Branch | None) -> None:
+        """Returns when the call is done, or its function is to run."""
+        scheduler = self.run.scheduler
+        while not (call.done or call.running):
+            if scheduler.flush is not None:
+                scheduler.flush.exception()
+            if (branch is not None and any(race.is_active() for race in self._races)) or not scheduler.advance():
+                self._wait()
+
+    def _execute(self, call: FunctionCall, branch: _Branch | None) -> None:
+        run, token = self.run, inside.set(call)
+        try:
+            value = call.function()
+        except Exception as error:
+            if error is run.fatal:
+                raise
+            record = call.raised(error)
+        else:
+            record = call.returned(value)
+        finally:
+            inside.reset(token)
+        with run.lock:
+            sent = run.scheduler.record(call, record)
+        sent.exception()
+        with run.lock:
+            run.scheduler.stopped(call, sent)
+            self._notify()
+            self._block(call, branch)
+
+    def _decide(self, race: _Race, functions: Sequence[Callable[[], object]]) -> _Branch:
+        for function in functions:
+            branch = _Branch(race)
+            arguments = (self._run_branch, branch, function)
+            threading.Thread(target=copy_context().run, args=arguments, name="wharf-branch", daemon=True).start()
+            race.branches.append(branch)
+            while branch.is_active():
+                self._wait()
+            if race.winner is not None:
+                break
+        race.starting = False
+        self._notify()
+        while race.winner is None:
+            self._wait()
+        return race.winner
+
+    def _run_branch(self, branch: _Branch, function: Callable[[], object]) -> None:
+        self._branches[threading.get_ident()] = branch
+        try:
+            branch.value = function()
+        except BaseException as error:
+            branch.error = error
+        with self.run.lock:
+            del self._branches[threading.get_ident()]
+            branch.ended = True
+            branch.race.winner = branch.race.winner or branch
+            self._notify()
+        _django_db.close_connections()
+
+    def _abandon(self, race: _Race) -> None:
+        for branch in race.branches:
+            branch.lost = True
+            if isinstance(branch.blocker, _Race):
+                self._abandon(branch.blocker)
+            elif branch.blocker is not None:
+                self.run.scheduler.abandon(branch.blocker, Abandoned())
+
+    def _current_branch(self) -> _Branch | None:
+        if (branch := self._branches.get(threading.get_ident())) is not None and branch.lost:
+            raise Abandoned
+        return branch
+
+    def _in_root(self, branch: _Branch | None) -> bool:
+        """A branch of `first` that gets a failure makes the next call or wins, so it can stand for its parent."""
+        return self.run.delivery._in_root() if branch is None else branch.race.in_root
+
+    def _wait(self) -> None:
+        self._changed = self._changed or threading.Condition(self.run.lock)
+        self._changed.wait()
+
+    def _notify(self) -> None:
+        if self._changed is not None:
+            self._changed.notify_all()

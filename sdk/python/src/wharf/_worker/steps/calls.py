@@ -1,0 +1,80 @@
+"""What a run needs to know about a call that blocks a branch of the handler."""
+
+from __future__ import annotations
+
+import sys
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from ... import proto
+from .history import Arrival
+
+if TYPE_CHECKING:
+    from .run import Run
+
+
+@dataclass(eq=False)
+class Failure:
+    """An error that a call has given to the handler."""
+
+    name: str
+    error: Exception
+    records: Sequence[proto.StepRecord]
+    """What to commit once the handler has handled it."""
+    of_function: bool
+
+
+class Call(ABC):
+    run: Run
+    name: str
+    order = 0
+    waits: Sequence[proto.Wait] = ()
+    """What a suspension names."""
+    needs_order = False
+    """Whether its outcome gets an order even if no other call is blocked."""
+    takes_message = False
+    is_repeat = False
+    """Whether it calls a step again that has just failed."""
+    in_transaction = False
+    startable = False
+    running = False
+    """True from the decision to start its function until the outcome is committed."""
+    done = False
+    """True once its branch may continue."""
+    interrupt: BaseException | None = None
+    """Raised in place of the outcome."""
+    wake: Callable[[], object] | None = None
+    """Called when `running` or `done` becomes true."""
+    failure: Failure | None = None
+
+    @abstractmethod
+    def arrival(self) -> Arrival | None:
+        """When its outcome arrived, if it has one."""
+
+    @abstractmethod
+    def observe(self) -> list[proto.StepRecord]:
+        """Accepts that outcome, and returns the records that store `order`."""
+
+    @abstractmethod
+    def result(self) -> Any:
+        """Returns or raises the outcome, in the calling branch."""
+
+    def abandonment(self) -> list[proto.StepRecord]:
+        """What to commit if nothing awaits the outcome any more."""
+        return []
+
+    def _observation(self, name: str, **action: object) -> proto.StepRecord:
+        return proto.StepRecord(name=name, order=self.order, observation=action)
+
+    def _report(self, error: Exception, records: Sequence[proto.StepRecord], of_function: bool) -> Exception:
+        self.failure = Failure(self.name, error, records, of_function)
+        return error
+
+
+def contains(error: BaseException | None, wanted: BaseException) -> bool:
+    """Looks into exception groups too."""
+    if sys.version_info >= (3, 11) and isinstance(error, BaseExceptionGroup):  # noqa: F821
+        return error is wanted or any(contains(each, wanted) for each in error.exceptions)
+    return error is wanted

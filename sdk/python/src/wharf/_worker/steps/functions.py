@@ -1,0 +1,143 @@
+"""The steps whose functions the worker runs."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+from ... import _django_db, _encoding, proto
+from .. import step_errors
+from ..exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY, Cancelled, PermanentFailure, RetryAfter
+from .calls import Call
+from .history import Arrival
+
+if TYPE_CHECKING:
+    from .run import Run
+
+MAX_VALUE_BYTES = 2 << 20
+_MAX_DOUBLINGS = 64
+_RUN, _PENDING, _COMPLETED, _FAILED = proto.Step.RUN, proto.Step.PENDING, proto.Step.COMPLETED, proto.Step.FAILED
+
+
+@dataclass(frozen=True)
+class RetryPolicy:
+    max_attempts: int
+    backoff: float
+    max_backoff: float
+
+    def delay(self, attempts: int, error: Exception) -> timedelta | None:
+        """Returns None if this failure is the last."""
+        if attempts >= self.max_attempts or isinstance(error, PermanentFailure):
+            return None
+        doubled = min(self.backoff * 2 ** min(attempts - 1, _MAX_DOUBLINGS), self.max_backoff)
+        wanted = error.delay if isinstance(error, RetryAfter) else doubled
+        return timedelta(seconds=min(wanted, MAX_RETRY_DELAY.total_seconds()))
+
+
+class FunctionCall(Call):
+    pause: float | None = None
+    """Set if an earlier run cancelled the function after this many seconds, and went on without it."""
+    has_run = False
+    _outcome: proto.Step | proto.StepRecord | None = None
+    _arrival: Arrival | None = None
+    _error: Exception | None = None
+    _attempts = 0
+
+    def __init__(self, run: Run, name: str, function: Callable[[], object], policy: RetryPolicy | None) -> None:
+        self.run, self.name, self.function, self._policy = run, name, function, policy
+        self.is_repeat = run.reopen(name) if run.failures else False
+        step = run.claim(name, _RUN)
+        if policy is not None:
+            self.in_transaction = _django_db.in_transaction()
+        if step is not None and step.status != _PENDING:
+            self._load_finished(step)
+        elif (last := run.last_tries.get(name, step)) is not None:
+            self._load_pending(last)
+        else:
+            self.startable = True
+
+    def _load_finished(self, step: proto.Step) -> None:
+        self._outcome, self.order = step, step.order
+        if step.status == _FAILED and step.error_code == CANCEL_REQUESTED:
+            self._error, self.needs_order = Cancelled(self.run.history.cancel_reason), True
+        elif step.status == _FAILED:
+            self._error = step_errors.restore(step)
+        if isinstance(self._error, step_errors.StepCancelled) and self.run.delivery._is_async:
+            self.pause, self.order, self.startable = self._error.seconds, 0, True
+        elif not self.order:
+            self._arrival = self.run.history.arrival(step)
+
+    def _load_pending(self, last: proto.Step | proto.StepRecord) -> None:
+        self._attempts = last.attempts
+        if last.order and not self.is_repeat:
+            self._outcome, self.order = last, last.order
+        elif self._is_exhausted():
+            self._outcome, self._arrival, self.needs_order = last, (0, 0), True
+        else:
+            self.startable = not (last.HasField("due_time" if isinstance(last, proto.Step) else "backoff"))
+
+    def _is_exhausted(self) -> bool:
+        return self._policy is not None and self._attempts >= self._policy.max_attempts
+
+    def returned(self, value: object) -> proto.StepRecord:
+        name, fail = self.name, self.run.fail
+        try:
+            data, content_type = _encoding.encode(value)
+        except (TypeError, ValueError, RecursionError) as error:
+            if inspect.iscoroutine(value):
+                value.close()
+                fail("STEP_INVALID", f"step {name!r} returned a coroutine; await it in an async handler")
+            fail("STEP_INVALID", f"the result of step {name!r} is not bytes, text or JSON: {error}")
+        if len(data) > MAX_VALUE_BYTES:
+            limit = f"the limit for all steps is {MAX_VALUE_BYTES:,}"
+            fail("STEP_LIMIT", f"the result of step {name!r} has {len(data):,} bytes; {limit}")
+        record = self._outcome = proto.StepRecord(name=name, status=_COMPLETED, value=data, content_type=content_type)
+        if self._attempts:
+            record.attempts = self._attempts
+        self.has_run = True
+        return record
+
+    def raised(self, error: Exception) -> proto.StepRecord:
+        record = self.run.last_tries[self.name] = step_errors.record(self.name, _PENDING, error)
+        if self._policy is not None:
+            record.attempts = self._attempts = self._attempts + 1
+            if (delay := self._policy.delay(self._attempts, error)) is not None:
+                record.backoff.FromTimedelta(delay)
+                return record
+        self._outcome, self._error, self.has_run = record, error, True
+        return record
+
+    def cancelled(self, seconds: float) -> None:
+        """Counts as a failure, because a local timer that has cancelled the step might not do so in a later run."""
+        if not self.has_run:
+            error = step_errors.StepCancelled(self.name, seconds)
+            records = [step_errors.record(self.name, _FAILED, error)] if self._outcome is None else []
+            self._report(error, records, of_function=True)
+
+    def arrival(self) -> Arrival | None:
+        return self._arrival
+
+    def observe(self) -> list[proto.StepRecord]:
+        assert self._outcome is not None
+        return [
+            self._restated(_PENDING) if self._outcome.status == _PENDING else self._observation(self.name, seen=True)
+        ]
+
+    def result(self) -> Any:
+        outcome = self._outcome
+        assert outcome is not None
+        if outcome.status == _COMPLETED:
+            return _encoding.decode(outcome.value, outcome.content_type)
+        error = step_errors.restore(outcome) if self._error is None else self._error
+        if outcome.status == _FAILED or self._is_exhausted():
+            self.run.final(error)
+        raise self._report(error, [self._restated(_FAILED)] if outcome.status == _PENDING else [], of_function=True)
+
+    def _restated(self, status: int) -> proto.StepRecord:
+        kept = {
+            key: getattr(self._outcome, key) for key in ("value", "content_type", "error", "error_code", "attempts")
+        }
+        return proto.StepRecord(name=self.name, status=status, order=self.order, **kept)

@@ -1,0 +1,233 @@
+"""One run of a handler: the names that it has used, its failures, and how it ends.
+
+A suspension or a fatal error is stored here as well as raised, so it decides the outcome whatever the handler catches.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import sys
+import threading
+from collections.abc import Sequence
+from concurrent.futures import Future
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, NoReturn
+
+from ... import _django_db, _encoding, _frames, proto
+from ..._transport.node import MAX_MESSAGE_BYTES
+from ...errors import Error, LeaseLost, ResourceExhausted
+from .. import step_errors
+from ..exceptions import PERMANENT_REASONS, PermanentFailure, Suspended
+from .calls import Call, Failure, contains
+from .history import History
+from .scheduler import Scheduler
+
+if TYPE_CHECKING:
+    from ..delivery import BaseDelivery
+
+MAX_NAME_BYTES = 256
+MAX_WAITS = 1000
+MAX_REQUEST_BYTES = MAX_MESSAGE_BYTES - (16 << 10)
+CAPACITY_SNOOZE_SECONDS = 60
+
+Ending = proto.SuspendPackageRequest | proto.ContinuePackageRequest
+
+log = logging.getLogger("wharf")
+inside: ContextVar[Call | None] = ContextVar("wharf.step", default=None)
+"""The step whose function is running."""
+_NAME = re.compile(r"[^\x00-\x1f\x7f\ud800-\udfff]+")
+_TYPES = {1: "a function", 2: "a sleep", 3: "a wait for a signal", 4: "a call", 6: "a wait for a message"}
+_IN_TRANSACTION = "is inside a database transaction, which a suspension rolls back; move that into a step"
+
+
+class Run:
+    def __init__(self, delivery: BaseDelivery) -> None:
+        self.delivery = delivery
+        self.lock = threading.RLock()
+        self.history = History(delivery._message.steps)
+        self.scheduler = Scheduler(self)
+        self.failures: dict[str, Failure] = {}
+        """The failures that the handler has neither handled nor repeated."""
+        self.last_tries: dict[str, proto.Step | proto.StepRecord] = {}
+        """The records of the functions that have failed in this run."""
+        self.ending: Ending | None = None
+        self.fatal: BaseException | None = None
+        self.closed = False
+        self._names: set[str] = set()
+        self._final_errors: list[Exception] = []
+
+    def claim(self, name: str, type: int) -> proto.Step | None:
+        """Reserves a name for this run, and returns its recorded step."""
+        with self.lock:
+            self.check_active()
+            if inside.get() is not None:
+                self.check_not_nested(f"step {name!r}")
+            self.check_name(name, "step")
+            if name in self._names:
+                self.fail("STEP_REPEATED", f"step {name!r} is used twice in one run; in a loop, number the names")
+            self._names.add(name)
+            if (step := self.history.steps.get(name)) is not None and step.type != type:
+                was = _TYPES.get(step.type, "another type")
+                self.fail("STEP_CONFLICT", f"step {name!r} was recorded as {was} and is now {_TYPES[type]}; rename it")
+            return step
+
+    def reopen(self, name: str) -> bool:
+        """Frees the name of a function that has just failed. Returns whether there is one."""
+        with self.lock:
+            if (failure := self.failures.get(name)) is None or not failure.of_function:
+                return False
+            del self.failures[name]
+            self._names.remove(name)
+            return True
+
+    def check_active(self) -> None:
+        if self.fatal is None and (self.ending is not None or (self.closed and not self.delivery._in_root())):
+            raise Suspended  # Only middleware continues after the handler, in the root.
+        if self.delivery.cancelled:
+            self.halt_cancelled()
+        if self.fatal is not None:
+            raise self.fatal
+
+    def check_not_nested(self, subject: str) -> None:
+        if (outer := inside.get()) is not None and outer.run is self:
+            self.fail("STEP_NESTED", f"{subject} is inside step {outer.name!r}, which a later run skips; move it out")
+
+    def check_name(self, name: object, what: str) -> None:
+        if not (isinstance(name, str) and _NAME.fullmatch(name) and len(name.encode()) <= MAX_NAME_BYTES):
+            rule = f"text of 1 to {MAX_NAME_BYTES} bytes without control characters"
+            self.fail("STEP_INVALID", f"the name of a {what} must be {rule}, not {name!r}")
+
+    def is_open(self, failure: Failure) -> bool:
+        return self.failures.get(failure.name) is failure
+
+    def being_caught(self) -> list[Failure]:
+        """The failures whose `except` or `finally` block the caller is in."""
+        error = sys.exc_info()[1]
+        return [] if error is None else [each for each in list(self.failures.values()) if contains(error, each.error)]
+
+    def handle(self, failure: Failure) -> None:
+        """Makes a failure final, before the next function starts."""
+        if self.is_open(failure):
+            del self.failures[failure.name]
+            self.scheduler.enqueue(failure.records, failure.error)
+
+    def final(self, error: Exception) -> Exception:
+        """Notes an error that every later run would raise too."""
+        self._final_errors.append(error)
+        return error
+
+    def final_code(self, error: BaseException) -> str | None:
+        """Returns the failure code if the handler's exception is such an error."""
+        return next((step_errors.code_of(each) for each in self._final_errors if contains(error, each)), None)
+
+    def send(self, records: Sequence[proto.StepRecord]) -> Future[bool]:
+        """Commits records in one request. Pass the result to `confirm`."""
+        delivery = self.delivery
+        try:
+            if delivery._cancel_reason is not None:  # The function may have stopped early, while the lease lives on.
+                raise self._lease_lost()
+            if len(records) == 1:
+                return delivery._store(_frames.RECORD, delivery.fence, records[0].SerializeToString())
+            body = proto.RecordStepsRequest(records=records).SerializeToString()
+            return delivery._store(_frames.RECORDS, delivery.fence, body)
+        except Exception as error:
+            refused: Future[bool] = Future()
+            refused.set_exception(error)
+            return refused
+
+    def confirm(self, name: str, sent: Future[bool]) -> None:
+        """Ends the run if a record was refused. The handler must not mistake that for a failure of the step."""
+        try:
+            self.history.cancelling |= bool(sent.result())
+        except Exception as error:
+            if isinstance(error, Error) and error.reason in PERMANENT_REASONS:
+                self.halt(PermanentFailure(f"step {name!r} cannot be recorded: {error.message}", code=error.reason))
+            # Without a reason, the error is not the cluster's: gRPC uses the same code for a message that is too large.
+            elif not (isinstance(error, ResourceExhausted) and error.reason):
+                self.halt(error)
+            elif self.ending is None and self.fatal is None:
+                # This spends no attempt, and gives the slot to packages that can free capacity.
+                details = (self.delivery.queue, self.delivery.id, name, CAPACITY_SNOOZE_SECONDS, error)
+                log.warning("package %s/%s: step %r cannot be recorded; snoozing for %ds: %s", *details)
+                self._end(proto.SuspendPackageRequest(snooze={"seconds": CAPACITY_SNOOZE_SECONDS}))
+
+    def fail(self, code: str, message: str) -> NoReturn:
+        """Fails the package permanently."""
+        raise self.halt(PermanentFailure(message, code=code))
+
+    def halt(self, error: BaseException) -> BaseException:
+        """Fails the attempt. Returns the first error that has done so."""
+        with self.lock:
+            if self.fatal is None:
+                self.fatal = error
+            self.scheduler.interrupt(self.fatal)
+            return self.fatal
+
+    def halt_cancelled(self) -> None:
+        self.halt(self._lease_lost())
+
+    def suspend(self, calls: Sequence[Call]) -> None:
+        """The next run starts the waits that do not fit into this request."""
+        waits: list[tuple[proto.Wait, int]] = []
+        for number, call in enumerate(calls, 1):
+            if call.in_transaction:
+                self.halt(PermanentFailure(f"the wait {call.name!r} {_IN_TRANSACTION}", code="STEP_INVALID"))
+                return
+            own = call.waits or [proto.Wait(name=call.name, resume=True)]
+            waits += [(wait, number if len(own) > 1 else 0) for wait in own]
+        request, size = proto.SuspendPackageRequest(wake_on_any=True), 0
+        for wait, group in sorted(waits, key=lambda each: each[0].HasField("child"))[:MAX_WAITS]:
+            if (size := size + wait.ByteSize()) <= MAX_REQUEST_BYTES:
+                wait.group = group
+                request.waits.append(wait)
+        self._end(request)
+
+    def leave(self, request: Ending) -> NoReturn:
+        """Snoozes or continues. A step that has just failed stays unfinished, so it runs again after a snooze."""
+        with self.lock:
+            self.check_active()
+            self._end(request)
+        raise Suspended
+
+    def continue_as(self, payload: object) -> NoReturn:
+        self.check_active()
+        self.check_not_nested("continue_as")
+        if self.delivery._children:
+            self.fail("STEP_INVALID", "continue_as would discard the children of add_child; submit them in a step")
+        if _django_db.in_transaction():
+            self.fail("STEP_INVALID", f"continue_as {_IN_TRANSACTION}")
+        request = proto.ContinuePackageRequest(read_signals=sorted(self.history.read_signals))
+        try:
+            request.payload, request.content_type = _encoding.encode(payload)
+        except (TypeError, ValueError, RecursionError) as error:
+            self.fail("STEP_INVALID", f"the payload of continue_as is not bytes, text or JSON: {error}")
+        if (size := request.ByteSize()) > MAX_REQUEST_BYTES:
+            limit = f"the limit is {MAX_REQUEST_BYTES:,}"
+            self.fail("STEP_LIMIT", f"the payload of continue_as has {size:,} bytes; {limit}")
+        self.leave(request)
+
+    @property
+    def is_waiting(self) -> bool:
+        return isinstance(self.ending, proto.SuspendPackageRequest) and bool(self.ending.waits)
+
+    def close(self) -> Future[bool] | None:
+        """Stops the branches that outlive the handler. Returns what to wait for, if their functions are running."""
+        with self.lock:
+            self.closed = True
+            return self.scheduler.close()
+
+    def conclude(self, error: BaseException | None) -> bool:
+        """Returns whether the package is suspended, or raises the error that replaces the handler's outcome."""
+        if self.fatal is not None:
+            self.ending = None
+            if self.fatal is not error:
+                raise self.fatal
+        return self.ending is not None
+
+    def _end(self, request: Ending) -> None:
+        self.ending = request
+        self.scheduler.interrupt(None)
+
+    def _lease_lost(self) -> LeaseLost:
+        return LeaseLost(f"the attempt was cancelled: {self.delivery._cancel_reason}")
