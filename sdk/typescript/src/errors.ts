@@ -105,6 +105,8 @@ export class AlreadyFinishedError extends FailedPreconditionError {}
 export class LeaseLostError extends FailedPreconditionError {}
 export class ResourceExhaustedError extends WharfError {}
 export class QueueFullError extends ResourceExhaustedError {}
+/** The package has reached the limit on the number or size of its unread messages. */
+export class MailboxFullError extends ResourceExhaustedError {}
 /** A quota is at a limit. `metadata` has `quota`, `unit` and, unless the unit is `rate`, `limit`. */
 export class QuotaExceededError extends ResourceExhaustedError {}
 /** The object is not at `ifRevision`. */
@@ -163,6 +165,7 @@ const BY_REASON: Record<string, typeof WharfError | undefined> = {
   STEP_LIMIT: StepLimitError,
   WOULD_DEADLOCK: WouldDeadlockError,
   QUEUE_FULL: QueueFullError,
+  MAILBOX_FULL: MailboxFullError,
   QUOTA_EXCEEDED: QuotaExceededError,
   REVISION_MISMATCH: RevisionMismatchError,
   REVISION_COMPACTED: RevisionCompactedError,

@@ -11,13 +11,17 @@ export { BatchError, Submitted } from "./client/submitted";
 export type {
   Attribute,
   AttributeEvent,
+  CancelOptions,
   ClientOptions,
   FailureSelection,
   Message,
+  MessageOptions,
+  NewMessage,
   NewSchedule,
   PackageEvent,
   Queue,
   SubmitManyOptions,
+  SubmitOneOptions,
   SubmitOptions,
 } from "./client/types";
 export type { ConnectionOptions } from "./config";
@@ -34,6 +38,7 @@ export {
   IdConflictError,
   InvalidArgumentError,
   LeaseLostError,
+  MailboxFullError,
   NotFoundError,
   PackageFailedError,
   PackageNotFoundError,
@@ -88,12 +93,21 @@ export type {
 } from "./generated/proto";
 export type { Input } from "./input";
 export type { BatchCounts, NewPackage, Package, PackageOptions, PackageRef, Payload } from "./package";
-export { ChildFailedError, SignalTimeoutError, Suspended } from "./steps/errors";
-export type { CallAllOptions, StepOptions, WaitSignalOptions } from "./steps/steps";
+export {
+  Abandoned,
+  Cancelled,
+  ChildFailedError,
+  ChildTimeoutError,
+  MessageTimeoutError,
+  SignalTimeoutError,
+  Suspended,
+} from "./steps/errors";
+export type { RetryingOptions } from "./steps/retrying";
+export type { CallAllOptions, ChildOptions, ReceiveOptions, StepOptions, WaitSignalOptions } from "./steps/steps";
 export type { Step } from "./steps/values";
 export { defineTask, type Jsonified, type Task, type TaskHandler, type TaskOptions, type TaskResult } from "./task";
 export type { CallOptions } from "./transport/unary";
-export { Delivery } from "./worker/delivery";
+export { Delivery, type Winner } from "./worker/delivery";
 export type { Handler, HandlerMiddleware, HandlerOptions } from "./worker/handlers";
 export type { Invocation, InvokeOptions } from "./worker/invoke";
 export type { Logger } from "./worker/runtime";

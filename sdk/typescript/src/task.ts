@@ -2,9 +2,10 @@
 
 import type { Client } from "./client/client";
 import type { Submitted } from "./client/submitted";
-import type { SubmitOptions } from "./client/types";
+import type { SubmitOneOptions, SubmitOptions } from "./client/types";
 import { clientError } from "./errors";
 import type { NewPackage, PackageOptions } from "./package";
+import type { ChildOptions } from "./steps/steps";
 import type { Delivery } from "./worker/delivery";
 
 /** The type of a value after a round trip through JSON. For example, a `Date` becomes a string. */
@@ -51,7 +52,7 @@ export class Task<Args extends object | void, Result = void, Received = Jsonifie
   }
 
   /** Like `Client.submit`. It creates the queue if that is missing and the client has the permission. */
-  async submit(client: Client, args: Args, options?: Own<SubmitOptions>): Promise<Submitted<TaskResult<Result>>> {
+  async submit(client: Client, args: Args, options?: Own<SubmitOneOptions>): Promise<Submitted<TaskResult<Result>>> {
     const { queue, payload, ...fields } = this.package(args, options);
     return client.submit(queue, payload, { createQueue: true, ...fields });
   }
@@ -69,9 +70,15 @@ export class Task<Args extends object | void, Result = void, Received = Jsonifie
   }
 
   /** Like `Delivery.call`: runs the task as the step `name` of `parent`. The queue must exist. */
-  callChild(parent: Delivery, name: string, args: Args, options?: Own<PackageOptions>): Promise<TaskResult<Result>> {
+  callChild(parent: Delivery, name: string, args: Args, options?: Own<ChildOptions>): Promise<TaskResult<Result>> {
     const { queue, payload, ...fields } = this.package(args, options);
     return parent.call(name, queue, payload, fields);
+  }
+
+  /** Like `Delivery.continueAs`: starts `pkg`, which is a package of this task, again with these arguments. */
+  continueAs(pkg: Delivery, args: Args): never {
+    if (pkg.kind !== this.name) throw new TypeError(`a package of task ${pkg.kind} cannot continue as ${this.name}`);
+    return pkg.continueAs(this.package(args).payload);
   }
 
   /** Returns a package for `submitMany`, `callAll`, a schedule, a batch's callback or `Worker.invoke`. */

@@ -3,7 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate as turn } from "node:timers/promises";
-import { ChildFailedError, defineTask, SignalTimeoutError, Suspended, Worker } from "wharf";
+import { Cancelled, ChildFailedError, ChildTimeoutError, MessageTimeoutError, SignalTimeoutError } from "wharf";
+import { defineTask, PermanentError, Suspended, Worker } from "wharf";
 
 const invoke = (handler, options, middleware) =>
   new Worker({ middleware }).handler("q", handler).invoke({ queue: "q" }, options);
@@ -59,25 +60,7 @@ test("concurrent branches run their steps, and then share one suspension", async
   assert.equal(result, 1);
 });
 
-test("a race between waits fails before either branch runs", async () => {
-  const others = [(pkg) => pkg.sleep("deadline", 1), (pkg) => pkg.waitSignal("no"), (pkg) => pkg.call("ask", "other")];
-  others.push((pkg) => pkg.waitSignal("no").then(() => false));
-  for (const first of ["race", "any"]) {
-    for (const other of others) {
-      for (const signals of [{}, { yes: 1 }]) {
-        let decided = false;
-        const handler = async (pkg) => {
-          await Promise[first]([pkg.waitSignal("yes"), other(pkg)]).catch(() => {});
-          await pkg.step("decide", () => (decided = true));
-        };
-        await assert.rejects(invoke(handler, { signals }), /first of several/);
-        assert.equal(decided, false);
-      }
-    }
-  }
-});
-
-test("joined waits, a shared callback and a pool of children are not races", async () => {
+test("joined waits, a shared callback and a pool of children all finish", async () => {
   const handler = async (pkg) => {
     const naps = [..."ab"].map((name) => pkg.sleep(name, 1));
     const shared = [String, String.bind(null), () => {}].flatMap((f) => naps.map((nap) => nap.then(f)));
@@ -166,6 +149,10 @@ test("a mistake fails the package even if the handler catches it", async () => {
     [(pkg) => pkg.step("a", () => Buffer.alloc(3 << 20)), /the limit is/],
     [(pkg) => pkg.step("a", turn()), /needs a function/],
     [(pkg) => pkg.step("a\n", turn), /invalid name/],
+    [(pkg) => pkg.retrying({ maxAttempts: 0 }).step("a", turn), /maxAttempts must be/],
+    [(pkg) => pkg.receive("a", { timeout: 1 }), /receive\(step, name/],
+    [(pkg) => pkg.first(pkg.sleep("a", 1)), /first needs functions/],
+    [async (pkg) => (pkg.addChild("q"), pkg.continueAs()), /combined with addChild/],
     [(pkg) => pkg.sleep(1_000), /both a name and a time/],
     [(pkg) => pkg.sleep("a", "1h"), /number of milliseconds/],
     [(pkg) => pkg.sleep("old", 1), /recorded as RUN/],
@@ -197,6 +184,29 @@ test("invoke takes steps, signals and children's results, and runs other childre
     invoke((pkg) => pkg.waitSignal("never")),
     /pass it in the option signals/,
   );
+});
+
+test("invoke takes messages, a child's timeout and a cancellation, and reports continueAs", async () => {
+  const handler = async (pkg) =>
+    pkg.continueAs([await pkg.receive("next", "m", { timeout: 1 }), await pkg.call("c", "x")]);
+  const run = (options) => invoke(handler, { messages: { m: [1] }, calls: { c: 2 }, ...options });
+  assert.deepEqual((await run()).continued, { payload: [1, 2] });
+  await assert.rejects(run({ messages: {} }), MessageTimeoutError);
+  await assert.rejects(run({ calls: { c: new ChildTimeoutError("x", "1") } }), { code: "CHILD_TIMEOUT" });
+  await assert.rejects(run({ cancelAt: "c" }), Cancelled);
+});
+
+test("a step's backoff doubles up to its limit, and a permanent error ends its attempts", async () => {
+  const ran = [];
+  const handler = (pkg) => {
+    const body = () => Promise.reject(ran.push("try") < 7 ? new Error() : new PermanentError("gone"));
+    const clock = [9, 29, 54, 56].map((time) =>
+      pkg.sleep(`${time}`, time).then(() => pkg.step(`at ${time}`, () => ran.push(time))),
+    );
+    return Promise.all([pkg.retrying({ maxAttempts: 9, backoff: 10, maxBackoff: 25 }).step("a", body), ...clock]);
+  };
+  await assert.rejects(invoke(handler), /gone/);
+  assert.deepEqual(ran, ["try", 9, "try", 29, "try", 54, "try"]);
 });
 
 test("invoke reports progress and a snooze", async () => {

@@ -94,12 +94,14 @@ test("a compensated step does not run again, and throws the same class", async (
 });
 
 test("an unhandled failure is retried, even if another branch has started steps since", async (t) => {
-  const { job } = await start(t, (pkg) => {
+  const { job } = await start(t, async (pkg) => {
     const others = async () => {
       for (const name of "abc") await pkg.step(name, turn);
       return pkg.step("last", () => pkg.attempt);
     };
-    return Promise.all([pkg.step("flaky", () => (assert.equal(pkg.attempt, 2), "ok")), others()]);
+    const branches = [pkg.step("flaky", () => (assert.equal(pkg.attempt, 2), "ok")), others()];
+    await Promise.allSettled(branches);
+    return Promise.all(branches);
   });
   assert.deepEqual(await job.result(), ["ok", 1]);
 });
@@ -152,12 +154,6 @@ test("a cancelled package starts no further step", async (t) => {
     ended.open([first?.constructor, second.constructor, pkg.signal.aborted]);
   });
   assert.deepEqual(await ended.opened, [LeaseLostError, LeaseLostError, true]);
-});
-
-test("a sleep that a signal prolongs logs a warning", async (t) => {
-  const { job, logs } = await start(t, (pkg) => Promise.all([pkg.waitSignal("approved"), pkg.sleep("reminder", 1)]));
-  await suspended(job);
-  assert.match(logs.join(), /sleep `reminder` also waits for signal `approved`/);
 });
 
 test("a draining worker exits once its package is suspended", async (t) => {

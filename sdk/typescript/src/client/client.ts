@@ -25,19 +25,22 @@ import { change, encodeFilter, toFailureGroups, toFound } from "./selection";
 import type { Changed, ChangeOptions, FailureGroups, Filter, FoundPackage } from "./selection";
 import { changedPaths, toRateLimit, toSettings, type QueueChanges, type QueueSettings, type RateLimit } from "./settings";
 import type { Submitted } from "./submitted";
-import { emitWarnings, toAttribute, toBatch, toQueue, toSchedule } from "./types";
+import { emitWarnings, encodeMessage, toAttribute, toBatch, toQueue, toSchedule } from "./types";
 import type {
   Attribute,
   AttributeEvent,
+  CancelOptions,
   ClientOptions,
   FailureSelection,
   Message,
+  MessageOptions,
   NewSchedule,
   Options,
   PackageEvent,
   PublishOptions,
   Queue,
   SubmitManyOptions,
+  SubmitOneOptions,
   SubmitOptions,
 } from "./types";
 
@@ -83,7 +86,7 @@ export class Client {
    * The payload is bytes, a string, or any value that `JSON.stringify` accepts. The id is chosen before the first
    * attempt, so retries never create a second package. An error has the id in `metadata.id`.
    */
-  submit(queue: string, payload?: unknown, options: SubmitOptions = {}): Promise<Submitted> {
+  submit(queue: string, payload?: unknown, options: SubmitOneOptions = {}): Promise<Submitted> {
     return this.#producer.submit(queue, payload, options);
   }
 
@@ -136,14 +139,27 @@ export class Client {
       yield* page.packages.map(toPackage);
   }
 
-  /** Cancels an unfinished package. If it is running, its handler's signal aborts. */
-  async cancel(queue: string, id: string, options: Conditional & { reason?: string } = {}): Promise<Package> {
-    const request = { ...options, queue, id };
+  /** Cancels an unfinished package. If it is running, its handler's signal aborts, unless that is `graceful`. */
+  async cancel(queue: string, id: string, options: Conditional & CancelOptions = {}): Promise<Package> {
+    const { graceful, deadline, ...request } = { ...options, queue, id };
+    if (graceful) {
+      const response = await this.#call("WorkflowService/RequestCancellation", { ...request, deadline }, IDEMPOTENT);
+      return toPackage(response.package);
+    }
+    if (deadline !== undefined) throw new TypeError("a deadline needs the option `graceful`");
     return toPackage((await this.#call("PackageService/CancelPackage", request, unlessConditional(options))).package);
   }
 
+  /** Retries a DEAD package or its dead letter without the step `fromStep` and the later ones, which run again. */
+  retry(queue: string, id: string, options: CallOptions & { fromStep: string }): Promise<proto.RetryFromStepResponse>;
   /** Makes a DEAD package READY again and resets its attempt count. */
-  async retry(queue: string, id: string, options?: Conditional): Promise<Package> {
+  retry(queue: string, id: string, options?: Conditional): Promise<Package>;
+  async retry(
+    queue: string,
+    id: string,
+    { fromStep: step, ...options }: Conditional & { fromStep?: string } = {},
+  ): Promise<Package | proto.RetryFromStepResponse> {
+    if (step !== undefined) return this.#call("WorkflowService/RetryFromStep", { ...options, queue, id, step }, ONCE);
     return toPackage((await this.#call("PackageService/RetryPackage", { ...options, queue, id }, ONCE)).package);
   }
 
@@ -188,7 +204,28 @@ export class Client {
     return this.#call("StepService/SignalPackage", request, IDEMPOTENT);
   }
 
-  /** Returns a package's steps and signals, oldest first, by default with their values. */
+  /**
+   * Appends a message for a package's `receive`, or throws a `MailboxFullError`. The value is encoded like a payload.
+   *
+   * @example
+   * await client.send("accounts", "account-7", "deposit", 500, { key: "transfer-17" });
+   */
+  async send(
+    queue: string,
+    id: string,
+    name: string,
+    value?: unknown,
+    options?: MessageOptions,
+  ): Promise<proto.SendMessageResponse> {
+    return this.#call("WorkflowService/SendMessage", encodeMessage({ ...options, queue, id, name, value }), IDEMPOTENT);
+  }
+
+  /** Ends a package's sleep, or the backoff of one of its steps. Returns false if that had already ended. */
+  async endSleep(queue: string, id: string, step: string, options?: CallOptions): Promise<boolean> {
+    return (await this.#call("WorkflowService/EndSleep", { ...options, queue, id, step }, IDEMPOTENT)).ended;
+  }
+
+  /** Returns a package's steps, signals and unread messages, oldest first, by default with their values. */
   async steps(
     queue: string,
     id: string,

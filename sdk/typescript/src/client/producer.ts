@@ -5,7 +5,7 @@ import { positive } from "../config";
 import { clientError, WharfError, withId, withOutcome } from "../errors";
 import type { WaitPackageResponse } from "../generated/proto";
 import { MAX_TIMER_MS } from "../limits";
-import { encodePackage, newId, required, toPackage, type Package } from "../package";
+import { canonicalName, encodePackage, newId, required, toPackage, type Package } from "../package";
 import { traceSend, type TraceLabels } from "../tracing";
 import type { Nodes } from "../transport/nodes";
 import { IDEMPOTENT, unary, type Policy } from "../transport/unary";
@@ -16,7 +16,8 @@ import { intercept, type Identified, type SubmitMiddleware } from "./middleware"
 import { Keys, Stopped } from "./order";
 import { Submitted } from "./submitted";
 import { Submitter, type Submission } from "./submitter";
-import type { PublishOptions, SendOptions, SubmitManyOptions, SubmitOptions } from "./types";
+import { encodeMessage } from "./types";
+import type { PublishOptions, SendOptions, SubmitManyOptions, SubmitOneOptions, SubmitOptions } from "./types";
 
 /** How long `call` tries to cancel its package after giving up. */
 const CANCEL_TIMEOUT_MS = 2_000;
@@ -38,7 +39,8 @@ export class Producer {
     this.#creator = new QueueCreator(nodes);
   }
 
-  submit(queue: string, payload: unknown, options: SubmitOptions): Promise<Submitted> {
+  submit(queue: string, payload: unknown, options: SubmitOneOptions): Promise<Submitted> {
+    if ("message" in options) return this.#submitWithMessage(queue, payload, options);
     const { signal } = options;
     const send = (pkg: Identified, sending: Sending): Promise<Submitted> =>
       new Promise((resolve, reject) => {
@@ -81,6 +83,20 @@ export class Producer {
       try {
         const { results } = await unary(this.nodes, "RouteService/Publish", request, IDEMPOTENT, sending);
         return results.map((result) => new Submitted(this.client, result));
+      } catch (error) {
+        throw isRequestError(error, sending) ? withId(error, pkg.id) : error;
+      }
+    });
+  }
+
+  #submitWithMessage(queue: string, payload: unknown, { message, ...options }: SubmitOneOptions): Promise<Submitted> {
+    if (message === undefined) return this.submit(queue, payload, options);
+    return this.#sendOne(queue, queue, payload, options, async (pkg, sending) => {
+      const request = { ...encodeMessage(message), start: encodePackage(pkg, sending.trace) };
+      const policy = { ...IDEMPOTENT, recover: this.#recovery([pkg], sending) };
+      try {
+        const { id, started } = await unary(this.nodes, "WorkflowService/SendMessage", request, policy, sending);
+        return new Submitted(this.client, { queue: canonicalName(pkg.queue), id, duplicate: !started });
       } catch (error) {
         throw isRequestError(error, sending) ? withId(error, pkg.id) : error;
       }

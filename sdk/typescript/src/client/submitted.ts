@@ -1,9 +1,10 @@
 import { WharfError } from "../errors";
-import type { PublishResult, SignalPackageResponse } from "../generated/proto";
+import type { PublishResult, SendMessageResponse, SignalPackageResponse } from "../generated/proto";
 import type { Package } from "../package";
 import type { Step } from "../steps/values";
 import type { CallOptions } from "../transport/unary";
 import type { Client } from "./client";
+import type { CancelOptions, MessageOptions } from "./types";
 
 /** A package that a quorum has on disk. */
 export class Submitted<Result = unknown> {
@@ -41,11 +42,21 @@ export class Submitted<Result = unknown> {
     return this.#client.signal(this.queue, this.id, name, value, options);
   }
 
+  /** Sends a message to the package's `receive`. */
+  send(name: string, value?: unknown, options?: MessageOptions): Promise<SendMessageResponse> {
+    return this.#client.send(this.queue, this.id, name, value, options);
+  }
+
+  /** Ends a sleep, or the backoff of a step. */
+  endSleep(step: string, options?: CallOptions): Promise<boolean> {
+    return this.#client.endSleep(this.queue, this.id, step, options);
+  }
+
   steps(options?: CallOptions): Promise<Step[]> {
     return this.#client.steps(this.queue, this.id, options);
   }
 
-  cancel(options?: CallOptions & { reason?: string }): Promise<Package> {
+  cancel(options?: CancelOptions): Promise<Package> {
     return this.#client.cancel(this.queue, this.id, options);
   }
 }

@@ -3,7 +3,8 @@
 import type { ConnectionOptions } from "../config";
 import { decodeContent } from "../content";
 import type * as proto from "../generated/proto";
-import { required, type NewPackage, type Package, type PackageOptions, type Payload } from "../package";
+import { newId, required, type NewPackage, type Package, type PackageOptions, type Payload } from "../package";
+import { encodeValue } from "../steps/values";
 import type { CallOptions } from "../transport/unary";
 import type { SubmitMiddleware } from "./middleware";
 import type { Submitted } from "./submitted";
@@ -21,6 +22,31 @@ export interface SendOptions extends CallOptions {
 }
 
 export type SubmitOptions = PackageOptions & SendOptions;
+
+export interface SubmitOneOptions extends SubmitOptions {
+  /** Goes to the package that has this `id` or `uniqueKey`. If there is none, it is submitted with the message. */
+  message?: NewMessage;
+}
+
+/** A message for a package's `receive`. */
+export interface NewMessage {
+  name: string;
+  /** Encoded like a payload. */
+  value?: unknown;
+  /** Idempotency key: a repeat with the same key is a duplicate. Default: a new UUID. */
+  key?: string;
+  contentType?: string;
+}
+
+export type MessageOptions = CallOptions & Pick<NewMessage, "key" | "contentType">;
+
+export interface CancelOptions extends CallOptions {
+  reason?: string;
+  /** Throw `Cancelled` in the handler's durable steps, so that it can clean up. Default: false. */
+  graceful?: boolean;
+  /** With `graceful`: milliseconds after which the package is cancelled by force. Default: 10 minutes. */
+  deadline?: number;
+}
 
 export interface SubmitManyOptions extends SendOptions {
   /** Accept all of up to 1,000 packages, or none. Default: false. */
@@ -95,6 +121,13 @@ class StoredAttribute {
 
 export function toAttribute(message: proto.Attribute | undefined): Attribute {
   return Object.assign(new StoredAttribute(), required(message, "attribute"));
+}
+
+/** Chooses the key before the first attempt, so that retries never send a second message. */
+export function encodeMessage<T extends NewMessage>(message: T): Omit<T, "value"> & proto.SendMessageRequestInit {
+  if (typeof message?.name !== "string") throw new TypeError("a message needs a name");
+  const { value, contentType } = encodeValue(message.value);
+  return { ...message, value, contentType: message.contentType ?? contentType, key: message.key || newId() };
 }
 
 export function toQueue({ queue }: { queue?: proto.Queue }): Queue {

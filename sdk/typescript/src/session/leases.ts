@@ -163,7 +163,8 @@ export class Leases {
     // After an unknown outcome, the suspension itself is what most likely ended the lease.
     if (!error || (isLeaseEnded(error) && error.outcomeUnknown)) return this.#forget(lease);
     if (isLeaseEnded(error)) return this.#lose(lease, error.message);
-    const settlement = rejection("the suspension was rejected", error);
+    const continues = lease.settlement?.kind === "suspend" && lease.settlement.continuation;
+    const settlement = rejection(`${continues ? "continueAs" : "the suspension"} was rejected`, error);
     const message = `package ${lease.queue}/${lease.id} failed: ${settlement.failure.message}`;
     this.notify({ type: "log", level: "error", message });
     this.settle(lease, settlement);

@@ -7,7 +7,7 @@ import type { MessagePort } from "node:worker_threads";
 import type { Config } from "../config";
 import type { Content } from "../content";
 import type { ErrorFields } from "../errors";
-import type { FailedInit, StepRecordInit, WaitInit } from "../generated/proto";
+import type { ContinuePackageRequestInit, FailedInit, StepRecordInit, WaitInit } from "../generated/proto";
 import type { Subscription } from "./subscriptions";
 
 /** The worker's options that concern the connection thread. */
@@ -35,10 +35,18 @@ export interface ThreadData {
   heartbeat: Int32Array;
 }
 
+/** Ends a lease without an attempt: for waits, a snooze or `continueAs`. */
+export interface Suspension {
+  kind: "suspend";
+  waits: WaitInit[];
+  snooze: number | undefined;
+  continuation?: Omit<ContinuePackageRequestInit, "held">;
+}
+
 export type Settlement =
   | { kind: "done"; result: Content; children: Uint8Array[] | undefined }
   | { kind: "fail"; failure: Pick<FailedInit, "message" | "code" | "permanent" | "retryDelay"> }
-  | { kind: "suspend"; waits: WaitInit[]; snooze: number | undefined }
+  | Suspension
   | { kind: "release" };
 
 export type StepRecord = Omit<StepRecordInit, "held"> & { name: string };
@@ -56,7 +64,7 @@ export type Command =
   /** `busyMs` is how long the package occupied one of the `concurrency` slots. */
   | { type: "settle"; fence: number; settlement: Settlement; busyMs: number }
   | { type: "checkpoint"; fence: number; serial: number; data: Uint8Array }
-  | { type: "record"; fence: number; serial: number; record: StepRecord }
+  | { type: "record"; fence: number; serial: number; records: StepRecord[] }
   | { type: "progress"; fence: number; report: Report }
   /** While `paused`, no handler can start, so the sessions take no packages. */
   | { type: "pause"; paused: boolean }
@@ -75,7 +83,7 @@ export type Notice =
   | { type: "wake" }
   /** The outcome of the lease's checkpoints up to `serial`. */
   | { type: "checkpointed"; fence: number; serial: number; error?: ErrorFields }
-  | { type: "recorded"; serial: number; error?: ErrorFields }
+  | { type: "recorded"; serial: number; cancelling?: boolean; error?: ErrorFields }
   | { type: "log"; level: Level; message: string }
   | { type: "finished"; error?: ErrorFields };
 

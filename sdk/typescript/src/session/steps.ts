@@ -2,12 +2,13 @@
 
 import { sleep } from "../clock";
 import { clientError, isTransient, type WharfError } from "../errors";
-import type { StepRecordInit, SuspendPackageRequestInit } from "../generated/proto";
+import type { Held } from "../generated/proto";
 import { BATCH_BYTES, MAX_BATCH_ITEMS } from "../limits";
 import { Backoff } from "../transport/backoff";
 import type { Nodes } from "../transport/nodes";
 import { unary, type Policy } from "../transport/unary";
 import { itemError } from "../wire/status";
+import type { StepRecord, Suspension } from "./protocol";
 
 /** Further records wait, and share the next request. */
 const MAX_REQUESTS = 4;
@@ -17,14 +18,21 @@ const VERSION_WAIT_MS = 5_000;
 const TEMPORARY = new Set(["RESOURCE_EXHAUSTED", "ABORTED", "INTERNAL", "UNAUTHENTICATED"]);
 const POLICY: Policy = { effect: "idempotent", giveUp: ({ reason }) => reason === "VERSION_TOO_LOW" };
 
+/** Records of one lease, which stay in one request. */
 interface Entry {
-  record: StepRecordInit;
-  done(error: WharfError | undefined): void;
+  held: Held;
+  records: StepRecord[];
+  resolve(cancelling: boolean): void;
+  reject(error: WharfError): void;
 }
 
 export class StepCalls {
   readonly #queued: Entry[] = [];
+  /** The entries with observations. An older cluster may reject their whole request, so they share none with others. */
+  readonly #observing: Entry[] = [];
   #requests = 0;
+  /** Once the cluster's version has stayed too low for an observation, later ones do not wait for it. */
+  #observationWait = VERSION_WAIT_MS;
 
   /** `changed` asks for `flush` to be called soon. */
   constructor(
@@ -32,62 +40,84 @@ export class StepCalls {
     private readonly changed: () => void,
   ) {}
 
-  record(record: StepRecordInit): Promise<unknown> {
-    return persist(
-      () =>
-        new Promise<void>((resolve, reject) => {
-          this.#queued.push({ record, done: (error) => (error ? reject(error) : resolve()) });
-          this.changed();
-        }),
+  /** Resolves to true if the package has a pending graceful cancellation. */
+  record(held: Held, records: StepRecord[]): Promise<boolean> {
+    const observes = records.some(({ observation }) => observation);
+    const call = (): Promise<boolean> =>
+      new Promise((resolve, reject) => {
+        (observes ? this.#observing : this.#queued).push({ held, records, resolve, reject });
+        this.changed();
+      });
+    if (!observes) return persist(call);
+    return persist(call, this.#observationWait).catch((error: WharfError) => {
+      if (error.reason === "VERSION_TOO_LOW") this.#observationWait = 0;
+      throw error;
+    });
+  }
+
+  suspend(held: Held, { waits, snooze, continuation }: Suspension, signal: AbortSignal): Promise<unknown> {
+    const options = { timeout: Infinity, signal };
+    const request = { held, waits, snooze, wakeOnAny: true };
+    return persist(() =>
+      continuation
+        ? unary(this.nodes, "WorkflowService/ContinuePackage", { held, ...continuation }, POLICY, options)
+        : unary(this.nodes, "StepService/SuspendPackage", request, POLICY, options),
     );
   }
 
-  suspend(request: SuspendPackageRequestInit, signal: AbortSignal): Promise<unknown> {
-    const options = { timeout: Infinity, signal };
-    return persist(() => unary(this.nodes, "StepService/SuspendPackage", request, POLICY, options));
-  }
-
   flush(): void {
-    while (this.#queued.length > 0 && this.#requests < MAX_REQUESTS) {
-      let [count, bytes] = [0, 0];
-      for (const { record } of this.#queued) {
-        bytes += (record.value?.length ?? 0) + (record.error?.length ?? 0);
-        if (++count === MAX_BATCH_ITEMS || bytes >= BATCH_BYTES) break;
-      }
-      void this.#send(this.#queued.splice(0, count));
+    while (this.#queued.length + this.#observing.length > 0 && this.#requests < MAX_REQUESTS) {
+      for (const queue of [this.#observing, this.#queued]) if (queue.length > 0) void this.#send(takeBatch(queue));
     }
   }
 
   async #send(batch: Entry[]): Promise<void> {
     this.#requests++;
     try {
-      const request = { records: batch.map(({ record }) => record) };
-      const { outcomes } = await unary(this.nodes, "StepService/RecordSteps", request, POLICY, { timeout: Infinity });
-      if (outcomes.length !== batch.length) throw clientError("the server's response lacks outcomes", "INTERNAL");
-      for (const [index, entry] of batch.entries()) entry.done(itemError(outcomes[index]!.status));
+      const records = batch.flatMap(({ held, records }) => records.map((record) => ({ held, ...record })));
+      const options = { timeout: Infinity };
+      const { outcomes, cancelling } = await unary(this.nodes, "StepService/RecordSteps", { records }, POLICY, options);
+      if (outcomes.length !== records.length) throw clientError("the server's response lacks outcomes", "INTERNAL");
+      const errors = outcomes.map(({ status }) => itemError(status));
+      for (const entry of batch) {
+        const error = errors.splice(0, entry.records.length).find(Boolean);
+        if (error) entry.reject(error);
+        else entry.resolve(cancelling.includes(entry.held.fence));
+      }
     } catch (error) {
-      for (const entry of batch) entry.done(error as WharfError);
+      for (const entry of batch) entry.reject(error as WharfError);
     }
     this.#requests--;
     this.flush();
   }
 }
 
-async function persist(call: () => Promise<unknown>): Promise<unknown> {
+function takeBatch(queue: Entry[]): Entry[] {
+  let [entries, count, bytes] = [0, 0, 0];
+  for (const { records } of queue) {
+    count += records.length;
+    if (entries > 0 && (count > MAX_BATCH_ITEMS || bytes >= BATCH_BYTES)) break;
+    for (const { value, error } of records) bytes += (value?.length ?? 0) + (error?.length ?? 0);
+    entries++;
+  }
+  return queue.splice(0, entries);
+}
+
+async function persist<T>(call: () => Promise<T>, versionWait = VERSION_WAIT_MS): Promise<T> {
   for (const backoff = new Backoff(); ;) {
     try {
       return await call();
     } catch (caught) {
       const error = caught as WharfError;
-      if (backoff.elapsed >= retryLimit(error)) throw error;
+      if (backoff.elapsed >= retryLimit(error, versionWait)) throw error;
       await sleep(backoff.next(error.retryAfter));
     }
   }
 }
 
 /** For how many milliseconds a call that fails with this error is repeated. */
-function retryLimit(error: WharfError): number {
-  if (error.reason === "VERSION_TOO_LOW") return VERSION_WAIT_MS;
+function retryLimit(error: WharfError, versionWait: number): number {
+  if (error.reason === "VERSION_TOO_LOW") return versionWait;
   if (isTransient(error)) return Infinity;
   return TEMPORARY.has(error.code) ? REFUSAL_WAIT_MS : 0;
 }

@@ -67,10 +67,7 @@ class ConnectionThread implements SessionContext {
   readonly notify = (notice: Notice): void => this.data.port.postMessage(notice);
 
   readonly upload = (lease: Lease, signal: AbortSignal): Promise<unknown> => {
-    if (lease.settlement?.kind === "suspend") {
-      const { waits, snooze } = lease.settlement;
-      return this.#steps.suspend({ held: held(lease), waits, snooze }, signal);
-    }
+    if (lease.settlement?.kind === "suspend") return this.#steps.suspend(held(lease), lease.settlement, signal);
     return unary(this.#uploadNodes, "WorkerService/CompletePackage", { completion: lease.completion() }, IDEMPOTENT, {
       timeout: Infinity,
       signal,
@@ -119,9 +116,9 @@ class ConnectionThread implements SessionContext {
     }
   }
 
-  #record(lease: Lease, { serial, record }: Extract<Command, { type: "record" }>): void {
-    this.#steps.record({ held: held(lease), ...record }).then(
-      () => this.notify({ type: "recorded", serial }),
+  #record(lease: Lease, { serial, records }: Extract<Command, { type: "record" }>): void {
+    this.#steps.record(held(lease), records).then(
+      (cancelling) => this.notify({ type: "recorded", serial, cancelling }),
       (error: WharfError) => {
         if (isLeaseEnded(error)) for (const { leases } of this.#sessions) leases.revoke(lease.fence, error.message);
         this.notify({ type: "recorded", serial, error: error.toJSON() });

@@ -2,12 +2,41 @@
 
 import { PermanentError } from "../errors";
 
+export const CANCEL_REQUESTED = "CANCEL_REQUESTED";
+
 /** Unwinds a handler whose package is being suspended. Catching it does not prevent the suspension. */
 export class Suspended extends Error {
   override name = "Suspended";
 
   constructor() {
     super("the package is being suspended, and its handler will run again from the top");
+  }
+}
+
+/** Unwinds a branch that has lost `first`. Its later calls throw this too. */
+export class Abandoned extends Error {
+  override name = "Abandoned";
+
+  constructor() {
+    super("another branch of `first` has finished");
+  }
+}
+
+/** A graceful cancellation has interrupted the call. Later steps run as usual, and the package ends CANCELLED. */
+export class Cancelled extends PermanentError {
+  override name = "Cancelled";
+
+  constructor(readonly reason = "") {
+    super(`the package was cancelled${reason && `: ${reason}`}`, { code: CANCEL_REQUESTED });
+  }
+}
+
+/** No message arrived within the `timeout` of `receive`. */
+export class MessageTimeoutError extends PermanentError {
+  override name = "MessageTimeoutError";
+
+  constructor(readonly messageName: string) {
+    super(`no message \`${messageName}\` arrived in time`, { code: "MESSAGE_TIMEOUT" });
   }
 }
 
@@ -28,7 +57,19 @@ export class ChildFailedError extends PermanentError {
     readonly queue: string,
     readonly id: string,
     message: string,
+    /** The code of the child's last failure, or an empty string. */
+    readonly childCode = "",
   ) {
     super(`child ${queue}/${id} failed: ${message}`, { code: "CHILD_FAILED" });
+  }
+}
+
+/** The child did not finish within the `timeout` of `call`, and was cancelled. */
+export class ChildTimeoutError extends ChildFailedError {
+  override name = "ChildTimeoutError";
+  override readonly code = "CHILD_TIMEOUT";
+
+  constructor(queue: string, id: string) {
+    super(queue, id, "it did not finish in time");
   }
 }

@@ -27,3 +27,9 @@ export function enclosingStep(owner: object): string | undefined {
   const frame = storage.getStore();
   return frame?.owner === owner && active.has(frame) ? frame.name : undefined;
 }
+
+/** Like `enclosingStep`, for any owner. */
+export function runningStep(): string | undefined {
+  const frame = storage.getStore();
+  return frame && active.has(frame) ? frame.name : undefined;
+}

@@ -6,12 +6,9 @@ export class ObservedPromise<T> extends Promise<T> {
     return Promise;
   }
 
-  /** Follows `source`. Its rejection never counts as unhandled. */
-  static of<T>(source: Promise<T>): ObservedPromise<T> {
-    const promise = new ObservedPromise<T>((resolve, reject) => void source.then(resolve, reject));
-    promise.catch(() => {});
-    promise.observed = false;
-    return promise;
+  /** Keeps a rejection from counting as unhandled. */
+  ignoreRejection(): void {
+    if (!this.observed) void super.then(undefined, () => {});
   }
 
   override then<A = T, B = never>(

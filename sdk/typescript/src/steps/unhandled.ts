@@ -1,10 +1,12 @@
 /**
- * Keeps the errors that unwind a handler from crashing the process.
+ * Keeps the rejections in the branches of a handler from crashing the process.
  *
  * In `const a = f(), b = g(); await a; await b`, a suspension rejects both promises, and nothing ever awaits `b`. The SDK
  * cannot reach that promise. An `unhandledRejection` listener would disable Node's default for all other errors, and
  * would not stop the application's own listener from exiting, so the event is filtered instead.
  */
+
+import { adoptRejection } from "./flow";
 
 const expected = new WeakSet<object>();
 const ignored = new WeakSet<object>();
@@ -13,17 +15,25 @@ let filter: unknown;
 export function ignoreIfUnhandled(error: unknown): void {
   if (!(error instanceof Error)) return;
   expected.add(error);
+  filterUnhandled();
+}
+
+export function filterUnhandled(): void {
   // Libraries such as signal-exit reset `emit` to what it was when they were imported.
   if (process.emit === filter) return;
   const emit = process.emit.bind(process) as (event: string, ...args: unknown[]) => boolean;
   filter = process.emit = ((event: string, ...args: unknown[]) => {
     if (event === "rejectionHandled" && ignored.has(args[0] as object)) return true;
-    if (event !== "unhandledRejection" || !isExpected(args[0])) return emit(event, ...args);
+    if (event !== "unhandledRejection") return emit(event, ...args);
+    if (!isExpected(args[0]) && !adoptRejection(args[1] as object, args[0])) return emit(event, ...args);
     ignored.add(args[1] as object);
     return true;
   }) as typeof process.emit;
 }
 
 function isExpected(reason: unknown): boolean {
-  return reason instanceof Error && (expected.has(reason) || expected.has(reason.cause as object));
+  if (!(reason instanceof Error)) return false;
+  // A getter of a replayed error can throw.
+  const own = (key: string): unknown => Object.getOwnPropertyDescriptor(reason, key)?.value;
+  return [reason, own("cause"), own("errors")].flat().some((error) => expected.has(error as object));
 }

@@ -13,13 +13,13 @@ const STANDARD = { Error, TypeError, RangeError, SyntaxError, ReferenceError, UR
 
 export type ErrorClass = abstract new (...args: never[]) => Error;
 
-/** A durable step of a package, or a signal that it has received. */
+/** A durable step of a package, or a signal, unread message or graceful cancellation that it has received. */
 export interface Step extends proto.Step {
   /** The value by its content type: parsed JSON, a string or a Buffer. */
   decode<T = unknown>(): T;
 }
 
-/** The value of a FAILED step. */
+/** The value of a step that has failed. */
 interface SavedError {
   /** The error's class and its ancestors. Unset if the step threw a primitive. */
   classes?: string[];
@@ -48,10 +48,14 @@ export function decodeValue({ value, contentType }: { value: Uint8Array; content
 }
 
 export function errorRecord(name: string, status: "PENDING" | "FAILED", error: unknown): StepRecord {
-  const message = isPrimitive(error) ? String(error) : (error as Partial<Error> | undefined)?.message;
-  const text = typeof message === "string" ? message.slice(0, MAX_FAILURE_BYTES) : "";
-  const record = { name, status, error: text, errorCode: codeOf(error).slice(0, MAX_FAILURE_BYTES) };
-  return status === "PENDING" ? record : { ...record, ...encodeValue(save(error)) };
+  const record = { name, status, error: "", errorCode: codeOf(error).slice(0, MAX_FAILURE_BYTES).toWellFormed() };
+  try {
+    const message = isPrimitive(error) ? String(error) : (error as Partial<Error> | undefined)?.message;
+    if (typeof message === "string") record.error = message.slice(0, MAX_FAILURE_BYTES).toWellFormed();
+    return { ...record, ...encodeValue(save(error)) };
+  } catch {
+    return record; // a getter has thrown
+  }
 }
 
 function save(error: unknown): SavedError {
@@ -78,10 +82,17 @@ function codesOf(object: unknown): object | undefined {
   return codes.length > 0 ? Object.fromEntries(codes.slice(0, MAX_FIELDS)) : undefined;
 }
 
-/** Rebuilds the error of a FAILED step, with the most specific class that is known. No constructor is called. */
+/** Rebuilds the error of a step, with the most specific class that is known. No constructor is called. */
 export function restoreError(step: proto.Step, own: readonly ErrorClass[]): unknown {
-  const saved = (step.contentType === "application/json" && decodeValue(step)) || {};
-  const { classes = [], fields = { name: step.errorCode, code: step.errorCode }, primitive } = saved as SavedError;
+  try {
+    return restore(step, (step.contentType === "application/json" && decodeValue(step)) || {}, own);
+  } catch {
+    return restore(step, {}, []); // another SDK has saved it in its own format
+  }
+}
+
+function restore(step: proto.Step, saved: SavedError, own: readonly ErrorClass[]): unknown {
+  const { classes = [], fields = { name: step.errorCode, code: step.errorCode }, primitive } = saved;
   if (primitive !== undefined) return primitive;
   const known = [...own, ...Object.values(STANDARD), ...Object.values(errors).filter((one) => "prototype" in one)];
   const [type = Error] = classes.flatMap((name) => (known as ErrorClass[]).filter((one) => one.name === name));

@@ -8,7 +8,10 @@ import type * as proto from "../generated/proto";
 import { MAX_CHECKPOINT_BYTES, MAX_TIMER_MS } from "../limits";
 import { encodePackage, type NewPackage, type PackageOptions } from "../package";
 import { isolate, type Level, type Report, type Settlement, type StepRecord } from "../session/protocol";
-import { Steps, type StepsOwner } from "../steps/steps";
+import { CANCEL_REQUESTED } from "../steps/errors";
+import type { StepsOwner } from "../steps/execution";
+import { inOwnFlow } from "../steps/flow";
+import { Steps } from "../steps/steps";
 import { traceAttempt, type Trace } from "../tracing";
 import { Delivery, type DeliveryOwner } from "./delivery";
 import type { Handler, Registration } from "./handlers";
@@ -24,7 +27,8 @@ export interface AttemptOwner {
   poll(): void;
   settle(fence: number, settlement: Settlement, busyMs: number): void;
   checkpoint(fence: number, data: Uint8Array): Promise<void>;
-  record(fence: number, record: StepRecord): Promise<void>;
+  /** Resolves to true if the package has a pending graceful cancellation. */
+  record(fence: number, records: StepRecord[]): Promise<boolean>;
   progress(fence: number, report: Report): void;
   /** The attempt was aborted, but its handler is still running. */
   aborted(): void;
@@ -69,7 +73,7 @@ export class Attempt implements DeliveryOwner, StepsOwner {
       this.#timer = setTimeout(() => this.#timedOut(timeout), timeout);
     let value: unknown;
     try {
-      value = this.#scope.runInAsyncScope(() => this.#trace.run(() => this.#call(handler)));
+      value = this.#scope.runInAsyncScope(() => this.#trace.run(() => inOwnFlow(() => this.#call(handler))));
       this.#blockedMs = performance.now() - this.#startedAt;
       if (value instanceof Promise) {
         value.then(
@@ -143,6 +147,10 @@ export class Attempt implements DeliveryOwner, StepsOwner {
     (this.#children ??= []).push(this.encodeChild({ ...options, queue, payload }));
   }
 
+  get hasChildren(): boolean {
+    return this.#children !== undefined;
+  }
+
   encodeChild(child: NewPackage): Uint8Array {
     return isolate(encodePackage(child, this.#trace.labels));
   }
@@ -162,8 +170,8 @@ export class Attempt implements DeliveryOwner, StepsOwner {
     return this.startedSteps;
   }
 
-  record(record: StepRecord): Promise<void> {
-    return this.owner.record(this.delivery.fence, record);
+  record(...records: StepRecord[]): Promise<boolean> {
+    return this.owner.record(this.delivery.fence, records);
   }
 
   warn(message: string): void {
@@ -180,6 +188,8 @@ export class Attempt implements DeliveryOwner, StepsOwner {
 
   /** A lazy thenable, such as an ORM's query, must start in the handler's async context. */
   #call(handler: Handler): unknown {
+    // With unread messages or unfinished waits, it matters which calls lose a race, however deeply they are nested.
+    if (this.message.steps.some(({ type, status }) => status === "PENDING" && type !== "RUN")) this.steps.follow();
     const value = handler(this.delivery);
     return typeof (value as Partial<Promise<unknown>> | undefined)?.then === "function"
       ? Promise.resolve(value)
@@ -233,7 +243,7 @@ export class Attempt implements DeliveryOwner, StepsOwner {
     // Synchronous code occupies every slot, because nothing else runs meanwhile.
     const busyMs = performance.now() - this.#startedAt + this.#blockedMs * (this.owner.concurrency - 1);
     this.owner.settle(this.delivery.fence, settlement, busyMs);
-    if (settlement.kind === "fail") {
+    if (settlement.kind === "fail" && settlement.failure.code !== CANCEL_REQUESTED) {
       this.owner.log(level, `${this.#name} failed on attempt ${this.delivery.attempt}: ${settlement.failure.message}`);
     }
   }

@@ -3,7 +3,16 @@ import type * as proto from "../generated/proto";
 import { toInputs, type Input } from "../input";
 import { PayloadReader, toBatchCounts, type BatchCounts, type NewPackage, type PackageOptions } from "../package";
 import type { ChildFailedError } from "../steps/errors";
-import type { CallAllOptions, StepOptions, Steps, WaitSignalOptions } from "../steps/steps";
+import { isStep } from "../steps/history";
+import type { RetryingOptions } from "../steps/retrying";
+import type {
+  CallAllOptions,
+  ChildOptions,
+  ReceiveOptions,
+  StepOptions,
+  Steps,
+  WaitSignalOptions,
+} from "../steps/steps";
 import type { TaskResult } from "../task";
 
 /** What a delivery needs from the attempt that runs it. */
@@ -16,6 +25,14 @@ export interface DeliveryOwner {
   saveCheckpoint(value: unknown): Promise<void>;
   addChild(queue: string, payload: unknown, options: PackageOptions | undefined): void;
 }
+
+/** The index and the value of the branch that has won `first`. Testing the index narrows the value. */
+export type Winner<Branches extends readonly (() => unknown)[]> = {
+  [Key in keyof Branches]: [
+    index: Key extends `${infer Index extends number}` ? Index : number,
+    value: Awaited<ReturnType<Branches[Key]>>,
+  ];
+}[number];
 
 /** A package that is leased to a handler. */
 export class Delivery extends PayloadReader {
@@ -46,6 +63,7 @@ export class Delivery extends PayloadReader {
   readonly createTime: Date | undefined;
   readonly lastFailure: proto.Failure | undefined;
   readonly #runId: string;
+  readonly #recorded: readonly proto.Step[];
   readonly #owner: DeliveryOwner;
 
   /** @internal */
@@ -71,6 +89,7 @@ export class Delivery extends PayloadReader {
     this.createTime = pkg.createTime;
     this.lastFailure = pkg.lastFailure;
     this.#runId = message.runId;
+    this.#recorded = message.steps;
     this.#owner = owner;
   }
 
@@ -121,14 +140,25 @@ export class Delivery extends PayloadReader {
     return this.#owner.steps.step(name, body, options) as Promise<TaskResult<Awaited<T>>>;
   }
 
+  /**
+   * Gives steps their own attempts, which spend none of the package's. The package is suspended during the backoff. Only
+   * the last failure or a `PermanentError` is thrown, and makes the package DEAD unless it is caught.
+   *
+   * @example
+   * await pkg.retrying({ maxAttempts: 5 }).step("bill", () => bill(pkg.json()));
+   */
+  retrying(policy: RetryingOptions = {}): Pick<Delivery, "step"> {
+    return { step: (name, body, options) => this.#owner.steps.step(name, body, options, policy) as Promise<never> };
+  }
+
   /** Suspends the package for `delay` milliseconds. That frees the worker, and does not count as an attempt. */
   sleep(name: string, delay: number): Promise<void> {
-    return this.#owner.steps.sleep(name, { sleep: delay });
+    return this.#owner.steps.sleep(name, { sleep: delay }) as Promise<void>;
   }
 
   /** Suspends the package until `time`. */
   sleepUntil(name: string, time: Date): Promise<void> {
-    return this.#owner.steps.sleep(name, { sleepUntil: time });
+    return this.#owner.steps.sleep(name, { sleepUntil: time }) as Promise<void>;
   }
 
   /** Returns the value of a signal from `Client.signal`, and suspends the package until it has arrived. */
@@ -136,8 +166,19 @@ export class Delivery extends PayloadReader {
     return this.#owner.steps.waitSignal(signal, options) as Promise<T>;
   }
 
+  /**
+   * Takes the oldest message `name` from `Client.send` as the step `step`, and suspends the package until there is one.
+   * After losing a race, it takes none unless it is awaited again.
+   *
+   * @example
+   * for (let n = 0; n < 100; n++) total += await pkg.receive<number>(`deposit-${n}`, "deposit");
+   */
+  receive<T = unknown>(step: string, name: string, options?: ReceiveOptions): Promise<T> {
+    return this.#owner.steps.receive(step, name, options) as Promise<T>;
+  }
+
   /** Submits a child, and suspends the package until it has its result. Throws a `ChildFailedError` if it fails. */
-  call<T = unknown>(name: string, queue: string, payload?: unknown, options?: PackageOptions): Promise<T> {
+  call<T = unknown>(name: string, queue: string, payload?: unknown, options?: ChildOptions): Promise<T> {
     return this.#owner.steps.call(name, { ...options, queue, payload }) as Promise<T>;
   }
 
@@ -149,7 +190,29 @@ export class Delivery extends PayloadReader {
     options: CallAllOptions,
   ): Promise<(T | ChildFailedError)[]>;
   callAll(name: string, children: Iterable<NewPackage>, options?: CallAllOptions): Promise<unknown[]> {
-    return this.#owner.steps.callAll(name, children, options);
+    return this.#owner.steps.callAll(name, children, options) as Promise<unknown[]>;
+  }
+
+  /**
+   * Runs the branches concurrently, and returns the index and value of the first to finish, or throws its error. Unlike
+   * `Promise.race`, it abandons the others: their calls throw `Abandoned`, and their children are cancelled.
+   *
+   * @example
+   * const [index, value] = await pkg.first(() => pkg.call("quote", "quotes"), () => pkg.waitSignal("withdrawn"));
+   */
+  first<Branches extends readonly (() => unknown)[]>(...branches: Branches): Promise<Winner<Branches>> {
+    return this.#owner.steps.first(branches) as Promise<Winner<Branches>>;
+  }
+
+  /**
+   * Ends the handler, and starts the package again with this payload and without steps. It keeps its id and its unread
+   * messages and signals.
+   *
+   * @example
+   * return pkg.continueAs({ month: pkg.json().month + 1 });
+   */
+  continueAs(payload?: unknown): never {
+    return this.#owner.steps.continueAs(payload);
   }
 
   /** Ends the handler, and delivers the package again after `delay` milliseconds. It records no step and no attempt. */
@@ -160,11 +223,12 @@ export class Delivery extends PayloadReader {
   /** A key for outside services. It is the same on every delivery, and differs between packages and between names. */
   idempotencyKey(name: string): string {
     if (typeof name !== "string") throw new TypeError("idempotencyKey needs the name of a step");
-    const runId = this.#runId || `${this.queue}/${this.id}@${this.createTime?.getTime() ?? 0}`;
+    const kept = this.#recorded.find((step) => step.runId && step.name === name && isStep(step));
+    const runId = kept?.runId || this.#runId || `${this.queue}/${this.id}@${this.createTime?.getTime() ?? 0}`;
     return createHash("sha256").update(`${runId}\n${name}`).digest("hex").slice(0, 32);
   }
 
-  /** True once a wait or `snooze` has thrown `Suspended`. */
+  /** True once a wait, `snooze` or `continueAs` has thrown `Suspended`. */
   get suspended(): boolean {
     return this.#owner.startedSteps?.suspended ?? false;
   }

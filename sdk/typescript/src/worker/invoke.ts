@@ -5,6 +5,7 @@ import { clientError } from "../errors";
 import * as proto from "../generated/proto";
 import { canonicalName, encodePackage, newId, type NewPackage } from "../package";
 import type { Report, Settlement } from "../session/protocol";
+import { Suspended } from "../steps/errors";
 import { LocalSteps, type LocalStepOptions } from "../steps/local";
 import { toStep, type Step } from "../steps/values";
 import { decode, EMPTY } from "../wire/fields";
@@ -33,11 +34,13 @@ export interface Invocation<Result = unknown> {
   /** The packages from `addChild`, with decoded payloads. */
   children: (Omit<proto.NewPackage, "payload"> & { payload: unknown })[];
   checkpoints: Buffer[];
-  /** The durable steps and signals, oldest first. */
+  /** The durable steps, signals and unread messages, oldest first. */
   steps: Step[];
   progress: Report[];
   /** If the handler called `snooze`, its delay. There is no result then. */
   snoozed?: number;
+  /** If the handler called `continueAs`, its decoded payload. There is no result then. */
+  continued?: { payload: unknown };
 }
 
 /** What the deliveries of one invocation share. */
@@ -57,7 +60,8 @@ function prepare(handlers: Handlers, sent: proto.NewPackage, options: InvokeOpti
   const registration = handlers.find(pkg.queue, pkg.kind);
   if (!registration) throw clientError(`queue ${pkg.queue} has no handler for the kind \`${pkg.kind}\``, "NOT_FOUND");
   const steps = new LocalSteps(options, (child) =>
-    complete(prepare(handlers, child, { signal: options.signal })).then(({ result, snoozed }) => {
+    complete(prepare(handlers, child, { signal: options.signal })).then(({ result, snoozed, continued }) => {
+      if (continued) throw clientError("the child has called continueAs; pass its result in the option calls");
       if (snoozed !== undefined) throw clientError("the child has snoozed; pass its result in the option calls");
       return result;
     }),
@@ -67,11 +71,16 @@ function prepare(handlers: Handlers, sent: proto.NewPackage, options: InvokeOpti
 
 async function complete(run: Run): Promise<Invocation> {
   let outcome = await deliver(run, 0);
-  for (let redeliveries = 1; outcome.kind === "suspend" && outcome.snooze === undefined; redeliveries++) {
-    for (const wait of outcome.waits) await run.steps.finish(wait);
+  for (let redeliveries = 1; outcome.kind === "suspend" && outcome.waits.length > 0; redeliveries++) {
+    await run.steps.suspend(outcome.waits);
     outcome = await deliver(run, redeliveries);
   }
   const sent = { checkpoints: run.checkpoints, progress: run.progress, steps: run.steps.all.map((one) => toStep(one)) };
+  if (outcome.kind === "suspend" && outcome.continuation) {
+    const { payload = EMPTY, contentType = "" } = outcome.continuation;
+    const continued = { payload: decodeContent(toBytes(payload), contentType) };
+    return { result: undefined, children: [], ...sent, continued };
+  }
   if (outcome.kind === "suspend") return { result: undefined, children: [], ...sent, snoozed: outcome.snooze };
   const result = decodeContent(toBytes(outcome.result.data), outcome.result.contentType);
   return { result, children: (outcome.children ?? []).map(toChild), ...sent };
@@ -101,12 +110,17 @@ function deliver(run: Run, redeliveries: number): Promise<Extract<Settlement, { 
         checkpoints.push(toBytes(data));
         return Promise.resolve();
       },
-      record: (_, record) => Promise.resolve().then(() => steps.put("RUN", record)),
+      record: (_, records) =>
+        new Promise((resolve) => {
+          for (const record of records) steps.record(record);
+          resolve(false);
+        }),
       progress: (_, report) => run.progress.push(report),
       settle(_, settlement) {
         if (settlement.kind === "done" || settlement.kind === "suspend") return resolve(settlement);
         const message = (settlement.kind === "fail" && settlement.failure.message) || "the attempt failed";
-        reject(attempt.abortReason ?? (attempt.exception as Error | undefined) ?? clientError(message));
+        const exception = attempt.exception instanceof Suspended ? undefined : (attempt.exception as Error | undefined);
+        reject(attempt.abortReason ?? exception ?? clientError(message));
       },
     });
     signal?.addEventListener("abort", abort);

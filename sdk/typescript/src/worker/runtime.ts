@@ -51,7 +51,7 @@ export class Runtime implements AttemptOwner {
   readonly #prefetched: { message: Delivery; ticket: number }[] = [];
   readonly #running = new Set<Attempt>();
   readonly #checkpoints = new Set<PendingCheckpoint>();
-  readonly #records = new Map<number, (error: ErrorFields | undefined) => void>();
+  readonly #records = new Map<number, (notice: Extract<Notice, { type: "recorded" }>) => void>();
   #serial = 0;
   #sliceEnd: number | undefined;
   #starting = false;
@@ -124,11 +124,11 @@ export class Runtime implements AttemptOwner {
     return new Promise((resolve, reject) => this.#checkpoints.add({ fence, serial, resolve, reject }));
   }
 
-  record(fence: number, record: StepRecord): Promise<void> {
+  record(fence: number, records: StepRecord[]): Promise<boolean> {
     const serial = ++this.#serial;
-    this.#send({ type: "record", fence, serial, record });
+    this.#send({ type: "record", fence, serial, records });
     return new Promise((resolve, reject) =>
-      this.#records.set(serial, (error) => (error ? reject(createError(error)) : resolve())),
+      this.#records.set(serial, ({ error, cancelling }) => (error ? reject(createError(error)) : resolve(!!cancelling))),
     );
   }
 
@@ -175,7 +175,7 @@ export class Runtime implements AttemptOwner {
       case "checkpointed":
         return this.#checkpointed(notice.fence, notice.serial, notice.error);
       case "recorded":
-        this.#records.get(notice.serial)?.(notice.error);
+        this.#records.get(notice.serial)?.(notice);
         this.#records.delete(notice.serial);
         return;
       case "log":

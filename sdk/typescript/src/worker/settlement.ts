@@ -15,7 +15,7 @@ import { isolate, type Settlement } from "../session/protocol";
 /** Leaves space for the lease's key and the framing of 1,000 children. */
 const MAX_COMPLETION_BYTES = MAX_MESSAGE_BYTES - (16 << 10);
 const MAX_SUMMARY_BYTES = 1_024;
-const MAX_RETRY_DELAY_MS = 3_650 * 86_400_000;
+export const MAX_RETRY_DELAY_MS = 3_650 * 86_400_000;
 
 export function completed(value: unknown, children: Uint8Array[] | undefined, onLoss: OnLoss): Settlement {
   let result: Content;
@@ -51,9 +51,14 @@ export function thrown(error: unknown): Settlement {
     code: shorten(codeOf(error), MAX_FAILURE_CODE_BYTES),
     message: shorten(describe(error), MAX_FAILURE_BYTES),
     permanent: error instanceof PermanentError,
-    retryDelay: error instanceof RetryAfterError ? Math.min(error.delay, MAX_RETRY_DELAY_MS) : undefined,
+    retryDelay: retryDelayOf(error),
   };
   return { kind: "fail", failure };
+}
+
+/** A replayed error has not passed the checks of its constructor. */
+export function retryDelayOf(error: unknown): number | undefined {
+  return error instanceof RetryAfterError && error.delay >= 0 ? Math.min(error.delay, MAX_RETRY_DELAY_MS) : undefined;
 }
 
 export function codeOf(error: unknown): string {
@@ -66,7 +71,7 @@ export function codeOf(error: unknown): string {
 }
 
 /** The message, stack and causes. Other properties are left out, because they can hold payloads or credentials. */
-function describe(error: unknown, depth = 0): string {
+export function describe(error: unknown, depth = 0): string {
   try {
     const { stack, name, message, cause } = (error ?? {}) as Partial<Error>;
     if (typeof stack !== "string") return typeof error === "string" ? error : inspect(error, { depth: 1 });

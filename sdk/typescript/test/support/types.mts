@@ -40,6 +40,13 @@ worker.task(parsed, async (args, pkg) => {
   (await pkg.callAll<number>("all", [parsed.package(args)])) satisfies number[];
   // @ts-expect-error: a result can be an error
   (await pkg.callAll<number>("some", [parsed.package(args)], { returnErrors: true })) satisfies number[];
+  (await pkg.retrying({ maxAttempts: 2 }).step("retried", () => at)) satisfies string;
+  const [index, value] = await pkg.first(
+    () => pkg.receive<string>("next", "note"),
+    () => parsed.callChild(pkg, "limited", args, { timeout: 1 }),
+  );
+  if (index === 1) return value.toFixed() ? value : parsed.continueAs(pkg, args);
+  value satisfies string;
   return pkg.redeliveries > 0 ? parsed.callChild(pkg, "child", args) : pkg.snooze(1);
 });
 // @ts-expect-error: misspelled condition

@@ -1,0 +1,40 @@
+/** The branches of `first`. A call belongs to the branch in whose async context it is made. */
+
+import { AsyncLocalStorage } from "node:async_hooks";
+
+const storage = new AsyncLocalStorage<Branch>();
+const owners = new Set<object>();
+
+export class Branch {
+  /** The calls that it has made since it was abandoned. */
+  refusals = 0;
+  readonly #parent: Branch | undefined;
+  #abandoned = false;
+
+  constructor(private readonly owner: object) {
+    this.#parent = Branch.current(owner);
+    owners.add(owner);
+  }
+
+  static current(owner: object): Branch | undefined {
+    const branch = storage.getStore();
+    return branch?.owner === owner ? branch : undefined;
+  }
+
+  /** Before Node.js 24, an enabled storage slows down every promise in the process. */
+  static release(owner: object): void {
+    if (owners.delete(owner) && owners.size === 0) storage.disable();
+  }
+
+  get abandoned(): boolean {
+    return this.#abandoned || (this.#parent?.abandoned ?? false);
+  }
+
+  abandon(): void {
+    this.#abandoned = true;
+  }
+
+  run(body: () => unknown): Promise<unknown> {
+    return storage.run(this, async () => await body());
+  }
+}

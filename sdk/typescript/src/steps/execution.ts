@@ -1,0 +1,252 @@
+/** One run of a handler that uses steps: admits its calls, unwinds it, and decides how its delivery ends. */
+
+import { nextTurn } from "../clock";
+import { clientError, isLeaseEnded, leaseLostError, PermanentError, type WharfError } from "../errors";
+import * as proto from "../generated/proto";
+import { MAX_BATCH_ITEMS, MAX_PAYLOAD_BYTES } from "../limits";
+import type { NewPackage } from "../package";
+import { rejection, type Settlement, type Suspension } from "../session/protocol";
+import { encode } from "../wire/fields";
+import { describe, thrown } from "../worker/settlement";
+import { Branch } from "./branches";
+import { Call, type Plan } from "./call";
+import { Abandoned, Cancelled, Suspended } from "./errors";
+import { hasLost } from "./flow";
+import { History } from "./history";
+import { Journal, type JournalOwner } from "./journal";
+import { Scheduler } from "./scheduler";
+import { ignoreIfUnhandled } from "./unhandled";
+
+const CAPACITY_SNOOZE_MS = 60_000;
+/** A handler that makes this many calls after it was stopped is in a loop that catches everything. */
+const MAX_REFUSALS = 100;
+const HANDLER_ENDED = clientError("steps cannot continue after the handler has returned", "FAILED_PRECONDITION");
+
+/** What the steps need from their attempt. */
+export interface StepsOwner extends JournalOwner {
+  readonly hasChildren: boolean;
+  isCancelled(): boolean;
+  abort(reason: Error): void;
+  encodeChild(child: NewPackage): Uint8Array;
+  /** Continues as if the handler had thrown `error`. */
+  abandonHandler(error: Error): void;
+}
+
+export class Execution {
+  protected readonly history: History;
+  protected readonly scheduler: Scheduler;
+  /** Once set, every call throws this. */
+  #stop: Error | undefined;
+  #suspension: Suspension | undefined;
+  /** The errors that take precedence over the suspension. A wait may depend on a step that has failed. */
+  #escaping: unknown[] = [];
+  /** A failure that the handler cannot catch. */
+  #verdict: Settlement | undefined;
+  #aborted = false;
+  #writeFailed = false;
+  /** The handler has left branches behind, by throwing or by a race. */
+  #hasLosers = false;
+  #refusals = 0;
+
+  constructor(
+    recorded: readonly proto.Step[],
+    protected readonly owner: StepsOwner,
+  ) {
+    this.history = new History(recorded);
+    const journal = new Journal(owner, this.history.lastOrder, this.history.cancellation?.status === "PENDING");
+    this.scheduler = new Scheduler(this.history, journal, {
+      checkLease: () => owner.isCancelled(),
+      suspend: (calls) => this.#suspendFor(calls),
+      refused: (what, error) => this.#refused(what, error),
+      failedLate: ({ name, branch }) => {
+        if (this.#isForgotten && !branch?.abandoned)
+          owner.warn(`step \`${name}\` failed, and the handler did not wait for it`);
+      },
+    });
+  }
+
+  get suspended(): boolean {
+    return this.#stop instanceof Suspended && !this.#verdict && !this.#aborted;
+  }
+
+  /** True if the suspension takes precedence over this exception. */
+  overrides(exception: unknown): boolean {
+    return this.suspended && !this.#escaping.includes(exception);
+  }
+
+  /** Follows the handler's promises from here on. */
+  follow(): void {
+    this.scheduler.follow();
+  }
+
+  abort(reason: Error): void {
+    this.#aborted = true;
+    this.#stop = undefined;
+    this.scheduler.abort(this.#halt(reason));
+    void nextTurn().then(() => this.#release()); // the handler may never end
+  }
+
+  /** The handler has ended with `own`. Waits for the running steps, and returns the outcome of the delivery. */
+  async close(own: Settlement, exception: unknown): Promise<Settlement> {
+    const { scheduler } = this;
+    if (own.kind === "fail" && this.#escaping.includes(exception)) this.#suspension = undefined;
+    if (this.#suspension?.continuation && this.owner.hasChildren) {
+      this.misuse("continueAs cannot be combined with addChild; submit the child in a step, or use call");
+    }
+    this.#hasLosers = own.kind === "fail" || [...scheduler.blocked].some(({ promise }) => hasLost(promise));
+    scheduler.stop((this.#stop ??= HANDLER_ENDED));
+    const succeeds =
+      (own.kind === "done" || !!this.#suspension) && !this.#verdict && !this.#aborted && !this.#writeFailed;
+    if (succeeds && this.#suspension?.snooze !== undefined) await scheduler.commit();
+    if (!scheduler.drained) await scheduler.drain(succeeds);
+    if (scheduler.flow.active) await this.#reportRejections();
+    this.#release();
+    return this.#verdict ?? this.#suspension ?? this.#ownSettlement(own, exception);
+  }
+
+  /** Blocks the calling branch. `plan` returns a promise if there is nothing to wait for. */
+  protected block(
+    name: string,
+    type: proto.StepType,
+    plan: () => Plan | Promise<unknown>,
+    repeats = false,
+  ): Promise<unknown> {
+    const { scheduler } = this;
+    const branch = Branch.current(this);
+    if (branch?.abandoned) return ++branch.refusals <= MAX_REFUSALS ? rejected(abandoned()) : new Promise(() => {});
+    if (this.#stop) return this.#refuse(this.#stop);
+    try {
+      const planned = plan();
+      if (planned instanceof Promise) return planned;
+      if (!repeats) scheduler.failures.handle();
+      const isSequential = scheduler.blocked.size === 0 && (planned.run ?? planned.outcome);
+      if (!isSequential || scheduler.flow.active) scheduler.follow();
+      const call = new Call(name, type, branch, planned);
+      scheduler.block(call);
+      return call.promise;
+    } catch (error) {
+      return rejected(error as Error);
+    }
+  }
+
+  protected checkRunning(): void {
+    if (Branch.current(this)?.abandoned) throw abandoned();
+    if (this.#stop) throw this.#halt(this.#stop);
+  }
+
+  protected isStop(error: unknown): boolean {
+    return this.#stop !== undefined && error === this.#stop;
+  }
+
+  /** Returns the error that unwinds the handler. */
+  protected suspend(fields: Partial<Suspension>): Error {
+    this.#suspension = { kind: "suspend", snooze: undefined, waits: [], ...fields };
+    return this.#halt(new Suspended());
+  }
+
+  /** Fails the package even if the handler catches the error, because it would take that for a failure of its step. */
+  protected misuse(message: string, code = "STEP_INVALID"): Error {
+    const error = new PermanentError(message, { code });
+    this.#verdict ??= thrown(error);
+    return this.#halt(error);
+  }
+
+  /** True if a branch that is still running lacks an `await`. */
+  get #isForgotten(): boolean {
+    return this.#stop === HANDLER_ENDED && !this.#hasLosers;
+  }
+
+  #suspendFor(calls: Call[]): void {
+    const { failures } = this.scheduler;
+    const overlooked = failures.overlooked();
+    if (overlooked) {
+      const { name, error } = overlooked;
+      this.#verdict ??= this.#ownSettlement(thrown(error), error);
+      this.#halt(error instanceof Error ? error : new Error(`step \`${name}\` failed`));
+      return;
+    }
+    this.#escaping = failures.escaping();
+    this.suspend({ waits: oneRequest(calls.flatMap(({ waits }) => waits)) });
+  }
+
+  #ownSettlement(own: Settlement, exception: unknown): Settlement {
+    if (own.kind !== "fail") return own;
+    // `Promise.any` wraps the errors of its members.
+    const members: unknown[] = exception instanceof AggregateError ? [exception.errors].flat() : [];
+    const cancelled = members.find((error) => error instanceof Cancelled);
+    if (cancelled) return thrown(cancelled);
+    if (!this.scheduler.failures.isFinal(exception)) return own;
+    return { kind: "fail", failure: { ...own.failure, permanent: true, retryDelay: undefined } };
+  }
+
+  async #reportRejections(): Promise<void> {
+    await nextTurn(); // Node.js reports them after the microtasks
+    if (this.#stop !== HANDLER_ENDED) return;
+    for (const { reason } of this.scheduler.flow.unawaited()) {
+      this.owner.warn(`a promise was rejected, and the handler did not await it: ${describe(reason)}`);
+    }
+  }
+
+  #release(): void {
+    this.scheduler.flow.stop();
+    Branch.release(this);
+  }
+
+  #refuse(stop: Error): Promise<never> {
+    if (this.#isForgotten && this.#refusals === 0) this.owner.warn(stop.message);
+    if (++this.#refusals <= MAX_REFUSALS) return rejected(this.#halt(stop));
+    this.owner.abandonHandler(stop);
+    return new Promise(() => {});
+  }
+
+  #refused(what: string, error: WharfError): void {
+    if (this.#aborted) return;
+    this.#writeFailed = true;
+    // Without a reason, the error is not the cluster's: gRPC uses the same code for a message that is too large.
+    if (error.code === "RESOURCE_EXHAUSTED" && error.reason) return this.#snoozeForCapacity(what, error);
+    if (isLeaseEnded(error)) this.owner.abort(leaseLostError(error.message));
+    this.#verdict ??= rejection(`${what} could not be recorded`, error);
+    this.#halt(error);
+  }
+
+  /** Spends no attempt, and gives the slot to packages that can free capacity. It replaces concurrent waits. */
+  #snoozeForCapacity(what: string, { message, reason }: WharfError): void {
+    if (this.#suspension?.snooze !== undefined || this.#verdict) return;
+    this.owner.warn(
+      `${what} could not be recorded; snoozing for ${CAPACITY_SNOOZE_MS / 1000}s: ${message} (${reason})`,
+    );
+    this.suspend({ snooze: CAPACITY_SNOOZE_MS });
+  }
+
+  /** Rejects the blocked calls and all further ones. Returns the first reason for that. */
+  #halt(reason: Error): Error {
+    ignoreIfUnhandled((this.#stop ??= reason));
+    this.scheduler.stop(this.#stop);
+    return this.#stop;
+  }
+}
+
+/** The waits that fit into one request, children last. A later suspension starts the others. */
+function oneRequest(waits: proto.WaitInit[]): proto.WaitInit[] {
+  let bytes = 0;
+  return waits
+    .toSorted((a, b) => Number(!!a.child) - Number(!!b.child))
+    .slice(0, MAX_BATCH_ITEMS)
+    .filter((wait, index, all) => {
+      bytes += encode(proto.writeWait, wait).length;
+      return bytes <= MAX_PAYLOAD_BYTES || !all[index - 1]?.child;
+    });
+}
+
+function abandoned(): Error {
+  const error = new Abandoned();
+  ignoreIfUnhandled(error);
+  return error;
+}
+
+/** The caller may await the promise late or never. */
+function rejected(error: Error): Promise<never> {
+  const promise = Promise.reject(error);
+  promise.catch(() => {});
+  return promise;
+}

@@ -1,0 +1,248 @@
+/**
+ * Resumes the blocked calls of a handler one at a time, in an order that every replay repeats (ADR 0037).
+ *
+ * Each decision has its own `setImmediate` callback. Node.js empties the microtask queue before it, so every branch
+ * that awaits only the SDK is blocked by then.
+ */
+
+import { setImmediate } from "../clock";
+import type { WharfError } from "../errors";
+import type * as proto from "../generated/proto";
+import type { Call, Ending, Outcome } from "./call";
+import { Failures } from "./failures";
+import { awaitingSteps, Flow, hasLost } from "./flow";
+import type { History } from "./history";
+import type { Journal } from "./journal";
+import { filterUnhandled, ignoreIfUnhandled } from "./unhandled";
+
+export interface SchedulerOwner {
+  /** Stops the scheduler if the lease has ended. */
+  checkLease(): void;
+  /** Only the cluster can resume these calls. It must stop the scheduler. */
+  suspend(calls: Call[]): void;
+  /** A write has failed. It must stop the scheduler. */
+  refused(what: string, error: WharfError): void;
+  /** A function has failed after the scheduler was stopped. */
+  failedLate(call: Call): void;
+}
+
+export class Scheduler {
+  readonly flow = new Flow(() => this.#wake());
+  readonly failures = new Failures(this.flow);
+  readonly blocked = new Set<Call>();
+  readonly readSignals = new Set<string>();
+  /** The calls whose function is running or whose record is in flight. */
+  readonly #busy = new Set<Call>();
+  /** The calls whose function had not started when the scheduler was stopped. */
+  readonly #unstarted: Call[] = [];
+  #stop: Error | undefined;
+  #onIdle: (() => void) | undefined;
+  #scheduled = 0;
+  /** Consecutive decisions that have resumed a call. */
+  #streak = 0;
+
+  constructor(
+    private readonly history: History,
+    private readonly journal: Journal,
+    private readonly owner: SchedulerOwner,
+  ) {}
+
+  /** Follows the handler's promises from here on. */
+  follow(mark?: Outcome): void {
+    filterUnhandled();
+    this.flow.start();
+    this.flow.enter(mark);
+  }
+
+  block(call: Call): void {
+    this.blocked.add(call);
+    this.#wake();
+  }
+
+  /** Rejects the calls of abandoned branches, and cancels their children. */
+  abandon(error: Error): void {
+    for (const call of this.blocked) {
+      if (!call.branch?.abandoned) continue;
+      const children = call.waits.filter(({ name = "", child }) => child && this.history.steps.has(name));
+      this.journal.queue(children.map(({ name = "" }) => ({ name, observation: { abandoned: true } })));
+      this.#reject(call, error);
+    }
+  }
+
+  /** Rejects the blocked calls. One whose function is running ends with that function. */
+  stop(reason: Error): void {
+    this.#stop = reason;
+    for (const call of this.blocked) {
+      if (this.#busy.has(call)) continue;
+      if (call.run) this.#unstarted.push(call);
+      this.#reject(call, reason);
+    }
+  }
+
+  abort(reason: Error): void {
+    this.stop(reason);
+    this.journal.abort(reason);
+    this.#onIdle?.();
+  }
+
+  /** True if `drain` has nothing to do. */
+  get drained(): boolean {
+    return this.#busy.size === 0 && this.#unstarted.length === 0;
+  }
+
+  /** After `stop`: waits for the running functions. With `all`, it also runs those that the handler has not awaited. */
+  async drain(all: boolean): Promise<void> {
+    if (all && this.#unstarted.length > 0 && (await this.commit()) && !this.journal.cancelling) {
+      for (const call of this.#unstarted) this.#run(call);
+    }
+    if (this.#busy.size > 0 && !this.journal.aborted) await new Promise<void>((resolve) => (this.#onIdle = resolve));
+  }
+
+  /** Commits what the handler has seen, handled and abandoned. Returns false if that has failed. */
+  async commit(): Promise<boolean> {
+    this.failures.queueHandled(this.journal);
+    try {
+      await this.journal.flush();
+      this.#wake();
+      return true;
+    } catch (error) {
+      this.owner.refused("the order of the steps", error as WharfError);
+      return false;
+    }
+  }
+
+  /** A replay schedules ever more decisions at once, so that it needs few turns of a busy event loop. */
+  #wake(): void {
+    if (this.#scheduled > 0 || this.#stop) return;
+    do setImmediate(this.#decide);
+    while (++this.#scheduled < this.#streak);
+  }
+
+  readonly #decide = (): void => {
+    this.#scheduled--;
+    if (this.#stop || this.journal.flushing || this.#replay()) return;
+    const starting = this.#start();
+    if (!starting && this.#observe()) return;
+    this.#streak = 0;
+    if (!starting) this.#suspend();
+  };
+
+  #replay(): boolean {
+    let next: Call | undefined;
+    for (const call of this.blocked) {
+      if (call.outcome?.order && call.outcome.order < (next?.outcome?.order ?? Infinity)) next = call;
+    }
+    if (!next || this.#busy.has(next)) return false;
+    this.#resume(next, next.outcome!);
+    return true;
+  }
+
+  #start(): boolean {
+    const calls = [...this.blocked].filter(({ run }) => run);
+    if (calls.length === 0 || this.journal.cancelling) return false;
+    if (!this.#isCommitted()) return true;
+    for (const call of calls) {
+      this.owner.checkLease();
+      if (!this.#stop) this.#run(call);
+    }
+    if (this.blocked.size > calls.length) this.#wake();
+    return true;
+  }
+
+  #observe(): boolean {
+    for (const { outcome } of this.#busy) if (outcome) return false;
+    let next: { call: Call; source: proto.Step } | undefined;
+    for (const call of this.blocked) {
+      const source = call.outcome?.source ?? this.#message(call);
+      if (source && (!next || this.history.isEarlier(source, next.source))) next = { call, source };
+    }
+    if (!next) return false;
+    const { call, source } = next;
+    const { name, outcome } = call;
+    if (!outcome) {
+      this.failures.queueHandled(this.journal);
+      const record = { name, observation: { message: source.name } };
+      void this.#complete(call, { record, outcome: { result: this.history.take(source), order: 0 } });
+      return true;
+    }
+    if (outcome.handled || this.blocked.size > 1 || this.history.steps.get(name)?.status === "PENDING") {
+      this.journal.queue(outcome.seen ?? [], (outcome.order = this.journal.nextOrder()));
+    }
+    this.#resume(call, outcome);
+    return true;
+  }
+
+  #message({ name, message, promise }: Call): proto.Step | undefined {
+    const found = message === undefined || this.journal.cancelling ? undefined : this.history.peek(name, message);
+    return found && !hasLost(promise) ? found : undefined;
+  }
+
+  #suspend(): void {
+    if (this.#busy.size > 0 && !this.flow.awaitedByStep) return;
+    const calls = [...this.blocked].filter((call) => !this.#busy.has(call));
+    // A function that awaits one of the waits cannot finish in this delivery.
+    const stalled = this.#busy.size > 0 ? calls.flatMap(({ promise }) => awaitingSteps(promise)) : [];
+    if ([...this.#busy].some(({ name, outcome }) => outcome || !stalled.includes(name))) return;
+    // If only losers are left, the handler is awaiting something of its own.
+    if (calls.every(({ promise }) => hasLost(promise)) || !this.#isCommitted()) return;
+    this.owner.suspend(calls.filter(({ message, promise }) => message === undefined || !hasLost(promise)));
+  }
+
+  /** If the result is false, another decision follows the commit. */
+  #isCommitted(): boolean {
+    this.failures.queueHandled(this.journal);
+    if (!this.journal.hasQueued) return true;
+    void this.commit();
+    return false;
+  }
+
+  #run(call: Call): void {
+    const run = call.run!;
+    call.run = undefined;
+    this.#busy.add(call);
+    run().then(
+      (ending) => this.#complete(call, ending),
+      () => this.#release(call),
+    );
+  }
+
+  /** Gives the outcome the next order, and commits it. */
+  async #complete(call: Call, { record, outcome }: Ending): Promise<void> {
+    this.#busy.add(call);
+    if (outcome) outcome.order = this.journal.nextOrder();
+    call.outcome = outcome;
+    try {
+      await this.journal.write({ ...record, order: outcome?.order });
+      if (this.#stop && outcome?.handled) this.owner.failedLate(call);
+      else if (this.#stop && outcome && this.blocked.delete(call)) call.settle(outcome.result);
+    } catch (error) {
+      this.owner.refused(`step \`${call.name}\``, error as WharfError);
+    }
+    this.#release(call);
+  }
+
+  #release(call: Call): void {
+    this.#busy.delete(call);
+    if (this.#stop) this.#reject(call, this.#stop);
+    if (this.#busy.size === 0) this.#onIdle?.();
+    this.#wake();
+  }
+
+  #resume(call: Call, outcome: Outcome): void {
+    this.blocked.delete(call);
+    if (outcome.signal !== undefined) this.readSignals.add(outcome.signal);
+    if (outcome.handled) this.failures.add(call, outcome);
+    if (outcome.handled || "error" in outcome.result) this.follow(outcome);
+    else this.flow.enter();
+    call.settle(outcome.result);
+    this.#streak++;
+    if (this.blocked.size > 0) this.#wake();
+  }
+
+  #reject(call: Call, error: Error): void {
+    if (!this.blocked.delete(call)) return;
+    ignoreIfUnhandled(error);
+    this.flow.enter();
+    call.settle({ error });
+  }
+}
