@@ -17,6 +17,7 @@
 import { promiseHooks } from "node:v8";
 import { afterMicrotasks } from "../clock";
 import { runningStep } from "./nesting";
+import { ObservedPromise } from "./observed";
 import { originOfPromise } from "./origin";
 
 type Marks = ReadonlySet<object>;
@@ -129,13 +130,13 @@ export class Flow {
   }
 }
 
-/** Calls a handler, and keeps its flow apart from that of the caller. */
-export function inOwnFlow<T>(handler: () => T): T {
+/** Runs `body` outside the flow of the caller, which in turn does not inherit the flow that `body` enters. */
+export function inOwnFlow<T>(body: () => T): T {
   const outer = { current, entered };
   current = undefined;
   entered = [];
   try {
-    return handler();
+    return body();
   } finally {
     ({ current, entered } = outer);
     newStandIns = [];
@@ -185,6 +186,7 @@ function init(promise: object, parent: object | undefined): void {
   const adopter = adopting;
   adopting = undefined;
   node.kind = "plain";
+  if (promise instanceof ObservedPromise) return;
   if (source?.kind === "await") return awaitWrapper(node, source, current.flow);
   const origin = adopter && adopter.kind !== "unseen" ? "other" : originOfPromise(init);
   if (!source) return origin === "other" ? undefined : begin(node, origin === "join" ? "join" : "function");

@@ -224,8 +224,9 @@ export class Attempt implements DeliveryOwner, StepsOwner {
   #close(own: Settlement, level: Level): void {
     if (this.#returned) return;
     this.#returned = true;
-    if (!this.startedSteps) return this.#finish(own, level);
-    void this.startedSteps.close(own, this.exception).then((settlement) => this.#finish(settlement, level));
+    const steps = this.startedSteps;
+    if (!steps) return this.#finish(own, level);
+    void inOwnFlow(() => steps.close(own, this.exception).then((settlement) => this.#finish(settlement, level)));
   }
 
   #finish(settlement: Settlement, level: Level): void {
