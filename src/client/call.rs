@@ -230,9 +230,9 @@ impl Client {
             .map_err(|_| Error::unreachable(format_args!("no connection within {attempt_timeout:?}")))??;
         // Long waits are silent by design, and a call that is not idempotent cannot move to another node.
         if repeat == Repeat::IfNotApplied || attempt_timeout > Duration::from_millis(limits::CLIENT_TRY_MS) {
-            return self.send(&self.nodes.for_long_call(node), limit, request).await;
+            return self.send_to(&self.nodes.for_long_call(node), limit, request).await;
         }
-        self.unless_deposed(&node, self.send(&node, limit, request)).await?
+        self.unless_deposed(&node, self.send_to(&node, limit, request)).await?
     }
 
     /// Makes a single attempt on `node`.
@@ -242,10 +242,10 @@ impl Client {
         attempt_timeout: Duration,
         request: Q,
     ) -> Result<Q::Response, Error> {
-        decoded(self.send(node, Limit::of(attempt_timeout), &Encoded::of(&request)?).await?)
+        decoded(self.send_to(node, Limit::of(attempt_timeout), &Encoded::of(&request)?).await?)
     }
 
-    async fn send(&self, node: &Node, limit: Limit, request: &Encoded) -> Result<Bytes, Error> {
+    async fn send_to(&self, node: &Node, limit: Limit, request: &Encoded) -> Result<Bytes, Error> {
         let attempt_timeout = limit.work;
         let late = || Error::deadline(format!("{} did not respond within {:.1?}", node.addr, limit.first_byte));
         let is_wait = attempt_timeout > Duration::from_millis(limits::CLIENT_TRY_MS);

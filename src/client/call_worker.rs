@@ -130,7 +130,7 @@ impl CallWorker {
         let (queue, id) = (&lease.package.queue, &lease.package.id);
         if let Some(delay) = result.as_ref().err().and_then(Failure::snooze_delay) {
             let held = Some(v1::Held { queue: queue.clone(), id: id.clone(), fence: lease.fence });
-            let request = v1::SuspendPackageRequest { held, waits: Vec::new(), snooze: Some(duration(delay)) };
+            let request = v1::SuspendPackageRequest { held, snooze: Some(duration(delay)), ..Default::default() };
             return self.client.call(Repeat::Safe, request).await.map(drop);
         }
         let result = result.map(|completion| completion.traced(lease.package.trace_context()));

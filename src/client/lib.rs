@@ -92,6 +92,7 @@ mod subscribe;
 mod topology;
 mod watch;
 pub mod worker;
+mod workflows;
 
 #[cfg(test)]
 mod tests;
@@ -125,7 +126,9 @@ pub use wharf_base::proto::v1::{
     Worker as WorkerInfo, alert, batch::Status as BatchStatus, difference::Of as DifferenceOf,
     reference::Type as ReferenceType, route::Pattern, schedule, worker::Status as WorkerStatus,
 };
+pub use worker::steps::testing;
 pub use worker::{Completion, Delivery, Failure, StepValue, Worker};
+pub use workflows::{NewMessage, Sent};
 // Crates and modules whose types appear in this API.
 pub use {bytes, prost_types, tonic, wharf_base::env, wharf_base::proto, wharf_base::types};
 

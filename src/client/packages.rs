@@ -299,8 +299,18 @@ impl Client {
         // After an unknown outcome, only the package's state shows whether it was cancelled.
         let repeat = if if_revision.is_none() { Repeat::Safe } else { Repeat::IfNotApplied };
         let answer = self.call(repeat, request).await;
+        self.cancelled_package(queue, id, answer.map(|response| response.package)).await
+    }
+
+    /// Converts the answer to a cancellation, which an earlier attempt of the call may have carried out.
+    pub(super) async fn cancelled_package(
+        &self,
+        queue: &str,
+        id: &str,
+        answer: Result<Option<Package>, Error>,
+    ) -> Result<Package, Error> {
         match answer {
-            Ok(response) => response.package.ok_or_else(|| malformed("the package is missing")),
+            Ok(package) => package.ok_or_else(|| malformed("the package is missing")),
             Err(error) if error.is_unknown() && error.reason() == reason::ALREADY_FINISHED => {
                 let package = self.get_package(queue, id).await.map_err(|later| later.or_unknown(true))?;
                 if package.state() == State::Cancelled { Ok(package) } else { Err(error) }

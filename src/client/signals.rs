@@ -31,7 +31,7 @@ impl Client {
         Ok(self.call(Repeat::Safe, request).await.map_err(|error| error.needing("signals"))?.duplicate)
     }
 
-    /// Returns a package's steps and signals, oldest first. Their values need the permission `read-payload`.
+    /// Returns a package's steps, signals and unread messages, oldest first. Their values need the permission `read-payload`.
     ///
     /// # Examples
     ///

@@ -1,44 +1,38 @@
-//! What a worker shares with its handlers. A handler that uses no steps pays only for one reference to it.
+//! What a worker shares with its handlers.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use wharf_base::proto::v1::{Held, StepRecord};
 
 use super::delivery::ExtendRequest;
-use super::steps::{Execution, Recorder};
+use super::steps::{Commit, Recorder, Store};
 use crate::Client;
-
-/// By fence. The worker's loop owns them, and takes each one when its handler returns.
-pub(super) type Executions = Mutex<BTreeMap<u64, Arc<Execution>>>;
 
 pub(super) struct Context {
     pub client: Client,
     pub extend_requests: mpsc::Sender<ExtendRequest>,
     /// A handler can report progress from any thread.
     pub runtime: Handle,
-    executions: Weak<Executions>,
     recorder: OnceLock<Recorder>,
 }
 
 impl Context {
-    pub fn new(client: Client, extend_requests: mpsc::Sender<ExtendRequest>, executions: &Arc<Executions>) -> Self {
-        let executions = Arc::downgrade(executions);
-        Self { client, extend_requests, runtime: Handle::current(), executions, recorder: OnceLock::new() }
+    pub fn new(client: Client, extend_requests: mpsc::Sender<ExtendRequest>) -> Self {
+        Self { client, extend_requests, runtime: Handle::current(), recorder: OnceLock::new() }
     }
 
-    pub fn register(&self, fence: u64, execution: Arc<Execution>) {
-        if let Some(executions) = self.executions.upgrade() {
-            executions.lock().insert(fence, execution);
-        }
-    }
-
-    pub fn recorder(&self) -> &Recorder {
+    fn recorder(&self) -> &Recorder {
         self.recorder.get_or_init(|| {
             let _runtime = self.runtime.enter();
             Recorder::start(&self.client)
         })
+    }
+}
+
+impl Store for Context {
+    fn commit(self: Arc<Self>, held: Held, records: Vec<StepRecord>) -> Commit {
+        Box::pin(async move { self.recorder().commit(held, records).await })
     }
 }

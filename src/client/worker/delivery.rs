@@ -15,7 +15,8 @@ use wharf_base::proto::v1;
 
 use super::context::Context;
 use super::event::Lease;
-use super::steps::Execution;
+use super::steps::Shared;
+use super::steps::failure::{CANCEL_REQUESTED, CHILD_TIMEOUT, MESSAGE_TIMEOUT, SIGNAL_TIMEOUT};
 use crate::call::FOREVER;
 use crate::{Error, NewPackage, Package, PackageRef, TraceContext};
 
@@ -35,12 +36,12 @@ pub struct Delivery {
     pub checkpoint: Bytes,
     /// Created lazily for inline handlers, which are never cancelled.
     cancelled: OnceLock<CancellationToken>,
-    /// `None` for inline handlers, which cannot extend leases or use steps.
+    /// `None` for inline handlers, which cannot extend leases, and in a test without a server.
     pub(super) context: Option<Arc<Context>>,
     pub(super) steps: Vec<v1::Step>,
     pub(super) run_id: String,
-    /// Created by the first step or progress report.
-    pub(super) execution: OnceLock<Arc<Execution>>,
+    /// `None` for inline handlers, which cannot use steps.
+    pub(super) shared: Option<Arc<Shared>>,
 }
 
 // No code of the handler runs while the shared state is being changed.
@@ -65,6 +66,7 @@ impl Delivery {
         delivery: v1::Delivery,
         cancelled: OnceLock<CancellationToken>,
         context: Option<Arc<Context>>,
+        shared: Option<Arc<Shared>>,
     ) -> Self {
         Self {
             package: delivery.package.unwrap_or_default(),
@@ -77,7 +79,7 @@ impl Delivery {
             context,
             steps: delivery.steps,
             run_id: delivery.run_id,
-            execution: OnceLock::new(),
+            shared,
         }
     }
 
@@ -102,6 +104,10 @@ impl Delivery {
     /// duration.
     pub async fn extend(&self, by: Option<Duration>, checkpoint: impl Into<Bytes>) -> Result<(), Error> {
         let Some(context) = &self.context else {
+            if self.shared.is_some() {
+                // A test without a server has no lease.
+                return Ok(());
+            }
             return Err(Error::refused(Code::FailedPrecondition, "the lease ends when this handler returns"));
         };
         let stopped = || Error::refused(Code::Cancelled, "the worker has ended");
@@ -185,7 +191,15 @@ pub struct Failure {
     pub(super) message: String,
     pub(super) code: String,
     pub(super) then: Then,
-    pub(super) child: Option<Box<PackageRef>>,
+    pub(super) origin: Option<Box<Origin>>,
+}
+
+/// The step that a failure comes from.
+#[derive(Clone, Debug)]
+pub(super) struct Origin {
+    pub step: String,
+    pub child: Option<PackageRef>,
+    pub child_code: String,
 }
 
 /// What happens to a failed package.
@@ -194,14 +208,14 @@ pub(super) enum Then {
     Retry(Option<Duration>),
     Die,
     Release,
-    /// For this long, or until the handler's waits have finished.
+    /// For this long, or until the handler's waits let it continue.
     Suspend(Option<Duration>),
 }
 
 impl Failure {
     /// Counts as an attempt. The package is retried after the queue's backoff.
     pub fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), code: String::new(), then: Then::Retry(None), child: None }
+        Self { message: message.into(), code: String::new(), then: Then::Retry(None), origin: None }
     }
 
     /// Makes the package DEAD without further attempts.
@@ -239,19 +253,50 @@ impl Failure {
         &self.code
     }
 
-    /// Returns true for a snooze or an unfinished [wait](Delivery::sleep). These are not errors.
+    /// Returns true for a snooze, an unfinished [wait](Delivery::sleep) or [`Delivery::continue_as`]. These are not errors.
     pub fn is_suspension(&self) -> bool {
         matches!(self.then, Then::Suspend(_))
     }
 
     /// Returns true if [`Delivery::wait_signal`] timed out.
     pub fn is_signal_timeout(&self) -> bool {
-        self.code == "SIGNAL_TIMEOUT"
+        self.code == SIGNAL_TIMEOUT
+    }
+
+    /// Returns true if [`Delivery::receive`] timed out.
+    pub fn is_message_timeout(&self) -> bool {
+        self.code == MESSAGE_TIMEOUT
+    }
+
+    /// Returns true if [`Delivery::call_with_timeout`] timed out.
+    pub fn is_child_timeout(&self) -> bool {
+        self.code == CHILD_TIMEOUT
+    }
+
+    /// Returns true if a [graceful cancellation](crate::Client::cancel_gracefully) interrupted the call. The message is its reason.
+    /// Later steps run as usual, and the package then ends CANCELLED.
+    ///
+    /// ```no_run
+    /// # async fn example(job: wharf_client::Delivery) -> Result<(), wharf_client::Failure> {
+    /// let approval = job.wait_signal("approved", None).await;
+    /// if approval.as_ref().is_err_and(|failure| failure.is_cancelled()) {
+    ///     job.step("refund", || async { Ok(()) }).await?;
+    /// }
+    /// approval?;
+    /// # Ok(()) }
+    /// ```
+    pub fn is_cancelled(&self) -> bool {
+        self.code == CANCEL_REQUESTED
     }
 
     /// Returns the child, if this is the failure of a [`Delivery::call`].
     pub fn failed_child(&self) -> Option<&PackageRef> {
-        self.child.as_deref()
+        self.origin.as_ref()?.child.as_ref()
+    }
+
+    /// Returns the code of the [failed child's](Self::failed_child) last failure, or an empty string.
+    pub fn child_code(&self) -> &str {
+        self.origin.as_ref().map_or("", |origin| &origin.child_code)
     }
 
     /// Whether it counts as an attempt.

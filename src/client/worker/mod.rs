@@ -25,11 +25,11 @@ mod progress;
 mod run;
 mod settle;
 mod spread;
-mod steps;
+pub(crate) mod steps;
 mod subscription;
 
 pub use builder::{Builder, Worker};
 pub use delivery::{Completion, Delivery, Failure};
 pub use event::{Event, Kind, Lease, Summary};
 pub(super) use settle::Settlement;
-pub use steps::StepValue;
+pub use steps::{Retrying, StepValue};

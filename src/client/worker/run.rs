@@ -16,11 +16,11 @@ use tonic::Code;
 use wharf_base::proto::durations::duration;
 use wharf_base::proto::v1::work_request::Request;
 use wharf_base::proto::v1::work_response::Response;
-use wharf_base::proto::v1::{self, Drain, Hello, Ping, SetCredit, SuspendPackageRequest, Wait, Welcome};
+use wharf_base::proto::v1::{self, Drain, Hello, Ping, SetCredit, Welcome};
 use wharf_base::types::limits;
 
 use super::builder::{Options, Worker};
-use super::context::{Context, Executions};
+use super::context::Context;
 use super::delivery::{Completion, Delivery, ExtendRequest, Failure};
 use super::event::{Event, Kind, Name, Summary};
 use super::handler::{panicked, run_handler};
@@ -29,7 +29,7 @@ use super::link::{Greeting, Link, LinkEvent, Up};
 use super::prefetch::Prefetch;
 use super::progress::Reporter;
 use super::spread::Spread;
-use super::steps;
+use super::steps::{self, Driver, Ended, Pause};
 use super::subscription::Subscription;
 use crate::backoff::Backoff;
 use crate::call::Repeat;
@@ -48,7 +48,7 @@ pub(super) enum Handle {
 }
 
 /// The fence, the result and the time that the handler took.
-type Finished = (u64, Result<Completion, Failure>, Duration);
+type Finished = (u64, Ended, Duration);
 
 /// The fence, and the response to a unary call for its lease.
 type Called = (u64, Result<(), Error>);
@@ -70,7 +70,6 @@ pub(super) struct Runner {
     spread: Spread,
     extend_requests: mpsc::Receiver<ExtendRequest>,
     context: Arc<Context>,
-    executions: Arc<Executions>,
     /// Leases whose suspension has no response yet. The ledger still extends them.
     suspending: BTreeMap<u64, Name>,
     suspensions: JoinSet<Called>,
@@ -123,7 +122,7 @@ impl Runner {
         let ledger = Ledger::new(options.concurrency as usize);
         let prefetch = options.max_in_flight.is_none().then(|| Prefetch::new(options.concurrency));
         let (extend_request, extend_requests) = mpsc::channel(capacity.max(1));
-        let (executions, subscription) = (Arc::default(), Subscription::new(&options));
+        let subscription = Subscription::new(&options);
         let greeting = greeting(&options, &subscription, prefetch.as_ref(), &ledger);
         Self {
             prefetch,
@@ -136,8 +135,7 @@ impl Runner {
             backoff,
             spread: Spread::new(client.nodes.env().random.clone()),
             extend_requests,
-            context: Arc::new(Context::new(client.clone(), extend_request, &executions)),
-            executions,
+            context: Arc::new(Context::new(client.clone(), extend_request)),
             suspending: BTreeMap::new(),
             suspensions: JoinSet::new(),
             uploads: JoinSet::new(),
@@ -489,8 +487,8 @@ impl Runner {
     fn finished(&mut self, finished: Result<Finished, JoinError>) {
         match finished {
             // The ledger discards the result of a lost lease.
-            Ok((fence, result, took)) => {
-                self.conclude(fence, result);
+            Ok((fence, ended, took)) => {
+                self.conclude(fence, ended);
                 // A draining worker takes no more packages, so its credit is irrelevant.
                 if let Some(prefetch) = self.prefetch.as_mut().filter(|_| self.draining.is_none()) {
                     self.credit_changed |= prefetch.finished(fence, took, Instant::now());
@@ -503,37 +501,28 @@ impl Runner {
     }
 
     /// Settles or suspends the lease of a handler that has returned.
-    fn conclude(&mut self, fence: u64, mut result: Result<Completion, Failure>) {
+    fn conclude(&mut self, fence: u64, Ended { result, pause, reporter }: Ended) {
         let is_cancelled = self.signals.remove(&fence).is_some_and(|signal| signal.is_cancelled());
-        let (mut waits, mut reporter) = (Vec::new(), None);
-        let mut executions = self.executions.lock();
-        if let Some(execution) = executions.remove(&fence) {
-            (result, waits) = execution.journal.lock().finish(result);
-            reporter = execution.reporter.lock().take();
+        if let Some(pause) = pause {
+            return self.suspend(fence, pause, reporter);
         }
-        // A delivery that outlives its handler can register late.
-        if executions.len() > self.signals.len() {
-            executions.retain(|fence, _| self.signals.contains_key(fence));
-        }
-        drop(executions);
         match result {
-            Err(failure) if failure.is_suspension() => self.suspend(fence, failure.snooze_delay(), waits, reporter),
             // The lease may have outlived an outage. A failure that the cancellation caused must not cost an attempt.
             Err(_) if is_cancelled => _ = self.ledger.finish(fence, Err(Failure::release())),
             result => _ = self.ledger.finish(fence, result),
         }
     }
 
-    fn suspend(&mut self, fence: u64, snooze: Option<Duration>, waits: Vec<Wait>, reporter: Option<Reporter>) {
+    fn suspend(&mut self, fence: u64, pause: Pause, reporter: Option<Reporter>) {
         let Some(lease) = self.ledger.name(fence) else { return };
-        let request = SuspendPackageRequest { held: Some(held(lease)), waits, snooze: snooze.map(duration) };
+        let held = held(lease);
         self.suspending.insert(fence, lease.clone());
         let client = self.client.clone();
         self.suspensions.spawn(async move {
             if let Some(reporter) = reporter {
                 reporter.flush().await;
             }
-            (fence, steps::suspend(&client, request).await)
+            (fence, steps::suspend(&client, held, pause).await)
         });
     }
 
@@ -562,18 +551,18 @@ impl Runner {
                 let mut snoozes = Vec::new();
                 while self.ledger.work_next(|lease, delivery| {
                     observer.inspect(|observe| observe(&Event::Started { lease: lease.to_lease() }));
-                    let delivery = Delivery::new(delivery, OnceLock::new(), None);
+                    let delivery = Delivery::new(delivery, OnceLock::new(), None, None);
                     let result = std::panic::catch_unwind(AssertUnwindSafe(|| handle(delivery)))
                         .unwrap_or_else(|panic| Err(panicked(&*panic)));
                     if let Err(failure) = &result
-                        && failure.is_suspension()
+                        && let Some(delay) = failure.snooze_delay()
                     {
-                        snoozes.push((lease.fence, failure.snooze_delay()));
+                        snoozes.push((lease.fence, delay));
                     }
                     result
                 }) {}
                 for (fence, delay) in snoozes {
-                    self.suspend(fence, delay, Vec::new(), None);
+                    self.suspend(fence, Pause::Snooze(delay), None);
                 }
                 return;
             }
@@ -587,9 +576,13 @@ impl Runner {
             let fence = delivery.fence;
             let signal = cancelled.child_token();
             self.signals.insert(fence, signal.clone());
-            let work = handle(Delivery::new(delivery, signal.into(), Some(self.context.clone())));
+            let (driver, context) = (Driver::new(&self.context), self.context.clone());
+            let work = handle(Delivery::new(delivery, signal.into(), Some(context), Some(driver.shared())));
             let grace = self.options.cancel_grace;
-            self.tasks.spawn(async move { (fence, run_handler(work, cancelled, grace).await, now.elapsed()) });
+            self.tasks.spawn(async move {
+                let result = run_handler(driver.run(work), cancelled, grace).await;
+                (fence, driver.finish(result), now.elapsed())
+            });
         }
     }
 

@@ -33,7 +33,7 @@ impl Settlement {
                 children: completion.children,
             }),
             Err(failure) => {
-                let Failure { message, code, then, child: _ } = truncated(failure);
+                let Failure { message, code, then, origin: _ } = truncated(failure);
                 let (permanent, retry_delay) = match then {
                     Then::Release | Then::Suspend(_) => return Self::Release(v1::Held { queue, id, fence }),
                     Then::Die => (true, None),

@@ -1,47 +1,43 @@
 //! Durable steps: the methods with which a handler records its work and waits.
 //!
-//! `journal` decides what each call means, `remote` makes the calls of `StepService`, and `value` encodes results.
+//! Each method is a `call`, which blocks until the `scheduler` resumes it with an outcome from the `journal`. The `driver` polls
+//! the handler, asks the scheduler what comes next, and commits the journal's records through `remote`.
 
+mod branch;
+mod call;
+mod driver;
+pub(super) mod failure;
 mod journal;
 mod remote;
+mod retrying;
+mod scheduler;
+pub mod testing;
+#[cfg(test)]
+mod tests;
 mod value;
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::RwLock;
 use wharf_base::proto::durations::duration;
-use wharf_base::proto::v1::step::Status;
+use wharf_base::proto::v1::Wait;
+use wharf_base::proto::v1::step::Type;
 use wharf_base::proto::v1::wait::Target;
-use wharf_base::proto::v1::{Held, StepRecord, Wait};
 
-use self::journal::{Journal, misuse};
+use self::driver::Execution;
+pub(super) use self::driver::{Commit, Driver, Ended, Shared, Store};
+use self::failure::{misuse, suspension};
 pub(super) use self::remote::{Recorder, is_lease_lost, refusal, suspend};
+use self::retrying::Policy;
+pub use self::retrying::Retrying;
+pub(super) use self::scheduler::Pause;
 pub use self::value::StepValue;
-use super::context::Context;
 use super::delivery::{Delivery, Failure};
 use super::progress::Reporter;
 use crate::NewPackage;
 use crate::call::FOREVER;
-
-tokio::task_local! {
-    /// The name of the step whose function is being polled.
-    static INSIDE: String;
-}
-
-/// The state of a handler that has used a step or reported progress. The worker reads it when the handler returns.
-pub(super) struct Execution {
-    context: Arc<Context>,
-    held: Held,
-    pub journal: Mutex<Journal>,
-    /// Each running step has a read lock.
-    running: RwLock<()>,
-    pub reporter: Mutex<Option<Reporter>>,
-}
 
 impl Delivery {
     /// Runs `work` and records its result as JSON. Later deliveries of the package return that result without running it.
@@ -50,8 +46,10 @@ impl Delivery {
     /// runs on every delivery. Repeating a name, or starting a step or a wait inside a step, fails the package permanently.
     ///
     /// A step that fails runs again on the next attempt, or if you call it again at once. If the handler starts another step
-    /// or wait instead, the failure is final, and later deliveries get it with the same message and code. So join concurrent
-    /// steps with `try_join!` or `try_collect`, which stop at the first failure. Dropping a running step counts as its failure.
+    /// or wait instead, the failure is final, and later deliveries get it with the same message and code. Calls that had already
+    /// begun do not count, nor do those of another [`branch`](Self::branch). Dropping a running step counts as its failure.
+    ///
+    /// Steps and waits can be joined and raced. The handler gets their outcomes one at a time, in the same order in every run.
     ///
     /// # Examples
     ///
@@ -74,14 +72,7 @@ impl Delivery {
         T: Serialize + DeserializeOwned,
         R: Future<Output = Result<T, Failure>>,
     {
-        let execution = self.execution()?;
-        let unusable = |problem: String| execution.stop(misuse(format!("the result of step `{name}` {problem}")));
-        let encoded = async {
-            let result = work().await?;
-            StepValue::json(&result).map_err(|error| unusable(format!("cannot be stored as JSON: {error}")))
-        };
-        let value = self.run_step(name, encoded).await?;
-        value.parse().map_err(|error| unusable(format!("was recorded with another type: {error}")))
+        self.json_step(name, None, work).await
     }
 
     /// Like [`step`](Self::step), for a result that is stored as it is.
@@ -96,16 +87,16 @@ impl Delivery {
         B: Into<Bytes>,
         R: Future<Output = Result<B, Failure>>,
     {
-        let encoded = async { Ok(StepValue { bytes: work().await?.into(), content_type: String::new() }) };
-        Ok(self.run_step(name, encoded).await?.bytes)
+        self.bytes_step(name, None, work).await
     }
 
     /// Waits for `length` without holding a worker or counting an attempt.
     ///
     /// Like every wait, it returns a [suspension](Failure::is_suspension) until it is over: pass that on with `?`. From then
     /// on, no step runs and the handler's result is ignored. The handler runs again from the top when the wait has finished.
-    /// Steps that are joined with it run first, and a failure of one that the handler returns fails the attempt.
-    /// Joined waits start together, and the package resumes when all have finished. Do not use them in `select!`.
+    ///
+    /// Waits start once all branches are blocked and no function is running, so a sleep cannot time out a step. The package
+    /// resumes when any of them has finished.
     ///
     /// ```no_run
     /// # async fn example(job: wharf_client::Delivery) -> Result<(), wharf_client::Failure> {
@@ -157,8 +148,40 @@ impl Delivery {
         signal: &str,
         timeout: Option<Duration>,
     ) -> Result<StepValue, Failure> {
-        let timeout = timeout.map(|timeout| duration(timeout.min(FOREVER)));
-        self.wait(Wait { timeout, ..wait(name, Target::Signal(signal.to_owned())) }).await
+        self.wait(with_timeout(wait(name, Target::Signal(signal.to_owned())), timeout)).await
+    }
+
+    /// Takes the oldest [message](crate::Client::send) named `message` as the step `name`, and [waits](Self::sleep) if there is none.
+    ///
+    /// A [timeout](Failure::is_message_timeout) that the handler passes on makes the package DEAD.
+    ///
+    /// ```no_run
+    /// # async fn example(job: wharf_client::Delivery) -> Result<(), wharf_client::Failure> {
+    /// for n in 0..3 {
+    ///     let bid: u32 = job.receive(&format!("bid-{n}"), "bid", None).await?.decode()?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn receive(&self, name: &str, message: &str, timeout: Option<Duration>) -> Result<StepValue, Failure> {
+        self.wait(with_timeout(wait(name, Target::Message(message.to_owned())), timeout)).await
+    }
+
+    /// Starts the package again with a new payload of the same content type, and without its steps. It keeps its id, its keys,
+    /// and its unread messages and signals. Always returns a [suspension](Failure::is_suspension) or another failure.
+    ///
+    /// ```no_run
+    /// # use wharf_client::{Delivery, Failure};
+    /// async fn counter(job: Delivery) -> Result<(), Failure> {
+    ///     let total: u64 = std::str::from_utf8(&job.payload)?.parse()?;
+    ///     let amount: u64 = job.receive("next", "add", None).await?.decode()?;
+    ///     job.continue_as((total + amount).to_string()).await
+    /// }
+    /// ```
+    pub async fn continue_as<T>(&self, payload: impl Into<Bytes>) -> Result<T, Failure> {
+        self.check_not_nested("continue_as")?;
+        let payload = StepValue { bytes: payload.into(), content_type: self.content_type.clone() };
+        self.execution()?.scheduler.lock().continue_as(payload);
+        Err(suspension())
     }
 
     /// Submits `child` once, [waits](Self::sleep) for it and returns its result. Cancelling this package cancels the child.
@@ -173,6 +196,24 @@ impl Delivery {
     /// ```
     pub async fn call(&self, name: &str, child: NewPackage) -> Result<StepValue, Failure> {
         self.wait(self.child_wait(name, child)).await
+    }
+
+    /// Like [`call`](Self::call), but cancels the child and [fails](Failure::is_child_timeout) after `timeout`.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use wharf_client::NewPackage;
+    /// # async fn example(job: wharf_client::Delivery) -> Result<(), wharf_client::Failure> {
+    /// job.call_with_timeout("quote", NewPackage::new("quotes", "order-7"), Duration::from_secs(60)).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn call_with_timeout(
+        &self,
+        name: &str,
+        child: NewPackage,
+        timeout: Duration,
+    ) -> Result<StepValue, Failure> {
+        self.wait(with_timeout(self.child_wait(name, child), Some(timeout))).await
     }
 
     /// [Calls](Self::call) the children, up to 1,000 at a time, as the steps `NAME/0`, `NAME/1` and so on. When all have finished, it
@@ -192,7 +233,7 @@ impl Delivery {
         self.call_all_settled(name, children).await?.into_iter().collect()
     }
 
-    /// Like [`call_all`](Self::call_all), but returns the outcome of each child.
+    /// Like [`call_all`](Self::call_all), but returns the outcome of each child. A graceful cancellation fails the whole call.
     ///
     /// ```no_run
     /// # use wharf_client::NewPackage;
@@ -208,10 +249,14 @@ impl Delivery {
     ) -> Result<Vec<Result<StepValue, Failure>>, Failure> {
         let numbered = |(index, child)| self.child_wait(&format!("{name}/{index}"), child);
         let waits = children.into_iter().enumerate().map(numbered).collect();
-        self.wait_all(waits).await
+        let outcomes = self.wait_all(waits).await?;
+        let cancelled =
+            outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).find(|failure| failure.is_cancelled());
+        cancelled.cloned().map_or(Ok(outcomes), Err)
     }
 
     /// Returns a key of 32 hexadecimal digits for the step `name`. It is the same on every attempt and after a redrive.
+    /// It changes if the step runs again after [`continue_as`](Self::continue_as) or a [retry from a step](crate::Client::retry_from_step).
     ///
     /// ```no_run
     /// # fn example(job: wharf_client::Delivery) {
@@ -220,7 +265,10 @@ impl Delivery {
     /// ```
     pub fn idempotency_key(&self, name: &str) -> String {
         let created = self.create_time.map_or(0, |time| time.seconds * 1_000 + i64::from(time.nanos) / 1_000_000);
-        let text = match self.run_id.as_str() {
+        let kept = self.steps.iter().find(|step| {
+            !step.run_id.is_empty() && step.name == name && !matches!(step.r#type(), Type::Signal | Type::Message)
+        });
+        let text = match kept.map_or(&self.run_id, |step| &step.run_id).as_str() {
             "" => format!("{}/{}@{created}\n{name}", self.queue, self.id),
             run_id => format!("{run_id}\n{name}"),
         };
@@ -237,42 +285,43 @@ impl Delivery {
     /// # }
     /// ```
     pub fn progress(&self, fraction: f64, message: impl Into<String>) {
-        if let Ok(execution) = self.execution() {
-            let start = || Reporter::start(&execution.context, execution.held.clone());
+        if let (Some(context), Ok(execution)) = (&self.context, self.execution()) {
+            let start = || Reporter::start(context, execution.held.clone());
             execution.reporter.lock().get_or_insert_with(start).report(fraction, message.into());
         }
     }
 
     fn execution(&self) -> Result<&Execution, Failure> {
-        let context =
-            self.context.as_ref().ok_or_else(|| misuse("steps need `Worker::run`, not `run_inline`".into()))?;
-        Ok(self.execution.get_or_init(|| {
-            let execution = Arc::new(Execution {
-                context: context.clone(),
-                held: Held { queue: self.queue.clone(), id: self.id.clone(), fence: self.fence },
-                journal: Mutex::new(Journal::new(&self.steps)),
-                running: RwLock::new(()),
-                reporter: Mutex::default(),
-            });
-            context.register(self.fence, execution.clone());
-            execution
-        }))
+        let shared = self.shared.as_ref().ok_or_else(|| misuse("steps need `Worker::run`, not `run_inline`".into()))?;
+        shared.execution(self).ok_or_else(Failure::release)
     }
 
-    async fn run_step(
+    async fn json_step<T, R>(&self, name: &str, policy: Option<Policy>, work: impl FnOnce() -> R) -> Result<T, Failure>
+    where
+        T: Serialize + DeserializeOwned,
+        R: Future<Output = Result<T, Failure>>,
+    {
+        let unusable = |problem: String| self.stop(misuse(format!("the result of step `{name}` {problem}")));
+        let encoded = async {
+            let result = work().await?;
+            StepValue::json(&result).map_err(|error| unusable(format!("cannot be stored as JSON: {error}")))
+        };
+        let value = self.run_step(name, policy, encoded).await?;
+        value.parse().map_err(|error| unusable(format!("was recorded with another type: {error}")))
+    }
+
+    async fn bytes_step<B, R>(
         &self,
         name: &str,
-        work: impl Future<Output = Result<StepValue, Failure>>,
-    ) -> Result<StepValue, Failure> {
-        let execution = self.execution()?;
-        execution.check_not_nested(name)?;
-        let recorded = execution.journal.lock().begin_step(name);
-        match recorded {
-            Ok(Some(outcome)) => outcome,
-            Ok(None) if self.cancelled().is_cancelled() => Err(execution.stop(Failure::release())),
-            Ok(None) => execution.run(name, work).await,
-            Err(stop) => Err(execution.unwind(stop).await),
-        }
+        policy: Option<Policy>,
+        work: impl FnOnce() -> R,
+    ) -> Result<Bytes, Failure>
+    where
+        B: Into<Bytes>,
+        R: Future<Output = Result<B, Failure>>,
+    {
+        let encoded = async { Ok(StepValue { bytes: work().await?.into(), content_type: String::new() }) };
+        Ok(self.run_step(name, policy, encoded).await?.bytes)
     }
 
     fn child_wait(&self, name: &str, mut child: NewPackage) -> Wait {
@@ -285,116 +334,12 @@ impl Delivery {
     async fn wait(&self, wait: Wait) -> Result<StepValue, Failure> {
         self.wait_all(vec![wait]).await?.remove(0)
     }
-
-    async fn wait_all(&self, waits: Vec<Wait>) -> Result<Vec<Result<StepValue, Failure>>, Failure> {
-        let execution = self.execution()?;
-        waits.iter().try_for_each(|wait| execution.check_not_nested(&wait.name))?;
-        let (handled, outcomes) = {
-            let mut journal = execution.journal.lock();
-            (journal.handled_failures(), journal.begin_waits(waits))
-        };
-        if !handled.is_empty() {
-            let _running = execution.running.read().await;
-            execution.record_handled(handled).await?;
-        }
-        match outcomes {
-            Ok(outcomes) => Ok(outcomes),
-            Err(stop) => Err(execution.unwind(stop).await),
-        }
-    }
 }
 
 fn wait(name: &str, target: Target) -> Wait {
-    Wait { name: name.to_owned(), target: Some(target), timeout: None }
+    Wait { name: name.to_owned(), target: Some(target), ..Default::default() }
 }
 
-impl Execution {
-    fn stop(&self, failure: Failure) -> Failure {
-        self.journal.lock().stop(failure)
-    }
-
-    fn check_not_nested(&self, name: &str) -> Result<(), Failure> {
-        let nested = INSIDE.try_with(|outer| format!("step `{name}` was started inside step `{outer}`; move it out"));
-        nested.map_or(Ok(()), |message| Err(self.stop(misuse(message).with_code("STEP_NESTED"))))
-    }
-
-    /// Delays `stop` until joined waits have begun and joined steps are recorded, because `try_join!` would drop them.
-    async fn unwind(&self, stop: Failure) -> Failure {
-        let _unwinding = Unwinding(self);
-        loop {
-            let begun = self.journal.lock().begun;
-            tokio::task::yield_now().await;
-            drop(self.running.write().await);
-            if self.journal.lock().begun == begun {
-                return stop;
-            }
-        }
-    }
-
-    async fn run(
-        &self,
-        name: &str,
-        work: impl Future<Output = Result<StepValue, Failure>>,
-    ) -> Result<StepValue, Failure> {
-        let handled = self.journal.lock().handled_failures();
-        let mut unfinished =
-            Unfinished { execution: self, name, failure: Some(Failure::new("the step was cancelled")) };
-        let _running = self.running.read().await;
-        self.record_handled(handled).await?;
-        let outcome = INSIDE.scope(name.to_owned(), work).await;
-        unfinished.failure = outcome.as_ref().err().filter(|failure| failure.is_error()).cloned();
-        self.journal.lock().check_not_stopped()?;
-        match (&outcome, &unfinished.failure) {
-            (Ok(value), _) => {
-                let StepValue { bytes: value, content_type } = value.clone();
-                self.record(name, Status::Completed, StepRecord { value, content_type, ..Default::default() }).await?;
-            }
-            (Err(_), Some(failure)) => self.record(name, Status::Pending, failed(failure)).await?,
-            (Err(release), None) => return Err(self.stop(release.clone())),
-        }
-        outcome
-    }
-
-    async fn record_handled(&self, handled: Vec<(String, Failure)>) -> Result<(), Failure> {
-        for (name, failure) in handled {
-            self.record(&name, Status::Failed, failed(&failure)).await?;
-            self.journal.lock().failure_recorded(&name);
-        }
-        Ok(())
-    }
-
-    async fn record(&self, name: &str, status: Status, content: StepRecord) -> Result<(), Failure> {
-        let record =
-            StepRecord { held: Some(self.held.clone()), name: name.to_owned(), status: status.into(), ..content };
-        self.context.recorder().record(record).await.map_err(|failure| self.stop(failure))
-    }
-}
-
-fn failed(failure: &Failure) -> StepRecord {
-    let Failure { message: error, code: error_code, .. } = super::settle::truncated(failure.clone());
-    StepRecord { error, error_code, ..Default::default() }
-}
-
-/// Blocks later steps when an unfinished wait returns or is dropped.
-struct Unwinding<'a>(&'a Execution);
-
-impl Drop for Unwinding<'_> {
-    fn drop(&mut self) {
-        self.0.journal.lock().unwinding = true;
-    }
-}
-
-/// Notes a step's failure when the step returns or is dropped.
-struct Unfinished<'a> {
-    execution: &'a Execution,
-    name: &'a str,
-    failure: Option<Failure>,
-}
-
-impl Drop for Unfinished<'_> {
-    fn drop(&mut self) {
-        if let Some(failure) = self.failure.take() {
-            self.execution.journal.lock().step_failed(self.name, failure);
-        }
-    }
+fn with_timeout(wait: Wait, timeout: Option<Duration>) -> Wait {
+    Wait { timeout: timeout.map(|timeout| duration(timeout.min(FOREVER))), ..wait }
 }

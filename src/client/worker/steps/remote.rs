@@ -1,5 +1,8 @@
 //! Records steps and suspends packages, through failovers.
 
+use std::sync::Once;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use prost::Message;
@@ -7,23 +10,26 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
-use wharf_base::proto::v1::wait::Target;
-use wharf_base::proto::v1::{RecordStepsRequest, StepRecord, SuspendPackageRequest};
+use wharf_base::proto::durations::duration;
+use wharf_base::proto::v1::observation::Action;
+use wharf_base::proto::v1::{ContinuePackageRequest, Held, RecordStepsRequest, StepRecord, SuspendPackageRequest};
 use wharf_base::types::limits;
 
+use super::Pause;
+use super::failure::STEP_LIMIT;
 use crate::backoff::Backoff;
 use crate::call::Repeat;
 use crate::error::{malformed, reason};
 use crate::{Client, Error, Failure};
 
-pub(super) const STEP_LIMIT: &str = "STEP_LIMIT";
 /// The limit for all values of a package. A larger record could fail the request that it shares with others.
 const MAX_VALUE_BYTES: usize = 2 << 20;
 const MAX_RECORDS: usize = 1_000;
 /// How long a call is repeated while the cluster is reachable but cannot accept it.
 const REFUSED_FOR: Duration = Duration::from_secs(60);
 
-type Queued = (StepRecord, oneshot::Sender<Result<(), Error>>);
+/// The reply is true if the package has a pending graceful cancellation.
+type Queued = (StepRecord, oneshot::Sender<Result<bool, Error>>);
 
 /// Sends the records of all handlers of a worker. Those that arrive during a request share the next one.
 pub(in crate::worker) struct Recorder {
@@ -39,22 +45,50 @@ impl Recorder {
         Self { client: client.clone(), queue, _task: AbortOnDropHandle::new(task) }
     }
 
-    /// Returns once the record is committed. An error is the outcome of the handler.
-    pub async fn record(&self, record: StepRecord) -> Result<(), Failure> {
-        let (name, size) = (&record.name, record.value.len());
-        if size > MAX_VALUE_BYTES {
+    /// Returns once the records are committed, with true if the package has a pending graceful cancellation. An error is the
+    /// outcome of the handler.
+    pub async fn commit(&self, held: Held, records: Vec<StepRecord>) -> Result<bool, Failure> {
+        if let Some(StepRecord { name, value, .. }) = records.iter().find(|record| record.value.len() > MAX_VALUE_BYTES)
+        {
+            let size = value.len();
             let message =
                 format!("the result of step `{name}` is {size} bytes; a package's limit is {MAX_VALUE_BYTES}");
             return Err(Failure::permanent(message).with_code(STEP_LIMIT));
         }
-        let send = || async {
+        let committed = AtomicUsize::new(0);
+        let result = retry(&self.client, || self.send(&held, &records, &committed)).await;
+        result.map_err(|error| unrecorded(&records[committed.into_inner()].name, &error))
+    }
+
+    /// Sends the records from the index `committed` on, and advances it up to the first that fails.
+    async fn send(&self, held: &Held, records: &[StepRecord], committed: &AtomicUsize) -> Result<bool, Error> {
+        let (mut outcomes, mut cancelling) = (Vec::new(), false);
+        for record in &records[committed.load(Relaxed)..] {
             let (reply, outcome) = oneshot::channel();
             // If this fails, it drops `reply`.
-            drop(self.queue.send((record.clone(), reply)).await);
-            outcome.await.unwrap_or_else(|_| Err(malformed("a step has no outcome")))
-        };
-        retry(&self.client, send).await.map_err(|error| unrecorded(name, &error))
+            drop(self.queue.send((StepRecord { held: Some(held.clone()), ..record.clone() }, reply)).await);
+            outcomes.push((record, outcome));
+        }
+        for (record, outcome) in outcomes {
+            match outcome.await.unwrap_or_else(|_| Err(malformed("a step has no outcome"))) {
+                Err(error) if is_unsupported_observation(record, &error) => {
+                    static WARNING: Once = Once::new();
+                    WARNING.call_once(|| {
+                        tracing::warn!("races of durable steps need machine version 7; upgrade the cluster")
+                    });
+                }
+                outcome => cancelling |= outcome?,
+            }
+            committed.fetch_add(1, Relaxed);
+        }
+        Ok(cancelling)
     }
+}
+
+/// Whether the cluster is too old for an observation that the handler can do without.
+fn is_unsupported_observation(record: &StepRecord, error: &Error) -> bool {
+    record.observation.as_ref().is_some_and(|observation| !matches!(observation.action, Some(Action::Message(_))))
+        && (error.code() == Code::InvalidArgument || error.reason() == reason::VERSION_TOO_LOW)
 }
 
 async fn send_batches(client: Client, mut queued: mpsc::Receiver<Queued>) {
@@ -68,11 +102,13 @@ async fn send_batches(client: Client, mut queued: mpsc::Receiver<Queued>) {
             batch.push(next);
         }
         let (records, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let fences: Vec<_> = records.iter().map(|record| record.held.as_ref().map_or(0, |held| held.fence)).collect();
         match client.call(Repeat::Safe, RecordStepsRequest { records }).await {
             Ok(response) => {
-                for (reply, outcome) in replies.into_iter().zip(response.outcomes) {
+                for ((reply, fence), outcome) in replies.into_iter().zip(fences).zip(response.outcomes) {
+                    let cancelling = response.cancelling.contains(&fence);
                     let refused = outcome.status.filter(|status| status.code != 0);
-                    drop(reply.send(refused.map_or(Ok(()), |status| Err(Error::from_rpc(&status)))));
+                    drop(reply.send(refused.map_or(Ok(cancelling), |status| Err(Error::from_rpc(&status)))));
                 }
             }
             Err(error) => replies.into_iter().for_each(|reply| drop(reply.send(Err(error.clone())))),
@@ -80,18 +116,21 @@ async fn send_batches(client: Client, mut queued: mpsc::Receiver<Queued>) {
     }
 }
 
-pub(in crate::worker) async fn suspend(client: &Client, request: SuspendPackageRequest) -> Result<(), Error> {
-    let timer = request.waits.iter().find(|wait| matches!(wait.target, Some(Target::Sleep(_) | Target::SleepUntil(_))));
-    let signal = request.waits.iter().find(|wait| matches!(wait.target, Some(Target::Signal(_))));
-    if let Some((timer, signal)) = timer.zip(signal) {
-        let advice = "await them in sequence, or use the timeout of wait_signal";
-        tracing::warn!(
-            sleep = timer.name,
-            wait = signal.name,
-            "the code after a sleep also waits for a signal; {advice}"
-        );
-    }
+pub(in crate::worker) async fn suspend(client: &Client, held: Held, pause: Pause) -> Result<(), Error> {
+    let held = Some(held);
+    let request = match pause {
+        Pause::Snooze(delay) => {
+            SuspendPackageRequest { held, snooze: Some(duration(delay)), wake_on_any: true, waits: Vec::new() }
+        }
+        Pause::Wait(waits) => SuspendPackageRequest { held, snooze: None, wake_on_any: true, waits },
+        Pause::Continue(request) => {
+            let request = ContinuePackageRequest { held, ..*request };
+            let continued = retry(client, || client.call(Repeat::Safe, request.clone())).await;
+            return continued.map(drop).map_err(|error| error.needing("`continue_as`").in_step("continue_as"));
+        }
+    };
     retry(client, || client.call(Repeat::Safe, request.clone())).await.map(drop).map_err(|error| {
+        let error = error.needing("durable steps");
         match error.metadata().get("index").and_then(|index| request.waits.get(index.parse::<usize>().ok()?)) {
             Some(wait) => error.in_step(&wait.name),
             None => error,
@@ -122,7 +161,7 @@ pub(in crate::worker) fn is_lease_lost(error: &Error) -> bool {
 
 /// The outcome of a handler whose record or suspension was refused.
 pub(in crate::worker) fn refusal(what: &str, error: &Error) -> Failure {
-    let message = format!("{what}: {}", error.clone().needing("durable steps"));
+    let message = format!("{what}: {error}");
     match (error.code(), error.reason()) {
         _ if is_lease_lost(error) => Failure { message, ..Failure::release() },
         (Code::InvalidArgument, code) | (_, code @ (STEP_LIMIT | "STEP_CONFLICT" | "WOULD_DEADLOCK")) => {
@@ -139,7 +178,7 @@ fn unrecorded(name: &str, error: &Error) -> Failure {
         tracing::warn!(step = name, %error, "cannot record the step; snoozing the package");
         return Failure::snooze(REFUSED_FOR);
     }
-    refusal(&format!("cannot record step `{name}`"), error)
+    refusal(&format!("cannot record step `{name}`"), &error.clone().needing("durable steps"))
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use wharf_base::proto::v1::Step;
 
 use crate::Failure;
 
-const JSON: &str = "application/json";
+pub(super) const JSON: &str = "application/json";
 
-/// The value of a signal, or the result of a child.
+/// The value of a signal or a message, or the result of a child.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StepValue {

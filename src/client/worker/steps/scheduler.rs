@@ -1,0 +1,397 @@
+//! Decides which of a handler's blocked calls continues next. It does no I/O.
+//!
+//! Every call blocks at first. Whenever the handler can do nothing more, [`Scheduler::next`] replays an outcome, starts functions,
+//! observes an outcome or suspends, in that order of preference (ADR 0037). So a `select!` never has two calls to choose from.
+//!
+//! A future can exist without being polled, like those in a `FuturesUnordered` during the body of the loop that reads it. Such a
+//! call must not win a race, take a message or delay a suspension. The scheduler therefore *probes* a call before it relies on
+//! it: it wakes the call, and passes it over until the handler has polled it.
+
+use std::collections::BTreeMap;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use wharf_base::proto::v1::step::Type;
+use wharf_base::proto::v1::{ContinuePackageRequest, Step, StepRecord, Wait};
+
+use super::StepValue;
+use super::branch::Path;
+use super::failure::{STEP_LIMIT, misuse, suspension};
+use super::journal::{Found, Journal, Outcome, step_type};
+use crate::worker::delivery::{Completion, Failure, Then};
+
+/// The limit of one suspension. The next delivery starts the rest.
+const MAX_WAITS: usize = 1_000;
+
+/// A logical time, which advances when a call or a branch begins and when a call ends. It also identifies them.
+pub(super) type Tick = u64;
+
+/// How a lease ends if the handler's outcome is a suspension.
+pub(in crate::worker) enum Pause {
+    Snooze(Duration),
+    Wait(Vec<Wait>),
+    Continue(Box<ContinuePackageRequest>),
+}
+
+/// What the driver does next.
+pub(super) enum Next {
+    /// Polls the handler, because a call was woken.
+    Poll,
+    /// Lets other tasks run, and then polls the handler.
+    Yield,
+    /// Commits the records, and asks again only after [`Scheduler::committed`].
+    Commit(Vec<StepRecord>),
+    /// Waits until the handler is woken.
+    Idle,
+}
+
+enum State {
+    Blocked(Found),
+    Running,
+    Resumed,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Polled {
+    At(Tick),
+    /// Not since it was probed.
+    NoLonger,
+    /// By another task, which a probe cannot wait for.
+    Elsewhere,
+}
+
+struct Call {
+    /// Several for `call_all`, and otherwise one. A function's step has the target `resume`.
+    waits: Vec<Wait>,
+    path: Path,
+    /// It repeats a step that has just failed, which handles no other failure.
+    is_repeat: bool,
+    state: State,
+    polled: Polled,
+    waker: Waker,
+}
+
+impl Call {
+    /// Returns true if the handler may have stopped polling the call, and must be polled to find out.
+    fn probe(&mut self, now: Tick) -> bool {
+        let is_stale = matches!(self.polled, Polled::At(tick) if tick < now);
+        if is_stale {
+            self.polled = Polled::NoLonger;
+            self.waker.wake_by_ref();
+        }
+        is_stale
+    }
+
+    fn enter(&mut self, state: State) {
+        self.state = state;
+        self.waker.wake_by_ref();
+    }
+
+    /// `None` unless the handler is blocked on the call.
+    fn found(&self) -> Option<Found> {
+        match self.state {
+            State::Blocked(found) if self.polled != Polled::NoLonger => Some(found),
+            _ => None,
+        }
+    }
+
+    fn prevents_suspension(&self) -> bool {
+        !matches!(self.state, State::Blocked(_)) && self.polled != Polled::NoLonger
+    }
+}
+
+/// A failure that the handler has received, and may still pass on.
+struct Unhandled {
+    path: Path,
+    since: Tick,
+    is_function: bool,
+}
+
+/// An `Err` from any method means that the handler must stop.
+#[derive(Default)]
+pub(super) struct Scheduler {
+    journal: Journal,
+    now: Tick,
+    calls: BTreeMap<Tick, Call>,
+    unhandled: BTreeMap<String, Unhandled>,
+    /// The calls up to this time have been compared with `unhandled`.
+    compared_at: Tick,
+    yielded_at: Tick,
+    /// Once it is set, every call returns a suspension.
+    pause: Option<Pause>,
+    /// Replaces the handler's result, and also a suspension.
+    stopped: Option<Failure>,
+}
+
+impl Scheduler {
+    pub fn new(steps: &[Step]) -> Self {
+        Self { journal: Journal::new(steps), ..Self::default() }
+    }
+
+    pub fn tick(&mut self) -> Tick {
+        self.now += 1;
+        self.now
+    }
+
+    pub fn step(&self, name: &str) -> Option<&Step> {
+        self.journal.step(name)
+    }
+
+    pub fn wake_all(&self) {
+        self.calls.values().for_each(|call| call.waker.wake_by_ref());
+    }
+
+    pub fn stop(&mut self, failure: Failure) -> Failure {
+        self.wake_all();
+        self.stopped.get_or_insert(failure).clone()
+    }
+
+    fn pause(&mut self, pause: Pause) {
+        self.wake_all();
+        self.pause.get_or_insert(pause);
+    }
+
+    pub fn continue_as(&mut self, StepValue { bytes: payload, content_type }: StepValue) {
+        let read_signals = self.journal.read_signals.iter().cloned().collect();
+        self.pause(Pause::Continue(Box::new(ContinuePackageRequest {
+            held: None,
+            payload,
+            content_type,
+            read_signals,
+        })));
+    }
+
+    fn check_active(&self) -> Result<(), Failure> {
+        self.stopped.clone().or_else(|| self.pause.as_ref().map(|_| suspension())).map_or(Ok(()), Err)
+    }
+
+    /// Adds a blocked call.
+    pub fn begin(&mut self, waits: Vec<Wait>, path: Path) -> Result<Tick, Failure> {
+        self.check_active()?;
+        let mut is_repeat = false;
+        for wait in &waits {
+            self.journal.claim(wait).map_err(|problem| self.stop(problem))?;
+            if self.unhandled.remove(&wait.name).is_some() {
+                self.journal.forget_failure(&wait.name);
+                is_repeat = true;
+            }
+        }
+        let (id, state) = (self.tick(), State::Blocked(self.journal.find(&waits)));
+        let (polled, waker) = (Polled::NoLonger, Waker::noop().clone());
+        self.calls.insert(id, Call { waits, path, is_repeat, state, polled, waker });
+        Ok(id)
+    }
+
+    pub fn polled(&mut self, id: Tick, waker: &Waker, by_handler: bool) {
+        if let Some(call) = self.calls.get_mut(&id) {
+            call.polled = if by_handler { Polled::At(self.now) } else { Polled::Elsewhere };
+            call.waker.clone_from(waker);
+        }
+    }
+
+    /// Ready once the call is no longer blocked, with true if its function must run.
+    pub fn poll_unblocked(&self, id: Tick) -> Poll<Result<bool, Failure>> {
+        self.check_active()?;
+        match self.calls.get(&id).map(|call| &call.state) {
+            Some(State::Blocked(_)) => Poll::Pending,
+            state => Poll::Ready(Ok(matches!(state, Some(State::Running)))),
+        }
+    }
+
+    /// Blocks a call again after its function has returned.
+    pub fn returned(&mut self, id: Tick, outcome: &Outcome, attempts: u32, backoff: Option<Duration>) {
+        if let Some(call) = self.calls.get_mut(&id).filter(|_| self.stopped.is_none()) {
+            self.journal.record(&call.waits[0].name, outcome, attempts, backoff);
+            call.state = State::Blocked(self.journal.find(&call.waits));
+        }
+    }
+
+    /// Ends a resumed call, and returns the outcome of each of its steps.
+    pub fn take(&mut self, id: Tick) -> Result<Vec<Outcome>, Failure> {
+        let Call { waits, path, .. } = self.calls.remove(&id).ok_or_else(Failure::release)?;
+        let (since, mut outcomes) = (self.tick(), Vec::new());
+        for wait in waits {
+            let outcome = self.journal.read(&wait).expect("a resumed call has an outcome");
+            if let Err(failure) = &outcome {
+                let is_function = step_type(&wait) == Type::Run;
+                if is_function {
+                    self.journal.release(&wait.name);
+                } else if failure.code == STEP_LIMIT {
+                    return Err(self.stop(failure.clone()));
+                }
+                if !is_function || self.journal.has_open_failure(&wait.name) {
+                    self.unhandled.insert(wait.name, Unhandled { path: path.clone(), since, is_function });
+                }
+            }
+            outcomes.push(outcome);
+        }
+        Ok(outcomes)
+    }
+
+    /// Ends a call whose future was dropped. A function that was running has failed.
+    pub fn abandon(&mut self, id: Tick) {
+        let Some(call) = self.calls.remove(&id).filter(|_| self.pause.is_none()) else { return };
+        let since = self.tick();
+        for Wait { name, .. } in call.waits {
+            self.journal.release(&name);
+            if matches!(call.state, State::Running) || self.journal.has_open_failure(&name) {
+                self.unhandled.insert(name, Unhandled { path: call.path.clone(), since, is_function: true });
+            }
+        }
+    }
+
+    /// Takes one decision. The handler must be unable to continue, and no commit may be in flight.
+    pub fn next(&mut self) -> Next {
+        if let Some(records) = self.take_awaited() {
+            return Next::Commit(records);
+        }
+        if self.check_active().is_err() {
+            return Next::Idle;
+        }
+        self.mark_handled();
+        let blocked = self.calls.iter_mut().filter_map(|(id, call)| Some((call.found()?, *id, call)));
+        let Some((found, id, call)) = blocked.min_by_key(|(found, ..)| *found) else { return Next::Idle };
+        match found {
+            Found::Runnable => self.start(),
+            Found::Nothing => self.suspend(),
+            _ if call.probe(self.now) => Next::Poll,
+            Found::Unordered(_) => self.observe(id),
+            Found::Ordered(_) => {
+                call.enter(State::Resumed);
+                Next::Poll
+            }
+        }
+    }
+
+    pub fn take_awaited(&mut self) -> Option<Vec<StepRecord>> {
+        self.journal.take_awaited()
+    }
+
+    /// `result` is true if the package has a pending graceful cancellation.
+    pub fn committed(&mut self, result: Result<bool, Failure>) {
+        match result {
+            Ok(false) => {}
+            Ok(true) => {
+                self.journal.cancelling = true;
+                self.refresh();
+            }
+            Err(failure) => {
+                // Later orders must not be committed without these.
+                self.take_awaited();
+                self.stop(failure);
+            }
+        }
+    }
+
+    fn refresh(&mut self) {
+        for call in self.calls.values_mut() {
+            if let State::Blocked(found) = &mut call.state {
+                *found = self.journal.find(&call.waits);
+            }
+        }
+    }
+
+    fn mark_handled(&mut self) {
+        let compared_at = std::mem::replace(&mut self.compared_at, self.now);
+        self.unhandled.retain(|name, failure| {
+            let mut later = self.calls.range(failure.since.max(compared_at) + 1..);
+            let is_handled = later.any(|(_, call)| !call.is_repeat && call.path.follows(&failure.path, failure.since));
+            if is_handled {
+                self.journal.mark_handled(name);
+            }
+            !is_handled
+        });
+    }
+
+    fn probe_all(&mut self, wanted: impl Fn(&Call) -> bool) -> bool {
+        self.calls.values_mut().filter(|call| wanted(call)).fold(false, |any, call| call.probe(self.now) | any)
+    }
+
+    fn start(&mut self) -> Next {
+        let is_runnable = |call: &Call| call.found() == Some(Found::Runnable);
+        if self.probe_all(is_runnable) {
+            return Next::Poll;
+        }
+        if let Some(records) = self.journal.take_decisions() {
+            return Next::Commit(records);
+        }
+        self.calls.values_mut().filter(|call| is_runnable(call)).for_each(|call| call.enter(State::Running));
+        Next::Poll
+    }
+
+    fn observe(&mut self, id: Tick) -> Next {
+        let is_alone = self.calls.len() == 1;
+        let call = self.calls.get_mut(&id).expect("the call is blocked");
+        if let [wait] = call.waits.as_slice()
+            && let Some(message) = self.journal.unread_message(wait)
+        {
+            if let Some(records) = self.journal.take_decisions() {
+                return Next::Commit(records);
+            }
+            self.journal.take_message(&wait.name, message);
+            self.refresh();
+            return self.next();
+        }
+        if !is_alone || self.journal.has_failed_wait(&call.waits) {
+            self.journal.observe(&call.waits);
+        }
+        call.enter(State::Resumed);
+        Next::Poll
+    }
+
+    fn suspend(&mut self) -> Next {
+        if self.probe_all(|_| true) {
+            return Next::Poll;
+        }
+        if self.calls.values().any(Call::prevents_suspension) {
+            return Next::Idle;
+        }
+        // A task that the handler has spawned may be about to make a call.
+        if std::mem::replace(&mut self.yielded_at, self.now) != self.now {
+            return Next::Yield;
+        }
+        if let Some(records) = self.journal.take_decisions() {
+            return Next::Commit(records);
+        }
+        let waiting = self.calls.values().filter(|call| matches!(call.state, State::Blocked(Found::Nothing)));
+        let mut waits = Vec::new();
+        for (call, number) in waiting.zip(1..) {
+            let group = if call.waits.len() > 1 { number } else { 0 };
+            let unfinished = call.waits.iter().filter(|wait| !self.journal.has_outcome(wait));
+            waits.extend(unfinished.map(|wait| Wait { group, ..wait.clone() }));
+        }
+        waits.sort_by_key(|wait| step_type(wait) == Type::Call);
+        waits.truncate(MAX_WAITS);
+        self.pause(Pause::Wait(waits));
+        Next::Poll
+    }
+
+    /// Stops the calls of a delivery that outlives its handler, and returns the state until now.
+    pub fn close(&mut self) -> Self {
+        self.wake_all();
+        std::mem::replace(self, Self { stopped: Some(Failure::release()), ..Self::default() })
+    }
+
+    /// Returns the outcome that counts instead of the handler's `result`.
+    pub fn finish(self, result: Result<Completion, Failure>) -> (Result<Completion, Failure>, Option<Pause>) {
+        let has_failed_function = self.unhandled.values().any(|failure| failure.is_function);
+        let result = match (self.stopped, self.pause, result) {
+            (Some(failure), ..) => Err(failure),
+            // A joined wait may depend on the step that failed, and would then never finish.
+            (_, Some(Pause::Wait(_)), Err(failure)) if failure.is_error() && has_failed_function => Err(failure),
+            (_, Some(Pause::Continue(_)), Ok(completion)) if !completion.children.is_empty() => {
+                Err(misuse("`continue_as` cannot be combined with the children of a completion".into()))
+            }
+            (_, Some(pause), _) => return (Err(suspension()), Some(pause)),
+            // Another attempt would only replay it.
+            (_, None, Err(failure))
+                if failure.then == Then::Retry(None)
+                    && failure.origin.as_ref().is_some_and(|origin| self.journal.is_final_failure(&origin.step)) =>
+            {
+                Err(Failure { then: Then::Die, ..failure })
+            }
+            (_, None, result) => result,
+        };
+        (result, None)
+    }
+}

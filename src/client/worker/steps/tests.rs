@@ -1,0 +1,163 @@
+//! Concurrent handlers, without a server. A final sleep makes each of them replay.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use tokio::time::{sleep, timeout};
+use wharf_base::proto::v1::step::Status;
+
+use super::testing::{HandlerTest, Outcome};
+use crate::{Delivery, Failure, NewPackage};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn test() -> HandlerTest {
+    HandlerTest::new("")
+}
+
+/// A step that returns its name after this many seconds on Tokio's paused clock.
+async fn slow(job: &Delivery, name: &str, seconds: u64) -> Result<String, Failure> {
+    job.step(name, || sleep(Duration::from_secs(seconds)).map(|()| Ok(name.to_owned()))).await
+}
+
+async fn failing(job: &Delivery, name: &str) -> Result<String, Failure> {
+    job.step(name, || async { Err(Failure::new("down")) }).await
+}
+
+async fn replay(job: &Delivery, result: String) -> Result<String, Failure> {
+    job.sleep("replay", HOUR).await.map(|()| result)
+}
+
+fn text(outcome: &Outcome) -> &str {
+    outcome.result.as_ref().map_or_else(Failure::message, |done| str::from_utf8(&done.result).unwrap())
+}
+
+fn status(outcome: &Outcome, name: &str) -> Status {
+    outcome.steps.iter().find(|step| step.name == name).map_or(Status::Unspecified, |step| step.status())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_has_the_same_winner_after_the_loser_has_finished() {
+    let handler = async |job: Delivery| {
+        let mut sea = pin!(slow(&job, "sea", 2));
+        let winner = tokio::select! { biased; sea = &mut sea => sea?, air = slow(&job, "air", 1) => air? };
+        replay(&job, winner + &sea.await?).await
+    };
+    assert_eq!(text(&test().run(handler).await), "airsea");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_over_unordered_steps_can_run_steps_and_wait() {
+    let names: Vec<_> = (0..200).map(|number| (number.to_string(), number)).collect();
+    let handler = async |job: Delivery| {
+        let mut steps: FuturesUnordered<_> = names.iter().rev().map(|(name, time)| slow(&job, name, *time)).collect();
+        let mut seen = String::new();
+        while let Some(name) = steps.next().await.transpose()? {
+            if name == "100" {
+                slow(&job, "halfway", 0).await?;
+                job.sleep("rest", HOUR).await?;
+            }
+            seen += &name;
+        }
+        replay(&job, seen).await
+    };
+    assert_eq!(text(&test().run(handler).await), names.iter().map(|(name, _)| &**name).collect::<String>());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_branch_continues_while_another_waits() {
+    let handler = async |job: Delivery| {
+        let remind = async { job.sleep("nap", HOUR).await.and(slow(&job, "remind", 1).await) };
+        tokio::try_join!(job.wait_signal("approved", None), remind).map(drop)
+    };
+    let outcome = test().run(handler).await;
+    assert_eq!(status(&outcome, "remind"), Status::Completed);
+    assert_eq!(outcome.waiting, ["approved"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loser_takes_no_message_even_if_it_is_not_dropped() {
+    let handler = async |job: Delivery| {
+        let mut loser = pin!(job.receive("loser", "bid", None));
+        tokio::select! { bid = &mut loser => bid?, open = job.wait_signal("open", None) => open? };
+        let bid = job.receive("next", "bid", None).await?.decode()?;
+        replay(&job, bid).await
+    };
+    let outcome = test().signal("open", "").message("bid", "1").message("bid", "2").run(handler).await;
+    assert_eq!((text(&outcome), status(&outcome, "loser")), ("1", Status::Unspecified));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_is_handled_after_a_join_but_not_by_another_branch() {
+    for (compensates, expected) in [(false, Status::Pending), (true, Status::Failed)] {
+        let handler = async |job: Delivery| {
+            let other = async { slow(&job, "render", 1).await.and(slow(&job, "mail", 1).await) };
+            let (shipped, _) = tokio::join!(failing(&job, "ship"), job.branch(other));
+            if compensates {
+                job.branch(slow(&job, "refund", 1)).await?;
+            }
+            shipped
+        };
+        let outcome = test().run(handler).await;
+        assert_eq!((text(&outcome), status(&outcome, "ship")), ("down", expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_a_local_timer_ended_does_not_run_after_its_compensation() {
+    let handler = async |job: Delivery| {
+        let shipped = timeout(HOUR, slow(&job, "ship", if job.redeliveries == 0 { 7_200 } else { 0 })).await;
+        let Ok(Ok(shipped)) = shipped else { return replay(&job, slow(&job, "refund", 1).await?).await };
+        Ok(shipped)
+    };
+    assert_eq!(text(&test().run(handler).await), "refund");
+}
+
+#[tokio::test(start_paused = true)]
+async fn spawned_tasks_run_their_steps_before_a_suspension() {
+    let handler = async |job: Delivery| {
+        let job = Arc::new(job);
+        let shared = job.clone();
+        let ask = tokio::spawn(async move { slow(&shared, "draft", 1).await.and(slow(&shared, "send", 1).await) });
+        job.wait_signal("answer", None).await?;
+        ask.await?
+    };
+    assert_eq!(status(&test().run(handler).await, "send"), Status::Completed);
+    assert_eq!(text(&test().signal("answer", "").run(handler).await), "send");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn blocking_code_makes_calls_with_block_on() {
+    let handler = async |job: Delivery| {
+        let calls = async { tokio::try_join!(job.sleep("nap", HOUR), slow(&job, "blocking", 0)) };
+        let ((), name) = tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(calls))?;
+        replay(&job, name).await
+    };
+    assert_eq!(text(&test().run(handler).await), "blocking");
+}
+
+#[tokio::test]
+async fn call_all_waits_for_more_children_than_one_suspension_holds() {
+    let handler = async |job: Delivery| {
+        let outcomes = job.call_all_settled("part", vec![NewPackage::new("parts", ""); 1_001]).await?;
+        replay(&job, outcomes.into_iter().filter_map(|part| Some(part.err()?.child_code().to_owned())).collect()).await
+    };
+    let test = (0..1_000).fold(test(), |test, index| test.call(&format!("part/{index}"), ""));
+    assert_eq!(test.clone().run(handler).await.waiting, ["part/1000"]);
+    assert_eq!(text(&test.failed_call("part/1000", Failure::new("").with_code("E7")).run(handler).await), "E7");
+}
+
+#[tokio::test]
+async fn a_test_gives_outcomes_skips_timers_and_cancels() {
+    let handler = async |job: Delivery| {
+        let given = failing(&job, "given").await? + failing(&job, "failed").await.unwrap_err().message();
+        let timed_out = job.receive("late", "bid", Some(HOUR)).await.is_err_and(|failure| failure.is_message_timeout());
+        let cancelled = job.wait_signal("never", None).await.is_err_and(|failure| failure.is_cancelled());
+        job.continue_as::<()>(format!("{given} {timed_out} {cancelled}")).await
+    };
+    let test = test().step("given", r#""a""#).failed_step("failed", Failure::new("b")).cancel_at("never");
+    assert_eq!(test.run(handler).await.continued_as.unwrap(), "ab true true");
+}
