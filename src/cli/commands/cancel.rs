@@ -1,11 +1,13 @@
 //! `wharf cancel`: cancels unfinished packages, by id or by filter.
 
+use std::time::Duration;
+
 use clap::Args;
 use wharf_client::selection::Action;
-use wharf_client::{Client, State};
+use wharf_client::{Client, Error, Package, State};
 
 use crate::exit::{self, Exit, Failure, usage};
-use crate::input::args::Output;
+use crate::input::args::{self, Output};
 use crate::input::consent::{self, Consent};
 use crate::input::filter::FilterFlags;
 use crate::output::{self, rows};
@@ -20,6 +22,7 @@ prints the number of packages.
 Examples:
   wharf cancel jobs 0190a… --reason 'ordered twice'
   wharf cancel jobs 0190a… 0190b… --dry-run
+  wharf cancel orders order-7 --graceful --deadline 5m
   wharf cancel jobs --kind mail --since 10m")]
 pub struct Cancel {
     /// Package ids.
@@ -31,6 +34,12 @@ pub struct Cancel {
     /// Reason to record with the package.
     #[arg(long, default_value = "", hide_default_value = true)]
     reason: String,
+    /// Let a handler with durable steps clean up first. Needs ids, and does not wait for the clean-up.
+    #[arg(long, conflicts_with_all = ["if_revision", "all"])]
+    graceful: bool,
+    /// With --graceful: cancel by force after this long [default: 10m]
+    #[arg(long, requires = "graceful", value_name = "DURATION", value_parser = args::duration)]
+    deadline: Option<Duration>,
     /// Fail unless the package is at this revision.
     #[arg(long, value_name = "REVISION")]
     if_revision: Option<u64>,
@@ -44,10 +53,15 @@ pub struct Cancel {
 
 impl Cancel {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
-        let Self { ids, all, reason, if_revision, consent, output, filter } = self;
+        let Self { ids, all, reason, graceful, deadline, if_revision, consent, output, filter } = self;
         let mut filter = filter.build()?;
         if !ids.is_empty() && filter == of_queue(&filter.queue) {
-            return ById { queue: filter.queue, ids, reason, if_revision, consent, output }.run(client).await;
+            return ById { queue: filter.queue, ids, reason, graceful, deadline, if_revision, consent, output }
+                .run(client)
+                .await;
+        }
+        if graceful {
+            return Err(usage("--graceful needs an ID and no filters").next("wharf cancel --help").into());
         }
         filter.ids.extend(ids);
         if !all && !is_narrowed(&filter) {
@@ -65,6 +79,8 @@ struct ById {
     queue: String,
     ids: Vec<String>,
     reason: String,
+    graceful: bool,
+    deadline: Option<Duration>,
     if_revision: Option<u64>,
     consent: Consent,
     output: Output,
@@ -76,9 +92,20 @@ impl ById {
             return self.show(client).await;
         }
         let [id] = self.ids.as_slice() else { return self.many(client).await };
-        let package = client.cancel_package(&self.queue, id, &self.reason, self.if_revision).await?;
+        let package = self.cancel(client, id).await?;
         output::one(self.output.output, &rows::Package::from(package))?;
         Ok(Exit::Ok)
+    }
+
+    async fn cancel(&self, client: &Client, id: &str) -> Result<Package, Error> {
+        if !self.graceful {
+            return client.cancel_package(&self.queue, id, &self.reason, self.if_revision).await;
+        }
+        let package = client.cancel_gracefully(&self.queue, id, &self.reason, self.deadline).await?;
+        if package.state() != State::Cancelled {
+            output::note(format_args!("{}/{id} will be cancelled once its handler has cleaned up", self.queue));
+        }
+        Ok(package)
     }
 
     /// For `--dry-run`: prints the packages that would be cancelled.
@@ -106,7 +133,7 @@ impl ById {
         let mut cancelled = Vec::new();
         let mut refused = None;
         for id in &self.ids {
-            match client.cancel_package(&self.queue, id, &self.reason, self.if_revision).await {
+            match self.cancel(client, id).await {
                 Ok(package) => cancelled.push(rows::Package::from(package)),
                 Err(error) => {
                     output::note(format_args!("{id}: {error}"));

@@ -5,10 +5,10 @@ use wharf_client::selection::{Action, Condition, Filter, PackageFilter};
 use wharf_client::{self as client, Client, Package, State};
 
 use crate::exit::{Exit, Failure, usage};
-use crate::input::args::Output;
+use crate::input::args::{self, Output};
 use crate::input::consent::Consent;
 use crate::input::filter::FilterFlags;
-use crate::output::{self, rows};
+use crate::output::{self, Format, rows};
 use crate::tools::selection::{change, follow, is_narrowed, is_unsupported, of_queue};
 
 /// Make dead packages READY again and reset their attempts, or end a backoff with --now.
@@ -19,6 +19,7 @@ confirmation unless you pass --yes, and prints the number of packages.
 
 Examples:
   wharf retry jobs 0190a…
+  wharf retry orders order-7 --from-step quote
   wharf retry --origin jobs --error 'HTTP 503' --failed-since 2h
   wharf retry jobs --now                       every package that is in a backoff
   wharf retry jobs --now --state scheduled     also the delayed and snoozed ones")]
@@ -32,6 +33,9 @@ pub struct Retry {
     /// Retry every dead package. Required without ids, filters or --now.
     #[arg(long)]
     all: bool,
+    /// Forget this durable step and the later ones, so that they run again with new idempotency keys. Needs one ID.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["now", "all", "if_revision", "dry_run"], value_parser = args::key)]
+    from_step: Option<String>,
     /// Fail unless the package is at this revision.
     #[arg(long, value_name = "REVISION", conflicts_with = "dry_run")]
     if_revision: Option<u64>,
@@ -50,12 +54,18 @@ impl Retry {
             && filter == of_queue(&filter.queue)
             && !self.consent.dry_run
         {
+            if let Some(step) = &self.from_step {
+                return from_step(client, &filter.queue, id, step, self.output.output).await;
+            }
             let package = match self.now {
                 true => run_now(client, &filter.queue, id).await?,
                 false => retry(client, &filter.queue, id, self.if_revision).await?,
             };
             output::one(self.output.output, &rows::Package::from(package))?;
             return Ok(Exit::Ok);
+        }
+        if self.from_step.is_some() {
+            return Err(usage("--from-step needs one ID and no filters").next("wharf retry --help").into());
         }
         filter.ids.extend(self.ids);
         if !self.now && !filter.ids.is_empty() && !filter.queue.is_empty() && filter.origin_queue.is_empty() {
@@ -73,6 +83,15 @@ impl Retry {
         change(client, &filter, if self.now { Action::RunNow } else { Action::Retry }, self.consent, self.output.output)
             .await
     }
+}
+
+async fn from_step(client: &Client, queue: &str, id: &str, step: &str, format: Format) -> anyhow::Result<Exit> {
+    let forgotten = client.retry_from_step(queue, id, step).await?;
+    match format {
+        Format::Table => output::note(format_args!("{queue}/{id} runs again from step {step} ({forgotten} forgotten)")),
+        _ => output::object(&serde_json::json!({"queue": queue, "id": id, "step": step, "forgotten": forgotten}))?,
+    }
+    Ok(Exit::Ok)
 }
 
 /// A dead letter that died again can run in either queue. `wharf retry QUEUE ID` keeps it there, but a filter sends it back.

@@ -1,16 +1,54 @@
-//! `wharf signal` and `wharf steps`: send a signal to a package, and list its durable steps.
+//! `wharf signal`, `send`, `wake` and `steps`: act on a package with durable steps, and list them.
 
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use clap::Args;
 use serde::Serialize;
 use wharf_base::proto::v1;
-use wharf_client::Client;
+use wharf_client::{Client, NewMessage};
 
 use crate::exit::{Exit, Failure};
 use crate::input::args::{self, Output};
 use crate::input::resource::PackageId;
 use crate::output::{self, Format, Row, rows};
+use crate::tools::submits;
+
+/// The value of a signal or a message.
+#[derive(Args, Debug)]
+struct Value {
+    /// Value for the handler [default: empty]
+    #[arg(allow_negative_numbers = true)]
+    value: Option<String>,
+    /// Read the value from this file, or - for standard input.
+    #[arg(long, value_name = "FILE", conflicts_with = "value")]
+    file: Option<PathBuf>,
+    /// Send the value as JSON, which the handler receives decoded.
+    #[arg(long)]
+    json: bool,
+    /// Content type of the value [default: text/plain, or application/octet-stream if it is not UTF-8]
+    #[arg(long, value_name = "TYPE", conflicts_with = "json", value_parser = args::key)]
+    content_type: Option<String>,
+}
+
+impl Value {
+    /// Returns the value and its content type.
+    fn read(self) -> anyhow::Result<(Vec<u8>, String)> {
+        const JSON: &str = "application/json";
+        let value = match self.file {
+            Some(file) => args::read_payload(&file)?,
+            None => self.value.unwrap_or_default().into_bytes(),
+        };
+        let default = if str::from_utf8(&value).is_ok() { "text/plain" } else { "application/octet-stream" };
+        let content_type = if self.json { JSON } else { self.content_type.as_deref().unwrap_or(default) };
+        if content_type == JSON
+            && let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(&value)
+        {
+            return Err(Failure::new(Exit::Usage, format!("the value is not valid JSON: {error}")).into());
+        }
+        Ok((value, content_type.to_owned()))
+    }
+}
 
 /// Send a signal to a package, which wakes a handler that waits for it.
 #[derive(Args, Debug)]
@@ -27,38 +65,17 @@ pub struct Signal {
     /// Name of the signal.
     #[arg(value_parser = args::key)]
     name: String,
-    /// Value for the handler [default: empty]
-    #[arg(allow_negative_numbers = true)]
-    value: Option<String>,
-    /// Read the value from this file, or - for standard input.
-    #[arg(long, value_name = "FILE", conflicts_with = "value")]
-    file: Option<PathBuf>,
-    /// Send the value as JSON, which the handler receives decoded.
-    #[arg(long)]
-    json: bool,
-    /// Content type of the value [default: text/plain, or application/octet-stream if it is not UTF-8]
-    #[arg(long, value_name = "TYPE", conflicts_with = "json", value_parser = args::key)]
-    content_type: Option<String>,
+    #[command(flatten)]
+    value: Value,
     #[command(flatten)]
     output: Output,
 }
 
 impl Signal {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
-        const JSON: &str = "application/json";
         let (PackageId { queue, id }, name) = (self.named, self.name);
-        let value = match self.file {
-            Some(file) => args::read_payload(&file)?,
-            None => self.value.unwrap_or_default().into_bytes(),
-        };
-        let default = if str::from_utf8(&value).is_ok() { "text/plain" } else { "application/octet-stream" };
-        let content_type = if self.json { JSON } else { self.content_type.as_deref().unwrap_or(default) };
-        if content_type == JSON
-            && let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(&value)
-        {
-            return Err(Failure::new(Exit::Usage, format!("the value is not valid JSON: {error}")).into());
-        }
-        let duplicate = client.signal(&queue, &id, &name, value, content_type).await?;
+        let (value, content_type) = self.value.read()?;
+        let duplicate = client.signal(&queue, &id, &name, value, &content_type).await?;
         match self.output.output {
             Format::Table if duplicate => {
                 output::note(format_args!("duplicate: {queue}/{id} already has the signal {name}"))
@@ -70,7 +87,81 @@ impl Signal {
     }
 }
 
-/// List the durable steps and signals of a package, oldest first.
+/// Append a message to a package's mailbox, from which its handler receives it once.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Unlike a signal, a name can be sent many times. The handler receives the messages of a name in order.
+To submit the package if it is absent, use `wharf submit --message`.
+
+Examples:
+  wharf send carts cart-7 add socks
+  wharf send carts cart-7 add --json '{\"item\": \"socks\"}' --key click-1")]
+pub struct SendMessage {
+    #[command(flatten)]
+    named: PackageId,
+    /// Name of the message.
+    #[arg(value_parser = args::key)]
+    name: String,
+    #[command(flatten)]
+    value: Value,
+    /// Idempotency key: a repeat with the same key adds no message [default: a new UUID]
+    #[arg(long, value_parser = args::key)]
+    key: Option<String>,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl SendMessage {
+    pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        let (PackageId { queue, id }, name) = (self.named, self.name);
+        let (value, content_type) = self.value.read()?;
+        let key = self.key.clone().unwrap_or_else(|| client.mint_id());
+        let message = NewMessage::new(&name, value).with_content_type(content_type).with_key(&key);
+        let sent = client.send(&queue, &id, message).await;
+        let sent = sent
+            .map_err(|error| submits::explain_send(error, &queue, &id, &format!("--key {}", output::quoted(&key))))?;
+        // Only a retry of this command can have used the generated key.
+        let duplicate = sent.duplicate && self.key.is_some();
+        match self.output.output {
+            Format::Table if duplicate => {
+                output::note(format_args!("duplicate: {queue}/{id} already has a message with the key {key}"))
+            }
+            Format::Table => output::note(format_args!("message {name} sent to {queue}/{id}")),
+            _ => output::object(&serde_json::json!({"queue": queue, "id": id, "name": name, "duplicate": duplicate}))?,
+        }
+        Ok(Exit::Ok)
+    }
+}
+
+/// End a package's sleep, or the backoff of one of its steps.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  wharf wake orders order-7 cooling-off")]
+pub struct Wake {
+    #[command(flatten)]
+    named: PackageId,
+    /// Name of the step, as `wharf steps` shows it.
+    #[arg(value_parser = args::key)]
+    step: String,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl Wake {
+    pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        let (PackageId { queue, id }, step) = (self.named, self.step);
+        let ended = client.end_sleep(&queue, &id, &step).await?;
+        match self.output.output {
+            Format::Table if ended => output::note(format_args!("ended the wait of step {step} of {queue}/{id}")),
+            Format::Table => output::note(format_args!("step {step} of {queue}/{id} is no longer waiting")),
+            _ => output::object(&serde_json::json!({"queue": queue, "id": id, "step": step, "ended": ended}))?,
+        }
+        Ok(Exit::Ok)
+    }
+}
+
+/// List the durable steps, signals and unread messages of a package, oldest first.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -121,6 +212,14 @@ struct Step {
     child_queue: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     child_id: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    child_code: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    order: Option<NonZeroU32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    attempts: Option<NonZeroU32>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    handled: bool,
 }
 
 impl From<v1::Step> for Step {
@@ -139,6 +238,11 @@ impl From<v1::Step> for Step {
             due_time,
             signal,
             child,
+            order,
+            handled,
+            attempts,
+            child_code,
+            run_id: _,
         } = step;
         let (value, value_base64) = match rows::text_or_base64(&value).transpose() {
             Ok(text) => (text.unwrap_or_default(), String::new()),
@@ -162,6 +266,10 @@ impl From<v1::Step> for Step {
             signal,
             child_queue,
             child_id,
+            child_code,
+            order: NonZeroU32::new(order),
+            attempts: NonZeroU32::new(attempts),
+            handled,
         }
     }
 }
@@ -174,16 +282,19 @@ impl Row for Step {
             let parts = parts.iter().copied().filter(|(_, text)| !text.is_empty());
             parts.flat_map(|(prefix, text)| [prefix, text]).collect::<String>().trim_start().to_owned()
         };
+        let is = |r#type: v1::step::Type| self.r#type == r#type.as_str_name();
+        let attempt = self.attempts.map(|number| format!("attempt {number}:")).unwrap_or_default();
         let target = join(&[
-            ("signal ", &self.signal),
+            (if is(v1::step::Type::Receive) { "message " } else { "signal " }, &self.signal),
             ("", &self.child_queue),
             ("/", &self.child_id),
             (" until ", &self.due_time),
         ]);
         // The value of a failed step is what its SDK needs to raise the error again.
-        let outcome = match self.status == v1::step::Status::Completed.as_str_name() {
+        let is_completed = self.status == v1::step::Status::Completed.as_str_name();
+        let outcome = match is(v1::step::Type::Message) || (is_completed && !is(v1::step::Type::Cancellation)) {
             true => join(&[("", &self.value), ("base64:", &self.value_base64)]),
-            false => join(&[("", &self.error_code), (" ", &self.error)]),
+            false => join(&[("", &attempt), (" ", &self.error_code), (" ", &self.child_code), (" ", &self.error)]),
         };
         vec![
             self.name.clone(),

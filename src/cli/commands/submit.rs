@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use wharf_base::input::{self, Line, Lines};
 use wharf_base::types::limits;
-use wharf_client::{self as client, Client, Ticket};
+use wharf_client::{self as client, Client, NewMessage, NewPackage, Ticket};
 
 use crate::exit::{self, Exit, Failure};
 use crate::input::args::{self, Output};
@@ -44,6 +44,7 @@ Examples:
   wharf submit jobs hello --group tenant-7          in order with the tenant's other packages
   wharf submit index 7 --unique-key doc-7 --debounce 5s
   wharf submit merge x --after part-1 --after parts=part-2
+  wharf submit carts {} --id cart-7 --message add=socks
   seq 100000 | wharf submit jobs --lines
   wharf submit jobs --lines --file rows.txt --id-prefix import-7
 
@@ -74,6 +75,13 @@ pub struct Submit {
     id_prefix: Option<String>,
     #[command(flatten)]
     content: Content,
+    /// Send this text message to the package that has the id or the unique key. If there is none, submit the package
+    /// with the message, atomically.
+    #[arg(long, value_name = "NAME[=VALUE]", conflicts_with_all = ["lines", "debounce"], value_parser = message)]
+    message: Option<NewMessage>,
+    /// With --message: a repeat with the same key adds no message [default: a new UUID]
+    #[arg(long, requires = "message", value_name = "KEY", value_parser = args::key)]
+    message_key: Option<String>,
     /// Wait for the package to finish and print its result.
     #[arg(long, conflicts_with = "lines")]
     wait: bool,
@@ -82,6 +90,11 @@ pub struct Submit {
     within: Duration,
     #[command(flatten)]
     output: Output,
+}
+
+fn message(text: &str) -> Result<NewMessage, String> {
+    let (name, value) = text.split_once('=').unwrap_or((text, ""));
+    Ok(NewMessage::new(args::key(name)?, value.to_owned()).with_content_type("text/plain"))
 }
 
 impl Submit {
@@ -93,6 +106,9 @@ impl Submit {
         // Generating the id here makes retries idempotent, and lets the error name the package if the outcome is unknown.
         let id = self.id.clone().unwrap_or_else(|| client.mint_id());
         let package = self.content.package(&self.queue, id.clone(), payload);
+        if let Some(message) = self.message.clone() {
+            return self.send(client, package, message).await;
+        }
         let payload = package.payload.clone();
         let accepted = client.submit(package).await;
         let mut accepted =
@@ -110,6 +126,26 @@ impl Submit {
         match self.output.output {
             Format::Table => output::line(&accepted.id)?,
             format => output::one(format, &rows::Submitted { state, ..accepted.into() })?,
+        }
+        Ok(Exit::Ok)
+    }
+
+    async fn send(&self, client: &Client, package: NewPackage, message: NewMessage) -> anyhow::Result<Exit> {
+        let key = self.message_key.clone().unwrap_or_else(|| client.mint_id());
+        let id = package.id.clone();
+        let flags = format!("--id {} --message-key {}", output::quoted(&id), output::quoted(&key));
+        let sent = client.submit_with_message(package, message.with_key(&key)).await;
+        let sent = sent.map_err(|error| submits::explain_send(error, &self.queue, &id, &flags))?;
+        let (queue, id, duplicate) = (&self.queue, &sent.id, sent.duplicate && self.message_key.is_some());
+        if duplicate {
+            output::note(format_args!("duplicate: {queue}/{id} already has a message with the key {key}"));
+        }
+        match self.output.output {
+            _ if self.wait => return self.await_result(client, id).await,
+            Format::Table => output::line(id)?,
+            _ => output::object(&serde_json::json!({
+                "queue": queue, "id": id, "duplicate": duplicate, "started": sent.started,
+            }))?,
         }
         Ok(Exit::Ok)
     }

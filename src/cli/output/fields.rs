@@ -16,6 +16,7 @@ const RENAMED: &[(&str, &str, &str)] = &[
     ("time_zone", "tz", "tz"),
     ("names", "alarm", "alarms"),
     ("queues", "to", "queues"),
+    ("step", "from-step", "step"),
     ("worker", "name", "name"),
     ("allowed_kinds", "allow-kind", "allowed_kinds"),
     ("allowed_content_types", "allow-content-type", "allowed_content_types"),

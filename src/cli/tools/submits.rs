@@ -1,4 +1,4 @@
-//! Explains duplicate and failed submits, for `submit`, `call` and `publish`.
+//! Explains duplicate and failed submits, for `submit`, `send`, `call` and `publish`.
 
 use wharf_client::{self as client, Client};
 
@@ -45,4 +45,15 @@ pub fn remedy(error: &client::Error, queue: &str, id: &str) -> Option<String> {
 /// The advice after an unknown outcome.
 pub fn retry_with_id(id: &str) -> String {
     format!("repeat the command with --id {}, which prevents a duplicate", output::quoted(id))
+}
+
+/// Like [`explain`], for a message. After an unknown outcome, it suggests the `flags` that make a repeat safe.
+pub fn explain_send(error: client::Error, queue: &str, id: &str, flags: &str) -> anyhow::Error {
+    let next = match error.reason() {
+        _ if error.is_unknown() => format!("repeat the command with {flags}, which prevents a duplicate"),
+        "MAILBOX_FULL" => output::package_command("explain", queue, id, &[]),
+        "PACKAGE_NOT_FOUND" => return error.into(),
+        _ => return explain(error, queue, id),
+    };
+    Failure::new(exit::of_client(&error), error.to_string()).next(next).into()
 }
