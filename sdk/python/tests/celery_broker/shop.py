@@ -77,3 +77,19 @@ def hold_gil(seconds):
 @app.task(name="crash")
 def crash():
     os._exit(1)
+
+
+@app.task(name="fetch")
+def fetch(number, size):
+    note(f"fetch {number}")
+    return [number, "x" * size]
+
+
+@app.task(name="transform")
+def transform(page):
+    return page
+
+
+@app.task(name="store")
+def store(page):
+    note(f"store {page[0]}")
