@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from google.protobuf.message import DecodeError
 
 from . import _tracing, errors, proto
+from ._api.bulk import rate_delay
 from ._api.messages import fill_package, new_id
 from ._clock import monotonic
 from ._convert import Duration, seconds
@@ -146,6 +147,9 @@ class BaseRelay(ABC):
                         break
             except (errors.Error, self._database_error) as error:
                 problems["the outbox"], pause = error, RETRY_SECONDS
+            if delays := [delay for error in self._blocked.values() if (delay := rate_delay(error))]:
+                unblock_at = min(unblock_at, monotonic() + min(delays))
+                pause = min(pause, unblock_at - monotonic())
             problems.update((f"to queue {queue}", error) for queue, error in self._blocked.items())
             for subject, problem in problems.items():
                 if (subject, type(problem)) not in reported:

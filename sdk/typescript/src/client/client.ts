@@ -91,6 +91,8 @@ export class Client {
    * Submits any number of packages in pipelined batches, reading the input as it goes. The timeout applies to each
    * package. If some fail, the others are still submitted, and a `BatchError` reports every outcome.
    *
+   * The call slows down to a quota's submit rate. A package that would wait for longer than the timeout is rejected.
+   *
    * If a package fails for a retryable reason, such as a full queue, later ones fail too if they share its queue and its
    * group or unique key, or name it in `after`. Repeating the call with the same ids therefore keeps their order.
    *

@@ -14,6 +14,7 @@ import type { Client } from "./client";
 import { QueueCreator } from "./creator";
 import { intercept, type Identified, type SubmitMiddleware } from "./middleware";
 import { Keys, Stopped } from "./order";
+import { canWait, Pace } from "./pace";
 import { Submitted } from "./submitted";
 import { Submitter, type Submission } from "./submitter";
 import type { PublishOptions, SendOptions, SubmitManyOptions, SubmitOptions } from "./types";
@@ -21,7 +22,13 @@ import type { PublishOptions, SendOptions, SubmitManyOptions, SubmitOptions } fr
 /** How long `call` tries to cancel its package after giving up. */
 const CANCEL_TIMEOUT_MS = 2_000;
 
-type Sending = SendOptions & { timeout: number; trace: TraceLabels | undefined; stopped?: Stopped; isDeadline?: boolean };
+type Sending = SendOptions & {
+  timeout: number;
+  trace: TraceLabels | undefined;
+  stopped?: Stopped;
+  pace?: Pace;
+  isDeadline?: boolean;
+};
 type Done = (outcome: Submitted | Error) => void;
 
 export class Producer {
@@ -61,7 +68,7 @@ export class Producer {
       const sending = { ...options, timeout: positive(options.timeout ?? this.timeout, "timeout"), trace };
       const sink = options.atomic
         ? this.#atomicSink(sending)
-        : this.#streamSink({ ...sending, stopped: new Stopped() });
+        : this.#streamSink({ ...sending, stopped: new Stopped(), pace: new Pace() });
       return new Bulk(sink, this.middleware, options).run(packages);
     });
   }
@@ -112,6 +119,7 @@ export class Producer {
       keys: new Keys(pkg.queue, pkg.id, pkg),
       isDeadline: sending.isDeadline,
       stopped: sending.stopped,
+      pace: sending.pace,
       recover: this.#recovery([pkg], sending),
       done: (outcome) => done(outcome instanceof Error ? outcome : new Submitted(this.client, outcome)),
     };
@@ -151,7 +159,9 @@ export class Producer {
       end: (complete) => {
         if (!complete || rows.length === 0) return fail(clientError("the atomic submit was not sent", "ABORTED"));
         const request = { packages: rows.map(({ bytes }) => bytes), atomic: true };
-        const policy = { ...IDEMPOTENT, recover: this.#recovery(rows, sending) };
+        const creates = this.#recovery(rows, sending);
+        const recover = (error: WharfError): boolean => canWait(error, sending.timeout) || creates?.(error) === true;
+        const policy = { ...IDEMPOTENT, recover };
         unary(this.nodes, "PackageService/Submit", request, policy, sending)
           .then(({ results }) => rows.map((_, index) => new Submitted(this.client, required(results[index], "result"))))
           .then(

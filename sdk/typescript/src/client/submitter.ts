@@ -20,6 +20,7 @@ import { Retry, retryMargin } from "../transport/retry";
 import { encodeRequest } from "../transport/unary";
 import { itemError } from "../wire/status";
 import { isRetryable, Stopped, type Keys } from "./order";
+import { canWait, type Pace } from "./pace";
 
 /** Up to 8 MiB, which is also the flow control window of the stream. */
 const MAX_WINDOW = 32;
@@ -40,6 +41,8 @@ export interface Submission {
   readonly keys: Keys;
   /** Shared by the packages of a bulk call, so that a failure also stops those that are added later. */
   readonly stopped?: Stopped;
+  /** Shared by the packages of a bulk call. Without it, a refusal by a submit rate is final. */
+  readonly pace?: Pace;
   /** Returns true to retry after an error that is otherwise final. */
   readonly recover?: (error: WharfError) => boolean;
   /** Called once, unless the submission is withdrawn. */
@@ -61,8 +64,10 @@ export class Submitter {
   readonly #pending = new Map<Submission, Progress>();
   /** In order. Finished submissions are skipped when they reach the front. */
   #unsent: Submission[] = [];
-  /** Submissions that were passed over because a key was busy. They precede `#unsent`. */
+  /** Submissions that were passed over because of a busy key or a submit rate. They precede `#unsent`. */
   #held: Submission[] = [];
+  /** How many of `#held` wait for a submit rate. They do not count against `MAX_HELD`. */
+  #paced = 0;
   readonly #inFlight = new Map<number, { batch: Submission[]; sentAt: number; bytes: number }>();
   /** The keys owned by `#inFlight` and `#held`. Computed only when a package awaits a key. */
   #busy: Set<string> | undefined;
@@ -119,6 +124,17 @@ export class Submitter {
     });
   };
 
+  readonly #resume = (): void => {
+    this.#releaseHeld();
+    this.#flushSoon();
+  };
+
+  #releaseHeld(): void {
+    if (this.#held.length > 0) this.#unsent = this.#held.splice(0).concat(this.#unsent);
+    this.#paced = 0;
+    this.#busy = undefined;
+  }
+
   #idle(): void {
     if (this.#stream && this.#inFlight.size > 0) this.nodes.abandoned(this.#stream.connection);
     this.#closeStream();
@@ -143,6 +159,7 @@ export class Submitter {
         ? encodeRequest("PackageService/Submit", { packages })
         : encodeRequest("PackageService/SubmitStream", { seq, packages });
       this.#inFlight.set(seq, { batch, sentAt: performance.now(), bytes: request.length });
+      for (const { pace } of batch) if (pace) pace.inFlight++;
       call.write(request);
       if (this.#asCall) call.closeSend();
       call.expect(this.#retry.patience);
@@ -159,7 +176,8 @@ export class Submitter {
     const batch = [];
     let bytes = 0;
     let taken = 0;
-    for (; taken < this.#unsent.length && batch.length < MAX_BATCH_ITEMS && this.#held.length < MAX_HELD; taken++) {
+    for (; taken < this.#unsent.length && batch.length < MAX_BATCH_ITEMS; taken++) {
+      if (this.#held.length - this.#paced >= MAX_HELD) break;
       const submission = this.#unsent[taken]!;
       const progress = this.#pending.get(submission);
       if (!progress) continue;
@@ -168,7 +186,9 @@ export class Submitter {
         this.#finish(submission, stopped);
         continue;
       }
-      if (submission.keys.awaited.some((key) => this.#isBusy(key))) {
+      const paced = submission.pace?.isWaiting;
+      if (paced) this.#paced++;
+      if (paced || submission.keys.awaited.some((key) => this.#isBusy(key))) {
         this.#held.push(submission);
         this.#markBusy([submission]);
         continue;
@@ -187,6 +207,7 @@ export class Submitter {
   #isBusy(key: string): boolean {
     if (!this.#busy) {
       this.#busy = new Set();
+      this.#markBusy(this.#held);
       for (const { batch } of this.#inFlight.values()) this.#markBusy(batch);
     }
     return this.#busy.has(key);
@@ -216,8 +237,10 @@ export class Submitter {
   #closeStream(): void {
     this.#stream?.call.cancel();
     this.#stream = this.#busy = this.#refusal = undefined;
+    for (const { batch } of this.#inFlight.values()) for (const { pace } of batch) if (pace) pace.inFlight--;
     this.#inFlight.clear();
     this.#held = [];
+    this.#paced = 0;
     this.#unsent = [...this.#pending.keys()];
     for (const progress of this.#pending.values()) progress.inFlight = false;
   }
@@ -229,8 +252,8 @@ export class Submitter {
     this.#inFlight.delete(seq);
     this.#expectOldest(stream.call);
     this.#window = Math.min(this.#window + 1, MAX_WINDOW);
-    this.#busy = undefined;
-    this.#unsent.unshift(...this.#held.splice(0));
+    this.#releaseHeld();
+    const limited = new Map<Pace, WharfError>();
     let transient: WharfError | undefined;
     for (const [index, submission] of request.batch.entries()) {
       const result = results[index] ?? results[0]; // a rejected request has a single result
@@ -241,9 +264,15 @@ export class Submitter {
       if (progress) progress.inFlight = false;
       if (progress && !error) this.#confirmed = Math.min(this.#confirmed, progress.position);
       if (progress && error?.outcomeUnknown) progress.unknown = true;
-      if (error && (isTransient(error) || submission.recover?.(error))) transient = error;
+      const { pace, timeout } = submission;
+      if (pace) pace.inFlight--;
+      if (pace && !error) pace.refusal = undefined;
+      if (pace && error && canWait(error, timeout)) limited.set(pace, error);
+      else if (error && (isTransient(error) || submission.recover?.(error))) transient = error;
       else this.#finish(submission, error ?? result!);
     }
+    for (const [pace, error] of limited) pace.wait(error, this.#resume);
+    if (limited.size > 0) this.#unsent = [...this.#pending].filter(([, { inFlight }]) => !inFlight).map(([each]) => each);
     this.#failFollowers();
     if (transient) {
       this.#refusedInMs = performance.now() - request.sentAt;
@@ -305,7 +334,7 @@ export class Submitter {
       if (!stopped && progress.waitedMs + margin <= submission.timeout) continue;
       progress.unknown ||= progress.inFlight && this.#stream?.connection.ready === true;
       const message = `the submit was not confirmed within ${submission.timeout} ms`;
-      this.#finish(submission, stopped ?? this.#lastError ?? deadlineError(message, false));
+      this.#finish(submission, stopped ?? this.#lastError ?? submission.pace?.refusal ?? deadlineError(message, false));
     }
     this.#confirmed = Infinity;
     this.#stopped = undefined;

@@ -12,9 +12,19 @@ from .._clock import monotonic
 from .._convert import Duration, seconds
 from .._middleware import submitting
 from .._transport import status
-from .._transport.call import ATTEMPT_SECONDS, POLL_SECONDS, Context, Repeat, Retries, find_node, invoke, serialize
+from .._transport.call import (
+    ATTEMPT_SECONDS,
+    MIN_RETRY_SECONDS,
+    POLL_SECONDS,
+    Context,
+    Repeat,
+    Retries,
+    find_node,
+    invoke,
+    serialize,
+)
 from .._transport.node import BATCH_BYTES, MAX_MESSAGE_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane
-from .._transport.operation import Operation, Signal
+from .._transport.operation import Operation, Signal, sleep
 from .._transport.stream import Stream
 from ..errors import BatchError, DeadlineExceeded, Error, InvalidArgument, UsageError
 from ..types import NewPackage, Receipt
@@ -37,6 +47,8 @@ def submit_many(
     An iterator is consumed lazily, unless the client has middleware. If some packages are rejected, the others are
     still submitted, and `BatchError` reports the outcome and id of each. The timeout limits the time without progress.
 
+    The call slows down to a quota's submit rate. A package that would wait for longer than the timeout is rejected.
+
     An exception of the input or of a payload's encoding is raised once the packages already sent have an outcome. Its
     attribute `wharf_results` lists those outcomes. An invalid option raises `UsageError` if nothing has been sent yet,
     and otherwise counts as a rejection.
@@ -55,6 +67,7 @@ def _submit(
     context: Context, packages: Iterable[NewPackage], atomic: bool, timeout: Duration | None
 ) -> Operation[list[Receipt]]:
     trace = _tracing.current_labels()
+    limit = context.timeout if timeout is None else seconds(timeout)
     if atomic:
         request = proto.SubmitRequest(atomic=True)
         for package in packages:
@@ -62,12 +75,12 @@ def _submit(
         if not request.packages:
             return []
         try:
-            response = yield from invoke(context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, timeout)
+            response = yield from _submit_atomically(context, request, limit)
         except Error as error:
             vars(error)["wharf_results"] = [_about(error, each.queue, each.id) for each in request.packages]
             raise
         return [Receipt(result.queue, result.id, result.duplicate) for result in response.results]
-    pipeline = _Pipeline(context, _batches(packages, trace), context.timeout if timeout is None else seconds(timeout))
+    pipeline = _Pipeline(context, _batches(packages, trace), limit)
     results = yield from pipeline.run(finite=isinstance(packages, Sized))
     if pipeline.input_error is not None:
         vars(pipeline.input_error)["wharf_results"] = results
@@ -75,6 +88,30 @@ def _submit(
     if any(isinstance(result, Error) for result in results):
         raise BatchError(results)
     return cast("list[Receipt]", results)
+
+
+def rate_delay(error: Error) -> float | None:
+    """The seconds to wait, if a quota's submit rate has caused the error."""
+    return error.retry_after if error.reason == "QUOTA_EXCEEDED" and error.metadata.get("unit") == "rate" else None
+
+
+def _can_wait(error: Error, left: float) -> bool:
+    """Whether a submit rate allows another attempt early enough for its response to arrive."""
+    return (delay := rate_delay(error)) is not None and delay < left - min(MIN_RETRY_SECONDS, left / 4)
+
+
+def _submit_atomically(context: Context, request: proto.SubmitRequest, left: float) -> Operation[proto.SubmitResponse]:
+    deadline, unknown = monotonic() + left, False
+    while True:
+        try:
+            return (yield from invoke(context, request, proto.SubmitResponse, Repeat.IDEMPOTENT, left))
+        except Error as error:
+            error.outcome_unknown = unknown = unknown or error.outcome_unknown
+            if not _can_wait(error, deadline - monotonic()):
+                raise
+            yield from sleep(error.retry_after or 0)
+            if (left := deadline - monotonic()) <= 0:
+                raise
 
 
 def _fill(message: proto.NewPackage, package: NewPackage, trace: Mapping[str, str]) -> int:
@@ -153,6 +190,8 @@ class _Pipeline:
     and grows with each response, or a proxy that ends every stream after some bytes would do so before the first.
     If that batch is cut off too, it is sent as a unary call, because a proxy can report that a request is too large
     only before the node's response has begun.
+
+    Once a submit rate has refused a package, the window stays at one batch, or a later one could overtake it.
     """
 
     def __init__(self, context: Context, batches: Iterator[_Batch], timeout: float) -> None:
@@ -163,7 +202,7 @@ class _Pipeline:
         self.input_error: Exception | None = None
         self._patience = ATTEMPT_SECONDS
         self._sent_at = 0.0
-        self._window = BATCHES_IN_FLIGHT
+        self._window = self._max_window = BATCHES_IN_FLIGHT
         # By `seq`, in input order.
         self._pending: dict[int, _Batch] = {}
         # The keys of packages that failed for a retryable reason.
@@ -181,7 +220,10 @@ class _Pipeline:
                     batch.uncertain |= error.outcome_unknown or too_large  # A proxy may limit the whole stream.
                     batch.in_flight = False
                 self._refusal = None if error.outcome_unknown or too_large or status.is_transport(error) else error
-                if not too_large:
+                if _can_wait(error, self._retries.left()):
+                    self._max_window = 1
+                    yield from sleep(error.retry_after or 0)
+                elif not too_large:
                     yield from self._retries.pause(error)
                 if was_alone and self._pending and (too_large or (error.outcome_unknown and not error.reason)):
                     yield from self._send_as_call(next(iter(self._pending.values())))
@@ -255,7 +297,7 @@ class _Pipeline:
                         transient = self._record(proto.SubmitStreamResponse.FromString(response))
                         if transient is None:
                             started = monotonic()
-                        elif transient.reason == "OVERLOADED":
+                        elif transient.reason in ("OVERLOADED", "QUOTA_EXCEEDED"):
                             overloaded = transient
                         else:
                             self._nodes.report(stream.node, transient)
@@ -336,13 +378,13 @@ class _Pipeline:
         """Stores the results of a batch. Returns the error if some of its packages must be sent again."""
         batch = self._pending[response.seq]
         batch.in_flight = False
-        self._window = min(self._window + 1, BATCHES_IN_FLIGHT)
+        self._window = min(self._window + 1, self._max_window)
         again: list[int] = []
         transient, uncertain = None, batch.uncertain
         for index, (position, result) in enumerate(zip(batch.positions, response.results, strict=True)):
             if not result.HasField("error") or not result.error.code:
                 self._results[position] = Receipt(result.queue, result.id, result.duplicate)
-            elif status.is_transient(error := status.from_status(result.error)):
+            elif status.is_transient(error := status.from_status(result.error)) or _can_wait(error, self._timeout):
                 again.append(index)
                 transient = error
                 batch.uncertain |= error.outcome_unknown
