@@ -33,16 +33,11 @@ def expect_each_once(running):
 @full
 @pytest.mark.parametrize("late", [False, True])
 @pytest.mark.parametrize(
-    ("pool", "queues", "reverse"),
-    [
-        ("solo", ["celery"], False),
-        ("solo", ["next"], False),
-        ("prefork", ["celery", "celery"], True),
-        ("prefork", ["next", "celery"], False),
-    ],
+    ("pool", "queues"),
+    [("solo", ["celery"]), ("solo", ["next"]), ("prefork", ["celery", "celery"]), ("prefork", ["next", "celery"])],
 )
-def test_a_backlog_of_chains_drains_on_one_worker(new_app, worker, node, namespace, pool, queues, reverse, late):
-    app = new_app(task_ignore_result=True, task_acks_late=late, broker_transport_options={"reverse_priority": reverse})
+def test_a_backlog_of_chains_drains_on_one_worker(new_app, worker, node, namespace, pool, queues, late):
+    app = new_app(task_ignore_result=True, task_acks_late=late)
     node.run("quota", "set", f"{namespace}/*", "--bytes", "1MiB", "--submit-rate", f"{CHAINS}/h")
     send_chains(app, queues)
     expect_each_once(worker(app, "-Q", "celery,next", pool=pool))
@@ -61,13 +56,3 @@ def test_chains_that_do_not_fit_raise_the_alarm_and_finish_later(new_app, worker
     client.resume_queue(stores)
     node.run("quota", "set", f"{namespace}/*", "--ceiling", "64MiB")
     expect_each_once(running)
-
-
-def test_only_large_continuations_gain_a_priority_level(new_app, worker, client, namespace):
-    app = new_app(task_ignore_result=True)
-    app.send_task("store", ["x" * PAGE_BYTES], queue="next", priority=3)
-    for size, priority in [(10, 3), (PAGE_BYTES, 3), (PAGE_BYTES, 9)]:
-        (app.signature("fetch", [0, size]) | app.signature("store", queue="next", priority=priority)).delay()
-    worker(app)
-    until(lambda: client.get_queue(f"{namespace}/next").stats.ready == 4)
-    assert sorted(package.priority for package in client.list_packages(f"{namespace}/next")) == [3, 3, 4, 9]

@@ -116,7 +116,6 @@ class Channel(StdChannel):
         is_control = exchange.endswith(".pidbox")
         is_command = is_control and "ticket" not in message.headers
         package.continuation = is_control or _continuation.in_worker()
-        _continuation.prioritize(package)
         send = partial(self._send, package, exchange, routing_key, timeout)
         try:
             routed = _continuation.waiting_for_space(send)

@@ -2,9 +2,6 @@
 
 A running task sends its retry, its result and the rest of its chain as new messages. Celery fails the task if one is
 refused, so a backlog at a limit would fail instead of draining.
-
-A task that is refused at a ceiling can only wait in its slot. Large messages therefore overtake the backlog, so that
-they are consumed before more of them are produced.
 """
 
 from __future__ import annotations
@@ -16,14 +13,10 @@ from collections.abc import Callable
 
 from celery._state import get_current_worker_task
 
-from .. import proto
 from .._clock import monotonic
 from .._consumer.calls import Calls
 from ..errors import ResourceExhausted
-from ._message import MAX_PRIORITY, TASK_ID
 
-LARGE_BYTES = 4096
-"""A task without arguments counts about 1 KiB, and the default ceiling lets a full backlog grow fourfold."""
 WARN_EVERY_SECONDS = 60
 RETRY_SECONDS = 0.5
 _FULL = ("QUEUE_FULL", "QUOTA_EXCEEDED", "MEMORY_BUDGET", "DEDUP_BUDGET", "DISK_FULL")
@@ -38,12 +31,6 @@ def in_worker() -> bool:
 def _in_task() -> bool:
     task = get_current_worker_task()
     return task is not None and not task.request.is_eager
-
-
-def prioritize(package: proto.NewPackage) -> None:
-    """Raises the priority of a large task that a running task sends by one level."""
-    if _in_task() and TASK_ID in package.labels and len(package.payload) > LARGE_BYTES:
-        package.priority = min(package.priority + 1, MAX_PRIORITY)
 
 
 def waiting_for_space(send: Callable[[], bool]) -> bool:

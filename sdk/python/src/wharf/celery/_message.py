@@ -74,9 +74,7 @@ class Outgoing:
         }
         package.payload, package.content_type = json.dumps(envelope, separators=(",", ":")).encode(), CONTENT_TYPE
         priority = max(0, min(self.priority, MAX_PRIORITY))
-        if reverse_priority:  # Large continuations need a level above Celery's default of 0.
-            priority = max(0, MAX_PRIORITY - 1 - priority)
-        package.id, package.priority = self.nonce, priority
+        package.id, package.priority = self.nonce, MAX_PRIORITY - priority if reverse_priority else priority
         if task := self.task():
             self._fill_task(package, task)
         elif (expiration := self.properties.get("expiration")) is not None:
