@@ -34,6 +34,7 @@ def test_orders_that_are_not_shipped_are_refunded(run_example):
     output = run_example("steps")
     for line in ("order-1: shipped", "order-2: refunded after NotApproved", "order-3: refunded after ChildFailed"):
         assert line in output
+    assert "order-4: cancelled" in output
 
 
 def test_the_ledger_rejects_a_stale_fence_before_the_successor_writes():

@@ -188,7 +188,7 @@ class UniqueKeyHeld(AlreadyExists):
 
 
 class StepConflict(AlreadyExists):
-    """The signal, step or message key is already recorded with different content."""
+    """The signal or step is already recorded with different content."""
 
     reason = "STEP_CONFLICT"
 

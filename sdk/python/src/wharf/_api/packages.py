@@ -193,15 +193,19 @@ def retry(
 ) -> Operation[Package]:
     """Makes a DEAD package READY again and resets its attempt count. Raises `UniqueKeyHeld` if its key is taken.
 
-    With `from_step`, that step and the later ones are forgotten, and run again with new idempotency keys.
+    With `from_step`, that step and the later ones are forgotten, and run again with new idempotency keys. That also
+    works for a dead letter, which is returned as it was before.
     """
     if from_step is not None:
         if if_revision is not None:
             raise UsageError("from_step and if_revision cannot both be set")
+        package = yield from get(context, queue, id, with_payload=False)
         repair = proto.RetryFromStepRequest(queue=queue, id=id, step=from_step)
         with status.requiring("from_step"):
             yield from invoke(context, repair, proto.RetryFromStepResponse, Repeat.NEVER)
-        return (yield from get(context, queue, id, with_payload=False))
+        with suppress(Error):  # The retry has succeeded, and a dead letter has left its queue.
+            package = yield from get(context, queue, id, with_payload=False)
+        return package
     request = build(proto.RetryPackageRequest, queue=queue, id=id, if_revision=if_revision)
     return to_package((yield from invoke(context, request, proto.RetryPackageResponse, Repeat.NEVER)).package)
 

@@ -87,7 +87,8 @@ class AsyncDriver:
             if (call := create(run, *args, **kwargs)) is None:
                 return None
             self._add(call, task)
-            await self._complete(call, task.get_loop())
+            if not call.done or call.running:
+                await self._complete(call, task.get_loop())
             if call.interrupt is not None:
                 raise call.interrupt
             return call.result()
@@ -137,7 +138,11 @@ class AsyncDriver:
             self._tasks[call] = task
             if not call.is_repeat and (run.failures or task is not self._root):
                 self._new.append((call, [*_caught.get(), *run.being_caught()]))
-        self._watch()
+        is_alone = task is self._root and len(run.scheduler.blocked) == 1
+        if is_alone and idle.others_are_blocked(self._loop, id(run.delivery)):
+            self._on_blocked()  # Sequential code replays without a turn of the loop per step.
+        else:
+            self._watch()
 
     def _leave(self, call: Call, task: Node) -> None:
         run = self.run
