@@ -73,7 +73,7 @@ def plan_for(seed: int, joins: Sequence[str]) -> Plan:
     while True:
         with suppress(Unspecified):
             plan = Model(generate(random, joins), random).run()
-            if len(plan.seen) in OUTCOMES:
+            if len(plan.seen) in OUTCOMES and not isinstance(plan.result, Failure):
                 return plan
 
 

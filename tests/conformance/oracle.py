@@ -7,6 +7,8 @@ from pathlib import Path
 from jobs import Interpreter, Run
 from model import Plan, Stage
 
+import wharf
+
 
 @dataclass(frozen=True)
 class Interruption:
@@ -55,7 +57,7 @@ class Trial:
                         assert job.child(name).get().state == "CANCELLED", f"the abandoned {name} is not cancelled"
                 elif stages[index + 1].event[0] != "timeout":
                     job.suspended()
-        except AssertionError as error:
+        except (AssertionError, wharf.Error) as error:
             problem = str(error).partition("\n")[0]
             raise AssertionError(f"{self.interruption}: {problem}\n{job.describe()}") from None
         finally:
@@ -119,7 +121,7 @@ class Trial:
             "result": result,
             "completed": completed - set(plan.dropped),
             "children": {name: job.child(name).ended().state for name in children},
-            "unread": sorted(step.value for step in steps if step.type == "MESSAGE"),
+            "unread": sorted(step.value() for step in steps if step.type == "MESSAGE"),
         }
         for what, actual in effects.items():
             assert actual == getattr(plan, what), f"{what}: {actual} instead of {getattr(plan, what)}"

@@ -42,7 +42,7 @@ def walk(program: Program) -> Iterator[Program]:
 
 
 def generate(random: Random, joins: Sequence[str]) -> Program:
-    """A program with at least one of these joins, from which no failure escapes."""
+    """A program with at least one of these joins."""
     numbers = itertools.count(1)
 
     def single(op: str) -> Program:

@@ -146,7 +146,7 @@ def test_a_graceful_cancellation_is_raised_at_the_same_point_in_every_run(worker
     assert last.seen == [("book", "book"), ("next", "CANCEL_REQUESTED"), ("undo", "undo"), ("rest", None)]
     assert job.ended().state == "CANCELLED"
     assert calls(job) == {"book": 1, "undo": 2}
-    assert {each.name: each.value for each in job.steps("RUN")}["book"] == "book"
+    assert job.steps("RUN")[0].value() == "book"
 
 
 def test_a_child_cleans_up_before_its_parent(worker):

@@ -1,5 +1,7 @@
 //! The conformance adapter of the Rust SDK. `tests/conformance/README.md` specifies its commands.
 
+mod rust_programs;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -24,6 +26,7 @@ struct Command {
     count: usize,
     name: String,
     concurrency: u32,
+    fails: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -39,7 +42,7 @@ struct Job {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    println!("{}", json!({ "unsupported": [] }));
+    println!("{}", json!({ "unsupported": ["race"] }));
     let mut commands = std::io::stdin().lines().map(|line| serde_json::from_str::<Command>(&line.expect("a line")));
     let Some(settings) = commands.next().transpose()? else { return Ok(()) };
     let client = Client::builder(&settings.addr)
@@ -87,6 +90,11 @@ async fn execute(client: Client, command: Command) -> Result<Value, Error> {
             let worker = worker.concurrency(command.concurrency).drain_on_signals();
             worker.run(move |delivery| handle(delivery, name.clone())).await.map(|_| Value::Null)
         }
+        "interpret" => {
+            let worker = client.worker([queue]).concurrency(command.concurrency);
+            worker.run(rust_programs::interpret).await.map(|_| Value::Null)
+        }
+        "finish" => Ok(rust_programs::finish(name, command.fails).into()),
         other => panic!("unknown command {other}"),
     }
 }
