@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
@@ -14,6 +13,7 @@ from ._api.messages import fill_package, new_id, to_package
 from ._offline_steps import OfflineSteps
 from ._tasks.task import AsyncTask, P, R, Task
 from ._worker.delivery import AsyncDelivery, BaseDelivery, Delivery
+from ._worker.reply import Reply
 from ._worker.steps.asynchronous import call_handler_async
 from ._worker.steps.blocking import call_handler
 from .errors import LeaseLost, UsageError
@@ -172,7 +172,7 @@ class _Attempt:
         result = _encoding.decode(*_encoding.encode(value))
         return Outcome(result, children, self._checkpoints, self._steps.values(), waiting, snoozed, progress, continued)
 
-    def _store(self, kind: int, _fence: int, data: bytes) -> Future[bool]:
+    def _store(self, kind: int, _fence: int, data: bytes) -> Reply:
         if self.delivery.cancelled:
             raise LeaseLost("the lease has ended")
         if kind == _frames.CHECKPOINT:
@@ -182,9 +182,7 @@ class _Attempt:
         else:
             for record in proto.RecordStepsRequest.FromString(data).records:
                 self._steps.record(record)
-        saved: Future[bool] = Future()
-        saved.set_result(self._steps.cancelling)
-        return saved
+        return Reply().resolve(self._steps.cancelling)
 
 
 def _accepted(new: proto.NewPackage) -> proto.Package:

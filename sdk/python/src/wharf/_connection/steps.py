@@ -47,7 +47,7 @@ class _Item:
     lease: Lease
     body: bytes
     number: float = 0
-    records: Sequence[proto.StepRecord] = ()
+    records: Sequence[bytes] = ()
     send_at: float = 0
     timeout: float = FIRST_TIMEOUT_SECONDS
     refused_at: float = math.inf
@@ -59,20 +59,17 @@ class _Item:
     def is_due(self, now: float) -> bool:
         return self.session.attached and now >= self.send_at
 
-    def fill(self, message: Any) -> Any:
-        message.MergeFromString(self.body)
-        return self.add_lease(message)
-
-    def add_lease(self, message: Any) -> Any:
+    def fill(self, message: Any, body: bytes = b"") -> Any:
+        message.MergeFromString(body or self.body)
         held, lease = message.held, self.lease
         held.queue, held.id, held.fence = lease.queue, lease.id, lease.fence
         return message
 
     def drop_observations(self) -> bool:
         """Returns whether there were any. A handler can go on without them, unless it takes a message."""
-        count = len(self.records)
-        self.records = [each for each in self.records if each.status or each.observation.message]
-        return len(self.records) < count
+        parsed = [proto.StepRecord.FromString(each) for each in self.records]
+        self.records = [each.SerializeToString() for each in parsed if each.status or each.observation.message]
+        return len(self.records) < len(parsed)
 
 
 @dataclass(slots=True)
@@ -103,11 +100,10 @@ class StepCalls:
         self._warned_of_version = False
 
     def record(self, session: Session, lease: Lease, kind: int, number: float, body: bytes) -> None:
-        single = kind == _frames.RECORD
-        records = [proto.StepRecord.FromString(body)] if single else proto.RecordStepsRequest.FromString(body).records
-        self._records.append(item := _Item(session, lease, body, number, records))
-        for record in records:
-            item.add_lease(record)
+        records = [body]
+        if kind == _frames.RECORDS:
+            records = [each.SerializeToString() for each in proto.RecordStepsRequest.FromString(body).records]
+        self._records.append(_Item(session, lease, body, number, records))
 
     def report(self, session: Session, lease: Lease, body: bytes) -> None:
         """The worker repeats its latest report on every tick."""
@@ -135,29 +131,32 @@ class StepCalls:
 
     def _send_records(self, now: float) -> None:
         while self._records and len(self._recording) < MAX_RECORD_CALLS:
-            size = 0
-            records: list[proto.StepRecord] = []
+            request, size = proto.RecordStepsRequest(), 0
+            records = request.records
             batch: list[_Item] = []
             waiting, self._records = self._records, []
             for item in filter(_Item.is_held, waiting):
                 if item.is_due(now) and size < BATCH_BYTES and len(records) + len(item.records) <= BATCH_ITEMS:
-                    records += item.records
+                    for record in item.records:
+                        item.fill(records.add(), record)
                     batch.append(item)
                     size += len(item.body)
                 else:
                     self._records.append(item)
             if not batch:
                 return
-            self._recording.append(self._start(batch, proto.RecordStepsRequest(records=records)))
+            self._recording.append(self._start(batch, request))
 
     def _finish_records(self, now: float) -> None:
         for call, failure in self._finished(self._recording):
             if failure is None:
                 response = proto.RecordStepsResponse.FromString(call.future.result())
-                outcomes, cancelling = iter(response.outcomes), set(response.cancelling)
+                results = (status.from_status(each.status) if each.status.code else None for each in response.outcomes)
+                cancelling = set(response.cancelling)
                 for item in call.items:
-                    refusals = [each.status for each in islice(outcomes, len(item.records)) if each.status.code]
-                    error = status.from_status(refusals[0]) if refusals else None
+                    error = None
+                    for result in islice(results, len(item.records)):
+                        error = error or result
                     if error is None or not self._resend_without_observations([item], error, now):
                         self._answer(item, error, now, item.lease.fence in cancelling)
             elif not self._resend_without_observations(call.items, failure, now):

@@ -11,7 +11,6 @@ import signal
 import sys
 import threading
 import time
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from multiprocessing.connection import Connection
@@ -21,6 +20,7 @@ from .. import _tracing, proto
 from . import attempt
 from .delivery import AsyncDelivery, BaseDelivery, Delivery
 from .handlers import Handlers
+from .reply import Reply
 
 PROGRESS_SECONDS = 0.25
 _PR_SET_PDEATHSIG = 1
@@ -67,7 +67,7 @@ class Child:
         self._handlers = handlers
         self._send_lock = threading.Lock()
         self._deliveries: queue.SimpleQueue[BaseDelivery | None] = queue.SimpleQueue()
-        self._requests: queue.SimpleQueue[Future[bool]] = queue.SimpleQueue()
+        self._requests: queue.SimpleQueue[Reply] = queue.SimpleQueue()
         self._current: BaseDelivery | None = None
         self._tracer = _tracing.tracer()
 
@@ -101,13 +101,12 @@ class Child:
         with self._send_lock:
             self._pipe.send((kind, value))
 
-    def _store(self, kind: int, fence: int, data: bytes) -> Future[bool]:
-        future: Future[bool] = Future()
-        future.set_running_or_notify_cancel()
+    def _store(self, kind: int, fence: int, data: bytes) -> Reply:
+        reply = Reply()
         with self._send_lock:
-            self._requests.put(future)
+            self._requests.put(reply)
             self._pipe.send(("store", (kind, fence, data)))
-        return future
+        return reply
 
     def _report(self) -> None:
         with suppress(OSError):
@@ -133,10 +132,8 @@ class Child:
                     delivery._cancel(value)
                 elif kind == "cut off" and delivery is not None:
                     delivery._set_cut_off(value)
-                elif kind == "stored" and isinstance(value, bool):
-                    self._requests.get().set_result(value)
                 elif kind == "stored":
-                    self._requests.get().set_exception(value)
+                    self._requests.get().resolve(value)
                 elif kind == "exit":
                     self._deliveries.put(None)
         os.killpg(os.getpid(), signal.SIGKILL)

@@ -7,7 +7,6 @@ import hashlib
 import json
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import contextmanager
 from datetime import datetime
 from functools import partial
@@ -20,6 +19,7 @@ from ..errors import UsageError
 from ..types import BatchCounts, Input, NewPackage, PackageOptions, _batch_counts
 from .exceptions import PermanentFailure as PermanentFailure
 from .exceptions import RetryAfter as RetryAfter
+from .reply import Reply
 from .steps import waits
 from .steps.asynchronous import AsyncDriver
 from .steps.blocking import BlockingDriver
@@ -34,8 +34,8 @@ MAX_CHECKPOINT_BYTES = 64 << 10
 MAX_PROGRESS_CHARACTERS = 200
 CUT_OFF = "the worker has lost contact with the cluster"
 
-Store = Callable[[int, int, bytes], "Future[bool]"]
-"""Sends a checkpoint or step records: see `Runtime.store`. It takes the kind of frame, the fence and the body."""
+Store = Callable[[int, int, bytes], Reply]
+"""Sends a checkpoint or step records. It takes the kind of frame, the fence and the body."""
 
 P = ParamSpec("P")
 D = TypeVar("D", BlockingDriver, AsyncDriver)
@@ -255,7 +255,7 @@ class BaseDelivery:
         finally:
             self.__class__, self._root = own
 
-    def _checkpoint(self, value: object) -> Future[bool]:
+    def _checkpoint(self, value: object) -> Reply:
         data, _ = _encoding.encode(value)
         if not 0 < len(data) <= MAX_CHECKPOINT_BYTES:
             raise UsageError(f"a checkpoint must have 1 to {MAX_CHECKPOINT_BYTES:,} bytes, not {len(data):,}")
@@ -383,7 +383,7 @@ class AsyncDelivery(BaseDelivery):
 
     async def save_checkpoint(self, value: object) -> None:
         """Stores progress for later attempts, encoded like a payload. Raises `LeaseLost` if the lease has ended."""
-        await asyncio.wrap_future(self._checkpoint(value))
+        await self._checkpoint(value).wait()
 
     async def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Like `Delivery.step`. The function is called on the event loop, and an awaitable result is awaited."""

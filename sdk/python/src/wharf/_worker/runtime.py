@@ -11,7 +11,6 @@ import sys
 import threading
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 
@@ -24,6 +23,7 @@ from ..errors import Error, LeaseLost
 from . import attempt
 from .delivery import AsyncDelivery, BaseDelivery, Delivery
 from .handlers import Handler, Handlers
+from .reply import Reply
 
 CANCEL_GRACE_SECONDS = 5.0
 """How long a cancelled handler has to return."""
@@ -69,8 +69,8 @@ class Runtime:
         self._send_lock = threading.Lock()
         self._prefetched: deque[tuple[int, proto.Delivery]] = deque()
         self._running: dict[int, Attempt] = {}
-        self._checkpoints: dict[int, deque[Future[bool]]] = {}
-        self._records: dict[int, dict[int, Future[bool]]] = {}
+        self._checkpoints: dict[int, deque[Reply]] = {}
+        self._records: dict[int, dict[int, Reply]] = {}
         self._record_number = 0
         self._groups: set[int] = set()
         self._unavailable_since: list[float] = []
@@ -167,21 +167,20 @@ class Runtime:
         if running.fence in self._running:
             self.finish(running, (_frames.RELEASE, 0, b""))
 
-    def store(self, kind: int, fence: int, data: bytes) -> Future[bool]:
-        """Sends a checkpoint or step records. The result is whether a graceful cancellation is pending."""
-        future: Future[bool] = Future()
-        future.set_running_or_notify_cancel()
+    def store(self, kind: int, fence: int, data: bytes) -> Reply:
+        """Sends a checkpoint or step records."""
+        reply = Reply()
         with self._lock:
             if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf:
-                future.set_exception(LeaseLost("the lease has ended"))
-                return future
+                reply.resolve(LeaseLost("the lease has ended"))
+                return reply
             number = self._record_number = self._record_number + 1
             if kind == _frames.CHECKPOINT:
-                self._checkpoints.setdefault(fence, deque()).append(future)
+                self._checkpoints.setdefault(fence, deque()).append(reply)
             else:
-                self._records.setdefault(fence, {})[number] = future
+                self._records.setdefault(fence, {})[number] = reply
         self._send(_frames.pack(kind, fence, value=number, body=data))
-        return future
+        return reply
 
     def _send(self, data: bytes) -> None:
         with self._send_lock:
@@ -323,22 +322,22 @@ class Runtime:
         with self._lock:
             if not (waiting := self._checkpoints.get(fence)):
                 return
-            future = waiting.popleft()
+            reply = waiting.popleft()
             if not waiting:
                 del self._checkpoints[fence]
-        _resolve(future, outcome)
+        _resolve(reply, outcome)
 
     def _recorded(self, fence: int, number: int, outcome: proto.Status, cancelling: bool) -> None:
         with self._lock:
-            if (future := self._records.get(fence, {}).pop(number, None)) is None:
+            if (reply := self._records.get(fence, {}).pop(number, None)) is None:
                 return
-        _resolve(future, outcome, cancelling)
+        _resolve(reply, outcome, cancelling)
 
     def _fail_requests(self, fence: int, reason: str) -> None:
         with self._lock:
             waiting = [*self._checkpoints.pop(fence, ()), *self._records.pop(fence, {}).values()]
-        for future in waiting:
-            future.set_exception(LeaseLost(reason))
+        for reply in waiting:
+            reply.resolve(LeaseLost(reason))
 
     def _end(self) -> None:
         with self._lock:
@@ -352,8 +351,5 @@ class Runtime:
             self.on_change()
 
 
-def _resolve(future: Future[bool], outcome: proto.Status, cancelling: bool = False) -> None:
-    if outcome.code:
-        future.set_exception(status.from_status(outcome))
-    else:
-        future.set_result(cancelling)
+def _resolve(reply: Reply, outcome: proto.Status, cancelling: bool = False) -> None:
+    reply.resolve(status.from_status(outcome) if outcome.code else cancelling)

@@ -6,14 +6,14 @@ import asyncio
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import Context, ContextVar
+from contextvars import ContextVar
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from ..._clock import monotonic
 from ..exceptions import Suspended
+from ..reply import Reply
 from . import idle
 from .calls import Call, Failure
 from .functions import FunctionCall
@@ -54,7 +54,7 @@ async def _conclude(run: Run, error: BaseException | None) -> bool:
     if isinstance(driver := run.delivery._driver, AsyncDriver):
         driver.close()
     if (drained := run.close()) is not None:
-        await asyncio.shield(asyncio.wrap_future(drained))
+        await drained.wait()
     return run.conclude(error)
 
 
@@ -64,7 +64,7 @@ class AsyncDriver:
         assert isinstance(root, asyncio.Future)
         self.run = run
         self._root: Node = root
-        self._loop = root.get_loop()
+        self._monitor = idle.monitor_of(root.get_loop())
         self._tasks: dict[Call, Node] = {}
         self._new: list[tuple[Call, Sequence[Failure]]] = []
         """The calls since all tasks were last blocked, with the failures that their own tasks have caught."""
@@ -139,7 +139,7 @@ class AsyncDriver:
             if not call.is_repeat and (run.failures or task is not self._root):
                 self._new.append((call, [*_caught.get(), *run.being_caught()]))
         is_alone = task is self._root and len(run.scheduler.blocked) == 1
-        if is_alone and idle.others_are_blocked(self._loop, id(run.delivery)):
+        if is_alone and self._monitor.others_are_blocked(id(run.delivery)):
             self._on_blocked()  # Sequential code replays without a turn of the loop per step.
         else:
             self._watch()
@@ -158,7 +158,8 @@ class AsyncDriver:
     async def _complete(self, call: Call, loop: asyncio.AbstractEventLoop) -> None:
         started, executed = monotonic(), False
         try:
-            await self._woken(call, loop, until_start=True)
+            if not call.running:
+                await self._woken(call, loop, until_start=True)
             if call.running:
                 assert isinstance(call, FunctionCall)
                 executed = True
@@ -213,28 +214,22 @@ class AsyncDriver:
                 record = call.returned(value)
             with run.lock:
                 sent = run.scheduler.record(call, record)
-            sent.add_done_callback(partial(self._schedule, self._stopped, call))
+            sent.add_done_callback(partial(self._monitor.post, self._stopped, call))
         finally:
             inside.reset(token)
             if sent is None:
                 self._stopped(call, None)
 
-    def _stopped(self, call: Call, sent: Future[bool] | None) -> None:
+    def _stopped(self, call: Call, sent: Reply | None) -> None:
         with self.run.lock:
             self.run.scheduler.stopped(call, sent)
         self._watch()
 
-    def _schedule(self, callback: Callable[..., None], *args: object) -> None:
-        try:  # noqa: SIM105 (this runs once per step)
-            self._loop.call_soon_threadsafe(callback, *args, context=Context())
-        except RuntimeError:
-            pass  # The event loop has closed.
-
     def _watch(self, _cause: object = None) -> None:
-        if asyncio._get_running_loop() is self._loop:
-            idle.when_blocked(self._loop, id(self.run.delivery), self._on_blocked)
+        if asyncio._get_running_loop() is self._monitor.loop:
+            self._monitor.when_blocked(id(self.run.delivery), self._on_blocked)
         else:
-            self._schedule(self._watch)
+            self._monitor.post(self._watch)
 
     def _on_blocked(self) -> None:
         run = self.run
@@ -260,7 +255,7 @@ class AsyncDriver:
             self._begin_unwinding()
         elif scheduler.flush is not None:
             scheduler.flush.add_done_callback(self._watch)
-        elif any(not call.running or call.order for call in scheduler.blocked):
+        elif scheduler.blocked and any(not call.running or call.order for call in scheduler.blocked):
             self._watch()
 
     def _begin_unwinding(self) -> None:

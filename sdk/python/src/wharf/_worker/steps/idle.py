@@ -9,50 +9,73 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import Context, ContextVar
-from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import WeakValueDictionary
 
 MAX_TURNS = 1000
 """A task that polls with `sleep(0)` is never blocked, and must not stop the others."""
 BLIND_TURNS = 32
 """How many turns without a call count as blocked on a loop that hides its ready queue, such as uvloop."""
-MAX_OWN_SCAN = 64
+MAX_OWN_SCAN = 16
 """With more ready callbacks than this, it is cheaper for a handler to wait for the shared scan."""
 
 owner: ContextVar[int] = ContextVar("wharf.handler")
 """Identifies the delivery whose handler is running."""
 
-_Watchers = dict[int, tuple[Callable[[], None], int]]
-_watchers: WeakKeyDictionary[asyncio.AbstractEventLoop, _Watchers] = WeakKeyDictionary()
+_monitors: WeakValueDictionary[asyncio.AbstractEventLoop, Monitor] = WeakValueDictionary()
 
 
-def when_blocked(loop: asyncio.AbstractEventLoop, handler: int, callback: Callable[[], None], turns: int = 0) -> None:
-    """Replaces the handler's earlier callback."""
-    if (watchers := _watchers.get(loop)) is None:
-        watchers = _watchers[loop] = {}
-        loop.call_soon(_scan, loop, context=Context())
-    watchers[handler] = callback, turns
+def monitor_of(loop: asyncio.AbstractEventLoop) -> Monitor:
+    return _monitors.get(loop) or _monitors.setdefault(loop, Monitor(loop))
 
 
-def others_are_blocked(loop: asyncio.AbstractEventLoop, handler: int) -> bool:
-    """True if the current task is known to be the handler's only one that can run."""
-    ready = getattr(loop, "_ready", None)
-    return ready is not None and len(ready) <= MAX_OWN_SCAN and handler not in _owners(ready)
+class Monitor:
+    """Watches the handlers of one event loop."""
 
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self._ready = getattr(loop, "_ready", None)
+        self._watchers: dict[int, tuple[Callable[[], None], int]] = {}
+        self._posted: deque[tuple[Callable[..., None], tuple[object, ...]]] = deque()
+        self._scheduled = False
+        self._context = Context()
 
-def _owners(ready: deque[Any]) -> set[int]:
-    return {handle._context.get(owner) for handle in ready.copy()}  # Other threads append to the queue.
+    def when_blocked(self, handler: int, callback: Callable[[], None], turns: int = 0) -> None:
+        """Replaces the handler's earlier callback."""
+        self._watchers[handler] = callback, turns
+        if not self._scheduled:
+            self._scheduled = True
+            self.loop.call_soon(self._scan, context=self._context)
 
+    def post(self, callback: Callable[..., None], *args: object) -> None:
+        """Runs a callback before the next scan. Any thread can call this, and a burst wakes the loop only once."""
+        self._posted.append((callback, args))
+        if not self._scheduled:
+            self._scheduled = True
+            with suppress(RuntimeError):  # The event loop has closed.
+                self.loop.call_soon_threadsafe(self._scan, context=self._context)
 
-def _scan(loop: asyncio.AbstractEventLoop) -> None:
-    watchers = _watchers.pop(loop)
-    if (ready := getattr(loop, "_ready", None)) is None:
-        active, limit = set(watchers), BLIND_TURNS
-    else:
-        active, limit = _owners(ready), MAX_TURNS
-    for handler, (callback, turns) in watchers.items():
-        if handler in active and turns < limit:
-            when_blocked(loop, handler, callback, turns + 1)
-        else:
-            callback()
+    def others_are_blocked(self, handler: int) -> bool:
+        """True if the current task is known to be the handler's only one that can run."""
+        return self._ready is not None and len(self._ready) <= MAX_OWN_SCAN and handler not in self._active()
+
+    def _active(self) -> set[int]:
+        if self._ready is None:
+            return set(self._watchers)
+        return {handle._context.get(owner) for handle in self._ready.copy()}  # Other threads append to the queue.
+
+    def _scan(self) -> None:
+        self._scheduled = False
+        while self._posted:
+            callback, args = self._posted.popleft()
+            callback(*args)
+        if not self._watchers:
+            return
+        active, limit = self._active(), BLIND_TURNS if self._ready is None else MAX_TURNS
+        watchers, self._watchers = self._watchers, {}
+        for handler, (callback, turns) in watchers.items():
+            if handler in active and turns < limit:
+                self.when_blocked(handler, callback, turns + 1)
+            else:
+                callback()

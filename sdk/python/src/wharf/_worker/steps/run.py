@@ -10,7 +10,6 @@ import re
 import sys
 import threading
 from collections.abc import Sequence
-from concurrent.futures import Future
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, NoReturn
 
@@ -19,6 +18,7 @@ from ..._transport.node import MAX_MESSAGE_BYTES
 from ...errors import Error, LeaseLost, ResourceExhausted
 from .. import step_errors
 from ..exceptions import PERMANENT_REASONS, PermanentFailure, Suspended
+from ..reply import Reply
 from .calls import Call, Failure, contains
 from .history import History
 from .scheduler import Scheduler
@@ -121,7 +121,7 @@ class Run:
         """Returns the failure code if the handler's exception is such an error."""
         return next((step_errors.code_of(each) for each in self._final_errors if contains(error, each)), None)
 
-    def send(self, records: Sequence[proto.StepRecord]) -> Future[bool]:
+    def send(self, records: Sequence[proto.StepRecord]) -> Reply:
         """Commits records in one request. Pass the result to `confirm`."""
         delivery = self.delivery
         try:
@@ -132,11 +132,9 @@ class Run:
             body = proto.RecordStepsRequest(records=records).SerializeToString()
             return delivery._store(_frames.RECORDS, delivery.fence, body)
         except Exception as error:
-            refused: Future[bool] = Future()
-            refused.set_exception(error)
-            return refused
+            return Reply().resolve(error)
 
-    def confirm(self, name: str, sent: Future[bool]) -> None:
+    def confirm(self, name: str, sent: Reply) -> None:
         """Ends the run if a record was refused. The handler must not mistake that for a failure of the step."""
         try:
             self.history.cancelling |= bool(sent.result())
@@ -211,7 +209,7 @@ class Run:
     def is_waiting(self) -> bool:
         return isinstance(self.ending, proto.SuspendPackageRequest) and bool(self.ending.waits)
 
-    def close(self) -> Future[bool] | None:
+    def close(self) -> Reply | None:
         """Stops the branches that outlive the handler. Returns what to wait for, if their functions are running."""
         with self.lock:
             self.closed = True

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from concurrent.futures import Future
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING
 
 from ... import proto
 from ..._transport.node import BATCH_BYTES
 from ..exceptions import Suspended
+from ..reply import Reply
 from .calls import Call
 from .functions import FunctionCall
 from .history import Arrival
@@ -28,7 +28,7 @@ class Scheduler:
     def __init__(self, run: Run) -> None:
         self.blocked: dict[Call, int] = {}
         """The calls that are not done, numbered as the handler made them."""
-        self.flush: Future[bool] | None = None
+        self.flush: Reply | None = None
         """The queued records that are being committed. Nothing advances until it is done."""
         self._run = run
         self._flushed_name = ""
@@ -38,7 +38,7 @@ class Scheduler:
         self._startable: list[Call] = []
         self._queued: deque[tuple[proto.StepRecord, Exception | None]] = deque()
         self._taking = False
-        self._drained: Future[bool] | None = None
+        self._drained: Reply | None = None
 
     def add(self, call: Call) -> None:
         self._run.check_active()
@@ -75,7 +75,7 @@ class Scheduler:
                 return True
         return self._start() or self._observe() or self._suspend()
 
-    def record(self, call: FunctionCall, record: proto.StepRecord) -> Future[bool]:
+    def record(self, call: FunctionCall, record: proto.StepRecord) -> Reply:
         """Sends what a function has returned or raised. A failure that is followed by a backoff is no outcome."""
         if call.has_run:
             record.order = call.order = self._run.history.next_order()
@@ -83,7 +83,7 @@ class Scheduler:
                 heappush(self._ordered, (call.order, self.blocked[call], call))
         return self._run.send((record,))
 
-    def stopped(self, call: Call, sent: Future[bool] | None) -> None:
+    def stopped(self, call: Call, sent: Reply | None) -> None:
         """Notes that a function has ended, and that its record, if it has one, has been answered."""
         if sent is not None:
             self._run.confirm(call.name, sent)
@@ -93,7 +93,7 @@ class Scheduler:
             self.resume(call, None if call.order else Suspended())
             if not self._running:
                 drained, self._drained = self._drained, None
-                drained.set_result(True)
+                drained.resolve(True)
 
     def resume(self, call: Call, interrupt: BaseException | None = None) -> None:
         if not call.done:
@@ -112,13 +112,13 @@ class Scheduler:
         for call in list(self.blocked):
             self.resume(call, Suspended() if error is None else error)
 
-    def close(self) -> Future[bool] | None:
+    def close(self) -> Reply | None:
         for call in list(self.blocked):
             if not call.running:
                 self.resume(call, Suspended())
         if not self._running or self._run.delivery._cancel_reason is not None:
             return None
-        self._drained = self._drained or Future()
+        self._drained = self._drained or Reply()
         return self._drained
 
     def _start(self) -> bool:

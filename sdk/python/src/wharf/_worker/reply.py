@@ -1,0 +1,67 @@
+"""The answer to a checkpoint or to step records."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+
+
+class Reply:
+    """The part of `concurrent.futures.Future` that a worker needs, without the cost of a condition variable per step.
+
+    The result is whether a graceful cancellation is pending.
+    """
+
+    __slots__ = ("_callbacks", "_outcome", "_pending")
+
+    def __init__(self) -> None:
+        self._outcome: bool | Exception | None = None
+        self._callbacks: list[Callable[[Reply], object]] = []
+        self._pending = threading.Lock()
+        self._pending.acquire()
+
+    def resolve(self, outcome: bool | Exception) -> Reply:
+        self._outcome = outcome
+        self._pending.release()
+        self._call_back()
+        return self
+
+    def done(self) -> bool:
+        return self._outcome is not None
+
+    def exception(self) -> Exception | None:
+        if self._outcome is None:
+            with self._pending:
+                pass
+        return self._outcome if isinstance(self._outcome, Exception) else None
+
+    def result(self) -> bool:
+        if (error := self.exception()) is not None:
+            raise error
+        return self._outcome is True
+
+    def add_done_callback(self, callback: Callable[[Reply], object]) -> None:
+        self._callbacks.append(callback)
+        if self._outcome is not None:
+            self._call_back()
+
+    async def wait(self) -> bool:
+        loop, done = asyncio.get_running_loop(), asyncio.Event()
+
+        def wake(_reply: Reply) -> None:
+            with suppress(RuntimeError):  # The event loop has closed.
+                loop.call_soon_threadsafe(done.set)
+
+        self.add_done_callback(wake)
+        await done.wait()
+        return self.result()
+
+    def _call_back(self) -> None:
+        while self._callbacks:
+            try:
+                callback = self._callbacks.pop()
+            except IndexError:  # Another thread has taken it.
+                return
+            callback(self)
