@@ -95,7 +95,7 @@ To submit the package if it is absent, use `wharf submit --message`.
 
 Examples:
   wharf send carts cart-7 add socks
-  wharf send carts cart-7 add --json '{\"item\": \"socks\"}' --key click-1")]
+  wharf send carts cart-7 add --json '{\"item\": \"socks\"}' --message-key click-1")]
 pub struct SendMessage {
     #[command(flatten)]
     named: PackageId,
@@ -105,8 +105,8 @@ pub struct SendMessage {
     #[command(flatten)]
     value: Value,
     /// Idempotency key: a repeat with the same key adds no message [default: a new UUID]
-    #[arg(long, value_parser = args::key)]
-    key: Option<String>,
+    #[arg(long, value_name = "KEY", value_parser = args::key)]
+    message_key: Option<String>,
     #[command(flatten)]
     output: Output,
 }
@@ -115,13 +115,14 @@ impl SendMessage {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let (PackageId { queue, id }, name) = (self.named, self.name);
         let (value, content_type) = self.value.read()?;
-        let key = self.key.clone().unwrap_or_else(|| client.mint_id());
+        let key = self.message_key.clone().unwrap_or_else(|| client.mint_id());
         let message = NewMessage::new(&name, value).with_content_type(content_type).with_key(&key);
         let sent = client.send(&queue, &id, message).await;
-        let sent = sent
-            .map_err(|error| submits::explain_send(error, &queue, &id, &format!("--key {}", output::quoted(&key))))?;
+        let sent = sent.map_err(|error| {
+            submits::explain_send(error, &queue, &id, &format!("--message-key {}", output::quoted(&key)))
+        })?;
         // Only a retry of this command can have used the generated key.
-        let duplicate = sent.duplicate && self.key.is_some();
+        let duplicate = sent.duplicate && self.message_key.is_some();
         match self.output.output {
             Format::Table if duplicate => {
                 output::note(format_args!("duplicate: {queue}/{id} already has a message with the key {key}"))

@@ -17,6 +17,7 @@ const RENAMED: &[(&str, &str, &str)] = &[
     ("names", "alarm", "alarms"),
     ("queues", "to", "queues"),
     ("step", "from-step", "step"),
+    ("key", "message-key", "key"),
     ("worker", "name", "name"),
     ("allowed_kinds", "allow-kind", "allowed_kinds"),
     ("allowed_content_types", "allow-content-type", "allowed_content_types"),
