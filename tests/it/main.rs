@@ -58,6 +58,7 @@ mod tunnel;
 mod warnings;
 mod watch;
 mod workers;
+mod workflows;
 
 /// Not a test, but the entry point of worker processes. The harness re-executes this binary with this test's name, and
 /// passes the worker's specification in the environment.

@@ -14,15 +14,15 @@ use wharf_testkit::wait;
 use super::cli::shell;
 use super::harness::{QUEUE, SOON, TestContext, binary, no_backoff};
 
-const MOMENT: Duration = Duration::from_millis(5);
-const HOUR: Duration = Duration::from_secs(3600);
+pub const MOMENT: Duration = Duration::from_millis(5);
+pub const HOUR: Duration = Duration::from_secs(3600);
 
 /// The names of the steps whose functions ran.
 #[derive(Clone, Default)]
-struct StepLog(Arc<Mutex<Vec<String>>>);
+pub struct StepLog(Arc<Mutex<Vec<String>>>);
 
 impl StepLog {
-    async fn step(&self, job: &Delivery, name: &str, outcome: Result<u32, Failure>) -> Result<u32, Failure> {
+    pub async fn step(&self, job: &Delivery, name: &str, outcome: Result<u32, Failure>) -> Result<u32, Failure> {
         job.step(name, || async {
             self.0.lock().push(name.to_owned());
             outcome
@@ -30,13 +30,13 @@ impl StepLog {
         .await
     }
 
-    fn names(&self) -> String {
+    pub fn names(&self) -> String {
         self.0.lock().join(" ")
     }
 }
 
 /// One node, with these packages in a queue that allows two attempts.
-async fn setup(ids: &[&str]) -> TestContext {
+pub async fn setup(ids: &[&str]) -> TestContext {
     let ctx = TestContext::with(Options { nodes: 1, ..Options::new(binary()) }).await;
     ctx.queue(QUEUE, QueueSettings { max_attempts: Some(2), backoff: no_backoff(), ..Default::default() }).await;
     for id in ids {
@@ -45,7 +45,7 @@ async fn setup(ids: &[&str]) -> TestContext {
     ctx
 }
 
-fn work<R>(
+pub fn work<R>(
     ctx: &TestContext,
     handler: impl Fn(Delivery, StepLog) -> R + Send + Sync + 'static,
 ) -> (StepLog, AbortOnDropHandle<Summary>)
@@ -58,13 +58,13 @@ where
     (ran, AbortOnDropHandle::new(tokio::spawn(async { worker.await.unwrap() })))
 }
 
-async fn until(ctx: &TestContext, id: &str, holds: impl Fn(&Package) -> bool) -> Package {
+pub async fn until(ctx: &TestContext, id: &str, holds: impl Fn(&Package) -> bool) -> Package {
     let read = || async { ctx.client.get_package(QUEUE, id).await.ok().filter(&holds) };
     wait::until(format!("a change of {id}"), SOON, read).await.unwrap()
 }
 
 /// The result of a completed package, or `CODE: MESSAGE` of a dead one.
-async fn outcome(ctx: &TestContext, id: &str) -> String {
+pub async fn outcome(ctx: &TestContext, id: &str) -> String {
     let package = ctx.client.wait_package(QUEUE, id, SOON).await.unwrap();
     match &package.last_failure {
         Some(failure) if package.state() == State::Dead => format!("{}: {}", failure.code, failure.message),
@@ -111,10 +111,14 @@ async fn joined_steps_finish_before_a_suspension_and_ignoring_it_has_no_effect()
         };
         Ok(format!("{} after {}", answer.decode::<String>()?, job.redeliveries))
     });
-    until(&ctx, "a", |package| package.suspended).await;
+    // The end of the sleep wakes the package, whose handler gives that outcome an order.
+    let slept = || async {
+        ctx.client.steps(QUEUE, "a").await.ok()?.steps.into_iter().find(|step| step.name == "nap" && step.order > 0)
+    };
+    wait::until("the end of the sleep", SOON, slept).await.unwrap();
     assert_eq!(ran.names(), "draft send");
     shell(&ctx.cluster.addrs(), ctx.cluster.dir(), "wharf signal jobs a approved yes").await.ok();
-    assert_eq!(outcome(&ctx, "a").await, "yes after 1");
+    assert_eq!(outcome(&ctx, "a").await, "yes after 2");
     assert_eq!(ran.names(), "draft send");
 }
 

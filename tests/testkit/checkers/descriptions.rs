@@ -59,6 +59,15 @@ pub fn describe(invariant: &str) -> Option<&'static str> {
         scheduling::STEP_ONCE => "After a step is acknowledged, every later lease gets its value without running it.",
         scheduling::WAKE_UP => "A suspended package resumes when its waits are over, with their values.",
         scheduling::AWAITED_CHILDREN => "Cancelling a suspended package leaves none of its children unfinished.",
+        scheduling::ONE_WINNER => "Once a step has acted on the winner of a race, every run has that winner.",
+        scheduling::MAILBOX => "A handler takes each acknowledged message once, in order, also across `continue_as`.",
+        scheduling::CLEAN_UP => {
+            "A graceful cancellation interrupts every run at the same call, and its clean-up is recorded once."
+        }
+        scheduling::REPAIR => {
+            "After a step has used its attempts, a retry from a step renews the keys of only the forgotten steps."
+        }
+        scheduling::SUBMIT_RATE => "A quota accepts at most its rate, plus one burst for each leader.",
         scheduling::SELECTION => "An action at the revision of a count changes exactly the counted packages.",
         scheduling::QUEUE_KINDS => "A session receives from each queue exactly the kinds that it named for it.",
         scheduling::CEILING => {

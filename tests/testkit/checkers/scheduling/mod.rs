@@ -30,6 +30,11 @@ pub const ADVICE: &str = "the advice of explain works";
 pub const STEP_ONCE: &str = "recorded steps do not run again";
 pub const WAKE_UP: &str = "no signal or wake-up is lost";
 pub const AWAITED_CHILDREN: &str = "awaited children end with their parent";
+pub const ONE_WINNER: &str = "a race has one winner";
+pub const MAILBOX: &str = "messages are taken once and in order";
+pub const CLEAN_UP: &str = "a cancelled job cleans up once";
+pub const REPAIR: &str = "a retry from a step keeps the earlier ones";
+pub const SUBMIT_RATE: &str = "submit rates hold";
 pub const SELECTION: &str = "an action changes what was counted";
 pub const QUEUE_KINDS: &str = "kinds apply per queue";
 pub const CEILING: &str = "pipelines follow the ceiling";
@@ -51,6 +56,11 @@ pub const INVARIANTS: &[&str] = &[
     STEP_ONCE,
     WAKE_UP,
     AWAITED_CHILDREN,
+    ONE_WINNER,
+    MAILBOX,
+    CLEAN_UP,
+    REPAIR,
+    SUBMIT_RATE,
     SELECTION,
     QUEUE_KINDS,
     CEILING,

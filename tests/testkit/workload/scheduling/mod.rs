@@ -2,7 +2,7 @@
 //!
 //! `mixed` combines a random subset of the features in one queue, and the checkers replay its changes. `scenarios`
 //! has short scripts with an exact expected outcome, for promises that such a replay cannot decide.
-//! `durable` runs jobs with steps, and `pipeline` runs a pipeline against the ceiling of a quota.
+//! `durable` and `workflows` run jobs with steps, and `pipeline` runs a pipeline against the ceiling of a quota.
 
 mod advice;
 mod backups;
@@ -11,6 +11,7 @@ mod mixed;
 mod pipeline;
 mod scenarios;
 mod trial;
+mod workflows;
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -58,6 +59,7 @@ impl Scheduling {
             }
         }
         tasks.spawn(pipeline::run(self.clone(), Rng::new(seed ^ 0xce11)));
+        tasks.spawn(workflows::run(self.clone(), Rng::new(seed ^ 0xf10e)));
         tasks.spawn(durable::run(self, rng));
         tasks
     }

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use futures::future::{BoxFuture, pending};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use wharf_client::selection::{Action, Filter};
 use wharf_client::{CallLease, Completion, Error, Failure, NewPackage, QueueSettings, Quota, State};
 
@@ -12,13 +12,13 @@ use super::trial::{CHECKPOINT, Trial};
 use super::{POLL_EVERY, SECOND, UNSERVED_KIND, every_second, job, list, original_id, per_second};
 use crate::checkers::scheduling::{
     ADVICE, CALLBACK, DEPENDENCIES, GROUP_ORDER, GROUP_TURNS, INTACT, LIMITS, OVERLAP, QUEUE_KINDS, RATE_LIMIT,
-    RESTORE, SCHEDULE, SELECTION, SUBMIT_ORDER, UNIQUE_KEY,
+    RESTORE, SCHEDULE, SELECTION, SUBMIT_ORDER, SUBMIT_RATE, UNIQUE_KEY,
 };
 
 /// A name, which its queues also have, and a script.
 pub type Scenario = (&'static str, fn(&mut Trial) -> BoxFuture<'_, Result<()>>);
 
-pub const ALL: [Scenario; 24] = [
+pub const ALL: [Scenario; 25] = [
     ("redrive-in-place", |trial| Box::pin(trial.redrive(false))),
     ("redrive-dead-letters", |trial| Box::pin(trial.redrive(true))),
     ("restore", |trial| Box::pin(trial.restore())),
@@ -45,6 +45,7 @@ pub const ALL: [Scenario; 24] = [
     }),
     ("select-purge", |trial| Box::pin(trial.select(Action::Purge, State::Dead, None))),
     ("kinds-per-queue", |trial| Box::pin(trial.kinds_per_queue())),
+    ("submit-rate", |trial| Box::pin(trial.submit_rate())),
 ];
 
 /// How many successful calls a scenario makes while it waits for something. Time without a leader does not count.
@@ -278,6 +279,25 @@ impl Trial {
         self.expect_deliveries(LIMITS, &["a", "b", "next"]).await?;
         let submitted = outcome(self.client.submit(self.job("d")).await, "QUOTA_EXCEEDED")?;
         self.expect(LIMITS, "submit after draining", submitted, "accepted");
+        Ok(())
+    }
+
+    /// Each leader starts with a full bucket, which holds one package.
+    async fn submit_rate(&mut self) -> Result<()> {
+        self.create(QueueSettings::default()).await?;
+        self.client.set_quota(Quota { pattern: self.queue.clone(), max_queues: Some(1), ..Default::default() }).await?;
+        self.client.set_submit_rate(&self.queue, Some(per_second(1))).await?;
+        let (began, first_term, mut accepted) = (Instant::now(), self.client.status().await?.term, 0_u64);
+        for _ in 0..4 {
+            for result in self.client.submit_many(vec![self.job(""); 3]).await {
+                accepted += u64::from(outcome(result, "QUOTA_EXCEEDED")? == "accepted");
+            }
+            sleep(SECOND / 2).await;
+        }
+        let leaders = 1 + self.client.status().await?.term.saturating_sub(first_term);
+        let excess = accepted.saturating_sub(leaders + began.elapsed().as_secs());
+        self.expect(SUBMIT_RATE, "packages above the rate", excess, 0);
+        self.expect(SUBMIT_RATE, "any package was accepted", accepted > 0, true);
         Ok(())
     }
 
