@@ -118,7 +118,11 @@ test("a token is offered actions only on the queues that its patterns match", as
     "Drain tester",
   ]);
   assert.deepEqual(await actionsOn("/failures"), ["Retry all dead", "Purge all dead", "Retry", "Purge"]);
-  assert.deepEqual(await actionsOn("/queues/shop%2Forders/packages/waiting"), ["Send signal", "Cancel package"]);
+  assert.deepEqual(await actionsOn("/queues/shop%2Forders/packages/waiting"), [
+    "Send signal",
+    "Send message",
+    "Cancel package",
+  ]);
   await tab.see("lacks the permission read-payload");
   assert.deepEqual(await actionsOn("/queues/mail/packages/waiting"), []);
   await tab.see("private text");

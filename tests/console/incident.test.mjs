@@ -305,7 +305,7 @@ test("a token works behind basic authentication, and is offered only the signals
   await page.getByLabel("Token").fill(token);
   await Promise.all([page.waitForEvent("load"), tab.button("Sign in").click()]);
   await rendered(page);
-  assert.deepEqual(await page.locator("main button").allTextContents(), ["Send signal"]);
+  assert.deepEqual(await page.locator("main button").allTextContents(), ["Send signal", "Send message"]);
   await tab.button("Send signal").click();
   await tab.fill({ Name: "shipped" });
   await tab.confirm("Send");

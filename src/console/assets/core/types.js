@@ -19,7 +19,7 @@
  *   inputs: Input[], progress?: { fraction: number, message: string, time?: string }, suspended: boolean }} Package
  * @typedef {{ name: string, type: string, status: string, value: string, contentType: string, error: string,
  *   errorCode: string, createTime?: string, finishTime?: string, dueTime?: string, signal: string,
- *   child?: { queue: string, id: string } }} Step
+ *   child?: { queue: string, id: string }, order: number, attempts: number, childCode: string }} Step
  * @typedef {Partial<{ queue: string, originQueue: string, allQueues: boolean, ids: string[], states: string[],
  *   conditions: string[], kind: string, labels: Record<string, string>, groupKey: string, batch: string,
  *   schedule: string, errorContains: string, errorPattern: string, since: string, until: string, failedSince: string,
@@ -120,6 +120,10 @@
  *   "SelectionService/SearchPackages": { packages: FoundPackage[], nextPageToken: string, revision: string },
  *   "StepService/ListSteps": { steps: Step[] },
  *   "StepService/SignalPackage": Changed & { duplicate: boolean },
+ *   "WorkflowService/EndSleep": Changed & { ended: boolean },
+ *   "WorkflowService/RequestCancellation": Changed & { package: Package },
+ *   "WorkflowService/RetryFromStep": Changed & { forgotten: number },
+ *   "WorkflowService/SendMessage": Changed & { duplicate: boolean },
  * }} Responses
  */
 

@@ -1,6 +1,7 @@
 // Why is this job stuck? One package with its explanation, progress, attempts, steps, payload and result.
 
 import { packageButtons } from "../actions/package.js";
+import { stepButton } from "../actions/steps.js";
 import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { capitalized, percent, withLocalTimes, words } from "../core/format.js";
@@ -10,7 +11,7 @@ import { can } from "../core/session.js";
 import { inputsCard } from "../ui/inputs.js";
 import { UNFINISHED } from "../ui/package-list.js";
 import { REDACTED, bytesCard } from "../ui/payload.js";
-import { pollSteps } from "../ui/steps.js";
+import { isCall, pollSteps } from "../ui/steps.js";
 import { timeline } from "../ui/timeline.js";
 import * as ui from "../ui/widgets.js";
 
@@ -29,6 +30,8 @@ const BLOCKERS = {
 /** @type {Record<string, string>} The title for each code of a cancellation. */
 const CANCELLATIONS = {
   CANCELLED: "Reason for cancelling",
+  CANCEL_REQUESTED: "Reason for cancelling",
+  CLEANUP_INCOMPLETE: "Cancelled before its clean-up had finished",
   REPLACED: "Replaced by a later package with its unique key",
   DEPENDENCY_FAILED: "Cancelled because a dependency failed",
   PARENT_FINISHED: "Cancelled because its parent has finished",
@@ -50,8 +53,9 @@ export function packagePage(queue, id) {
     (signal) => call("PackageService/ExplainPackage", { queue, id }, { signal, timeout: EXPLAIN_TIMEOUT_SECONDS }),
     { optional: true },
   );
-  // The payload never changes, so it is loaded once for each package that has had this id. It comes with the results of
-  // the inputs, so it is loaded again when another input has been completed.
+  // The payload is loaded once for each package that has had this id, and again when `continue_as` has replaced it and
+  // the steps. It comes with the results of the inputs, so it is also loaded when another input has been completed.
+  const firstStep = () => steps.data?.find(isCall)?.createTime;
   const completedInputs = () => found.data?.item.inputs.filter((input) => input.completed).length;
   const payload = poll(
     async (signal) => {
@@ -61,7 +65,7 @@ export function packagePage(queue, id) {
     },
     {
       every: Infinity,
-      key: () => `${found.data?.item.createRevision} ${completedInputs()} ${can("read-payload", queue)}`,
+      key: () => `${found.data?.item.createRevision} ${firstStep()} ${completedInputs()} ${can("read-payload", queue)}`,
     },
   );
   const [payloadCard, resultCard, checkpointCard] = [
@@ -126,7 +130,12 @@ export function packagePage(queue, id) {
           null,
           failureCard(item),
           ui.card("Timeline", [
-            timeline(item, recorded ?? attempts.data?.attempts ?? [], steps.data ?? []),
+            timeline(
+              item,
+              recorded ?? attempts.data?.attempts ?? [],
+              steps.data ?? [],
+              (step) => !isRemoved && stepButton(item, step),
+            ),
             incomplete,
           ]),
         ),

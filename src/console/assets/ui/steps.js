@@ -1,20 +1,28 @@
-// A package's durable steps and signals, as entries of its timeline.
+// A package's durable steps, signals, unread messages and cancellation, as entries of its timeline.
 
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
+import { plural, words } from "../core/format.js";
 import { poll } from "../core/resource.js";
-import { can } from "../core/session.js";
+import { can, now } from "../core/session.js";
 import { excerpt } from "./payload.js";
 import { ago, badge, errorMessage, inline, placeLink } from "./widgets.js";
 
 /**
+ * @import { Child } from "../core/dom.js"
  * @import { Step } from "../core/types.js"
  * @import { Entry } from "./timeline.js"
  * @import { Tone } from "./widgets.js"
  */
 
-/** @type {Record<string, string>} */
-const NOUNS = { RUN: "Step", SLEEP: "Sleep", WAIT: "Wait", CALL: "Call", SIGNAL: "Signal" };
+/** @type {Record<string, string>} What happens at the due time of each type that does not time out. */
+const WHEN_DUE = { RUN: "Runs again ", SLEEP: "Ends ", CANCELLATION: "Cancelled by force " };
+
+/** @type {(step: Step) => boolean} Whether it records a call of the handler, and was not sent to the package. */
+export const isCall = ({ type }) => !["SIGNAL", "MESSAGE", "CANCELLATION"].includes(type);
+
+/** @type {(step: Step) => boolean} A step whose timer has run out stays pending until the package is suspended on it. */
+export const hasTimeLeft = ({ dueTime }) => Date.parse(dueTime ?? "") > now();
 
 /**
  * Polls for the steps. Their values can be large, so they are loaded only when a step has changed.
@@ -34,21 +42,34 @@ export function pollSteps(queue, id) {
   });
 }
 
-/** @type {(step: Step, isActive: boolean) => Entry} `isActive` is false once the package has finished. */
-export function stepEntry(step, isActive) {
-  const { name, type, child, dueTime, value } = step;
+/**
+ * @param {Step} step
+ * @param {number} index Distinguishes messages of the same name.
+ * @param {boolean} isActive False once the package has finished.
+ * @param {Child} action
+ * @returns {Entry}
+ */
+export function stepEntry(step, index, isActive, action) {
+  const { name, type, child, dueTime, value, signal } = step;
   const [tone, status] = statusOf(step, isActive);
-  const isWaiting = isActive && step.status === "PENDING";
+  const isWaiting = isActive && (step.status === "PENDING" || type === "CANCELLATION");
+  const due = hasTimeLeft(step) ? (WHEN_DUE[type] ?? "Times out ") : "Was due ";
+  const noun = type === "RUN" ? "Step" : words(type);
   return {
-    key: `${type} ${name}`,
+    key: `${type} ${type === "MESSAGE" ? index : name}`,
     tone,
-    title: inline([h("strong", null, NOUNS[type] ?? "Step", " ", h("code", null, name)), badge(status, tone)]),
+    title: inline([h("strong", null, noun, name && [" ", h("code", null, name)]), badge(status, tone), action]),
     time: step.createTime,
     details: [
-      type === "WAIT" && h("p.muted", null, "For the signal ", h("code", null, step.signal)),
+      signal && h("p.muted", null, `For the ${type === "WAIT" ? "signal" : "message"} `, h("code", null, signal)),
       child && h("p", null, placeLink(child.queue, child.id)),
-      isWaiting && dueTime && h("p.muted", null, type === "SLEEP" ? "Ends " : "Times out ", ago(dueTime)),
-      step.finishTime && step.finishTime !== step.createTime && h("p.muted", null, "Ended ", ago(step.finishTime)),
+      step.childCode && h("p.muted", null, "Failed with ", h("code", null, step.childCode)),
+      step.attempts > 0 && h("p.muted", null, plural(step.attempts, "failed attempt")),
+      isWaiting && dueTime && h("p.muted", null, due, ago(dueTime)),
+      isCall(step) &&
+        step.finishTime &&
+        step.finishTime !== step.createTime &&
+        h("p.muted", null, "Ended ", ago(step.finishTime)),
       errorMessage(step.error),
       value && h("p", null, excerpt("Value", name, value, step.contentType)),
     ],
@@ -56,10 +77,13 @@ export function stepEntry(step, isActive) {
 }
 
 /** @type {(step: Step, isActive: boolean) => [Tone, string]} */
-function statusOf({ type, status, errorCode }, isActive) {
+function statusOf({ type, status, errorCode, order }, isActive) {
   if (type === "SIGNAL") return ["info", "Received"];
+  if (type === "MESSAGE") return ["info", "Unread"];
+  if (type === "CANCELLATION") return ["warn", isActive && status !== "PENDING" ? "Cleaning up" : "Requested"];
+  if (status === "FAILED" && errorCode === "CANCEL_REQUESTED") return ["neutral", "Interrupted"];
   if (status === "COMPLETED") return ["good", "Done"];
-  if (status === "FAILED") return ["bad", errorCode === "SIGNAL_TIMEOUT" ? "Timed out" : "Failed"];
-  if (type === "RUN") return isActive ? ["warn", "Will run again"] : ["bad", "Failed"];
+  if (status === "FAILED") return ["bad", type !== "RUN" && errorCode.endsWith("_TIMEOUT") ? "Timed out" : "Failed"];
+  if (type === "RUN") return isActive && !order ? ["warn", "Will run again"] : ["bad", "Failed"];
   return isActive ? ["violet", "Waiting"] : ["neutral", "Not finished"];
 }

@@ -26,13 +26,14 @@ const ENDINGS = {
  * @param {Package} item
  * @param {Attempt[]} attempts
  * @param {Step[]} steps
+ * @param {(step: Step) => Child} actionOf
  */
-export function timeline(item, attempts, steps) {
+export function timeline(item, attempts, steps, actionOf) {
   const endsWithAttempt = item.state === "COMPLETED" && attempts.at(-1)?.state === item.state;
   // The steps of a dead letter or a redriven package can be older than the package.
   const past = [
     ...(item.createTime ? [entry("submitted", "info", "Submitted", item.createTime)] : []),
-    ...steps.map((each) => stepEntry(each, !item.finishTime)),
+    ...steps.map((step, index) => stepEntry(step, index, !item.finishTime, actionOf(step))),
     ...attempts.map(attemptEntry),
   ].sort((a, b) => Date.parse(a.time ?? "") - Date.parse(b.time ?? ""));
   return h("ol.timeline", null, past.map(entryView), !endsWithAttempt && entryView(currentEntry(item)));
