@@ -28,7 +28,8 @@ ROLES = {
     r"\.owner$|(Token|Permissions)Request\.name$": "principal",
     r"Reference\w*\.name$": "reference",
     r"Quota\w*\.pattern$": "quota",
-    r"^Wait\.signal$|^SignalPackageRequest\.name$": "signal",
+    r"^(Wait|Observation)\.(signal|message)$|^(SignalPackage|SendMessage)Request\.name$|\.read_signals$": "signal",
+    r"Request\.step$": "step",
     r"key$": "key",
     r"attempts$": "number",
     **{rf"\.{role}$": role for role in ("session", "glob", "regex", "cron", "page_token")},
@@ -44,8 +45,10 @@ PRESENCE = {
     r"\.(name|queue|id|from|session|subject|fence|packages?|payload|settings|update_mask|above|by|retry_delay)$": 1,
     r"Request\.(route|alert|schedule|callback|topology|selector|completion|failed|extension|held|quota|type)$": 1,
     r"^(Hello|LeasePackagesRequest)\.(queues|max|max_in_flight)$|^(Done|Fail|Extend|Release|RateLimit|Debounce)\.": 1,
-    r"Request\.(filter|action|records)$|^StepRecord\.(held|status)$": 1,
-    r"\.(waits|with_values|preview_bytes)$": 0.8,
+    r"Request\.(filter|action|records|step)$|^StepRecord\.(held|status)$": 1,
+    r"\.(waits|with_values|preview_bytes|wake_on_any)$": 0.8,
+    r"^StepRecord\.(order|observation)$|^SendMessageRequest\.(start|key|value)$|\.read_signals$": 0.4,
+    r"^StepRecord\.(attempts|backoff)$|^Wait\.(group|timeout)$": 0.15,
     r"Quota\w*\.pattern$|^AdoptReferencesRequest\.": 1,
     r"^Quota\.max_|^ListReferencesRequest\.owner$": 0.4,
     r"^NewPackage\.labels$|\.permanent$": 0.7,
@@ -62,6 +65,7 @@ OWN = {
     "prefix": ["a/", "a/", "b/", "private/", "p"],
     "cron": ["0 0 29 2 *"],
     "signal": ["go"],
+    "step": ["nap"],
     "number": ["1", "2"],
     "quota": ["a/*", "a/q2", "*"],
     "principal": ["team-a"],
@@ -72,6 +76,8 @@ GLOBAL = ("queue", "subject", "route", "alert", "schedule", "batch", "attribute"
 PINNING = ("Route.queue", "Alert.queue", ".dead_letter_queue")
 # These often name one more queue, so that it disappears while packages refer to it.
 TRANSIENT = ("CreateQueueRequest.name", "DeleteQueueRequest.name", ".forward_to", ".reply_to")
+# These need a package with steps, which team A prepares before each call.
+ON_STEPS = ("RequestCancellation", "RetryFromStep", "EndSleep")
 RECENT = 12
 
 
@@ -174,6 +180,10 @@ class Generator:
             fields |= {"type": role.upper(), "name": self.string(f".{role}", 0.5)}
         elif message == "SuspendPackageRequest" and "waits" not in fields:
             fields["snooze"] = HOUR
+        elif message == "StepRecord" and "observation" in fields:
+            del fields["status"]
+        elif message == "SendMessageRequest" and "start" in fields:
+            del fields["queue"], fields["id"]
         elif message == "UpdateQueueRequest":
             paths = list(fields["queue"]["settings"]) or ["dead_letter_queue"]
             fields["update_mask"] = {"paths": [f"settings.{path}" for path in paths]}
@@ -185,6 +195,8 @@ class Generator:
                     fields["fence"] = self.lease_of_b["fence"]
             elif "fence" in fields and self.leases:
                 fields |= self.leases[-1] if message == "Extension" else self.leases.pop()
+            elif message.removesuffix("Request") in ON_STEPS and self.packages:
+                fields |= self.packages[-1]
             elif message != "NewPackage" and self.packages:
                 fields |= self.random.choice(self.packages[-RECENT:])
 

@@ -9,9 +9,9 @@ from contextlib import suppress
 from typing import Any, TextIO
 
 from api import METHODS, Fields, Status, Stream, show
-from generator import Existing, Generator
+from generator import ON_STEPS, Existing, Generator
 from node import HOUR, Node
-from team_b import AFTER, BEFORE, CONTENT, TeamB
+from team_b import AFTER, BEFORE, CONTENT, SLEEP, TeamB
 
 ROUNDS = 12
 # Calls per round. Every other RPC is called once.
@@ -35,19 +35,27 @@ WEIGHTS = {
     "ListReferences": 2,
     "RemoveReference": 3,
     "Work": 2,
-    "RecordSteps": 2,
-    "SuspendPackage": 4,
+    "RecordSteps": 4,
+    "SuspendPackage": 5,
     "SignalPackage": 3,
+    "SendMessage": 4,
+    "ContinuePackage": 2,
+    "RequestCancellation": 2,
+    "RetryFromStep": 2,
+    "EndSleep": 2,
     "SearchPackages": 2,
     "ChangePackages": 3,
 }
 MUST_SUCCEED = ("CreateQueue", "Submit", "LeasePackages", "FailPackage", "RedriveQueue", "CompletePackage", "Publish")
 MUST_SUCCEED += ("ListQuotas", "ListQuotaPolicies", "ListRoutePolicies", "ListReferences", "RemoveReference")
 MUST_SUCCEED += ("RecordSteps", "SuspendPackage", "SignalPackage", "SearchPackages", "ChangePackages")
+MUST_SUCCEED += ("SendMessage", "ContinuePackage", "RequestCancellation", "RetryFromStep", "EndSleep")
 MUST_FAIL = ("SetQuota", "DeleteQuota", "AdoptReferences", "GetCertificatePolicy")
 MUST_FAIL += ("UpdateQuotaPolicy", "UpdateRoutePolicy")
 # These get a new lease first, because most of the remembered ones have ended.
-ON_A_LEASE = ("RecordSteps", "SuspendPackage", "ReportProgress")
+ON_A_LEASE = ("RecordSteps", "SuspendPackage", "ReportProgress", "ContinuePackage")
+# These succeed easily, so they can use B's names more often.
+PREPARED = ("ContinuePackage", *ON_STEPS)
 # A reaches only the second.
 QUOTAS = {"a/*": 100_000, "a/q2": 3}
 BLOCKING = ("Wait", "Call")
@@ -75,9 +83,11 @@ class TeamA:
         calls = [method for method in METHODS for _ in range(WEIGHTS.get(method, 1) * ROUNDS)]
         random.Random(seed).shuffle(calls)
         for step, method in enumerate(calls):
-            self.generator.begin(seed, step, mostly_valid=method in WEIGHTS)
+            self.generator.begin(seed, step, mostly_valid=method in WEIGHTS and method not in PREPARED)
             if method in ON_A_LEASE:
                 self.lease(f"a-steps-{step}")
+            elif method in ON_STEPS:
+                self.prepare_steps(f"a-steps-{step}", dead=method == "RetryFromStep")
             request = self.generator.request(method)
             if names := list(existing_names(request)):
                 self.compare(method, request, self.generator.random.choice(names))
@@ -94,10 +104,24 @@ class TeamA:
         if {quota.pattern: quota.max_packages for quota in quotas.quotas} != QUOTAS:
             self.report("A's quotas have changed", "ListQuotas", show(quotas))
 
-    def lease(self, id: str) -> None:
+    def lease(self, id: str) -> Fields:
         self.client.call("CreateQueue", name="a/steps", settings={"lease": HOUR})
         self.client.call("Submit", packages=[{"queue": "a/steps", "id": id}])
-        self.generator.learn("LeasePackages", self.client.call("LeasePackages", queues=["a/steps"], session=id, max=1))
+        response = self.client.call("LeasePackages", queues=["a/steps"], session=id, max=1)
+        self.generator.learn("LeasePackages", response)
+        return self.generator.leases[-1] if getattr(response, "deliveries", ()) else {}
+
+    def prepare_steps(self, id: str, dead: bool) -> None:
+        """Leaves a dead or sleeping package, whose step has the same name as one of B's."""
+        if not (held := self.lease(id)):
+            return
+        self.generator.leases.pop()
+        self.generator.packages.append({"queue": held["queue"], "id": held["id"]})
+        if dead:
+            self.client.call("RecordSteps", records=[{"held": held, "name": SLEEP["name"], "status": "COMPLETED"}])
+            self.client.call("FailPackage", failed={**held, "permanent": True})
+        else:
+            self.client.call("SuspendPackage", held=held, waits=[SLEEP], wake_on_any=True)
 
     def select_everything(self) -> None:
         """A count contains no names, so it is checked with a condition that only B's packages meet."""

@@ -15,7 +15,8 @@ BEFORE = ("old", f"{SECRET}1")
 AFTER = ("new", f"{SECRET}2")
 CATCH_ALL = f"b/{SECRET}-catch-all"
 IDS = ("completed", "dead", "leased", "cancelled", "expired", "scheduled", "ready", "dependent", "debounced")
-IDS += ("suspended", "child")
+IDS += ("suspended", "child", "receiving")
+SLEEP = {"name": "nap", "sleep": HOUR}
 CONTENT = {"payload": SECRET.encode(), "kind": f"{SECRET}-kind", "labels": {"note": SECRET}}
 
 # Fences and session epochs come from cluster-wide counters, like revisions. A dead letter's id ends in a revision,
@@ -75,6 +76,8 @@ class TeamB:
             "id": [f"b-{name}" for name in IDS],
             "subject": [f"b.{tag}.paid"],
             "quota": [f"b/{tag}*"],
+            "step": [SLEEP["name"]],
+            "signal": ["go"],
             "key": ["b-key"],
             **{role: [f"b/{tag}-{role}"] for role in ("route", "alert", "schedule", "batch", "attribute")},
         }
@@ -118,7 +121,9 @@ class TeamB:
         self.submit(jobs, "b-completed", reply_to=self.private[tag])
         self.do("CompletePackage", completion={**self.lease(tag, jobs), "result": SECRET.encode()})
         self.submit(jobs, "b-dead")
-        self.do("FailPackage", failed={**self.lease(tag, jobs), "message": SECRET, "permanent": True})
+        held = self.lease(tag, jobs)
+        self.do("RecordSteps", records=[{"held": held, "name": SLEEP["name"], "status": "COMPLETED", "order": 1}])
+        self.do("FailPackage", failed={**held, "message": SECRET, "permanent": True})
         self.submit(jobs, "b-leased", reply_to=self.private[tag], batch=f"b/{tag}-batch")
         self.held[tag] = self.lease(tag, jobs)
         self.do("ExtendPackage", extension={**self.held[tag], "by": HOUR, "checkpoint": SECRET.encode()})
@@ -129,6 +134,11 @@ class TeamB:
         child = {"queue": jobs, "id": "b-child", "delay": HOUR, **CONTENT}
         waits = [{"name": "go", "signal": "go"}, {"name": SECRET, "child": child}]
         self.do("SuspendPackage", held=self.lease(tag, jobs), waits=waits)
+        self.submit(jobs, "b-receiving")
+        waits = [SLEEP, {"name": SECRET, "message": "go"}]
+        self.do("SuspendPackage", held=self.lease(tag, jobs), waits=waits, wake_on_any=True)
+        for id, name in (("b-receiving", SECRET), ("b-leased", "go")):
+            self.do("SendMessage", queue=jobs, id=id, name=name, value=SECRET.encode(), key="b-key")
         self.submit(jobs, "b-cancelled")
         self.do("CancelPackage", queue=jobs, id="b-cancelled", reason=SECRET)
         self.submit(jobs, "b-expired", ttl={"nanos": 1_000_000})
@@ -141,6 +151,9 @@ class TeamB:
     def finish(self, tag: str) -> None:
         """Uses the objects that existed while A ran."""
         self.do("SignalPackage", queue=f"b/{tag}-jobs", id="b-suspended", name="go", value=SECRET.encode())
+        self.do("EndSleep", queue=f"b/{tag}-jobs", id="b-receiving", step=SLEEP["name"])
+        self.do("RequestCancellation", queue=f"b/{tag}-jobs", id="b-receiving", reason=SECRET, deadline=HOUR)
+        self.do("RetryFromStep", queue=f"b/{tag}-jobs", id="b-dead", step=SLEEP["name"])
         self.do("SealBatch", name=f"b/{tag}-batch")
         self.do("CompletePackage", completion={**self.held[tag], "result": SECRET.encode()})
         self.do("Publish", subject=f"b.{tag}.paid", package={"id": f"{SECRET}-{tag}-again", **CONTENT})
