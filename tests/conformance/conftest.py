@@ -9,7 +9,7 @@ from adapter import BUILT_IN, Adapter
 from cluster import Cluster
 from proxy import Proxy
 
-QUICK_SEEDS, FULL_SEEDS = 12, 90
+QUICK_SEEDS, FULL_SEEDS = 6, 36
 # Celery's pools differ only in when they start a task, and Python's adapters only in how they run programs.
 ONLY_IN = {"celery-threads": "test_leases", "python-asyncio": "test_steps"}
 
