@@ -17,7 +17,7 @@ from ..reply import Reply
 from . import idle
 from .calls import Call, Failure
 from .functions import FunctionCall
-from .joins import Joins, Node, blocker_of
+from .joins import Joins, Node, blocker_of, is_awaited
 from .run import Run, inside
 
 if TYPE_CHECKING:
@@ -138,9 +138,10 @@ class AsyncDriver:
             self._tasks[call] = task
             if not call.is_repeat and (run.failures or task is not self._root):
                 self._new.append((call, [*_caught.get(), *run.being_caught()]))
-        is_alone = task is self._root and len(run.scheduler.blocked) == 1
+        # A task that is not awaited may have started eagerly, inside another that is still running.
+        is_alone = len(run.scheduler.blocked) == 1 and (task is self._root or (call.startable and is_awaited(task)))
         if is_alone and self._monitor.others_are_blocked(id(run.delivery)):
-            self._on_blocked()  # Sequential code replays without a turn of the loop per step.
+            self._on_blocked()  # Sequential code needs no turn of the loop per step.
         else:
             self._watch()
 

@@ -1,7 +1,7 @@
 """Finds the moment at which all tasks of a handler are blocked.
 
 Every task and callback that a handler creates inherits its context. So the handler is blocked exactly if the event
-loop's ready queue has no callback with that context. One scan of the queue serves all handlers on the loop.
+loop's ready queue has no callback with that context, other than local timers. One scan serves all handlers.
 """
 
 from __future__ import annotations
@@ -63,7 +63,8 @@ class Monitor:
     def _active(self) -> set[int]:
         if self._ready is None:
             return set(self._watchers)
-        return {handle._context.get(owner) for handle in self._ready.copy()}  # Other threads append to the queue.
+        ready = self._ready.copy()  # Other threads append to the queue.
+        return {each._context.get(owner) for each in ready if type(each) is not asyncio.TimerHandle}
 
     def _scan(self) -> None:
         self._scheduled = False

@@ -125,6 +125,10 @@ def blocker_of(task: Node) -> Any:
     return getattr(task, "_fut_waiter", None)
 
 
+def is_awaited(node: Node) -> bool:
+    return bool(getattr(node, "_callbacks", None))
+
+
 def _is_done(node: Node) -> bool:
     return node.done()
 
