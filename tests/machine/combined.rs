@@ -12,7 +12,7 @@ use wharf_base::proto::internal::suspend::wait::Due;
 use wharf_base::types::State;
 use wharf_machine::command::*;
 use wharf_machine::explain::Why;
-use wharf_machine::steps::DurableStep;
+use wharf_machine::steps::{DurableStep, Kind};
 use wharf_machine::view::PackageView;
 use wharf_machine::{Machine, Wanted, version};
 
@@ -91,8 +91,24 @@ impl Run {
                     Wait { child: Some(self.package()), ..named("first") },
                     Wait { child: Some(self.package()), ..named("second") },
                 ];
+                let wake_on_any = self.harness.machine.version() >= version::WORKFLOWS && self.rng.random_bool(0.8);
+                if wake_on_any {
+                    let due = Some(Due::DelayMs(400));
+                    waits.extend([
+                        Wait { kind: Kind::Receive.into(), signal: "m".into(), due, ..named("receive") },
+                        Wait { kind: Kind::Run.into(), ..named("s") },
+                        Wait { child: Some(self.package()), due, ..named("third") },
+                    ]);
+                    waits.iter_mut().for_each(|wait| wait.group = self.pick(&[0, 0, 1]));
+                }
                 waits.retain(|_| self.rng.random_bool(0.4));
-                Op::Suspend(Suspend { lease, waits, snooze_ms: self.pick(&[0, 200]), refusal: String::new() })
+                Op::Suspend(Suspend {
+                    lease,
+                    waits,
+                    snooze_ms: self.pick(&[0, 200]),
+                    refusal: String::new(),
+                    wake_on_any,
+                })
             }
             5 => {
                 let step = DurableStep {
@@ -101,7 +117,7 @@ impl Run {
                     value: "v".into(),
                     ..DurableStep::default()
                 };
-                Op::RecordSteps(RecordSteps { records: vec![Record { lease, step: Some(step) }] })
+                Op::RecordSteps(RecordSteps { records: vec![Record { lease, step: Some(step), ..Record::default() }] })
             }
             6 => Op::ReportProgress(ReportProgress { lease, millionths: 1, message: "m".into() }),
             7 => go(queue, id),
@@ -118,7 +134,51 @@ impl Run {
         })
     }
 
+    /// An ordered step, an observation or a command of `WorkflowService`.
+    fn workflow_op(&mut self) -> Option<Op> {
+        let choice = self.rng.random_range(0..10);
+        let (queue, id, fence) = match choice {
+            0..4 => self.any(|state| state == State::Leased),
+            4 => self.any(|state| state == State::Dead),
+            _ => self.any(|state| !state.is_finished()),
+        }?;
+        let lease = Some(Lease { queue: queue.clone(), id: id.clone(), fence });
+        let (name, observation) =
+            self.pick(&[("s", 0), ("sleep", 1), ("first", 2), ("wait", 3), ("receive", 4), ("second", 5)]);
+        Some(match choice {
+            0..3 => {
+                let (status, signal) = (self.pick(&[1, 2, 3]), if name == "wait" { "go" } else { "m" }.into());
+                let step =
+                    Some(DurableStep { name: name.into(), status, signal, order: self.ids, ..DurableStep::default() });
+                let backoff_ms = self.pick(&[None, Some(200)]);
+                Op::RecordSteps(RecordSteps { records: vec![Record { lease, step, backoff_ms, observation }] })
+            }
+            3 => Op::ContinueAs(ContinueAs {
+                lease,
+                payload: vec![1; self.pick(&[0, 2_000])].into(),
+                content_type: self.pick(&["", "t"]).into(),
+                read_signals: vec![self.pick(&["go", "other"]).into()],
+            }),
+            4 => Op::RetryFromStep(NamedStep { queue, id, step: name.into() }),
+            5 => Op::EndSleep(NamedStep { queue, id, step: "sleep".into() }),
+            6 | 7 => {
+                let deadline_ms = self.pick(&[300, 1 << 30]);
+                Op::RequestCancellation(RequestCancellation { queue, id, reason: "r".into(), deadline_ms })
+            }
+            _ => {
+                let start = Some(Box::new(self.package()))
+                    .filter(|new| choice == 8 && new.flow.iter().all(|flow| flow.debounce_ms == 0));
+                let (queue, id) = start.as_ref().map_or((queue, id), |new| (new.queue.clone(), new.id.clone()));
+                let message = Some(Signal { queue, id, name: "m".into(), value: "v".into(), ..Signal::default() });
+                Op::SendMessage(SendMessage { message, key: self.pick(&["", "k"]).into(), start })
+            }
+        })
+    }
+
     fn op(&mut self) -> Option<Op> {
+        if self.harness.machine.version() >= version::WORKFLOWS && self.rng.random_bool(0.15) {
+            return self.workflow_op();
+        }
         if self.harness.machine.version() >= version::STEPS && self.rng.random_bool(0.3) {
             return self.durable_op();
         }

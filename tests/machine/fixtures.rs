@@ -17,13 +17,13 @@ use wharf_base::proto::internal::{DurableStep, record_steps, suspend};
 use wharf_base::proto::internal::{alert, report};
 use wharf_machine::command::{
     Advance, Alert, ApplyTopology, Attribute, Batch, Cancel, ChangeAccess, ChangePackages, ChargeQueues, CheckState,
-    CloseSession, ClusterSettings, Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert,
-    DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed,
-    Fingerprint, Heard, LeaderStarted, Lease, MemberSettings, Names, NewPackage, NoteBackup, Op, OpenSession, Park,
-    PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, RecordSteps, Redrive, Release, Report,
-    ReportProgress, ResolveDead, Restore, Retry, RewindClock, Route, SealQueue, SetAttribute, SetCluster, SetCredit,
-    SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, Suspend, Tick, Unpark, UpdateQueue, UpdateQuotaPolicy,
-    UpdateRoutePolicy,
+    CloseSession, ClusterSettings, Command, Complete, Completion, ContinueAs, CreateAlert, CreateQueue, CreateRoute,
+    DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail,
+    Failed, Fingerprint, Heard, LeaderStarted, Lease, MemberSettings, NamedStep, Names, NewPackage, NoteBackup, Op,
+    OpenSession, Park, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, RecordSteps, Redrive, Release,
+    Report, ReportProgress, RequestCancellation, ResolveDead, Restore, Retry, RewindClock, Route, SealQueue,
+    SendMessage, SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit,
+    Suspend, Tick, Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
 };
 use wharf_machine::{rows, version};
 
@@ -95,12 +95,17 @@ fn name(op: &Op) -> &'static str {
         Op::RecordSteps(_) => "record_steps",
         Op::Suspend(_) => "suspend",
         Op::Signal(_) => "signal",
+        Op::SendMessage(_) => "send_message",
+        Op::ContinueAs(_) => "continue_as",
+        Op::RequestCancellation(_) => "request_cancellation",
+        Op::RetryFromStep(_) => "retry_from_step",
+        Op::EndSleep(_) => "end_sleep",
         Op::ReportProgress(_) => "report_progress",
     }
 }
 
 /// The number of variants of `Command.op` in stored.proto.
-const COMMANDS: usize = 62;
+const COMMANDS: usize = 67;
 
 fn access(change: Change) -> Op {
     Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
@@ -317,6 +322,7 @@ fn samples() -> Vec<Op> {
                     code: "c".into(),
                     ..DurableStep::default()
                 }),
+                ..Default::default()
             }],
         }),
         Op::Suspend(Suspend {
@@ -326,10 +332,31 @@ fn samples() -> Vec<Op> {
                 due: Some(suspend::wait::Due::DelayMs(5)),
                 signal: "s".into(),
                 child: Some(package()),
+                ..Default::default()
             }],
             snooze_ms: 7,
             refusal: "DISK_FULL".into(),
+            wake_on_any: false,
         }),
+        Op::SendMessage(SendMessage {
+            message: Some(Signal { name: "m".into(), ..Signal::default() }),
+            key: "k".into(),
+            start: Some(package().into()),
+        }),
+        Op::ContinueAs(ContinueAs {
+            lease: Some(lease()),
+            payload: "p".into(),
+            content_type: "t".into(),
+            read_signals: vec!["s".into()],
+        }),
+        Op::RequestCancellation(RequestCancellation {
+            queue: queue(),
+            id: "p".into(),
+            reason: "r".into(),
+            deadline_ms: 7,
+        }),
+        Op::RetryFromStep(NamedStep { queue: queue(), id: "p".into(), step: "s".into() }),
+        Op::EndSleep(NamedStep { queue: queue(), id: "p".into(), step: "s".into() }),
         Op::Signal(Signal {
             queue: queue(),
             id: "p".into(),

@@ -178,7 +178,7 @@ impl<'a> Run<'a> {
             let (status, value) = (Status::Completed.into(), vec![0; STEP_BYTES].into());
             let step = Some(DurableStep { name: "step".into(), status, value, ..Default::default() });
             let lease = Some(Lease { queue: queue.into(), id: id.clone(), fence });
-            Op::RecordSteps(RecordSteps { records: vec![Record { lease, step }] })
+            Op::RecordSteps(RecordSteps { records: vec![Record { lease, step, ..Default::default() }] })
         } else {
             after.is_completed = true;
             let children = self.pipeline.stages.get(depth).map(|next| next.packages(&id)).unwrap_or_default();

@@ -102,7 +102,7 @@ pub fn outcome(outcome: &Outcome, ids: &[String]) -> String {
         Ok(Reply::Submitted(results)) => grouped(
             ids,
             results.iter().map(|result| match result {
-                Ok(Submitted { holder: Some(holder), .. }) => format!("duplicate of {holder}"),
+                Ok(Submitted { holder: Some(holder), duplicate: true }) => format!("duplicate of {holder}"),
                 Ok(submitted) if submitted.duplicate => "duplicate".to_owned(),
                 Ok(_) => "taken".to_owned(),
                 Err(reject) => format!("refused: {}", self::reject(reject)),

@@ -353,7 +353,10 @@ pub const MAX_PREVIEW_BYTES: usize = 1024;
 /// The steps and signals of a package, and the size of their names and values.
 pub const MAX_STEPS: usize = 2048;
 pub const MAX_STEP_BYTES: usize = 2 << 20;
-/// The value of a signal.
+/// The unread messages of a package, and the size of their names and values.
+pub const MAX_MAILBOX_MESSAGES: usize = 1_000;
+pub const MAX_MAILBOX_BYTES: usize = 1 << 20;
+/// The value of a signal or a message.
 pub const MAX_SIGNAL_BYTES: usize = 256 << 10;
 /// The message of a progress report.
 pub const MAX_PROGRESS_BYTES: usize = 200;

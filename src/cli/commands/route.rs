@@ -303,7 +303,7 @@ impl Publish {
         };
         output::list(self.output.output, &results)?;
         if results.is_empty() && !self.unrouted_ok {
-            output::note("no route matches; only listeners receive this package");
+            output::note("no route matches, or its subscribers cannot accept it; only listeners receive this package");
         }
         if self.dry_run {
             output::note("dry run: nothing was published");

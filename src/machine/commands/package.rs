@@ -1,4 +1,4 @@
-//! `Cancel`, `Retry`, `ChangePackages` and its predecessor `ResolveDead`, which act on individual packages.
+//! `Cancel`, `RequestCancellation`, `Retry`, `ChangePackages` and its predecessor `ResolveDead`, which act on individual packages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,27 +6,35 @@ use std::sync::Arc;
 use wharf_base::types::{State as Phase, limits};
 
 use crate::commands::expect;
+use crate::lifecycle::cancellation::CANCELLED;
 use crate::machine::Machine;
 use crate::model::body::Profile;
-use crate::model::command::{Cancel, ChangePackages, Reply, ResolveDead, Retry};
+use crate::model::command::{Cancel, ChangePackages, Reply, RequestCancellation, ResolveDead, Retry};
 use crate::model::labels::dead_letter_origin;
 use crate::model::reject::{Reject, Result};
 use crate::model::view::PackageView;
 use crate::model::{Slot, version};
 use crate::queries::select::Action;
 
-const CANCELLED: &str = "CANCELLED";
-
 impl Machine {
     pub(crate) fn on_cancel(&mut self, op: &Cancel) -> Result<Reply> {
         let slot = self.package_slot(&op.queue, &op.id)?;
         self.check_revision(slot, op.if_revision)?;
+        self.cancel_with(slot, |machine| machine.cancel(slot, CANCELLED, &op.reason))
+    }
+
+    pub(crate) fn on_request_cancellation(&mut self, op: &RequestCancellation) -> Result<Reply> {
+        let (slot, deadline) = (self.package_slot(&op.queue, &op.id)?, self.state.wall.plus(op.deadline_ms));
+        self.cancel_with(slot, |machine| machine.cancel_gracefully(slot, &op.reason, deadline))
+    }
+
+    fn cancel_with(&mut self, slot: Slot, cancel: impl FnOnce(&mut Self)) -> Result<Reply> {
         let package = self.state.packages.at(slot);
         let before = self.package_view(slot);
         match package.phase {
             Phase::Cancelled => {}
             phase if phase.is_finished() => return Err(Reject::AlreadyFinished { state: phase }),
-            _ => self.cancel(slot, CANCELLED, &op.reason),
+            _ => cancel(self),
         }
         Ok(self.reply_package(slot, before))
     }

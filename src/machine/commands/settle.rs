@@ -13,11 +13,11 @@ use crate::lifecycle::forward::{CompletionLimits, Forwarding};
 use crate::lifecycle::lease::LeaseStatus;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
-use crate::model::command::{Extend, Extension, Fail, Failed, Lease, Release, Reply, Speaker};
+use crate::model::command::{Extend, Extension, Fail, Failed, Lease, NewPackage, Release, Reply, Speaker};
 use crate::model::entry::{WrittenCompletion, WrittenPackage, written};
 use crate::model::package::Settlement;
 use crate::model::reject::{Reject, Result};
-use crate::model::{SessionNo, Slot};
+use crate::model::{SessionNo, Slot, version};
 
 impl Machine {
     pub(crate) fn on_complete(
@@ -68,6 +68,10 @@ impl Machine {
             });
         }
         check_length(op.result_content_type, || format!("completions[{position}].result_content_type"))?;
+        if let Some(step) = package.run().and_then(|run| run.overtaken_timeout()) {
+            return Err(self.redeliver_for_message(slot, step));
+        }
+        let is_cancelled = package.is_cleaning_up();
         let has_output = package.body.forward_to().is_some()
             || package.body.reply_to().is_some()
             || !op.children.is_empty()
@@ -84,8 +88,11 @@ impl Machine {
             self.note_resize(slot, before);
         }
         let number = self.state.next_finish;
-        self.finish_untrimmed(slot, Phase::Completed, None, None);
-        if let Some(forwarding) = forwarding {
+        if is_cancelled {
+            self.note_cleaned_up(slot);
+        }
+        self.finish_untrimmed(slot, if is_cancelled { Phase::Cancelled } else { Phase::Completed }, None, None);
+        if let Some(forwarding) = forwarding.filter(|_| !is_cancelled) {
             self.forward(forwarding, number);
         }
         self.pending.completed_queues.insert(queue);
@@ -113,6 +120,7 @@ impl Machine {
             allowance = self.completion_allowance(self.state.packages.at(parent));
         }
         let children = &op.children[..];
+        self.check_not_parent(parent, position, children)?;
         let left = remaining.children.checked_sub(children.len()).ok_or_else(|| Reject::BadField {
             field: format!("completions[{position}].children"),
             problem: format!("exceeds the limit of {} per message", limits::MAX_PACKAGES_PER_SUBMIT),
@@ -136,6 +144,21 @@ impl Machine {
         });
         self.pending.parent = None;
         result
+    }
+
+    /// A child with its parent's queue and id would be dropped as a duplicate of it.
+    fn check_not_parent(&self, parent: Slot, position: usize, children: &[NewPackage]) -> Result<()> {
+        let parent = self.state.packages.at(parent);
+        let id = parent.body.id().text();
+        let is_parent = |child: &NewPackage| *child.id == *id && self.index.queue(&child.queue) == Some(parent.queue);
+        let Some(index) = children.iter().position(is_parent).filter(|_| self.state.has(version::WORKFLOWS)) else {
+            return Ok(());
+        };
+        let cause = Reject::BadField {
+            field: format!("completions[{position}].children[{index}].id"),
+            problem: "is that of its parent; use `continue_as` to keep the id".to_owned(),
+        };
+        Err(Reject::ChildRejected { index: index as u32, cause: cause.into() })
     }
 
     /// Checks all children of a command. The caller claims their space, and calls [`Machine::commit`] before any other change.

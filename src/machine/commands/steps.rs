@@ -1,18 +1,20 @@
-//! `RecordSteps`, `Signal` and `ReportProgress`, which add to a package's run.
+//! `RecordSteps` and `ReportProgress`, with which a handler adds to a package's run.
 
 use wharf_base::proto::internal::Progress;
-use wharf_base::proto::internal::record_steps::Record;
+use wharf_base::proto::internal::record_steps::{Observation, Record};
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{limits, mutant};
 
 use crate::commands::settle::check_count;
 use crate::machine::Machine;
-use crate::model::command::{Lease, RecordSteps, Reply, ReportProgress, Signal};
-use crate::model::labels::dead_letter_origin;
+use crate::model::command::{Lease, RecordSteps, Reply, ReportProgress};
 use crate::model::reject::{Reject, Result};
-use crate::model::run::{DurableStep, Kind, STEP_BYTES, Status, data_bytes};
+use crate::model::run::{DurableStep, Kind, Status, completed, data_bytes};
 use crate::model::{Slot, truncate};
-use crate::tables::ids::hash_of;
+
+fn conflict(step: &str) -> Reject {
+    Reject::StepConflict { step: step.to_owned(), is_signal: false }
+}
 
 impl Machine {
     fn leased(&self, lease: &Option<Lease>) -> Result<Slot> {
@@ -30,19 +32,29 @@ impl Machine {
     fn record_step(&mut self, record: &Record) -> Result<()> {
         let slot = self.leased(&record.lease)?;
         self.update_quota_usage();
+        let step = record.step.clone().unwrap_or_default();
+        match record.observation() {
+            Observation::None => self.record_outcome(slot, step, record.backoff_ms),
+            Observation::Seen => self.record_order(slot, step),
+            Observation::Handled => self.record_order(slot, DurableStep { handled: true, ..step }),
+            Observation::Signal => self.record_receipt(slot, Kind::Wait, step),
+            Observation::Message => self.record_receipt(slot, Kind::Receive, step),
+            Observation::Abandoned => {
+                self.abandon_call(slot, &step.name);
+                Ok(())
+            }
+        }
+    }
+
+    fn record_outcome(&mut self, slot: Slot, step: DurableStep, backoff_ms: Option<u64>) -> Result<()> {
         let (package, now) = (self.state.packages.at(slot), self.state.wall.0);
-        let DurableStep { name, status, value, content_type, error, code, .. } =
-            record.step.clone().unwrap_or_default();
+        let DurableStep { name, status, value, content_type, error, code, order, attempts, .. } = step;
         let earlier = package.run().and_then(|run| run.step(&name));
         let is_final = status != Status::Pending as i32;
         if let Some(earlier) = earlier.filter(|step| step.kind() != Kind::Run || step.status() != Status::Pending) {
             // The record of a failed try can arrive after that of the next one.
             let is_repeat = !is_final || (earlier.status, &earlier.value, &earlier.error) == (status, &value, &error);
-            return if earlier.kind() == Kind::Run && is_repeat {
-                Ok(())
-            } else {
-                Err(Reject::StepConflict { step: name, is_signal: false })
-            };
+            return if earlier.kind() == Kind::Run && is_repeat { Ok(()) } else { Err(conflict(&name)) };
         }
         let step = DurableStep {
             name,
@@ -55,54 +67,74 @@ impl Machine {
             create: earlier.map_or(now, |step| step.create),
             finish: if is_final { now } else { 0 },
             fence: package.fence.0,
+            order,
+            handled: order != 0 && status == Status::Failed as i32,
+            attempts: attempts.max(earlier.map_or(0, |step| step.attempts)),
+            due: backoff_ms.filter(|_| !is_final).map_or(0, |ms| now.saturating_add(ms)),
             ..DurableStep::default()
         };
+        let failed_attempts = package.attempts;
         let bytes = data_bytes(&step).saturating_sub(earlier.map_or(0, data_bytes));
         package.check_step_limits(&step.name, usize::from(earlier.is_none()), bytes)?;
         self.claim_step(slot, bytes)?;
         if !mutant::is(Mutant::ForgetStep) {
-            self.change_run(slot, |run| run.put(step));
+            self.change_run(slot, |run| {
+                match (order, step.status()) {
+                    (0, _) if attempts == 0 => run.stop_tracking(),
+                    (1.., Status::Completed) => run.excused_attempts = failed_attempts,
+                    _ => {}
+                }
+                run.put(step);
+            });
         }
         Ok(())
     }
 
-    pub(crate) fn on_signal(&mut self, op: &Signal) -> Result<Reply> {
-        let slot = self.recipient(self.package_slot(&op.queue, &op.id)?);
-        let (package, now, value_hash) = (self.state.packages.at(slot), self.state.wall.0, hash_of(&op.value));
-        match package.run().and_then(|run| run.signal(&op.name)) {
-            Some(earlier) if earlier.value_hash == value_hash => return Ok(Reply::Count(0)),
-            Some(_) => return Err(Reject::StepConflict { step: op.name.clone(), is_signal: true }),
-            None if package.is_removable() => return Err(Reject::AlreadyFinished { state: package.phase }),
-            None => {}
+    /// Records that the handler has seen the outcome of a finished step.
+    fn record_order(&mut self, slot: Slot, DurableStep { name, order, handled, .. }: DurableStep) -> Result<()> {
+        let step = self.state.packages.at(slot).run().and_then(|run| run.step(&name));
+        let mut step = step.filter(|step| step.status() != Status::Pending).ok_or_else(|| conflict(&name))?.clone();
+        step.handled |= handled && step.status() == Status::Failed;
+        if step.order == 0 {
+            step.order = order;
         }
-        let signal = DurableStep {
-            name: op.name.clone(),
-            kind: Kind::Signal.into(),
-            status: Status::Completed.into(),
-            value: op.value.clone(),
-            content_type: op.content_type.clone(),
-            create: now,
-            finish: now,
-            value_hash,
-            ..DurableStep::default()
-        };
-        let (bytes, is_awaited) = (data_bytes(&signal), package.active_steps().any(|step| step.signal == op.name));
-        // A package that is at its limit of steps must still be able to wake.
-        package.check_step_limits(&op.name, usize::from(!is_awaited), bytes)?;
-        self.check_signal(package, STEP_BYTES + bytes, is_awaited)?;
-        self.change_run(slot, |run| run.put(signal));
-        if is_awaited && !mutant::is(Mutant::LoseWakeUp) {
-            self.wake(slot);
-        }
-        Ok(Reply::Count(1))
+        self.change_run(slot, |run| run.put(step));
+        Ok(())
     }
 
-    /// A signal follows a package into the dead-letter queue and back, but into no other queue: the sender's permission is for
-    /// this one.
-    fn recipient(&self, slot: Slot) -> Slot {
-        let (queue, latest) = (self.state.packages.at(slot).body.queue(), self.latest_copy(slot));
-        let copy = self.state.packages.at(latest);
-        if copy.body.queue() == queue || dead_letter_origin(copy).as_ref() == Some(queue) { latest } else { slot }
+    /// Completes a WAIT or a RECEIVE with a signal or a message that the handler has found in its delivery.
+    fn record_receipt(&mut self, slot: Slot, kind: Kind, seen: DurableStep) -> Result<()> {
+        let (package, now) = (self.state.packages.at(slot), self.state.wall);
+        let run = package.run().ok_or_else(|| conflict(&seen.name))?;
+        let earlier = run.step(&seen.name);
+        match earlier {
+            Some(step) if step.kind() != kind || step.status() == Status::Failed => return Err(conflict(&seen.name)),
+            Some(step) if step.status() == Status::Completed => return self.record_order(slot, seen),
+            _ => {}
+        }
+        let entry = if kind == Kind::Wait { run.signal(&seen.signal) } else { run.message(&seen.signal) };
+        let entry = entry.ok_or_else(|| conflict(&seen.name))?;
+        let create = earlier.map_or(now.0, |step| step.create);
+        let mut step = DurableStep { kind: kind.into(), create, fence: package.fence.0, ..completed(&seen, now) };
+        if kind == Kind::Receive {
+            (step.value, step.content_type) = (entry.value.clone(), entry.content_type.clone());
+        }
+        let (bytes, is_new) = (data_bytes(&step).saturating_sub(earlier.map_or(0, data_bytes)), earlier.is_none());
+        package.check_step_limits(&step.name, usize::from(is_new), bytes)?;
+        // A message already has its space.
+        if is_new && kind == Kind::Wait {
+            self.claim_step(slot, bytes)?;
+        }
+        self.change_run(slot, |run| if kind == Kind::Wait { run.put(step) } else { run.take_message(step) });
+        Ok(())
+    }
+
+    fn abandon_call(&mut self, slot: Slot, name: &str) {
+        let Some(step) = self.state.packages.at(slot).active_steps().find(|step| step.name == name) else { return };
+        let step =
+            DurableStep { active: false, error: "the handler no longer waits for it".to_owned(), ..step.clone() };
+        self.cancel_children(slot, |step| step.name == name, "its parent no longer waits for it", None);
+        self.change_run(slot, |run| run.put(step));
     }
 
     pub(crate) fn on_report_progress(&mut self, op: &ReportProgress) -> Result<Reply> {

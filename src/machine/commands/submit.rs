@@ -105,13 +105,16 @@ impl Machine {
         if !self.reserve_planned(&plan) {
             return Err(self.over_budget());
         }
-        missed.iter().for_each(|route| self.count_missed_copy(route));
         if decisions.is_empty() {
             // A publication that only reaches listeners still needs a revision.
             self.state.next_revision();
         }
         let repeated =
             !decisions.is_empty() && decisions.iter().all(|(_, decision)| matches!(decision, Decision::Duplicate));
+        if !repeated {
+            missed.extend(self.suspended_subscribers(op, |queue| copies.iter().any(|copy| copy.queue == queue)));
+            missed.iter().for_each(|route| self.count_missed_copy(route));
+        }
         let mut published = Vec::with_capacity(copies.len());
         package = under(&op.subject, package);
         self.pending.fan_out = FanOut::new(&package.payload, decisions.len());

@@ -1,4 +1,4 @@
-//! `Suspend`: starts sleeps, signal waits and children, all or none, and ends the lease.
+//! `Suspend`: starts waits and children, all or none, and ends the lease.
 //!
 //! After a retry or a restore, a CALL step is PENDING and already names a child. The package then waits for that child again if it
 //! can, so that the child also resumes at its failed step.
@@ -15,7 +15,6 @@ use crate::lifecycle::admit::Decision;
 use crate::lifecycle::lease::LeaseStatus;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
-use crate::model::Slot;
 use crate::model::command::{Lease, NewPackage, Reply, Suspend};
 use crate::model::entry::{WrittenPackage, written};
 use crate::model::labels::dead_letter_origin;
@@ -23,6 +22,7 @@ use crate::model::package::Settlement;
 use crate::model::reject::{Reject, Result};
 use crate::model::run::{CHILD_FAILED, DurableStep, Kind, STEP_BYTES, Status, data_bytes, failed};
 use crate::model::scheduling::Cascade;
+use crate::model::{Slot, version};
 use crate::scheduling::deadlock::Search;
 use crate::tables::ids::hash_of;
 
@@ -54,6 +54,10 @@ impl Machine {
         else {
             return Ok(Reply::Done);
         };
+        if !op.wake_on_any && !op.waits.is_empty() && self.state.packages.at(slot).cancel_deadline().is_some() {
+            self.cancel_for_old_worker(slot);
+            return Ok(Reply::Done);
+        }
         let refusal = match self.start_waits(slot, &op.waits) {
             Ok(()) => &*op.refusal,
             // It is parked, which for its worker is a suspension like any other.
@@ -72,6 +76,11 @@ impl Machine {
         let snooze_ms = self.state.packages.at_mut(slot).edit_run(|run| {
             let refusals = std::mem::take(&mut run.refusals).min(MAX_DOUBLINGS);
             if refusal.is_empty() {
+                match op.waits[..] {
+                    [] => run.forget_unhandled_failures(),
+                    _ if op.wake_on_any => run.wait_for_any(&op.waits),
+                    _ => run.stop_tracking(),
+                }
                 return op.waits.is_empty().then_some(op.snooze_ms);
             }
             run.refusals = refusals + 1;
@@ -125,14 +134,17 @@ impl Machine {
         Ok(())
     }
 
-    /// Checks everything but the admission of children, and leaves out the steps that have finished. Also returns the size of the new steps.
+    /// Checks everything but the admission of children, and leaves out the steps that have finished or whose child runs.
+    /// Also returns the size of the new steps.
     fn plan_waits(&self, parent: Slot, waits: &[Wait]) -> Result<(Vec<Planned>, usize)> {
         let (package, now) = (self.state.packages.at(parent), self.state.wall);
         let (mut planned, mut names, mut search) = (Vec::new(), BTreeSet::new(), Search::new(self, parent));
         let (mut count, mut bytes) = (0, 0);
-        for (index, Wait { name, due, signal, child }) in waits.iter().enumerate() {
+        let is_cancelling = package.run().is_some_and(|run| run.is_cancelling());
+        for (index, wait @ Wait { name, due, signal, child, kind: _, group: _ }) in waits.iter().enumerate() {
             let kind = match child {
                 Some(_) => Kind::Call,
+                None if matches!(wait.kind(), Kind::Receive | Kind::Run) => wait.kind(),
                 None if signal.is_empty() => Kind::Sleep,
                 None => Kind::Wait,
             };
@@ -140,11 +152,16 @@ impl Machine {
             if !names.insert(name) || earlier.is_some_and(|step| step.kind() != kind) {
                 return Err(Reject::StepConflict { step: name.clone(), is_signal: false });
             }
-            if earlier.is_some_and(|step| step.status() != Status::Pending) {
+            // A cycle through this package could not be seen while it was awake.
+            let running = earlier.filter(|step| step.active).and_then(|step| step.child.as_ref());
+            if let Some(slot) = running.and_then(|child| self.locate(&child.queue, &child.id)) {
+                search.check_stored(name, slot)?;
+            }
+            if earlier.is_some_and(|step| step.status() != Status::Pending || step.active) {
                 continue;
             }
             let due = match due {
-                _ if kind == Kind::Call => 0,
+                _ if kind == Kind::Call && !self.state.has(version::WORKFLOWS) => 0,
                 Some(Due::DelayMs(ms)) => now.plus(*ms).0,
                 Some(Due::UntilWall(wall)) => now.0.max(*wall),
                 None => {
@@ -155,6 +172,7 @@ impl Machine {
                     }
                 }
             };
+            let child = child.as_ref().filter(|_| !is_cancelling);
             let former = earlier.and_then(|step| step.child.as_deref());
             let named = |new: &NewPackage| AwaitedChild {
                 queue: new.queue.clone(),
@@ -168,16 +186,17 @@ impl Machine {
                 create: earlier.map_or(now.0, |step| step.create),
                 due: earlier.map(|step| step.due).filter(|due| *due != 0).unwrap_or(due),
                 signal: signal.clone(),
-                child: former.cloned().or(child.as_ref().map(named)).map(Box::new),
-                active: true,
+                child: former.cloned().or(child.map(named)).map(Box::new),
+                active: !(is_cancelling && kind == Kind::Call),
                 fence: package.fence.0,
-                ..DurableStep::default()
+                // A function keeps its last error and its attempts.
+                ..earlier.filter(|_| kind == Kind::Run).cloned().unwrap_or_default()
             };
             if earlier.is_none() {
                 (count, bytes) = (count + 1, bytes + data_bytes(&step));
                 package.check_step_limits(name, count, bytes)?;
             }
-            let child = child.as_ref().map(|new| self.plan_child(&step, new, former, &mut search)).transpose()?;
+            let child = child.map(|new| self.plan_child(&step, new, former, &mut search)).transpose()?;
             planned.push(Planned { index, step, child });
         }
         let bytes = count * STEP_BYTES + bytes;
@@ -259,8 +278,8 @@ impl Machine {
             id: child.body.id().to_string(),
             create_revision: child.create_revision.0,
             content_hash: child.content_hash,
-            moved_to: String::new(),
             run_id: child.run_id().into(),
+            ..AwaitedChild::default()
         };
         DurableStep { child: Some(child.into()), ..step }
     }

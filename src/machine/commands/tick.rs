@@ -84,6 +84,7 @@ impl Machine {
         match alarm {
             Alarm::Due(slot) => self.wake(slot),
             Alarm::Expire(slot) => self.finish(slot, Phase::Expired),
+            Alarm::Cancel(slot) => self.cancel_overdue(slot),
             Alarm::Age(number) => self.age_due(number),
         }
     }

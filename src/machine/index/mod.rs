@@ -127,6 +127,8 @@ pub enum Alarm {
     Expire(Slot),
     /// The oldest ready package exceeds the age threshold of the alert with this revision.
     Age(u64),
+    /// The deadline of a graceful cancellation is reached.
+    Cancel(Slot),
 }
 
 impl Index {
@@ -173,7 +175,7 @@ impl Index {
             if package.phase == Phase::Leased {
                 index.add_lease(slot, package);
             }
-            if package.phase == Phase::Scheduled {
+            if !package.phase.is_finished() {
                 index.dependents.extend(package.awaited().map(|awaited| ((awaited, package.create_revision.0), slot)));
             }
         }
@@ -249,6 +251,9 @@ impl Index {
         if !package.phase.is_finished() {
             self.count_schedule_run(package, true);
         }
+        if let Some(deadline) = package.cancel_deadline() {
+            self.alarms.insert((deadline, Alarm::Cancel(slot)));
+        }
         self.link(slot, package);
     }
 
@@ -297,7 +302,7 @@ impl Index {
                 queue_index.suspended += 1;
                 rearm(&mut self.alarms, Alarm::Due(slot), None, package.due());
             }
-            Phase::Scheduled if package.awaited().next().is_some() => {}
+            Phase::Scheduled if package.awaits_inputs() => {}
             Phase::Scheduled => {
                 self.alarms.insert((package.body.not_before().unwrap_or_default(), Alarm::Due(slot)));
             }

@@ -44,7 +44,7 @@ impl Machine {
             let Some(cascade) = self.state.cascades.front().cloned() else { return };
             if let Some(child) = &cascade.orphan {
                 self.state.cascades.pop_front();
-                self.cancel_orphan(child, cascade.failure.as_deref().unwrap_or_default());
+                self.cancel_orphan(child, cascade.failure.as_deref().unwrap_or_default(), cascade.deadline);
                 continue;
             }
             let waiting = (cascade.create_revision, 0)..=(cascade.create_revision, cascade.revision);
@@ -62,7 +62,9 @@ impl Machine {
 
     fn update_dependent(&mut self, slot: Slot, outcome: &Cascade) {
         let package = self.state.packages.at(slot);
-        if package.suspension().is_some() {
+        if package.suspension().is_some()
+            || package.awaited_children().any(|child| child.create_revision == outcome.create_revision)
+        {
             return self.child_finished(slot, outcome);
         }
         let needs_it =
@@ -86,7 +88,7 @@ impl Machine {
         let package = self.state.packages.at_mut(slot);
         package.carried_mut().inputs = inputs;
         self.index.count_results(package, true);
-        let (is_waiting, not_before) = (package.awaited().next().is_some(), package.body.not_before());
+        let (is_waiting, not_before) = (package.awaits_inputs(), package.body.not_before());
         self.note_resize(slot, before);
         match not_before {
             _ if is_waiting => {}

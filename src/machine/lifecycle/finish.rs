@@ -10,7 +10,7 @@ use crate::model::change::LeaseEnd;
 use crate::model::effect::{Effect, SessionId};
 use crate::model::owners::Referrer;
 use crate::model::package::{Extra, Package};
-
+use crate::model::run::{CANCEL_REQUESTED, Run};
 use crate::model::view::FailureView;
 use crate::model::{NONE, QueueNo, Slot, truncate};
 use crate::tables::ids::hash_of;
@@ -47,10 +47,10 @@ impl Machine {
         moved_to: Option<Arc<str>>,
         end: Option<LeaseEnd>,
     ) {
-        if self.state.packages.at(slot).suspension().is_some() {
-            self.abandon_children(slot, phase);
+        if self.state.packages.at(slot).run().is_some() {
+            self.end_waits(slot, phase);
         }
-        let (ticks, wall) = (self.state.ticks, self.state.wall);
+        let (ticks, wall, version) = (self.state.ticks, self.state.wall, self.state.version);
         let finish_seq = self.state.next_finish;
         self.state.next_finish += 1;
         let package = self.state.packages.at(slot);
@@ -83,7 +83,7 @@ impl Machine {
                 drop_payload(package);
             }
             if package.run().is_some() {
-                package.finish_run();
+                package.finish_run(version);
             }
         });
         let counts = self.state.queues.at_mut(queue);
@@ -132,15 +132,27 @@ impl Machine {
         };
         self.note_failure(slot, failure);
         self.state.packages.at_mut(slot).attempts += 1;
-        let package = self.state.packages.at(slot);
+        let package = self.state.packages.at_mut(slot);
+        if attempt.cause == Cause::Failed && package.has_steps() {
+            package.edit_run(Run::forget_unhandled_failures);
+        }
+        let counted = package.attempts.saturating_sub(package.run().map_or(0, |run| run.excused_attempts));
         let settings = &self.state.queues.at(package.queue).settings;
         let max = package.body.max_attempts().unwrap_or(settings.max_attempts);
-        if attempt.permanent || (package.attempts >= max && !mutant::is(Mutant::NeverDie)) {
+        let is_last = attempt.permanent || (counted >= max && !mutant::is(Mutant::NeverDie));
+        if package.run().is_some_and(|run| run.cancellation().is_some() && (is_last || !run.has_begun())) {
+            // Any other failure stays visible, because the clean-up is incomplete.
+            if attempt.code == CANCEL_REQUESTED {
+                self.note_cleaned_up(slot);
+            }
+            return self.finish(slot, Phase::Cancelled);
+        }
+        if is_last {
             self.die(slot, end);
             return;
         }
         let jitter = hash_of(package.body.id().text()).rotate_left(package.attempts % 64) ^ u64::from(package.attempts);
-        let delay_ms = attempt.retry_delay_ms.unwrap_or_else(|| settings.backoff_ms(package.attempts, jitter));
+        let delay_ms = attempt.retry_delay_ms.unwrap_or_else(|| settings.backoff_ms(counted, jitter));
         if delay_ms == 0 {
             self.make_ready(slot, end);
         } else {

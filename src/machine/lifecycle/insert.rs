@@ -22,7 +22,10 @@ use crate::model::{QueueNo, Slot, version};
 impl Machine {
     #[inline(always)]
     pub(crate) fn body_of(&self, new: &WrittenPackage<'_>, profile: Arc<Profile>) -> PackageBody {
-        let priority = new.more.priority.map(|priority| priority.min(limits::MAX_PRIORITY) as u8);
+        // A handler that submits continuations cannot be parked, so they must drain before they reach the ceiling.
+        let goes_first = new.more.authority.is_some_and(|asked| asked.continuation) && self.is_above_limit(new.queue);
+        let priority = if goes_first { Some(limits::MAX_PRIORITY) } else { new.more.priority };
+        let priority = priority.map(|priority| priority.min(limits::MAX_PRIORITY) as u8);
         let (id, now) = (new.named.id.clone(), self.state.wall);
         match self.pending.fan_out.as_ref().and_then(|fan_out| fan_out.share(new.payload)) {
             Some(shared) => PackageBody::external(profile, id, priority, now, triomphe::ArcUnion::from_second(shared)),
@@ -164,6 +167,7 @@ impl Machine {
                 (former_batch, from_schedule) = (details.former_batch, new.more.labels.contains_key(SCHEDULE));
                 run = details.run.clone().map(Run::from_stored);
                 run.iter_mut().filter(|run| run.bytes() > 0).for_each(|run| run.wake(self.state.wall));
+                run.iter_mut().for_each(Run::stop_waiting);
                 // The idempotency keys of steps derive from the creation time.
                 let create =
                     if details.create == 0 { self.state.wall } else { Wall(details.create).min(self.state.wall) };
@@ -245,7 +249,7 @@ impl Machine {
             create_revision: revision,
             activity: extra.is_some().then(|| Box::new(Activity { extra, ..Activity::NONE })),
         };
-        if package.extra.is_some() && package.awaited().next().is_some() {
+        if package.extra.is_some() && package.awaits_inputs() {
             package.phase = Phase::Scheduled;
         }
         let slot = self.state.packages.vacant();

@@ -2,6 +2,7 @@
 
 pub mod admit;
 pub mod alerts;
+pub mod cancellation;
 pub mod capacity;
 pub mod cascade;
 pub mod derive;

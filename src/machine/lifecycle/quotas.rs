@@ -147,7 +147,7 @@ impl Machine {
             .try_for_each(|at| self.check_indirect(*at, self.usage_by(source)))
     }
 
-    pub(super) fn usage_by(&self, package: &Package) -> Usage {
+    pub(crate) fn usage_by(&self, package: &Package) -> Usage {
         Size { packages: 1, bytes: self.unshared_bytes(package), memory: self.memory_of(package) }.into()
     }
 

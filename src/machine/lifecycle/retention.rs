@@ -122,7 +122,7 @@ impl Machine {
                 && self.memory_used() > target
                 && let Some((_, slot)) = self.index.of_queue(queue).finished.first()
                 && if spares_unread {
-                    !self.may_be_unread(slot)
+                    !self.may_be_unread(slot) || self.index.of_queue(queue).finished_bytes > self.max_unread_bytes()
                 } else {
                     self.index.finished_bytes > self.max_unread_bytes()
                 }

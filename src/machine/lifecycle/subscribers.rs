@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use wharf_base::types::QueueName;
 use wharf_base::types::permission::Action;
 
 use crate::lifecycle::origin::{Origin, Validation};
@@ -15,6 +16,7 @@ use crate::model::entry::WrittenPackage;
 use crate::model::owners::Referrer;
 use crate::model::queue::Route;
 use crate::model::reject::Reject;
+use crate::model::version;
 
 /// The queues that may miss a copy, each with the name of a route that leads to it.
 pub(crate) type Optional = BTreeMap<String, String>;
@@ -41,17 +43,31 @@ impl Machine {
         if !self.state.access.is_enabled() {
             return Optional::new();
         }
-        self.optional_queues(op, |route| {
-            let owner = self.state.owners.get(Referrer::Route, &route.stored.name);
-            owner.is_some_and(|owner| !owner.is_admin && self.is_foreign_to(&owner.principal, queue))
+        self.optional_queues(op, |route| match self.team_of(route) {
+            Some(principal) => self.is_foreign_to(principal, queue),
+            None => QueueName::namespace_of(&route.stored.queue) != QueueName::namespace_of(queue),
         })
+    }
+
+    /// The route's owner, unless that is an administrator.
+    fn team_of(&self, route: &Route) -> Option<&str> {
+        let owner = self.state.owners.get(Referrer::Route, &route.stored.name)?;
+        (!owner.is_admin).then_some(&owner.principal)
+    }
+
+    /// Whether the route is the subject's own team's, or no team's. A producer often has no permission on its team's queues.
+    fn belongs_with(&self, route: &Route, subject: &str) -> bool {
+        match QueueName::namespace_of(&route.stored.queue) {
+            "" => self.team_of(route).is_none(),
+            namespace => subject.split('.').next() == Some(namespace),
+        }
     }
 
     fn optional_queues(&self, op: &Publish, is_foreign: impl Fn(&Route) -> bool) -> Optional {
         let (optional, required): (Vec<_>, Vec<_>) = self
             .matching_routes(op)
             .filter(|route| self.is_active(route))
-            .partition(|route| route.policy.is_optional && is_foreign(route));
+            .partition(|route| route.policy.is_optional && !self.belongs_with(route, &op.subject) && is_foreign(route));
         let mut queues: Optional =
             optional.into_iter().rev().map(|route| (route.stored.queue.clone(), route.stored.name.clone())).collect();
         required.into_iter().for_each(|route| drop(queues.remove(&route.stored.queue)));
@@ -66,6 +82,15 @@ impl Machine {
             && new.more.flow.iter().all(|flow| self.check_flow_fields(Origin::Publish, flow).is_ok())
             && self.check_destinations(Origin::Publish, new).is_ok()
             && self.check_destination_quotas(new, &[]).is_ok()
+    }
+
+    /// The suspended routes that match a publish, apart from those whose queue gets a copy anyway.
+    pub(crate) fn suspended_subscribers(&self, op: &Publish, gets_copy: impl Fn(&str) -> bool) -> Vec<String> {
+        if !self.state.has(version::OWNER_PAYS) || !self.state.access.is_enabled() {
+            return Vec::new();
+        }
+        let suspended = self.matching_routes(op).filter(|route| !self.is_active(route)).map(|route| &route.stored);
+        suspended.filter(|route| !route.alternate && !gets_copy(&route.queue)).map(|route| route.name.clone()).collect()
     }
 
     pub(crate) fn count_missed_copy(&mut self, route: &str) {

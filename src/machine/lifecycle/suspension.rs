@@ -1,8 +1,9 @@
 //! Suspends packages, wakes them when their steps finish, and cancels the children of those that end first.
 
 use wharf_base::proto::internal::{AwaitedChild, Suspension};
-use wharf_base::types::{Cause, State as Phase, Ticks};
+use wharf_base::types::{Cause, State as Phase, Ticks, Wall};
 
+use crate::index::{Alarm, rearm};
 use crate::machine::Machine;
 use crate::model::Slot;
 use crate::model::change::LeaseEnd;
@@ -35,15 +36,15 @@ impl Machine {
     /// Ends a lease. The package waits for the end of the snooze or, without one, for its active steps.
     pub(crate) fn suspend(&mut self, slot: Slot, snooze: Option<Suspension>) {
         let now = self.state.wall;
-        let waits = self.change_run(slot, |run| {
-            run.suspension = Some(snooze.clone().unwrap_or_default());
-            snooze.map_or_else(|| run.advance(now), |snooze| snooze.due > now.0)
-        });
+        self.await_inputs(slot, None);
+        let waits = match snooze {
+            Some(snooze) => self.change_run(slot, |run| run.suspension.insert(snooze).due > now.0),
+            None => self.advance_steps(slot),
+        };
         let session = self.detach_lease(slot);
         self.settle(slot, Settlement::Released).clear_suspicion();
         self.restore_credit(session);
         if waits {
-            self.await_inputs(slot, None);
             self.make_scheduled(slot, Ticks(0), LeaseEnd::free(Cause::Released));
         } else {
             self.make_ready(slot, LeaseEnd::free(Cause::Released));
@@ -51,14 +52,25 @@ impl Machine {
         self.after_release(session);
     }
 
-    /// Makes a SCHEDULED package READY, unless it still has an active step.
+    /// Makes a SCHEDULED package READY, unless it still waits for steps.
     pub(crate) fn wake(&mut self, slot: Slot) {
-        let now = self.state.wall;
-        if self.state.packages.at(slot).suspension().is_none_or(|suspension| suspension.is_snooze)
-            || !self.change_run(slot, |run| run.advance(now))
-        {
+        if !self.state.packages.at(slot).waits_for_steps() || !self.advance_steps(slot) {
             self.make_ready(slot, None);
         }
+    }
+
+    /// Call it when a step may have finished. A package that is not suspended finds that out at its next suspension.
+    pub(crate) fn review_waits(&mut self, slot: Slot) {
+        if self.state.packages.at(slot).waits_for_steps() {
+            self.wake(slot);
+        }
+    }
+
+    /// Returns whether the package still waits.
+    fn advance_steps(&mut self, slot: Slot) -> bool {
+        let now = self.state.wall;
+        self.cancel_children(slot, |step| (1..=now.0).contains(&step.due), "its parent's call has timed out", None);
+        self.change_run(slot, |run| run.advance(now))
     }
 
     pub(super) fn child_finished(&mut self, parent: Slot, outcome: &Cascade) {
@@ -69,7 +81,7 @@ impl Machine {
         for step in steps {
             self.finish_call(parent, step, outcome);
         }
-        self.wake(parent);
+        self.review_waits(parent);
     }
 
     /// Stores a child's outcome in the step that called it.
@@ -78,12 +90,15 @@ impl Machine {
         let (package, now, len) = (self.state.packages.at(parent), self.state.wall, outcome.result.len());
         if let Some(child) = &mut step.child {
             let record = self.locate(&child.queue, &child.id).and_then(|slot| self.state.packages.at(slot).carried());
+            child.code = outcome.code.as_deref().unwrap_or_default().to_owned();
             child.moved_to = record.and_then(|carried| carried.moved_to.as_deref()).unwrap_or_default().to_owned();
         }
         let not_stored = |why| {
             failed(&step, now, STEP_LIMIT, &format!("the child was completed, but its result of {len} bytes {why}"))
         };
         let step = match &outcome.failure {
+            // The parent gets its own cancellation instead.
+            Some(_) if package.run().is_some_and(|run| run.is_cancelling()) => DurableStep { active: false, ..step },
             Some(failure) => failed(&step, now, CHILD_FAILED, &failure.replacen("dependency", "child", 1)),
             None if package.check_step_limits(&step.name, 0, len).is_err() => {
                 not_stored("exceeds what is left of the 2 MiB for a package's steps")
@@ -100,30 +115,41 @@ impl Machine {
         self.change_run(parent, |run| run.put(step));
     }
 
-    /// Schedules the cancellation of the children that a finishing package waits for.
+    /// Cancels the children and the deadline of a finishing package.
     #[cold]
-    pub(super) fn abandon_children(&mut self, parent: Slot, phase: Phase) {
+    pub(super) fn end_waits(&mut self, slot: Slot, phase: Phase) {
+        rearm(&mut self.index.alarms, Alarm::Cancel(slot), self.state.packages.at(slot).cancel_deadline(), None);
+        self.cancel_children(slot, |_| true, &format!("the package that waited for it is {}", phase.as_str()), None);
+    }
+
+    /// Schedules the cancellation of some running children. With a deadline they clean up, and the parent gets their outcomes.
+    /// Otherwise the caller deactivates their steps. `reason` must not name the parent, which a child's readers may not know.
+    pub(crate) fn cancel_children(
+        &mut self,
+        parent: Slot,
+        is_selected: impl Fn(&DurableStep) -> bool,
+        reason: &str,
+        deadline: Option<Wall>,
+    ) {
         let package = self.state.packages.at(parent);
-        // The child's readers need not be allowed to know the parent.
-        let failure = Some(format!("the package that waited for it is {}", phase.as_str()).into());
-        for child in package.awaited_children() {
-            let create_revision = child.create_revision;
-            self.index.dependents.remove(&(create_revision, package.create_revision.0));
-            self.state.cascades.push_back(Cascade {
-                create_revision,
-                failure: failure.clone(),
-                orphan: Some(child.clone().into()),
-                ..Cascade::default()
-            });
+        for child in package.active_steps().filter(|step| is_selected(step)).filter_map(|step| step.child.as_ref()) {
+            let (create_revision, failure, orphan) = (child.create_revision, Some(reason.into()), Some(child.clone()));
+            if deadline.is_none() {
+                self.index.dependents.remove(&(create_revision, package.create_revision.0));
+            }
+            self.state.cascades.push_back(Cascade { create_revision, failure, orphan, deadline, ..Cascade::default() });
             self.pending.work += 1;
         }
     }
 
-    pub(super) fn cancel_orphan(&mut self, child: &AwaitedChild, reason: &str) {
+    pub(super) fn cancel_orphan(&mut self, child: &AwaitedChild, reason: &str, deadline: Option<Wall>) {
         let Some(slot) = self.locate(&child.queue, &child.id) else { return };
         let package = self.state.packages.at(slot);
         if package.create_revision.0 == child.create_revision && !package.phase.is_finished() {
-            self.cancel(slot, "PARENT_FINISHED", reason);
+            match deadline {
+                Some(deadline) => self.cancel_gracefully(slot, reason, deadline),
+                None => self.cancel(slot, "PARENT_FINISHED", reason),
+            }
         }
     }
 }

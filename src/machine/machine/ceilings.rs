@@ -145,12 +145,14 @@ impl Machine {
         }
     }
 
-    /// The needs of a command at `level`, and also at the limits of the quotas in which it is new work.
+    /// The needs of a command at `level`. In the quotas in which it is new work they are at the limits, so that another team
+    /// reserves nothing below the ceiling.
     pub(crate) fn needs(&self, demand: &Demand, level: Level) -> Vec<Need> {
         let pattern = |at: &usize| Arc::<str>::from(&*self.state.quotas[*at].pattern);
         let entered =
             demand.entered.iter().map(|(at, sender)| (pattern(at), &demand.quotas[at], Level::Limit, Some(sender)));
-        let quotas = demand.quotas.iter().map(|(at, usage)| (pattern(at), usage, level, None));
+        let own = demand.quotas.iter().filter(|(at, _)| !demand.entered.contains_key(at));
+        let quotas = own.map(|(at, usage)| (pattern(at), usage, level, None));
         let scopes = entered.chain(quotas).chain([(Arc::default(), &demand.cluster, level, None)]);
         let needs = scopes.flat_map(|(scope, usage, level, sender)| {
             [
@@ -189,6 +191,12 @@ impl Machine {
         needs.iter().filter_map(|need| self.gauge(&need.bound)).any(|gauge| gauge.used >= gauge.threshold)
     }
 
+    /// Whether a queue has reached a limit on bytes or memory, so that only accepted work can enter it.
+    pub(crate) fn is_above_limit(&self, queue: &str) -> bool {
+        let needs = self.needs_in(&self.quotas_of(queue), Usage::in_memory(1), Level::Limit);
+        self.has_ceilings() && needs.iter().any(|need| self.must_wait(need, 0))
+    }
+
     /// Checks a request that has no lease. The refusal is retryable.
     pub(crate) fn check_needs(&self, needs: &[Need]) -> Result<()> {
         let Some(Need { bound, .. }) = needs.iter().find(|need| self.must_wait(need, 0)) else { return Ok(()) };
@@ -198,7 +206,7 @@ impl Machine {
             (quota, unit) => Reject::QuotaExceeded {
                 quota: quota.to_owned(),
                 limit: self.gauge(bound).map_or(0, |gauge| gauge.threshold),
-                unit: unit_name(unit),
+                unit: if unit == Unit::Bytes && bound.level != Level::Limit { "ceiling" } else { unit_name(unit) },
             },
         })
     }

@@ -7,13 +7,14 @@ pub use wharf_base::proto::internal::command::Op;
 pub use wharf_base::proto::internal::{
     Adopt, Advance, Alert, ApplyTopology, Attribute, Authority, Batch, Cancel, ChangeAccess, ChangeBatch,
     ChangePackages, ChangeQuota, ChangeSchedule, ChargeQueues, CheckState, CloseSession, ClusterSettings, Command,
-    Complete, CompleteRows, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute,
-    DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, FireSchedules,
-    Flow, Heard, LeaderStarted, Lease, MemberSettings, Names, NewPackage, NoteBackup, OnBehalf, OpenSession,
-    PackageRef, Park, PauseQueue, Principal, Publish, Purge, QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim,
-    RecordSteps, Redrive, Release, Report, ReportProgress, ResolveDead, Restore, RestoredResult, Retry, RewindClock,
-    Route, Schedule, SealQueue, SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker,
-    Submit, SubmitRows, Suspend, Tick, Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
+    Complete, CompleteRows, Completion, ContinueAs, CreateAlert, CreateQueue, CreateRoute, DeleteAlert,
+    DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed,
+    Fingerprint, FireSchedules, Flow, Heard, LeaderStarted, Lease, MemberSettings, NamedStep, Names, NewPackage,
+    NoteBackup, OnBehalf, OpenSession, PackageRef, Park, PauseQueue, Principal, Publish, Purge, QueueSettings, Quota,
+    RaiseVersion, RateLimit, Reclaim, RecordSteps, Redrive, Release, Report, ReportProgress, RequestCancellation,
+    ResolveDead, Restore, RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue, SendMessage, SetAttribute,
+    SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows, Suspend, Tick,
+    Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
 };
 use wharf_base::types::{PackageId, Revision, State as Phase};
 
@@ -32,7 +33,8 @@ pub struct Outcome {
 #[derive(Clone, Debug)]
 pub enum Reply {
     Done,
-    /// `Submit`, one for each package. With `atomic`, one reject refuses the command as a whole.
+    /// `Submit`, one for each package. With `atomic`, one reject refuses the command as a whole. `SendMessage`: one for the
+    /// package, and one for the message.
     Submitted(Vec<Result<Submitted, Reject>>),
     /// `Complete`, `Fail`, `Extend`, `Release`, `RecordSteps`: one for each, in order.
     Settled(Vec<Result<(), Reject>>),
@@ -59,7 +61,7 @@ pub enum Reply {
     Cluster(Arc<ClusterSettings>),
     /// `ChangeAccess`, if the principal still exists.
     Principal(Arc<Principal>),
-    /// `ResolveDead`, `Signal`: how many packages it changed.
+    /// `ResolveDead`, `Signal`, `EndSleep`: how many packages it changed. `RetryFromStep`: how many steps it forgot.
     Count(u64),
     /// `ChangeSchedule`, unless it deletes. After a trigger, `last_id` names the package.
     Schedule(Arc<ScheduleView>),

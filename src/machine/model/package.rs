@@ -279,6 +279,11 @@ impl Package {
         self.carried().and_then(|carried| carried.inputs.as_deref()).into_iter().flatten()
     }
 
+    /// Whether it waits for a dependency, or for the previous holder of its unique key.
+    pub fn awaits_inputs(&self) -> bool {
+        self.each_input().any(|input| input.awaits != 0)
+    }
+
     /// The creation revisions of the dependencies and children that it still waits for.
     pub fn awaited(&self) -> impl Iterator<Item = u64> {
         let dependencies = self.each_input().map(|input| input.awaits).filter(|awaits| *awaits != 0);

@@ -1,7 +1,12 @@
-//! What handlers store on a package across its leases: durable steps, signals, a suspension and progress.
+//! What handlers store on a package across its leases: durable steps, signals, messages, a suspension and progress
+//! (`docs/adr/0037`).
 //!
-//! A package is suspended only while it is SCHEDULED, and only then can its steps be `active`. The constants are part of the
-//! machine version.
+//! A package is suspended only while it is SCHEDULED. At other times, only the steps of its running children are `active`. The
+//! constants are part of the machine version.
+
+mod mailbox;
+mod restart;
+mod waiting;
 
 use std::sync::Arc;
 
@@ -11,11 +16,15 @@ pub use wharf_base::proto::internal::durable_step::{Kind, Status};
 use wharf_base::proto::internal::{AwaitedChild, Progress, StoredRun, Suspension};
 use wharf_base::types::{State as Phase, Wall, limits};
 
+use crate::model::body::PackageBody;
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
-use crate::model::truncate;
+use crate::model::{truncate, version};
 
 pub const CHILD_FAILED: &str = "CHILD_FAILED";
+pub const CHILD_TIMEOUT: &str = "CHILD_TIMEOUT";
+pub const CANCEL_REQUESTED: &str = "CANCEL_REQUESTED";
+pub const MESSAGE_TIMEOUT: &str = "MESSAGE_TIMEOUT";
 pub const SIGNAL_TIMEOUT: &str = "SIGNAL_TIMEOUT";
 pub const STEP_LIMIT: &str = "STEP_LIMIT";
 /// The longest error message of a step.
@@ -42,15 +51,35 @@ pub struct Run {
     pub(crate) refusals: u32,
     /// When its last suspension ended. The age of a READY package counts from then.
     pub(crate) woke: Wall,
+    /// How often it has forgotten steps. Each generation has its own idempotency keys.
+    pub generation: u32,
+    /// The failed attempts before its last completed step, which do not count against `max_attempts`.
+    pub excused_attempts: u32,
+    /// The hashes of the key and the content of its latest messages, oldest first.
+    message_keys: Box<[[u64; 2]]>,
 }
 
 /// What a step counts against `MAX_STEP_BYTES`.
 pub fn data_bytes(step: &DurableStep) -> usize {
     let child = step.child.as_ref().map_or(0, |child| {
-        CHILD_BYTES + child.queue.len() + child.id.len() + child.moved_to.len() + child.run_id.len()
+        CHILD_BYTES + child.queue.len() + child.id.len() + child.moved_to.len() + child.run_id.len() + child.code.len()
     });
     let texts = [&step.name, &step.content_type, &step.error, &step.code, &step.signal];
     step.value.len() + child + texts.map(String::len).iter().sum::<usize>()
+}
+
+fn default_id(body: &PackageBody) -> String {
+    format!("{}/{}@{}", body.queue(), body.id(), body.create().0)
+}
+
+/// Whether the entry is a signal or a message, as opposed to one that belongs to a handler.
+fn is_received(step: &DurableStep) -> bool {
+    matches!(step.kind(), Kind::Signal | Kind::Message)
+}
+
+/// Whether a handler has made this call.
+fn is_call(step: &DurableStep) -> bool {
+    !is_received(step) && step.kind() != Kind::Cancellation
 }
 
 pub fn completed(step: &DurableStep, now: Wall) -> DurableStep {
@@ -64,12 +93,12 @@ pub fn failed(step: &DurableStep, now: Wall, code: &str, error: &str) -> Durable
 }
 
 impl Run {
-    /// The steps and signals, oldest first.
+    /// The steps, signals and unread messages, oldest first.
     pub fn steps(&self) -> impl Iterator<Item = &DurableStep> {
         self.steps.iter().map(Arc::as_ref)
     }
 
-    /// The signals, and the steps of the handler in the package's current queue.
+    /// The signals, and the steps of the handler in the package's current queue. A dead letter's messages wait for its redrive.
     pub fn for_handler(&self) -> impl Iterator<Item = &DurableStep> {
         self.steps().filter(|step| self.is_for_handler(step))
     }
@@ -78,15 +107,35 @@ impl Run {
         step.of_letter == self.is_letter || step.kind() == Kind::Signal
     }
 
-    /// The steps that the package is suspended for.
+    /// The steps that the cluster will finish.
     pub fn active(&self) -> impl Iterator<Item = &DurableStep> {
-        self.steps().take(if self.suspension.is_some() { usize::MAX } else { 0 }).filter(|step| step.active)
+        self.steps().filter(|step| step.active)
+    }
+
+    /// The `wharf.v1.Delivery.run_id` of one generation.
+    pub fn id_in(&self, generation: u32, body: &PackageBody) -> String {
+        let id = if self.id.is_empty() { default_id(body) } else { self.id.to_string() };
+        if generation == 0 { id } else { format!("{id}#{generation}") }
+    }
+
+    /// The entry of a graceful cancellation, which has no name.
+    pub fn cancellation(&self) -> Option<&DurableStep> {
+        self.step("").filter(|step| step.kind() == Kind::Cancellation)
+    }
+
+    /// Whether a graceful cancellation has yet to interrupt the handler.
+    pub fn is_cancelling(&self) -> bool {
+        self.cancellation().is_some_and(|entry| entry.status() == Status::Pending)
+    }
+
+    /// Whether the handler can have anything to clean up.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.generation > 0 || self.for_handler().any(is_call)
     }
 
     fn position(&self, name: &str, is_signal: bool) -> Option<usize> {
-        self.steps.iter().rposition(|step| {
-            step.name == name && (step.kind() == Kind::Signal) == is_signal && self.is_for_handler(step)
-        })
+        let has_type = |step: &DurableStep| if is_signal { step.kind() == Kind::Signal } else { !is_received(step) };
+        self.steps.iter().rposition(|step| step.name == name && has_type(step) && self.is_for_handler(step))
     }
 
     pub(crate) fn step(&self, name: &str) -> Option<&DurableStep> {
@@ -97,13 +146,15 @@ impl Run {
         Some(&self.steps[self.position(name, true)?])
     }
 
-    /// Adds a step or a signal, or replaces the one with its name.
+    /// Adds an entry. A step or a signal replaces the one with its name.
     pub(crate) fn put(&mut self, step: DurableStep) {
         self.data_bytes += data_bytes(&step);
-        let of_letter = self.is_letter && step.kind() != Kind::Signal;
+        let of_letter = self.is_letter && !is_received(&step);
+        let earlier = self.position(&step.name, step.kind() == Kind::Signal).filter(|_| step.kind() != Kind::Message);
+        let generation = earlier.map_or(self.generation, |at| self.steps[at].generation);
         // A slice of a log entry would keep the whole entry in memory.
-        let step = Arc::new(DurableStep { value: Bytes::copy_from_slice(&step.value), of_letter, ..step });
-        match self.position(&step.name, step.kind() == Kind::Signal) {
+        let step = Arc::new(DurableStep { value: Bytes::copy_from_slice(&step.value), of_letter, generation, ..step });
+        match earlier {
             Some(at) => self.data_bytes -= data_bytes(std::mem::replace(&mut self.steps[at], step).as_ref()),
             None => self.steps.push(step),
         }
@@ -119,61 +170,15 @@ impl Run {
         }
     }
 
-    /// Finishes the active steps whose signal has arrived or whose time has come, and sets the next timer. Returns whether any
-    /// step is still active.
-    pub(crate) fn advance(&mut self, now: Wall) -> bool {
-        let signalled = self.active().filter(|step| step.kind() == Kind::Wait && self.signal(&step.signal).is_some());
-        signalled.map(|step| completed(step, now)).collect::<Vec<_>>().into_iter().for_each(|step| self.put(step));
-        self.rewrite(|step| match step.kind() {
-            _ if !step.active || step.due == 0 || step.due > now.0 => None,
-            Kind::Wait => {
-                Some(failed(step, now, SIGNAL_TIMEOUT, &format!("signal `{}` did not arrive in time", step.signal)))
-            }
-            _ => Some(completed(step, now)),
-        });
-        let due = self.active().map(|step| step.due).filter(|due| *due != 0).min().unwrap_or(0);
-        self.suspension = Some(Suspension { due, ..Suspension::default() });
-        self.active().next().is_some()
+    /// Like [`Run::rewrite`], for the calls of the current handler.
+    fn rewrite_calls(&mut self, change: impl Fn(&DurableStep) -> Option<DurableStep>) {
+        let is_letter = self.is_letter;
+        self.rewrite(|step| Some(step).filter(|step| is_call(step) && step.of_letter == is_letter).and_then(&change));
     }
 
-    /// Ends the suspension. Its unfinished steps stay PENDING.
-    pub(crate) fn end_suspension(&mut self) {
-        self.suspension = None;
-        self.rewrite(|step| step.active.then(|| DurableStep { active: false, ..step.clone() }));
-    }
-
-    pub(crate) fn wake(&mut self, now: Wall) {
-        self.end_suspension();
-        self.woke = now;
-    }
-
-    /// Prepares a retry: the failed waits that no step has followed are PENDING again. A large set of children is started in several
-    /// suspensions, under names with a common `PREFIX/`.
-    pub(crate) fn reopen(&mut self) {
-        let Some(last) = self.for_handler().max_by_key(|step| step.fence).cloned() else { return };
-        let set_of = |step: &DurableStep| {
-            step.name
-                .rsplit_once('/')
-                .filter(|(_, index)| step.kind() == Kind::Call && index.bytes().all(|byte| byte.is_ascii_digit()))
-                .map(|(set, _)| set.to_owned())
-        };
-        let (set, is_letter) = (set_of(&last), self.is_letter);
-        let others = self.for_handler().filter(|step| set.is_none() || set_of(step) != set);
-        let since = others.map(|step| step.fence).max().unwrap_or(0);
-        self.rewrite(|step| {
-            let is_failed_wait =
-                step.status() == Status::Failed && step.kind() != Kind::Run && step.of_letter == is_letter;
-            let is_cause = is_failed_wait && step.fence >= since;
-            is_cause.then(|| DurableStep { status: Status::Pending.into(), due: 0, finish: 0, ..step.clone() })
-        });
-    }
-
-    /// The run of a dead letter or, prepared for a retry, of a redriven copy.
-    pub(crate) fn moved(mut self, is_letter: bool) -> Self {
-        self.steps.retain(|step| !step.of_letter);
-        (self.data_bytes, self.is_letter) = (self.steps().map(data_bytes).sum(), is_letter);
-        self.reopen();
-        self
+    fn retain(&mut self, keep: impl Fn(&DurableStep) -> bool) {
+        self.steps.retain(|step| keep(step));
+        self.data_bytes = self.steps().map(data_bytes).sum();
     }
 
     /// What it counts against budgets. A run that has only its id is counted as overhead instead.
@@ -183,11 +188,23 @@ impl Run {
             return 0;
         }
         let progress = self.progress.as_ref().map_or(0, |progress| PROGRESS_BYTES + progress.message.len());
-        RUN_BYTES + self.steps.len() * STEP_BYTES + self.data_bytes + progress
+        RUN_BYTES + self.steps.len() * STEP_BYTES + self.data_bytes + progress + size_of_val(&*self.message_keys)
     }
 
     pub(crate) fn to_stored(&self) -> StoredRun {
-        let Self { id, steps: _, data_bytes: _, suspension, progress, is_letter, refusals, woke } = self;
+        let Self {
+            id,
+            steps: _,
+            data_bytes: _,
+            suspension,
+            progress,
+            is_letter,
+            refusals,
+            woke,
+            generation,
+            excused_attempts,
+            message_keys,
+        } = self;
         StoredRun {
             id: id.to_string(),
             steps: self.steps().cloned().collect(),
@@ -196,11 +213,25 @@ impl Run {
             is_letter: *is_letter,
             refusals: *refusals,
             woke: woke.0,
+            generation: *generation,
+            excused_attempts: *excused_attempts,
+            message_keys: message_keys.concat(),
         }
     }
 
     pub(crate) fn from_stored(
-        StoredRun { id, steps, suspension, progress, is_letter, refusals, woke }: StoredRun,
+        StoredRun {
+            id,
+            steps,
+            suspension,
+            progress,
+            is_letter,
+            refusals,
+            woke,
+            generation,
+            excused_attempts,
+            message_keys,
+        }: StoredRun,
     ) -> Self {
         let data_bytes = steps.iter().map(data_bytes).sum();
         let steps =
@@ -214,6 +245,9 @@ impl Run {
             is_letter,
             refusals,
             woke: Wall(woke),
+            generation,
+            excused_attempts,
+            message_keys: message_keys.chunks_exact(2).map(|pair| [pair[0], pair[1]]).collect(),
         }
     }
 }
@@ -246,8 +280,29 @@ impl Package {
         run
     }
 
+    pub fn generation(&self) -> u32 {
+        self.run().map_or(0, |run| run.generation)
+    }
+
     pub fn has_steps(&self) -> bool {
-        self.run().is_some_and(|run| !run.steps.is_empty())
+        self.run().is_some_and(|run| !run.steps.is_empty() || run.generation > 0)
+    }
+
+    /// Whether it is suspended, and not by a snooze.
+    pub fn waits_for_steps(&self) -> bool {
+        self.suspension().is_some_and(|suspension| !suspension.is_snooze)
+    }
+
+    /// When an unfinished package that is being cancelled gracefully is cancelled by force.
+    #[inline(always)]
+    pub fn cancel_deadline(&self) -> Option<Wall> {
+        self.run()?.cancellation().filter(|_| !self.phase.is_finished()).map(|entry| Wall(entry.due))
+    }
+
+    /// Whether a graceful cancellation has interrupted its handler, so that it ends CANCELLED.
+    #[inline(always)]
+    pub fn is_cleaning_up(&self) -> bool {
+        self.run().is_some_and(|run| run.cancellation().is_some() && !run.is_cancelling())
     }
 
     pub fn active_steps(&self) -> impl Iterator<Item = &DurableStep> {
@@ -266,35 +321,47 @@ impl Package {
         }
     }
 
-    /// See `wharf.v1.Delivery.run_id`.
+    /// The `wharf.v1.Delivery.run_id` of its first generation.
     pub fn run_id(&self) -> Box<str> {
         let inherited = self.run().map(|run| run.id.clone()).filter(|id| !id.is_empty());
-        inherited.unwrap_or_else(|| format!("{}/{}@{}", self.body.queue(), self.body.id(), self.body.create().0).into())
+        inherited.unwrap_or_else(|| default_id(&self.body).into())
     }
 
     /// The run of a copy that continues this package.
     pub fn continued_run(&self) -> Run {
-        let mut run =
-            Run { id: self.run_id(), progress: None, ..self.run().map(|run| Run::clone(run)).unwrap_or_default() };
-        run.end_suspension();
+        let mut run = Run {
+            id: self.run_id(),
+            progress: None,
+            excused_attempts: 0,
+            ..self.run().map(|run| Run::clone(run)).unwrap_or_default()
+        };
+        run.stop_waiting();
         run
     }
 
     /// Drops what a package no longer needs once it has its final state.
-    pub fn finish_run(&mut self) {
-        let (is_completed, drops_values) = (self.phase == Phase::Completed, self.is_removable());
+    pub fn finish_run(&mut self, machine_version: u32) {
+        let is_completed = self.phase == Phase::Completed;
+        // An operator may have to undo the steps of a package that was cut short.
+        let drops_values =
+            if machine_version >= version::WORKFLOWS { is_completed || self.moved() } else { self.is_removable() };
         self.edit_run(|run| {
-            run.end_suspension();
+            run.stop_waiting();
             run.progress.take_if(|_| is_completed);
             run.rewrite(|step| {
-                (drops_values && !step.value.is_empty()).then(|| DurableStep { value: Bytes::new(), ..step.clone() })
+                let is_unread = is_completed && step.kind() == Kind::Message;
+                (drops_values && !is_unread && !step.value.is_empty())
+                    .then(|| DurableStep { value: Bytes::new(), ..step.clone() })
             });
         });
     }
 
     /// Checks that the package can hold this many more steps, and this many more [`data_bytes`].
     pub fn check_step_limits(&self, name: &str, steps: usize, bytes: usize) -> Result<()> {
-        let (count, used) = self.run().map_or((0, 0), |run| (run.steps.len(), run.data_bytes));
+        let (count, used) = self.run().map_or((0, 0), |run| {
+            let (messages, message_bytes) = run.mailbox_size();
+            (run.steps.len() - messages, run.data_bytes - message_bytes)
+        });
         let exceeded = |limit, unit| Err(Reject::StepLimit { step: name.to_owned(), limit: limit as u64, unit });
         if steps > 0 && count + steps > limits::MAX_STEPS {
             return exceeded(limits::MAX_STEPS, "steps");

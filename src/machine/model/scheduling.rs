@@ -188,6 +188,10 @@ pub struct Cascade {
     pub content_type: Option<Arc<str>>,
     /// If set, no dependent is updated. This child is cancelled instead, with `failure` as the reason.
     pub orphan: Option<Box<AwaitedChild>>,
+    /// If set, the orphan is cancelled gracefully.
+    pub deadline: Option<Wall>,
+    /// The code of an awaited child's failure.
+    pub code: Option<Arc<str>>,
 }
 
 /// The failure code of a package that was cancelled because a dependency did not complete.

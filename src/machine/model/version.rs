@@ -1,8 +1,11 @@
 //! The machine version gates every change of behaviour. It is raised by a logged command once all
 //! members know it, so that no two nodes ever apply one entry differently.
 
+use wharf_base::proto::internal::StoredRun;
+
 use crate::model::command::{Batch, Op, QueueSettings};
 use crate::model::reject::Broken;
+use crate::model::run::{DurableStep, Kind};
 
 /// The highest version that this binary can apply.
 pub const CURRENT: u32 = 7;
@@ -82,6 +85,8 @@ pub const CEILINGS: u32 = 7;
 /// From this version on, new routes are optional, webhooks take turns, and a private queue counts only against its creator's
 /// own quotas.
 pub const OWNER_PAYS: u32 = 7;
+/// From this version on, steps have an order, a package can wake on any of its waits, and there is `WorkflowService`.
+pub const WORKFLOWS: u32 = 7;
 
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
 /// command must not be proposed. New packages are checked one by one, for their `flow`.
@@ -104,6 +109,20 @@ pub fn uses_scheduling(op: &Op) -> bool {
     }
 }
 
+/// Whether a run has anything that a member without [`WORKFLOWS`] would ignore.
+pub fn uses_workflows(run: &StoredRun) -> bool {
+    let is_new = |step: &DurableStep| {
+        let has_child_code = step.child.as_ref().is_some_and(|child| !child.code.is_empty());
+        step.kind() > Kind::Signal
+            || step.order > 0
+            || step.attempts > 0
+            || step.tracked
+            || step.handled
+            || has_child_code
+    };
+    run.generation > 0 || run.steps.iter().any(is_new)
+}
+
 /// Rejects a log entry that needs a version above `knows`, before any of it is applied.
 pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
     let needed = batch.commands.iter().filter_map(|command| match &command.op {
@@ -119,6 +138,13 @@ pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
         Some(Op::SetMemberSettings(_)) => Some(MEMBER_SETTINGS),
         Some(Op::UpdateQuotaPolicy(_) | Op::Park(_) | Op::Unpark(_)) => Some(CEILINGS),
         Some(Op::UpdateRoutePolicy(_) | Op::ChargeQueues(_)) => Some(OWNER_PAYS),
+        Some(
+            Op::SendMessage(_)
+            | Op::ContinueAs(_)
+            | Op::RequestCancellation(_)
+            | Op::RetryFromStep(_)
+            | Op::EndSleep(_),
+        ) => Some(WORKFLOWS),
         Some(Op::OpenSession(op)) if !op.queue_kinds.is_empty() => Some(QUEUE_KINDS),
         Some(op) if uses_scheduling(op) => Some(SCHEDULING),
         _ => None,

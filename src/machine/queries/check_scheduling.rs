@@ -23,14 +23,17 @@ impl Machine {
                 let has_active = run.steps().any(|step| step.active);
                 let is_sound = match &run.suspension {
                     Some(suspension) => package.phase == Phase::Scheduled && (has_active || suspension.due != 0),
-                    None => !has_active,
+                    None => {
+                        !run.waits_for_any()
+                            && run.active().all(|step| step.child.is_some() && !package.phase.is_finished())
+                    }
                 };
                 expect(is_sound, &|| format!("{}: its suspension disagrees with its state or steps", name()));
             }
             if package.phase.is_finished() {
                 continue;
             }
-            let may_wait = package.phase == Phase::Scheduled || package.awaited().next().is_none();
+            let may_wait = package.phase == Phase::Scheduled || !package.awaits_inputs();
             expect(may_wait, &|| format!("{}: {:?} before its dependencies", name(), package.phase));
             if !self.index.dependents.is_empty() {
                 awaitable.insert(package.create_revision.0);

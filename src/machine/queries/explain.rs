@@ -171,7 +171,7 @@ impl Machine {
             Phase::Scheduled if package.is_suspended() => {
                 self.why_deadlocked(slot).into_iter().chain([Why::Suspended]).collect()
             }
-            Phase::Scheduled if package.awaited().next().is_some() => package.why_awaiting(),
+            Phase::Scheduled if package.awaits_inputs() => package.why_awaiting(),
             Phase::Scheduled if package.ticks.0 == 0 => {
                 vec![Why::NotBefore { until: package.body.not_before().unwrap_or_default() }]
             }

@@ -38,10 +38,7 @@ impl Package {
             content_type: body.content_type().to_owned(),
             labels: labels_where(body, |key| !(self.has_forged_labels() && is_dead_letter_label(key))),
             // A package that waits for steps runs at once, and suspends itself again.
-            schedule: self
-                .due()
-                .filter(|_| self.active_steps().next().is_none())
-                .map(|wall| Schedule::NotBeforeWall(wall.0)),
+            schedule: self.due().filter(|_| !self.waits_for_steps()).map(|wall| Schedule::NotBeforeWall(wall.0)),
             // As in a redrive, a DEAD package loses its expiry.
             expiry: body.expire().filter(|_| self.phase != Phase::Dead).map(|wall| Expiry::ExpireWall(wall.0)),
             max_attempts: body.max_attempts(),
@@ -96,7 +93,7 @@ impl Machine {
         while let Some(revision) = slots.get(visited).map(|slot| packages.at(*slot).create_revision.0) {
             let dependents = self.index.dependents.range((revision, 0)..=(revision, u64::MAX)).map(|(_, slot)| *slot);
             // A parent is not cancelled together with its child.
-            let dependents = dependents.filter(|slot| packages.at(*slot).suspension().is_none());
+            let dependents = dependents.filter(|slot| packages.at(*slot).awaits_inputs());
             slots.extend(dependents.filter(|slot| packages.at(*slot).queue != queue && elsewhere.insert(*slot)));
             visited += 1;
         }

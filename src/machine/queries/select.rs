@@ -157,10 +157,7 @@ impl Package {
         match action {
             Action::Retry => self.is_dead(),
             Action::RunNow => {
-                self.phase == Phase::Scheduled
-                    && self.awaited().next().is_none()
-                    && self.active_steps().next().is_none()
-                    && !self.is_parked()
+                self.phase == Phase::Scheduled && !self.awaits_inputs() && !self.waits_for_steps() && !self.is_parked()
             }
             Action::Cancel => !self.phase.is_finished(),
             Action::Purge => self.phase != Phase::Leased,

@@ -37,7 +37,7 @@ impl Cascade {
             failure: describe(package.body.queue(), &package.body.id().text(), package.phase, cause),
             result: carried.map(|carried| carried.result.clone()).unwrap_or_default(),
             content_type: carried.and_then(|carried| carried.result_content_type.clone()),
-            orphan: None,
+            ..Self::default()
         }
     }
 }
@@ -190,7 +190,10 @@ impl Machine {
             self.index.dependents.remove(&(awaited, own));
         }
         if self.index.dependents.range((own, 0)..=(own, u64::MAX)).next().is_some() {
-            self.state.cascades.push_back(Cascade::of(package));
+            let failure = package.carried().and_then(|carried| carried.failure.as_ref());
+            let has_code = package.phase != Phase::Completed && self.state.has(version::WORKFLOWS);
+            let code = failure.filter(|_| has_code).and_then(|failure| key(&failure.code));
+            self.state.cascades.push_back(Cascade { code, ..Cascade::of(package) });
         }
     }
 }

@@ -31,7 +31,7 @@ impl Scan {
     }
 
     /// Debounced packages that arrived with a payload in memory, but have the sequence number of one that they
-    /// replaced.
+    /// replaced. Also those that have continued with a new payload.
     pub fn replacements() -> Self {
         Self(Cursor::Replacements { slot: 0 })
     }
@@ -40,6 +40,8 @@ impl Scan {
 /// A package that a scan found.
 pub struct Found {
     slot: Slot,
+    /// Only a new generation can have another payload.
+    generation: u32,
     /// Slots and sequence numbers are reused, but revisions are not.
     pub create_revision: Revision,
     pub content_hash: u64,
@@ -49,7 +51,13 @@ pub struct Found {
 impl Found {
     pub(crate) fn new(slot: Slot, package: &Package) -> Self {
         let Package { body, create_revision, content_hash, .. } = package;
-        Self { slot, create_revision: *create_revision, content_hash: *content_hash, body: body.clone() }
+        Self {
+            slot,
+            generation: package.generation(),
+            create_revision: *create_revision,
+            content_hash: *content_hash,
+            body: body.clone(),
+        }
     }
 }
 
@@ -125,11 +133,15 @@ impl Machine {
         false
     }
 
-    /// Points a package at a durable copy of its payload, unless it has dropped the payload since it was found.
+    /// Points a package at a durable copy of its payload, unless it has dropped or replaced the payload since it was found.
     pub fn relocate(&mut self, found: &Found, to: impl Into<StoredRef>) {
         let to = to.into();
         let is_same = self.state.packages.get(found.slot).is_some_and(|package| {
-            package.create_revision == found.create_revision && package.body.payload_len() == to.location().len as usize
+            let body = &package.body;
+            let crc = || body.stored().map_or_else(|| crc32c::crc32c(body.payload()), |stored| stored.location().crc);
+            package.create_revision == found.create_revision
+                && (package.generation() == found.generation || crc() == to.location().crc)
+                && package.body.payload_len() == to.location().len as usize
         });
         if is_same && self.has_payload_files() {
             let body = &mut self.state.packages.at_mut(found.slot).body;

@@ -155,7 +155,7 @@ pub fn load_batch(record: SnapshotBatch, state: &mut State) -> Result<(), Broken
 }
 
 fn store_cascade(
-    Cascade { create_revision, revision, failure, result, content_type, orphan }: &Cascade,
+    Cascade { create_revision, revision, failure, result, content_type, orphan, deadline, code }: &Cascade,
 ) -> SnapshotCascade {
     SnapshotCascade {
         create_revision: *create_revision,
@@ -164,11 +164,13 @@ fn store_cascade(
         result: result.to_bytes(),
         content_type: text(content_type),
         orphan: orphan.as_deref().cloned(),
+        deadline: deadline.unwrap_or_default().0,
+        code: text(code),
     }
 }
 
 pub fn load_cascade(
-    SnapshotCascade { create_revision, revision, failure, result, content_type, orphan }: SnapshotCascade,
+    SnapshotCascade { create_revision, revision, failure, result, content_type, orphan, deadline, code }: SnapshotCascade,
     state: &mut State,
 ) {
     let (failure, result, content_type) = (key(&failure), Blob::copied(&result), key(&content_type));
@@ -179,6 +181,8 @@ pub fn load_cascade(
         result,
         content_type,
         orphan: orphan.map(Box::new),
+        deadline: (deadline != 0).then_some(Wall(deadline)),
+        code: key(&code),
     });
 }
 

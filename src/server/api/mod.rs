@@ -76,6 +76,7 @@ use wharf_base::proto::v1::selection_service_server::SelectionServiceServer;
 use wharf_base::proto::v1::step_service_server::StepServiceServer;
 use wharf_base::proto::v1::topology_service_server::TopologyServiceServer;
 use wharf_base::proto::v1::worker_service_server::WorkerServiceServer;
+use wharf_base::proto::v1::workflow_service_server::WorkflowServiceServer;
 use wharf_base::types::limits;
 
 use crate::auth::audit::Audit;
@@ -122,6 +123,7 @@ impl Api {
             .add_service(limited!(ClusterServiceServer))
             .add_service(limited!(MemberServiceServer))
             .add_service(limited!(CapacityServiceServer))
+            .add_service(limited!(WorkflowServiceServer))
             .add_service(limited!(InspectServiceServer))
             .add_service(limited!(FailureServiceServer))
             .add_service(limited!(ScheduleServiceServer))

@@ -70,6 +70,8 @@ impl Gateway {
             .route("/v1/queues/{queue}/{in_namespace}/packages", post(submit::submit))
             .route("/v1/queues/{queue}/packages/{id}/signals/{name}", post(signal::signal))
             .route("/v1/queues/{queue}/{in_namespace}/packages/{id}/signals/{name}", post(signal::signal))
+            .route("/v1/queues/{queue}/packages/{id}/messages/{name}", post(signal::message))
+            .route("/v1/queues/{queue}/{in_namespace}/packages/{id}/messages/{name}", post(signal::message))
             .route("/{service}/{method}", post(unary))
             .fallback(async || Error::no_route())
             .method_not_allowed_fallback(async |request: Request| wrong_method(&request))

@@ -21,7 +21,11 @@ fn generate() -> Value {
         paths.insert(path, json!({"post": operation(&method, &mut schemas)}));
     }
     paths.insert("/v1/queues/{queue}/packages".into(), json!({"post": submit()}));
-    paths.insert("/v1/queues/{queue}/packages/{id}/signals/{name}".into(), json!({"post": signal()}));
+    paths.insert(
+        "/v1/queues/{queue}/packages/{id}/signals/{name}".into(),
+        json!({"post": send("signal", "SignalRaw", "StepService", None)}),
+    );
+    paths.insert("/v1/queues/{queue}/packages/{id}/messages/{name}".into(), json!({"post": send_message()}));
     paths.insert("/v1/watch".into(), json!({"get": watch()}));
     let text = json!({"type": "string"});
     let error = json!({
@@ -113,20 +117,26 @@ fn submit() -> Value {
     })
 }
 
-fn signal() -> Value {
-    let names = [("queue", "Name of the queue."), ("id", "Package id."), ("name", "Name of the signal.")];
-    let parameters: Vec<_> = names.into_iter().map(|name| parameter("path", name)).chain([timeout()]).collect();
+fn send_message() -> Value {
+    let key = parameter("header", (submit::IDEMPOTENCY_KEY, "Makes a retry safe."));
+    send("message", "SendMessageRaw", "WorkflowService", Some(key))
+}
+
+fn send(what: &str, operation: &str, service: &str, key: Option<Value>) -> Value {
+    let names = [("queue", "Name of the queue."), ("id", "Package id."), ("name", &format!("Name of the {what}."))];
+    let parameters: Vec<_> =
+        names.into_iter().map(|name| parameter("path", name)).chain(key).chain([timeout()]).collect();
     let receipt =
         json!({"type": "object", "required": ["duplicate"], "properties": {"duplicate": {"type": "boolean"}}});
     json!({
-        "operationId": "SignalRaw",
-        "tags": ["StepService"],
-        "description": "Sends a signal to a package, with the request body as its value.",
+        "operationId": operation,
+        "tags": [service],
+        "description": format!("Sends a {what} to a package, with the request body as its value."),
         "parameters": parameters,
         "requestBody": any_content("The value."),
         "responses": {
-            "200": content("The package already had this signal.", "application/json", &receipt),
-            "201": content("The signal was stored.", "application/json", &receipt),
+            "200": content(&format!("The package already had this {what}."), "application/json", &receipt),
+            "201": content(&format!("The {what} was stored."), "application/json", &receipt),
             "default": error(),
         },
     })

@@ -279,8 +279,11 @@ impl Runner {
                 self.harness.machine.freeze().write(&mut self.backup)?;
                 Op::NoteBackup(NoteBackup {})
             }
-            "step" | "suspend" | "progress" => self.handler_command(name, args, &mut ids)?,
-            "signal" => self.signal(args)?,
+            "step" | "suspend" | "continue" | "progress" => self.handler_command(name, args, &mut ids)?,
+            "signal" | "send" | "cancel_gracefully" | "retry_from" | "end_sleep" => {
+                ids = vec!["package".to_owned(), "message".to_owned()];
+                self.workflow_command(name, args)?
+            }
             "change" => self.change_packages(args)?,
             "schedule" => self.change_schedule(args)?,
             "fire" => self.fire_schedules(args)?,
@@ -384,7 +387,9 @@ impl Runner {
     pub(super) fn children(&self, args: &mut Args) -> Result<Vec<NewPackage>> {
         use wharf_base::proto::internal::new_package::Expiry;
         let template = NewPackage {
-            payload: Bytes::from(args.text("child_payload").unwrap_or_default()),
+            payload: Bytes::from(
+                args.text("child_payload").unwrap_or("x".repeat(args.size("child_size")?.unwrap_or(0) as usize)),
+            ),
             reply_to: args.text("child_reply").unwrap_or_default(),
             expiry: args.millis("child_ttl")?.map(Expiry::TtlMs),
             flow: parse::flow(args, "child_")?,

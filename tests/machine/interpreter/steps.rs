@@ -1,12 +1,15 @@
 //! The lines for durable steps, signals, progress and `ChangePackages`.
 
 use bytes::Bytes;
-use wharf_base::proto::internal::record_steps::Record;
+use wharf_base::proto::internal::record_steps::{Observation, Record};
 use wharf_base::proto::internal::suspend::Wait;
 use wharf_base::proto::internal::suspend::wait::Due;
-use wharf_machine::command::{ChangePackages, Op, RecordSteps, ReportProgress, Signal, Suspend};
+use wharf_machine::command::{
+    ChangePackages, ContinueAs, Flow, NamedStep, NewPackage, Op, RecordSteps, ReportProgress, RequestCancellation,
+    SendMessage, Signal, Suspend,
+};
 use wharf_machine::select::Action;
-use wharf_machine::steps::{DurableStep, Status};
+use wharf_machine::steps::{DurableStep, Kind, Status};
 
 use super::{Result, Runner};
 use crate::parse::Args;
@@ -23,11 +26,23 @@ impl Runner {
             "step" => {
                 let status = Status::from_str_name(&args.text("status").unwrap_or("COMPLETED".into()))
                     .ok_or("unknown status")?;
-                let step = DurableStep { status: status.into(), value: value(args)?, ..DurableStep::default() };
+                let step = DurableStep {
+                    status: status.into(),
+                    value: value(args)?,
+                    order: args.number("order")?.unwrap_or(0),
+                    attempts: args.number("attempts")?.unwrap_or(0),
+                    signal: args.text("of").unwrap_or_default(),
+                    ..DurableStep::default()
+                };
+                let observation = Observation::from_str_name(&args.text("observation").unwrap_or("NONE".into()))
+                    .ok_or("unknown observation")?;
+                let backoff_ms = args.millis("backoff")?;
                 *ids = args.rest();
                 let record = |name: &String| Record {
                     lease: lease.clone(),
                     step: Some(DurableStep { name: name.clone(), ..step.clone() }),
+                    backoff_ms,
+                    observation: observation.into(),
                 };
                 Op::RecordSteps(RecordSteps { records: ids.iter().map(record).collect() })
             }
@@ -37,18 +52,36 @@ impl Runner {
                 let sleep = args.millis("sleep")?.map(|ms| Wait { due: Some(Due::DelayMs(ms)), ..named("sleep") });
                 let signal =
                     args.text("signal").map(|signal| Wait { due: timeout, signal: signal.clone(), ..named(&signal) });
-                let children = self
-                    .children(args)?
-                    .into_iter()
-                    .map(|child| Wait { child: Some(child.clone()), ..named(&child.id) });
-                let waits = sleep.into_iter().chain(signal).chain(children).collect();
+                let message = args.text("message").map(|signal| Wait {
+                    due: timeout,
+                    signal,
+                    kind: Kind::Receive.into(),
+                    ..named("receive")
+                });
+                let resume = args.text("resume").map(|name| Wait { kind: Kind::Run.into(), ..named(&name) });
+                let (due, group) =
+                    (args.millis("call_timeout")?.map(Due::DelayMs), args.number("call_group")?.unwrap_or(0));
+                let children = self.children(args)?.into_iter().map(|child| Wait {
+                    child: Some(child.clone()),
+                    due,
+                    group,
+                    ..named(&child.id)
+                });
+                let waits = sleep.into_iter().chain(signal).chain(message).chain(resume).chain(children).collect();
                 Op::Suspend(Suspend {
                     lease,
                     waits,
                     snooze_ms: args.millis("snooze")?.unwrap_or(0),
                     refusal: String::new(),
+                    wake_on_any: args.text("until").is_some_and(|until| until == "any"),
                 })
             }
+            "continue" => Op::ContinueAs(ContinueAs {
+                lease,
+                payload: value(args)?,
+                content_type: String::new(),
+                read_signals: args.rest(),
+            }),
             _ => Op::ReportProgress(ReportProgress {
                 lease,
                 millionths: args.word("millionths")?.parse()?,
@@ -57,15 +90,27 @@ impl Runner {
         })
     }
 
-    pub(super) fn signal(&self, args: &mut Args) -> Result<Op> {
-        let (queue, id) = self.package_name(args)?;
-        Ok(Op::Signal(Signal {
-            queue,
-            id,
-            name: args.word("signal")?,
-            value: value(args)?,
-            content_type: String::new(),
-        }))
+    /// The commands that need no lease.
+    pub(super) fn workflow_command(&self, line: &str, args: &mut Args) -> Result<Op> {
+        let ((queue, id), name) = (self.package_name(args)?, args.word("name or reason")?);
+        let (value, content_type) = (value(args)?, args.text("type").unwrap_or_default());
+        Ok(match line {
+            "signal" => Op::Signal(Signal { queue, id, name, value, content_type }),
+            "send" => {
+                let start = args.text("start").map(|unique| {
+                    let flow = Some(Box::new(Flow { unique, ..Flow::default() }));
+                    Box::new(NewPackage { queue: queue.clone(), id: id.clone(), flow, ..NewPackage::default() })
+                });
+                let message = Some(Signal { queue, id, name, value, content_type });
+                Op::SendMessage(SendMessage { message, key: args.text("key").unwrap_or_default(), start })
+            }
+            "retry_from" => Op::RetryFromStep(NamedStep { queue, id, step: name }),
+            "end_sleep" => Op::EndSleep(NamedStep { queue, id, step: name }),
+            _ => {
+                let deadline_ms = args.millis("deadline")?.unwrap_or(600_000);
+                Op::RequestCancellation(RequestCancellation { queue, id, reason: name, deadline_ms })
+            }
+        })
     }
 
     pub(super) fn change_packages(&self, args: &mut Args) -> Result<Op> {
@@ -92,6 +137,7 @@ impl Runner {
         let run = view.run.unwrap_or_default();
         let line =
             |words: &[&str]| words.iter().copied().filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ") + "\n";
+        let counted = |name, count| if count == 0 { String::new() } else { format!("{name}={count}") };
         let progress =
             run.progress.as_ref().map(|report| format!("{} {}", report.millionths, report.message)).unwrap_or_default();
         let mut out = line(&[
@@ -99,6 +145,7 @@ impl Runner {
             view.state.as_str(),
             &format!("attempts={}", view.attempts),
             &run.id,
+            &counted("generation", run.generation),
             &progress,
             run.suspension.as_ref().map_or("", |suspension| &suspension.refusal),
         ]);
@@ -116,6 +163,11 @@ impl Runner {
                 &value,
                 &step.code,
                 &step.error,
+                step.child.as_ref().map_or("", |child| &child.code),
+                &counted("order", step.order),
+                &counted("attempts", step.attempts),
+                if step.handled { "handled" } else { "" },
+                if run.withheld()(step) { "withheld" } else { "" },
             ]);
         }
         Ok(out)

@@ -207,12 +207,14 @@ export class Leases {
   }
 
   #lose(lease: Lease, reason: string): void {
-    this.#forget(lease);
     this.creditWithheld = true;
-    if (lease.settlement?.kind === "release" || this.tickets.claim(lease.ticket)) return;
-    const message = `the outcome of package ${lease.queue}/${lease.id} is discarded, because its lease has ended: ${reason}`;
-    this.notify({ type: "log", level: "warn", message });
-    this.notify({ type: "revoke", fence: lease.fence, reason });
+    if (lease.settlement?.kind !== "release" && !this.tickets.claim(lease.ticket)) {
+      const message = `the outcome of package ${lease.queue}/${lease.id} is discarded, because its lease has ended: ${reason}`;
+      this.notify({ type: "log", level: "warn", message });
+      this.notify({ type: "revoke", fence: lease.fence, reason });
+    }
+    // After the revocation, so that a handler which catches the checkpoint's error can start no step.
+    this.#forget(lease);
   }
 
   #forget(lease: Lease): void {

@@ -159,6 +159,7 @@ pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
     package.content_type = body.content_type().to_owned();
     package.labels = body.labels().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
     package.priority = priority;
+    package.max_attempts = steps::last_attempt(package.max_attempts, run.as_deref());
     package.suspended = run.as_ref().is_some_and(|run| run.suspension.is_some());
     package.progress = steps::progress(run.as_deref(), fence);
     package.not_before = match state {
@@ -212,6 +213,8 @@ pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
         redeliveries,
         run,
     } = delivery;
+    let max_attempts = steps::last_attempt(max_attempts, run.as_deref());
+    let (steps, run_id) = run.map(|run| steps::for_handler(&run, &body)).unwrap_or_default();
     let mut related = v1::Package::default();
     flow::show(&body, &inputs, true, &mut related);
     v1::Delivery {
@@ -239,8 +242,8 @@ pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
         attempt,
         checkpoint: checkpoint.to_bytes(),
         redeliveries,
-        steps: steps(run.iter().flat_map(|run| run.for_handler()), true),
-        run_id: run.filter(|run| !run.is_letter).map(|run| run.id.to_string()).unwrap_or_default(),
+        steps,
+        run_id,
     }
 }
 

@@ -3,6 +3,7 @@
 use wharf_base::proto::v1;
 use wharf_base::types::{Fence, Wall};
 use wharf_machine::steps::{DurableStep, Run};
+use wharf_machine::view::PackageBody;
 
 use super::timestamp;
 
@@ -26,6 +27,12 @@ pub fn steps<'a>(steps: impl Iterator<Item = &'a DurableStep>, with_values: bool
             value_hash: _,
             fence: _,
             of_letter: _,
+            order,
+            handled,
+            attempts,
+            generation: _,
+            tracked: _,
+            group: _,
         } = step.clone();
         v1::Step {
             name,
@@ -39,10 +46,35 @@ pub fn steps<'a>(steps: impl Iterator<Item = &'a DurableStep>, with_values: bool
             finish_time: time(finish),
             due_time: time(due),
             signal,
+            order,
+            handled,
+            attempts,
+            run_id: String::new(),
+            child_code: child.as_ref().map(|child| child.code.clone()).unwrap_or_default(),
             child: child.map(|child| v1::PackageRef { queue: child.queue, id: child.id }),
         }
     };
     steps.map(shown).collect()
+}
+
+/// The steps and the run id of a delivery.
+pub fn for_handler(run: &Run, body: &PackageBody) -> (Vec<v1::Step>, String) {
+    let (mut shown, is_withheld) = (steps(run.for_handler(), true), run.withheld());
+    for (shown, step) in shown.iter_mut().zip(run.for_handler()) {
+        if is_withheld(step) {
+            (shown.status, shown.finish_time) = (v1::step::Status::Pending.into(), None);
+        }
+        if step.generation != run.generation {
+            shown.run_id = run.id_in(step.generation, body);
+        }
+    }
+    let is_default = run.is_letter || (run.id.is_empty() && run.generation == 0);
+    (shown, if is_default { String::new() } else { run.id_in(run.generation, body) })
+}
+
+/// The attempt after whose failure the package is DEAD, unless it completes another step first.
+pub fn last_attempt(max_attempts: u32, run: Option<&Run>) -> u32 {
+    max_attempts.saturating_add(run.map_or(0, |run| run.excused_attempts))
 }
 
 /// The last report of the lease with this fence.

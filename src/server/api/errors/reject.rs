@@ -31,6 +31,7 @@ fn of_quota(quota: &str, limit: u64, unit: &str) -> Parts {
         return parts.meta("quota", quota).meta("unit", unit).retry_ms(limit);
     }
     let (what, remedy) = match unit {
+        "ceiling" => ("bytes of accepted work", "Let workers catch up, purge packages, or raise `--ceiling`"),
         "queues" => ("queues", "Use fewer queues"),
         "memory" => ("bytes of the cluster's memory budget now", "Retry when workers have caught up"),
         "ids" => ("ids of the cluster's deduplication budget now", "Retry later, or shorten `dedup_window`"),
@@ -38,7 +39,8 @@ fn of_quota(quota: &str, limit: u64, unit: &str) -> Parts {
     };
     let message = format!("quota `{quota}` allows only {limit} {what}. {remedy}. See `wharf quota list`");
     let parts = Parts::new(Code::ResourceExhausted, "QUOTA_EXCEEDED", message).quota(format!("quota:{quota}"));
-    let parts = parts.meta("quota", quota).meta("limit", limit).meta("unit", unit);
+    let parts =
+        parts.meta("quota", quota).meta("limit", limit).meta("unit", if unit == "ceiling" { "bytes" } else { unit });
     if unit == "queues" { parts } else { parts.retry_ms(1_000) }
 }
 
@@ -244,12 +246,20 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             format!("the unfinished package `{holder}` has the same unique key. Wait for it to finish, or cancel it"),
         )
         .meta("holder", holder),
+        Reject::StepLimit { limit, unit: unit @ ("messages" | "message bytes"), .. } => Parts::new(
+            ResourceExhausted,
+            "MAILBOX_FULL",
+            format!("the package can hold only {limit} unread {unit}. Retry when its handler has received some"),
+        )
+        .meta("limit", limit)
+        .meta("unit", unit)
+        .retry_ms(1_000),
         Reject::StepLimit { step, limit, unit } => Parts::new(
             FailedPrecondition,
             "STEP_LIMIT",
             format!(
                 "`{step}` exceeds the limit of {limit} {unit} for the steps and signals of one package. Store large values \
-                 elsewhere, or continue in a new package"
+                 elsewhere, or use `continue_as`"
             ),
         )
         .meta("limit", limit)
@@ -258,7 +268,7 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             AlreadyExists,
             "STEP_CONFLICT",
             match is_signal {
-                true => format!("the package has already received signal `{step}` with another value. A signal cannot be changed"),
+                true => format!("the package has already received signal `{step}` with another value or content type. A signal cannot be changed"),
                 false => format!("step `{step}` already exists with another type or outcome. Give each step its own name"),
             },
         ),

@@ -142,6 +142,16 @@ rules! { r, c, m;
     ListStepsRequest: c.need(Read, &r.queue);
     ReportProgressRequest: present(&r.held, |lease| c.lease(&lease.queue, &lease.id, lease.fence));
 
+    SendMessageRequest: match &r.start {
+        Some(start) => c.package(start).and_then(|()| c.need(Signal, &start.queue)),
+        None => c.need(Signal, &r.queue),
+    };
+    ContinuePackageRequest: present(&r.held, |lease| c.lease(&lease.queue, &lease.id, lease.fence));
+    RequestCancellationRequest: c.need(Manage, &r.queue),
+        audit format!("{} {}", r.queue, r.id), redact |response, grant| payloads(&mut response.package, grant);
+    RetryFromStepRequest: c.need(Manage, &r.queue), audit format!("{} {} {}", r.queue, r.id, r.step);
+    EndSleepRequest: c.need(Manage, &r.queue), audit format!("{} {} {}", r.queue, r.id, r.step);
+
     CreateScheduleRequest: present(&r.schedule, |schedule| c.schedule(schedule)),
         audit r.schedule.as_ref().map(|schedule| schedule.name.clone())
         => r.schedule.iter().flat_map(|schedule| named(Kind::Schedule, &schedule.name)).collect(),

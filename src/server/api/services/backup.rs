@@ -182,6 +182,9 @@ impl Rpc for v1::RestorePackagesRequest {
         problems.check()?;
         let is_conditional = details.iter().any(|details| details.conditional);
         core.require_version(if is_conditional { version::RETURNING_PACKAGES } else { version::BACKUP })?;
+        if details.iter().flat_map(|details| &details.run).any(version::uses_workflows) {
+            core.require_version(version::WORKFLOWS)?;
+        }
         if details.iter().any(|details| details.run.as_ref().is_some_and(|run| !run.steps.is_empty())) {
             core.require_version(version::STEPS)?;
         }

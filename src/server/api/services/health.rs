@@ -12,7 +12,7 @@ use wharf_base::proto::DESCRIPTOR_SET;
 use crate::raft::Handle;
 
 /// The node as a whole, and each service by name.
-const SERVICES: [&str; 21] = [
+const SERVICES: [&str; 22] = [
     "",
     "wharf.v1.PackageService",
     "wharf.v1.WorkerService",
@@ -34,6 +34,7 @@ const SERVICES: [&str; 21] = [
     "wharf.v1.StepService",
     "wharf.v1.MemberService",
     "wharf.v1.CapacityService",
+    "wharf.v1.WorkflowService",
 ];
 
 /// Adds health and reflection (v1 and v1alpha). They need no credentials, so their requests must be small.

@@ -23,3 +23,4 @@ pub mod step;
 mod topology;
 mod warnings;
 pub mod worker;
+pub mod workflow;

@@ -1,7 +1,7 @@
 //! `StepService`: records durable steps, suspends and signals packages, and reports progress.
 
 use futures::future::join_all;
-use wharf_base::proto::internal::record_steps::Record;
+use wharf_base::proto::internal::record_steps::{Observation, Record};
 use wharf_base::proto::internal::suspend::Wait;
 use wharf_base::proto::internal::suspend::wait::Due;
 use wharf_base::proto::v1;
@@ -10,7 +10,7 @@ use wharf_base::proto::v1::wait::Target;
 use wharf_base::types::limits;
 use wharf_base::types::permission::Action;
 use wharf_machine::command::{Lease, Op, RecordSteps, ReportProgress, Signal, Suspend};
-use wharf_machine::steps::{DurableStep, ERROR_BYTES, Status};
+use wharf_machine::steps::{DurableStep, ERROR_BYTES, Kind, Status};
 use wharf_machine::{Reject, Reply, version};
 
 use super::worker::capacity::{Fit, fit_step, fits_step, park};
@@ -35,7 +35,7 @@ unary_service! {
     }
 }
 
-fn check_name(problems: &mut Problems, at: At, field: &str, name: &str) {
+pub(super) fn check_name(problems: &mut Problems, at: At, field: &str, name: &str) {
     problems.key(at, field, name, limits::MAX_KEY_BYTES);
     if name.is_empty() {
         problems.bad(at, field, "must not be empty");
@@ -43,11 +43,34 @@ fn check_name(problems: &mut Problems, at: At, field: &str, name: &str) {
 }
 
 async fn record(check: Check<'_>, index: usize, record: v1::StepRecord) -> Result<Record, Refusal> {
-    let v1::StepRecord { held: lease, name, status, value, content_type, error, error_code } = record;
+    let v1::StepRecord {
+        held: lease,
+        name,
+        status,
+        value,
+        content_type,
+        error,
+        error_code,
+        order,
+        attempts,
+        backoff,
+        observation,
+    } = record;
     let (at, lease, mut problems) = (At::Item("records", index), lease.unwrap_or_default(), Problems::default());
     check.lease(&lease.queue, &lease.id, lease.fence)?;
     let lease = held(lease, At::Below("records", index, "held"), &mut problems);
     check_name(&mut problems, at, "name", &name);
+    if let Some(observed) = observation {
+        let (observation, signal) =
+            self::observation(observed, At::Below("records", index, "observation"), &mut problems);
+        problems.check()?;
+        check.core.require_version(version::WORKFLOWS)?;
+        let step = Some(DurableStep { name, order, signal, ..DurableStep::default() });
+        return Ok(Record { lease: Some(lease), step, backoff_ms: None, observation: observation.into() });
+    }
+    let backoff_ms = backoff.map(|backoff| problems.duration_ms(at, "backoff", &backoff));
+    let (order, attempts, backoff_ms) =
+        if check.core.raft.has_version(version::WORKFLOWS) { (order, attempts, backoff_ms) } else { (0, 0, None) };
     problems.word(at, "content_type", &content_type);
     if Status::try_from(status).unwrap_or_default() == Status::Unspecified {
         problems.bad(at, "status", "must be COMPLETED, PENDING or FAILED");
@@ -64,8 +87,40 @@ async fn record(check: Check<'_>, index: usize, record: v1::StepRecord) -> Resul
     let (error, code) = (cut(error, ERROR_BYTES), cut(error_code, limits::MAX_CODE_BYTES));
     Ok(Record {
         lease: Some(lease),
-        step: Some(DurableStep { name, status, value, content_type, error, code, ..DurableStep::default() }),
+        step: Some(DurableStep {
+            name,
+            status,
+            value,
+            content_type,
+            error,
+            code,
+            order,
+            attempts,
+            ..DurableStep::default()
+        }),
+        backoff_ms,
+        observation: Observation::None.into(),
     })
+}
+
+/// Also returns the name of its signal or message.
+fn observation(v1::Observation { action }: v1::Observation, at: At, problems: &mut Problems) -> (Observation, String) {
+    use v1::observation::Action::{Abandoned, Handled, Message, Seen, Signal};
+    let mut named = |observation, field, name: String| {
+        check_name(problems, at, field, &name);
+        (observation, name)
+    };
+    match action {
+        Some(Seen(true)) => (Observation::Seen, String::new()),
+        Some(Handled(true)) => (Observation::Handled, String::new()),
+        Some(Abandoned(true)) => (Observation::Abandoned, String::new()),
+        Some(Signal(name)) => named(Observation::Signal, "signal", name),
+        Some(Message(name)) => named(Observation::Message, "message", name),
+        None | Some(Seen(false) | Handled(false) | Abandoned(false)) => {
+            problems.bad(at, "action", "must be set");
+            Default::default()
+        }
+    }
 }
 
 impl Rpc for v1::RecordStepsRequest {
@@ -95,16 +150,27 @@ impl Rpc for v1::RecordStepsRequest {
             let status = result.inspect_err(|refusal| core.refusals.note(fence, refusal)).err().map(errors::message);
             v1::Outcome { queue, id, fence, status }
         });
-        Ok(v1::RecordStepsResponse { outcomes: outcomes.collect(), revision: core.revision() })
+        let outcomes: Vec<_> = outcomes.collect();
+        let mut recorded: Vec<_> = outcomes.iter().filter(|outcome| outcome.status.is_none()).collect();
+        recorded.dedup_by_key(|lease| lease.fence);
+        core.raft.view(|machine| recorded.retain(|lease| machine.is_cancelling(&lease.queue, &lease.id)));
+        let cancelling = recorded.iter().map(|lease| lease.fence).collect();
+        Ok(v1::RecordStepsResponse { outcomes, cancelling, revision: core.revision() })
     }
 }
 
-fn wait(lease: &Lease, index: usize, v1::Wait { name, target, timeout }: v1::Wait, problems: &mut Problems) -> Wait {
-    let (at, mut wait) = (At::Item("waits", index), Wait { name, ..Wait::default() });
+fn wait(
+    lease: &Lease,
+    index: usize,
+    v1::Wait { name, target, timeout, group }: v1::Wait,
+    problems: &mut Problems,
+) -> Wait {
+    let (at, mut wait) = (At::Item("waits", index), Wait { name, group, ..Wait::default() });
     check_name(problems, at, "name", &wait.name);
-    if timeout.is_some() && !matches!(target, Some(Target::Signal(_))) {
-        problems.bad(at, "timeout", "applies only to a signal");
+    if timeout.is_some() && !matches!(target, Some(Target::Signal(_) | Target::Message(_) | Target::Child(_))) {
+        problems.bad(at, "timeout", "applies only to a signal, a message or a child");
     }
+    wait.due = timeout.map(|timeout| Due::DelayMs(problems.duration_ms(at, "timeout", &timeout)));
     match target {
         Some(Target::Sleep(sleep)) => wait.due = Some(Due::DelayMs(problems.duration_ms(at, "sleep", &sleep))),
         Some(Target::SleepUntil(time)) => {
@@ -112,14 +178,18 @@ fn wait(lease: &Lease, index: usize, v1::Wait { name, target, timeout }: v1::Wai
         }
         Some(Target::Signal(signal)) => {
             check_name(problems, at, "signal", &signal);
-            (wait.signal, wait.due) =
-                (signal, timeout.map(|timeout| Due::DelayMs(problems.duration_ms(at, "timeout", &timeout))));
+            wait.signal = signal;
         }
+        Some(Target::Message(message)) => {
+            check_name(problems, at, "message", &message);
+            (wait.kind, wait.signal) = (Kind::Receive.into(), message);
+        }
+        Some(Target::Resume(_)) => wait.set_kind(Kind::Run),
         Some(Target::Child(child)) => {
             let id = || child_id(&lease.id, lease.fence, index);
             wait.child = Some(convert::new_package(*child, At::Below("waits", index, "child"), true, problems, id));
         }
-        None => problems.bad(at, "target", "must be `sleep`, `sleep_until`, `signal` or `child`"),
+        None => problems.bad(at, "target", "must be `sleep`, `sleep_until`, `signal`, `message`, `child` or `resume`"),
     }
     wait
 }
@@ -135,8 +205,14 @@ impl Rpc for v1::SuspendPackageRequest {
         let snooze_ms = self.snooze.map_or(0, |snooze| problems.duration_ms(At::Top, "snooze", &snooze));
         let each = self.waits.iter().take(limits::MAX_PACKAGES_PER_SUBMIT).cloned().enumerate();
         let mut waits: Vec<_> = each.map(|(index, one)| wait(&lease, index, one, &mut problems)).collect();
+        let needs_any =
+            waits.iter().any(|wait| wait.kind() != Kind::Unspecified || (wait.child.is_some() && wait.due.is_some()));
+        if needs_any && !self.wake_on_any {
+            problems.bad(At::Top, "wake_on_any", "must be set with `message`, `resume` or a child's timeout");
+        }
         problems.check()?;
-        core.require_version(version::STEPS)?;
+        core.require_version(if needs_any { version::WORKFLOWS } else { version::STEPS })?;
+        let wake_on_any = self.wake_on_any && core.raft.has_version(version::WORKFLOWS);
         let (indexes, mut children): (Vec<_>, Vec<_>) =
             waits.iter_mut().enumerate().filter_map(|(index, wait)| Some((index, wait.child.take()?))).unzip();
         let field = |at: usize| format!("waits[{}].child.payload", indexes[at]);
@@ -150,27 +226,37 @@ impl Rpc for v1::SuspendPackageRequest {
         indexes.into_iter().zip(children).for_each(|(index, child)| waits[index].child = Some(child));
         let (waits, refusal) = if fits { (waits, String::new()) } else { (Vec::new(), "DISK_FULL".to_owned()) };
         let (_, revision) = core
-            .propose(Lane::Settle, Op::Suspend(Suspend { lease: Some(lease), waits, snooze_ms, refusal }), call)
+            .propose(
+                Lane::Settle,
+                Op::Suspend(Suspend { lease: Some(lease), waits, snooze_ms, refusal, wake_on_any }),
+                call,
+            )
             .await?;
         Ok(v1::SuspendPackageResponse { revision: revision.0 })
     }
 }
 
+/// Validates a signal or a message.
+pub(super) fn checked(core: &Core, signal: Signal, mut problems: Problems) -> Result<Signal, Refusal> {
+    let Signal { queue, id, name, value, content_type } = signal;
+    let queue = problems.queue(At::Top, "queue", &queue);
+    problems.id(At::Top, &id);
+    check_name(&mut problems, At::Top, "name", &name);
+    problems.at_most(At::Top, "value", value.len(), limits::MAX_SIGNAL_BYTES);
+    problems.word(At::Top, "content_type", &content_type);
+    if problems.is_empty() && !fits_step(core, value.len()) {
+        problems.disk_full();
+    }
+    problems.check()?;
+    Ok(Signal { queue, id, name, value, content_type })
+}
+
 impl Rpc for v1::SignalPackageRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let (Self { queue, id, name, value, content_type }, mut problems) = (self.clone(), Problems::default());
-        let queue = problems.queue(At::Top, "queue", &queue);
-        problems.id(At::Top, &id);
-        check_name(&mut problems, At::Top, "name", &name);
-        problems.at_most(At::Top, "value", value.len(), limits::MAX_SIGNAL_BYTES);
-        problems.word(At::Top, "content_type", &content_type);
-        if problems.is_empty() && !fits_step(core, value.len()) {
-            problems.disk_full();
-        }
-        problems.check()?;
+        let Self { queue, id, name, value, content_type } = self.clone();
+        let signal = checked(core, Signal { queue, id, name, value, content_type }, Problems::default())?;
         core.require_version(version::STEPS)?;
-        let (reply, revision) =
-            core.propose(Lane::Settle, Op::Signal(Signal { queue, id, name, value, content_type }), call).await?;
+        let (reply, revision) = core.propose(Lane::Settle, Op::Signal(signal), call).await?;
         Ok(v1::SignalPackageResponse { duplicate: matches!(reply, Reply::Count(0)), revision: revision.0 })
     }
 }

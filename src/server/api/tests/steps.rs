@@ -25,8 +25,8 @@ async fn step_values_require_read_payload() {
     let (held, _) = leased(&cluster, &token).await;
     let suspend = |target| v1::SuspendPackageRequest {
         held: held.clone(),
-        waits: vec![v1::Wait { name: "w".into(), target: Some(target), timeout: None }],
-        snooze: None,
+        waits: vec![v1::Wait { name: "w".into(), target: Some(target), ..Default::default() }],
+        ..Default::default()
     };
     let denied =
         cluster.call(&token, suspend(v1::wait::Target::Child(package("secret", "b").into()))).await.unwrap_err();

@@ -62,6 +62,7 @@ struct Reading {
     log_allowance: u64,
     growth_allowance: u64,
     headroom: u64,
+    has_reserve: bool,
 }
 
 impl DiskSpace {
@@ -100,6 +101,10 @@ impl DiskSpace {
     /// How many more bytes accepted work may store, including those that are reserved.
     pub fn headroom(&self) -> u64 {
         self.latest.lock().headroom
+    }
+
+    pub fn has_reserve(&self) -> bool {
+        self.latest.lock().has_reserve
     }
 
     pub fn free_bytes(&self) -> u64 {
@@ -231,6 +236,7 @@ impl DiskSpace {
             log_allowance,
             growth_allowance,
             headroom,
+            has_reserve: allowance > 0,
         };
     }
 

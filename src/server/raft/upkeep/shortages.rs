@@ -70,7 +70,9 @@ pub fn describe(shortage: &Shortage, visible: &dyn Fn(&str) -> bool) -> String {
 pub fn remedy(shortage: &Shortage) -> &'static str {
     match shortage.unit {
         _ if shortage.is_reserved => "let those packages run, or pause their queue to release the space",
-        "route" => "adopt or delete the route; see: wharf token objects --orphaned",
+        "route" => {
+            "adopt the route, or delete it once another one can receive the results; see: wharf token objects --orphaned"
+        }
         "disk" => "drain or purge other packages, or add disk space; see: wharf cluster status",
         "memory" => "drain or purge other packages, or raise the budget with `wharf cluster set --memory-budget-bytes`",
         "ids" => {

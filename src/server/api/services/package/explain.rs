@@ -1,5 +1,7 @@
 //! `ExplainPackage`: says in plain words why a package is not running, and what would change that.
 
+mod steps;
+
 use wharf_base::proto::text::escape;
 use wharf_base::proto::v1::reason::Code;
 use wharf_base::proto::v1::{self};
@@ -7,8 +9,8 @@ use wharf_base::types::permission::Action;
 use wharf_base::types::{QueueName, State, Wall};
 use wharf_machine::Machine;
 use wharf_machine::explain::Why;
-use wharf_machine::steps::{DurableStep, Kind, Run, Status};
 
+use self::steps::{remarks, why_final, why_suspended};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
@@ -31,6 +33,7 @@ impl Rpc for v1::ExplainPackageRequest {
         let state = explained.state;
         let package =
             core.raft.view(|machine| machine.package(&queue, &self.id)).ok().filter(|package| package.state == state);
+        let run = package.as_ref().and_then(|package| package.run.clone().filter(|_| package.moved_to.is_none()));
         let specific = package.and_then(|package| match state {
             State::Leased => core.refusals.explain(package.fence.0).map(|refused| vec![refused]),
             State::Dead if package.moved_to.is_none() => why_final(&queue, &self.id, package.run.as_ref()?),
@@ -48,6 +51,7 @@ impl Rpc for v1::ExplainPackageRequest {
             .filter(|_| state == State::Scheduled)
             .or(specific)
             .unwrap_or_else(|| explained.reasons.iter().map(|why| in_words(&queue, &self.id, state, why)).collect());
+        reasons.extend(run.iter().flat_map(|run| remarks(&queue, &self.id, state, run)));
         reasons.extend(core.raft.view(|machine| why_undelivered(machine, call, &queue, &self.id)));
         Ok(v1::ExplainPackageResponse { state: state as i32, reasons, revision: revision.0 })
     }
@@ -70,64 +74,6 @@ fn why_undelivered(machine: &Machine, call: &Call, queue: &str, id: &str) -> Vec
 /// A package as the arguments of a command. Queue names never need quoting, and an id must not be parsed as a flag.
 fn arguments(queue: &str, id: &str) -> String {
     format!("{queue} {}{}", if id.starts_with('-') { "-- " } else { "" }, shell_quote(id))
-}
-
-fn why_suspended(queue: &str, id: &str, run: &Run) -> Option<Vec<v1::Reason>> {
-    const MAX_SHOWN: usize = 10;
-    let (suspension, package) = (run.suspension.as_ref()?, arguments(queue, id));
-    let of_step = |DurableStep { name, due, signal, child, .. }: &DurableStep| {
-        let until = if *due == 0 { String::new() } else { format!(" until {}", time(Wall(*due))) };
-        match child {
-            Some(child) => (
-                format!("step `{name}` waits for child `{}` of queue `{}`", child.id, child.queue),
-                format!("see why that one waits: wharf explain {}", arguments(&child.queue, &child.id)),
-            ),
-            None if signal.is_empty() => {
-                (format!("step `{name}` sleeps{until}"), "wait, or cancel the package".to_owned())
-            }
-            None => {
-                let separator = if signal.starts_with('-') && !id.starts_with('-') { "-- " } else { "" };
-                (
-                    format!("step `{name}` waits for signal `{signal}`{until}"),
-                    format!("wharf signal {package} {separator}{} VALUE", shell_quote(signal)),
-                )
-            }
-        }
-    };
-    let (mut reasons, until) =
-        (run.active().take(MAX_SHOWN).map(of_step).collect::<Vec<_>>(), time(Wall(suspension.due)));
-    reasons.extend(match (run.active().count(), &*suspension.refusal) {
-        (0, "") => Some((
-            format!("its handler has snoozed it until {until}"),
-            format!("wait, or run: wharf retry --now {package}"),
-        )),
-        (0, refusal) => Some((
-            format!("its next step was refused with {refusal}; it tries again at {until}"),
-            "let other packages finish, or raise the limit; see: wharf doctor".to_owned(),
-        )),
-        (..=MAX_SHOWN, _) => None,
-        (active, _) => Some((
-            format!("it also waits for {}", count(active - MAX_SHOWN, "other step")),
-            format!("wharf steps {package}"),
-        )),
-    });
-    let reason = |(why, remedy): (String, _)| v1::Reason {
-        code: Code::Suspended.into(),
-        why: escape(&why).into_owned(),
-        remedy,
-    };
-    Some(reasons.into_iter().map(reason).collect())
-}
-
-/// A DEAD package whose handler continued after a failed step.
-fn why_final(queue: &str, id: &str, run: &Run) -> Option<Vec<v1::Reason>> {
-    let step = run.for_handler().find(|step| step.kind() == Kind::Run && step.status() == Status::Failed)?;
-    let why = format!("a retry does not repeat step `{}`, because the handler continued after its failure", step.name);
-    let remedy = "to run that step again, submit a new package".to_owned();
-    Some(vec![
-        in_words(queue, id, State::Dead, &Why::Failed),
-        v1::Reason { code: Code::Finished.into(), why: escape(&why).into_owned(), remedy },
-    ])
 }
 
 fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {

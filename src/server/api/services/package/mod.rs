@@ -370,16 +370,28 @@ impl Rpc for v1::CancelPackageRequest {
             reason: cut(self.reason.clone(), limits::MAX_MESSAGE_BYTES),
             if_revision: self.if_revision,
         };
-        let (package, revision) = match changed(core, call, Op::Cancel(cancel)).await {
-            // A repeated cancel, after the package has become a tombstone.
-            Err(Refusal::Reject(Reject::AlreadyFinished { state: State::Cancelled })) if self.if_revision.is_none() => {
-                let read = |machine: &Machine| machine.package(queue.as_str(), &self.id);
-                let (view, revision) = core.read(true, call, read).await?;
-                (Some(convert::package(&view?, false)), revision.0)
-            }
-            result => result?,
+        let (package, revision) = match self.if_revision {
+            Some(_) => changed(core, call, Op::Cancel(cancel)).await?,
+            None => cancelled(core, call, Op::Cancel(cancel), queue.as_str(), &self.id).await?,
         };
         Ok(v1::CancelPackageResponse { package, revision })
+    }
+}
+
+/// Like [`changed`], but a repeat also succeeds after the package has become a tombstone.
+pub(super) async fn cancelled(
+    core: &Core,
+    call: &Call,
+    op: Op,
+    queue: &str,
+    id: &str,
+) -> Result<(Option<v1::Package>, u64), Refusal> {
+    match changed(core, call, op).await {
+        Err(Refusal::Reject(Reject::AlreadyFinished { state: State::Cancelled })) => {
+            let (view, revision) = core.read(true, call, |machine: &Machine| machine.package(queue, id)).await?;
+            Ok((Some(convert::package(&view?, false)), revision.0))
+        }
+        result => result,
     }
 }
 

@@ -187,6 +187,18 @@ async fn admit(core: &Core, call: &Call, packages: Cow<'_, [v1::NewPackage]>, at
     admitted
 }
 
+/// Like [`admit`], for the package of another request.
+pub async fn admit_one(core: &Core, call: &Call, package: &v1::NewPackage) -> Result<NewPackage, Refusal> {
+    let Admitted { mut submit, results, refusal } = admit(core, call, Cow::Owned(vec![package.clone()]), true).await;
+    let Some(refusal) = refusal else {
+        return submit.packages.pop().ok_or(Refusal::Internal("a package was neither admitted nor refused"));
+    };
+    Err(match core.rejections.report_request(&results, refusal).await {
+        Refusal::Reject(Reject::AtomicRefused { cause, .. }) => (*cause).into(),
+        refusal => refusal,
+    })
+}
+
 /// Refuses a request that has no packages or too many. It gets a single result.
 fn refuse_count(count: usize) -> Option<Admitted> {
     let mut problems = Problems::default();

@@ -49,10 +49,13 @@ pub fn fit(core: &Core, completion: &Completion) -> Fit {
     let adds: u64 = payloads.map(|len| len as u64 + PACKAGE_BYTES).sum();
     let frees = (body.payload_len() / body.payload_owners()) as u64 + PACKAGE_BYTES;
     let is_reply = children.is_empty() && result.len() <= SMALL_RESULT_BYTES;
-    if adds <= frees || is_reply {
-        return core.raft.admits_completion(adds, result.len() as u64, frees).into();
+    let lease = Lease { queue: queue.clone(), id: id.clone(), fence: *fence };
+    let admit = || core.raft.admits_completion(adds, result.len() as u64, frees);
+    match adds > frees {
+        false => admit().into(),
+        true if is_reply => in_reserve(core, &lease, adds, admit()),
+        true => fit_growth(core, &lease, adds),
     }
-    fit_growth(core, &Lease { queue: queue.clone(), id: id.clone(), fence: *fence }, adds)
 }
 
 fn fit_growth(core: &Core, lease: &Lease, bytes: u64) -> Fit {
@@ -60,7 +63,7 @@ fn fit_growth(core: &Core, lease: &Lease, bytes: u64) -> Fit {
         .raft
         .view(|machine| (machine.reserved_disk_bytes_of(&lease.queue, &lease.id), machine.reserved_disk_bytes()));
     if bytes <= own {
-        core.raft.admits_completion(bytes, 0, 0).into()
+        in_reserve(core, lease, bytes, core.raft.admits_completion(bytes, 0, 0))
     } else if reserved - own >= core.raft.disk_headroom() && core.raft.has_version(version::CEILINGS) {
         Fit::Park(Item { lease: Some(lease.clone()), disk_bytes: bytes })
     } else {
@@ -72,7 +75,15 @@ fn fit_growth(core: &Core, lease: &Lease, bytes: u64) -> Fit {
 pub fn fit_step(core: &Core, lease: &Lease, bytes: usize) -> Fit {
     match bytes > SMALL_RESULT_BYTES && core.raft.is_disk_full() {
         true => fit_growth(core, lease, bytes as u64),
-        false => fits_step(core, bytes).into(),
+        false => in_reserve(core, lease, bytes as u64, fits_step(core, bytes)),
+    }
+}
+
+/// What may use the whole reserve is only paced until that is used up, and then parked.
+fn in_reserve(core: &Core, lease: &Lease, bytes: u64, is_admitted: bool) -> Fit {
+    match !is_admitted && !core.raft.has_disk_reserve() && core.raft.has_version(version::CEILINGS) {
+        true => Fit::Park(Item { lease: Some(lease.clone()), disk_bytes: bytes }),
+        false => is_admitted.into(),
     }
 }
 

@@ -140,6 +140,11 @@ impl Handle {
         self.inner.space.headroom()
     }
 
+    /// Whether [`Self::admits_completion`] refuses only until the next sample.
+    pub(crate) fn has_disk_reserve(&self) -> bool {
+        self.inner.space.has_reserve()
+    }
+
     /// Like [`Self::ready`], for a stream of submits. It lets unary calls go ahead.
     pub async fn ready_for_stream(&self) {
         self.inner.proposer.ready_for_stream().await;

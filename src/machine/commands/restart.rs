@@ -1,0 +1,140 @@
+//! `ContinueAs` and `RetryFromStep`, which make a package forget steps, and `EndSleep`.
+
+use std::collections::BTreeSet;
+
+use wharf_base::proto::internal::Suspension;
+use wharf_base::types::{Blob, QueueName};
+
+use crate::index::quotas::Usage;
+use crate::lifecycle::lease::LeaseStatus;
+use crate::lifecycle::origin::Origin;
+use crate::lifecycle::validate::check_rules;
+use crate::machine::Machine;
+use crate::machine::ceilings::level_for;
+use crate::model::Slot;
+use crate::model::body::{BodyOptions, PackageBody};
+use crate::model::command::{ContinueAs, Lease, NamedStep, NewPackage, Reply};
+use crate::model::labels::{dead_letter_origin, labels_where, metadata_of};
+use crate::model::package::{Package, Settlement};
+use crate::model::reject::{Reject, Result};
+use crate::model::run::{DurableStep, Kind, Run, Status};
+
+fn bad(field: &str, problem: impl Into<String>) -> Reject {
+    Reject::BadField { field: field.to_owned(), problem: problem.into() }
+}
+
+fn no_such_step(name: &str) -> Reject {
+    bad("step", format!("the package has no step `{name}`; see `wharf steps`"))
+}
+
+impl Machine {
+    pub(crate) fn on_continue_as(&mut self, op: &ContinueAs) -> Result<Reply> {
+        let Lease { queue, id, fence } = op.lease.clone().unwrap_or_default();
+        let LeaseStatus::Current(slot) =
+            self.lease_status(None, &queue, &id.as_str().into(), fence, Settlement::Released)?
+        else {
+            return Ok(Reply::Done);
+        };
+        let package = self.state.packages.at(slot);
+        if package.is_cleaning_up() {
+            self.cancel_cleaned_up(slot);
+            return Ok(Reply::Done);
+        }
+        self.check_new_payload(package, op)?;
+        let next = continued(package, op);
+        let added = Usage { packages: 0, ..self.usage_by(&next).minus(self.usage_by(package)) };
+        self.claim_space(slot, &self.needs_in(self.quotas_at(package.queue), added, level_for(added.bytes)))?;
+
+        self.cancel_children(slot, |_| true, "the package that waited for it has continued without it", None);
+        self.replace_package(slot, next);
+        // As after a snooze it goes last, so that an endless loop cannot starve its queue.
+        self.suspend(slot, Some(Suspension { is_snooze: true, ..Suspension::default() }));
+        Ok(Reply::Done)
+    }
+
+    fn check_new_payload(&self, package: &Package, op: &ContinueAs) -> Result<()> {
+        let settings = &self.state.queues.at(package.queue).settings;
+        if package.is_letter() {
+            return Err(bad("held", "is a dead letter, which must keep its payload and steps for a redrive"));
+        }
+        if op.payload.len() as u64 > settings.max_payload {
+            let (len, max) = (op.payload.len(), settings.max_payload);
+            return Err(bad("payload", format!("is {len} bytes; the queue's max_payload is {max}")));
+        }
+        let new = NewPackage {
+            queue: package.body.queue().to_string(),
+            content_type: op.content_type.clone(),
+            labels: labels_where(&package.body, |_| true),
+            ..metadata_of(package)
+        };
+        check_rules(settings, Origin::Submit(0), &(&new).into())
+    }
+
+    /// Replaces a leased package with one that has the same identity and lease.
+    fn replace_package(&mut self, slot: Slot, next: Package) {
+        let before = std::mem::replace(self.state.packages.at_mut(slot), next);
+        let after = self.state.packages.at(slot);
+        self.index.unlink(slot, &before);
+        self.index.payloads.remove(&before.body);
+        self.index.payloads.add(&after.body);
+        self.index.link(slot, after);
+        self.index.resized(after, before.bytes());
+        if after.body.cached_bytes() > 0 {
+            self.index.replacements.insert(slot);
+        }
+    }
+
+    /// The queue and id of the copy that now stands for a package: itself, its dead letter or their redriven copy.
+    pub fn current_copy(&self, queue: &str, id: &str) -> Result<(QueueName, String)> {
+        let body = &self.state.packages.at(self.recipient(self.package_slot(queue, id)?)).body;
+        Ok((body.queue().clone(), body.id().to_string()))
+    }
+
+    pub(crate) fn on_retry_from_step(&mut self, op: &NamedStep) -> Result<Reply> {
+        let slot = self.package_slot(&op.queue, &op.id)?;
+        let package = self.state.packages.at(slot);
+        if !package.is_dead() {
+            return Err(Reject::NotDead { state: package.phase });
+        }
+        package.run().and_then(|run| run.find_call(&op.step)).ok_or_else(|| no_such_step(&op.step))?;
+        let queue = dead_letter_origin(package).unwrap_or_else(|| package.body.queue().clone());
+        let id = self.redrive_one(slot, None, &mut BTreeSet::new())?;
+        let slot = self.package_slot(queue.as_str(), &id.text())?;
+        Ok(Reply::Count(self.change_run(slot, |run| run.forget_from(&op.step)) as u64))
+    }
+
+    pub(crate) fn on_end_sleep(&mut self, op: &NamedStep) -> Result<Reply> {
+        let slot = self.package_slot(&op.queue, &op.id)?;
+        let (package, now) = (self.state.packages.at(slot), self.state.wall.0);
+        let step = package.run().and_then(|run| run.step(&op.step)).ok_or_else(|| no_such_step(&op.step))?;
+        if !matches!(step.kind(), Kind::Sleep | Kind::Run) {
+            return Err(bad("step", format!("`{}` is a {}, not a sleep", op.step, step.kind().as_str_name())));
+        }
+        if step.status() != Status::Pending || step.due <= now {
+            return Ok(Reply::Count(0));
+        }
+        if package.phase.is_finished() {
+            return Err(Reject::AlreadyFinished { state: package.phase });
+        }
+        let step = DurableStep { due: now, ..step.clone() };
+        self.change_run(slot, |run| run.put(step));
+        self.review_waits(slot);
+        Ok(Reply::Count(1))
+    }
+}
+
+/// The package with its new payload. It keeps its content hash, so that a repeat of its submit is still a duplicate.
+fn continued(package: &Package, op: &ContinueAs) -> Package {
+    let (mut next, body) = (package.clone(), &package.body);
+    let profile =
+        body.profile().with(BodyOptions { content_type: op.content_type.as_str().into(), ..body.options().clone() });
+    next.body = PackageBody::new(profile, body.id().clone(), body.priority(), body.create(), &op.payload);
+    next.attempts = 0;
+    next.extra().claim = None;
+    if next.carried().is_some() {
+        let carried = next.carried_mut();
+        (carried.checkpoint, carried.failure) = (Blob::default(), None);
+    }
+    next.edit_run(|run| *run = Run::continued(std::mem::take(run), &op.read_signals));
+    next
+}

@@ -1,0 +1,88 @@
+//! Graceful cancellation, which lets a handler undo its steps (`docs/adr/0037`).
+//!
+//! A request adds an entry to the package's run, and is passed on to its running children. Once they have ended and the package is
+//! suspended, its waits fail, which the handler sees as `Cancelled`. However the handler then ends, the package is CANCELLED. At
+//! the deadline, it is cancelled by force.
+
+use wharf_base::types::{State as Phase, Wall};
+
+use crate::index::{Alarm, rearm};
+use crate::machine::Machine;
+use crate::model::run::{DurableStep, ERROR_BYTES, Kind, Run, Status};
+use crate::model::{Slot, truncate};
+
+pub(crate) const CANCELLED: &str = "CANCELLED";
+/// The failure code of a package whose handler has not cleaned up.
+const CLEANUP_INCOMPLETE: &str = "CLEANUP_INCOMPLETE";
+
+impl Machine {
+    /// See [`Run::is_cancelling`].
+    pub fn is_cancelling(&self, queue: &str, id: &str) -> bool {
+        self.locate(queue, id)
+            .and_then(|slot| self.state.packages.at(slot).run())
+            .is_some_and(|run| run.is_cancelling())
+    }
+
+    pub(crate) fn cancel_gracefully(&mut self, slot: Slot, reason: &str, deadline: Wall) {
+        let package = self.state.packages.at(slot);
+        if package.phase != Phase::Leased && !package.run().is_some_and(|run| run.has_begun()) {
+            return self.cancel(slot, CANCELLED, reason);
+        }
+        let earlier = package.cancel_deadline();
+        if earlier.is_some_and(|earlier| earlier <= deadline) {
+            return;
+        }
+        let entry = package.run().and_then(|run| run.cancellation()).cloned().unwrap_or_else(|| DurableStep {
+            kind: Kind::Cancellation.into(),
+            status: Status::Pending.into(),
+            error: truncate(reason, ERROR_BYTES.min(self.max_failure_bytes(package))).to_owned(),
+            create: self.state.wall.0,
+            ..DurableStep::default()
+        });
+        rearm(&mut self.index.alarms, Alarm::Cancel(slot), earlier, Some(deadline));
+        self.change_run(slot, |run| run.put(DurableStep { due: deadline.0, ..entry }));
+        if earlier.is_none() {
+            self.cancel_children(slot, |_| true, "the package that waits for it is being cancelled", Some(deadline));
+            self.end_delay(slot);
+        }
+    }
+
+    /// Only a suspension with `wake_on_any` can be interrupted. From any other delay, the handler runs up to its next one.
+    fn end_delay(&mut self, slot: Slot) {
+        let package = self.state.packages.at(slot);
+        if package.run().is_some_and(|run| run.waits_for_any()) {
+            self.wake(slot);
+        } else if package.phase == Phase::Scheduled && !package.is_parked() && !package.awaits_inputs() {
+            self.change_run(slot, Run::keep_children);
+            self.make_ready(slot, None);
+        }
+    }
+
+    /// Records the reason, once the handler has ended and no session holds the package.
+    pub(crate) fn note_cleaned_up(&mut self, slot: Slot) {
+        self.note_cancellation(slot, CANCELLED, &self.with_reason(slot, "cancelled gracefully"));
+    }
+
+    pub(crate) fn cancel_cleaned_up(&mut self, slot: Slot) {
+        self.cancel(slot, CANCELLED, &self.with_reason(slot, "cancelled gracefully"));
+    }
+
+    pub(crate) fn cancel_overdue(&mut self, slot: Slot) {
+        self.cancel(slot, CLEANUP_INCOMPLETE, &self.with_reason(slot, "cancelled by force at the deadline"));
+    }
+
+    pub(crate) fn cancel_for_old_worker(&mut self, slot: Slot) {
+        self.cancel(
+            slot,
+            CLEANUP_INCOMPLETE,
+            &self.with_reason(slot, "cancelled by force, because its worker's SDK is too old to clean up"),
+        );
+    }
+
+    fn with_reason(&self, slot: Slot, how: &str) -> String {
+        let entry = self.state.packages.at(slot).run().and_then(|run| run.cancellation());
+        entry
+            .filter(|entry| !entry.error.is_empty())
+            .map_or_else(|| how.to_owned(), |entry| format!("{how}: {}", entry.error))
+    }
+}
