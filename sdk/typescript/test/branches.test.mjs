@@ -76,6 +76,31 @@ for (const [form, wrap] of Object.entries(WRAPPERS)) {
     }
   });
 
+  test(`after a failure has escaped, the other branches run until they block or react to a failure: ${form}`, async () => {
+    const declined = (pkg) => pkg.step("declined", assert.fail);
+    for (const end of [
+      ignore,
+      (pkg) => pkg.snooze(1),
+      (pkg) => pkg.continueAs(1),
+      (pkg, step) => pkg.sleep("nap", 1).then(() => step("woken")),
+      (pkg, step) => declined(pkg).catch(() => step("refund")),
+      (pkg, step) => declined(pkg).catch(() => step("declined")),
+      (pkg) => {
+        const nap = pkg.sleep("nap", 1);
+        return pkg.step("stalled", () => nap);
+      },
+    ]) {
+      const ran = [];
+      const handler = (pkg) => {
+        const step = (name) => pkg.step(name, () => ran.push(name));
+        const other = async () => (await steps(pkg), await step("last"), end(pkg, step));
+        return Promise.all([() => fail(pkg), () => pkg.step("fails too", assert.fail), other].map(wrap));
+      };
+      await assert.rejects(invoke(handler), /try again|Failed/, String(end));
+      assert.deepEqual(ran, ["last"], String(end));
+    }
+  });
+
   test(`a receive that has lost takes no message until it is awaited again: ${form}`, async () => {
     const handler = async (pkg) => {
       const losers = [];
@@ -110,6 +135,25 @@ function ownJoin(promises) {
   let left = promises.length;
   return new Promise((resolve) => promises.forEach((one) => one.catch(ignore).then(() => --left || resolve())));
 }
+
+test("the other branches outlive a wrapped failure, but not a compensated one", async (t) => {
+  for (const [calls, react] of [
+    [1, ignore],
+    [0, (pkg) => pkg.step("refund", ignore)],
+  ]) {
+    const [last, thrown] = [t.mock.fn(), gate()];
+    const handler = (pkg) =>
+      Promise.all([fail(pkg), pkg.step("a", () => thrown.opened).then(() => pkg.step("b", last))]).catch(
+        async (cause) => {
+          await react(pkg);
+          thrown.open();
+          throw new Error("wrapped", { cause });
+        },
+      );
+    await assert.rejects(invoke(handler), /wrapped/);
+    assert.equal(last.mock.callCount(), calls);
+  }
+});
 
 test("the receive of a function is not taken for that of a loser", async () => {
   const handler = async (pkg) => {

@@ -94,14 +94,12 @@ test("a compensated step does not run again, and throws the same class", async (
 });
 
 test("an unhandled failure is retried, even if another branch has started steps since", async (t) => {
-  const { job } = await start(t, async (pkg) => {
+  const { job } = await start(t, (pkg) => {
     const others = async () => {
       for (const name of "abc") await pkg.step(name, turn);
       return pkg.step("last", () => pkg.attempt);
     };
-    const branches = [pkg.step("flaky", () => (assert.equal(pkg.attempt, 2), "ok")), others()];
-    await Promise.allSettled(branches);
-    return Promise.all(branches);
+    return Promise.all([pkg.step("flaky", () => (assert.equal(pkg.attempt, 2), "ok")), others()]);
   });
   assert.deepEqual(await job.result(), ["ok", 1]);
 });
@@ -154,6 +152,18 @@ test("a cancelled package starts no further step", async (t) => {
     ended.open([first?.constructor, second.constructor, pkg.signal.aborted]);
   });
   assert.deepEqual(await ended.opened, [LeaseLostError, LeaseLostError, true]);
+});
+
+test("a handler whose checkpoint has parked the package starts no further step", async (t) => {
+  const [ended, refund] = [gate(), t.mock.fn()];
+  await start(t, async (pkg) => {
+    await node.client.submit(pkg.queue, Buffer.alloc(200_000), { delay: HOUR });
+    await node.cluster.run("quota", "set", pkg.queue, "--bytes", "30KiB");
+    const compensate = () => Promise.all([pkg.signal.aborted, pkg.step("refund", refund).catch((error) => error)]);
+    ended.open(await pkg.saveCheckpoint(Buffer.alloc(20_000)).then(() => [], compensate));
+  });
+  const [aborted, error] = await ended.opened;
+  assert.deepEqual([aborted, error?.constructor, refund.mock.callCount()], [true, LeaseLostError, 0]);
 });
 
 test("a draining worker exits once its package is suspended", async (t) => {

@@ -46,6 +46,8 @@ export class Execution {
   #writeFailed = false;
   /** The handler has left branches behind, by throwing or by a race. */
   #hasLosers = false;
+  /** A function's failure has escaped the handler, whose other branches continue. */
+  #failing = false;
   #refusals = 0;
 
   constructor(
@@ -89,6 +91,7 @@ export class Execution {
   /** The handler has ended with `own`. Waits for the running steps, and returns the outcome of the delivery. */
   async close(own: Settlement, exception: unknown): Promise<Settlement> {
     const { scheduler } = this;
+    if (own.kind === "fail" && !this.#stop && scheduler.blocked.size > 0) await this.#finishBranches(exception);
     if (own.kind === "fail" && this.#escaping.includes(exception)) this.#suspension = undefined;
     if (this.#suspension?.continuation && this.owner.hasChildren) {
       this.misuse("continueAs cannot be combined with addChild; submit the child in a step, or use call");
@@ -119,6 +122,7 @@ export class Execution {
       const planned = plan();
       if (planned instanceof Promise) return planned;
       if (!repeats) scheduler.failures.handle();
+      if (this.#failing && (repeats || scheduler.failures.hasHandled)) throw this.#halt(HANDLER_ENDED);
       const isSequential = scheduler.blocked.size === 0 && (planned.run ?? planned.outcome);
       if (!isSequential || scheduler.flow.active) scheduler.follow();
       const call = new Call(name, type, branch, planned);
@@ -154,6 +158,19 @@ export class Execution {
   /** True if a branch that is still running lacks an `await`. */
   get #isForgotten(): boolean {
     return this.#stop === HANDLER_ENDED && !this.#hasLosers;
+  }
+
+  /**
+   * One step's failure does not interrupt the other branches. They run until they block, or until one reacts to a
+   * failure, which is left to the next attempt.
+   */
+  async #finishBranches(exception: unknown): Promise<void> {
+    const { failures } = this.scheduler;
+    if (failures.hasHandled || !failures.escape(exception)) return;
+    this.#failing = this.#hasLosers = true;
+    await this.scheduler.runUntilBlocked();
+    // A branch's `snooze` or `continueAs` must not hide the failure.
+    if (!this.#writeFailed) this.#escaping = [exception];
   }
 
   #suspendFor(calls: Call[]): void {

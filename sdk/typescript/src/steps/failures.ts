@@ -3,6 +3,7 @@
 import type { Call, Outcome } from "./call";
 import type { Flow } from "./flow";
 import type { Journal } from "./journal";
+import { withCauses } from "./unhandled";
 
 export class Failures {
   /** By outcome, which is the failure's mark in the flow. */
@@ -10,6 +11,7 @@ export class Failures {
   /** Handled, unless the handler fails before they are recorded. */
   readonly #handled: Outcome[] = [];
   readonly #finalErrors = new Set<unknown>();
+  #escaped: Outcome | undefined;
 
   constructor(private readonly flow: Flow) {}
 
@@ -21,6 +23,20 @@ export class Failures {
   /** True if another attempt would only throw this again. */
   isFinal(error: unknown): boolean {
     return this.#finalErrors.has(error);
+  }
+
+  /** True if the next commit would make a failure final. */
+  get hasHandled(): boolean {
+    return this.#handled.some(({ handled }) => handled?.length);
+  }
+
+  /** The handler has thrown `exception`. Returns true if that is a function's failure which is not final. */
+  escape(exception: unknown): boolean {
+    const errors = withCauses(exception);
+    this.#escaped = [...this.#unhandled.keys()].find(({ result, handled, final }) => {
+      return !final && handled?.[0]?.status === "FAILED" && "error" in result && errors.includes(result.error);
+    });
+    return this.#escaped !== undefined;
   }
 
   /** Removes and returns the unhandled failure of a step that the handler calls again. */
@@ -43,6 +59,7 @@ export class Failures {
     const preceding = flow.takeMarks();
     const unawaited = this.#unawaited();
     const isElsewhere = (outcome: Outcome): boolean =>
+      outcome === this.#escaped ||
       unawaited.has(outcome) ||
       flow.discarded.has(outcome) ||
       flow.isHeld(outcome, "join") ||

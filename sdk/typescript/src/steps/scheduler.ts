@@ -37,6 +37,7 @@ export class Scheduler {
   readonly #unstarted: Call[] = [];
   #stop: Error | undefined;
   #onIdle: (() => void) | undefined;
+  #onBlocked: (() => void) | undefined;
   #scheduled = 0;
   /** Consecutive decisions that have resumed a call. */
   #streak = 0;
@@ -69,9 +70,16 @@ export class Scheduler {
     }
   }
 
+  /** Resolves, instead of suspending, once no call can continue. The caller must then stop the scheduler. */
+  runUntilBlocked(): Promise<void> {
+    this.#wake();
+    return new Promise((resolve) => (this.#onBlocked = resolve));
+  }
+
   /** Rejects the blocked calls. One whose function is running ends with that function. */
   stop(reason: Error): void {
     this.#stop = reason;
+    this.#onBlocked?.();
     for (const call of this.blocked) {
       if (this.#busy.has(call)) continue;
       if (call.run) this.#unstarted.push(call);
@@ -183,6 +191,7 @@ export class Scheduler {
     // A function that awaits one of the waits cannot finish in this delivery.
     const stalled = this.#busy.size > 0 ? calls.flatMap(({ promise }) => awaitingSteps(promise)) : [];
     if ([...this.#busy].some(({ name, outcome }) => outcome || !stalled.includes(name))) return;
+    if (this.#onBlocked) return this.#onBlocked();
     // If only losers are left, the handler is awaiting something of its own.
     if (calls.every(({ promise }) => hasLost(promise)) || !this.#isCommitted()) return;
     this.owner.suspend(calls.filter(({ message, promise }) => message === undefined || !hasLost(promise)));
@@ -236,7 +245,7 @@ export class Scheduler {
     else this.flow.enter();
     call.settle(outcome.result);
     this.#streak++;
-    if (this.blocked.size > 0) this.#wake();
+    if (this.blocked.size > 0 || this.#onBlocked) this.#wake();
   }
 
   #reject(call: Call, error: Error): void {

@@ -32,8 +32,13 @@ export function filterUnhandled(): void {
 }
 
 function isExpected(reason: unknown): boolean {
-  if (!(reason instanceof Error)) return false;
+  return withCauses(reason).some((error) => expected.has(error as object));
+}
+
+/** The reason, and the errors that it wraps directly. */
+export function withCauses(reason: unknown): unknown[] {
+  if (!(reason instanceof Error)) return [reason];
   // A getter of a replayed error can throw.
   const own = (key: string): unknown => Object.getOwnPropertyDescriptor(reason, key)?.value;
-  return [reason, own("cause"), own("errors")].flat().some((error) => expected.has(error as object));
+  return [reason, own("cause"), own("errors")].flat().filter(Boolean);
 }
