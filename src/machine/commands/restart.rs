@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use wharf_base::proto::internal::Suspension;
-use wharf_base::types::{Blob, QueueName};
+use wharf_base::types::QueueName;
 
 use crate::index::quotas::Usage;
 use crate::lifecycle::lease::LeaseStatus;
@@ -15,7 +15,7 @@ use crate::model::Slot;
 use crate::model::body::{BodyOptions, PackageBody};
 use crate::model::command::{ContinueAs, Lease, NamedStep, NewPackage, Reply};
 use crate::model::labels::{dead_letter_origin, labels_where, metadata_of};
-use crate::model::package::{Package, Settlement};
+use crate::model::package::{Carried, Package, Settlement};
 use crate::model::reject::{Reject, Result};
 use crate::model::run::{DurableStep, Kind, Run, Status};
 
@@ -131,10 +131,7 @@ fn continued(package: &Package, op: &ContinueAs) -> Package {
     next.body = PackageBody::new(profile, body.id().clone(), body.priority(), body.create(), &op.payload);
     next.attempts = 0;
     next.extra().claim = None;
-    if next.carried().is_some() {
-        let carried = next.carried_mut();
-        (carried.checkpoint, carried.failure) = (Blob::default(), None);
-    }
+    next.extra().carried = package.inputs().map(|inputs| Carried { inputs: Some(inputs), ..Carried::default() }.into());
     next.edit_run(|run| *run = Run::continued(std::mem::take(run), &op.read_signals));
     next
 }
