@@ -19,7 +19,7 @@ use crate::tables::ids::hash_of;
 
 impl Package {
     fn awaits(&self, kind: Kind, name: &str) -> bool {
-        self.active_steps().any(|step| step.kind() == kind && step.signal == name)
+        self.waits_for_steps() && self.active_steps().any(|step| step.kind() == kind && step.signal == name)
     }
 }
 

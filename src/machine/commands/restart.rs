@@ -6,6 +6,7 @@ use wharf_base::proto::internal::Suspension;
 use wharf_base::types::QueueName;
 
 use crate::index::quotas::Usage;
+use crate::index::{Alarm, rearm};
 use crate::lifecycle::lease::LeaseStatus;
 use crate::lifecycle::origin::Origin;
 use crate::lifecycle::validate::check_rules;
@@ -78,6 +79,7 @@ impl Machine {
         self.index.payloads.remove(&before.body);
         self.index.payloads.add(&after.body);
         self.index.link(slot, after);
+        rearm(&mut self.index.alarms, Alarm::Deadline(slot), before.next_deadline(), after.next_deadline());
         self.index.resized(after, before.bytes());
         if after.body.cached_bytes() > 0 {
             self.index.replacements.insert(slot);

@@ -11,6 +11,7 @@ use wharf_base::proto::internal::{AwaitedChild, Suspension};
 use wharf_base::types::State as Phase;
 
 use crate::commands::settle::check_count;
+use crate::index::{Alarm, rearm};
 use crate::lifecycle::admit::Decision;
 use crate::lifecycle::lease::LeaseStatus;
 use crate::lifecycle::origin::Origin;
@@ -73,11 +74,13 @@ impl Machine {
             Err(Reject::SweepUnderWay { .. }) => "SWEEP_UNDER_WAY",
             Err(reject) => return Err(reject),
         };
+        let deadline = self.state.packages.at(slot).next_deadline();
         let snooze_ms = self.state.packages.at_mut(slot).edit_run(|run| {
             let refusals = std::mem::take(&mut run.refusals).min(MAX_DOUBLINGS);
             if refusal.is_empty() {
+                run.drop_other_waits(&op.waits);
                 match op.waits[..] {
-                    [] => run.forget_unhandled_failures(),
+                    [] => run.forget_unhandled_failures(true),
                     _ if op.wake_on_any => run.wait_for_any(&op.waits),
                     _ => run.stop_tracking(),
                 }
@@ -88,6 +91,7 @@ impl Machine {
             let half = (FIRST_SNOOZE_MS << refusals) / 2;
             Some(half + hash_of(&id) % half)
         });
+        rearm(&mut self.index.alarms, Alarm::Deadline(slot), deadline, self.state.packages.at(slot).next_deadline());
         self.suspend(
             slot,
             snooze_ms.map(|ms| Suspension {
@@ -157,7 +161,7 @@ impl Machine {
             if let Some(slot) = running.and_then(|child| self.locate(&child.queue, &child.id)) {
                 search.check_stored(name, slot)?;
             }
-            if earlier.is_some_and(|step| step.status() != Status::Pending || step.active) {
+            if earlier.is_some_and(|step| step.status() != Status::Pending) || running.is_some() {
                 continue;
             }
             let due = match due {
@@ -189,6 +193,7 @@ impl Machine {
                 child: former.cloned().or(child.map(named)).map(Box::new),
                 active: !(is_cancelling && kind == Kind::Call),
                 fence: package.fence.0,
+                generation: package.generation(),
                 // A function keeps its last error and its attempts.
                 ..earlier.filter(|_| kind == Kind::Run).cloned().unwrap_or_default()
             };
@@ -228,7 +233,8 @@ impl Machine {
             _ => {
                 search.check_new(&step.name, new)?;
                 let mut new = Box::new(new.clone());
-                if let Some(queue) = former.and_then(|_| self.index.queue(&new.queue)) {
+                // The id may belong to an earlier child of the same call.
+                if let Some(queue) = self.index.queue(&new.queue).filter(|_| former.is_some() || step.generation > 0) {
                     new.id = self.free_id(queue, &new.id, step.fence).to_string();
                 }
                 Ok(Child::New(new))

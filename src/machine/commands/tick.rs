@@ -84,7 +84,7 @@ impl Machine {
         match alarm {
             Alarm::Due(slot) => self.wake(slot),
             Alarm::Expire(slot) => self.finish(slot, Phase::Expired),
-            Alarm::Cancel(slot) => self.cancel_overdue(slot),
+            Alarm::Deadline(slot) => self.deadline_due(slot),
             Alarm::Age(number) => self.age_due(number),
         }
     }

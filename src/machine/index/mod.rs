@@ -127,8 +127,8 @@ pub enum Alarm {
     Expire(Slot),
     /// The oldest ready package exceeds the age threshold of the alert with this revision.
     Age(u64),
-    /// The deadline of a graceful cancellation is reached.
-    Cancel(Slot),
+    /// [`Package::next_deadline`] is reached.
+    Deadline(Slot),
 }
 
 impl Index {
@@ -251,8 +251,8 @@ impl Index {
         if !package.phase.is_finished() {
             self.count_schedule_run(package, true);
         }
-        if let Some(deadline) = package.cancel_deadline() {
-            self.alarms.insert((deadline, Alarm::Cancel(slot)));
+        if let Some(deadline) = package.next_deadline() {
+            self.alarms.insert((deadline, Alarm::Deadline(slot)));
         }
         self.link(slot, package);
     }

@@ -2,11 +2,10 @@
 //!
 //! A request adds an entry to the package's run, and is passed on to its running children. Once they have ended and the package is
 //! suspended, its waits fail, which the handler sees as `Cancelled`. However the handler then ends, the package is CANCELLED. At
-//! the deadline, it is cancelled by force.
+//! the deadline, it is cancelled by force. A handler that may already be compensating a failure is not interrupted.
 
 use wharf_base::types::{State as Phase, Wall};
 
-use crate::index::{Alarm, rearm};
 use crate::machine::Machine;
 use crate::model::run::{DurableStep, ERROR_BYTES, Kind, Run, Status};
 use crate::model::{Slot, truncate};
@@ -39,9 +38,8 @@ impl Machine {
             create: self.state.wall.0,
             ..DurableStep::default()
         });
-        rearm(&mut self.index.alarms, Alarm::Cancel(slot), earlier, Some(deadline));
         self.change_run(slot, |run| run.put(DurableStep { due: deadline.0, ..entry }));
-        if earlier.is_none() {
+        if earlier.is_none() && self.state.packages.at(slot).run().is_some_and(|run| run.is_cancelling()) {
             self.cancel_children(slot, |_| true, "the package that waits for it is being cancelled", Some(deadline));
             self.end_delay(slot);
         }
@@ -52,7 +50,7 @@ impl Machine {
         let package = self.state.packages.at(slot);
         if package.run().is_some_and(|run| run.waits_for_any()) {
             self.wake(slot);
-        } else if package.phase == Phase::Scheduled && !package.is_parked() && !package.awaits_inputs() {
+        } else if package.phase == Phase::Scheduled && !package.awaits_inputs() {
             self.change_run(slot, Run::keep_children);
             self.make_ready(slot, None);
         }

@@ -10,7 +10,7 @@ use crate::model::change::LeaseEnd;
 use crate::model::effect::{Effect, SessionId};
 use crate::model::owners::Referrer;
 use crate::model::package::{Extra, Package};
-use crate::model::run::{CANCEL_REQUESTED, Run};
+use crate::model::run::CANCEL_REQUESTED;
 use crate::model::view::FailureView;
 use crate::model::{NONE, QueueNo, Slot, truncate};
 use crate::tables::ids::hash_of;
@@ -134,13 +134,16 @@ impl Machine {
         self.state.packages.at_mut(slot).attempts += 1;
         let package = self.state.packages.at_mut(slot);
         if attempt.cause == Cause::Failed && package.has_steps() {
-            package.edit_run(Run::forget_unhandled_failures);
+            package.edit_run(|run| run.forget_unhandled_failures(false));
         }
         let counted = package.attempts.saturating_sub(package.run().map_or(0, |run| run.excused_attempts));
         let settings = &self.state.queues.at(package.queue).settings;
         let max = package.body.max_attempts().unwrap_or(settings.max_attempts);
-        let is_last = attempt.permanent || (counted >= max && !mutant::is(Mutant::NeverDie));
-        if package.run().is_some_and(|run| run.cancellation().is_some() && (is_last || !run.has_begun())) {
+        // A graceful cancellation needs another delivery, and has its own deadline.
+        let awaits_cleanup = package.cancel_deadline().is_some() && !package.is_cleaning_up();
+        let is_last = attempt.permanent || (counted >= max && !awaits_cleanup && !mutant::is(Mutant::NeverDie));
+        let has_begun = package.run().is_some_and(|run| run.has_begun());
+        if (is_last && package.is_cleaning_up()) || (awaits_cleanup && !has_begun) {
             // Any other failure stays visible, because the clean-up is incomplete.
             if attempt.code == CANCEL_REQUESTED {
                 self.note_cleaned_up(slot);

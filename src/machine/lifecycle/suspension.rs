@@ -20,7 +20,9 @@ impl Machine {
         if phase == Phase::Scheduled {
             self.index.unlink(slot, package);
         }
+        let deadline = package.next_deadline();
         let result = package.edit_run(change);
+        rearm(&mut self.index.alarms, Alarm::Deadline(slot), deadline, package.next_deadline());
         if phase == Phase::Scheduled {
             self.index.link(slot, package);
         }
@@ -39,7 +41,7 @@ impl Machine {
         self.await_inputs(slot, None);
         let waits = match snooze {
             Some(snooze) => self.change_run(slot, |run| run.suspension.insert(snooze).due > now.0),
-            None => self.advance_steps(slot),
+            None => self.advance_steps(slot, Run::advance),
         };
         let session = self.detach_lease(slot);
         self.settle(slot, Settlement::Released).clear_suspicion();
@@ -54,7 +56,7 @@ impl Machine {
 
     /// Makes a SCHEDULED package READY, unless it still waits for steps.
     pub(crate) fn wake(&mut self, slot: Slot) {
-        if !self.state.packages.at(slot).waits_for_steps() || !self.advance_steps(slot) {
+        if !self.state.packages.at(slot).waits_for_steps() || !self.advance_steps(slot, Run::advance) {
             self.make_ready(slot, None);
         }
     }
@@ -66,11 +68,22 @@ impl Machine {
         }
     }
 
-    /// Returns whether the package still waits.
-    fn advance_steps(&mut self, slot: Slot) -> bool {
+    pub(crate) fn deadline_due(&mut self, slot: Slot) {
+        let package = self.state.packages.at(slot);
+        if package.cancel_deadline().is_some_and(|deadline| deadline <= self.state.wall) {
+            self.cancel_overdue(slot);
+        } else if package.waits_for_steps() {
+            self.wake(slot);
+        } else {
+            self.advance_steps(slot, Run::finish_steps);
+        }
+    }
+
+    /// Cancels the children whose calls `advance` is about to time out.
+    fn advance_steps<T>(&mut self, slot: Slot, advance: fn(&mut Run, Wall) -> T) -> T {
         let now = self.state.wall;
         self.cancel_children(slot, |step| (1..=now.0).contains(&step.due), "its parent's call has timed out", None);
-        self.change_run(slot, |run| run.advance(now))
+        self.change_run(slot, |run| advance(run, now))
     }
 
     pub(super) fn child_finished(&mut self, parent: Slot, outcome: &Cascade) {
@@ -118,7 +131,7 @@ impl Machine {
     /// Cancels the children and the deadline of a finishing package.
     #[cold]
     pub(super) fn end_waits(&mut self, slot: Slot, phase: Phase) {
-        rearm(&mut self.index.alarms, Alarm::Cancel(slot), self.state.packages.at(slot).cancel_deadline(), None);
+        rearm(&mut self.index.alarms, Alarm::Deadline(slot), self.state.packages.at(slot).next_deadline(), None);
         self.cancel_children(slot, |_| true, &format!("the package that waited for it is {}", phase.as_str()), None);
     }
 

@@ -1,7 +1,7 @@
 //! What handlers store on a package across its leases: durable steps, signals, messages, a suspension and progress
 //! (`docs/adr/0037`).
 //!
-//! A package is suspended only while it is SCHEDULED. At other times, only the steps of its running children are `active`. The
+//! A package is suspended only while it is SCHEDULED. At other times, only `tracked` steps are `active`. The
 //! constants are part of the machine version.
 
 mod mailbox;
@@ -123,9 +123,16 @@ impl Run {
         self.step("").filter(|step| step.kind() == Kind::Cancellation)
     }
 
-    /// Whether a graceful cancellation has yet to interrupt the handler.
+    /// Whether a graceful cancellation is to interrupt the handler's next call.
     pub fn is_cancelling(&self) -> bool {
-        self.cancellation().is_some_and(|entry| entry.status() == Status::Pending)
+        self.cancellation().is_some_and(|entry| entry.status() == Status::Pending) && !self.may_be_compensating()
+    }
+
+    /// From a handled failure to the next wait for a time, a signal or a message.
+    fn may_be_compensating(&self) -> bool {
+        let is_pause = |step: &DurableStep| matches!(step.kind(), Kind::Sleep | Kind::Wait | Kind::Receive);
+        let last = self.for_handler().filter(|step| step.handled || is_pause(step)).last();
+        last.is_some_and(|step| step.handled) && !self.steps().any(|step| step.group != 0 && is_pause(step))
     }
 
     /// Whether the handler can have anything to clean up.
@@ -299,10 +306,17 @@ impl Package {
         self.run()?.cancellation().filter(|_| !self.phase.is_finished()).map(|entry| Wall(entry.due))
     }
 
+    /// The next of the timers that run in every unfinished state: those of tracked steps, and the deadline of a cancellation.
+    #[inline(always)]
+    pub fn next_deadline(&self) -> Option<Wall> {
+        let timed = self.run()?.active().filter(|step| step.tracked && step.due != 0 && step.kind() != Kind::Run);
+        timed.map(|step| Wall(step.due)).chain(self.cancel_deadline()).min()
+    }
+
     /// Whether a graceful cancellation has interrupted its handler, so that it ends CANCELLED.
     #[inline(always)]
     pub fn is_cleaning_up(&self) -> bool {
-        self.run().is_some_and(|run| run.cancellation().is_some() && !run.is_cancelling())
+        self.run().and_then(|run| run.cancellation()).is_some_and(|entry| entry.status() == Status::Completed)
     }
 
     pub fn active_steps(&self) -> impl Iterator<Item = &DurableStep> {

@@ -24,8 +24,7 @@ impl Machine {
                 let is_sound = match &run.suspension {
                     Some(suspension) => package.phase == Phase::Scheduled && (has_active || suspension.due != 0),
                     None => {
-                        !run.waits_for_any()
-                            && run.active().all(|step| step.child.is_some() && !package.phase.is_finished())
+                        !run.waits_for_any() && run.active().all(|step| step.tracked && !package.phase.is_finished())
                     }
                 };
                 expect(is_sound, &|| format!("{}: its suspension disagrees with its state or steps", name()));

@@ -109,8 +109,9 @@ impl Machine {
                 checkpoint: package.checkpoint().to_bytes(),
                 seq: Some(package.seq),
                 create: package.body.create().0,
-                run: package.run().map(|_| {
+                run: package.run().map(|original| {
                     let mut run = package.continued_run();
+                    run.reopen_withheld(original);
                     if package.phase == Phase::Dead {
                         run.reopen();
                     }

@@ -3,7 +3,7 @@
 use wharf_base::types::limits;
 
 use super::restart::reopened;
-use super::{DurableStep, Kind, MESSAGE_TIMEOUT, Run, Status, data_bytes, is_call};
+use super::{DurableStep, Kind, Run, Status, data_bytes};
 use crate::model::reject::{Reject, Result};
 use crate::tables::ids::hash_of;
 
@@ -66,11 +66,13 @@ impl Run {
         self.put(step);
     }
 
-    /// If the handler's last call was a `receive` that timed out, and its message has arrived since: that step, PENDING again.
-    /// Nothing that is recorded depends on the timeout.
+    /// A `receive` of the last suspension that timed out, and whose message has arrived since, as PENDING again. Nothing that is
+    /// recorded depends on the timeout.
     pub(crate) fn overtaken_timeout(&self) -> Option<DurableStep> {
-        let last = self.for_handler().filter(|step| is_call(step)).last()?;
-        let has_timed_out = last.status() == Status::Failed && last.code == MESSAGE_TIMEOUT && !last.handled;
-        (has_timed_out && self.cancellation().is_none() && self.message(&last.signal).is_some()).then(|| reopened(last))
+        let last_lease = self.for_handler().map(|step| step.fence).max().filter(|_| self.cancellation().is_none())?;
+        let mut failed = self
+            .for_handler()
+            .filter(|step| step.status() == Status::Failed && step.fence == last_lease && !step.handled);
+        failed.find(|step| step.kind() == Kind::Receive && self.message(&step.signal).is_some()).map(reopened)
     }
 }

@@ -16,11 +16,18 @@ pub(super) fn reopened(step: &DurableStep) -> DurableStep {
 }
 
 impl Run {
-    /// After a failed attempt or a snooze, the functions whose failures were not handled run again.
-    pub(crate) fn forget_unhandled_failures(&mut self) {
+    /// The functions whose failures were not handled run again. After a snooze, they also get their own attempts again.
+    pub(crate) fn forget_unhandled_failures(&mut self, is_snooze: bool) {
         self.rewrite_calls(|step| {
-            (step.status() == Status::Pending && step.order != 0).then(|| DurableStep { order: 0, ..step.clone() })
+            let attempts = if is_snooze { 0 } else { step.attempts };
+            (step.status() == Status::Pending && step.order != 0).then(|| DurableStep { attempts, ..reopened(step) })
         });
+    }
+
+    /// A restored package does not know its running children yet, so it could not withhold these failures.
+    pub(crate) fn reopen_withheld(&mut self, original: &Self) {
+        let is_withheld = original.withheld();
+        self.rewrite_calls(|step| is_withheld(step).then(|| reopened(step)));
     }
 
     /// A worker that does not report handled failures has continued the package.
@@ -34,12 +41,14 @@ impl Run {
     /// another step has followed it, except in its own set of children, which can take several suspensions to start.
     pub(crate) fn reopen(&mut self) {
         self.excused_attempts = 0;
+        self.retain(|step| step.kind() != Kind::Cancellation);
         let set = self.for_handler().max_by_key(|step| step.fence).and_then(set_of);
         let others = self.for_handler().filter(|step| set.is_none() || set_of(step) != set);
         let since = others.map(|step| step.fence).max().unwrap_or(0);
         self.rewrite_calls(|step| {
             let is_unhandled = match (step.kind(), step.status()) {
-                (Kind::Run, status) => status == Status::Pending,
+                (Kind::Run | Kind::Call, Status::Pending) => true,
+                (Kind::Run, _) => false,
                 (_, status) => status == Status::Failed && !step.handled && (step.tracked || step.fence >= since),
             };
             is_unhandled.then(|| reopened(step))

@@ -1,6 +1,6 @@
 //! Decides when the steps of a suspended package finish, and when it wakes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_base::proto::internal::Suspension;
 use wharf_base::proto::internal::suspend::Wait;
@@ -29,16 +29,29 @@ impl Run {
         self.steps().any(|step| step.group != 0)
     }
 
-    /// Keeps the running children beyond the current suspension.
+    /// Keeps the running children and timers beyond the current suspension.
     pub(crate) fn keep_children(&mut self) {
         self.rewrite(|step| step.active.then(|| DurableStep { tracked: true, ..step.clone() }));
     }
 
-    /// Finishes the active steps whose signal has arrived or whose time has come, and sets the next timer. Returns whether the
-    /// package still waits.
-    pub(crate) fn advance(&mut self, now: Wall) -> bool {
+    /// Stops watching the waits that a suspension no longer names. Children run until they are abandoned.
+    pub(crate) fn drop_other_waits(&mut self, waits: &[Wait]) {
+        let named: BTreeSet<_> = waits.iter().map(|wait| &wait.name).collect();
+        self.rewrite(|step| {
+            let is_dropped = step.active && step.kind() != Kind::Call && !named.contains(&step.name);
+            is_dropped.then(|| DurableStep { active: false, ..step.clone() })
+        });
+    }
+
+    /// Finishes the active steps whose signal has arrived or whose time has come.
+    pub(crate) fn finish_steps(&mut self, now: Wall) {
         let ended: Vec<_> = self.active().filter_map(|step| self.end_of(step, now)).collect();
         ended.into_iter().for_each(|step| self.put(step));
+    }
+
+    /// Finishes steps, and sets the suspension's next timer. Returns whether the package still waits.
+    pub(crate) fn advance(&mut self, now: Wall) -> bool {
+        self.finish_steps(now);
         let due = self.active().map(|step| step.due).filter(|due| *due != 0).min().unwrap_or(0);
         self.suspension = Some(Suspension { due, ..Suspension::default() });
         if self.can_continue() {
@@ -118,7 +131,7 @@ impl Run {
     }
 
     pub(crate) fn wake(&mut self, now: Wall) {
-        self.end_suspension(|step| step.tracked && step.kind() == Kind::Call);
+        self.end_suspension(|step| step.tracked && step.kind() != Kind::Run);
         self.woke = now;
     }
 
