@@ -36,3 +36,4 @@ mod render;
 mod scheduling;
 mod scripts;
 mod teams;
+mod workflows;
