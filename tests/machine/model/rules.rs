@@ -118,7 +118,8 @@ impl Model {
         if refusal.is_empty() {
             // If any child is rejected, nothing changes.
             let before = (self.packages.clone(), self.queues.clone());
-            if children.iter().any(|child| self.submit_from(Some(&key.0), child).is_err()) {
+            let is_parent = |child: &NewPackage| child.queue == key.0 && child.id == key.1;
+            if children.iter().any(|child| is_parent(child) || self.submit_from(Some(&key.0), child).is_err()) {
                 (self.packages, self.queues) = before;
                 return Ok(vec!["ChildRejected"]);
             }
