@@ -77,7 +77,7 @@ class Adapter:
 
     def ids(self, event):
         """The package of each such event that the adapter has printed."""
-        self._catch_up()
+        self.catch_up()
         return [each["id"] for each in self._events if each["event"] == event]
 
     def expect(self, event, id):
@@ -116,10 +116,10 @@ class Adapter:
     def _read(self):
         output = select.poll()
         output.register(self._process.stdout, select.POLLIN)
-        while self._catch_up():
+        while self.catch_up():
             output.poll()
 
-    def _catch_up(self):
+    def catch_up(self):
         """Handles all output so far. Returns False at its end."""
         with self._reading, suppress(BlockingIOError):
             while data := os.read(self._process.stdout.fileno(), 1 << 16):

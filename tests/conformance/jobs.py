@@ -2,7 +2,8 @@
 
 import itertools
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -53,6 +54,21 @@ class Job:
         self.keys: dict[str, list[str]] = {}
         """By step, the idempotency key of each call of its function."""
         self._changed, self._closed = threading.Condition(), False
+        self._react: Callable[[Run], None] = lambda run: None
+
+    def react(self, reaction: Callable[[Run], None]) -> None:
+        """Calls `reaction` now and after each event of a run, whatever the scenario is waiting for by then."""
+        with self._changed:
+            self._react = reaction
+            for run in self.runs.values():
+                reaction(run)
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Takes in the events that the adapter has written, and delays further ones."""
+        self.interpreter.adapter.catch_up()
+        with self._changed:
+            yield
 
     def note(self, event: dict[str, Any]) -> None:
         with self._changed:
@@ -65,6 +81,7 @@ class Job:
                 self.keys.setdefault(event["name"], []).append(event["key"])
                 if run.interrupted or self._closed:
                     self.end_function(run, event["name"])
+            self._react(run)
             self._changed.notify_all()
 
     def wait(self, condition: Callable[[Run], object], what: str) -> Run:
@@ -92,7 +109,13 @@ class Job:
 
     def interrupt(self, run: Run, fault: str) -> None:
         """Ends a lease without its worker, whose handler continues but can commit nothing."""
-        run.interrupted = True
+        # A function that starts meanwhile must not be ended while its result can still be recorded.
+        with self._changed:
+            self._end_lease(run, fault)
+            run.interrupted = True
+            self._end_functions(run)
+
+    def _end_lease(self, run: Run, fault: str) -> None:
         held: dict[str, Any] = {"queue": self.interpreter.queue, "id": self.id, "fence": run.fence}
         if fault == "crash":
             self.client.rpc(proto.ReleasePackageRequest(held=held), proto.ReleasePackageResponse)
@@ -102,7 +125,6 @@ class Job:
             waits = [{"name": f"interruption-{run.fence}", "sleep": {}}]
             request = proto.SuspendPackageRequest(held=held, waits=waits, wake_on_any=True)
             self.client.rpc(request, proto.SuspendPackageResponse)
-        self._end_functions(run)
 
     def close(self) -> None:
         """Ends the remaining functions, which frees their slots."""
@@ -112,9 +134,8 @@ class Job:
                 self._end_functions(run)
 
     def _end_functions(self, run: Run) -> None:
-        with self._changed:
-            for name in list(run.running):
-                self.end_function(run, name)
+        for name in list(run.running):
+            self.end_function(run, name)
 
     def child(self, name: str) -> "Job":
         return self.interpreter.job(f"{self.id}.{name}")
@@ -139,7 +160,9 @@ class Job:
     def describe(self) -> str:
         package = self.get()
         request = proto.ListStepsRequest(queue=self.interpreter.queue, id=self.id)
-        lines = [f"{self.id} is {package.state}; last failure: {package.last_failure}", *map(str, self.runs.values())]
+        lines = [f"{self.id} is {package.state}; last failure: {package.last_failure}"]
+        with self._changed:
+            lines += map(str, self.runs.values())
         for step in self.client.rpc(request, proto.ListStepsResponse).steps:
             for time in ("create_time", "finish_time", "due_time"):
                 step.ClearField(time)

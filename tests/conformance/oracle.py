@@ -39,6 +39,7 @@ class Trial:
         self.functions = set(plan.dropped).union(*(stage.running for stage in plan.stages))
         self.last_fence: dict[str, int] = {}
         """For each function that has ended or lost, the last run that may call it."""
+        self.job.react(self.end_functions)
 
     def run(self) -> None:
         job, stages = self.job, self.plan.stages
@@ -87,17 +88,18 @@ class Trial:
 
         def has_reached(run: Run) -> bool:
             self.check_runs()
-            if is_paused(run):
-                return True
-            for name in run.running & self.dropped(len(run.seen)):
-                self.job.end_function(run, name)
-            return len(run.seen) >= stage.seen and stage.running <= run.running
+            return is_paused(run) or (len(run.seen) >= stage.seen and stage.running <= run.running)
 
         while is_paused(run := self.job.wait(has_reached, str(stage))):
             self.job.interrupt(run, self.interruption.fault)
             self.pause = None
             self.gate.touch()
         return run
+
+    def end_functions(self, run: Run) -> None:
+        """Ends those that no later event of the plan ends. One can start after its run has reached the last stage."""
+        for name in run.running & self.dropped(len(run.seen)):
+            self.job.end_function(run, name)
 
     def dropped(self, seen: int) -> set[str]:
         return {name for name, since in self.plan.dropped.items() if since <= seen}
@@ -114,7 +116,9 @@ class Trial:
     def check_effects(self) -> None:
         job, plan = self.job, self.plan
         result, steps = job.result(), job.client.steps(*job.ref)
-        self.check_runs()
+        with job.frozen():
+            self.check_runs()
+            assert all(len(set(keys)) == 1 for keys in job.keys.values()), f"an idempotency key changed: {job.keys}"
         completed = {step.name for step in steps if (step.type, step.status) == ("RUN", "COMPLETED")}
         children = [step.name.replace("/", ".") for step in steps if step.child]
         effects = {
@@ -125,4 +129,3 @@ class Trial:
         }
         for what, actual in effects.items():
             assert actual == getattr(plan, what), f"{what}: {actual} instead of {getattr(plan, what)}"
-        assert all(len(set(keys)) == 1 for keys in job.keys.values()), f"an idempotency key changed: {job.keys}"

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 from adapter import Adapter
 from jobs import Interpreter
-from model import plan_for
+from model import Model, plan_for
 from oracle import Interruption, Trial, points
 from programs import AT_ONCE, NEVER, block, call, leaf, sleep, step
 
@@ -56,6 +56,29 @@ def test_a_random_program_does_what_the_model_does(request, worker, adapter, see
     interruptions = [each for point in points(plan) for each in (point if full else [random.choice(point)])]
     with ThreadPoolExecutor(PARALLEL_TRIALS) as pool:
         list(pool.map(check, interruptions))
+
+
+@pytest.mark.needs("race")
+def test_a_replay_may_start_a_loser_after_its_last_outcome(worker, tmp_path):
+    """The oracle gets that event only once it awaits the result."""
+    plan = Model(block("race", step("a"), step("b"), then=[step("last")] * 2), Random(0)).run()
+    trial, late = Trial(worker, plan, Interruption("crash", after="last"), tmp_path), []
+    job, note, result = trial.job, trial.job.note, trial.job.result
+
+    def delay(event):
+        is_repeat = event["event"] == "function" and event["name"] in job.keys
+        (late.append if is_repeat else note)(event)
+
+    def deliver():
+        job.note = note
+        with job.frozen():
+            for event in late:
+                note(event)
+        return result()
+
+    job.note, job.result = delay, deliver
+    trial.run()
+    assert len(job.runs) == 2
 
 
 def calls(job):
