@@ -156,6 +156,7 @@ pub mod metric {
     pub const QUEUE_THROTTLED: &str = "queue_throttled";
     pub const QUEUE_RETRYING: &str = "queue_retrying";
     pub const QUEUE_SUSPENDED: &str = "queue_suspended";
+    pub const QUEUE_UNREAD_MESSAGES: &str = "queue_unread_messages";
     pub const QUOTA_USED: &str = "quota_used";
     pub const QUOTA_LIMIT: &str = "quota_limit";
     pub const QUOTA_EXHAUSTED: &str = "quota_exhausted";

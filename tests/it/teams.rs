@@ -63,6 +63,13 @@ async fn dead_letter_labels_from_a_user_have_no_effect() {
 }
 
 #[tokio::test]
+async fn explain_reports_a_reply_that_had_no_queue() {
+    let script = "wharf queue create a/replies; wharf submit a/q x --id one --reply-to a/replies
+        wharf queue delete a/replies --yes; wharf cancel a/q one; wharf explain a/q one";
+    assert!(teams().await.sh_as("a", script).await.ok().contains("its reply queue `a/replies` does not exist"));
+}
+
+#[tokio::test]
 async fn a_route_is_suspended_with_its_owners_permission_until_it_is_adopted() {
     let ctx = teams().await;
     ctx.sh_as("a", "wharf route create a/feed --glob 'news.>' --queue a/q").await.ok();

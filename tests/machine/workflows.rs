@@ -57,6 +57,7 @@ fn a_full_mailbox_refuses_the_sender() {
         let send = Op::SendMessage(SendMessage { message: Some(message), ..SendMessage::default() });
         let refused = (0..=count).find_map(|sent| Some((sent, apply(&mut machine, send.clone()).err()?)));
         assert_eq!(refused, Some((count, Reject::StepLimit { step: "m".into(), limit: limit as u64, unit })));
+        assert_eq!(machine.unread_messages("q"), count as u64);
     }
 }
 

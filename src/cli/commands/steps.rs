@@ -50,6 +50,23 @@ impl Value {
     }
 }
 
+/// Prints the outcome of a signal or a message. `earlier` describes the one that it duplicates.
+fn report_sent(
+    format: Format,
+    what: &str,
+    to: &PackageId,
+    name: &str,
+    earlier: Option<String>,
+) -> anyhow::Result<Exit> {
+    let (PackageId { queue, id }, duplicate) = (to, earlier.is_some());
+    match (format, earlier) {
+        (Format::Table, Some(earlier)) => output::note(format_args!("duplicate: {queue}/{id} already has {earlier}")),
+        (Format::Table, None) => output::note(format_args!("{what} {name} sent to {queue}/{id}")),
+        _ => output::object(&serde_json::json!({"queue": queue, "id": id, "name": name, "duplicate": duplicate}))?,
+    }
+    Ok(Exit::Ok)
+}
+
 /// Send a signal to a package, which wakes a handler that waits for it.
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -76,14 +93,8 @@ impl Signal {
         let (PackageId { queue, id }, name) = (self.named, self.name);
         let (value, content_type) = self.value.read()?;
         let duplicate = client.signal(&queue, &id, &name, value, &content_type).await?;
-        match self.output.output {
-            Format::Table if duplicate => {
-                output::note(format_args!("duplicate: {queue}/{id} already has the signal {name}"))
-            }
-            Format::Table => output::note(format_args!("signal {name} sent to {queue}/{id}")),
-            _ => output::object(&serde_json::json!({"queue": queue, "id": id, "name": name, "duplicate": duplicate}))?,
-        }
-        Ok(Exit::Ok)
+        let earlier = duplicate.then(|| format!("the signal {name}"));
+        report_sent(self.output.output, "signal", &PackageId { queue, id }, &name, earlier)
     }
 }
 
@@ -122,15 +133,8 @@ impl SendMessage {
             submits::explain_send(error, &queue, &id, &format!("--message-key {}", output::quoted(&key)))
         })?;
         // Only a retry of this command can have used the generated key.
-        let duplicate = sent.duplicate && self.message_key.is_some();
-        match self.output.output {
-            Format::Table if duplicate => {
-                output::note(format_args!("duplicate: {queue}/{id} already has a message with the key {key}"))
-            }
-            Format::Table => output::note(format_args!("message {name} sent to {queue}/{id}")),
-            _ => output::object(&serde_json::json!({"queue": queue, "id": id, "name": name, "duplicate": duplicate}))?,
-        }
-        Ok(Exit::Ok)
+        let earlier = self.message_key.filter(|_| sent.duplicate).map(|key| format!("a message with the key {key}"));
+        report_sent(self.output.output, "message", &PackageId { queue, id }, &name, earlier)
     }
 }
 

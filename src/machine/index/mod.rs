@@ -287,6 +287,7 @@ impl Index {
         let overhead = overhead::of(package);
         self.overhead += overhead;
         queue_index.overhead += overhead;
+        queue_index.unread_messages += package.unread_messages();
         queue_index.movable_bytes += package.body.movable_bytes();
         queue_index.charge.mark(package.queue, &mut self.outdated_usage);
         match phase {
@@ -344,6 +345,7 @@ impl Index {
         let overhead = overhead::of(package);
         self.overhead -= overhead;
         queue_index.overhead -= overhead;
+        queue_index.unread_messages -= package.unread_messages();
         queue_index.movable_bytes -= package.body.movable_bytes();
         queue_index.charge.mark(package.queue, &mut self.outdated_usage);
         match phase {

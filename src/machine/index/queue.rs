@@ -69,6 +69,8 @@ pub struct QueueIndex {
     /// The parts of `scheduled` that are in a backoff, and suspended.
     pub retrying: u64,
     pub suspended: u64,
+    /// The messages in the mailboxes of unfinished packages.
+    pub unread_messages: u64,
     pub ready: u64,
     pub leased: u64,
     pub bytes: u64,

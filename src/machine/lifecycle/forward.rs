@@ -1,7 +1,8 @@
 //! Forwards a result in the command that completes its package. `forward_to` names a queue or, if there is no such
 //! queue at completion, a subject to publish to.
 //!
-//! The copies are part of what the completion claims. If a route is suspended, the package is parked until it resumes.
+//! The copies are part of what the completion claims. If a route is suspended, the package is parked until that route or a
+//! replacement takes the result.
 
 use wharf_base::types::{QueueName, State as Phase, limits};
 
@@ -74,6 +75,15 @@ impl Machine {
             .into_iter()
             .filter_map(|name| self.state.routes.get(name))
             .any(|route| self.is_active(route) && route.takes(&result))
+    }
+
+    /// Whether an active route would take a package's result.
+    pub(super) fn is_result_routed(&self, slot: Slot) -> bool {
+        let package = self.state.packages.at(slot);
+        package
+            .body
+            .forward_to()
+            .is_some_and(|to| self.is_routed(to, || under(to, outcome_of(package, Phase::Completed))))
     }
 
     /// Resolves the destinations of a package's result.

@@ -95,7 +95,7 @@ impl Machine {
             while budget > 0
                 && let Some((slot, claim)) = self.next_to_return(&bound)
             {
-                let waits_for = claim.needs.iter().position(|need| self.must_wait(need, 0));
+                let waits_for = claim.needs.iter().position(|need| self.stays_parked(slot, need));
                 let claim = self.shared(Claim { waits_for, needs: claim.needs.clone() });
                 match waits_for {
                     Some(_) => self.set_claim(slot, Some(claim)),
@@ -119,7 +119,11 @@ impl Machine {
     fn next_to_return(&self, bound: &Bound) -> Option<(Slot, &Claim)> {
         let (_, slot) = self.index.parking.waiting.get(bound)?.first()?;
         let claim = self.state.packages.at(*slot).claim()?;
-        (!self.must_wait(claim.awaited()?, 0)).then_some((*slot, claim))
+        (!self.stays_parked(*slot, claim.awaited()?)).then_some((*slot, claim))
+    }
+
+    fn stays_parked(&self, slot: Slot, need: &Need) -> bool {
+        self.must_wait(need, 0) || (need.bound.unit == Unit::Route && !self.is_result_routed(slot))
     }
 
     /// The returned packages that no worker can receive. They lose their reservations, which would block the others.

@@ -1,8 +1,9 @@
 //! Removes packages: when a queue keeps too many finished ones, when memory is needed, or on request.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-use wharf_base::types::{State as Phase, limits};
+use wharf_base::types::{QueueName, State as Phase, limits};
 
 use crate::lifecycle::quotas::RESULT_GRACE_MS;
 use crate::machine::Machine;
@@ -104,15 +105,14 @@ impl Machine {
         self.memory_used().saturating_add(bytes) <= budget
     }
 
-    /// Makes space for `bytes` by evicting finished packages, from the queue that keeps the most. A result that its caller may
+    /// Makes space for `bytes` by evicting finished packages, from those that keep the most. A result that its caller may
     /// not have read yet stays until results alone take a quarter of the budget.
     pub(super) fn evict_for(&mut self, bytes: u64) {
         let (budget, mut left) = (self.memory_budget(), limits::MAX_CHANGES_PER_COMMAND);
         if self.memory_used().saturating_add(bytes) <= budget {
             return;
         }
-        let mut queues: Vec<QueueNo> = self.index.with_finished.iter().copied().collect();
-        queues.sort_by_key(|queue| Reverse(self.index.of_queue(*queue).finished_bytes));
+        let queues = self.eviction_order();
         // Freeing a little more spares the next packages this search.
         let target = (budget - budget / EVICTION_STEP_DIVISOR).saturating_sub(bytes);
         for (spares_unread, queue) in
@@ -132,6 +132,17 @@ impl Machine {
                 left -= 1;
             }
         }
+    }
+
+    /// The queues with finished packages: the largest namespace first, and within it the largest queue.
+    fn eviction_order(&self) -> Vec<QueueNo> {
+        let namespace = |queue| QueueName::namespace_of(self.state.queues.at(queue).name.as_str());
+        let bytes = |queue| self.index.of_queue(queue).finished_bytes;
+        let mut queues: Vec<QueueNo> = self.index.with_finished.iter().copied().collect();
+        let mut totals = BTreeMap::<_, u64>::new();
+        queues.iter().for_each(|queue| *totals.entry(namespace(*queue)).or_default() += bytes(*queue));
+        queues.sort_by_cached_key(|queue| Reverse((totals[namespace(*queue)], bytes(*queue))));
+        queues
     }
 
     pub(super) fn max_unread_bytes(&self) -> u64 {

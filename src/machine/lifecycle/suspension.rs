@@ -20,11 +20,14 @@ impl Machine {
         if phase == Phase::Scheduled {
             self.index.unlink(slot, package);
         }
-        let deadline = package.next_deadline();
+        let (deadline, unread) = (package.next_deadline(), package.unread_messages());
         let result = package.edit_run(change);
         rearm(&mut self.index.alarms, Alarm::Deadline(slot), deadline, package.next_deadline());
         if phase == Phase::Scheduled {
             self.index.link(slot, package);
+        } else {
+            let total = &mut self.index.by_queue[package.queue as usize].unread_messages;
+            *total = *total + package.unread_messages() - unread;
         }
         self.index.resized(package, before);
         if phase == Phase::Leased {

@@ -189,6 +189,7 @@ fn queue_indexes_equal(live: &QueueIndex, fresh: &QueueIndex) -> bool {
             queue_index.retrying,
             queue_index.letters,
             queue_index.suspended,
+            queue_index.unread_messages,
             queue_index.ready,
             queue_index.leased,
             queue_index.bytes,

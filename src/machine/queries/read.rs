@@ -40,6 +40,11 @@ impl Machine {
         (self.state.schedules.len(), self.state.batches.len() - self.index.catalog.ended_batches.len())
     }
 
+    /// The messages in the mailboxes of a queue's unfinished packages.
+    pub fn unread_messages(&self, queue: &str) -> u64 {
+        self.index.queue(queue).map_or(0, |queue| self.index.of_queue(queue).unread_messages)
+    }
+
     pub fn route_count(&self) -> usize {
         self.state.routes.len()
     }

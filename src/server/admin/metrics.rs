@@ -104,6 +104,9 @@ impl Encoder<'_> {
             "Scheduled packages that handlers have suspended",
             by_queue(|queue| queue.suspended),
         )?;
+        let names = shown.iter().map(|queue| queue.name.as_str());
+        let unread = names.map(|name| ([("queue", name)], sample.unread_messages.get(name).copied().unwrap_or(0)));
+        self.gauges(metric::QUEUE_UNREAD_MESSAGES, "Messages in the mailboxes of unfinished packages", unread)?;
         self.gauges(
             metric::QUEUE_THROTTLED,
             "1 while the queue's rate limit allows no start",
@@ -481,6 +484,7 @@ mod tests {
             quotas: Vec::new(),
             parked: 0,
             missed_copies: Vec::new(),
+            unread_messages: [("jobs".to_owned(), 9)].into(),
             batch_count: 0,
         }
     }
@@ -499,6 +503,7 @@ mod tests {
             "wharf_queue_lease_ends_total{queue=\"jobs\",cause=\"FAILED\"} 7",
             "wharf_submit_refused_total{queue=\"jobs\",rule=\"schema\"} 6",
             "wharf_queue_lease_ends_total{queue=\"jobs\",cause=\"TIMED_OUT\"} 1",
+            "wharf_queue_unread_messages{queue=\"jobs\"} 9",
             "wharf_leases 3",
             "wharf_sessions 2",
             "wharf_proposals_total 10",

@@ -30,6 +30,8 @@ pub struct Sample {
     pub parked: u64,
     /// By route, for those that have missed any.
     pub missed_copies: Vec<(String, u64)>,
+    /// By queue, for those that have any.
+    pub unread_messages: std::collections::BTreeMap<String, u64>,
     pub batch_count: usize,
     /// Successful and failed webhook calls.
     pub notified: (u64, u64),
@@ -79,6 +81,10 @@ impl Sample {
                     .filter(|(_, policy)| policy.missed > 0)
                     .map(|(name, policy)| (name.to_owned(), policy.missed))
                     .collect()
+            }),
+            unread_messages: handle.view(|machine| {
+                let counts = queues.iter().map(|queue| (&queue.name, machine.unread_messages(queue.name.as_str())));
+                counts.filter(|(_, count)| *count > 0).map(|(name, count)| (name.to_string(), count)).collect()
             }),
             summary,
             queues,

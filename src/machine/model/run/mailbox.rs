@@ -4,6 +4,7 @@ use wharf_base::types::limits;
 
 use super::restart::reopened;
 use super::{DurableStep, Kind, Run, Status, data_bytes};
+use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::tables::ids::hash_of;
 
@@ -12,6 +13,14 @@ const MAX_KEYS: usize = 1_024;
 
 fn hashes(key: &str, DurableStep { name, value, content_type, .. }: &DurableStep) -> [u64; 2] {
     [hash_of(key), hash_of(name) ^ hash_of(value).rotate_left(1) ^ hash_of(content_type).rotate_left(2)]
+}
+
+impl Package {
+    /// The messages that its handler can still receive.
+    #[inline(always)]
+    pub(crate) fn unread_messages(&self) -> u64 {
+        self.run().filter(|_| !self.phase.is_finished()).map_or(0, |run| run.messages().count() as u64)
+    }
 }
 
 impl Run {

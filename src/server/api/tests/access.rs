@@ -16,7 +16,7 @@ pub fn authorized<T>(message: T, token: &str) -> Request<T> {
     request
 }
 
-async fn call<Q: Unary>(node: &Node, token: &str, request: Q) -> Result<Q::Response, Status> {
+pub async fn call<Q: Unary>(node: &Node, token: &str, request: Q) -> Result<Q::Response, Status> {
     let mut grpc = tonic::client::Grpc::new(node.channel.clone());
     grpc.ready().await.expect("a connection");
     let message = Bytes::from(request.encode_to_vec());

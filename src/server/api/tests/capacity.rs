@@ -300,6 +300,32 @@ async fn a_completion_that_grows_is_parked_at_the_ceiling_of_the_disk() {
     assert_eq!(worker.settled().await[0].status, None, "while submits are still refused");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_small_step_is_parked_once_the_reserve_of_the_disk_is_used_up() {
+    let mut node = nodes_of_version(1, 1, version::CURRENT).await.remove(0);
+    eventually("the current version", async || node.raft.has_version(version::CURRENT)).await;
+    node.create("jobs", v1::QueueSettings::default()).await.unwrap();
+    let mut worker = node.worker(hello("s", "jobs")).await;
+    worker.welcome().await;
+    node.submit(vec![package("jobs", "a")]).await.unwrap();
+    let held = v1::Held { queue: "jobs".into(), id: "a".into(), fence: worker.delivered().await[0].fence };
+    let used = (1 << 40) - node.raft.status().disk.free_bytes;
+    node.disk.set_capacity(Some(used + limits::SEGMENT_BYTES - 1));
+    eventually("the floor", async || node.raft.is_disk_full() && !node.raft.has_disk_reserve()).await;
+
+    let record = v1::StepRecord {
+        held: Some(held),
+        name: "step".into(),
+        status: v1::step::Status::Completed.into(),
+        value: vec![0; 1_000].into(),
+        ..Default::default()
+    };
+    super::access::call(&node, "", v1::RecordStepsRequest { records: vec![record] }).await.unwrap();
+    assert_eq!(node.get("jobs", "a").await.unwrap().state(), v1::State::Scheduled);
+    node.disk.set_capacity(None);
+    assert_eq!(worker.delivered().await[0].attempt, 1);
+}
+
 /// The children do not fit on the disk, so the worker keeps retrying both completions. The state machine considers one
 /// of the two packages prefetched, and another worker is idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

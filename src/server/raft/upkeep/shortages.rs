@@ -53,8 +53,8 @@ pub fn describe(shortage: &Shortage, visible: &dyn Fn(&str) -> bool) -> String {
     let what = match (*unit, &**scope) {
         ("disk", _) => "the disks are at their ceiling (DISK_FULL)".to_owned(),
         (_, "") => format!("the cluster is at its ceiling of {amount}"),
-        ("route", route) if visible(route) => format!("route `{route}` is suspended"),
-        ("route", _) => "a route is suspended".to_owned(),
+        ("route", route) if visible(route) => format!("route `{route}` is suspended, or has no replacement"),
+        ("route", _) => "a route is suspended, or has no replacement".to_owned(),
         (_, quota) if visible(quota) => format!("quota `{quota}` is at its {bound} of {amount}"),
         _ => format!("a quota is at its {bound} on {unit}"),
     };
@@ -70,9 +70,7 @@ pub fn describe(shortage: &Shortage, visible: &dyn Fn(&str) -> bool) -> String {
 pub fn remedy(shortage: &Shortage) -> &'static str {
     match shortage.unit {
         _ if shortage.is_reserved => "let those packages run, or pause their queue to release the space",
-        "route" => {
-            "adopt the route, or delete it once another one can receive the results; see: wharf token objects --orphaned"
-        }
+        "route" => "adopt or replace the route, or cancel the packages; see: wharf token objects --orphaned",
         "disk" => "drain or purge other packages, or add disk space; see: wharf cluster status",
         "memory" => "drain or purge other packages, or raise the budget with `wharf cluster set --memory-budget-bytes`",
         "ids" => {
