@@ -386,6 +386,67 @@ def test_a_graceful_cancellation_is_raised_at_the_same_point_in_every_run(during
     assert points == [reached] * 2
 
 
+@pytest.mark.parametrize("given", [{}, {"ship": OSError()}], ids=["raised", "given"])
+@pytest.mark.parametrize(
+    ("during", "reached"), [("book", 0), ("pack", 0), ("ship", 3), ("refund", 3), ("restock", 3), ("mail", 3)]
+)
+def test_a_graceful_cancellation_spares_a_compensation_until_its_next_pause(given, during, reached):
+    def saga(package):
+        done = []
+        try:
+            package.step("book", int)
+            package.sleep("pack", 1)
+            try:
+                package.step("ship", Mock(side_effect=OSError))
+            except OSError:
+                done.append(package.step("refund", int))
+                done.append(package.call("restock", "q"))
+                done.append(package.step("mail", int))
+            package.sleep("rest", 1)
+        except wharf.Cancelled:
+            return len(done)
+
+    def handler(package):
+        return package.first(lambda: saga(package), lambda: package.sleep("deadline", 9))[1]
+
+    assert run_handler(handler, steps=given, calls={"restock": 1}, cancel_during=during).result == reached
+
+
+@pytest.mark.parametrize("join", ["blocking first", "first", "gather"])
+@pytest.mark.parametrize("order", [1, -1])
+def test_one_cancelled_branch_does_not_end_the_clean_up_of_another(join, order):
+    refund = Mock(return_value=None)
+
+    def blocking(package):
+        def book():
+            try:
+                package.wait_signal("confirmed")
+            except wharf.Cancelled:
+                package.call("release", "q")
+                package.step("refund", refund)
+                raise
+
+        package.first(*[book, lambda: package.sleep("deadline", 1)][::order])
+
+    async def handler(package):
+        async def book():
+            try:
+                await package.wait_signal("confirmed")
+            except wharf.Cancelled:
+                await package.call("release", "q")
+                await package.step("refund", refund)
+                if join == "gather":
+                    await package.wait_signal("never")
+                raise
+
+        branches = [book, lambda: package.sleep("deadline", 1)][::order]
+        await (package.first(*branches) if join == "first" else asyncio.gather(*(each() for each in branches)))
+
+    with pytest.raises(wharf.Cancelled):
+        run_handler(blocking if join == "blocking first" else handler, calls={"release": 1}, cancel_during="deadline")
+    refund.assert_called_once()
+
+
 def test_snooze_and_cancellation():
     assert run_handler(lambda package: package.snooze(30)).snoozed == 30
     outcome = run_handler(lambda package: package.step("poll", package.snooze, 5))

@@ -27,13 +27,19 @@ class OfflineSteps:
         cancel_during: str | None,
     ) -> None:
         self.children: list[proto.NewPackage] = []
-        self.cancelling = False
+        self._cancel_requested = False
+        self._before_compensation: set[str] | None = None
+        """While the handler may be compensating a failure, the names of the steps that it had before."""
         self._steps = {name: _given(name, Step.RUN, value) for name, value in steps.items()}
         self._signals = [_given(name, Step.SIGNAL, value) for name, value in signals.items()]
         self._messages = [_given(name, Step.MESSAGE, value) for name, value in messages]
         self._calls, self._cancel_during = calls, cancel_during
         self._running_children: set[str] = set()
         self._now = time.time_ns()
+
+    @property
+    def cancelling(self) -> bool:
+        return self._cancel_requested and self._before_compensation is None
 
     def entries(self) -> list[Step]:
         steps = [
@@ -60,19 +66,28 @@ class OfflineSteps:
             self._add(step)
         else:
             step = self._steps[name]
+            if step.type == Step.RUN and step.status == Step.FAILED and step.error_code != CANCEL_REQUESTED:
+                self._add(self._steps.pop(name))  # The handler has reached a failure that was given.
             step.handled |= observation.handled
             self._running_children.discard(name)
         step.order = step.order or record.order
+        step.handled |= step.type == Step.RUN and step.status == Step.FAILED
+        if step.handled and self._before_compensation is None:
+            self._before_compensation = set(self._steps)
 
     def suspend(self, waits: Sequence[proto.Wait]) -> list[str]:
         """Returns nothing once the package wakes, or else the names of the waits that cannot finish."""
         steps = [self._steps.get(wait.name) or self._start(wait) for wait in waits]
+        working = {step.name for step in steps if step.type in (Step.RUN, Step.CALL)}
+        if self._before_compensation is not None and working <= self._before_compensation:
+            self._before_compensation = None
+        if interrupts := self.cancelling:
+            self._cancel_requested = False
         for step in filter(_is_pending, steps):
-            if self.cancelling:
+            if interrupts:
                 self._finish(step, Step(status=Step.FAILED, error_code=CANCEL_REQUESTED))
             elif step.type == Step.CALL and step.name in self._calls:
                 self._finish(step, _child_outcome(step.name, self._calls[step.name]))
-        self.cancelling = False
         while not self._can_continue(waits):
             if not (timers := [step for step in steps if _is_pending(step) and step.HasField("due_time")]):
                 return [step.name for step in steps if _is_pending(step)] or sorted(self._running_children)
@@ -84,7 +99,7 @@ class OfflineSteps:
 
     def _add(self, step: Step) -> Step:
         """The limit also ends a handler that sleeps in an endless loop."""
-        self.cancelling |= step.name == self._cancel_during and step.name not in self._steps
+        self._cancel_requested |= step.name == self._cancel_during and step.name not in self._steps
         self._steps[step.name] = step
         if len(self._steps) + len(self._signals) > MAX_STEPS:
             raise PermanentFailure(f"step {step.name!r} exceeds the limit of {MAX_STEPS:,} steps", code="STEP_LIMIT")

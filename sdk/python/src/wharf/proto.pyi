@@ -2024,7 +2024,8 @@ class SignalPackageRequest(_Message):
     name: _b.str
     value: _b.bytes
     content_type: _b.str
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., name: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ...) -> None: ...
+    key: _b.str
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., name: _t.Any = ..., value: _t.Any = ..., content_type: _t.Any = ..., key: _t.Any = ...) -> None: ...
 
 class SignalPackageResponse(_Message):
     duplicate: _b.bool

@@ -19,7 +19,7 @@ def signal(
 
     A name is written once. A repeat with the same value succeeds, and any other raises `StepConflict`.
     """
-    request = proto.SignalPackageRequest(queue=queue, id=id, name=name)
+    request = proto.SignalPackageRequest(queue=queue, id=id, name=name, key=new_id())
     request.value, inferred = _encoding.encode(value)
     request.content_type = inferred if content_type is None else content_type
     with status.requiring("signals"):

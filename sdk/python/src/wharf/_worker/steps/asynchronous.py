@@ -12,7 +12,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from ..._clock import monotonic
-from ..exceptions import Suspended
+from ..exceptions import Cancelled, Suspended
 from ..reply import Reply
 from . import idle
 from .calls import Call, Failure
@@ -52,6 +52,8 @@ async def call_handler_async(function: Callable[[Any], Awaitable[Any]], delivery
 
 async def _conclude(run: Run, error: BaseException | None) -> bool:
     if isinstance(driver := run.delivery._driver, AsyncDriver):
+        if isinstance(error, Cancelled):
+            await driver.finish_clean_up()
         driver.close()
     if (drained := run.close()) is not None:
         await drained.wait()
@@ -71,6 +73,7 @@ class AsyncDriver:
         self._functions: set[Node] = set()
         self._unwinding: dict[Node, object] | None = None
         self._cancelled_root = False
+        self._cleaned_up: asyncio.Future[None] | None = None
 
     @cached_property
     def _joins(self) -> Joins:
@@ -111,8 +114,9 @@ class AsyncDriver:
             return await value if inspect.isawaitable(value) else value
 
         def ended(task: asyncio.Task[object]) -> None:
-            _read(task)
-            if not winner.done():
+            # A cancellation interrupts all branches, so it wins only once the others have cleaned up.
+            is_interrupted = not task.cancelled() and isinstance(task.exception(), Cancelled)
+            if not winner.done() and (not is_interrupted or all(each.done() for each in tasks)):
                 winner.set_result(tasks.index(task))
 
         tasks = [asyncio.create_task(branch(index)) for index in range(len(functions))]
@@ -125,6 +129,19 @@ class AsyncDriver:
             if self.run.ending is None:  # Otherwise they are already unwinding.
                 for task in tasks:
                     task.cancel()
+
+    async def finish_clean_up(self) -> None:
+        """The other tasks were cancelled too. They run until they end, or wait for a time, a signal or a message."""
+        self._cleaned_up = self._monitor.loop.create_future()
+        self.run.scheduler.may_pause = False
+        self._watch()
+        try:
+            await self._cleaned_up
+        except asyncio.CancelledError:
+            self.run.close()
+            raise
+        finally:
+            self.run.scheduler.may_pause = True
 
     def close(self) -> None:
         if self._cancelled_root and sys.version_info >= (3, 11) and isinstance(self._root, asyncio.Task):
@@ -242,6 +259,8 @@ class AsyncDriver:
                     self._unwind_root()
             except Exception as error:  # The event loop would only log it, and the handler would hang.
                 run.halt(error)
+            if self._cleaned_up is not None and (run.ending is not None or run.fatal is not None):
+                _wake(self._cleaned_up)
 
     def _advance(self) -> None:
         run, scheduler = self.run, self.run.scheduler
@@ -251,6 +270,8 @@ class AsyncDriver:
             for failure in [*(each for _, caught in new for each in caught), *joined]:
                 run.handle(failure)
         if not scheduler.advance():
+            if self._cleaned_up is not None and not scheduler.is_busy:
+                _wake(self._cleaned_up)
             return
         if run.ending is not None or run.fatal is not None:
             self._begin_unwinding()

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from ... import _django_db
-from ..exceptions import Suspended
+from ..exceptions import Cancelled, Suspended
 from . import executors
 from .calls import Call, Failure
 from .functions import FunctionCall
@@ -55,12 +55,20 @@ class Abandoned(Suspended):
 class _Race:
     in_root: bool
     in_transaction: bool
+    left: int
     branches: list[_Branch] = field(default_factory=list)
     starting: bool = True
     winner: _Branch | None = None
 
     def is_active(self) -> bool:
         return self.starting or self.winner is not None or self.has_active_branch()
+
+    def end(self, branch: _Branch) -> None:
+        """A cancellation interrupts all branches, so it wins only once the others have cleaned up."""
+        branch.ended = True
+        self.left -= 1
+        if self.winner is None and not (isinstance(branch.error, Cancelled) and self.left):
+            self.winner = branch
 
     def has_active_branch(self) -> bool:
         return any(branch.is_active() for branch in self.branches)
@@ -123,7 +131,7 @@ class BlockingDriver:
             self.run.check_not_nested("first")
             parent = self._current_branch()
             in_transaction = _django_db.in_transaction() or (parent is not None and parent.race.in_transaction)
-            race = _Race(self._in_root(parent), in_transaction)
+            race = _Race(self._in_root(parent), in_transaction, len(functions))
             self._races.append(race)
             if parent is not None:
                 parent.blocker = race
@@ -211,8 +219,7 @@ class BlockingDriver:
             branch.error = error
         with self.run.lock:
             del self._branches[threading.get_ident()]
-            branch.ended = True
-            branch.race.winner = branch.race.winner or branch
+            branch.race.end(branch)
             self._notify()
         _django_db.close_connections()
 

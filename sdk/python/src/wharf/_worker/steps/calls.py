@@ -49,6 +49,11 @@ class Call(ABC):
     """Called when `running` or `done` becomes true."""
     failure: Failure | None = None
 
+    @property
+    def is_pause(self) -> bool:
+        """Whether it waits for a time, a signal or a message."""
+        return any(not wait.HasField("child") for wait in self.waits)
+
     @abstractmethod
     def arrival(self) -> Arrival | None:
         """When its outcome arrived, if it has one."""

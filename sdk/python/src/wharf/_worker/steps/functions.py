@@ -60,9 +60,9 @@ class FunctionCall(Call):
             self.startable = True
 
     def _load_finished(self, step: proto.Step) -> None:
-        self._outcome, self.order = step, step.order
+        self._outcome, self.order, self.needs_order = step, step.order, step.status == _FAILED
         if step.status == _FAILED and step.error_code == CANCEL_REQUESTED:
-            self._error, self.needs_order = Cancelled(self.run.history.cancel_reason), True
+            self._error = Cancelled(self.run.history.cancel_reason)
         elif step.status == _FAILED:
             self._error = step_errors.restore(step)
         if isinstance(self._error, step_errors.StepCancelled) and self.run.delivery._is_async:

@@ -30,6 +30,8 @@ class Scheduler:
         """The calls that are not done, numbered as the handler made them."""
         self.flush: Reply | None = None
         """The queued records that are being committed. Nothing advances until it is done."""
+        self.may_pause = True
+        """If false, only a child or a backoff is worth a suspension."""
         self._run = run
         self._flushed_name = ""
         self._calls = self._running = 0
@@ -39,6 +41,10 @@ class Scheduler:
         self._queued: deque[tuple[proto.StepRecord, Exception | None]] = deque()
         self._taking = False
         self._drained: Reply | None = None
+
+    @property
+    def is_busy(self) -> bool:
+        return self._running > 0 or self.flush is not None
 
     def add(self, call: Call) -> None:
         self._run.check_active()
@@ -158,7 +164,7 @@ class Scheduler:
         return False
 
     def _suspend(self) -> bool:
-        if self._running:
+        if self._running or (not self.may_pause and all(call.is_pause for call in self.blocked)):
             return False
         if not self._flush():
             self._run.suspend(list(self.blocked))
