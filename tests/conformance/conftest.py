@@ -9,7 +9,7 @@ from adapter import BUILT_IN, Adapter
 from cluster import Cluster
 from proxy import Proxy
 
-QUICK_SEEDS, FULL_SEEDS = 6, 36
+QUICK_SEEDS, FULL_SEEDS = (*range(6), 8), range(36)  # Program 8 has a failure that TypeScript withholds.
 # Celery's pools differ only in when they start a task, and Python's adapters only in how they run programs.
 ONLY_IN = {"celery-threads": "test_leases", "python-asyncio": "test_steps"}
 
@@ -31,7 +31,7 @@ def pytest_generate_tests(metafunc):
     default = [name for name in BUILT_IN if ONLY_IN.get(name, module) == module]
     metafunc.parametrize("adapter", option("adapter") or default)
     if "seed" in metafunc.fixturenames:
-        metafunc.parametrize("seed", option("seed") or range(FULL_SEEDS if option("full") else QUICK_SEEDS))
+        metafunc.parametrize("seed", option("seed") or (FULL_SEEDS if option("full") else QUICK_SEEDS))
 
 
 def pytest_collection_modifyitems(config, items):

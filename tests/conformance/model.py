@@ -30,6 +30,8 @@ class Stage:
     """Children that must have been cancelled by now."""
     all_handled: bool
     """Whether a failed attempt would forget nothing."""
+    withheld: list[str]
+    """Functions whose failure the handler has not seen yet, oldest first. They run again after an interruption."""
 
 
 @dataclass
@@ -60,19 +62,27 @@ class Branch:
     parent: "Branch | None" = None
     caught: set[str] = field(default_factory=set)
     """The failures that its next call handles."""
+    first: Program | None = None
+    """The `first` of which it is a part."""
+
+    def lineage(self) -> list["Branch"]:
+        return [self, *(self.parent.lineage() if self.parent else ())]
+
+    def competes_with(self, other: "Branch") -> bool:
+        return any(a.first and a.first is b.first and a is not b for a in self.lineage() for b in other.lineage())
 
     def is_within(self, other: "Branch") -> bool:
-        return self is other or (self.parent is not None and self.parent.is_within(other))
+        return any(each is other for each in self.lineage())
 
 
 Resume = Callable[[Any], None]
 
 
-def plan_for(seed: int, joins: Sequence[str]) -> Plan:
+def plan_for(seed: int, joins: Sequence[str], withholds: bool) -> Plan:
     random = Random(seed)
     while True:
         with suppress(Unspecified):
-            plan = Model(generate(random, joins), random).run()
+            plan = Model(generate(random, joins), random, withholds).run()
             if len(plan.seen) in OUTCOMES and not isinstance(plan.result, Failure):
                 return plan
 
@@ -84,8 +94,9 @@ def children_of(call: Program) -> list[str]:
 
 
 class Model:
-    def __init__(self, program: Program, random: Random) -> None:
-        self.plan, self.random = Plan(program), random
+    def __init__(self, program: Program, random: Random, withholds: bool = False) -> None:
+        self.plan, self.random, self.withholds = Plan(program), random, withholds
+        self.withheld: list[str] = []
         self.blocked: dict[str, tuple[Program, Branch, Resume]] = {}
         self.running: set[str] = set()
         # The time and outcome of finished waits and children, and the time and value of unread messages, by name.
@@ -103,8 +114,10 @@ class Model:
         event: tuple[Any, ...] = ("submit",)
         while True:
             self.advance()
-            cancelled = self.children("CANCELLED")
-            plan.stages.append(Stage(event, len(plan.seen), set(self.running), cancelled, not self.unhandled))
+            while self.release_failures():
+                self.advance()
+            running, cancelled = set(self.running), self.children("CANCELLED")
+            plan.stages.append(Stage(event, len(plan.seen), running, cancelled, not self.unhandled, [*self.withheld]))
             if plan.result is not None:
                 return plan
             event = self.finish_function() if self.running else self.finish_wait()
@@ -138,7 +151,8 @@ class Model:
         self.evaluate(program, branch, lambda value: resume(value if isinstance(value, Failure) else [before, value]))
 
     def join(self, program: Program, parent: Branch, resume: Resume) -> None:
-        op, branches = program["op"], [Branch(parent, set(parent.caught)) for _ in program["of"]]
+        op = program["op"]
+        branches = [Branch(parent, set(parent.caught), program if op == "first" else None) for _ in program["of"]]
         values: dict[int, Any] = {}
 
         def decides(value: Any) -> bool:
@@ -169,9 +183,9 @@ class Model:
             if loser is None or branch.is_within(loser):
                 del self.blocked[name]
                 self.abandoned |= self.children("RUNNING").intersection(children_of(call))
-                if name in self.running:
+                if name in self.running or name in self.withheld:
                     self.require_committed_order()
-                    self.running.remove(name)
+                    (self.running if name in self.running else self.withheld).remove(name)
                     self.plan.dropped[name] = len(self.plan.seen)
         if self.abandoned and any(self.children("DEAD").intersection(children_of(call)) for call in self.calls()):
             raise Unspecified("the next delivery, whenever that is, reveals a withheld failure")
@@ -200,7 +214,8 @@ class Model:
     def advance(self) -> None:
         """Starts functions and observes finished waits, until neither is possible."""
         while True:
-            if starting := {call["name"] for call in self.calls() if call["op"] == "step"} - self.running:
+            steps = {call["name"] for call in self.calls() if call["op"] == "step"}
+            if starting := steps.difference(self.running, self.withheld):
                 self.commit()
                 self.running |= starting
             ready = sorted((found[0], call["name"], found[1]) for call in self.calls() if (found := self.outcome(call)))
@@ -215,6 +230,22 @@ class Model:
             else:
                 self.has_observed = True
             self.resume(name, value)
+
+    def release_failures(self) -> bool:
+        """Hands over the failures that no running function delays. Returns whether there are any."""
+
+        def compete(one: str, other: str) -> bool:
+            return self.blocked[one][1].competes_with(self.blocked[other][1])
+
+        if any(compete(one, other) for one in self.withheld for other in self.withheld):
+            raise Unspecified("after a crash, both run again, and neither waits for the other")
+        released = [name for name in self.withheld if all(compete(name, other) for other in self.running)]
+        for name in released:
+            if name in self.withheld:
+                self.withheld.remove(name)
+                self.has_observed = False
+                self.resume(name, Failure(f"{name} failed"))
+        return bool(released)
 
     def outcome(self, call: Program) -> tuple[int, Any] | None:
         if not (children := children_of(call)):
@@ -240,7 +271,10 @@ class Model:
         self.running.remove(name)
         if not fails:
             self.plan.completed.add(name)
-        self.resume(name, Failure(f"{name} failed") if fails else name)
+        if fails and self.withholds:
+            self.withheld.append(name)
+        else:
+            self.resume(name, Failure(f"{name} failed") if fails else name)
         return "finish", name, fails
 
     def finish_wait(self) -> tuple[Any, ...]:

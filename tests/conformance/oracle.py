@@ -39,6 +39,8 @@ class Trial:
         self.functions = set(plan.dropped).union(*(stage.running for stage in plan.stages))
         self.last_fence: dict[str, int] = {}
         """For each function that has ended or lost, the last run that may call it."""
+        self.withheld: list[str] = []
+        """The functions whose failure is or was withheld, oldest first."""
         self.job.react(self.end_functions)
 
     def run(self) -> None:
@@ -47,7 +49,8 @@ class Trial:
             for index, stage in enumerate(stages):
                 self.cause(stage)
                 run = self.reach(stage)
-                self.last_fence = dict.fromkeys(self.dropped(stage.seen), run.fence) | self.last_fence
+                ended = self.dropped(stage.seen).union(self.withheld).difference(stage.withheld)
+                self.last_fence = dict.fromkeys(ended, run.fence) | self.last_fence
                 if index == self.interruption.stage:
                     job.interrupt(run, self.interruption.fault)
                     self.reach(stage)
@@ -69,6 +72,9 @@ class Trial:
     def cause(self, stage: Stage) -> None:
         job = self.job
         match stage.event:
+            case "finish", name, fails if name in stage.withheld:
+                job.finish(name, fails)
+                self.withheld.append(name)
             case "finish", name, fails:
                 self.last_fence[name] = job.running(name).fence
                 job.finish(name, fails)
@@ -88,7 +94,8 @@ class Trial:
 
         def has_reached(run: Run) -> bool:
             self.check_runs()
-            return is_paused(run) or (len(run.seen) >= stage.seen and stage.running <= run.running)
+            have_started = stage.running <= run.running and set(stage.withheld) <= set(run.started)
+            return is_paused(run) or (len(run.seen) >= stage.seen and have_started)
 
         while is_paused(run := self.job.wait(has_reached, str(stage))):
             self.job.interrupt(run, self.interruption.fault)
@@ -98,8 +105,13 @@ class Trial:
 
     def end_functions(self, run: Run) -> None:
         """Ends those that no later event of the plan ends. One can start after its run has reached the last stage."""
-        for name in run.running & self.dropped(len(run.seen)):
+        dropped = self.dropped(len(run.seen))
+        for name in run.running & dropped:
             self.job.end_function(run, name)
+        failed = [name for name in self.withheld if name not in dropped and name not in dict(run.seen)]
+        if set(failed) <= run.running:
+            for name in failed:
+                self.job.end_function(run, name, fails=True)
 
     def dropped(self, seen: int) -> set[str]:
         return {name for name, since in self.plan.dropped.items() if since <= seen}

@@ -1,5 +1,6 @@
 """A handler whose branches await only Wharf's calls takes the same decisions in every run, and in every SDK."""
 
+import itertools
 import json
 import os
 import shlex
@@ -40,11 +41,15 @@ def worker(interpreters, adapter, command, node):
     print(interpreters[adapter].adapter.log())
 
 
+def withholds(worker):
+    return "prompt_failures" in worker.adapter.unsupported
+
+
 def test_a_random_program_does_what_the_model_does(request, worker, adapter, seed, tmp_path):
     joins, full = JOINS[seed % len(JOINS)], request.config.getoption("full")
     if missing := worker.adapter.unsupported.intersection(joins):
         pytest.skip(f"unsupported: {', '.join(sorted(missing))}")
-    plan, random = plan_for(seed, joins), Random(seed)
+    plan, random = plan_for(seed, joins, withholds(worker)), Random(seed)
     repeat = ["tests/conformance/check", "--adapter", adapter, "--seed", str(seed), *["--full"] * full]
     print(f"repeat with: WHARF_BIN={shlex.quote(os.environ['WHARF_BIN'])} {shlex.join(repeat)}")
     print(json.dumps(plan.program), *plan.stages, f"outcomes: {plan.seen}", sep="\n")
@@ -61,7 +66,9 @@ def test_a_random_program_does_what_the_model_does(request, worker, adapter, see
 @pytest.mark.needs("race")
 def test_a_replay_may_start_a_loser_after_its_last_outcome(worker, tmp_path):
     """The oracle gets that event only once it awaits the result."""
-    plan = Model(block("race", step("a"), step("b"), then=[step("last")] * 2), Random(0)).run()
+    program = block("race", step("a"), step("b"), then=[step("last")] * 2)
+    plans = (Model(program, Random(seed)).run() for seed in itertools.count())
+    plan = next(each for each in plans if each.dropped and "last" in each.completed)
     trial, late = Trial(worker, plan, Interruption("crash", after="last"), tmp_path), []
     job, note, result = trial.job, trial.job.note, trial.job.result
 
@@ -99,12 +106,25 @@ def test_a_failed_attempt_does_not_repeat_a_compensated_step(worker):
 def test_a_step_of_another_branch_does_not_handle_a_failure(worker):
     job = worker.submit(block("gather", step("flaky"), block("seq", step("one"), step("two"))))
     job.finish("flaky", fails=True)
-    job.wait(lambda run: run.seen, "the failure")
+    if not withholds(worker):
+        job.wait(lambda run: run.seen, "the failure")
     job.finish("one")
     job.interrupt(job.running("two"), "failure")
     job.finish("flaky")
     job.finish("two")
     assert job.result() == ["flaky", ["one", "two"]]
+
+
+@pytest.mark.needs("gather")
+def test_a_step_after_another_branchs_wait_does_not_handle_a_failure(worker):
+    job = worker.submit(block("gather", step("flaky"), block("seq", sleep("nap"), step("other"))))
+    job.finish("flaky", fails=True)
+    job.suspended()
+    job.client.end_sleep(*job.ref, "nap")
+    job.interrupt(job.running("other"), "failure")
+    job.finish("flaky")
+    job.finish("other")
+    assert job.result() == ["flaky", [None, "other"]]
 
 
 def test_progress_restores_the_attempts(worker):

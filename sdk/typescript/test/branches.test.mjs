@@ -4,8 +4,13 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { test } from "node:test";
 import { setImmediate as turn } from "node:timers/promises";
-import { Abandoned, Worker } from "wharf";
+import { Abandoned, Cancelled, Worker } from "wharf";
+import { Scheduler } from "../dist/steps/scheduler.js";
+import { Withheld } from "../dist/steps/withheld.js";
 import { gate } from "./support/fixtures.mjs";
+
+// As if concurrent functions outlasted the limit, so that failures arrive in the middle of other branches.
+Withheld.limitMs = 0;
 
 const invoke = (handler, options) => new Worker().handler("q", handler).invoke({ queue: "q" }, options);
 const ignore = () => {};
@@ -115,6 +120,20 @@ for (const [form, wrap] of Object.entries(WRAPPERS)) {
     assert.deepEqual([...result, steps.find(({ type }) => type === "MESSAGE").decode()], [1, 2, 3, 4]);
   });
 
+  test(`continueAs keeps a signal that has lost, unless it is awaited again: ${form}`, async (t) => {
+    const read = t.mock.getter(Scheduler.prototype, "readSignals");
+    for (const again of [false, true]) {
+      const handler = async (pkg) => {
+        const loser = wrap(() => pkg.waitSignal("close"));
+        await Promise.race([loser, pkg.waitSignal("early")]);
+        await pkg.step("work", ownWork);
+        pkg.continueAs(again && (await loser));
+      };
+      await invoke(handler, { signals: { early: 0, close: 1 } });
+      assert.deepEqual(read.mock.calls.at(-1).result, again ? ["early", "close"] : ["early"]);
+    }
+  });
+
   test(`a loser does not suspend a handler that awaits its own work: ${form}`, async () => {
     for (const win of [
       (pkg) => pkg.sleep("wins", 1),
@@ -209,6 +228,26 @@ test("the losers of a race continue, and those of first are abandoned", async ()
   });
   const continued = steps.map(({ name }) => name).filter((name) => name.endsWith("continues"));
   assert.deepEqual([result, continued, caught.at(-1).constructor], [[1, "won"], ["race continues"], Abandoned]);
+});
+
+test("one cancelled branch does not end the clean-up of another", async (t) => {
+  for (const join of ["first", "all", "race"]) {
+    for (const order of ["slice", "reverse"]) {
+      const refund = t.mock.fn();
+      const handler = (pkg) => {
+        const cleanUp = async (error) => {
+          await pkg.call("release", "x");
+          await pkg.step("refund", refund);
+          if (join === "all") await pkg.waitSignal("never");
+          throw error;
+        };
+        const branches = [() => pkg.waitSignal("confirmed").catch(cleanUp), () => pkg.sleep("deadline", 1)][order]();
+        return join === "first" ? pkg.first(...branches) : Promise[join](branches.map((branch) => branch()));
+      };
+      await assert.rejects(invoke(handler, { calls: { release: 1 }, cancelAt: "deadline" }), Cancelled);
+      assert.equal(refund.mock.callCount(), 1, `${join} ${order}`);
+    }
+  }
 });
 
 test("first throws the error of its winner", async () => {

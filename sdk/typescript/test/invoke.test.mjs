@@ -196,6 +196,30 @@ test("invoke takes messages, a child's timeout and a cancellation, and reports c
   await assert.rejects(run({ cancelAt: "c" }), Cancelled);
 });
 
+test("a graceful cancellation spares a compensation until its next pause", async () => {
+  const saga = async (pkg) => {
+    const done = [];
+    try {
+      await pkg.call("book", "x");
+      await pkg.sleep("pack", 1);
+      await pkg.step("ship", assert.fail).catch(async () => done.push(await pkg.call("refund", "x")));
+      done.push(await pkg.step("mail", () => "mail"));
+      done.push(await pkg.receive("next", "m"));
+      await pkg.sleep("rest", 1);
+    } catch (error) {
+      return error instanceof Cancelled && done;
+    }
+  };
+  const handler = (pkg) => Promise.all([saga(pkg), pkg.sleep("deadline", 9).catch(() => {})]).then(([done]) => done);
+  for (const steps of [{}, { ship: new Error("given") }]) {
+    const calls = { book: 1, refund: "refund" };
+    const run = async (options) => (await invoke(handler, { steps, calls, ...options })).result;
+    assert.deepEqual(await run({ cancelAt: "book" }), []);
+    assert.deepEqual(await run({ cancelAt: "refund" }), ["refund", "mail"]);
+    assert.deepEqual(await run({ cancelAt: "refund", messages: { m: [1] } }), ["refund", "mail", 1]);
+  }
+});
+
 test("a step's backoff doubles up to its limit, and a permanent error ends its attempts", async () => {
   const ran = [];
   const handler = (pkg) => {

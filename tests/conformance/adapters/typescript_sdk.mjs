@@ -7,7 +7,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import { finish, interpret } from "./typescript_programs.mjs";
 
-const { Client, PermanentError, Worker } = createRequire(import.meta.url)("../../../sdk/typescript");
+const load = createRequire(import.meta.url);
+const { Client, PermanentError, Worker } = load("../../../sdk/typescript");
+// Only the scenario ends a function, however slow the machine is.
+load("../../../sdk/typescript/dist/steps/withheld.js").Withheld.limitMs = 3_600_000;
 
 const send = (message) => console.log(JSON.stringify(message));
 let client, settings;
@@ -59,7 +62,7 @@ const commands = {
   finish,
 };
 
-send({ unsupported: [] });
+send({ unsupported: ["prompt_failures"] });
 for await (const line of createInterface({ input: process.stdin })) {
   const { seq, command, ...values } = JSON.parse(line);
   if (!client) {

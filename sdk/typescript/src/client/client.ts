@@ -202,6 +202,7 @@ export class Client {
       name,
       ...content,
       contentType: options.contentType ?? content.contentType,
+      key: newId(),
     };
     return this.#call("StepService/SignalPackage", request, IDEMPOTENT);
   }

@@ -11,7 +11,11 @@ export class Branch {
   readonly #parent: Branch | undefined;
   #abandoned = false;
 
-  constructor(private readonly owner: object) {
+  /** The branches of one `first` have the same `race`. */
+  constructor(
+    private readonly owner: object,
+    private readonly race: symbol,
+  ) {
     this.#parent = Branch.current(owner);
     owners.add(owner);
   }
@@ -28,6 +32,12 @@ export class Branch {
 
   get abandoned(): boolean {
     return this.#abandoned || (this.#parent?.abandoned ?? false);
+  }
+
+  /** True if the two are within different branches of one `first`. */
+  competesWith(other: Branch | undefined): boolean {
+    for (let one = other; one; one = one.#parent) if (one.race === this.race) return one !== this;
+    return this.#parent?.competesWith(other) ?? false;
   }
 
   abandon(): void {

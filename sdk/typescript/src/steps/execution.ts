@@ -61,7 +61,7 @@ export class Execution {
       suspend: (calls) => this.#suspendFor(calls),
       refused: (what, error) => this.#refused(what, error),
       failedLate: ({ name, branch }) => {
-        if (this.#isForgotten && !branch?.abandoned)
+        if ((this.#isForgotten || this.#suspension?.continuation) && !branch?.abandoned)
           owner.warn(`step \`${name}\` failed, and the handler did not wait for it`);
       },
     });
@@ -123,7 +123,7 @@ export class Execution {
       if (planned instanceof Promise) return planned;
       if (!repeats) scheduler.failures.handle();
       if (this.#failing && (repeats || scheduler.failures.hasHandled)) throw this.#halt(HANDLER_ENDED);
-      const isSequential = scheduler.blocked.size === 0 && (planned.run ?? planned.outcome);
+      const isSequential = scheduler.blocked.size === 0 && type !== "WAIT" && (planned.run ?? planned.outcome);
       if (!isSequential || scheduler.flow.active) scheduler.follow();
       const call = new Call(name, type, branch, planned);
       scheduler.block(call);
@@ -165,12 +165,22 @@ export class Execution {
    * failure, which is left to the next attempt.
    */
   async #finishBranches(exception: unknown): Promise<void> {
+    if (exception instanceof Cancelled) return this.#finishCleanUp();
     const { failures } = this.scheduler;
     if (failures.hasHandled || !failures.escape(exception)) return;
     this.#failing = this.#hasLosers = true;
     await this.scheduler.runUntilBlocked();
     // A branch's `snooze` or `continueAs` must not hide the failure.
     if (!this.#writeFailed) this.#escaping = [exception];
+  }
+
+  /** The other branches were cancelled too. They run until they end, or wait for a time, a signal or a message. */
+  async #finishCleanUp(): Promise<void> {
+    const { scheduler } = this;
+    await scheduler.runUntilBlocked();
+    const working = scheduler.waiting.some(({ type }) => type === "RUN" || type === "CALL");
+    if (this.#stop || !working || !(await scheduler.commit()) || this.#stop) return;
+    this.suspend({ waits: oneRequest(scheduler.waiting.flatMap(({ waits }) => waits)) });
   }
 
   #suspendFor(calls: Call[]): void {

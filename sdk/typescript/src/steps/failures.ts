@@ -10,6 +10,7 @@ export class Failures {
   readonly #unhandled = new Map<Outcome, Call>();
   /** Handled, unless the handler fails before they are recorded. */
   readonly #handled: Outcome[] = [];
+  readonly #everHandled = new Set<object>();
   readonly #finalErrors = new Set<unknown>();
   #escaped: Outcome | undefined;
 
@@ -71,7 +72,15 @@ export class Failures {
     }
   }
 
+  /** `Promise.all` reports only its first failure, but what follows it compensates the others too. */
   queueHandled(journal: Journal): void {
+    for (const outcome of this.#handled) this.#everHandled.add(outcome);
+    for (const outcome of this.#unhandled.keys()) {
+      const reported = this.flow.discarded.get(outcome);
+      if (!reported || ![...reported].some((mark) => this.#everHandled.has(mark))) continue;
+      this.#unhandled.delete(outcome);
+      this.#handled.push(outcome);
+    }
     for (const outcome of this.#handled.splice(0)) {
       journal.queue(outcome.handled ?? [], outcome.order);
       this.#finalize(outcome);

@@ -37,6 +37,8 @@ class Node {
   marks = NONE;
   settled = false;
   subscribed = false;
+  /** Counts also those that have run. */
+  subscriptions = 0;
   readonly subscribers = new Set<Node>();
   /** For a subscription that has not run: the promise that it waits for. */
   source: Node | undefined;
@@ -65,8 +67,8 @@ let adopting: Node | undefined;
 export class Flow {
   /** The joins and the suspended async functions that have marks. */
   readonly holders = new Set<Node>();
-  /** The marks that have reached a join after it had settled. */
-  readonly discarded = new Set<object>();
+  /** The marks that have reached a join after it had settled, each with the marks of that join. */
+  readonly discarded = new Map<object, Marks>();
   /** The promises that were rejected without a subscriber, with their reasons. */
   readonly rejections = new Map<Node, unknown>();
   /**
@@ -157,6 +159,15 @@ export function hasLost(promise: object): boolean {
   return ends.length > 0 && ends.every(isDecided);
 }
 
+/** Call this before the promise settles. The result is false as long as it has lost and nothing has awaited it again. */
+export function watchUse(promise: object): () => boolean {
+  if (!hasLost(promise)) return () => true;
+  const carriers = [...dependents(promise)].filter((node) => !isDecided(node));
+  const count = (): number => carriers.reduce((sum, { subscriptions }) => sum + subscriptions, 0);
+  const initial = count();
+  return () => count() > initial;
+}
+
 /** The names of the steps whose functions wait for the promise. */
 export function awaitingSteps(promise: object): string[] {
   return [...dependents(promise)].flatMap(({ step }) => step ?? []);
@@ -224,6 +235,7 @@ function subscribe(node: Node, source: Node): void {
   node.source = source;
   node.step = runningStep();
   source.subscribed = true;
+  source.subscriptions++;
   source.subscribers.add(node);
   if (source.flow && node.step !== undefined) source.flow.awaitedByStep = true;
   source.flow?.changed?.();
@@ -247,6 +259,7 @@ function awaitWrapper(node: Node, wrapper: Node, flow: Flow): void {
   subscribe(node, wrapper);
   if (!asyncFunction || !assumed) return;
   asyncFunction.subscribers.delete(wrapper);
+  asyncFunction.subscriptions--;
   asyncFunction.subscribed = asyncFunction.subscribers.size > 0;
   if (!asyncFunction.subscribed) for (const { subscribers } of flow.standIns) subscribers.delete(asyncFunction);
   if (newStandIns.at(-1) === assumed) newStandIns.pop();
@@ -293,7 +306,7 @@ function before(promise: object): void {
 }
 
 function reachJoin(join: Node, flow: Flow, marks: Marks): void {
-  if (join.settled) return marks.forEach((mark) => flow.discarded.add(mark));
+  if (join.settled) return marks.forEach((mark) => flow.discarded.set(mark, join.marks));
   join.flow = flow;
   join.marks = union(join.marks, marks);
   if (join.marks.size > 0) flow.holders.add(join);

@@ -21,7 +21,7 @@ export interface LocalStepOptions {
   calls?: Readonly<Record<string, unknown>>;
   /** Values of the unread messages, by name and oldest first. A further `receive` times out. */
   messages?: Readonly<Record<string, readonly unknown[]>>;
-  /** Cancels the package gracefully once it is suspended for the step with this name. */
+  /** Cancels the package gracefully once it is suspended for this step. A compensation is not interrupted. */
   cancelAt?: string;
 }
 
@@ -34,6 +34,9 @@ export class LocalSteps {
   readonly all: proto.Step[] = [];
   readonly #calls: Map<string, unknown>;
   #cancelAt: string | undefined;
+  #cancelRequested = false;
+  /** While the handler may be compensating a failure, the names of the steps that it had before. */
+  #beforeCompensation: Set<string> | undefined;
   #now = Date.now();
 
   constructor(
@@ -67,12 +70,19 @@ export class LocalSteps {
       const step = this.#find(name)!;
       this.#put({ name, order: step.order || order, handled: step.handled || !!observation.handled });
     }
+    const { type, status, handled } = this.#find(name)!;
+    if (handled || (type === "RUN" && status === "FAILED")) {
+      this.#beforeCompensation ??= new Set(this.all.filter(isStep).map((step) => step.name));
+    }
   }
 
   /** Resolves when the package would wake. Children take no time. */
   async suspend(waits: readonly proto.WaitInit[]): Promise<void> {
     const steps = waits.map((wait) => this.#find(wait.name!) ?? this.#start(wait));
-    if (steps.some(({ name }) => name === this.#cancelAt)) return this.#cancel(steps);
+    const working = steps.filter(({ type }) => type === "RUN" || type === "CALL");
+    if (working.every(({ name }) => this.#beforeCompensation?.has(name))) this.#beforeCompensation = undefined;
+    this.#cancelRequested ||= steps.some(({ name }) => name === this.#cancelAt);
+    if (this.#cancelRequested && !this.#beforeCompensation) return this.#cancel(steps);
     const calls = waits.filter(({ child }) => child);
     for (const { name, child } of calls) await this.#call(name!, decode(proto.readNewPackage, child as Uint8Array));
     if (calls.length > 0) return;
@@ -100,6 +110,7 @@ export class LocalSteps {
 
   #cancel(steps: proto.Step[]): void {
     this.#cancelAt = undefined;
+    this.#cancelRequested = false;
     this.#finish({ type: "CANCELLATION", name: "" });
     for (const { name } of steps) this.#finish({ name, status: "FAILED", errorCode: CANCEL_REQUESTED });
   }

@@ -10,10 +10,11 @@ import type { WharfError } from "../errors";
 import type * as proto from "../generated/proto";
 import type { Call, Ending, Outcome } from "./call";
 import { Failures } from "./failures";
-import { awaitingSteps, Flow, hasLost } from "./flow";
+import { awaitingSteps, Flow, hasLost, watchUse } from "./flow";
 import type { History } from "./history";
 import type { Journal } from "./journal";
 import { filterUnhandled, ignoreIfUnhandled } from "./unhandled";
+import { Withheld } from "./withheld";
 
 export interface SchedulerOwner {
   /** Stops the scheduler if the lease has ended. */
@@ -30,9 +31,10 @@ export class Scheduler {
   readonly flow = new Flow(() => this.#wake());
   readonly failures = new Failures(this.flow);
   readonly blocked = new Set<Call>();
-  readonly readSignals = new Set<string>();
+  readonly #signals: { name: string; isUsed: () => boolean }[] = [];
   /** The calls whose function is running or whose record is in flight. */
   readonly #busy = new Set<Call>();
+  readonly #withheld = new Withheld((call, ending) => void this.#complete(call, ending));
   /** The calls whose function had not started when the scheduler was stopped. */
   readonly #unstarted: Call[] = [];
   #stop: Error | undefined;
@@ -47,6 +49,17 @@ export class Scheduler {
     private readonly journal: Journal,
     private readonly owner: SchedulerOwner,
   ) {}
+
+  /** The calls that a suspension names. */
+  get waiting(): Call[] {
+    const calls = [...this.blocked].filter((call) => !this.#busy.has(call));
+    return calls.filter(({ message, promise }) => message === undefined || !hasLost(promise));
+  }
+
+  /** A signal that has reached only the loser of a race is unread. */
+  get readSignals(): string[] {
+    return [...new Set(this.#signals.filter(({ isUsed }) => isUsed()).map(({ name }) => name))];
+  }
 
   /** Follows the handler's promises from here on. */
   follow(mark?: Outcome): void {
@@ -80,6 +93,7 @@ export class Scheduler {
   stop(reason: Error): void {
     this.#stop = reason;
     this.#onBlocked?.();
+    for (const [call, ending] of this.#withheld.release([])) void this.#complete(call, ending);
     for (const call of this.blocked) {
       if (this.#busy.has(call)) continue;
       if (call.run) this.#unstarted.push(call);
@@ -88,8 +102,8 @@ export class Scheduler {
   }
 
   abort(reason: Error): void {
-    this.stop(reason);
     this.journal.abort(reason);
+    this.stop(reason);
     this.#onIdle?.();
   }
 
@@ -132,7 +146,9 @@ export class Scheduler {
     const starting = this.#start();
     if (!starting && this.#observe()) return;
     this.#streak = 0;
-    if (!starting) this.#suspend();
+    if (starting) return;
+    if (this.#withheld.size > 0) this.#releaseFailures();
+    else this.#suspend();
   };
 
   #replay(): boolean {
@@ -153,12 +169,17 @@ export class Scheduler {
       this.owner.checkLease();
       if (!this.#stop) this.#run(call);
     }
-    if (this.blocked.size > calls.length) this.#wake();
+    if (this.blocked.size > calls.length || this.#withheld.size > 0) this.#wake();
     return true;
   }
 
+  #isRecording(): boolean {
+    for (const { outcome } of this.#busy) if (outcome) return true;
+    return false;
+  }
+
   #observe(): boolean {
-    for (const { outcome } of this.#busy) if (outcome) return false;
+    if (this.#isRecording()) return false;
     let next: { call: Call; source: proto.Step } | undefined;
     for (const call of this.blocked) {
       const source = call.outcome?.source ?? this.#message(call);
@@ -185,6 +206,18 @@ export class Scheduler {
     return found && !hasLost(promise) ? found : undefined;
   }
 
+  /** Commits them together, so that the handler gets them all before it starts a compensation. */
+  #releaseFailures(): void {
+    if (this.#isRecording()) return;
+    const released = this.#withheld.release(this.#busy);
+    const last = released.pop();
+    for (const [call, { record, outcome }] of released) {
+      call.outcome = outcome;
+      this.journal.queue([record], (outcome.order = this.journal.nextOrder()));
+    }
+    if (last) void this.#complete(...last);
+  }
+
   #suspend(): void {
     if (this.#busy.size > 0 && !this.flow.awaitedByStep) return;
     const calls = [...this.blocked].filter((call) => !this.#busy.has(call));
@@ -194,7 +227,7 @@ export class Scheduler {
     if (this.#onBlocked) return this.#onBlocked();
     // If only losers are left, the handler is awaiting something of its own.
     if (calls.every(({ promise }) => hasLost(promise)) || !this.#isCommitted()) return;
-    this.owner.suspend(calls.filter(({ message, promise }) => message === undefined || !hasLost(promise)));
+    this.owner.suspend(this.waiting);
   }
 
   /** If the result is false, another decision follows the commit. */
@@ -210,9 +243,15 @@ export class Scheduler {
     call.run = undefined;
     this.#busy.add(call);
     run().then(
-      (ending) => this.#complete(call, ending),
+      (ending) => this.#ended(call, ending),
       () => this.#release(call),
     );
+  }
+
+  #ended(call: Call, { record, outcome }: Ending): void {
+    const isWithheld = outcome?.handled && !this.#stop && this.#withheld.add([call, { record, outcome }], this.blocked);
+    if (isWithheld) this.#release(call);
+    else void this.#complete(call, { record, outcome });
   }
 
   /** Gives the outcome the next order, and commits it. */
@@ -239,7 +278,7 @@ export class Scheduler {
 
   #resume(call: Call, outcome: Outcome): void {
     this.blocked.delete(call);
-    if (outcome.signal !== undefined) this.readSignals.add(outcome.signal);
+    if (outcome.signal !== undefined) this.#signals.push({ name: outcome.signal, isUsed: watchUse(call.promise) });
     if (outcome.handled) this.failures.add(call, outcome);
     if (outcome.handled || "error" in outcome.result) this.follow(outcome);
     else this.flow.enter();

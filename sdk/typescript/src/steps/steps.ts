@@ -9,7 +9,7 @@ import { isolate, type StepRecord } from "../session/protocol";
 import { checkFields, encode } from "../wire/fields";
 import { Branch } from "./branches";
 import type { Ending, Outcome, Plan } from "./call";
-import { Abandoned } from "./errors";
+import { Abandoned, Cancelled } from "./errors";
 import { Execution } from "./execution";
 import { failureRecord } from "./history";
 import { enclosingStep, runInStep } from "./nesting";
@@ -154,7 +154,7 @@ export class Steps extends Execution {
     if (payload.length > MAX_PAYLOAD_BYTES) {
       throw this.misuse(`the payload of continueAs has ${payload.length} bytes; the limit is ${MAX_PAYLOAD_BYTES}`);
     }
-    throw this.suspend({ continuation: { payload, contentType, readSignals: [...this.scheduler.readSignals] } });
+    throw this.suspend({ continuation: { payload, contentType, readSignals: this.scheduler.readSignals } });
   }
 
   /** A replay skips the function of a finished step, and would skip `what` with it. */
@@ -203,9 +203,13 @@ export class Steps extends Execution {
     if (bodies.length === 0 || bodies.some((body) => typeof body !== "function")) {
       throw this.misuse('first needs functions, as in first(() => pkg.waitSignal("a"), () => pkg.sleep("b", 1000))');
     }
-    const branches = bodies.map(() => new Branch(this));
+    const race = Symbol();
+    const branches = bodies.map(() => new Branch(this, race));
     const runs = branches.map((branch, index) => branch.run(bodies[index]!));
-    const ends = runs.map((run, index) => run.catch(() => {}).then(() => index));
+    let left = runs.length;
+    // A cancellation interrupts all branches, and the others may still be cleaning up.
+    const failed = (error: unknown): unknown => error instanceof Cancelled && --left > 0 && new Promise(() => {});
+    const ends = runs.map((run, index) => run.catch(failed).then(() => index));
     const winner = await Promise.race(ends);
     for (const branch of branches) if (branch !== branches[winner]) branch.abandon();
     this.scheduler.abandon(new Abandoned());
