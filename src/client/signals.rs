@@ -27,7 +27,7 @@ impl Client {
         content_type: &str,
     ) -> Result<bool, Error> {
         let [queue, id, name, content_type] = [queue, id, name, content_type].map(str::to_owned);
-        let request = SignalPackageRequest { queue, id, name, value: value.into(), content_type };
+        let request = SignalPackageRequest { queue, id, name, value: value.into(), content_type, key: self.mint_id() };
         Ok(self.call(Repeat::Safe, request).await.map_err(|error| error.needing("signals"))?.duplicate)
     }
 

@@ -169,8 +169,9 @@ impl Run {
                 let start = Some(Box::new(self.package()))
                     .filter(|new| choice == 8 && new.flow.iter().all(|flow| flow.debounce_ms == 0));
                 let (queue, id) = start.as_ref().map_or((queue, id), |new| (new.queue.clone(), new.id.clone()));
-                let message = Some(Signal { queue, id, name: "m".into(), value: "v".into(), ..Signal::default() });
-                Op::SendMessage(SendMessage { message, key: self.pick(&["", "k"]).into(), start })
+                let key = self.pick(&["", "k"]).into();
+                let message = Some(Signal { queue, id, key, name: "m".into(), value: "v".into(), ..Signal::default() });
+                Op::SendMessage(SendMessage { message, start })
             }
         })
     }

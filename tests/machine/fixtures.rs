@@ -339,8 +339,7 @@ fn samples() -> Vec<Op> {
             wake_on_any: false,
         }),
         Op::SendMessage(SendMessage {
-            message: Some(Signal { name: "m".into(), ..Signal::default() }),
-            key: "k".into(),
+            message: Some(Signal { name: "m".into(), key: "k".into(), ..Signal::default() }),
             start: Some(package().into()),
         }),
         Op::ContinueAs(ContinueAs {
@@ -363,6 +362,7 @@ fn samples() -> Vec<Op> {
             name: "s".into(),
             value: "v".into(),
             content_type: "t".into(),
+            key: String::new(),
         }),
         Op::ReportProgress(ReportProgress { lease: Some(lease()), millionths: 5, message: "m".into() }),
         Op::ResolveDead(ResolveDead { queue: queue(), seqs: vec![3, 1 << 33], max_revision: 77, purge: true }),

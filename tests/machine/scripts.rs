@@ -63,5 +63,5 @@ scripts! { stories:
     group_order group_turns rate_limits rate_and_prefetch unique_keys debounce batches dependencies cascades attribute_ttl declared_schedules
     redrive_intact undo_purge group_progress callback_queue net_limits schedules_fire_once concurrent_purges
     steps_concurrent steps_deadlock steps_resume steps_at_quota alerts_at_budget ceilings reservations other_quotas suspended_route shared_webhooks
-    shared_results
+    shared_results steps_restored
 }

@@ -1,9 +1,11 @@
 //! `Signal` and `SendMessage`, which store a value on a package for its handler.
 
 use wharf_base::types::mutant::Mutant;
-use wharf_base::types::{Cause, mutant};
+use wharf_base::types::{Cause, Fence, PackageId, State as Phase, mutant};
 
 use crate::index::quotas::Usage;
+use crate::lifecycle::capacity::Size;
+use crate::lifecycle::finish::FailedAttempt;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::change::LeaseEnd;
@@ -12,10 +14,35 @@ use crate::model::command::{NewPackage, Reply, SendMessage, Signal, Submitted};
 use crate::model::labels::dead_letter_origin;
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
-use crate::model::run::{DurableStep, Kind, STEP_BYTES, Status, data_bytes};
+use crate::model::run::{DurableStep, Kind, Run, STEP_BYTES, Status, data_bytes, message_hash};
 use crate::model::scheduling::key;
 use crate::model::{Slot, version};
-use crate::tables::ids::hash_of;
+use crate::tables::ids::{HashedId, IdTarget, hash_of};
+use crate::tables::tombstones::Tombstone;
+
+/// Whether a key was used before. `earlier` is the hash of the content that it had then.
+fn is_repeat(earlier: Option<u64>, message: &DurableStep) -> Result<bool> {
+    match earlier {
+        Some(content) if content != message_hash(message) => Err(Reject::BadField {
+            field: "key".to_owned(),
+            problem: "belongs to an earlier message with another name or value".to_owned(),
+        }),
+        _ => Ok(earlier.is_some()),
+    }
+}
+
+/// The id under which a queue remembers a message to a unique key, whose holder may end before the message is repeated. No package
+/// can have it.
+fn receipt_id(start: &NewPackage, message_key: &str) -> Option<HashedId> {
+    let unique = key(&start.flow.as_ref()?.unique).filter(|_| !message_key.is_empty())?;
+    Some(format!("{unique}\0{message_key}").as_str().into())
+}
+
+/// The outcomes for the package and for the message.
+fn sent(holder: PackageId, existed: bool, duplicate: bool) -> Reply {
+    let package = Submitted { duplicate: existed, holder: Some(holder) };
+    Reply::Submitted(vec![Ok(package), Ok(Submitted { duplicate, holder: None })])
+}
 
 impl Package {
     fn awaits(&self, kind: Kind, name: &str) -> bool {
@@ -29,12 +56,6 @@ impl Machine {
         let (package, now, value_hash) = (self.state.packages.at(slot), self.state.wall.0, hash_of(&op.value));
         let has_type =
             |earlier: &DurableStep| earlier.content_type == op.content_type || !self.state.has(version::WORKFLOWS);
-        match package.run().and_then(|run| run.signal(&op.name)) {
-            Some(earlier) if earlier.value_hash == value_hash && has_type(earlier) => return Ok(Reply::Count(0)),
-            Some(_) => return Err(Reject::StepConflict { step: op.name.clone(), is_signal: true }),
-            None if package.is_removable() => return Err(Reject::AlreadyFinished { state: package.phase }),
-            None => {}
-        }
         let signal = DurableStep {
             name: op.name.clone(),
             kind: Kind::Signal.into(),
@@ -46,11 +67,20 @@ impl Machine {
             value_hash,
             ..DurableStep::default()
         };
+        if is_repeat(package.run().and_then(|run| run.sent_with(&op.key)), &signal)? {
+            return Ok(Reply::Count(0));
+        }
+        match package.run().and_then(|run| run.signal(&op.name)) {
+            Some(earlier) if earlier.value_hash == value_hash && has_type(earlier) => return Ok(Reply::Count(0)),
+            Some(_) => return Err(Reject::StepConflict { step: op.name.clone(), is_signal: true }),
+            None if package.is_removable() => return Err(Reject::AlreadyFinished { state: package.phase }),
+            None => {}
+        }
         let (bytes, is_awaited) = (data_bytes(&signal), package.awaits(Kind::Wait, &op.name));
         // A package that is at its limit of steps must still be able to wake.
         package.check_step_limits(&op.name, usize::from(!is_awaited), bytes)?;
         self.check_signal(package, STEP_BYTES + bytes, is_awaited)?;
-        self.change_run(slot, |run| run.put(signal));
+        self.change_run(slot, |run| run.put_with_key(&op.key, signal));
         if is_awaited && !mutant::is(Mutant::LoseWakeUp) {
             self.wake(slot);
         }
@@ -66,63 +96,123 @@ impl Machine {
     }
 
     pub(crate) fn on_send_message(&mut self, op: &SendMessage) -> Result<Reply> {
-        let Signal { queue, id, name, value, content_type } = op.message.clone().unwrap_or_default();
+        let Signal { queue, id, name, value, content_type, key } = op.message.clone().unwrap_or_default();
         let (kind, status, create) = (Kind::Message.into(), Status::Pending.into(), self.state.wall.0);
-        let message = DurableStep { name, kind, status, value, content_type, create, ..DurableStep::default() };
-        let (slot, existed) = match (self.package_slot(&queue, &id), &op.start) {
+        let mut message = DurableStep { name, kind, status, value, content_type, create, ..DurableStep::default() };
+        let receipt = op.start.as_ref().and_then(|start| receipt_id(start, &key));
+        if let Some((number, receipt)) = self.index.queue(&queue).zip(receipt.as_ref())
+            && let Some(earlier) = self.find_tombstone(number, receipt)
+            && is_repeat(Some(earlier.content_hash), &message)?
+        {
+            let holder = self.index.of_queue(number).by_seq.get(earlier.fence.0);
+            let holder = holder.map(|slot| self.state.packages.at(slot).body.id().clone());
+            return Ok(sent(holder.unwrap_or_else(|| HashedId::from(id.as_str()).id), true, true));
+        }
+        let usage =
+            Usage { tombstones: receipt.is_some().into(), ..Usage::in_memory(STEP_BYTES + data_bytes(&message)) };
+        let (holder, existed) = match (self.package_slot(&queue, &id), &op.start) {
             (Err(Reject::PackageNotFound { .. } | Reject::QueueNotFound { .. }), Some(start)) => {
-                self.find_or_start(start, &message)?
+                self.find_or_start(start, usage)?
             }
             (found, _) => (found?, true),
         };
-        let (holder, slot) = (Some(self.state.packages.at(slot).body.id().clone()), self.recipient(slot));
-        let duplicate = existed && !self.accepts_message(slot, &op.key, &message)?;
-        if !duplicate {
-            self.change_run(slot, |run| run.append_message(&op.key, message));
-            self.review_waits(slot);
+        let (id, slot) = (self.state.packages.at(holder).body.id().clone(), self.recipient(holder));
+        let package = self.state.packages.at(slot);
+        if is_repeat(package.run().and_then(|run| run.sent_with(&key)), &message)? {
+            return Ok(sent(id, existed, true));
         }
-        Ok(Reply::Submitted(vec![
-            Ok(Submitted { duplicate: existed, holder }),
-            Ok(Submitted { duplicate, holder: None }),
-        ]))
+        if existed {
+            message.tracked = op.start.is_some();
+            self.check_message(package, &message, usage)?;
+        }
+        if let Some(receipt) = receipt {
+            self.remember_receipt(holder, &receipt, &message);
+        }
+        self.change_run(slot, |run| run.put_with_key(&key, message));
+        self.review_waits(slot);
+        Ok(sent(id, existed, false))
     }
 
-    /// Returns the holder of the package's unique key, or else submits it if the message fits too. Also returns whether it existed.
-    fn find_or_start(&mut self, start: &NewPackage, message: &DurableStep) -> Result<(Slot, bool)> {
+    /// Adds a tombstone that has the recipient's sequence number in place of a fence.
+    fn remember_receipt(&mut self, holder: Slot, receipt: &HashedId, message: &DurableStep) {
+        let &Package { queue: number, seq, .. } = self.state.packages.at(holder);
+        let queue = self.state.queues.at_mut(number);
+        let position = queue.tombstones.push(Tombstone {
+            id_hash: receipt.hash,
+            content_hash: message_hash(message),
+            fence: Fence(seq),
+            until: self.state.ticks.plus(queue.settings.dedup_window_ms),
+            phase: Phase::Completed,
+        });
+        let queue_index = &mut self.index.by_queue[number as usize];
+        queue_index.ids.insert(receipt.hash, IdTarget::Tombstone(position as u32));
+        queue_index.charge.mark(number, &mut self.index.outdated_usage);
+        self.index.tombstones += 1;
+        self.index.arm_queue(&self.state, number);
+    }
+
+    /// Returns the holder of the package's unique key, or else submits it if its message's `usage` fits too. Also returns whether it existed.
+    fn find_or_start(&mut self, start: &NewPackage, usage: Usage) -> Result<(Slot, bool)> {
         let (queue, unique) = (self.index.queue(&start.queue), start.flow.as_ref().and_then(|flow| key(&flow.unique)));
         if let Some(holder) = self.queue_no(&start.queue).ok().and_then(|queue| self.holder_of(queue, unique.as_ref()))
         {
             return Ok((holder, true));
         }
-        let usage = Usage::in_memory(STEP_BYTES + data_bytes(message));
-        self.check_needs(&self.needs_in(&self.quotas_of(&start.queue), usage, Level::Ceiling))?;
+        self.check_needs(&self.needs_in(&self.quotas_of(&start.queue), usage, Level::Limit))?;
         self.admit(Origin::Submit(0), queue, &start.into())?;
         Ok((self.package_slot(&start.queue, &start.id)?, false))
     }
 
-    /// False: it is a duplicate.
-    fn accepts_message(&self, slot: Slot, key: &str, message: &DurableStep) -> Result<bool> {
-        let package = self.state.packages.at(slot);
-        if package.run().map_or(Ok(false), |run| run.is_duplicate(key, message))? {
-            return Ok(false);
-        }
+    /// A message that nothing awaits is new work. Otherwise a backlog of messages would take the space that their receivers need.
+    fn check_message(&self, package: &Package, message: &DurableStep, usage: Usage) -> Result<()> {
         if package.is_removable() {
             return Err(Reject::AlreadyFinished { state: package.phase });
         }
-        package.run().map_or(Ok(()), |run| run.check_mailbox(message))?;
-        self.check_signal(package, STEP_BYTES + data_bytes(message), package.awaits(Kind::Receive, &message.name))?;
-        Ok(true)
+        if message.tracked && package.cancel_deadline().is_some() {
+            return Err(Reject::AlreadyFinished { state: Phase::Cancelled });
+        }
+        let is_awaited = package.awaits(Kind::Receive, &message.name);
+        package.run().map_or(Ok(()), |run| run.check_mailbox(message, is_awaited))?;
+        let quotas = self.quotas_at(package.queue);
+        if is_awaited {
+            let receipt = Usage { tombstones: usage.tombstones, ..Usage::default() };
+            self.check_needs(&self.needs_in(quotas, receipt, Level::Ceiling))?;
+            return self.check_signal(package, usage.bytes as usize, true);
+        }
+        self.check_queue_limits(package.queue, Size { packages: 0, bytes: usage.bytes, memory: usage.memory }, None)?;
+        self.check_needs(&self.needs_in(quotas, usage, Level::Limit))
     }
 
-    /// Refuses a completion that would discard the message for its last step, which is stored as PENDING again.
+    /// Refuses a completion that would discard the message for its last step, or one that took the place of a submit.
     #[cold]
-    pub(super) fn redeliver_for_message(&mut self, slot: Slot, step: DurableStep) -> Reject {
-        self.change_run(slot, |run| run.put(step));
+    pub(super) fn check_unread_messages(&mut self, slot: Slot) -> Result<()> {
+        const UNREAD: &str = "the handler returned without reading a message that was sent by a submit. End it with a `receive` \
+            that times out. A retry from that step reads the message, and a plain retry discards it";
+        let package = self.state.packages.at(slot);
+        let Some(run) = package.run().filter(|_| !package.is_cleaning_up()) else { return Ok(()) };
+        let overtaken = run.overtaken_timeout();
+        if overtaken.is_none() && !run.for_handler().any(|step| step.kind() == Kind::Message && step.tracked) {
+            return Ok(());
+        }
+        let (runs_again, worker) = (overtaken.is_some(), self.state.sessions.at(package.session).worker.clone());
+        match overtaken {
+            Some(step) => self.change_run(slot, |run| run.put(step)),
+            None => self.change_run(slot, Run::excuse_messages),
+        }
         let (lease, session) = (self.lease_ref(slot), self.detach_lease(slot));
         let current = lease.fence;
-        self.revoke(session, vec![lease], "a message has arrived, so the package runs again");
         self.pending.released_sessions.insert(session);
-        self.make_ready(slot, LeaseEnd::free(Cause::Released));
-        Reject::LeaseLost { current }
+        if runs_again {
+            self.revoke(session, vec![lease], "a message has arrived, so the package runs again");
+            self.make_ready(slot, LeaseEnd::free(Cause::Released));
+        } else {
+            self.revoke(session, vec![lease], "the handler left a message unread; see `wharf explain`");
+            let (cause, code) = (Cause::Failed, "UNREAD_MESSAGES");
+            self.fail_attempt(
+                slot,
+                &FailedAttempt { cause, message: UNREAD, code, worker, permanent: true, retry_delay_ms: None },
+            );
+        }
+        Err(Reject::LeaseLost { current })
     }
 }

@@ -68,9 +68,10 @@ impl Machine {
             });
         }
         check_length(op.result_content_type, || format!("completions[{position}].result_content_type"))?;
-        if let Some(step) = package.run().and_then(|run| run.overtaken_timeout()) {
-            return Err(self.redeliver_for_message(slot, step));
+        if package.unread_messages() > 0 {
+            self.check_unread_messages(slot)?;
         }
+        let package = self.state.packages.at(slot);
         let is_cancelled = package.is_cleaning_up();
         let has_output = package.body.forward_to().is_some()
             || package.body.reply_to().is_some()

@@ -73,16 +73,13 @@ impl Machine {
             due: backoff_ms.filter(|_| !is_final).map_or(0, |ms| now.saturating_add(ms)),
             ..DurableStep::default()
         };
-        let failed_attempts = package.attempts;
         let bytes = data_bytes(&step).saturating_sub(earlier.map_or(0, data_bytes));
         package.check_step_limits(&step.name, usize::from(earlier.is_none()), bytes)?;
         self.claim_step(slot, bytes)?;
         if !mutant::is(Mutant::ForgetStep) {
             self.change_run(slot, |run| {
-                match (order, step.status()) {
-                    (0, _) if attempts == 0 => run.stop_tracking(),
-                    (1.., Status::Completed) => run.excused_attempts = failed_attempts,
-                    _ => {}
+                if order == 0 && attempts == 0 {
+                    run.stop_tracking();
                 }
                 run.put(step);
             });
@@ -130,7 +127,8 @@ impl Machine {
     }
 
     fn abandon_call(&mut self, slot: Slot, name: &str) {
-        let Some(step) = self.state.packages.at(slot).active_steps().find(|step| step.name == name) else { return };
+        let step = self.state.packages.at(slot).run().and_then(|run| run.step(name));
+        let Some(step) = step.filter(|step| step.active || self.running_child(step).is_some()) else { return };
         let step =
             DurableStep { active: false, error: "the handler no longer waits for it".to_owned(), ..step.clone() };
         self.cancel_children(slot, |step| step.name == name, "its parent no longer waits for it", None);

@@ -176,8 +176,9 @@ impl Machine {
                     }
                 }
             };
-            let child = child.as_ref().filter(|_| !is_cancelling);
             let former = earlier.and_then(|step| step.child.as_deref());
+            let child =
+                child.as_ref().filter(|_| !is_cancelling || former.is_some_and(|former| self.needs_no_start(former)));
             let named = |new: &NewPackage| AwaitedChild {
                 queue: new.queue.clone(),
                 id: new.id.clone(),
@@ -191,7 +192,7 @@ impl Machine {
                 due: earlier.map(|step| step.due).filter(|due| *due != 0).unwrap_or(due),
                 signal: signal.clone(),
                 child: former.cloned().or(child.map(named)).map(Box::new),
-                active: !(is_cancelling && kind == Kind::Call),
+                active: kind != Kind::Call || child.is_some(),
                 fence: package.fence.0,
                 generation: package.generation(),
                 // A function keeps its last error and its attempts.
@@ -243,7 +244,7 @@ impl Machine {
     }
 
     /// An earlier child, if it is in its queue or is a dead letter from there.
-    fn find_child(
+    pub(crate) fn find_child(
         &self,
         AwaitedChild { queue, id, content_hash, moved_to, run_id, .. }: &AwaitedChild,
     ) -> Option<Slot> {
@@ -253,6 +254,12 @@ impl Machine {
         let is_dead_letter =
             child.is_dead() && dead_letter_origin(child).is_some_and(|origin| origin.as_str() == queue);
         ((child.body.queue().as_str() == queue || is_dead_letter) && *child.run_id() == **run_id).then_some(slot)
+    }
+
+    /// Whether an earlier child is still running, or has been completed.
+    fn needs_no_start(&self, former: &AwaitedChild) -> bool {
+        let child = self.find_child(former).map(|slot| self.state.packages.at(slot));
+        child.is_some_and(|child| !child.is_dead() && (child.phase == Phase::Completed || !child.phase.is_finished()))
     }
 
     /// Requeues an earlier child if it is dead. None: that is not possible.

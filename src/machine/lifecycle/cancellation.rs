@@ -39,10 +39,19 @@ impl Machine {
             ..DurableStep::default()
         });
         self.change_run(slot, |run| run.put(DurableStep { due: deadline.0, ..entry }));
-        if earlier.is_none() && self.state.packages.at(slot).run().is_some_and(|run| run.is_cancelling()) {
-            self.cancel_children(slot, |_| true, "the package that waits for it is being cancelled", Some(deadline));
+        if earlier.is_none() && self.pass_on_cancellation(slot) {
             self.end_delay(slot);
         }
+    }
+
+    /// If a cancellation is to interrupt the handler, cancels its children in the same way and returns true.
+    pub(super) fn pass_on_cancellation(&mut self, slot: Slot) -> bool {
+        let package = self.state.packages.at(slot);
+        let deadline = package.cancel_deadline().filter(|_| package.run().is_some_and(|run| run.is_cancelling()));
+        if deadline.is_some() {
+            self.cancel_children(slot, |_| true, "the package that waits for it is being cancelled", deadline);
+        }
+        deadline.is_some()
     }
 
     /// Only a suspension with `wake_on_any` can be interrupted. From any other delay, the handler runs up to its next one.

@@ -243,7 +243,7 @@ impl Machine {
 
     /// `max_packages` and `max_bytes`. What adds nothing fits even in a queue that is over its limit.
     #[inline(always)]
-    pub(super) fn check_queue_limits(
+    pub(crate) fn check_queue_limits(
         &self,
         number: QueueNo,
         size: Size,

@@ -167,7 +167,7 @@ impl Machine {
                 (former_batch, from_schedule) = (details.former_batch, new.more.labels.contains_key(SCHEDULE));
                 run = details.run.clone().map(Run::from_stored);
                 run.iter_mut().filter(|run| run.bytes() > 0).for_each(|run| run.wake(self.state.wall));
-                run.iter_mut().for_each(Run::stop_waiting);
+                run.iter_mut().for_each(Run::keep_only_timers);
                 // The idempotency keys of steps derive from the creation time.
                 let create =
                     if details.create == 0 { self.state.wall } else { Wall(details.create).min(self.state.wall) };

@@ -8,11 +8,11 @@ use crate::machine::Machine;
 use crate::model::Slot;
 use crate::model::change::LeaseEnd;
 use crate::model::package::Settlement;
-use crate::model::run::{CHILD_FAILED, DurableStep, Run, STEP_LIMIT, completed, failed};
+use crate::model::run::{CHILD_FAILED, DurableStep, Run, STEP_LIMIT, Status, completed, failed};
 use crate::model::scheduling::Cascade;
 
 impl Machine {
-    /// Changes the run of an unfinished or DEAD package without changing its state.
+    /// Changes the run of an unfinished or DEAD package without changing its state. Completing a step excuses the failed attempts.
     pub(crate) fn change_run<T>(&mut self, slot: Slot, change: impl FnOnce(&mut Run) -> T) -> T {
         let package = self.state.packages.at_mut(slot);
         let (before, phase, session) = (package.bytes(), package.phase, package.session);
@@ -21,7 +21,15 @@ impl Machine {
             self.index.unlink(slot, package);
         }
         let (deadline, unread) = (package.next_deadline(), package.unread_messages());
-        let result = package.edit_run(change);
+        let failed_attempts = package.attempts;
+        let result = package.edit_run(|run| {
+            let before = (failed_attempts > run.excused_attempts).then(|| run.completed_calls());
+            let result = change(run);
+            if before.is_some_and(|before| run.completed_calls() > before) {
+                run.excused_attempts = failed_attempts;
+            }
+            result
+        });
         rearm(&mut self.index.alarms, Alarm::Deadline(slot), deadline, package.next_deadline());
         if phase == Phase::Scheduled {
             self.index.link(slot, package);
@@ -42,6 +50,7 @@ impl Machine {
     pub(crate) fn suspend(&mut self, slot: Slot, snooze: Option<Suspension>) {
         let now = self.state.wall;
         self.await_inputs(slot, None);
+        self.pass_on_cancellation(slot);
         let waits = match snooze {
             Some(snooze) => self.change_run(slot, |run| run.suspension.insert(snooze).due > now.0),
             None => self.advance_steps(slot, Run::advance),
@@ -148,14 +157,28 @@ impl Machine {
         deadline: Option<Wall>,
     ) {
         let package = self.state.packages.at(parent);
-        for child in package.active_steps().filter(|step| is_selected(step)).filter_map(|step| step.child.as_ref()) {
-            let (create_revision, failure, orphan) = (child.create_revision, Some(reason.into()), Some(child.clone()));
+        let steps = package.run().into_iter().flat_map(|run| run.for_handler()).filter(|step| is_selected(step));
+        let children: Vec<_> = steps.filter_map(|step| self.running_child(step)).collect();
+        for child in children {
+            let (create_revision, failure, orphan) = (child.create_revision, Some(reason.into()), Some(child));
             if deadline.is_none() {
                 self.index.dependents.remove(&(create_revision, package.create_revision.0));
             }
             self.state.cascades.push_back(Cascade { create_revision, failure, orphan, deadline, ..Cascade::default() });
             self.pending.work += 1;
         }
+    }
+
+    /// The child that a step waits for, or that was restored with the step and has no parent yet.
+    pub(crate) fn running_child(&self, step: &DurableStep) -> Option<Box<AwaitedChild>> {
+        if step.active {
+            return step.child.clone();
+        }
+        let former = step.child.as_deref().filter(|_| step.tracked && step.status() == Status::Pending)?;
+        let child = self.state.packages.at(self.find_child(former)?);
+        let has_parent = child.extra.as_ref().is_some_and(|extra| extra.is_awaited);
+        (!has_parent && !child.phase.is_finished())
+            .then(|| AwaitedChild { create_revision: child.create_revision.0, ..former.clone() }.into())
     }
 
     pub(super) fn cancel_orphan(&mut self, child: &AwaitedChild, reason: &str, deadline: Option<Wall>) {

@@ -16,6 +16,7 @@ pub use wharf_base::proto::internal::durable_step::{Kind, Status};
 use wharf_base::proto::internal::{AwaitedChild, Progress, StoredRun, Suspension};
 use wharf_base::types::{State as Phase, Wall, limits};
 
+pub(crate) use self::mailbox::message_hash;
 use crate::model::body::PackageBody;
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
@@ -55,8 +56,10 @@ pub struct Run {
     pub generation: u32,
     /// The failed attempts before its last completed step, which do not count against `max_attempts`.
     pub excused_attempts: u32,
-    /// The hashes of the key and the content of its latest messages, oldest first.
+    /// The hashes of the key and the content of its latest messages and signals, oldest first.
     message_keys: Box<[[u64; 2]]>,
+    /// While the handler may be compensating a failure, the number of calls that it had made before. Otherwise 0.
+    calls_before_compensation: u32,
 }
 
 /// What a step counts against `MAX_STEP_BYTES`.
@@ -125,14 +128,17 @@ impl Run {
 
     /// Whether a graceful cancellation is to interrupt the handler's next call.
     pub fn is_cancelling(&self) -> bool {
-        self.cancellation().is_some_and(|entry| entry.status() == Status::Pending) && !self.may_be_compensating()
+        self.cancellation().is_some_and(|entry| entry.status() == Status::Pending)
+            && self.calls_before_compensation == 0
     }
 
-    /// From a handled failure to the next wait for a time, a signal or a message.
-    fn may_be_compensating(&self) -> bool {
-        let is_pause = |step: &DurableStep| matches!(step.kind(), Kind::Sleep | Kind::Wait | Kind::Receive);
-        let last = self.for_handler().filter(|step| step.handled || is_pause(step)).last();
-        last.is_some_and(|step| step.handled) && !self.steps().any(|step| step.group != 0 && is_pause(step))
+    fn calls(&self) -> impl Iterator<Item = &DurableStep> {
+        self.steps().filter(|step| is_call(step))
+    }
+
+    /// The completed steps of workers that record an order.
+    pub(crate) fn completed_calls(&self) -> usize {
+        self.calls().filter(|step| step.status() == Status::Completed && (step.tracked || step.order != 0)).count()
     }
 
     /// Whether the handler can have anything to clean up.
@@ -159,11 +165,15 @@ impl Run {
         let of_letter = self.is_letter && !is_received(&step);
         let earlier = self.position(&step.name, step.kind() == Kind::Signal).filter(|_| step.kind() != Kind::Message);
         let generation = earlier.map_or(self.generation, |at| self.steps[at].generation);
+        let handles_failure = step.handled && earlier.is_none_or(|at| !self.steps[at].handled);
         // A slice of a log entry would keep the whole entry in memory.
         let step = Arc::new(DurableStep { value: Bytes::copy_from_slice(&step.value), of_letter, generation, ..step });
         match earlier {
             Some(at) => self.data_bytes -= data_bytes(std::mem::replace(&mut self.steps[at], step).as_ref()),
             None => self.steps.push(step),
+        }
+        if handles_failure && self.calls_before_compensation == 0 {
+            self.calls_before_compensation = self.calls().count() as u32;
         }
     }
 
@@ -211,6 +221,7 @@ impl Run {
             generation,
             excused_attempts,
             message_keys,
+            calls_before_compensation,
         } = self;
         StoredRun {
             id: id.to_string(),
@@ -223,6 +234,7 @@ impl Run {
             generation: *generation,
             excused_attempts: *excused_attempts,
             message_keys: message_keys.concat(),
+            calls_before_compensation: *calls_before_compensation,
         }
     }
 
@@ -238,6 +250,7 @@ impl Run {
             generation,
             excused_attempts,
             message_keys,
+            calls_before_compensation,
         }: StoredRun,
     ) -> Self {
         let data_bytes = steps.iter().map(data_bytes).sum();
@@ -255,6 +268,7 @@ impl Run {
             generation,
             excused_attempts,
             message_keys: message_keys.chunks_exact(2).map(|pair| [pair[0], pair[1]]).collect(),
+            calls_before_compensation,
         }
     }
 }

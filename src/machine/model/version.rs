@@ -120,7 +120,7 @@ pub fn uses_workflows(run: &StoredRun) -> bool {
             || step.handled
             || has_child_code
     };
-    run.generation > 0 || run.steps.iter().any(is_new)
+    run.generation > 0 || !run.message_keys.is_empty() || run.steps.iter().any(is_new)
 }
 
 /// Rejects a log entry that needs a version above `knows`, before any of it is applied.
@@ -133,6 +133,7 @@ pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
         Some(Op::Restore(_) | Op::NoteBackup(_)) => Some(BACKUP),
         Some(Op::ResolveDead(_)) => Some(RESOLVE_DEAD),
         Some(Op::ChangePackages(_)) => Some(SELECTION),
+        Some(Op::Signal(signal)) if !signal.key.is_empty() => Some(WORKFLOWS),
         Some(Op::RecordSteps(_) | Op::Suspend(_) | Op::Signal(_) | Op::ReportProgress(_)) => Some(STEPS),
         Some(Op::OnBehalf(_) | Op::ChangeQuota(_) | Op::Adopt(_)) => Some(ISOLATION),
         Some(Op::SetMemberSettings(_)) => Some(MEMBER_SETTINGS),

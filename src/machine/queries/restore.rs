@@ -111,7 +111,7 @@ impl Machine {
                 create: package.body.create().0,
                 run: package.run().map(|original| {
                     let mut run = package.continued_run();
-                    run.reopen_withheld(original);
+                    run.prepare_restore(original);
                     if package.phase == Phase::Dead {
                         run.reopen();
                     }

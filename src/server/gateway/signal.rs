@@ -34,11 +34,18 @@ async fn send(bridge: Bridge, path: Target, request: Request, is_message: bool) 
     let request = async move {
         let value = body.read(limits::MAX_JSON_BYTES).await?;
         let content_type = content_type(declared, &value)?;
-        Ok(v1::SignalPackageRequest { queue: path.queue(), id: path.id, name: path.name, value, content_type })
+        Ok(v1::SignalPackageRequest {
+            queue: path.queue(),
+            id: path.id,
+            name: path.name,
+            value,
+            content_type,
+            key: String::new(),
+        })
     };
     let duplicate = if is_message {
         let key = bridge::text(&call.head, IDEMPOTENCY_KEY)?.unwrap_or_default().to_owned();
-        let request = request.map_ok(|v1::SignalPackageRequest { queue, id, name, value, content_type }| {
+        let request = request.map_ok(|v1::SignalPackageRequest { queue, id, name, value, content_type, key: _ }| {
             v1::SendMessageRequest { queue, id, name, value, content_type, key, start: None }
         });
         call.typed(call.timeout, request).await?.duplicate

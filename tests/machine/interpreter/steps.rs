@@ -94,15 +94,16 @@ impl Runner {
     pub(super) fn workflow_command(&self, line: &str, args: &mut Args) -> Result<Op> {
         let ((queue, id), name) = (self.package_name(args)?, args.word("name or reason")?);
         let (value, content_type) = (value(args)?, args.text("type").unwrap_or_default());
+        let key = args.text("key").unwrap_or_default();
         Ok(match line {
-            "signal" => Op::Signal(Signal { queue, id, name, value, content_type }),
+            "signal" => Op::Signal(Signal { queue, id, name, value, content_type, key }),
             "send" => {
                 let start = args.text("start").map(|unique| {
                     let flow = Some(Box::new(Flow { unique, ..Flow::default() }));
                     Box::new(NewPackage { queue: queue.clone(), id: id.clone(), flow, ..NewPackage::default() })
                 });
-                let message = Some(Signal { queue, id, name, value, content_type });
-                Op::SendMessage(SendMessage { message, key: args.text("key").unwrap_or_default(), start })
+                let message = Some(Signal { queue, id, name, value, content_type, key });
+                Op::SendMessage(SendMessage { message, start })
             }
             "retry_from" => Op::RetryFromStep(NamedStep { queue, id, step: name }),
             "end_sleep" => Op::EndSleep(NamedStep { queue, id, step: name }),

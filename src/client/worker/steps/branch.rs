@@ -3,6 +3,8 @@
 //! `join!(a, async { b.await; c.await })` polls its calls exactly like `join!(a, b); c.await`, where `c` may compensate for `a`.
 //! A branch is therefore known only if the handler marks it.
 
+use futures::FutureExt;
+
 use super::failure::misuse;
 use super::scheduler::Tick;
 use crate::{Delivery, Failure};
@@ -48,8 +50,9 @@ impl Delivery {
 
     /// Runs the [branches](Self::branch) until one ends, and returns its index and value, or its failure. The same branch wins
     /// in every run. The others are dropped: their functions stop, they take no message, and their children are cancelled.
+    /// A branch that ends with a [cancellation](Failure::is_cancelled) lets the others clean up first.
     ///
-    /// `select!` does the same for branches of different types.
+    /// `select!` races branches of different types, but drops the losers also during a cancellation.
     ///
     /// ```no_run
     /// # async fn example(job: wharf_client::Delivery) -> Result<(), wharf_client::Failure> {
@@ -63,13 +66,19 @@ impl Delivery {
     where
         B: Future<Output = Result<T, Failure>>,
     {
-        let branches: Vec<_> = branches.into_iter().map(|branch| Box::pin(self.branch(branch))).collect();
+        let numbered = |(index, branch)| Box::pin(self.branch(branch).map(move |outcome| (index, outcome)));
+        let mut branches: Vec<_> = branches.into_iter().enumerate().map(numbered).collect();
         async move {
             if branches.is_empty() {
                 return Err(self.stop(misuse("`first` needs at least one branch".into())));
             }
-            let (outcome, index, _losers) = futures::future::select_all(branches).await;
-            Ok((index, outcome?))
+            loop {
+                let ((index, outcome), _, others) = futures::future::select_all(branches).await;
+                if others.is_empty() || !Result::as_ref(&outcome).is_err_and(Failure::is_cancelled) {
+                    return Ok((index, outcome?));
+                }
+                branches = others;
+            }
         }
     }
 }

@@ -48,6 +48,9 @@ pub struct HandlerTest {
     steps: Vec<Step>,
     calls: BTreeMap<String, Result<Bytes, Failure>>,
     cancel_at: Option<String>,
+    is_cancelling: bool,
+    /// While the handler may be compensating a failure, the steps that it had before.
+    before_compensation: Option<Vec<String>>,
     now: SystemTime,
 }
 
@@ -81,7 +84,15 @@ impl HandlerTest {
     /// Tests this package. The clock starts at its `create_time`, or else in 1970.
     pub fn of(package: Package) -> Self {
         let now = package.create_time.and_then(|time| time.try_into().ok()).unwrap_or(SystemTime::UNIX_EPOCH);
-        Self { package, steps: Vec::new(), calls: BTreeMap::new(), cancel_at: None, now }
+        Self {
+            package,
+            steps: Vec::new(),
+            calls: BTreeMap::new(),
+            cancel_at: None,
+            is_cancelling: false,
+            before_compensation: None,
+            now,
+        }
     }
 
     /// Gives a step its result, as JSON unless it uses `step_bytes`. Its function does not run.
@@ -178,7 +189,12 @@ impl HandlerTest {
     }
 
     fn record(&mut self, record: StepRecord) {
-        let Some(action) = record.observation.clone().and_then(|observation| observation.action) else {
+        let action = record.observation.clone().and_then(|observation| observation.action);
+        if record.status() == Status::Failed || matches!(action, Some(Action::Handled(_))) {
+            let calls = self.steps.iter().filter(|step| !matches!(step.r#type(), Type::Signal | Type::Message));
+            self.before_compensation.get_or_insert_with(|| calls.map(|step| step.name.clone()).collect());
+        }
+        let Some(action) = action else {
             let due_time = record.backoff.map(|backoff| (self.now + std_duration(Some(backoff))).into());
             let step = self.entry(&record.name, Type::Run);
             apply(record, step);
@@ -203,7 +219,10 @@ impl HandlerTest {
     fn suspend(&mut self, waits: &[Wait]) -> bool {
         let timers = waits.iter().filter_map(|wait| Some((self.start(wait)?, wait)));
         let next_timer = timers.min_by_key(|(due, _)| sortable(Some(*due)));
-        if self.cancel_at.take_if(|name| waits.iter().any(|wait| wait.name == *name)).is_some() {
+        let mut working = waits.iter().filter(|wait| matches!(step_type(wait), Type::Run | Type::Call));
+        self.before_compensation.take_if(|earlier| working.all(|wait| earlier.contains(&wait.name)));
+        self.is_cancelling |= self.cancel_at.take_if(|name| waits.iter().any(|wait| wait.name == *name)).is_some();
+        if self.before_compensation.is_none() && std::mem::take(&mut self.is_cancelling) {
             waits.iter().for_each(|wait| self.end(wait, Status::Failed).error_code = CANCEL_REQUESTED.into());
             return true;
         }

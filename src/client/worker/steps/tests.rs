@@ -161,3 +161,26 @@ async fn a_test_gives_outcomes_skips_timers_and_cancels() {
     let test = test().step("given", r#""a""#).failed_step("failed", Failure::new("b")).cancel_at("never");
     assert_eq!(test.run(handler).await.continued_as.unwrap(), "ab true true");
 }
+
+#[tokio::test(start_paused = true)]
+async fn every_branch_of_a_race_cleans_up() {
+    let handler = async |job: Delivery| {
+        let branch = async |name: &'static str| {
+            let signal = job.wait_signal(name, None).await;
+            slow(&job, &format!("undo {name}"), name.len() as u64).await.and(signal)
+        };
+        job.first(["a", "bb"].map(branch)).await.map(drop)
+    };
+    assert_eq!(status(&test().cancel_at("a").run(handler).await, "undo bb"), Status::Completed);
+}
+
+#[tokio::test]
+async fn a_cancellation_waits_for_a_compensation() {
+    let handler = async |job: Delivery| {
+        failing(&job, "ship").await.unwrap_err();
+        job.call("refund", NewPackage::new("refunds", "")).await?;
+        job.sleep("later", HOUR).await
+    };
+    let outcome = test().call("refund", "").cancel_at("refund").run(handler).await;
+    assert_eq!(["refund", "later"].map(|name| status(&outcome, name)), [Status::Completed, Status::Failed]);
+}

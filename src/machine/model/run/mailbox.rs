@@ -11,8 +11,9 @@ use crate::tables::ids::hash_of;
 /// The idempotency keys that a package remembers.
 const MAX_KEYS: usize = 1_024;
 
-fn hashes(key: &str, DurableStep { name, value, content_type, .. }: &DurableStep) -> [u64; 2] {
-    [hash_of(key), hash_of(name) ^ hash_of(value).rotate_left(1) ^ hash_of(content_type).rotate_left(2)]
+/// Identifies the content of a message or a signal.
+pub(crate) fn message_hash(DurableStep { name, value, content_type, .. }: &DurableStep) -> u64 {
+    hash_of(name) ^ hash_of(value).rotate_left(1) ^ hash_of(content_type).rotate_left(2)
 }
 
 impl Package {
@@ -38,32 +39,35 @@ impl Run {
         self.messages().fold((0, 0), |(count, bytes), message| (count + 1, bytes + data_bytes(message)))
     }
 
-    pub(crate) fn is_duplicate(&self, key: &str, message: &DurableStep) -> Result<bool> {
-        let [key_hash, content] = hashes(key, message);
-        match self.message_keys.iter().find(|[known, _]| *known == key_hash) {
-            Some([_, known]) if *known != content => Err(Reject::BadField {
-                field: "key".to_owned(),
-                problem: "belongs to an earlier message with another name or value".to_owned(),
-            }),
-            found => Ok(found.is_some()),
-        }
+    /// The content hash of the earlier message or signal with this key.
+    pub(crate) fn sent_with(&self, key: &str) -> Option<u64> {
+        let hash = hash_of(key);
+        self.message_keys.iter().find(|[known, _]| *known == hash).map(|[_, content]| *content)
     }
 
-    pub(crate) fn check_mailbox(&self, message: &DurableStep) -> Result<()> {
-        let (limit, unit) = match self.mailbox_size() {
-            (limits::MAX_MAILBOX_MESSAGES.., _) => (limits::MAX_MAILBOX_MESSAGES, "messages"),
-            (_, bytes) if bytes + data_bytes(message) > limits::MAX_MAILBOX_BYTES => {
-                (limits::MAX_MAILBOX_BYTES, "message bytes")
-            }
-            _ => return Ok(()),
+    /// An awaited message does not count, so that others cannot block it.
+    pub(crate) fn check_mailbox(&self, message: &DurableStep, is_awaited: bool) -> Result<()> {
+        let ((count, bytes), added) = (self.mailbox_size(), usize::from(!is_awaited));
+        let (limit, unit) = if count + added > limits::MAX_MAILBOX_MESSAGES {
+            (limits::MAX_MAILBOX_MESSAGES, "messages")
+        } else if bytes + added * data_bytes(message) > limits::MAX_MAILBOX_BYTES {
+            (limits::MAX_MAILBOX_BYTES, "message bytes")
+        } else {
+            return Ok(());
         };
         Err(Reject::StepLimit { step: message.name.clone(), limit: limit as u64, unit })
     }
 
-    pub(crate) fn append_message(&mut self, key: &str, message: DurableStep) {
+    /// Lets the package complete without reading its messages.
+    pub(crate) fn excuse_messages(&mut self) {
+        self.rewrite(|step| (step.kind() == Kind::Message).then(|| DurableStep { tracked: false, ..step.clone() }));
+    }
+
+    /// Stores a message or a signal, and remembers its key.
+    pub(crate) fn put_with_key(&mut self, key: &str, message: DurableStep) {
         if !key.is_empty() {
             let kept = &self.message_keys[self.message_keys.len().saturating_sub(MAX_KEYS - 1)..];
-            self.message_keys = [kept, &[hashes(key, &message)]].concat().into();
+            self.message_keys = [kept, &[[hash_of(key), message_hash(&message)]]].concat().into();
         }
         self.put(message);
     }

@@ -24,9 +24,11 @@ impl Run {
         });
     }
 
-    /// A restored package does not know its running children yet, so it could not withhold these failures.
-    pub(crate) fn reopen_withheld(&mut self, original: &Self) {
+    /// A restored package does not know its running children yet, so it could not withhold the failures of the others.
+    pub(crate) fn prepare_restore(&mut self, original: &Self) {
         let is_withheld = original.withheld();
+        self.steps.clone_from(&original.steps);
+        self.keep_only_timers();
         self.rewrite_calls(|step| is_withheld(step).then(|| reopened(step)));
     }
 
@@ -90,6 +92,9 @@ impl Run {
         self.steps.splice(..0, unread.map(Arc::new));
         self.data_bytes = self.steps().map(data_bytes).sum();
         self.generation = self.generation.saturating_add(1);
+        if !self.calls().any(|step| step.handled) {
+            self.calls_before_compensation = 0;
+        }
         forgotten.len()
     }
 
@@ -98,6 +103,7 @@ impl Run {
         let read: BTreeSet<_> = read_signals.iter().collect();
         self.retain(|step| if step.kind() == Kind::Signal { !read.contains(&step.name) } else { !is_call(step) });
         self.steps.shrink_to_fit();
+        self.calls_before_compensation = 0;
         Self { generation: self.generation.saturating_add(1), excused_attempts: 0, progress: None, ..self }
     }
 }

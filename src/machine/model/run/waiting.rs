@@ -23,6 +23,11 @@ impl Run {
         self.rewrite_calls(|step| {
             Some(DurableStep { group: *groups.get(&*step.name)?, tracked: true, ..step.clone() })
         });
+        // A compensation lasts until the package waits for none of its functions and children.
+        let is_working = |step: &DurableStep| step.group != 0 && matches!(step.kind(), Kind::Run | Kind::Call);
+        if !self.calls().skip(self.calls_before_compensation as usize).any(is_working) {
+            self.calls_before_compensation = 0;
+        }
     }
 
     pub(crate) fn waits_for_any(&self) -> bool {
@@ -133,6 +138,11 @@ impl Run {
     pub(crate) fn wake(&mut self, now: Wall) {
         self.end_suspension(|step| step.tracked && step.kind() != Kind::Run);
         self.woke = now;
+    }
+
+    /// The timers of a restored package keep running. It finds its children again at its next suspension.
+    pub(crate) fn keep_only_timers(&mut self) {
+        self.end_suspension(|step| step.tracked && !matches!(step.kind(), Kind::Run | Kind::Call));
     }
 
     /// The caller cancels the running children, or leaves them to another copy of the package.

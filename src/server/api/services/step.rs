@@ -238,7 +238,8 @@ impl Rpc for v1::SuspendPackageRequest {
 
 /// Validates a signal or a message.
 pub(super) fn checked(core: &Core, signal: Signal, mut problems: Problems) -> Result<Signal, Refusal> {
-    let Signal { queue, id, name, value, content_type } = signal;
+    let Signal { queue, id, name, value, content_type, key } = signal;
+    problems.key(At::Top, "key", &key, limits::MAX_KEY_BYTES);
     let queue = problems.queue(At::Top, "queue", &queue);
     problems.id(At::Top, &id);
     check_name(&mut problems, At::Top, "name", &name);
@@ -248,13 +249,14 @@ pub(super) fn checked(core: &Core, signal: Signal, mut problems: Problems) -> Re
         problems.disk_full();
     }
     problems.check()?;
-    Ok(Signal { queue, id, name, value, content_type })
+    Ok(Signal { queue, id, name, value, content_type, key })
 }
 
 impl Rpc for v1::SignalPackageRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let Self { queue, id, name, value, content_type } = self.clone();
-        let signal = checked(core, Signal { queue, id, name, value, content_type }, Problems::default())?;
+        let Self { queue, id, name, value, content_type, key } = self.clone();
+        let key = if core.raft.has_version(version::WORKFLOWS) { key } else { String::new() };
+        let signal = checked(core, Signal { queue, id, name, value, content_type, key }, Problems::default())?;
         core.require_version(version::STEPS)?;
         let (reply, revision) = core.propose(Lane::Settle, Op::Signal(signal), call).await?;
         Ok(v1::SignalPackageResponse { duplicate: matches!(reply, Reply::Count(0)), revision: revision.0 })

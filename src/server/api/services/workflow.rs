@@ -34,7 +34,6 @@ impl Rpc for v1::SendMessageRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let Self { mut queue, mut id, name, value, content_type, key, start } = self.clone();
         let (mut problems, mut admitted) = (Problems::default(), None);
-        problems.key(At::Top, "key", &key, limits::MAX_KEY_BYTES);
         core.require_version(version::WORKFLOWS)?;
         if let Some(start) = &start {
             if !queue.is_empty() || !id.is_empty() {
@@ -46,8 +45,8 @@ impl Rpc for v1::SendMessageRequest {
             let new = admitted.insert(Box::new(admit_one(core, call, start).await?));
             (queue, id) = (new.queue.clone(), new.id.clone());
         }
-        let message = Some(checked(core, Signal { queue, id, name, value, content_type }, problems)?);
-        let op = Op::SendMessage(SendMessage { message, key, start: admitted });
+        let message = Some(checked(core, Signal { queue, id, name, value, content_type, key }, problems)?);
+        let op = Op::SendMessage(SendMessage { message, start: admitted });
         if start.is_some() {
             core.ready_to_submit(&op, call).await?;
         }

@@ -87,7 +87,11 @@ pub fn remarks(queue: &str, id: &str, state: State, run: &Run) -> Vec<v1::Reason
         return why.map(|why| reason(Code::Finished, why, "wharf steps")).into_iter().collect();
     }
     let cancellation = run.cancellation().map(|entry| {
-        let why = format!("it is being cancelled, and can clean up until {}", time(Wall(entry.due)));
+        let state = match entry.status() == Status::Pending && !run.is_cancelling() {
+            true => "but is not interrupted while it may be compensating a failure; it has",
+            false => "and can clean up",
+        };
+        let why = format!("it is being cancelled, {state} until {}", time(Wall(entry.due)));
         reason(Code::Suspended, why, "wait, or cancel it now: wharf cancel")
     });
     let failure = run.for_handler().find_map(|step| match step.status() {
