@@ -14,7 +14,7 @@ use crate::model::command::{NewPackage, Reply, SendMessage, Signal, Submitted};
 use crate::model::labels::dead_letter_origin;
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
-use crate::model::run::{DurableStep, Kind, Run, STEP_BYTES, Status, data_bytes, message_hash};
+use crate::model::run::{DurableStep, Kind, STEP_BYTES, Status, data_bytes, message_hash};
 use crate::model::scheduling::key;
 use crate::model::{Slot, version};
 use crate::tables::ids::{HashedId, IdTarget, hash_of};
@@ -186,18 +186,18 @@ impl Machine {
     /// Refuses a completion that would discard the message for its last step, or one that took the place of a submit.
     #[cold]
     pub(super) fn check_unread_messages(&mut self, slot: Slot) -> Result<()> {
-        const UNREAD: &str = "the handler returned without reading a message that was sent by a submit. End it with a `receive` \
-            that times out. A retry from that step reads the message, and a plain retry discards it";
+        const UNREAD: &str = "the handler returned without reading a message that was sent by a submit. Make it loop until a `receive` \
+            times out, and retry the package. If the handler still does not read the message, the retry discards it";
         let package = self.state.packages.at(slot);
         let Some(run) = package.run().filter(|_| !package.is_cleaning_up()) else { return Ok(()) };
         let overtaken = run.overtaken_timeout();
-        if overtaken.is_none() && !run.for_handler().any(|step| step.kind() == Kind::Message && step.tracked) {
+        if overtaken.is_none() && !run.must_read_message() {
             return Ok(());
         }
         let (runs_again, worker) = (overtaken.is_some(), self.state.sessions.at(package.session).worker.clone());
         match overtaken {
             Some(step) => self.change_run(slot, |run| run.put(step)),
-            None => self.change_run(slot, Run::excuse_messages),
+            None => self.change_run(slot, |run| run.set_messages_reported(true)),
         }
         let (lease, session) = (self.lease_ref(slot), self.detach_lease(slot));
         let current = lease.fence;

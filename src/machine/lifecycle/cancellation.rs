@@ -44,10 +44,12 @@ impl Machine {
         }
     }
 
-    /// If a cancellation is to interrupt the handler, cancels its children in the same way and returns true.
+    /// If a cancellation waits only for the package's children, cancels them in the same way and returns true.
     pub(super) fn pass_on_cancellation(&mut self, slot: Slot) -> bool {
         let package = self.state.packages.at(slot);
-        let deadline = package.cancel_deadline().filter(|_| package.run().is_some_and(|run| run.is_cancelling()));
+        let deadline = package
+            .cancel_deadline()
+            .filter(|_| package.run().is_some_and(|run| run.is_cancelling() || run.is_compensation_blocked()));
         if deadline.is_some() {
             self.cancel_children(slot, |_| true, "the package that waits for it is being cancelled", deadline);
         }

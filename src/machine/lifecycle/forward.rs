@@ -77,13 +77,13 @@ impl Machine {
             .any(|route| self.is_active(route) && route.takes(&result))
     }
 
-    /// Whether an active route would take a package's result.
-    pub(super) fn is_result_routed(&self, slot: Slot) -> bool {
+    /// Whether a queue or an active route would take a package's result.
+    pub(super) fn has_result_destination(&self, slot: Slot) -> bool {
         let package = self.state.packages.at(slot);
-        package
-            .body
-            .forward_to()
-            .is_some_and(|to| self.is_routed(to, || under(to, outcome_of(package, Phase::Completed))))
+        let Some(to) = package.body.forward_to() else { return false };
+        let is_queue = self.index.queue(to).is_some_and(|queue| !self.state.queues.at(queue).deleting);
+        (is_queue && !package.authority().unwrap_or_default().no_queue)
+            || self.is_routed(to, || under(to, outcome_of(package, Phase::Completed)))
     }
 
     /// Resolves the destinations of a package's result.

@@ -123,7 +123,7 @@ impl Machine {
     }
 
     fn stays_parked(&self, slot: Slot, need: &Need) -> bool {
-        self.must_wait(need, 0) || (need.bound.unit == Unit::Route && !self.is_result_routed(slot))
+        self.must_wait(need, 0) || (need.bound.unit == Unit::Route && !self.has_result_destination(slot))
     }
 
     /// The returned packages that no worker can receive. They lose their reservations, which would block the others.

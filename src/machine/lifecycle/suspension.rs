@@ -94,7 +94,12 @@ impl Machine {
     /// Cancels the children whose calls `advance` is about to time out.
     fn advance_steps<T>(&mut self, slot: Slot, advance: fn(&mut Run, Wall) -> T) -> T {
         let now = self.state.wall;
-        self.cancel_children(slot, |step| (1..=now.0).contains(&step.due), "its parent's call has timed out", None);
+        self.cancel_children(
+            slot,
+            |step| step.active && (1..=now.0).contains(&step.due),
+            "its parent's call has timed out",
+            None,
+        );
         self.change_run(slot, |run| advance(run, now))
     }
 
@@ -103,8 +108,14 @@ impl Machine {
             step.child.as_ref().is_some_and(|child| child.create_revision == outcome.create_revision)
         };
         let steps: Vec<_> = self.state.packages.at(parent).active_steps().filter(is_for_it).cloned().collect();
+        let is_blocked =
+            |machine: &Self| machine.state.packages.at(parent).run().is_some_and(|run| run.is_compensation_blocked());
+        let was_blocked = is_blocked(self);
         for step in steps {
             self.finish_call(parent, step, outcome);
+        }
+        if is_blocked(self) && !was_blocked {
+            self.pass_on_cancellation(parent);
         }
         self.review_waits(parent);
     }

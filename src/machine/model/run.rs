@@ -128,8 +128,11 @@ impl Run {
 
     /// Whether a graceful cancellation is to interrupt the handler's next call.
     pub fn is_cancelling(&self) -> bool {
-        self.cancellation().is_some_and(|entry| entry.status() == Status::Pending)
-            && self.calls_before_compensation == 0
+        self.cancellation().is_some_and(|entry| entry.status() == Status::Pending) && !self.may_be_compensating()
+    }
+
+    fn may_be_compensating(&self) -> bool {
+        self.calls_before_compensation > 0 && self.for_handler().any(|step| is_call(step) && step.handled)
     }
 
     fn calls(&self) -> impl Iterator<Item = &DurableStep> {

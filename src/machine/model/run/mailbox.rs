@@ -45,12 +45,18 @@ impl Run {
         self.message_keys.iter().find(|[known, _]| *known == hash).map(|[_, content]| *content)
     }
 
-    /// An awaited message does not count, so that others cannot block it.
+    /// An awaited message may use the free space of the steps, so that other messages cannot block it.
     pub(crate) fn check_mailbox(&self, message: &DurableStep, is_awaited: bool) -> Result<()> {
-        let ((count, bytes), added) = (self.mailbox_size(), usize::from(!is_awaited));
-        let (limit, unit) = if count + added > limits::MAX_MAILBOX_MESSAGES {
+        let (count, bytes) = match is_awaited {
+            true => (
+                self.steps.len().saturating_sub(limits::MAX_STEPS),
+                self.data_bytes.saturating_sub(limits::MAX_STEP_BYTES),
+            ),
+            false => self.mailbox_size(),
+        };
+        let (limit, unit) = if count >= limits::MAX_MAILBOX_MESSAGES {
             (limits::MAX_MAILBOX_MESSAGES, "messages")
-        } else if bytes + added * data_bytes(message) > limits::MAX_MAILBOX_BYTES {
+        } else if bytes + data_bytes(message) > limits::MAX_MAILBOX_BYTES {
             (limits::MAX_MAILBOX_BYTES, "message bytes")
         } else {
             return Ok(());
@@ -58,9 +64,13 @@ impl Run {
         Err(Reject::StepLimit { step: message.name.clone(), limit: limit as u64, unit })
     }
 
-    /// Lets the package complete without reading its messages.
-    pub(crate) fn excuse_messages(&mut self) {
-        self.rewrite(|step| (step.kind() == Kind::Message).then(|| DurableStep { tracked: false, ..step.clone() }));
+    /// Whether a message that took the place of a submit is unread, and has not been reported.
+    pub(crate) fn must_read_message(&self) -> bool {
+        self.for_handler().any(|step| step.kind() == Kind::Message && step.tracked && !step.handled)
+    }
+
+    pub(crate) fn set_messages_reported(&mut self, handled: bool) {
+        self.rewrite(|step| (step.kind() == Kind::Message).then(|| DurableStep { handled, ..step.clone() }));
     }
 
     /// Stores a message or a signal, and remembers its key.
@@ -82,7 +92,7 @@ impl Run {
     /// A `receive` of the last suspension that timed out, and whose message has arrived since, as PENDING again. Nothing that is
     /// recorded depends on the timeout.
     pub(crate) fn overtaken_timeout(&self) -> Option<DurableStep> {
-        let last_lease = self.for_handler().map(|step| step.fence).max().filter(|_| self.cancellation().is_none())?;
+        let last_lease = self.for_handler().map(|step| step.fence).max()?;
         let mut failed = self
             .for_handler()
             .filter(|step| step.status() == Status::Failed && step.fence == last_lease && !step.handled);

@@ -92,9 +92,8 @@ impl Run {
         self.steps.splice(..0, unread.map(Arc::new));
         self.data_bytes = self.steps().map(data_bytes).sum();
         self.generation = self.generation.saturating_add(1);
-        if !self.calls().any(|step| step.handled) {
-            self.calls_before_compensation = 0;
-        }
+        self.calls_before_compensation = self.calls_before_compensation.min(self.calls().count() as u32);
+        self.set_messages_reported(false);
         forgotten.len()
     }
 

@@ -24,10 +24,23 @@ impl Run {
             Some(DurableStep { group: *groups.get(&*step.name)?, tracked: true, ..step.clone() })
         });
         // A compensation lasts until the package waits for none of its functions and children.
-        let is_working = |step: &DurableStep| step.group != 0 && matches!(step.kind(), Kind::Run | Kind::Call);
-        if !self.calls().skip(self.calls_before_compensation as usize).any(is_working) {
+        if self.compensation().next().is_none() {
             self.calls_before_compensation = 0;
         }
+    }
+
+    /// The functions and children of the current suspension that began after a handled failure.
+    fn compensation(&self) -> impl Iterator<Item = &DurableStep> {
+        let later = self.calls().skip(self.calls_before_compensation as usize);
+        later.filter(|step| step.group != 0 && matches!(step.kind(), Kind::Run | Kind::Call))
+    }
+
+    /// Whether a pending cancellation waits for a compensation that has failed, and whose failure waits for earlier children.
+    pub(crate) fn is_compensation_blocked(&self) -> bool {
+        self.cancellation().is_some_and(|entry| entry.status() == Status::Pending)
+            && self.may_be_compensating()
+            && self.compensation().all(|step| !step.active)
+            && self.compensation().any(self.withheld())
     }
 
     pub(crate) fn waits_for_any(&self) -> bool {
