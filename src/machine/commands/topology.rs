@@ -17,7 +17,9 @@ use crate::model::command::{Alert, ApplyTopology, Reply, Route, Schedule};
 use crate::model::owners::Referrer;
 use crate::model::queue::{Queue, SweepKind};
 use crate::model::reject::{Reject, Result};
+use crate::model::scheduling::ScheduleView;
 use crate::model::settings::Settings;
+use crate::model::version;
 use crate::model::view::Difference;
 
 /// The changes to make. Once checked, applying them cannot fail.
@@ -82,12 +84,19 @@ impl Machine {
         }
         if op.prune {
             plan = self.prune(&op.prefix, plan);
-            let names = self.state.schedules.keys().filter(|name| name.as_str().starts_with(&op.prefix));
+            let schedules = self.state.schedules.iter().filter(|(_, schedule)| !self.is_periodic_task(schedule));
+            let names = schedules.map(|(name, _)| name).filter(|name| name.as_str().starts_with(&op.prefix));
             plan.pruned_schedules =
                 names.filter(|name| op.prune_schedules && !plan.schedules.contains_key(*name)).cloned().collect();
         }
         self.check_plan(&plan)?;
         Ok(plan)
+    }
+
+    /// Whether the SDKs maintain the schedule. Their workers would create it again, without its pause.
+    fn is_periodic_task(&self, schedule: &ScheduleView) -> bool {
+        self.state.has(version::PERIODIC_TASKS)
+            && schedule.stored.package.as_ref().is_some_and(|package| package.labels.contains_key("task.declaration"))
     }
 
     fn plan_queues(&self, op: &ApplyTopology) -> Result<BTreeMap<QueueName, (Option<QueueNo>, Settings)>> {

@@ -87,6 +87,8 @@ pub const CEILINGS: u32 = 7;
 pub const OWNER_PAYS: u32 = 7;
 /// From this version on, steps have an order, a package can wake on any of its waits, and there is `WorkflowService`.
 pub const WORKFLOWS: u32 = 7;
+/// From this version on, the schedules of periodic tasks are not pruned.
+pub(crate) const PERIODIC_TASKS: u32 = 7;
 
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
 /// command must not be proposed. New packages are checked one by one, for their `flow`.
