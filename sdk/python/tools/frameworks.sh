@@ -25,3 +25,14 @@ find_postgresql() {
   fi
   export POSTGRES_BIN=${found[0]%/initdb}
 }
+
+# find_mariadb DIR: exports MARIADB_BASE, the prefix of an installation, after unpacking the server in DIR if there is none.
+find_mariadb() {
+  [ -z "${MARIADB_BASE:-}" ] || return 0
+  export MARIADB_BASE=/usr
+  if [ ! -x /usr/sbin/mariadbd ]; then
+    mkdir "$1/mariadb"
+    unpack_debian "$1/mariadb" mariadb-server-core
+    MARIADB_BASE=$1/mariadb/usr
+  fi
+}

@@ -12,10 +12,13 @@ from ._config import ConnectOptions
 from ._consumer import Consumer, Received
 from ._middleware import HandlerMiddleware, SubmitMiddleware
 from ._tasks.app import App
-from ._tasks.task import AsyncJob, AsyncTask, BadArguments, Job, Task, current_delivery
+from ._tasks.current import current_delivery
+from ._tasks.options import TaskOptions
+from ._tasks.task import ArgumentConverted, AsyncJob, AsyncTask, Job, Task
 from ._version import __version__
 from ._worker.delivery import AsyncDelivery, AsyncRetrying, Delivery, PermanentFailure, RetryAfter, Retrying
 from ._worker.exceptions import (
+    BadArguments,
     Cancelled,
     ChildFailed,
     ChildTimeout,
@@ -135,6 +138,7 @@ __all__ = [
     "AlreadyExists",
     "AlreadyFinished",
     "App",
+    "ArgumentConverted",
     "AsyncClient",
     "AsyncDelivery",
     "AsyncJob",
@@ -246,6 +250,7 @@ __all__ = [
     "Submitted",
     "Suspended",
     "Task",
+    "TaskOptions",
     "TlsError",
     "TlsRequired",
     "TokenExpired",

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 from ._outbox import POLL_SECONDS, BaseRelay
 from ._tasks.app import App
-from ._tasks.worker import AppWorker, Fallbacks
+from ._tasks.worker import AppWorker, Framework
 from ._units import parse_size
 from .errors import Error, UsageError
 
@@ -62,7 +62,7 @@ def main() -> int:
         if args["command"] == "relay":
             run_relay(load(args["target"], "relay", BaseRelay), args)  # type: ignore[type-abstract]
         elif not supervise(args):
-            run_worker(load(args["target"], "app", App), {}, args)
+            run_worker(load(args["target"], "app", App), None, args)
     except Error as error:
         print(f"error: {error}", file=sys.stderr)
         return 2 if isinstance(error, UsageError) else 1
@@ -113,7 +113,7 @@ def supervise(args: Mapping[str, Any]) -> bool:
     return True
 
 
-def run_worker(app: App, fallbacks: Fallbacks, args: Mapping[str, Any]) -> None:
+def run_worker(app: App, framework: Framework | None, args: Mapping[str, Any]) -> None:
     given = ("concurrency", "pool", "name", "drain_timeout", *_CHILD_LIMITS)
     options = {name: args[name] for name in given if args[name] is not None}
     for limit in _CHILD_LIMITS:
@@ -124,10 +124,12 @@ def run_worker(app: App, fallbacks: Fallbacks, args: Mapping[str, Any]) -> None:
     if args["reload"]:
         options.setdefault("drain_timeout", RELOAD_DRAIN_SECONDS)
     _set_up_logging(args["log_level"])
-    worker = AppWorker(app, args["queues"], fallbacks, options)
+    worker = AppWorker(app, args["queues"], framework, options)
     for queue in worker._queues:
         names = sorted(name for name, task in app.tasks.items() if task.queue == queue)
-        log.info("queue %s: %s", queue, ", ".join(names + ["Django tasks"] * (queue in fallbacks)))
+        log.info(
+            "queue %s: %s", queue, ", ".join(names + ["Django tasks"] * bool(framework and queue in framework.handlers))
+        )
     worker.run()
 
 

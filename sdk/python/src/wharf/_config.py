@@ -65,8 +65,7 @@ class Config:
 def resolve(addr: str | Sequence[str] | None, options: ConnectOptions) -> Config:
     if unknown := options.keys() - ConnectOptions.__annotations__.keys():
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
-    text = (addr if isinstance(addr, str) else ",".join(addr or ())).strip() or _env("WHARF_ADDR")
-    parts = [part.strip() for part in text.split(",") if part.strip()] or ["127.0.0.1"]
+    parts = _parts(addr)
     if len(parts) > MAX_ADDRESSES:
         raise UsageError(f"{len(parts)} addresses were given; the limit is {MAX_ADDRESSES}")
     token, token_file = options.get("token") or "", _path(options.get("token_file"), "")
@@ -101,6 +100,16 @@ def resolve(addr: str | Sequence[str] | None, options: ConnectOptions) -> Config
     if config.token_file:
         read_token(config.token_file)
     return config
+
+
+def addresses(addr: str | Sequence[str] | None) -> list[str]:
+    """The addresses that `resolve` would return, without reading any credentials."""
+    return sorted(set(map(_address, _parts(addr))))
+
+
+def _parts(addr: str | Sequence[str] | None) -> list[str]:
+    text = (addr if isinstance(addr, str) else ",".join(addr or ())).strip() or _env("WHARF_ADDR")
+    return [part.strip() for part in text.split(",") if part.strip()] or ["127.0.0.1"]
 
 
 def read_ca(path: str) -> bytes:

@@ -8,17 +8,18 @@ Relays wait for each other's locks instead of skipping them, which keeps the pac
 
 from __future__ import annotations
 
+import json
 import logging
 import re
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
 
-from . import _tracing, errors, proto
+from . import _outbox_destination, _tracing, errors, proto
 from ._api.bulk import rate_delay
 from ._api.messages import fill_package, new_id
 from ._clock import monotonic
@@ -44,7 +45,7 @@ SUBMIT_SECONDS = 10.0
 RETRY_SECONDS = 1.0
 MAX_PASS_SECONDS = 5.0
 """Under constant load, a queue that refused a package is tried again after this long."""
-POSTGRESQL_LOCK_LIMIT = "SET LOCAL idle_in_transaction_session_timeout = '30s'"
+LOCK_SECONDS = 30
 """Releases the locks of a frozen or disconnected relay, within the default `dedup_window`."""
 
 _REJECTIONS = (
@@ -58,9 +59,11 @@ _PERMISSION = re.compile(r"needs the permission `([\w-]+):([^`]+)`")
 log = logging.getLogger("wharf")
 
 
-def to_row(package: NewPackage) -> tuple[str, dict[str, object]]:
+def to_row(package: NewPackage, app: App | None = None) -> tuple[str, dict[str, object]]:
     """Returns the id and the columns. The middleware and the trace context are the caller's, not the relay's."""
-    middleware = package.app._submit_middleware if isinstance(package, AppPackage) else ()
+    if app is None and isinstance(package, AppPackage):
+        app = package.app
+    middleware = app._submit_middleware if app else ()
     message = proto.NewPackage()
     with submitting(middleware, [package]) as (final,):
         fill_package(message, final.queue, final.payload, final.options, _tracing.current_labels())
@@ -68,7 +71,7 @@ def to_row(package: NewPackage) -> tuple[str, dict[str, object]]:
     return message.id, {
         "queue": short_name(message.queue),
         "package_id": message.id,
-        "package": message.SerializeToString(),
+        "package": (_outbox_destination.mark(app) if app else b"") + message.SerializeToString(),
     }
 
 
@@ -81,6 +84,35 @@ def first_batch(sizes: Iterable[Sequence[int]]) -> list[int]:
         if total <= BATCH_BYTES or not ids:
             ids.append(id)
     return ids
+
+
+def is_mysql(vendor: str) -> bool:
+    """InnoDB's locking scans wait for uncommitted inserts, so the relay finds its rows without locks there."""
+    return vendor in ("mysql", "mariadb")
+
+
+def per_statement(vendor: str, ids: list[int]) -> list[list[int]]:
+    """Splits the ids to lock or delete. For more than one, InnoDB may choose to scan the table."""
+    return [[id] for id in ids] if is_mysql(vendor) or not ids else [ids]
+
+
+@contextmanager
+def limiting_locks(vendor: str, execute: Callable[[str], object]) -> Iterator[None]:
+    """Applies `LOCK_SECONDS` to the current transaction. The application may use the connection afterwards."""
+    if vendor == "postgresql":
+        execute(f"SET LOCAL idle_in_transaction_session_timeout = '{LOCK_SECONDS}s'")
+    if not is_mysql(vendor):
+        yield
+        return
+    execute(f"SET @wharf_wait_timeout = @@SESSION.wait_timeout, SESSION wait_timeout = {LOCK_SECONDS}")
+    restore = "SET SESSION wait_timeout = @wharf_wait_timeout"
+    try:
+        yield
+    except BaseException:
+        with suppress(Exception):  # The connection may be broken, and the first error says why.
+            execute(restore)
+        raise
+    execute(restore)
 
 
 @dataclass
@@ -109,6 +141,8 @@ class BaseRelay(ABC):
         self._shutdown = Shutdown()
         # The queues that have recently refused a package. Their later rows wait.
         self._blocked: dict[str, errors.Error] = {}
+        # The prefixes of the packages that belong to other applications. `_claim` skips them.
+        self._foreign: set[bytes] = set()
 
     @abstractmethod
     def _claim(self, skipped_queues: list[str]) -> AbstractContextManager[Claim]:
@@ -180,8 +214,12 @@ class BaseRelay(ABC):
     def _parse(self, claim: Claim) -> Iterator[_Row]:
         for id, queue, data in claim.rows:
             try:
-                yield _Row(id, queue, proto.NewPackage.FromString(bytes(data)))
-            except DecodeError as error:
+                if (foreign := _outbox_destination.foreign(self._app, bytes(data))) is None:
+                    yield _Row(id, queue, proto.NewPackage.FromString(bytes(data)))
+                elif foreign[0] not in self._foreign:
+                    self._foreign.add(foreign[0])
+                    log.warning("leaving the rows of %s to a relay with its name or address", foreign[1])
+            except (DecodeError, json.JSONDecodeError) as error:
                 self._reject(claim, id, error)
 
     def _submit(self, claim: Claim, rows: list[_Row], create: bool = True) -> None:

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import sqlalchemy as sa
+from sqlalchemy.dialects import mysql
 
 from . import _outbox
 from ._tasks.app import App
@@ -31,23 +32,32 @@ class Outbox:
             sa.Column("id", sa.BigInteger().with_variant(sa.Integer, "sqlite"), primary_key=True),
             sa.Column("queue", sa.String(_outbox.MAX_QUEUE_LENGTH), nullable=False),
             sa.Column("package_id", sa.String(_outbox.MAX_ID_LENGTH), nullable=False),
-            sa.Column("package", sa.LargeBinary, nullable=False),
+            sa.Column("package", sa.LargeBinary().with_variant(mysql.LONGBLOB(), "mysql", "mariadb"), nullable=False),
             sa.Column("created_at", sa.DateTime(timezone=True), nullable=False, default=sa.func.now()),
             sa.Column("error", sa.Text),
             sqlite_autoincrement=True,  # A relay must not delete a new row that has the id of one that it has sent.
+            mysql_charset="utf8mb4",
+            mariadb_charset="utf8mb4",
         )
 
-    def enqueue(self, session: Session | scoped_session[Any] | sa.Connection, package: NewPackage) -> str:
-        """Adds the package to the session's transaction, and returns its id. It does not contact the cluster."""
+    def enqueue(
+        self, session: Session | scoped_session[Any] | sa.Connection, package: NewPackage, *, app: App | None = None
+    ) -> str:
+        """Adds the package to the session's transaction, and returns its id. It does not contact the cluster.
+
+        Only a relay of `app` submits it. Default: a task's application, or any relay for another package.
+        """
         if inspect.iscoroutinefunction(session.execute):
             raise UsageError("with an asyncio session, use `await outbox.enqueue_async(session, package)`")
-        id, row = _outbox.to_row(package)
+        id, row = _outbox.to_row(package, app)
         session.execute(self.table.insert().values(row))
         return id
 
-    async def enqueue_async(self, session: AsyncSession | AsyncConnection, package: NewPackage) -> str:
+    async def enqueue_async(
+        self, session: AsyncSession | AsyncConnection, package: NewPackage, *, app: App | None = None
+    ) -> str:
         """Like `enqueue`, for SQLAlchemy's asyncio extension."""
-        id, row = _outbox.to_row(package)
+        id, row = _outbox.to_row(package, app)
         await session.execute(self.table.insert().values(row))
         return id
 
@@ -68,22 +78,22 @@ class Relay(_outbox.BaseRelay):
 
     @contextmanager
     def _claim(self, skipped_queues: list[str]) -> Iterator[_outbox.Claim]:
-        table, columns = self._table, self._table.c
+        table, columns, vendor = self._table, self._table.c, self._engine.dialect.name
         oldest = (
             sa.select(columns.id, sa.func.length(columns.package))
             .where(columns.error.is_(None), columns.queue.not_in(skipped_queues))
+            .where(*(sa.func.substr(columns.package, 1, len(mark)) != mark for mark in self._foreign))
             .order_by(columns.id)
             .limit(_outbox.BATCH_ROWS)
-            .with_for_update()
         )
-        with self._engine.begin() as connection:
-            if connection.dialect.name == "postgresql":
-                connection.exec_driver_sql(_outbox.POSTGRESQL_LOCK_LIMIT)
-            ids = _outbox.first_batch(connection.execute(oldest))
-            rows = connection.execute(table.select().where(columns.id.in_(ids)).order_by(columns.id)) if ids else ()
+        locked = table.select().where(columns.error.is_(None)).order_by(columns.id).with_for_update()
+        with self._engine.begin() as connection, _outbox.limiting_locks(vendor, connection.exec_driver_sql):
+            sizes = connection.execute(oldest if _outbox.is_mysql(vendor) else oldest.with_for_update())
+            parts = _outbox.per_statement(vendor, _outbox.first_batch(sizes))
+            rows = (row for ids in parts for row in connection.execute(locked.where(columns.id.in_(ids))))
             claim = _outbox.Claim([(row.id, row.queue, row.package) for row in rows])
             yield claim
-            if claim.sent:
-                connection.execute(table.delete().where(columns.id.in_(claim.sent)))
+            for ids in _outbox.per_statement(vendor, claim.sent):
+                connection.execute(table.delete().where(columns.id.in_(ids)))
             for id, error in claim.rejected.items():
                 connection.execute(table.update().where(columns.id == id).values(error=error))

@@ -6,6 +6,7 @@ import pytest
 from django import db
 from django.core.management import call_command
 
+from .mariadb import mariadb
 from .postgres import Postgres
 
 PROJECT = Path(__file__).with_name("project")
@@ -13,8 +14,12 @@ PROJECT = Path(__file__).with_name("project")
 
 @pytest.fixture(scope="session")
 def postgres():
-    """Starts the server, sets up the project `shop`, and creates its tables."""
-    with tempfile.TemporaryDirectory(prefix="wharf-pg-") as directory, pytest.MonkeyPatch.context() as patch:
+    """Starts both database servers, sets up the project `shop`, and creates its tables."""
+    with (
+        tempfile.TemporaryDirectory(prefix="wharf-pg-") as directory,
+        pytest.MonkeyPatch.context() as patch,
+        mariadb(directory),
+    ):
         server = Postgres(directory)
         try:
             server.start()
@@ -28,7 +33,7 @@ def postgres():
             OUTBOXES["django"].sql("CREATE DATABASE sqlalchemy")
             for alias in db.connections:
                 call_command("migrate", database=alias)
-            for name in ("sqlalchemy", "sqlalchemy-sqlite"):
+            for name in ("sqlalchemy", "sqlalchemy-sqlite", "sqlalchemy-mariadb"):
                 OUTBOXES[name].outbox.table.create(OUTBOXES[name].engine)
             yield server
         finally:

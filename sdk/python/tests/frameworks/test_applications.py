@@ -44,7 +44,19 @@ def welcome(user_id: int) -> str: return ""
 @app.task
 async def fetch(url: str) -> bytes: return b""
 
+@app.task(cron="@daily", tz="UTC", backoff={"max": 60}, retry_on=(OSError, KeyError))
+def blocking() -> None:
+    wharf.current_delivery().save_checkpoint(1)
+    wharf.current_delivery().wait_cancelled(1)
+    wharf.current_delivery().add_child(welcome.package(7))
+
+@app.on_startup
 async def use() -> None:
+    await wharf.current_delivery().save_checkpoint(1)
+    await wharf.current_delivery().sleep("nap", 1)
+    await wharf.current_delivery().step("fetch", fetch, "")
+    assert_type(wharf.current_delivery().attempt, int)
+    wharf.current_delivery().save_checkpoint()  # type: ignore[call-arg]
     assert_type(welcome(7), str)
     assert_type(welcome.options(delay=1).delay(7).result(timeout=20), str)
     assert_type(await fetch(""), bytes)

@@ -192,3 +192,32 @@ def test_a_discarded_result_is_not_signalled_as_a_success(tasks, monkeypatch):
     with default_task_backend.worker().background():
         assert finished(tasks.overrun.enqueue()).status == "FAILED"
     assert seen == ["FAILED", "FAILED"]
+
+
+def test_arguments_by_name(tasks, wharf_client):
+    def call(payload):
+        id = wharf_client.submit("default", payload, kind="shop.tasks.echo").id
+        return finished(tasks.echo.get_result(f"default:{id}"))
+
+    wharf_client.create_queue("default", max_attempts=1)
+    with default_task_backend.worker(["default"]).background():
+        assert call({"dry_run": True}).return_value == [None, True]
+        assert call({"args": [1, 2]}).kwargs == {"args": [1, 2]}
+        assert call({"args": [1], "kwargs": {"dry_run": 2}}).return_value == [1, 2]
+        assert [call(payload).status for payload in ({"typo": 1}, [1], b"\xff")] == ["FAILED"] * 3
+    with pytest.raises(wharf.BadArguments, match="strings as keys"):
+        tasks.echo.enqueue({1: "a"})
+
+
+def test_task_options_apply_through_the_outbox(tasks, wharf_client):
+    seen = []
+
+    def record(task_result, **_):
+        seen.append(task_result.status)
+
+    signals.task_finished.connect(record)
+    result = tasks.look_up.using(backend="transactional").enqueue()
+    wharf.django.Relay().flush()
+    with default_task_backend.worker().background():
+        assert (finished(result).attempts, seen) == (1, ["FAILED"])
+    assert wharf_client.get(*result.id.split(":")).max_attempts == 7

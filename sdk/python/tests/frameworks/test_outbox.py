@@ -9,7 +9,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 import wharf
 from support import SOON, until
-from wharf import NewPackage
+from wharf import NewPackage, proto
 from wharf._outbox import BATCH_ROWS
 from wharf.testing import Cluster
 
@@ -26,10 +26,12 @@ def interrupted(*args, **kwargs):
 wharf.Client.rpc = interrupted
 outbox.relay().run()
 """
+SERVERS = ["django", "sqlalchemy", "django-mariadb", "sqlalchemy-mariadb"]
+with_row_locks = pytest.mark.parametrize("name", SERVERS)
 postgresql_only = pytest.mark.parametrize("name", ["django", "sqlalchemy"])
 
 
-@pytest.fixture(params=["django", "sqlalchemy", "django-sqlite", "sqlalchemy-sqlite"])
+@pytest.fixture(params=[*SERVERS, "django-sqlite", "sqlalchemy-sqlite"])
 def name(request):
     return request.param
 
@@ -47,7 +49,12 @@ def script(wharf_node, program, name):
 
 @pytest.fixture
 def start_relay(module, name):
-    command = ("django", "wharf_relay") if name == "django" else ("wharf", "relay", "shop.outboxes")
+    command = {
+        "django": ("django", "wharf_relay"),
+        "django-mariadb": ("django", "wharf_relay", "--database=mariadb"),
+        "sqlalchemy": ("wharf", "relay", "shop.outboxes"),
+        "sqlalchemy-mariadb": ("wharf", "relay", "shop.outboxes:mariadb_relay"),
+    }[name]
     return lambda: module(*command)
 
 
@@ -171,7 +178,7 @@ with outbox.transaction() as enqueue:
     assert relay.wait() == 0
 
 
-@postgresql_only
+@with_row_locks
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
 def test_a_relay_that_fails_before_deleting_repeats_nothing(outbox, script, wharf_client, number):
     wharf_client.create_queue("q", keep_finished_count=0, dedup_window=600)
@@ -187,7 +194,7 @@ def test_a_relay_that_fails_before_deleting_repeats_nothing(outbox, script, whar
     assert (outbox.relay().flush(), outbox.sql(ROWS), ids(wharf_client)) == (1, [], [])
 
 
-@postgresql_only
+@with_row_locks
 def test_two_relays_keep_the_order(outbox, start_relay, wharf_client):
     for relay in [start_relay(), start_relay()]:
         relay.expect("relaying")
@@ -196,7 +203,7 @@ def test_two_relays_keep_the_order(outbox, start_relay, wharf_client):
     assert ids(wharf_client) == ordered
 
 
-@postgresql_only
+@with_row_locks
 def test_a_slow_transaction_is_not_skipped(outbox, script, start_relay, wharf_client):
     wharf_client.create_queue("q")
     start_relay()
@@ -246,3 +253,32 @@ def test_a_group_stays_behind_a_row_that_waits_for_its_input(outbox, wharf_clien
 def test_large_rows_are_read_a_few_at_a_time(outbox):
     commit(outbox, *[NewPackage("q", bytes(1 << 20))] * 6)
     assert list(outbox.relay()._pass()) == [3, 3]
+
+
+def test_a_row_reaches_only_the_cluster_of_its_application(outbox, wharf_client, node, client, queue, caplog):
+    shop, billing = wharf.App(), wharf.App(node.addr)
+    order, invoice = (app.task(queue=queue)(lambda: None).package() for app in (shop, billing))
+    *invoices, first = commit(outbox, *[invoice] * (BATCH_ROWS + 1), order)
+    with outbox.transaction() as enqueue:
+        invoices.append(enqueue(NewPackage(queue), app=billing))
+    assert (outbox.relay(shop).flush(), ids(wharf_client, queue)) == (1, [first])
+    assert caplog.text.count(f"leaving the rows of the application at {node.addr}") == 1
+    waiting = commit(outbox, order)
+    outbox.relay(billing).flush()
+    assert (ids(client, queue), outbox.sql(ROWS)) == (invoices, waiting)
+
+
+@pytest.mark.parametrize("name", ["sqlalchemy-sqlite"])
+@pytest.mark.parametrize(("producer", "relay", "sent"), [(None, None, 1), ("a", "a", 1), ("a", "b", 0), ("a", None, 0)])
+def test_names_decide_when_the_addresses_differ(outbox, monkeypatch, node, producer, relay, sent):
+    with monkeypatch.context() as patch:
+        patch.setenv("WHARF_ADDR", node.addr)
+        [id] = commit(outbox, wharf.App(name=producer).task(lambda: None).package())
+    assert proto.NewPackage.FromString(outbox.sql("SELECT package FROM wharf_outbox")[0]).id == id
+    assert outbox.relay(wharf.App(name=relay)).flush() == sent
+
+
+@pytest.mark.parametrize("name", ["django-mariadb", "sqlalchemy-mariadb"])
+def test_the_relay_restores_the_settings_of_its_connection(outbox):
+    outbox.relay().flush()
+    assert outbox.sql("SELECT @@SESSION.wait_timeout") == outbox.sql("SELECT @@GLOBAL.wait_timeout")

@@ -12,7 +12,7 @@ from .._transport.call import Context, Repeat, invoke
 from .._transport.operation import Operation
 from ..errors import Error, UsageError
 from ..types import Batch, NewPackage, PackageOptions, _build
-from .messages import build, delete, fill_package, list_all, new_id
+from .messages import as_package, build, delete, fill_package, list_all, new_id
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 def open_batch(
     context: Context,
-    queue: str,
+    queue: str | NewPackage,
     payload: object = None,
     *,
     name: str | None = None,
@@ -33,9 +33,11 @@ def open_batch(
     `unique_key`, `batch` or `after`. The name is chosen before the first attempt, so retries never open a second batch.
     Pass your own `name` to continue a batch that has the same definition. A batch that is not sealed expires once no
     package has joined it for `expire_after_idle` (default 24 hours).
+
+    To make a task the callback, pass `task.package(...)` in place of the queue.
     """
     request = build(proto.OpenBatchRequest, name=name or new_id(), expire_after_idle=expire_after_idle)
-    with submitting(context.middleware, [NewPackage(queue, payload, **options)]) as (callback,):
+    with submitting(context.middleware, [as_package(queue, payload, options)]) as (callback,):
         # A named batch must have the same definition when it is opened again, possibly in another trace.
         trace = {} if name else _tracing.current_labels()
         fill_package(request.callback, callback.queue, callback.payload, callback.options, trace)

@@ -15,7 +15,7 @@ from .._convert import fill, to_dict
 from .._transport.call import Context, R, Repeat, invoke
 from .._transport.operation import Operation
 from ..errors import NotFound, UsageError
-from ..types import Failure, Input, Package, Progress, Receipt, State, _build
+from ..types import Failure, Input, NewPackage, Package, PackageOptions, Progress, Receipt, State, _build
 
 MAX_PAGE = 1000
 
@@ -43,6 +43,14 @@ def log_warnings(warnings: Iterable[str]) -> None:
     """Reports the values that the server has accepted, but considers mistaken."""
     for warning in warnings:
         log.warning("%s", warning)
+
+
+def as_package(target: str | NewPackage, payload: object, options: PackageOptions) -> NewPackage:
+    if not isinstance(target, NewPackage):
+        return NewPackage(target, payload, **options)
+    if payload is not None or options:
+        raise UsageError("give either a package, or a queue with a payload and options")
+    return target
 
 
 def fill_package(

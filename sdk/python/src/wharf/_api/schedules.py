@@ -9,8 +9,8 @@ from .._convert import Duration, to_dict
 from .._transport.call import Context, Repeat, invoke
 from .._transport.operation import Operation
 from ..errors import UsageError
-from ..types import PackageOptions, Receipt, Schedule, _build
-from .messages import build, delete, fill_package, list_all, log_warnings
+from ..types import NewPackage, PackageOptions, Receipt, Schedule, _build
+from .messages import as_package, build, delete, fill_package, list_all, log_warnings
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 def create_schedule(
     context: Context,
     name: str,
-    queue: str,
+    queue: str | NewPackage,
     payload: object = None,
     *,
     cron: str | None = None,
@@ -34,11 +34,14 @@ def create_schedule(
     Give either `cron`, with an IANA time zone in `tz` (default UTC), or `every`. With `overlap="skip"`, an occurrence
     creates no package while an earlier one is unfinished. A schedule with another definition raises `ScheduleExists`,
     or is updated if `replace` is set. The package cannot have `id`, `not_before`, `expire_time`, `batch` or `after`.
+
+    To call a task with its options, pass `task.package(...)` in place of the queue.
     """
     if (cron is None) == (every is None):
         raise UsageError("give either cron or every")
     schedule = build(proto.Schedule, name=name, cron=cron, time_zone=tz, every=every, overlap=overlap)
-    fill_package(schedule.package, queue, payload, options, {})
+    package = as_package(queue, payload, options)
+    fill_package(schedule.package, package.queue, package.payload, package.options, {})
     request = proto.CreateScheduleRequest(schedule=schedule, replace=replace)
     response = yield from invoke(context, request, proto.CreateScheduleResponse, Repeat.IDEMPOTENT)
     log_warnings(response.warnings)

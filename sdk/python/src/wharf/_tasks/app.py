@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
@@ -19,10 +20,12 @@ from .._convert import Duration
 from .._middleware import submitting
 from .._transport.call import Context
 from .._transport.operation import Operation, run, run_async
+from .._worker.hooks import H, Hooks
 from .._worker.worker import Worker
 from ..errors import PermissionDenied, QueueExists, QueueNotFound, UsageError
 from ..types import NewPackage, PackageOptions, QueueSettings, Receipt
-from .task import AsyncTask, P, R, Task, check_options
+from .options import Definition, TaskOptions
+from .task import AsyncTask, P, R, Task
 from .worker import AppWorker, short_name
 
 if TYPE_CHECKING:
@@ -55,6 +58,7 @@ class App:
         self,
         addr: str | Sequence[str] | None = None,
         *,
+        name: str | None = None,
         queues: Mapping[str, QueueSettings] | None = None,
         create_queues: bool = True,
         submit_middleware: Sequence[SubmitMiddleware] = (),
@@ -65,7 +69,8 @@ class App:
         """
         Args:
             addr: Node addresses, as for `Client`.
-            queues: Settings for the queues that the application creates. An existing queue is never changed.
+            name: Identifies the application as the owner of its schedules and outbox rows.
+            queues: Settings for the queues that the application creates. Workers warn if an existing one differs.
             create_queues: Create missing queues, if the token has the permission `manage`.
             submit_middleware: The `middleware` of the clients.
             handler_middleware: The `middleware` of the workers.
@@ -74,6 +79,9 @@ class App:
         """
         if unknown := options.keys() - ConnectOptions.__annotations__.keys():
             raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+        self.name = name
+        self._module: str = sys._getframe(1).f_globals.get("__name__", "")
+        self._hooks = Hooks()
         self.tasks: dict[str, Task[..., Any] | AsyncTask[..., Any]] = {}
         self._addr, self._options, self._timeout = addr, options, timeout
         self._queues = {short_name(name): settings for name, settings in (queues or {}).items()}
@@ -104,7 +112,7 @@ class App:
         queue: str = "default",
         name: str | None = None,
         timeout: Duration | None = None,
-        **options: Unpack[PackageOptions],
+        **options: Unpack[TaskOptions],
     ) -> _Decorator: ...
 
     def task(
@@ -115,7 +123,7 @@ class App:
         queue: str = "default",
         name: str | None = None,
         timeout: Duration | None = None,
-        **options: Unpack[PackageOptions],
+        **options: Unpack[TaskOptions],
     ) -> Any:
         """Registers the decorated function as a task.
 
@@ -123,15 +131,15 @@ class App:
             queue: Name of the queue.
             name: The kind of the task's packages. Default: `module.function`.
             timeout: Time limit of an attempt. See `Worker.handler`.
-            options: Defaults for every call, such as `max_attempts` and `priority`.
+            options: Defaults for every call, such as `max_attempts`, and the other `TaskOptions`, such as `cron`.
         """
-        check_options(options)
+        definition = Definition(options)
 
         def register(function: Callable[..., Any]) -> object:
             if not callable(function):
                 raise UsageError('name the queue by keyword, as in @app.task(queue="mail")')
             cls = AsyncTask if inspect.iscoroutinefunction(function) else Task
-            task: Any = cls(self, function, short_name(queue), timeout, {**options, "kind": name})
+            task: Any = cls(self, function, short_name(queue), name, timeout, definition)
             # A module that is imported again, or also run as a script, registers the same definition twice.
             if (other := self.tasks.get(task.name)) and _origin(other._function) != _origin(function):
                 raise UsageError(f"there is already a task named {task.name}; give one of them another `name`")
@@ -140,9 +148,19 @@ class App:
 
         return register if function is None else register(function)
 
+    def on_startup(self, hook: H, /) -> H:
+        """Registers the decorated function with the application's workers. See `Worker.on_startup`."""
+        self._hooks.startup.append(hook)
+        return hook
+
+    def on_shutdown(self, hook: H, /) -> H:
+        """Registers the decorated function with the application's workers. See `Worker.on_shutdown`."""
+        self._hooks.shutdown.append(hook)
+        return hook
+
     def worker(self, queues: Sequence[str] | None = None, **options: Any) -> Worker:
         """Returns a worker for the tasks of these queues, by default all. `options` are those of `Worker`."""
-        return AppWorker(self, queues, {}, options)
+        return AppWorker(self, queues, None, options)
 
     def _submit(self, package: NewPackage) -> Receipt:
         with self._submitting(self.client._context, package) as (queue, submit):

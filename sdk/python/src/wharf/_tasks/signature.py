@@ -6,52 +6,75 @@ Arguments are stored by parameter name, so waiting packages survive reordered pa
 from __future__ import annotations
 
 import inspect
-import json
+import re
 import typing
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from pathlib import PurePath
-from types import GenericAlias
-from typing import Any, NoReturn, get_args, get_origin, get_type_hints
+from dataclasses import dataclass, field
+from itertools import takewhile
+from types import GenericAlias, SimpleNamespace
+from typing import Any, NoReturn, get_type_hints
 
-import msgspec
-
-from .. import _encoding
 from ..errors import UsageError
+from .codec import Codec, codec_for
 
-_BINARY = (bytes, bytearray, memoryview)
+Arguments = tuple[Sequence[Any], Mapping[str, Any]]
+_PLAIN = Codec(Any)
+
+
+@dataclass
+class Call:
+    """The stored form of a call. A decorator gets the first `positional` arguments by position."""
+
+    payload: dict[str, Any] = field(default_factory=dict)
+    conversions: list[str] = field(default_factory=list)
+    positional: int | None = None
+
+
+def signature_of(function: Callable[..., Any], task: str) -> Signature:
+    return (DecoratedSignature if hasattr(function, "__wrapped__") else Signature)(function, task)
 
 
 class Signature:
     """The methods raise TypeError or ValueError for values that do not fit."""
 
     def __init__(self, function: Callable[..., Any], task: str) -> None:
+        self._function, self._task = function, task
         self._signature = inspect.signature(function)
-        parameters = self._signature.parameters
-        try:
-            hints = get_type_hints(function, include_extras=True)
-            if hints.get("return") in (NoReturn, getattr(typing, "Never", NoReturn)):
-                del hints["return"]
-            msgspec.inspect.multi_type_info(list(hints.values()))
-        except NameError as error:
-            raise UsageError(f"task {task}: {error}; import it at module level, outside TYPE_CHECKING") from None
-        except TypeError as error:
-            raise UsageError(f"task {task} has an annotation that JSON cannot restore: {error}") from None
-        self._result = hints.get("return", Any)
-        self._hints = {name: _hint(each, hints.get(name, Any)) for name, each in parameters.items()}
-        named = [each for each in parameters.values() if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
+        parameters = self._signature.parameters.values()
+        self._codecs: dict[str, Codec] = {}
+        self._result = self._codec("return")
+        named = [each for each in parameters if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
+        self._rest = next((each.name for each in parameters if each.kind is each.VAR_POSITIONAL), None)
         self._required = {each.name for each in named if each.default is each.empty}
         self._by_keyword = sum(each.kind is not each.POSITIONAL_ONLY for each in named) == len(parameters)
+        self._prepare()
 
-    def dump_arguments(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, Any]:
-        return self._convert(self._signature.bind(*args, **kwargs).arguments, _dump_checked)
+    def dump_arguments(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Call:
+        call = Call()
+        for name, value in self._signature.bind(*args, **kwargs).arguments.items():
+            call.payload[name] = self._dump(call, name, list(value) if name == self._rest else value)
+        return call
 
-    def load_arguments(self, payload: object) -> tuple[Sequence[Any], Mapping[str, Any]]:
-        if not isinstance(payload, dict):
-            raise TypeError("the payload must be a JSON object of arguments by name")
+    def load_arguments(self, payload: dict[str, Any], positional: int | None) -> Arguments:
         if missing := self._required - payload.keys():
             raise TypeError(f"missing argument {min(missing)!r}")
-        values = self._convert(payload, _load)
+        return self._load_by_name(payload)
+
+    def dump_result(self, value: object) -> object:
+        return None if value is None else self._result.dump_result(value)
+
+    def load_result(self, value: object) -> Any:
+        return self._result.load(value)
+
+    def _prepare(self) -> None:
+        for name in self._signature.parameters:
+            self._codec(name)
+
+    def _load_by_name(self, payload: dict[str, Any]) -> Arguments:
+        if unknown := payload.keys() - self._signature.parameters.keys():
+            raise TypeError(f"unexpected argument {min(unknown)!r}")
+        values = {name: self._load(name, value) for name, value in payload.items()}
         if self._by_keyword:
             return (), values
         bound = self._signature.bind_partial()
@@ -59,92 +82,143 @@ class Signature:
         bound.apply_defaults()
         return bound.args, bound.kwargs
 
-    def dump_result(self, value: object) -> object:
-        return None if value is None else _dump(value, self._result)
+    def _dump(self, call: Call, name: str, value: object) -> Any:
+        try:
+            plain, conversion = self._codec(name).dump_argument(value)
+        except (TypeError, ValueError, RecursionError) as error:
+            raise TypeError(f"argument {name!r}: {error}") from None
+        if conversion:
+            call.conversions.append(f"argument {name!r}: {conversion}")
+        return plain
 
-    def load_result(self, value: object) -> Any:
-        return _load(value, self._result)
+    def _load(self, name: str, plain: object) -> Any:
+        try:
+            return self._codec(name).load(plain)
+        except (TypeError, ValueError) as error:
+            raise TypeError(f"argument {name!r}: {error}") from None
 
-    def _convert(self, values: Mapping[str, Any], convert: Callable[[Any, Any], Any]) -> dict[str, Any]:
-        converted = {}
-        for name, value in values.items():
-            if name not in self._hints:
-                raise TypeError(f"unexpected argument {name!r}")
+    def _codec(self, name: str) -> Codec:
+        if name not in self._codecs:
+            if name != "return" and name not in self._signature.parameters:
+                return _PLAIN
             try:
-                converted[name] = convert(value, self._hints[name])
-            except (TypeError, ValueError) as error:
-                raise TypeError(f"argument {name!r}: {error}") from None
-        return converted
+                self._codecs[name] = codec_for(self._hint(name))
+            except NameError as error:
+                remedy = "import it at module level, outside TYPE_CHECKING"
+                raise UsageError(f"task {self._task}: {error}; {remedy}") from None
+            except TypeError as error:
+                raise UsageError(f"task {self._task} has an annotation that JSON cannot restore: {error}") from None
+        return self._codecs[name]
+
+    def _hint(self, name: str) -> Any:
+        inner = inspect.unwrap(self._function)
+        alone = SimpleNamespace(__annotations__={name: getattr(self._function, "__annotations__", {}).get(name, Any)})
+        variables = {each.__name__: each for each in getattr(inner, "__type_params__", ())}
+        hint = get_type_hints(alone, getattr(inner, "__globals__", {}), variables, include_extras=True)[name]
+        if hint in (Any, object, NoReturn, getattr(typing, "Never", NoReturn)):
+            return Any
+        if (parameter := self._signature.parameters.get(name)) is None:
+            return hint
+        if parameter.kind is parameter.VAR_POSITIONAL:
+            return GenericAlias(list, hint)
+        if parameter.kind is parameter.VAR_KEYWORD:
+            return GenericAlias(dict, (str, hint))
+        return hint | None if parameter.default is None else hint
 
 
-def _hint(parameter: inspect.Parameter, hint: Any) -> Any:
-    if hint is Any or hint is object:
-        return Any
-    if parameter.kind is parameter.VAR_POSITIONAL:
-        return GenericAlias(list, hint)
-    if parameter.kind is parameter.VAR_KEYWORD:
-        return GenericAlias(dict, (str, hint))
-    return hint | None if parameter.default is None else hint
+class DecoratedSignature(Signature):
+    """A decorator can supply, consume or replace arguments, so the worker repeats the call as it was written.
+
+    A call that fits the inner function is stored by name. Any other has its keywords by name, and its positional
+    arguments in a list under `*N`. N is the number of parameters to skip to find the annotations that restore them.
+    """
+
+    def _prepare(self) -> None:
+        """Resolves no annotation, because that of a supplied parameter need not be usable."""
+        parameters = self._signature.parameters.values()
+        self._positions = [each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
+        self._keywords = {
+            each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)
+        }
+        self._more = next((each.name for each in parameters if each.kind is each.VAR_KEYWORD), None)
+        try:
+            self._outer = inspect.signature(self._function, follow_wrapped=False)
+        except ValueError:  # It is written in C, like `functools.cache`.
+            self._outer = self._signature
+
+    def dump_arguments(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Call:
+        try:
+            self._outer.bind(*args, **kwargs)
+        except TypeError:
+            call = super().dump_arguments(args, kwargs)
+            args, kwargs = self._load_by_name(call.payload)
+            self._outer.bind(*args, **kwargs)
+            return call
+        # A failed try must not leave an exhausted iterator for the next one.
+        args, kwargs = [_repeatable(each) for each in args], {name: _repeatable(each) for name, each in kwargs.items()}
+        try:
+            call = super().dump_arguments(args, kwargs)
+        except (TypeError, UsageError) as error:
+            problem = error
+        else:
+            call.positional = len(args)
+            return call
+        calls = []
+        for skip in range(len(self._positions) + 1):
+            with suppress(TypeError, UsageError):
+                calls.append(self._dump_as_written(skip, args, kwargs))
+                if not calls[-1].conversions:
+                    return calls[-1]
+        if not calls:
+            raise TypeError(f"no annotation of the decorated function restores these arguments; {problem}")
+        return calls[0]
+
+    def load_arguments(self, payload: dict[str, Any], positional: int | None) -> Arguments:
+        if key := next((name for name in payload if re.fullmatch(r"\*\d+", name)), None):
+            written = [self._one(at, each, self._load) for at, each in enumerate(payload[key], int(key[1:]))]
+            return written, {name: self._one(name, each, self._load) for name, each in payload.items() if name != key}
+        args, kwargs = self._load_by_name(payload)
+        if positional is None:
+            return args, kwargs
+        # The defaults are left out again, because the decorator may supply those parameters.
+        count = len(list(takewhile(payload.__contains__, self._positions[:positional])))
+        named = dict(zip(self._positions, args, strict=False)) if args else kwargs
+        if payload.keys() - self._keywords <= {self._more, *self._positions[:count]}:
+            args = [named[name] for name in self._positions[:count]]
+        keywords = (payload.keys() & self._keywords) - set(self._positions[: len(args)])
+        keywords.update(payload.get(self._more or "", ()))
+        return args, {name: each for name, each in {**named, **kwargs}.items() if name in keywords}
+
+    def _dump_as_written(self, skip: int, args: Sequence[object], kwargs: Mapping[str, object]) -> Call:
+        call = Call()
+
+        def dump(name: str, value: object) -> Any:
+            return self._dump(call, name, value)
+
+        call.payload[f"*{skip}"] = [self._one(at, each, dump) for at, each in enumerate(args, skip)]
+        call.payload.update((name, self._one(name, each, dump)) for name, each in kwargs.items())
+        return call
+
+    def _one(self, key: int | str, value: object, convert: Callable[[str, object], Any]) -> Any:
+        """Converts the argument with this position or keyword."""
+        if isinstance(key, str):
+            if key in self._keywords:
+                return convert(key, value)
+            return convert(self._more or "**", {key: value})[key]
+        if key < len(self._positions):
+            return convert(self._positions[key], value)
+        return convert(self._rest or "*", [value])[0]
 
 
-def _dump(value: object, hint: Any) -> object:
-    # Without an annotation, a datetime would arrive as a string, so only plain JSON is accepted.
-    plain = value if hint is Any else msgspec.to_builtins(value, str_keys=True, enc_hook=_dump_other)
-    return json.loads(_encoding.encode([plain])[0])[0]
+def _repeatable(value: object) -> object:
+    return _Items(value) if isinstance(value, Iterator) else value
 
 
-def _dump_checked(value: object, hint: Any) -> object:
-    """A mistake should fail in the caller, not later in a worker."""
-    plain = _dump(value, hint)
-    _check_bytes(value, _load(plain, hint))
-    return plain
+class _Items:
+    """Like an iterator, it fits only the annotation `Iterable`."""
 
+    def __init__(self, iterator: Iterator[object]) -> None:
+        self._items = list(iterator)
 
-def _check_bytes(sent: object, received: object) -> None:
-    """Bytes travel as base64 text, so a wrong annotation would silently encode or decode them."""
-    if isinstance(sent, dict) and isinstance(received, dict):
-        for key in sent.keys() & received.keys():
-            _check_bytes(sent[key], received[key])
-    elif isinstance(sent, (list, tuple)) and isinstance(received, (list, tuple)):
-        for pair in zip(sent, received, strict=False):
-            _check_bytes(*pair)
-    elif isinstance(sent, _BINARY) != isinstance(received, _BINARY):
-        raise TypeError(f"{type(sent).__name__} would arrive as {type(received).__name__}; check the annotation")
-
-
-def _load(value: object, hint: Any) -> Any:
-    try:
-        return msgspec.convert(value, hint, str_keys=True, dec_hook=_load_other)
-    except msgspec.ValidationError as error:
-        raise TypeError(str(error)) from None
-
-
-def _is_model(cls: object) -> bool:
-    return hasattr(cls, "model_validate_json")
-
-
-def _dump_other(value: Any) -> object:
-    cls = type(value)
-    if isinstance(value, PurePath):
-        return str(value)
-    if isinstance(value, str):  # A subclass, such as the SafeString of a rendered template.
-        return str.__str__(value)
-    if not _is_model(cls):
-        raise TypeError(f"{cls.__name__} cannot be converted to JSON; pass an id or a dataclass instead")
-    # pydantic masks secrets, and can read a field under another name than it writes it.
-    for by_alias in (True, False):
-        plain = value.model_dump(mode="json", by_alias=by_alias, round_trip=True)
-        with suppress(ValueError):
-            if _load_other(cls, plain).model_dump() == value.model_dump():
-                return plain
-    raise TypeError(f"{cls.__name__} changes on its way through JSON; check its secrets, validators and Any fields")
-
-
-def _load_other(cls: Any, value: Any) -> Any:
-    if _is_model(cls):
-        return cls.model_validate_json(json.dumps(value))  # Strict models parse dates only from JSON text.
-    if get_origin(cls) is None and isinstance(cls, type) and issubclass(cls, PurePath):
-        return cls(value)
-    if get_origin(cls) is Iterable and get_args(cls):
-        return _load(value, GenericAlias(list, get_args(cls)))
-    return value  # msgspec rejects it unless it is an instance of the class.
+    def __iter__(self) -> Iterator[object]:
+        return iter(self._items)

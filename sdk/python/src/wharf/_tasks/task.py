@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import importlib
 import sys
+import warnings
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from contextvars import ContextVar
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache, partial, update_wrapper
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
@@ -15,8 +18,11 @@ from .._client import Submitted
 from .._convert import Duration
 from .._middleware import submitting
 from .._worker.delivery import AsyncDelivery, Delivery, PermanentFailure
-from ..errors import UsageError
+from .._worker.exceptions import BadArguments
+from .._worker.retry import Retry
 from ..types import NewPackage, PackageOptions
+from .current import running
+from .options import Definition, check_options, override, scope_unique_key
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -27,27 +33,21 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 
-running: ContextVar[Delivery | AsyncDelivery] = ContextVar("wharf.delivery")
+POSITIONAL_LABEL = "task.positional"
+"""See `signature.Call`. It is not in the payload, which workers of all releases and languages read."""
 
 
-def current_delivery() -> Delivery | AsyncDelivery:
-    """Returns the running task's attempt, with its id, fence, checkpoint and cancellation signal."""
-    if (delivery := running.get(None)) is None:
-        raise UsageError("no task is running; in a test, call the task with wharf.testing.run_task")
-    return delivery
-
-
-class BadArguments(TypeError):
-    """The arguments do not fit the task's signature. In a worker, the package is retried like any other failure."""
+class ArgumentConverted(FutureWarning):
+    """An argument arrives as another type, such as a date that becomes a string within `dict[str, Any]`."""
 
 
 class AppPackage(NewPackage):
-    """A package that knows its application, so that an outbox can apply the submit middleware."""
+    """A package that knows its application, for the submit middleware and the cluster of an outbox row."""
 
     __slots__ = ("app",)
 
     def __init__(self, app: App, queue: str, payload: object, options: PackageOptions) -> None:
-        super().__init__(queue, payload, **options)
+        super().__init__(queue, payload, **scope_unique_key(options))
         self.app = app
 
     def _as_child(self) -> NewPackage:
@@ -85,47 +85,58 @@ class BaseTask(Generic[P, R]):
     """The members that `Task` and `AsyncTask` share."""
 
     def __init__(
-        self, app: App, function: Callable[..., Any], queue: str, timeout: Duration | None, options: PackageOptions
+        self,
+        app: App,
+        function: Callable[..., Any],
+        queue: str,
+        name: str | None,
+        timeout: Duration | None,
+        definition: Definition,
     ) -> None:
         self._function = function
         update_wrapper(self, function, updated=())  # type: ignore[arg-type]
         self.app, self.queue, self.timeout = app, queue, timeout
-        self.name = options.get("kind") or _default_name(function)
-        self._options: PackageOptions = {**options, "kind": self.name}
+        self.name = name or f"{module_name(function.__module__)}.{function.__qualname__}"
+        self._definition = definition
+        self._options: PackageOptions = {**definition.defaults, "kind": self.name}
         # Resolved on first use, because annotations can name classes that are defined after the task.
         self._signature = cache(partial(_resolve, function, self.name))
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name} on {self.queue}>"
 
-    def __reduce__(self) -> str:
-        return self._function.__qualname__  # A pool process imports the task, as it does a function.
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        """A pool process imports the task like a function. If a factory has made it, it imports the application."""
+        with suppress(KeyError, AttributeError):
+            if attrgetter(self._function.__qualname__)(sys.modules[self.__module__]) is self:
+                return self._function.__qualname__
+        for attribute, value in getattr(sys.modules.get(self.app._module), "__dict__", {}).items():
+            if value is self.app and self.app.tasks.get(self.name) is self:
+                return _import_task, (self.app._module, attribute, self.__module__, self.name)
+        return self._function.__qualname__
 
     def options(self, **options: Unpack[PackageOptions]) -> Self:
-        """Returns a copy that submits with these options, as in `task.options(delay=60).delay(7)`."""
+        """Returns a copy that submits with these options, as in `task.options(delay=60).delay(7)`.
+
+        An option that is None keeps the task's default. A `unique_key` applies only among calls of this task.
+        """
         check_options(options)
-        labels = {**(self._options.get("labels") or {}), **(options.get("labels") or {})}
         changed = object.__new__(type(self))
-        vars(changed).update(vars(self), _options={**self._options, **options, "labels": labels})
+        vars(changed).update(vars(self), _options=override(self._options, options))
         return changed
 
     def package(self, /, *args: P.args, **kwargs: P.kwargs) -> NewPackage:
-        """Returns the package of a call without submitting it, for `submit_many` or an outbox."""
-        signature = self._signature()
-        try:
-            payload = signature.dump_arguments(args, kwargs)
-        except TypeError as error:
-            raise BadArguments(f"task {self.name}: {error}") from None
-        return AppPackage(self.app, self.queue, payload, self._options)
+        """Returns a call's package without submitting it, for `submit_many`, a schedule, a parent or an outbox."""
+        return self._package(args, kwargs)
 
     def delay(self, /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Submits a call, and returns once a quorum has it on disk."""
-        sent = self.app._submit(self.package(*args, **kwargs))
+        sent = self.app._submit(self._package(args, kwargs))
         return Job(sent.queue, sent.id, sent.duplicate, self.app.client, self._load_result)
 
     async def delay_async(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncJob[R]:
         """Like `delay`, without blocking the event loop."""
-        sent = await self.app._submit_async(self.package(*args, **kwargs))
+        sent = await self.app._submit_async(self._package(args, kwargs))
         return AsyncJob(sent.queue, sent.id, sent.duplicate, self.app.async_client, self._load_result)
 
     def job(self, id: str) -> Job[R]:
@@ -136,9 +147,28 @@ class BaseTask(Generic[P, R]):
         """Like `job`, for asyncio."""
         return AsyncJob(self.queue, id, False, self.app.async_client, self._load_result)
 
+    def _package(self, args: Sequence[object], kwargs: Mapping[str, object]) -> NewPackage:
+        signature, options = self._signature(), self._options
+        try:
+            call = signature.dump_arguments(args, kwargs)
+        except TypeError as error:
+            raise BadArguments(f"task {self.name}: {error}") from None
+        for conversion in call.conversions:
+            message = f"task {self.name}: {conversion}; convert it yourself, or change the annotation"
+            warnings.warn(message, ArgumentConverted, stacklevel=3)
+        if call.positional is not None:
+            options = override(options, {"labels": {POSITIONAL_LABEL: str(call.positional)}})
+        return AppPackage(self.app, self.queue, call.payload, options)
+
+    def _retry(self, _kind: str) -> Retry:
+        return self._definition.retry
+
     def _load_arguments(self, delivery: Delivery | AsyncDelivery) -> tuple[Sequence[Any], Mapping[str, Any]]:
         try:
-            return self._signature().load_arguments(delivery.json() if delivery.payload else {})
+            if not isinstance(payload := delivery.json() if delivery.payload else {}, dict):
+                raise TypeError("the payload must be a JSON object of arguments by name")
+            positional = delivery._package.labels.get(POSITIONAL_LABEL)
+            return self._signature().load_arguments(payload, int(positional) if positional else None)
         except (TypeError, ValueError) as error:
             raise BadArguments(f"task {self.name}: {error}") from None
 
@@ -191,22 +221,21 @@ class AsyncTask(BaseTask[P, R]):
             running.reset(token)
 
 
-def check_options(options: PackageOptions) -> None:
-    """A task sets the kind and the content type itself."""
-    if unknown := options.keys() - (PackageOptions.__annotations__.keys() - {"kind", "content_type"}):
-        raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+def _import_task(app_module: str, attribute: str, module: str, name: str) -> object:
+    app = getattr(importlib.import_module(app_module), attribute)
+    importlib.import_module(module)
+    return app.tasks[name]
 
 
 def _resolve(function: Callable[..., Any], name: str) -> Signature:
-    from .signature import Signature  # Programs without tasks do not load msgspec.
+    from .signature import signature_of  # Programs without tasks do not load msgspec.
 
-    return Signature(function, name)
+    return signature_of(function, name)
 
 
-def _default_name(function: Callable[..., Any]) -> str:
-    """A task has the same name whether its module is run as a script or imported."""
-    module = function.__module__
+def module_name(module: str) -> str:
+    """A module has the same name whether it is run as a script or imported."""
     if module in ("__main__", "__mp_main__"):
         main = vars(sys.modules[module])
         module = main["__spec__"].name if main.get("__spec__") else Path(main.get("__file__", module)).stem
-    return f"{module}.{function.__qualname__}"
+    return module

@@ -1,4 +1,4 @@
-"""The worker of an application: it subscribes to the tasks' kinds, and creates their queues."""
+"""The worker of an application: it subscribes to the tasks' kinds, and maintains their queues and schedules."""
 
 from __future__ import annotations
 
@@ -7,16 +7,23 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from .._client import Client
 from .._convert import Duration
 from .._transport import status
 from .._worker.delivery import Delivery, RetryAfter
-from .._worker.handlers import MAX_SUBSCRIPTION
+from .._worker.exceptions import BadArguments
+from .._worker.handlers import MAX_SUBSCRIPTION, RetryOf
 from .._worker.runtime import Runtime
 from .._worker.worker import Worker
 from ..errors import Error, PermissionDenied, UsageError
+from ..types import PackageOptions
+from . import drift
+from .periodic import InvalidSchedule, Periodic, Schedules
+from .task import BaseTask, module_name
 
 if TYPE_CHECKING:
     from .app import App
@@ -24,11 +31,26 @@ if TYPE_CHECKING:
 UNKNOWN_TASK_DELAY = 60.0
 """Gives a rolling deployment time to start a worker that has the task."""
 CREATE_RETRY_SECONDS = 1.0
-
-Fallbacks = Mapping[str, tuple[Callable[[Delivery], object], Duration | None]]
-"""By queue, the handler and timeout for the kinds that are not tasks of the application."""
+FIRST_RECONCILE_PAUSE = 0.25
+MAX_RECONCILE_PAUSE = 10.0
 
 log = logging.getLogger("wharf")
+
+
+@dataclass
+class Framework:
+    """Tasks that are not registered with the application, such as Django's."""
+
+    name: str = ""
+    """Stands in for the application's name."""
+    handlers: dict[str, Callable[[Delivery], object]] = field(default_factory=dict)
+    """By queue, the handler for the kinds that are not tasks of the application."""
+    timeout: Duration | None = None
+    retry: RetryOf | None = None
+    periodic: list[Periodic] = field(default_factory=list)
+    defaults: dict[tuple[str, str], PackageOptions] = field(default_factory=dict)
+    """The tasks' options by queue and kind."""
+    set_up_child: Callable[[], object] | None = None
 
 
 def short_name(queue: str) -> str:
@@ -41,21 +63,34 @@ def reject_unknown(delivery: Delivery) -> NoReturn:
 
 class AppWorker(Worker):
     def __init__(
-        self, app: App, queues: Sequence[str] | None, fallbacks: Fallbacks, options: Mapping[str, Any]
+        self, app: App, queues: Sequence[str] | None, framework: Framework | None, options: Mapping[str, Any]
     ) -> None:
-        middleware = [*app._handler_middleware, *options.get("middleware", ())]
-        merged: dict[str, Any] = {**app._options, **options, "middleware": middleware}
+        self._app, framework = app, framework or Framework()
+        known = {*framework.handlers, *(task.queue for task in app.tasks.values())}
+        self._queues = _select(known, queues)
+        self._defaults = framework.defaults | {(task.queue, task.name): task._options for task in app.tasks.values()}
+        periodic = [*framework.periodic, *filter(None, map(_periodic, app.tasks.values()))]
+        owner = app.name or framework.name or module_name(app._module)
+        self._schedules = Schedules(owner, bool(app.name), periodic, known | app._queues.keys(), self._queues)
+        merged: dict[str, Any] = {**app._options, **options}
+        merged["middleware"] = [*app._handler_middleware, *options.get("middleware", ())]
+        merged["labels"] = {**(options.get("labels") or {}), **self._schedules.labels()}
+        if framework.set_up_child and options.get("pool") == "process":
+            merged["initializer"] = partial(_call_each, options.get("initializer"), framework.set_up_child)
         super().__init__(app._addr, **merged)
-        self._app = app
-        self._queues = _select({*fallbacks, *(task.queue for task in app.tasks.values())}, queues)
-        tasks = [task for task in app.tasks.values() if task.queue in self._queues]
+        self._handlers.hooks.startup += app._hooks.startup
+        self._handlers.hooks.shutdown += app._hooks.shutdown
+        self._subscribe(framework)
+
+    def _subscribe(self, framework: Framework) -> None:
+        tasks = [task for task in self._app.tasks.values() if task.queue in self._queues]
         for task in tasks:
             task._signature()  # An unusable annotation should stop the worker, not fail every package.
-            self.handler(task.queue, kind=task.name, timeout=task.timeout)(task.handle)
+            self._handlers.add(task.queue, task.name, task.handle, task.timeout, task._retry)
         kinds = Counter(task.queue for task in tasks)
-        for queue, (function, timeout) in fallbacks.items():
+        for queue, function in framework.handlers.items():
             if queue in self._queues:
-                self.handler(queue, timeout=timeout)(function)
+                self._handlers.add(queue, None, function, framework.timeout, framework.retry)
                 kinds[queue] = 1
         # If one session cannot name all the tasks, it takes every kind from the queues that have the most.
         for queue, count in kinds.most_common():
@@ -66,24 +101,59 @@ class AppWorker(Worker):
     @contextmanager
     def _running(self, handle_signals: bool) -> Iterator[Runtime]:
         with super()._running(handle_signals) as runtime, Client(self._app._addr, **self._app._options) as client:
-            if self._app._create_queues:
-                # The cluster may be down, and the worker must still respond to signals.
-                threading.Thread(target=self._create, args=(client, runtime), name="wharf-queues", daemon=True).start()
-            yield runtime
+            # The cluster may be down, and the worker must still respond to signals.
+            threading.Thread(target=self._maintain, args=(client, runtime), name="wharf-app", daemon=True).start()
+            try:
+                yield runtime
+            except Exception:
+                runtime.close()  # After a failed startup hook, nothing else ends the thread.
+                raise
 
-    def _create(self, client: Client, runtime: Runtime) -> None:
-        remaining = list(self._queues)
+    def _maintain(self, client: Client, runtime: Runtime) -> None:
+        app = self._app
         with client:
-            while remaining and not runtime.done.is_set():
+            for queue in self._queues if app._create_queues else ():
+                _persist(runtime, f"create queue {queue}", partial(app._create, client, queue))
+            for queue, settings in app._queues.items():
+                _persist(runtime, f"check queue {queue}", partial(drift.check_queue, client, queue, settings))
+            _persist(runtime, "check the schedules", partial(drift.check_schedules, client, self._defaults))
+            pause = FIRST_RECONCILE_PAUSE
+            while not runtime.done.wait(pause) and not runtime.stopping:
                 try:
-                    self._app._create(client, remaining[-1])
-                except PermissionDenied:
-                    pass  # The queue probably exists. If not, the worker reports it and waits.
-                except Error as error:
-                    if runtime.done.wait(CREATE_RETRY_SECONDS) or status.is_transient(error):
-                        continue
-                    log.error("cannot create queue %s: %s", remaining[-1], error)
-                remaining.pop()
+                    self._schedules.reconcile(client)
+                except InvalidSchedule as error:
+                    runtime.fail(error)
+                except Error as error:  # The worker's session reports an outage or an invalid token.
+                    log.debug("cannot update the schedules: %s", error)
+                pause = min(1.5 * pause, MAX_RECONCILE_PAUSE)
+
+
+def _persist(runtime: Runtime, action: str, call: Callable[[], None]) -> None:
+    """Repeats the call during an outage."""
+    while not runtime.done.is_set():
+        try:
+            call()
+        except PermissionDenied:
+            pass  # Someone else manages the queue. If it is missing, the worker reports that and waits.
+        except Error as error:
+            if runtime.done.wait(CREATE_RETRY_SECONDS) or status.is_transient(error):
+                continue
+            log.error("cannot %s: %s", action, error)
+        return
+
+
+def _periodic(task: BaseTask[..., Any]) -> Periodic | None:
+    if (timing := task._definition.timing) is None:
+        return None
+    try:
+        return timing, task.package()
+    except BadArguments as error:
+        raise UsageError(f"{error}; the parameters of a periodic task need defaults") from None
+
+
+def _call_each(*functions: Callable[[], object] | None) -> None:
+    for function in filter(None, functions):
+        function()
 
 
 def _select(known: set[str], wanted: Sequence[str] | None) -> list[str]:

@@ -59,7 +59,7 @@ def _run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Set
         with _tracing.consuming(tracer, delivery._message):
             return _completed(delivery, call_handler(handler.function, delivery), pid)
     except BaseException as error:
-        return _raised(delivery, error, pid)
+        return _raised(handler, delivery, error, pid)
 
 
 async def run_async(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Settlement:
@@ -71,13 +71,19 @@ async def run_async(handler: Handler, delivery: BaseDelivery, tracer: Tracer | N
         with _tracing.consuming(tracer, delivery._message):
             return _completed(delivery, await call_handler_async(handler.function, delivery), pid)
     except BaseException as error:
-        return _raised(delivery, error, pid)
+        return _raised(handler, delivery, error, pid)
 
 
-def failure(delivery: BaseDelivery, code: str, message: str) -> Settlement:
+def failure(handler: Handler, delivery: BaseDelivery, code: str, message: str) -> Settlement:
     """Logs and returns a failure that is not an exception of the handler."""
     log.error("package %s/%s failed on attempt %d: %s", delivery.queue, delivery.id, delivery.attempt, message)
-    return FAIL, 0, proto.Failed(code=code, message=_shorten(message, MAX_FAILURE_BYTES)).SerializeToString()
+    return _failed(handler, delivery, proto.Failed(code=code, message=_shorten(message, MAX_FAILURE_BYTES)), None)
+
+
+def _failed(handler: Handler, delivery: BaseDelivery, failed: proto.Failed, error: BaseException | None) -> Settlement:
+    if handler.retry is not None:
+        handler.retry(delivery.kind).apply(failed, delivery.attempt, error)
+    return FAIL, 0, failed.SerializeToString()
 
 
 def _exit_fork(error: BaseException) -> NoReturn:
@@ -128,13 +134,13 @@ def _completed(delivery: BaseDelivery, value: object, pid: int) -> Settlement:
     return DONE, len(children), body
 
 
-def _raised(delivery: BaseDelivery, error: BaseException, pid: int) -> Settlement:
+def _raised(handler: Handler, delivery: BaseDelivery, error: BaseException, pid: int) -> Settlement:
     if os.getpid() != pid:
         _exit_fork(error)
     if delivery._cancel_reason == CUT_OFF:
         return _released(delivery)
     if isinstance(error, _BadResult):
-        return failure(delivery, error.code, str(error))
+        return failure(handler, delivery, error.code, str(error))
     code, summary, trace = step_errors.code_of(error), type(error).__name__, ""
     failed = proto.Failed(permanent=isinstance(error, PermanentFailure))
     try:
@@ -154,7 +160,7 @@ def _raised(delivery: BaseDelivery, error: BaseException, pid: int) -> Settlemen
     failed.message = f"{summary}\n{_shorten(trace, MAX_FAILURE_BYTES - len(summary.encode()) - 1)}".rstrip()
     if delivery._cancel_reason is None and code != CANCEL_REQUESTED:
         _log_failure(delivery, error, summary)
-    return FAIL, 0, failed.SerializeToString()
+    return _failed(handler, delivery, failed, error)
 
 
 def _log_failure(delivery: BaseDelivery, error: BaseException, summary: str) -> None:

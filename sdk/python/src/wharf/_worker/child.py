@@ -75,6 +75,11 @@ class Child:
         threading.Thread(target=self._read, name="wharf-parent", daemon=True).start()
         threading.Thread(target=self._report, name="wharf-progress", daemon=True).start()
         loop = asyncio.new_event_loop()
+        with self._handlers.hooks.running(loop):
+            self._serve(loop)
+        loop.close()
+
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         self._send("ready", None)
         for delivery in iter(self._deliveries.get, None):
             self._current = delivery
@@ -86,7 +91,6 @@ class Child:
             too_large = self._max_memory is not None and _resident_bytes() > self._max_memory
             self._current = None
             self._send("settle", (settlement, too_large, delivery._progress))
-        loop.close()
 
     async def _run_async(self, delivery: BaseDelivery) -> attempt.Settlement:
         loop, task = asyncio.get_running_loop(), asyncio.current_task()

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
 
 from .. import _encoding, _frames, _tracing, proto
-from .._api.messages import build, fill_package, to_inputs
+from .._api.messages import as_package, build, fill_package, to_inputs
 from .._convert import Duration, seconds, to_dict
 from ..errors import UsageError
 from ..types import BatchCounts, Input, NewPackage, PackageOptions, _batch_counts
@@ -182,15 +182,16 @@ class BaseDelivery:
         """The payload parsed as JSON."""
         return json.loads(self._package.payload)
 
-    def add_child(self, queue: str, payload: object = None, **options: Unpack[PackageOptions]) -> None:
+    def add_child(self, queue: str | NewPackage, payload: object = None, **options: Unpack[PackageOptions]) -> None:
         """Adds a package that is submitted atomically with this one's completion, and not at all if it fails.
 
         It joins this package's batch unless it is `detached`. To name an earlier child in `after`, give that an `id`.
+        To call a task, pass `task.package(...)` in place of the queue.
         """
         if self._run is not None:
             self._run.check_not_nested("add_child")
-        child = proto.NewPackage()
-        fill_package(child, queue, payload, options, _tracing.current_labels(self._package))
+        child, package = proto.NewPackage(), as_package(queue, payload, options)._as_child()
+        fill_package(child, package.queue, package.payload, package.options, _tracing.current_labels(self._package))
         if self._children is None:
             self._children = []
         self._children.append(child)

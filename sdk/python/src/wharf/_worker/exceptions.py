@@ -29,6 +29,10 @@ class RetryAfter(Exception):
         super().__init__(message or f"retry in {self.delay:g}s")
 
 
+class BadArguments(TypeError):
+    """The arguments do not fit the task's signature. In a worker, the package is retried like any other failure."""
+
+
 class SignalTimeout(PermanentFailure):
     """`wait_signal` timed out. Unless the handler catches it, the package is DEAD, and a retry waits again."""
 

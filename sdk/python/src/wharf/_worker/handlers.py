@@ -9,12 +9,18 @@ from functools import partial
 from typing import Any
 
 from .. import _django_db, _middleware
+from .._convert import Duration, seconds
 from ..errors import UsageError
+from .hooks import Hooks
+from .retry import Retry
 from .steps.asynchronous import call_handler_async
 from .steps.blocking import call_handler
 
 MAX_SUBSCRIPTION = 64
 """Limit of a session's pairs of a queue and a kind."""
+
+RetryOf = Callable[[str], Retry]
+"""Takes the kind of a package."""
 
 
 @dataclass(frozen=True)
@@ -22,14 +28,23 @@ class Handler:
     function: Callable[[Any], Any]
     is_async: bool
     timeout: float | None
+    retry: RetryOf | None
 
 
 class Handlers:
     def __init__(self, middleware: Sequence[_middleware.HandlerMiddleware] = ()) -> None:
         self._middleware = tuple(middleware)
         self.by_key: dict[tuple[str, str | None], Handler] = {}
+        self.hooks = Hooks()
 
-    def add(self, queue: str, kind: str | None, function: Callable[[Any], Any], timeout: float | None) -> None:
+    def add(
+        self,
+        queue: str,
+        kind: str | None,
+        function: Callable[[Any], Any],
+        timeout: Duration | None,
+        retry: RetryOf | None = None,
+    ) -> None:
         key = queue.removeprefix("default/"), kind
         if key in self.by_key:
             raise UsageError(f"queue {queue} already has a handler" + ("" if kind is None else f" for kind {kind!r}"))
@@ -38,11 +53,12 @@ class Handlers:
             # A suspension reaches the middleware as a normal return.
             function = partial(call_handler_async if is_async else call_handler, function)
             function = partial(_middleware.handle_async if is_async else _middleware.handle, self._middleware, function)
-        self.by_key[key] = Handler(function, is_async, timeout)
+        self.by_key[key] = Handler(function, is_async, None if timeout is None else seconds(timeout), retry)
 
     def prepared(self) -> Handlers:
         """Returns a copy for one run in this process, with the hooks of the frameworks that it has imported."""
         copy = Handlers()
+        copy.hooks = self.hooks
         for key, handler in self.by_key.items():
             copy.by_key[key] = replace(handler, function=_django_db.wrap(handler.function, handler.is_async))
         return copy

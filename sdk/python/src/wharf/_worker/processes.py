@@ -42,7 +42,7 @@ def check_importable(handlers: Handlers, initializer: Callable[[], object] | Non
     try:
         pickle.dumps((handlers, initializer))
     except (pickle.PicklingError, AttributeError, TypeError) as error:
-        functions = "handlers, middleware and the initializer"
+        functions = "handlers, middleware, hooks and the initializer"
         raise UsageError(f'with pool="process", define {functions} at the top level of a module: {error}') from error
 
 
@@ -169,6 +169,8 @@ class Slot:
                         notified = True
         status = self._reap(CANCEL_GRACE_SECONDS)
         if status >= 0:
-            return attempt.failure(delivery, f"exit:{status}", f"the pool process exited with status {status}")
+            return attempt.failure(
+                running.handler, delivery, f"exit:{status}", f"the pool process exited with status {status}"
+            )
         message = f"the pool process was killed by signal {-status} ({signal.strsignal(-status)})"
-        return attempt.failure(delivery, f"signal:{-status}", message)
+        return attempt.failure(running.handler, delivery, f"signal:{-status}", message)

@@ -295,7 +295,7 @@ class Runtime:
             timeout = running.handler.timeout
             if timeout is not None and now - running.started > timeout and self._cancel(running.fence, "timeout"):
                 kind, _, body = attempt.failure(
-                    running.delivery, "timeout", f"the handler timed out after {timeout:g}s"
+                    running.handler, running.delivery, "timeout", f"the handler timed out after {timeout:g}s"
                 )
                 self._send(_frames.pack(kind, running.fence, 0, timeout, body))
         self._send(_frames.pack(_frames.ALIVE, count=unavailable, body=json.dumps(list(long_running.items())).encode()))

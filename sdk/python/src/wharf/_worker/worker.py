@@ -20,6 +20,7 @@ from .._middleware import HandlerMiddleware
 from ..errors import UsageError
 from . import processes, signals, threads
 from .handlers import Handlers
+from .hooks import H
 from .runtime import Runtime, Shutdown
 from .tasks import TaskPool
 
@@ -136,10 +137,26 @@ class Worker:
         def register(function: F) -> F:
             if self._active.locked():
                 raise UsageError("handlers cannot be added while the worker is running")
-            self._handlers.add(queue, kind, function, None if timeout is None else seconds(timeout))
+            self._handlers.add(queue, kind, function, timeout)
             return function
 
         return register
+
+    def on_startup(self, hook: H, /) -> H:
+        """Calls the decorated function before the first package, in each process that runs handlers.
+
+        An `async def` hook runs on the handlers' event loop. An exception prevents the worker from starting.
+        """
+        self._handlers.hooks.startup.append(hook)
+        return hook
+
+    def on_shutdown(self, hook: H, /) -> H:
+        """Like `on_startup`, after the last package and in reverse order. An exception is logged.
+
+        It is not called after a failed startup, or in a process that is killed.
+        """
+        self._handlers.hooks.shutdown.append(hook)
+        return hook
 
     def run(self, *, handle_signals: bool = True) -> None:
         """Works until the worker is stopped or drained, or its queues have ended.
@@ -167,13 +184,14 @@ class Worker:
                     await serving
                 return
             blocking = not all(handler.is_async for handler in self._handlers.by_key.values())
-            pool = TaskPool(runtime, self._settings.concurrency, blocking)
-            try:
-                runtime.connect(self._config)
-                await pool.wait()
-            finally:
-                await asyncio.to_thread(runtime.close)
-                await pool.close()
+            async with self._handlers.hooks.running_async():
+                pool = TaskPool(runtime, self._settings.concurrency, blocking)
+                try:
+                    runtime.connect(self._config)
+                    await pool.wait()
+                finally:
+                    await asyncio.to_thread(runtime.close)
+                    await pool.close()
 
     def stop(self, *, drain: bool = True) -> None:
         """Makes `run` return. It does not block, and is safe in any thread, handler or signal handler.
@@ -200,9 +218,14 @@ class Worker:
                 running.result()
 
     def _uses_tasks(self) -> bool:
-        return self._pool == "thread" and any(handler.is_async for handler in self._handlers.by_key.values())
+        any_async = any(handler.is_async for handler in self._handlers.by_key.values())
+        return self._pool == "thread" and (any_async or self._handlers.hooks.any_async)
 
     def _run_threads(self, runtime: Runtime) -> None:
+        with nullcontext() if self._pool == "process" else self._handlers.hooks.running():
+            self._serve(runtime)
+
+    def _serve(self, runtime: Runtime) -> None:
         concurrency, pool = self._settings.concurrency, []
         try:
             if self._pool == "process":

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import builtins
-import importlib
+import inspect
+import json
 import re
-import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, TypeAlias
 
-from django.apps import apps
 from django.conf import settings
 from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
 from django.utils import timezone
 
+from .._worker.exceptions import BadArguments
 from ..types import Failure, Package, State
 
 AnyTask: TypeAlias = "Task[Any, Any]"
@@ -31,21 +32,20 @@ _STATUS = {
 _ENDINGS = {State.CANCELLED: "wharf.PackageCancelled", State.EXPIRED: "wharf.PackageExpired"}
 
 
-def find_task(path: str) -> AnyTask | None:
-    """A package names its task, but must not make a worker import or call whatever its submitter likes."""
-    module, _, name = path.rpartition(".")
-    if module not in sys.modules:
-        roots = [config.name for config in apps.get_app_configs()]
-        roots += [settings.SETTINGS_MODULE.partition(".")[0]] if settings.SETTINGS_MODULE else []
-        if "__main__" in module or not any(f"{module}.".startswith(f"{root}.") for root in roots):
-            return None
+def arguments(task: AnyTask, payload: bytes) -> dict[str, Any]:
+    """Returns `args` and `kwargs`. `enqueue` stores those two keys, and other submitters the arguments by name."""
     try:
-        task = getattr(importlib.import_module(module), name, None)
-    except ModuleNotFoundError as error:
-        if not f"{module}.".startswith(f"{error.name}."):
-            raise
-        return None
-    return task if isinstance(task, Task) else None
+        given = json.loads(payload or b"{}")
+    except ValueError:
+        given = None
+    if not isinstance(given, dict):
+        raise BadArguments(f"task {task.module_path}: the payload must be a JSON object of arguments by name")
+    call = {"args": [], "kwargs": {}} | given
+    enqueued = len(call) == 2 and isinstance(call["args"], list) and isinstance(call["kwargs"], dict)
+    if enqueued and len(given) == 1:  # The function may have an ordinary parameter with this name.
+        parameter = inspect.signature(task.func).parameters.get(next(iter(given)))
+        enqueued = parameter is None or parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+    return call if enqueued else {"args": [], "kwargs": given}
 
 
 def ready(task: AnyTask, id: str, call: Mapping[str, Any], enqueued_at: datetime | None) -> AnyResult:
@@ -80,7 +80,9 @@ def rejected(result: AnyResult, error: str) -> AnyResult:
 
 def from_package(task: AnyTask, package: Package) -> AnyResult:
     completed, failure = package.state is State.COMPLETED, package.last_failure
-    stored = (package.result() if completed else package.payload and package.json()) or {}
+    stored: dict[str, Any] = {}
+    with suppress(BadArguments):  # The result's error reports it.
+        stored = (package.result() or {}) if completed else arguments(task, package.payload)
     result = ready(task, package.id, stored, package.create_time)
     update(result, status=_STATUS.get(package.state, TaskResultStatus.FAILED), finished_at=_local(package.finish_time))
     if completed and stored:

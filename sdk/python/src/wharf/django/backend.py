@@ -27,15 +27,21 @@ from django.utils.module_loading import import_string
 from .. import _encoding, proto
 from .._api.messages import new_id
 from .._tasks.app import App
-from .._tasks.task import AppPackage, P, R, running
-from .._tasks.worker import AppWorker, Fallbacks, reject_unknown, short_name
+from .._tasks.compare import Comparison
+from .._tasks.current import running
+from .._tasks.options import override
+from .._tasks.task import AppPackage, P, R
+from .._tasks.worker import AppWorker, Framework, reject_unknown, short_name
 from .._worker.delivery import Delivery, PermanentFailure
+from .._worker.exceptions import BadArguments, RetryAfter
+from .._worker.retry import Retry
 from .._worker.steps.asynchronous import call_handler_async
 from .._worker.steps.blocking import call_handler
 from .._worker.worker import Worker
-from ..errors import InvalidArgument, NotFound
+from ..errors import InvalidArgument, NotFound, UsageError
 from ..types import PackageOptions
-from . import _results, outbox
+from . import _discovery, _results, outbox
+from ._options import definition_of
 from ._results import AnyResult, AnyTask
 
 MAX_KEPT_ARGUMENT_BYTES = 16 << 10
@@ -50,7 +56,7 @@ class WharfBackend(BaseTaskBackend):
     """Runs Django's tasks on Wharf.
 
     Options:
-        app: Import path of a `wharf.App`, for its connection, queue settings and middleware.
+        app: Import path of a `wharf.App`, for its connection, name, queue settings, middleware and hooks.
         outbox: Alias of a database. Tasks are then enqueued in its transactions.
         task_timeout: Time limit of an attempt. See `Worker.handler`.
     """
@@ -78,15 +84,12 @@ class WharfBackend(BaseTaskBackend):
     def enqueue(self, task: Task[P, R], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult[P, R]:
         self.validate_task(task)
         call: Any = normalize_json({"args": args, "kwargs": kwargs})
-        run_after = task.run_after
-        options: PackageOptions = {
-            "id": new_id(),
-            "kind": task.module_path,
-            "priority": _priority(task.priority),
-            "not_before": timezone.make_aware(run_after) if run_after and timezone.is_naive(run_after) else run_after,
-            "labels": {_results.PRIORITY_LABEL: str(int(task.priority))} if task.priority else None,
-        }
-        package = AppPackage(self.app, task.queue_name, call, options)
+        try:  # Django leaves keys as they are, but JSON turns them into strings.
+            Comparison().check(call, json.loads(_encoding.encode(call)[0]))
+        except TypeError as error:
+            raise BadArguments(f"task {task.module_path}: {error}; use strings as keys") from None
+        package = self._package(task, call)
+        package.options["id"] = package.options.get("id") or new_id()
         id = outbox.enqueue(package, using=self.outbox) if self.outbox else self.app._submit(package).id
         result = _results.ready(task, id, call, timezone.now())
         task_enqueued.send(type(self), task_result=result)
@@ -100,7 +103,7 @@ class WharfBackend(BaseTaskBackend):
         if self.outbox and (row := outbox.rows(self.outbox).filter(queue=short_name(queue), package_id=id).first()):
             waiting = proto.NewPackage.FromString(bytes(row.package))
             if task := self._find(queue, waiting.kind, waiting.labels):
-                result = _results.ready(task, id, json.loads(waiting.payload), row.created_at)
+                result = _results.ready(task, id, _results.arguments(task, waiting.payload), row.created_at)
                 return result if row.error is None else _results.rejected(result, row.error)
         try:
             package = self.app.client.get(queue, id)
@@ -112,24 +115,55 @@ class WharfBackend(BaseTaskBackend):
 
     def worker(self, queues: Sequence[str] | None = None, **options: Any) -> Worker:
         """Returns a worker for these queues, by default all. `options` are those of `Worker`."""
-        return AppWorker(self.app, queues, self._fallbacks(queues), options)
+        return AppWorker(self.app, queues, self._framework(queues), options)
 
-    def _fallbacks(self, wanted: Sequence[str] | None) -> Fallbacks:
+    def _package(self, task: AnyTask, call: object) -> AppPackage:
+        run_after = task.run_after
+        options: PackageOptions = {
+            "kind": task.module_path,
+            "priority": _priority(task.priority),
+            "not_before": timezone.make_aware(run_after) if run_after and timezone.is_naive(run_after) else run_after,
+            "labels": {_results.PRIORITY_LABEL: str(int(task.priority))} if task.priority else None,
+        }
+        return AppPackage(self.app, task.queue_name, call, override(definition_of(task.func).defaults, options))
+
+    def _framework(self, wanted: Sequence[str] | None) -> Framework:
         """`Task.using` can send any task to any queue, so a worker takes every kind. Empty QUEUES allow any name."""
-        timeout = self.options.get("task_timeout")
-        queues = self.queues or wanted or ["default"]
-        return {short_name(queue): (partial(_handle, self.alias, queue), timeout) for queue in queues}
+        _discovery.import_project()
+        _ = self.app  # Its module may import more tasks.
+        imported = _discovery.imported_tasks()
+        own = [task for task in imported if task.backend == self.alias]
+        named = [wanted] if isinstance(wanted, str) else wanted or ()
+        queues = self.queues or {"default", *named, *(task.queue_name for task in own)}
+        framework = Framework(
+            name=f"{_discovery.project_name()}:{self.alias}",
+            handlers={short_name(queue): partial(_handle, self.alias, queue) for queue in queues},
+            timeout=self.options.get("task_timeout"),
+            retry=_retry,
+            set_up_child=partial(_discovery.import_project, sorted({task.func.__module__ for task in imported})),
+        )
+        for task in {
+            task.module_path: task for task in own if _discovery.imported_task(task.module_path) is task
+        }.values():
+            definition = definition_of(task.func)
+            framework.defaults[short_name(task.queue_name), task.module_path] = definition.defaults
+            if definition.timing is not None:
+                _check_periodic(task)
+                framework.periodic.append((definition.timing, self._package(task, {})))
+        return framework
 
     def _find(self, queue: str, kind: str, labels: Mapping[str, str]) -> AnyTask | None:
-        task = _results.find_task(kind)
+        task = _discovery.find_task(kind)
         priority = int(labels.get(_results.PRIORITY_LABEL, 0))
         return task and task.using(backend=self.alias, queue_name=queue, priority=priority)
 
     def _run(self, queue: str, delivery: Delivery) -> object:
         task = self._find(queue, delivery.kind, delivery.labels) or reject_unknown(delivery)
-        result = _results.ready(task, delivery.id, delivery.json() if delivery.payload else {}, delivery.create_time)
+        result = _results.ready(task, delivery.id, _results.arguments(task, delivery.payload), delivery.create_time)
         # Parsed again, because the task may change its arguments.
-        kept = delivery.json() if 0 < len(delivery.payload) <= MAX_KEPT_ARGUMENT_BYTES else {}
+        kept = (
+            _results.arguments(task, delivery.payload) if 0 < len(delivery.payload) <= MAX_KEPT_ARGUMENT_BYTES else {}
+        )
         started, worker = timezone.now(), f"{socket.gethostname()}-{os.getpid()}"
         _results.update(result, status=TaskResultStatus.RUNNING, started_at=started, last_attempted_at=started)
         result.worker_ids.extend([""] * (delivery.attempt - 1) + [worker])
@@ -164,6 +198,18 @@ def _handle(alias: str, queue: str, delivery: Delivery) -> object:
     return backend._run(queue, delivery)
 
 
+def _retry(kind: str) -> Retry:
+    task = _discovery.imported_task(kind)
+    return definition_of(task and task.func).retry
+
+
+def _check_periodic(task: AnyTask) -> None:
+    try:
+        inspect.signature(task.func, follow_wrapped=False).bind(*[None] * task.takes_context)
+    except TypeError as error:
+        raise UsageError(f"task {task.module_path}: {error}; the parameters of a periodic task need defaults") from None
+
+
 def _call(task: AnyTask, delivery: Delivery, /, *args: object, **kwargs: object) -> object:
     if not inspect.iscoroutinefunction(task.func):
         return call_handler(lambda _: task.call(*args, **kwargs), delivery)
@@ -175,6 +221,8 @@ def _is_final(delivery: Delivery, error: BaseException) -> bool:
     last = delivery.attempt >= delivery.max_attempts
     if delivery._cancel_reason is not None:
         return last and delivery._cancel_reason == "timeout"
+    if not isinstance(error, RetryAfter) and not _retry(delivery.kind).allows(error):
+        return True
     return last or isinstance(error, PermanentFailure) or bool(delivery._run and delivery._run.final_code(error))
 
 

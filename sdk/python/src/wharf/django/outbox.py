@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 from django import db
 from django.apps import apps
 from django.db import transaction
-from django.db.models.functions import Length
+from django.db.models import BinaryField
+from django.db.models.functions import Length, Substr
+from django.db.models.lookups import Exact
 
 from .. import _outbox
 from .._tasks.app import App
@@ -24,9 +26,12 @@ def rows(using: str) -> Any:
     return apps.get_model("wharf", "OutboxRow").objects.using(using)
 
 
-def enqueue(package: NewPackage, *, using: str = db.DEFAULT_DB_ALIAS) -> str:
-    """Adds the package to the database's current transaction, and returns its id. It does not contact the cluster."""
-    id, row = _outbox.to_row(package)
+def enqueue(package: NewPackage, *, using: str = db.DEFAULT_DB_ALIAS, app: App | None = None) -> str:
+    """Adds the package to the database's current transaction, and returns its id. It does not contact the cluster.
+
+    Only a relay of `app` submits it. Default: a task's application, or any relay for another package.
+    """
+    id, row = _outbox.to_row(package, app)
     rows(using).create(**row)
     return id
 
@@ -43,20 +48,27 @@ class Relay(_outbox.BaseRelay):
     @contextmanager
     def _claim(self, skipped_queues: list[str]) -> Iterator[_outbox.Claim]:
         connection, table = db.connections[self._using], rows(self._using)
-        oldest = table.filter(error=None).exclude(queue__in=skipped_queues).order_by("id").select_for_update()
-        outermost = not connection.in_atomic_block
+        vendor, outermost = connection.vendor, not connection.in_atomic_block
+        oldest = table.filter(error=None).exclude(queue__in=skipped_queues).order_by("id")
+        for mark in self._foreign:
+            oldest = oldest.exclude(Exact(Substr("package", 1, len(mark), output_field=BinaryField()), mark))
+        locked = oldest.select_for_update()
         try:
-            # SQLite has no row locks, and a transaction would block the application while the cluster is down.
-            with nullcontext() if connection.vendor == "sqlite" else transaction.atomic(self._using):
-                if connection.vendor == "postgresql" and outermost:
-                    with connection.cursor() as cursor:
+            with ExitStack() as stack:
+                # SQLite has no row locks, and a transaction would block the application while the cluster is down.
+                if vendor != "sqlite":
+                    stack.enter_context(transaction.atomic(self._using))
+                    if outermost:
+                        cursor = stack.enter_context(connection.cursor())
                         cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
-                        cursor.execute(_outbox.POSTGRESQL_LOCK_LIMIT)
-                ids = _outbox.first_batch(oldest.values_list("id", Length("package"))[: _outbox.BATCH_ROWS])
-                claim = _outbox.Claim(list(oldest.filter(id__in=ids).values_list("id", "queue", "package")))
+                        stack.enter_context(_outbox.limiting_locks(vendor, cursor.execute))
+                sizes = (oldest if _outbox.is_mysql(vendor) else locked).values_list("id", Length("package"))
+                parts = _outbox.per_statement(vendor, _outbox.first_batch(sizes[: _outbox.BATCH_ROWS]))
+                columns = locked.values_list("id", "queue", "package")
+                claim = _outbox.Claim([row for ids in parts for row in columns.filter(id__in=ids)])
                 yield claim
-                if claim.sent:
-                    table.filter(id__in=claim.sent).delete()
+                for ids in _outbox.per_statement(vendor, claim.sent):
+                    table.filter(id__in=ids).delete()
                 for id, error in claim.rejected.items():
                     table.filter(id=id).update(error=error)
         except db.Error:

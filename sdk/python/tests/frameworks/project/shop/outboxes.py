@@ -51,7 +51,10 @@ class SQLAlchemy:
 OUTBOXES = {
     "django": Django("default"),
     "django-sqlite": Django("sqlite"),
+    "django-mariadb": Django("mariadb"),
+    "sqlalchemy-mariadb": SQLAlchemy(f"mysql+pymysql://root@/sqlalchemy?unix_socket={DIRECTORY}/mariadb/socket"),
     "sqlalchemy": SQLAlchemy(f"postgresql+psycopg://postgres@/sqlalchemy?host={DIRECTORY}&port=5432"),
     "sqlalchemy-sqlite": SQLAlchemy(f"sqlite:///{DIRECTORY}/sqlalchemy.db"),
 }
 relay = OUTBOXES["sqlalchemy"].relay()
+mariadb_relay = OUTBOXES["sqlalchemy-mariadb"].relay()

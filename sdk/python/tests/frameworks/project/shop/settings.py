@@ -1,5 +1,9 @@
 import os
 
+import pymysql
+
+pymysql.install_as_MySQLdb()
+
 INSTALLED_APPS = ["wharf.django", "shop"]
 DATABASES = {
     "default": {
@@ -9,6 +13,13 @@ DATABASES = {
         "NAME": "postgres",
         "USER": "postgres",
         "CONN_MAX_AGE": None,
+    },
+    "mariadb": {
+        "ENGINE": "django.db.backends.mysql",
+        "HOST": os.environ["SHOP_DIRECTORY"] + "/mariadb/socket",
+        "NAME": "django",
+        "USER": "root",
+        "OPTIONS": {"isolation_level": "repeatable read"},
     },
     "sqlite": {"ENGINE": "django.db.backends.sqlite3", "NAME": os.environ["SHOP_DIRECTORY"] + "/django.db"},
 }

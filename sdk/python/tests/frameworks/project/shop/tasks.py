@@ -3,6 +3,7 @@ import json
 from django.tasks import task
 
 import wharf
+from wharf.django import task_options
 from wharf.django.models import OutboxRow
 
 from .queues import app
@@ -60,3 +61,14 @@ async def nap_async():
     await wharf.current_delivery().step("count", OutboxRow.objects.acount)
     await wharf.current_delivery().sleep("nap", 0)
     return "awake"
+
+
+@task
+def echo(args=None, dry_run=False):
+    return [args, dry_run]
+
+
+@task
+@task_options(max_attempts=7, no_retry_on=KeyError)
+def look_up():
+    raise KeyError

@@ -22,5 +22,6 @@ class Command(WharfCommand):
         app, backend = self.find(options)
         if app is None:
             raise CommandError("set TASKS['default'] to wharf.django.backend.WharfBackend, or give MODULE:APP")
+        framework = backend._framework(options["queues"]) if backend else None
         db.close_old_connections()  # Tasks never run in this thread.
-        _cli.run_worker(app, backend._fallbacks(options["queues"]) if backend else {}, options)
+        _cli.run_worker(app, framework, options)

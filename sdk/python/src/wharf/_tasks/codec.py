@@ -1,0 +1,202 @@
+"""Converts the values of one annotation to JSON and back: with pydantic for its own types, and otherwise msgspec."""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections import abc
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import PurePath
+from types import GenericAlias
+from typing import Any, get_args, get_origin, get_type_hints
+from zoneinfo import ZoneInfo
+
+import msgspec
+
+from .. import _encoding
+from .compare import Comparison, is_collection, is_model
+
+_ABSTRACT = (abc.Iterable, abc.Collection, abc.Sequence, abc.MutableSequence, abc.Set, abc.MutableSet)
+
+
+def codec_for(hint: Any) -> Codec:
+    """Raises TypeError or NameError for an annotation that cannot be restored."""
+    parts = list(_parts(hint, {}, into_models=False))
+    own = [part for part in parts if _belongs_to_pydantic(part)]
+    try:
+        msgspec.inspect.type_info(hint)
+    except TypeError:
+        if not own:
+            raise
+        return PydanticCodec(hint)
+    if not (own := [part for part in own if not is_model(part)]):
+        return Codec(hint)
+    if any(isinstance(part, type) and hasattr(part, "__get_pydantic_core_schema__") for part in own):
+        return PydanticCodec(hint)
+    # msgspec can write this annotation too, and pydantic might read the base64 in such a payload as text.
+    if bytes not in parts:
+        with suppress(TypeError):
+            return PydanticCodec(hint)
+    return Codec(hint)
+
+
+class Codec:
+    """The methods raise TypeError or ValueError for values that do not fit."""
+
+    def __init__(self, hint: Any) -> None:
+        self._hint = hint
+        self._iterable = get_origin(hint) is Iterable
+        self._any_collection = any(part in _ABSTRACT for part in _parts(hint, {}, into_models=True))
+
+    def dump_argument(self, value: object) -> tuple[object, str | None]:
+        """Loads the JSON again, so that a mistake fails in the caller. Returns it with any `Comparison.conversion`."""
+        if self._iterable and isinstance(value, Iterable) and not isinstance(value, (str, bytes)):
+            value = list(value)
+        return self._round_trip(value)
+
+    def dump_result(self, value: object) -> object:
+        return self._dump(value)
+
+    def load(self, plain: object) -> Any:
+        return _load(plain, self._hint)
+
+    def _dump(self, value: object) -> object:
+        # Without an annotation, a datetime would arrive as a string, so only plain JSON is accepted.
+        return _through_json(value if self._hint is Any else _to_builtins(value))
+
+    def _round_trip(self, value: object) -> tuple[object, str | None]:
+        return self._verify(value, self._dump(value))
+
+    def _verify(self, expected: object, plain: object) -> tuple[object, str | None]:
+        comparison = Comparison(self._any_collection, _sort_key)
+        comparison.check(expected, self.load(plain))
+        return plain, comparison.conversion
+
+
+class PydanticCodec(Codec):
+    def __init__(self, hint: Any) -> None:
+        super().__init__(hint)
+        try:
+            from pydantic import TypeAdapter
+
+            # In a list, because a dataclass does not take a configuration directly.
+            config: Any = {"ser_json_bytes": "base64", "val_json_bytes": "base64"}
+            self._adapter: Any = TypeAdapter(GenericAlias(list, (hint,)), config=config)
+        except (ImportError, RuntimeError) as error:
+            raise TypeError(str(error)) from None
+        by_name = "by_name" in inspect.signature(self._adapter.validate_json).parameters  # Since pydantic 2.11.
+        self._validate = partial(self._adapter.validate_json, **({"by_name": True} if by_name else {}))
+
+    def dump_result(self, value: object) -> object:
+        return self.dump_argument(value)[0]
+
+    def load(self, plain: object) -> Any:
+        try:
+            return self._validate(json.dumps([plain]))[0]
+        except ValueError as error:
+            raise TypeError(str(error)) from None
+
+    def _round_trip(self, value: object) -> tuple[object, str | None]:
+        forms: list[Callable[[object], object]] = [self._dump, *(partial(self._serialize, by) for by in (True, False))]
+        for expected in self._expectations(value):
+            for form in forms:
+                try:
+                    return self._verify(expected, form(value))
+                except (TypeError, ValueError) as error:
+                    problem = error
+        raise problem
+
+    def _expectations(self, value: object) -> Iterator[object]:
+        """An annotation can ask for a change. For example, `EmailStr` puts the domain in lower case."""
+        yield value
+        with suppress(ValueError):
+            yield self._adapter.validate_python([value], strict=True)[0]
+
+    def _serialize(self, by_alias: bool, value: object) -> object:
+        [plain] = self._adapter.dump_python([value], mode="json", by_alias=by_alias, round_trip=True, warnings=False)
+        return _through_json(plain)
+
+
+def _parts(hint: Any, seen: dict[int, object], into_models: bool) -> Iterator[Any]:
+    """Yields the classes and the metadata that an annotation mentions, at any depth."""
+    if id(hint) in seen:
+        return
+    seen[id(hint)] = hint
+    inner: Iterable[object] = ()
+    if (origin := get_origin(hint)) is not None:
+        inner = origin, *get_args(hint)
+    else:
+        yield hint
+        if not isinstance(hint, type):  # It may be a `type` alias or a NewType.
+            inner = [getattr(hint, name) for name in ("__value__", "__supertype__") if hasattr(hint, name)]
+        elif not is_model(hint):
+            with suppress(NameError, TypeError):  # The library that converts the class reports it.
+                inner = get_type_hints(hint, include_extras=True).values()
+        elif into_models:
+            inner = [field.annotation for field in getattr(hint, "model_fields", {}).values()]
+    for each in inner:
+        yield from _parts(each, seen, into_models)
+
+
+def _belongs_to_pydantic(part: object) -> bool:
+    library = type(part).__module__.partition(".")[0]
+    hooks = ("__get_pydantic_core_schema__", "__pydantic_validator__")
+    return library in ("pydantic", "annotated_types") or any(hasattr(part, hook) for hook in hooks)
+
+
+def _through_json(value: object) -> object:
+    return json.loads(_encoding.encode([value])[0])[0]
+
+
+def _to_builtins(value: object) -> object:
+    return msgspec.to_builtins(value, str_keys=True, enc_hook=_dump_other)
+
+
+def _sort_key(value: object) -> str:
+    return repr(msgspec.to_builtins(value, enc_hook=str))
+
+
+def _load(value: object, hint: Any) -> Any:
+    try:
+        return msgspec.convert(value, hint, str_keys=True, dec_hook=_load_other)
+    except msgspec.ValidationError as error:
+        raise TypeError(str(error)) from None
+
+
+def _dump_other(value: Any) -> object:
+    if is_model(type(value)):
+        return _dump_model(value)
+    if isinstance(value, (PurePath, ZoneInfo)):
+        return str(value)
+    if isinstance(value, str):  # A subclass, such as the SafeString of a rendered template.
+        return str.__str__(value)
+    if isinstance(value, Mapping):
+        return dict(value)
+    if is_collection(value):
+        return list(value)
+    raise TypeError(f"{type(value).__name__} cannot be converted to JSON; pass an id or a dataclass instead")
+
+
+def _dump_model(value: Any) -> object:
+    """pydantic masks secrets, and can read a field under another name than it writes it."""
+    cls = type(value)
+    for by_alias in (True, False):
+        plain = value.model_dump(mode="json", by_alias=by_alias, round_trip=True)
+        with suppress(TypeError, ValueError):
+            if (sent := value.model_dump()) != (received := _load_other(cls, plain).model_dump()):
+                Comparison(True, _sort_key).check(sent, received, in_model=True)
+            return plain
+    raise TypeError(f"{cls.__name__} changes on its way through JSON; check its secrets, validators and Any fields")
+
+
+def _load_other(cls: Any, value: Any) -> Any:
+    if is_model(cls):
+        return cls.model_validate_json(json.dumps(value))  # Strict models parse dates only from JSON text.
+    if get_origin(cls) is None and isinstance(cls, type) and issubclass(cls, (PurePath, ZoneInfo)):
+        with suppress(KeyError, OSError):  # There is no such zone.
+            return cls(value)
+    if get_origin(cls) is Iterable and get_args(cls):
+        return _load(value, GenericAlias(list, get_args(cls)))
+    return value  # msgspec rejects it unless it is an instance of the class.

@@ -1,0 +1,66 @@
+"""Functions that run before the first and after the last package, in each process that runs handlers."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+Hook = Callable[[], object]
+H = TypeVar("H", bound=Hook)
+log = logging.getLogger("wharf")
+
+
+@dataclass
+class Hooks:
+    startup: list[Hook] = field(default_factory=list)
+    shutdown: list[Hook] = field(default_factory=list)
+
+    @property
+    def any_async(self) -> bool:
+        return any(map(inspect.iscoroutinefunction, self.startup + self.shutdown))
+
+    @contextmanager
+    def running(self, loop: asyncio.AbstractEventLoop | None = None) -> Iterator[None]:
+        """`loop` is the handlers' event loop, which is not running yet."""
+
+        def call(hook: Hook) -> None:
+            if inspect.iscoroutine(result := hook()):
+                (loop.run_until_complete if loop else asyncio.run)(result)
+
+        for hook in self.startup:
+            call(hook)
+        try:
+            yield
+        finally:
+            for hook in reversed(self.shutdown):
+                with _logging_failure(hook):
+                    call(hook)
+
+    @asynccontextmanager
+    async def running_async(self) -> AsyncIterator[None]:
+        async def call(hook: Hook) -> None:
+            # Blocking code, such as Django's ORM, may refuse to run on an event loop.
+            if inspect.iscoroutine(result := await asyncio.to_thread(hook)):
+                await result
+
+        for hook in self.startup:
+            await call(hook)
+        try:
+            yield
+        finally:
+            for hook in reversed(self.shutdown):
+                with _logging_failure(hook):
+                    await call(hook)
+
+
+@contextmanager
+def _logging_failure(hook: Hook) -> Iterator[None]:
+    try:
+        yield
+    except Exception:
+        log.exception("shutdown hook %s failed", getattr(hook, "__qualname__", hook))

@@ -1,0 +1,69 @@
+"""A task's own backoff, and the exceptions after which it is retried."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Mapping, Sequence
+from datetime import timedelta
+
+from .. import proto
+from .._convert import Duration, seconds
+from ..errors import UsageError
+from ..types import Backoff
+from .exceptions import MAX_RETRY_DELAY, BadArguments
+
+Exceptions = type[BaseException] | Sequence[type[BaseException]]
+
+
+class Retry:
+    """The backoff has the same defaults, limits and jitter as a queue's."""
+
+    def __init__(
+        self,
+        backoff: Backoff | Duration | None = None,
+        retry_on: Exceptions | None = None,
+        no_retry_on: Exceptions | None = None,
+    ) -> None:
+        self._backoff = None if backoff is None else _backoff(backoff)
+        self._retry_on = _classes("retry_on", BaseException if retry_on is None else retry_on)
+        self._no_retry_on = _classes("no_retry_on", no_retry_on or ())
+
+    def apply(self, failed: proto.Failed, attempt: int, error: BaseException | None) -> None:
+        """Decides what the failure itself has left open. `error` is None after a timeout or a crash."""
+        if failed.permanent or failed.HasField("retry_delay"):
+            return
+        if error is not None and not self.allows(error):
+            failed.permanent = True
+        elif self._backoff:
+            initial, limit, multiplier = self._backoff
+            try:
+                delay = min(initial * math.pow(multiplier, attempt - 1), limit)
+            except OverflowError:
+                delay = limit if initial else 0
+            failed.retry_delay.FromTimedelta(min(timedelta(seconds=delay * random.uniform(0.9, 1.1)), MAX_RETRY_DELAY))
+
+    def allows(self, error: BaseException) -> bool:
+        if isinstance(error, BadArguments):  # A worker of another release may accept them.
+            return True
+        return isinstance(error, self._retry_on) and not isinstance(error, self._no_retry_on)
+
+
+def _backoff(backoff: Backoff | Duration) -> tuple[float, float, float]:
+    given: Backoff = backoff if isinstance(backoff, Mapping) else {"initial": backoff}
+    try:
+        initial, multiplier = seconds(given.get("initial", 1)), given.get("multiplier", 2)
+        limit = seconds(given.get("max", max(initial, 300)))
+        valid = 0 <= initial <= limit <= MAX_RETRY_DELAY.total_seconds() and 1 <= multiplier <= 16
+    except TypeError:
+        valid = False
+    if not valid or given.keys() - Backoff.__annotations__.keys():
+        raise UsageError(f"backoff is {backoff!r}; use seconds, or initial <= max and a multiplier from 1 to 16")
+    return initial, limit, multiplier
+
+
+def _classes(option: str, given: Exceptions) -> tuple[type[BaseException], ...]:
+    classes = tuple(given) if isinstance(given, Sequence) else (given,)
+    if not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
+        raise UsageError(f"{option} is {given!r}; use exception classes")
+    return classes

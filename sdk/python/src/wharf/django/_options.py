@@ -1,0 +1,38 @@
+"""Wharf's options for the tasks of `django.tasks`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
+
+from .._tasks.options import Definition, TaskOptions
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+T = TypeVar("T")
+
+_ATTRIBUTE = "_wharf_definition"
+_DEFAULT = Definition({})
+
+
+def task_options(**options: Unpack[TaskOptions]) -> Callable[[T], T]:
+    """Gives a Django task the options of `App.task`. It goes above or below `@task`, and other backends ignore it.
+
+    @task
+    @task_options(cron="0 9 * * *", tz="Europe/Berlin", max_attempts=3, retry_on=ConnectionError)
+    def digest(): ...
+    """
+    if "priority" in options:
+        raise TypeError("set the priority with Django's @task(priority=...)")
+    definition = Definition(options)
+
+    def attach(task: T) -> T:
+        setattr(getattr(task, "func", task), _ATTRIBUTE, definition)
+        return task
+
+    return attach
+
+
+def definition_of(function: object) -> Definition:
+    return getattr(function, _ATTRIBUTE, _DEFAULT)

@@ -1,0 +1,120 @@
+"""Round trips of pydantic's types."""
+
+from datetime import date
+from typing import Annotated, Any, Literal, TypeAliasType
+
+import pydantic
+import pytest
+from pydantic import BaseModel, Field
+
+import wharf
+from round_trips import BERLIN, CONTAINERS, FRAGILE, TIMES, VALID, Shape, check, deliver, one_of
+from wharf.testing import run_handler, run_task
+
+
+class Card(BaseModel):
+    type: Literal["card"] = "card"
+
+
+class Cash(BaseModel):
+    type: Literal["cash"] = "cash"
+
+
+class Order(BaseModel):
+    cents: int
+
+
+class Refund(BaseModel):
+    cents: int
+
+
+class Cleanup(BaseModel, extra="allow"):
+    dry_run: bool = Field(False, exclude=True)
+    account: Annotated[str, pydantic.PlainSerializer(lambda text: "*" * len(text))] = ""
+    item: Order | Refund | None = None
+    note: Any = None
+    _forced: bool = False
+
+    def forced(self):
+        self._forced = True
+        return self
+
+
+@pydantic.dataclasses.dataclass
+class Contact:
+    email: pydantic.EmailStr = Field(alias="eMail")
+
+
+Payment = Annotated[Card | Cash, Field(discriminator="type")]
+Payments = TypeAliasType("Payments", list[Payment])
+OWN = [
+    one_of(pydantic.EmailStr, "a@example.com"),
+    one_of(pydantic.HttpUrl, pydantic.HttpUrl("https://example.com/a")),
+    one_of(pydantic.PositiveInt, 1),
+    one_of(pydantic.AwareDatetime, *(at.replace(tzinfo=BERLIN, fold=1) for at in TIMES)),
+    one_of(Payment, Card(), Cash()),
+    one_of(Payments, [Cash()]),
+    one_of(Card | Order, Card()),
+    one_of(Cleanup, Cleanup(), Cleanup(more=1)),
+    one_of(Contact, Contact(eMail="a@example.com")),
+    one_of(pydantic.RootModel[list[date]], pydantic.RootModel[list[date]]([date.min])),
+]
+CHANGED = [
+    Cleanup(dry_run=True),
+    Cleanup(account="1234"),
+    Cleanup(item=Refund(cents=1)),
+    Cleanup(note=date.min),
+    Cleanup(more=date.min),
+    Cleanup().forced(),
+]
+
+
+def in_model(rng, item):
+    cls = pydantic.create_model("Model", field=(item.hint, ...))
+    return Shape(cls, lambda rng: cls.model_construct(field=item.draw(rng)))
+
+
+@pytest.mark.parametrize("leaves", [OWN, VALID], ids=["pydantic", "standard"])
+def test_a_valid_value_arrives_unchanged(leaves):
+    check(leaves, [*CONTAINERS, in_model, in_model], may_refuse=False)
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+def test_no_value_changes_silently():
+    check([*FRAGILE, *(one_of(Cleanup, each) for each in CHANGED)], [*CONTAINERS, in_model], may_refuse=True)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        *((Cleanup, each) for each in CHANGED),
+        (Order | Refund, Refund(cents=1)),
+        (pydantic.EmailStr, "nobody"),
+        (pydantic.PositiveInt, 0),
+        (pydantic.PositiveInt, "1"),
+        (pydantic.SecretStr, pydantic.SecretStr("secret")),
+    ],
+)
+def test_refused_values(hint, value):
+    with pytest.raises(wharf.BadArguments):
+        deliver(hint, value)
+
+
+def test_the_validators_of_a_parameter_apply():
+    assert deliver(pydantic.EmailStr, "Ann@EXAMPLE.com") == "Ann@example.com"
+
+
+def test_a_result():
+    @wharf.App().task
+    def pay() -> Payment:
+        return Cash()
+
+    assert run_task(pay) == Cash()
+
+
+def test_stored_bytes_are_base64():
+    @wharf.App().task
+    def read(a: pydantic.StrictBytes, b: tuple[Order, bytes], c: pydantic.Base64Bytes):
+        return (a + b[1] + c).hex()
+
+    assert run_handler(read.handle, {"a": "/w==", "b": [{"cents": 1}, "/w=="], "c": "/w=="}).result == "ffffff"

@@ -1,0 +1,177 @@
+"""A task's options on every path, its retries, declared queue settings, and hooks."""
+
+import asyncio
+import hashlib
+from datetime import datetime, timedelta, timezone
+
+import pytest
+
+import wharf
+from support import SOON, until
+from wharf import proto
+from wharf._tasks import drift
+from wharf._worker.retry import Retry
+
+HOOKS = """
+import asyncio, os, wharf
+app, loops = wharf.App(), []
+
+@app.on_startup
+async def start():
+    loops.append(asyncio.get_running_loop())
+
+@app.on_shutdown
+def stop():
+    print("stopped", os.getpid())
+
+def register(name):
+    @app.task(queue=os.environ["QUEUE"], name=name)
+    async def task():
+        assert loops == [asyncio.get_running_loop()]
+        return os.getpid()
+
+register("pid")
+if __name__ == "__main__":
+    app.worker(pool=os.environ["POOL"]).run()
+"""
+
+
+@pytest.fixture
+def app(node):
+    return wharf.App(node.addr)
+
+
+def test_options_apply_on_every_path(app, client, queue, new_queue):
+    task = app.task(queue=queue, name="t", max_attempts=1, priority=7)(lambda path: None)
+
+    @app.task(queue=new_queue())
+    def parent():
+        wharf.current_delivery().add_child(task.package("child"))
+
+    task.options(max_attempts=None, priority=None).delay("delay")
+    client.submit_many([task.package("many")])
+    client.create_schedule(queue, task.package("schedule"), cron="0 0 29 2 *")
+    client.trigger_schedule(queue)
+    client.delete_schedule(queue)
+    client.open_batch(task.package("callback")).seal()
+    with app.worker([parent.queue]).background():
+        parent.delay().result(SOON)
+    assert [(each.kind, each.max_attempts, each.priority) for each in client.list_packages(queue)] == [("t", 1, 7)] * 5
+    with pytest.raises(wharf.UsageError, match="either a package"):
+        client.create_schedule(queue, task.package(""), every=60, priority=1)
+
+
+def test_a_time_replaces_a_default_duration(app, queue):
+    at = datetime(2100, 1, 1, tzinfo=timezone.utc)
+    assert app.task(queue=queue, delay=1)(lambda: None).options(not_before=at).delay().get().not_before == at
+
+
+@pytest.mark.parametrize("debounce", [None, 600])
+def test_a_unique_key_belongs_to_its_task(app, client, queue, debounce):
+    tasks = {name: app.task(queue=queue, name=name, debounce=debounce)(lambda: None) for name in ("a", "a:b")}
+    for name, key in [("a", "c"), ("a", "b:c"), ("a:b", "c"), ("a", "x" * 256)] * 2:
+        tasks[name].options(unique_key=key).options(priority=1).delay()
+    long = hashlib.sha256(b"a:" + b"x" * 256).hexdigest()
+    assert [each.unique_key for each in client.list_packages(queue)] == ["a:c", "a:b:c", "a%3Ab:c", long]
+
+
+def test_only_the_chosen_exceptions_are_retried(app, new_queue):
+    errors = [ConnectionError(), wharf.RetryAfter(0), PermissionError(), KeyError()]
+    queue = new_queue(backoff={"initial": 3600, "max": 3600})
+
+    @app.task(queue=queue, max_attempts=2, backoff=0, retry_on=OSError, no_retry_on=[PermissionError])
+    def fail(index: int):
+        raise errors[index]
+
+    with app.worker().background():
+        jobs = [*map(fail.delay, range(4)), app.client.submit(queue, {}, kind=fail.name, max_attempts=2)]
+        outcomes = {(dead := job.wait(SOON)).last_failure.code: dead.attempts for job in jobs}
+    assert outcomes == {"ConnectionError": 2, "RetryAfter": 2, "PermissionError": 1, "KeyError": 1, "BadArguments": 2}
+
+
+def test_a_timeout_has_the_backoff_of_its_task(app, queue):
+    define = app.task(queue=queue, timeout=0.01, backoff=timedelta(days=10), retry_on=OSError)
+    job = define(lambda: wharf.current_delivery().wait_cancelled()).delay()
+    with app.worker().background():
+        failure = until(lambda: job.get().last_failure)
+    assert 8 <= (job.get().not_before - failure.time).days <= 11
+
+
+@pytest.mark.parametrize(("attempt", "delay"), [(1, 10), (3, 90), (4, 200), (10**6, 200)])
+def test_the_backoff_grows_to_its_limit(attempt, delay):
+    Retry({"initial": 10, "multiplier": 3, "max": 200}).apply(failed := proto.Failed(), attempt, KeyError())
+    assert 0.9 * delay <= failed.retry_delay.ToTimedelta().total_seconds() <= 1.1 * delay
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"backoff": "1s"}, {"backoff": {"factor": 2}}, {"retry_on": "OSError"}, {"tz": "UTC"}, {"cron": "", "every": 1}],
+)
+def test_invalid_options(options):
+    with pytest.raises(wharf.UsageError, match=next(iter(options))):
+        wharf.App().task(**options)
+
+
+def test_a_worker_reports_what_differs_from_the_code(node, client, queue, caplog):
+    app = wharf.App(node.addr, queues={queue: {"max_attempts": 1, "default_priority": 4}}, create_queues=False)
+    app.task(queue=queue, name="t", max_attempts=1, priority=7)(lambda: None)
+    client.create_schedule(queue, queue, kind="t", cron="0 0 29 2 *", priority=1)
+    with app.worker().background():
+        until(lambda: f"schedule {queue} calls task t without its max_attempts;" in caplog.text)
+    client.delete_schedule(queue)
+    assert f"queue {queue} does not have the declared settings: max_attempts is 5, not 1; change" in caplog.text
+
+
+def test_settings_are_compared_by_meaning(client, queue, new_queue, caplog):
+    settings = {
+        "lease": 45.5,
+        "backoff": {"multiplier": 1.1},
+        "dead_letter_queue": f"default/{queue}",
+        "rate_limit": "120/m",
+        "group_rate_limit": {"count": 1, "period": 1, "burst": 3},
+        "allowed_kinds": ["b", "a"],
+        "payload_schema": '{ "type": "object" }',
+        "default_priority": 0,
+        "dead_blocks_group": True,
+    }
+    unset = {"max_packages": None, "required_labels": [], "max_attempts": None}
+    drift.check_queue(client, new_queue(**settings, **unset), settings | unset)
+    assert "declared settings" not in caplog.text
+    drift.check_queue(client, queue, settings)
+    assert [name for name in settings if f" {name}" not in caplog.text] == []
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_hooks_surround_the_tasks(app, queue, caplog, is_async):
+    events = []
+
+    async def start():
+        await asyncio.sleep(0)
+        events.append("start")
+
+    app.on_startup(start if is_async else lambda: events.append("start"))
+    for hook in (lambda: events.append("last"), lambda: 1 / 0, lambda: events.append("stop")):
+        app.on_shutdown(hook)
+    job = app.task(queue=queue)(lambda: events.append("task")).delay()
+    with app.worker().background():
+        job.result(SOON)
+    assert events == ["start", "task", "stop", "last"]
+    assert "ZeroDivisionError" in caplog.text
+
+
+def test_a_failed_startup_takes_no_package(app, queue):
+    job = app.task(queue=queue)(lambda: None).delay()
+    app.on_startup(lambda: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        app.worker().run(handle_signals=False)
+    assert (job.get().state, job.get().attempts) == ("READY", 0)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_hooks_run_where_the_tasks_run(node, client, queue, program, pool):
+    worker = program(HOOKS, node.addr, QUEUE=queue, POOL=pool)
+    pid = client.call(queue, kind="pid", timeout=SOON)
+    worker.process.terminate()
+    assert worker.wait() == 0
+    assert [line for line in worker.output.splitlines() if line.startswith("stopped")] == [f"stopped {pid}"]
