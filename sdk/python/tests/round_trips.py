@@ -61,7 +61,7 @@ VALID = [
     one_of(time, time(1, 2, 3, 4), time(23, tzinfo=ZONES[2])),
     one_of(Path, Path("a/b"), Path("/")),
     one_of(ZoneInfo, BERLIN),
-    one_of(Literal["a", 1], "a", 1),
+    one_of(Literal["a", "1"], "a", "1"),
     one_of(int | str, 1, "1"),
     one_of(Any, None, {"a": [1, 2.5, "b", True]}),
 ]

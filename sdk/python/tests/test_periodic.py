@@ -32,7 +32,7 @@ def release(node, space):
 
 @pytest.fixture
 def start(client, space, stack):
-    """Runs a worker, and returns the function that stops it."""
+    """Runs a worker, and returns the function that stops it. It ends before `space` is cleaned up."""
 
     def run(worker):
         def connected():
@@ -91,6 +91,7 @@ def test_only_its_application_removes_a_schedule(release, start, reconciled, cli
     assert reconciled(release()).keys() == {"manual"}
 
 
+@pytest.mark.full
 def test_a_task_moves_to_another_queue(release, start, reconciled, client, space, caplog):
     stop = start(old := release("shop", digest=OLD))
     reconciled(old)

@@ -60,6 +60,7 @@ def test_an_annotation_that_allows_several_types(hint, value, received):
         (User, {"name": "a"}, User("a")),
         (str, UUID(int=0), str(UUID(int=0))),
         (date, "2026-01-02", DAY),
+        (dict[int, str], {"1": "a"}, {1: "a"}),
         (Any, (1, 2), [1, 2]),
     ],
 )

@@ -67,12 +67,17 @@ class Codec:
         return _through_json(value if self._hint is Any else _to_builtins(value))
 
     def _round_trip(self, value: object) -> tuple[object, str | None]:
-        return self._verify(value, self._dump(value))
+        received = self.load(plain := self._dump(value))
+        if (
+            type(value) is type(plain) and value == plain == received
+        ):  # It is plain JSON, which needs no walk in Python.
+            return plain, None
+        return plain, self._compare(value, received)
 
-    def _verify(self, expected: object, plain: object) -> tuple[object, str | None]:
+    def _compare(self, expected: object, received: object) -> str | None:
         comparison = Comparison(self._any_collection, _sort_key)
-        comparison.check(expected, self.load(plain))
-        return plain, comparison.conversion
+        comparison.check(expected, received)
+        return comparison.conversion
 
 
 class PydanticCodec(Codec):
@@ -83,18 +88,21 @@ class PydanticCodec(Codec):
 
             # In a list, because a dataclass does not take a configuration directly.
             config: Any = {"ser_json_bytes": "base64", "val_json_bytes": "base64"}
-            self._adapter: Any = TypeAdapter(GenericAlias(list, (hint,)), config=config)
+            listed: Any = GenericAlias(list, (hint,))
+            self._adapter: Any = TypeAdapter(listed, config=config)
         except (ImportError, RuntimeError) as error:
             raise TypeError(str(error)) from None
         by_name = "by_name" in inspect.signature(self._adapter.validate_json).parameters  # Since pydantic 2.11.
-        self._validate = partial(self._adapter.validate_json, **({"by_name": True} if by_name else {}))
+        options: dict[str, Any] = {"by_name": True} if by_name else {}
+        self._validate = partial(self._adapter.validate_json, **options)
 
     def dump_result(self, value: object) -> object:
         return self.dump_argument(value)[0]
 
     def load(self, plain: object) -> Any:
         try:
-            return self._validate(json.dumps([plain]))[0]
+            [value] = self._validate(json.dumps([plain]))
+            return list(value) if self._iterable else value
         except ValueError as error:
             raise TypeError(str(error)) from None
 
@@ -103,7 +111,8 @@ class PydanticCodec(Codec):
         for expected in self._expectations(value):
             for form in forms:
                 try:
-                    return self._verify(expected, form(value))
+                    plain = form(value)
+                    return plain, self._compare(expected, self.load(plain))
                 except (TypeError, ValueError) as error:
                     problem = error
         raise problem

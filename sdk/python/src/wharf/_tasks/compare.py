@@ -52,7 +52,10 @@ class Comparison:
             received = list(received)
         if isinstance(sent, Mapping) and isinstance(received, Mapping):
             keys = sent if sent.keys() == received.keys() else received
-            self._check_items(sent, keys, field, in_model)
+            if keys is received and not in_model and list(sent) == list(map(str, received)):
+                self.conversion = "string keys would arrive as another type"
+            else:
+                self._check_items(sent, keys, field, in_model)
             self._check_items(sent.values(), [received[key] for key in keys], field, in_model)
             return
         if is_collection(sent) and is_collection(received):

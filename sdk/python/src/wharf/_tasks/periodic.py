@@ -83,10 +83,7 @@ class Schedules:
     def _put(self, client: Client, live: Live, wanted: proto.Schedule, stored: Schedule | None) -> None:
         name, package = wanted.name, wanted.package
         digest = package.labels[DIGEST_LABEL]
-        if stored and stored.labels.get(DIGEST_LABEL) == digest:
-            return
-        if digest not in live(package.queue):
-            client.get_queue(package.queue)  # Reports a token that may not see its own session.
+        if (stored and stored.labels.get(DIGEST_LABEL) == digest) or digest not in live(package.queue):
             return
         if stored and not self._owns(stored) and (stored.queue, stored.kind) != (package.queue, package.kind):
             remedy = "rename the task, or delete that schedule"
@@ -106,7 +103,6 @@ class Schedules:
     def _remove(self, client: Client, live: Live, stored: Schedule) -> None:
         """A paused schedule stays, so that a rollback does not resume it."""
         if self._owns(stored) and not stored.paused and stored.labels.get(DIGEST_LABEL) not in live(stored.queue):
-            client.get_queue(stored.queue)  # Without this permission, its workers were not listed.
             client.delete_schedule(stored.name, if_revision=stored.revision)
             log.info("deleted schedule %s, which no worker declares", stored.name)
 
@@ -145,6 +141,7 @@ def _digest(data: bytes) -> str:
 
 
 def _live_digests(client: Client, queue: str) -> set[str]:
+    client.get_queue(queue)  # Without the permission, the list would merely be empty.
     labels = (label for worker in client.list_workers(queue) for label in worker.labels.items())
     return {digest for key, value in labels if key.startswith(DIGEST_LABEL) for digest in value.split(",")}
 

@@ -107,13 +107,14 @@ class BaseTask(Generic[P, R]):
 
     def __reduce__(self) -> str | tuple[Any, ...]:
         """A pool process imports the task like a function. If a factory has made it, it imports the application."""
+        name = self._function.__qualname__
         with suppress(KeyError, AttributeError):
-            if attrgetter(self._function.__qualname__)(sys.modules[self.__module__]) is self:
-                return self._function.__qualname__
+            if attrgetter(name)(sys.modules[self.__module__]) is self:
+                return name
         for attribute, value in getattr(sys.modules.get(self.app._module), "__dict__", {}).items():
             if value is self.app and self.app.tasks.get(self.name) is self:
                 return _import_task, (self.app._module, attribute, self.__module__, self.name)
-        return self._function.__qualname__
+        return name
 
     def options(self, **options: Unpack[PackageOptions]) -> Self:
         """Returns a copy that submits with these options, as in `task.options(delay=60).delay(7)`.

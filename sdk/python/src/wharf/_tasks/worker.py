@@ -103,11 +103,7 @@ class AppWorker(Worker):
         with super()._running(handle_signals) as runtime, Client(self._app._addr, **self._app._options) as client:
             # The cluster may be down, and the worker must still respond to signals.
             threading.Thread(target=self._maintain, args=(client, runtime), name="wharf-app", daemon=True).start()
-            try:
-                yield runtime
-            except Exception:
-                runtime.close()  # After a failed startup hook, nothing else ends the thread.
-                raise
+            yield runtime
 
     def _maintain(self, client: Client, runtime: Runtime) -> None:
         app = self._app
@@ -122,7 +118,7 @@ class AppWorker(Worker):
                 try:
                     self._schedules.reconcile(client)
                 except InvalidSchedule as error:
-                    runtime.fail(error)
+                    runtime.fail(error, drain=True)
                 except Error as error:  # The worker's session reports an outage or an invalid token.
                     log.debug("cannot update the schedules: %s", error)
                 pause = min(1.5 * pause, MAX_RECONCILE_PAUSE)

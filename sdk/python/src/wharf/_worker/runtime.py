@@ -110,10 +110,13 @@ class Runtime:
         self.done.wait()
         self._channel.close()
 
-    def fail(self, error: BaseException) -> None:
+    def fail(self, error: BaseException, *, drain: bool = False) -> None:
         """Stops the worker with an error."""
         self.error = self.error or error
-        self._shutdown.abort = True
+        if drain:
+            self._shutdown.drain = True
+        else:
+            self._shutdown.abort = True
 
     @property
     def stopping(self) -> bool:

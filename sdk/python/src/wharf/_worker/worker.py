@@ -20,7 +20,7 @@ from .._middleware import HandlerMiddleware
 from ..errors import UsageError
 from . import processes, signals, threads
 from .handlers import Handlers
-from .hooks import H
+from .hooks import H, Hooks
 from .runtime import Runtime, Shutdown
 from .tasks import TaskPool
 
@@ -168,11 +168,15 @@ class Worker:
         if self._uses_tasks():
             asyncio.run(self.run_async(handle_signals=handle_signals))
             return
-        with self._running(handle_signals) as runtime:
+        with self._own_hooks().running(), self._running(handle_signals) as runtime:
             self._run_threads(runtime)
 
     async def run_async(self, *, handle_signals: bool = True) -> None:
         """Like `run`, on the current event loop. Cancelling it stops the worker at once."""
+        async with self._own_hooks().running_async():
+            await self._run_async(handle_signals)
+
+    async def _run_async(self, handle_signals: bool) -> None:
         with self._running(handle_signals) as runtime:
             if not self._uses_tasks():
                 serving = asyncio.ensure_future(asyncio.to_thread(self._run_threads, runtime))
@@ -184,14 +188,13 @@ class Worker:
                     await serving
                 return
             blocking = not all(handler.is_async for handler in self._handlers.by_key.values())
-            async with self._handlers.hooks.running_async():
-                pool = TaskPool(runtime, self._settings.concurrency, blocking)
-                try:
-                    runtime.connect(self._config)
-                    await pool.wait()
-                finally:
-                    await asyncio.to_thread(runtime.close)
-                    await pool.close()
+            pool = TaskPool(runtime, self._settings.concurrency, blocking)
+            try:
+                runtime.connect(self._config)
+                await pool.wait()
+            finally:
+                await asyncio.to_thread(runtime.close)
+                await pool.close()
 
     def stop(self, *, drain: bool = True) -> None:
         """Makes `run` return. It does not block, and is safe in any thread, handler or signal handler.
@@ -221,11 +224,13 @@ class Worker:
         any_async = any(handler.is_async for handler in self._handlers.by_key.values())
         return self._pool == "thread" and (any_async or self._handlers.hooks.any_async)
 
-    def _run_threads(self, runtime: Runtime) -> None:
-        with nullcontext() if self._pool == "process" else self._handlers.hooks.running():
-            self._serve(runtime)
+    def _own_hooks(self) -> Hooks:
+        """They run while the worker handles no signals, so that Ctrl-C can interrupt one that hangs."""
+        if self._active.locked():
+            raise UsageError("the worker is already running")
+        return Hooks() if self._pool == "process" else self._handlers.hooks
 
-    def _serve(self, runtime: Runtime) -> None:
+    def _run_threads(self, runtime: Runtime) -> None:
         concurrency, pool = self._settings.concurrency, []
         try:
             if self._pool == "process":

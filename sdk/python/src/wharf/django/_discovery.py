@@ -12,7 +12,7 @@ import django
 from django.apps import apps
 from django.conf import settings
 from django.tasks import Task
-from django.utils.module_loading import autodiscover_modules
+from django.utils.module_loading import autodiscover_modules, module_has_submodule
 
 if TYPE_CHECKING:
     from ._results import AnyTask
@@ -25,6 +25,8 @@ def import_project(modules: Collection[str] = ()) -> None:
     if isinstance(urls := getattr(settings, "ROOT_URLCONF", None), str):
         importlib.import_module(urls)
     autodiscover_modules("tasks")
+    if (project := sys.modules.get(project_name())) and module_has_submodule(project, "tasks"):
+        importlib.import_module(f"{project_name()}.tasks")
     for module in modules:
         importlib.import_module(module)
 

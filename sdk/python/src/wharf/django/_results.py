@@ -40,7 +40,7 @@ def arguments(task: AnyTask, payload: bytes) -> dict[str, Any]:
         given = None
     if not isinstance(given, dict):
         raise BadArguments(f"task {task.module_path}: the payload must be a JSON object of arguments by name")
-    call = {"args": [], "kwargs": {}} | given
+    call: dict[str, Any] = {"args": [], "kwargs": {}} | given
     enqueued = len(call) == 2 and isinstance(call["args"], list) and isinstance(call["kwargs"], dict)
     if enqueued and len(given) == 1:  # The function may have an ordinary parameter with this name.
         parameter = inspect.signature(task.func).parameters.get(next(iter(given)))

@@ -142,9 +142,9 @@ class WharfBackend(BaseTaskBackend):
             retry=_retry,
             set_up_child=partial(_discovery.import_project, sorted({task.func.__module__ for task in imported})),
         )
-        for task in {
-            task.module_path: task for task in own if _discovery.imported_task(task.module_path) is task
-        }.values():
+        for task in own:
+            if _discovery.imported_task(task.module_path) is not task:  # `using` has made this copy.
+                continue
             definition = definition_of(task.func)
             framework.defaults[short_name(task.queue_name), task.module_path] = definition.defaults
             if definition.timing is not None:
