@@ -110,5 +110,6 @@ export type { CallOptions } from "./transport/unary";
 export { Delivery, type Winner } from "./worker/delivery";
 export type { Handler, HandlerMiddleware, HandlerOptions } from "./worker/handlers";
 export type { Invocation, InvokeOptions } from "./worker/invoke";
+export type { ErrorFilter } from "./worker/retry";
 export type { Logger } from "./worker/runtime";
 export { Worker, type WorkerOptions } from "./worker/worker";

@@ -1,5 +1,7 @@
 /** Typed tasks. As in the Python SDK, the package's kind is the task's name, and its payload is a JSON object. */
 
+import { createHash } from "node:crypto";
+import { isDate, isNativeError, isRegExp } from "node:util/types";
 import type { Client } from "./client/client";
 import type { Submitted } from "./client/submitted";
 import type { SubmitOneOptions, SubmitOptions } from "./client/types";
@@ -7,6 +9,9 @@ import { clientError } from "./errors";
 import type { NewPackage, PackageOptions } from "./package";
 import type { ChildOptions } from "./steps/steps";
 import type { Delivery } from "./worker/delivery";
+import { Retry, type TaskRetryOptions } from "./worker/retry";
+
+const MAX_KEY_BYTES = 256;
 
 /** The type of a value after a round trip through JSON. For example, a `Date` becomes a string. */
 export type Jsonified<T> = 0 extends 1 & T
@@ -27,8 +32,21 @@ export type TaskHandler<Args, Result> = (args: Args, pkg: Delivery) => Result | 
 
 type Own<Options> = Omit<Options, "kind" | "contentType">;
 
-/** The name and queue of a task, and default options for its packages. */
-export interface TaskOptions extends Pick<PackageOptions, "priority" | "maxAttempts" | "ttl" | "labels"> {
+/** When a task runs by itself, without arguments. Its workers create the schedule. */
+export interface Timing {
+  /** Five fields as in crontab, such as `0 9 * * MON-FRI`, or a nickname such as `@daily`. */
+  cron?: string;
+  /** IANA time zone of `cron`. Default: UTC. */
+  timeZone?: string;
+  /** Run at every multiple of this many milliseconds. */
+  every?: number;
+  /** Whether an occurrence creates its package while an earlier one is unfinished. Default: `SKIP`. */
+  overlap?: "SKIP" | "ALLOW";
+}
+
+/** The name and queue of a task, default options for its packages, its retries and its schedule. */
+export interface TaskOptions
+  extends Pick<PackageOptions, "priority" | "maxAttempts" | "ttl" | "labels">, TaskRetryOptions, Timing {
   /** Unique within the queue. It is the `kind` of the task's packages. */
   name: string;
   /** Default: `default`. */
@@ -39,12 +57,23 @@ export interface TaskOptions extends Pick<PackageOptions, "priority" | "maxAttem
 export class Task<Args extends object | void, Result = void, Received = Jsonified<Args>> {
   readonly name: string;
   readonly queue: string;
+  /** @internal */
+  readonly retry: Retry;
+  /** @internal */
+  readonly timing: Timing | undefined;
   readonly #defaults: PackageOptions;
   readonly #parse: ((json: unknown) => Received) | undefined;
 
   /** @internal */
-  constructor({ name, queue = "default", parse, ...defaults }: TaskOptions & { parse?: (json: unknown) => Received }) {
+  constructor({ name, queue = "default", parse, ...options }: TaskOptions & { parse?: (json: unknown) => Received }) {
     if (typeof name !== "string" || !name) throw clientError("a task needs a name");
+    const { backoff, retryOn, noRetryOn, cron, timeZone, every, overlap, ...defaults } = options;
+    if (timeZone != null && cron == null) throw clientError("timeZone needs cron");
+    if ((cron ?? every ?? overlap) != null) {
+      if ((cron == null) === (every == null)) throw clientError("a periodic task needs either cron or every");
+      this.timing = { cron, timeZone, every, overlap };
+    }
+    this.retry = new Retry({ backoff, retryOn, noRetryOn });
     this.name = name;
     this.queue = queue;
     this.#defaults = defaults;
@@ -85,8 +114,13 @@ export class Task<Args extends object | void, Result = void, Received = Jsonifie
   package(args: Args, options?: Own<PackageOptions>): NewPackage {
     const payload = args === undefined ? {} : args;
     if (!isRecord(payload)) throw new TypeError(`the arguments of task ${this.name} must be an object`);
+    JSON.stringify(payload, rejectChange);
+    const fields: PackageOptions = { ...this.#defaults };
+    if (options?.expireTime != null) delete fields.ttl;
+    for (const [key, value] of Object.entries(options ?? {})) if (value != null) Reflect.set(fields, key, value);
+    if (fields.uniqueKey && typeof fields.uniqueKey === "string") fields.uniqueKey = scope(this.name, fields.uniqueKey);
     const labels = { ...this.#defaults.labels, ...options?.labels };
-    return { ...this.#defaults, ...options, labels, queue: this.queue, kind: this.name, payload };
+    return { ...fields, labels, queue: this.queue, kind: this.name, payload };
   }
 
   /** Decodes the arguments of one of the task's packages. A failure is retried, because a newer worker may succeed. */
@@ -118,6 +152,36 @@ export function defineTask<Args extends object, Result = void>(
 export function defineTask<Args extends object | void = void, Result = void>(options: TaskOptions): Task<Args, Result>;
 export function defineTask(options: TaskOptions): unknown {
   return new Task(options);
+}
+
+/** Unique keys belong to a queue, so a task puts its name in front. The Python SDK builds the same key. */
+function scope(task: string, uniqueKey: string): string {
+  const key = `${task.replace(/[%:]/g, encodeURIComponent)}:${uniqueKey}`;
+  return Buffer.byteLength(key) > MAX_KEY_BYTES ? createHash("sha256").update(key).digest("hex") : key;
+}
+
+/** A replacer that throws where JSON would deliver something else than `Jsonified` promises. */
+function rejectChange(this: Record<string, unknown>, key: string, value: unknown): unknown {
+  if (survives(value, this, key)) return value;
+  const message = `JSON would change the value of \`${key}\`; use a string, a finite number or a plain object`;
+  throw Object.assign(new TypeError(message), { code: "BadArguments" });
+}
+
+function survives(value: unknown, holder: Record<string, unknown>, key: string): boolean {
+  switch (typeof value) {
+    case "string":
+    case "boolean":
+      return true;
+    case "number":
+      return Number.isFinite(value);
+    case "undefined":
+      return !Array.isArray(holder);
+    case "object":
+      if (value === null) return !isDate(holder[key]);
+      return !(ArrayBuffer.isView(value) || isRegExp(value) || isNativeError(value));
+    default:
+      return false;
+  }
 }
 
 function isRecord(value: unknown): boolean {

@@ -8,7 +8,7 @@ import type * as proto from "../generated/proto";
 import { MAX_CHECKPOINT_BYTES, MAX_TIMER_MS } from "../limits";
 import { encodePackage, type NewPackage, type PackageOptions } from "../package";
 import { isolate, type Level, type Report, type Settlement, type StepRecord } from "../session/protocol";
-import { CANCEL_REQUESTED } from "../steps/errors";
+import { CANCEL_REQUESTED, Suspended } from "../steps/errors";
 import type { StepsOwner } from "../steps/execution";
 import { inOwnFlow } from "../steps/flow";
 import { Steps } from "../steps/steps";
@@ -16,7 +16,8 @@ import { traceAttempt, type Trace } from "../tracing";
 import { Delivery, type DeliveryOwner } from "./delivery";
 import type { Handler, Registration } from "./handlers";
 import { ProgressThrottle } from "./progress";
-import { completed, failed, thrown } from "./settlement";
+import type { Retry } from "./retry";
+import { completed, describe, failed, thrown } from "./settlement";
 
 /** An aborted handler that has not returned after this long no longer counts against the concurrency. */
 const ABORT_GRACE_MS = 5_000;
@@ -54,6 +55,7 @@ export class Attempt implements DeliveryOwner, StepsOwner {
   #children: Uint8Array[] | undefined;
   #timer: NodeJS.Timeout | undefined;
   #progress: ProgressThrottle | undefined;
+  #retry: Retry | undefined;
   #returned = false;
   /** The handler has returned, and so have its steps. */
   #finished = false;
@@ -68,7 +70,8 @@ export class Attempt implements DeliveryOwner, StepsOwner {
     this.#trace = traceAttempt(pkg, message.attempt);
   }
 
-  start({ handler, timeout, isTask }: Registration): void {
+  start({ handler, timeout, isTask, retry }: Registration): void {
+    this.#retry = retry;
     if (timeout !== undefined && timeout <= MAX_TIMER_MS)
       this.#timer = setTimeout(() => this.#timedOut(timeout), timeout);
     let value: unknown;
@@ -218,7 +221,18 @@ export class Attempt implements DeliveryOwner, StepsOwner {
 
   #throw(error: unknown): void {
     if (!this.#returned) this.exception = error;
-    this.#close(thrown(error), error instanceof RetryAfterError ? "warn" : "error");
+    const settlement = thrown(error);
+    if (settlement.kind === "fail") settlement.failure.permanent ||= !this.#mayRetry(error);
+    this.#close(settlement, error instanceof RetryAfterError ? "warn" : "error");
+  }
+
+  #mayRetry(error: unknown): boolean {
+    try {
+      return !this.#retry || error instanceof Suspended || this.#retry.allows(error);
+    } catch (problem) {
+      this.warn(`retrying, because retryOn or noRetryOn has thrown ${describe(problem)}`);
+      return true;
+    }
   }
 
   #close(own: Settlement, level: Level): void {
@@ -241,6 +255,9 @@ export class Attempt implements DeliveryOwner, StepsOwner {
 
   #settle(settlement: Settlement, level: Level): void {
     this.#progress?.flush();
+    if (settlement.kind === "fail" && !settlement.failure.permanent) {
+      settlement.failure.retryDelay ??= this.#retry?.delay(this.delivery.attempt);
+    }
     // Synchronous code occupies every slot, because nothing else runs meanwhile.
     const busyMs = performance.now() - this.#startedAt + this.#blockedMs * (this.owner.concurrency - 1);
     this.owner.settle(this.delivery.fence, settlement, busyMs);

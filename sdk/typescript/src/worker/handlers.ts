@@ -4,6 +4,7 @@ import { clientError } from "../errors";
 import { canonicalName } from "../package";
 import type { Subscription } from "../session/subscriptions";
 import type { Delivery } from "./delivery";
+import type { Retry } from "./retry";
 
 /** Its return value, or the value of its promise, completes the package. An exception fails the attempt. */
 export type Handler = (delivery: Delivery) => unknown;
@@ -28,6 +29,7 @@ export interface Registration extends HandlerOptions {
   handler: Handler;
   /** A task declares its result. A plain handler, such as `(pkg) => seen.add(pkg.id)`, can return one by accident. */
   isTask: boolean;
+  retry?: Retry;
 }
 
 export class Handlers {

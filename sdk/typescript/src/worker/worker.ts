@@ -1,4 +1,5 @@
 import { hostname } from "node:os";
+import { Client } from "../client/client";
 import { positive, resolveConfig, type ConnectionOptions } from "../config";
 import { clientError } from "../errors";
 import { MAX_CREDIT } from "../limits";
@@ -7,13 +8,17 @@ import type { Task, TaskHandler } from "../task";
 import { tlsSource } from "../transport/credentials";
 import { Handlers, type Handler, type HandlerMiddleware, type HandlerOptions, type Registration } from "./handlers";
 import { invoke, type Invocation, type InvokeOptions } from "./invoke";
+import { Schedules } from "./periodic";
 import { Runtime, type Logger, type RuntimeOptions } from "./runtime";
+import { describe } from "./settlement";
 import { handleSignals } from "./signals";
 
 const MIN_SILENCE_MS = 1_000;
 const DEFAULT_LOGGER: Logger = { info() {}, warn: (text) => console.warn(text), error: (text) => console.error(text) };
 
 export interface WorkerOptions extends ConnectionOptions {
+  /** Name of the application, which owns the schedules of its periodic tasks. Required if there are any. */
+  app?: string;
   /** Number of handlers that run at once, up to 1,000. Default: 1. */
   concurrency?: number;
   /** Name in `wharf worker list`. Default: `WHARF_WORKER`, or the host name and process id. */
@@ -53,7 +58,14 @@ export class Worker {
   readonly #handlers: Handlers;
   readonly #options: RuntimeOptions;
   readonly #handleSignals: boolean;
+  readonly #connection: ConnectionOptions;
+  readonly #schedules: Schedules | undefined;
+  readonly #startup: (() => unknown)[] = [];
+  readonly #shutdown: (() => unknown)[] = [];
+  /** The current run, including its hooks. */
+  #run: Promise<void> | undefined;
   #runtime: Runtime | undefined;
+  #stopping = false;
 
   constructor(options: WorkerOptions = {}) {
     const { concurrency = 1, maxInFlight, maxInFlightBytes = 16 << 20, maxSilence = 300_000 } = options;
@@ -64,6 +76,8 @@ export class Worker {
       throw clientError(`maxSilence must be at least ${MIN_SILENCE_MS} ms, not ${maxSilence}`);
     this.#handlers = new Handlers([...(options.middleware ?? [])]);
     this.#handleSignals = options.handleSignals ?? true;
+    this.#connection = { ...options };
+    if (options.app) this.#schedules = new Schedules(options.app, (level, text) => this.#runtime?.log(level, text));
     this.#options = {
       config: resolveConfig(options),
       drainTimeout: positive(options.drainTimeout ?? 300_000, "drainTimeout"),
@@ -95,11 +109,12 @@ export class Worker {
   }
 
   #add(queue: string, { timeout, ...registration }: Registration): this {
-    if (this.#runtime) throw clientError("handlers cannot be added while the worker is running", "FAILED_PRECONDITION");
+    if (this.#run) throw clientError("handlers cannot be added while the worker is running", "FAILED_PRECONDITION");
     this.#handlers.add(queue, {
       ...registration,
       timeout: timeout === undefined ? undefined : positive(timeout, "timeout"),
     });
+    this.#schedules?.watch(queue);
     return this;
   }
 
@@ -110,9 +125,25 @@ export class Worker {
     { timeout }: Omit<HandlerOptions, "kind"> = {},
   ): this {
     if (typeof handler !== "function") throw clientError("use task(definition, function, options)");
+    if (task.timing && !this.#schedules) {
+      throw clientError(`task ${task.name} is periodic; name its application, as in new Worker({ app: "shop" })`);
+    }
     const run: Handler = (pkg) => handler(task.arguments(pkg), pkg);
-    this.#add(task.queue, { handler: run, kind: task.name, timeout, isTask: true });
+    this.#add(task.queue, { handler: run, kind: task.name, timeout, isTask: true, retry: task.retry });
+    if (task.timing) this.#schedules?.declare(task.timing, task.package(undefined as Args));
     this.#options.settings.taskQueues.push(canonicalName(task.queue));
+    return this;
+  }
+
+  /** `run` awaits the hook before it takes a package, and rejects if the hook does. */
+  onStartup(hook: () => unknown): this {
+    this.#startup.push(hook);
+    return this;
+  }
+
+  /** `run` awaits these hooks after the last package, in reverse order, and logs their errors. */
+  onShutdown(hook: () => unknown): this {
+    this.#shutdown.unshift(hook);
     return this;
   }
 
@@ -132,29 +163,65 @@ export class Worker {
    * and rejects only with an error that retrying cannot fix, such as an `UnauthenticatedError`.
    */
   async run(): Promise<void> {
-    if (this.#runtime) throw clientError("the worker is already running", "FAILED_PRECONDITION");
+    if (this.#run) throw clientError("the worker is already running", "FAILED_PRECONDITION");
     if (this.#handlers.subscription().length === 0)
       throw clientError("the worker has no handlers; call handler() first");
     tlsSource(this.#options.config); // an error from the connection thread would lose its class
+    this.#stopping = false;
+    try {
+      await (this.#run = this.#runWithHooks());
+    } finally {
+      this.#run = undefined;
+    }
+  }
+
+  async #runWithHooks(): Promise<void> {
+    for (const hook of this.#startup) await hook();
+    try {
+      if (!this.#stopping) await this.#serve();
+    } finally {
+      for (const hook of this.#shutdown) {
+        try {
+          await hook();
+        } catch (error) {
+          this.#options.logger.error(`wharf: a shutdown hook failed: ${describe(error)}`);
+        }
+      }
+    }
+  }
+
+  async #serve(): Promise<void> {
+    Object.assign(this.#options.settings.labels, this.#schedules?.labels());
+    const client = this.#schedules && new Client({ ...this.#connection, middleware: [] });
     const runtime = (this.#runtime = new Runtime(this.#handlers, this.#options));
     const releaseSignals = this.#handleSignals ? handleSignals(runtime) : undefined;
+    let invalid: Error | undefined;
+    this.#schedules
+      ?.maintain(client!, () => this.#runtime === runtime)
+      .catch((error: Error) => {
+        invalid = error;
+        runtime.drain();
+      });
     try {
       await runtime.done;
     } finally {
       releaseSignals?.();
+      client?.close();
       this.#runtime = undefined;
     }
+    if (invalid) throw invalid;
   }
 
   /**
-   * Ends `run`, and resolves when it has ended. Running handlers finish first, so a handler must not await this. With
-   * `drain: false`, they are aborted and their packages released. No attempt is counted.
+   * Ends `run`, and resolves when it has ended. Running handlers finish first, so a handler or hook must not await
+   * this. With `drain: false`, they are aborted and their packages released. No attempt is counted.
    */
   async stop({ drain = true }: { drain?: boolean } = {}): Promise<void> {
     const runtime = this.#runtime;
+    this.#stopping = true;
     if (drain) runtime?.drain();
     else runtime?.abort();
-    await runtime?.done.catch(() => {}); // `run` reports the error
+    await this.#run?.catch(() => {}); // `run` reports the error
   }
 }
 

@@ -51,3 +51,6 @@ worker.task(parsed, async (args, pkg) => {
 });
 // @ts-expect-error: misspelled condition
 await client.purgeMatching({ queue: "q", id: "a" });
+
+const periodic = defineTask({ name: "p", cron: "@daily", backoff: { max: 5_000 }, retryOn: [RangeError] });
+new Worker({ app: "shop" }).task(periodic, () => {}).onShutdown(() => client.close());

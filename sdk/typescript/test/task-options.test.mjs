@@ -1,0 +1,124 @@
+// The arguments, options, retries and schedules of tasks, and a worker's hooks.
+
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { once } from "node:events";
+import { test } from "node:test";
+import { defineTask, RetryAfterError, Worker } from "wharf";
+import { collect, gate, sharedNode, until } from "./support/fixtures.mjs";
+
+const node = sharedNode();
+const [OLD, NEW] = ["0 9 29 2 *", "0 10 29 2 *"];
+
+test("an argument arrives unchanged at any depth, or the call is refused", async () => {
+  const task = defineTask({ name: "t" });
+  let received;
+  const worker = new Worker().task(task, (args) => void (received = args));
+  const containers = [(value) => value, (value) => [0, value], (value) => ({ value })];
+  const lossy = [NaN, -Infinity, [undefined], () => {}, Symbol(), /a/, new Error(), new Date(NaN), new Uint8Array(1)];
+  for (const wrap of containers.flatMap((outer) => containers.map((inner) => (one) => ({ a: outer(inner(one)) })))) {
+    for (const value of [null, 0.1, 2 ** 53, "", "\ud800", false, [], {}]) {
+      await worker.invoke(task.package(wrap(value)));
+      assert.deepEqual(received, wrap(value));
+    }
+    for (const value of [...lossy, new Map([[1, 2]]), 1n]) {
+      await assert.rejects(async () => worker.invoke(task.package(wrap(value))), TypeError);
+    }
+  }
+  await worker.invoke(task.package({ at: new Date(0), omitted: undefined }));
+  assert.deepEqual(received, { at: "1970-01-01T00:00:00.000Z" });
+});
+
+test("an unset option keeps the default, and a time replaces a duration", async () => {
+  const task = defineTask({ name: "t", queue: await node.queue(), maxAttempts: 1, priority: 7, ttl: 1 });
+  const options = { maxAttempts: undefined, priority: null, expireTime: new Date("2100-01-01") };
+  const pkg = await (await task.submit(node.client, {}, options)).get();
+  assert.deepEqual([pkg.maxAttempts, pkg.priority, pkg.expireTime], [1, 7, options.expireTime]);
+});
+
+test("a unique key belongs to its task, and has the same form as in Python", async () => {
+  const [queue, long] = [await node.queue(), "x".repeat(256)];
+  for (const [name, uniqueKey] of ["a c", "a b:c", "a:b c", `a ${long}`, "a c"].map((pair) => pair.split(" "))) {
+    await defineTask({ name, queue }).submit(node.client, {}, { uniqueKey });
+  }
+  assert.deepEqual(
+    (await collect(node.client.list(queue))).map(({ uniqueKey }) => uniqueKey),
+    ["a:c", "a:b:c", "a%3Ab:c", createHash("sha256").update(`a:${long}`).digest("hex")],
+  );
+});
+
+test("a task has its own backoff, and retries only the chosen errors", async (t) => {
+  const queue = await node.queue({ maxAttempts: 2, backoff: { initial: 3_600_000, max: 3_600_000 } });
+  const errors = [new RangeError("busy"), new RetryAfterError(0), new RangeError("final"), new TypeError()];
+  const noRetryOn = ({ message }) => message === "final";
+  const fail = defineTask({ name: "fail", queue, backoff: 0, retryOn: [RangeError], noRetryOn });
+  const slow = defineTask({ name: "slow", queue, backoff: 0, retryOn: [] });
+  node.worker(t, (worker) =>
+    worker
+      .task(fail, ({ index }) => Promise.reject(errors[index]))
+      .task(slow, (_, pkg) => once(pkg.signal, "abort"), { timeout: 1 }),
+  );
+  const jobs = await node.client.submitMany([...errors.map((_, index) => fail.package({ index })), slow.package()]);
+  assert.deepEqual(await Promise.all(jobs.map(async (job) => (await job.wait()).attempts)), [2, 2, 1, 1, 2]);
+});
+
+test("mistakes in a definition", () => {
+  for (const options of [{ backoff: "1s" }, { retryOn: TypeError }, { timeZone: "UTC" }, { cron: OLD, every: 1 }]) {
+    assert.throws(() => defineTask({ name: "t", ...options }), new RegExp(Object.keys(options)[0]));
+  }
+  assert.throws(() => new Worker().task(defineTask({ name: "t", cron: OLD }), () => {}), /app/);
+  assert.throws(() => new Worker({ app: "a" }).task(defineTask({ name: "t", cron: OLD, tz: "UTC" }), () => {}), /tz/);
+});
+
+test("periodic tasks follow a deployment, and keep an operator's pause", async (t) => {
+  const release = (crons, app = "shop") => {
+    const common = { queue: "shop/q", timeZone: "Europe/Berlin", maxAttempts: 1 };
+    const tasks = Object.entries(crons).map(([name, cron]) => defineTask({ name, cron, ...common }));
+    return node.worker(t, (worker) => tasks.forEach((task) => worker.task(task, () => {})), { app });
+  };
+  const stored = async () =>
+    Object.fromEntries(
+      (await collect(node.client.listSchedules())).map((one) => [one.package.kind, [one.cron, one.paused]]),
+    );
+  const [old, other] = [release({ changed: OLD, paused: OLD, removed: OLD }), release({ foreign: OLD }, "other")];
+  await until(async () => Object.keys(await stored()).length === 4);
+  await other.worker.stop();
+  const { queue, id } = await node.client.triggerSchedule("shop/task.changed");
+  assert.equal((await node.client.wait(queue, id)).maxAttempts, 1);
+  for (const name of ["changed", "paused"]) await node.client.pauseSchedule(`shop/task.${name}`);
+  await assert.rejects(release({ changed: "0 25 * * *" }).done, /task.changed is invalid/);
+  release({ changed: NEW, added: NEW });
+  await until(async () => (await stored()).added);
+  const kept = { added: [NEW, false], foreign: [OLD, false], paused: [OLD, true] };
+  assert.deepEqual(await stored(), { ...kept, changed: [OLD, true], removed: [OLD, false] });
+  await old.worker.stop();
+  await until(async () => !(await stored()).removed);
+  assert.deepEqual(await stored(), { ...kept, changed: [NEW, true] });
+});
+
+test("hooks surround the handlers", async (t) => {
+  const [queue, events] = [await node.queue(), []];
+  const { worker, logs } = node.worker(t, (worker) =>
+    worker
+      .handler(queue, () => events.push("handler"))
+      .onStartup(async () => events.push(`${(await node.client.getQueue(queue)).stats.workers} workers`))
+      .onShutdown(() => events.push("last"))
+      .onShutdown(() => Promise.reject(new Error("broken")))
+      .onShutdown(() => events.push("stop")),
+  );
+  await node.client.call(queue);
+  await worker.stop();
+  assert.deepEqual(events, ["0 workers", "handler", "stop", "last"]);
+  assert.match(logs.join(), /shutdown hook failed: Error: broken/);
+});
+
+test("a worker takes no package if it fails or is stopped during its startup", async (t) => {
+  const [queue, started] = [await node.queue(), gate()];
+  const job = await node.client.submit(queue);
+  const start = (hook) => node.worker(t, (worker) => worker.handler(queue, () => {}).onStartup(hook));
+  await assert.rejects(start(() => Promise.reject(new RangeError())).done, RangeError);
+  const stopped = start(() => started.opened).worker.stop();
+  started.open();
+  await stopped;
+  assert.equal((await job.get()).state, "READY");
+});
