@@ -147,6 +147,17 @@ def test_a_lost_consumer_loses_its_packages(program, node, consume, client, queu
     assert consume(queue).get(SOON).redeliveries == 1
 
 
+@pytest.mark.full
+def test_only_packages_that_get_has_returned_become_suspects(program, node, consume, client, queue):
+    handles = fill(client, queue, 5)
+    source = f"import os, wharf\nconsumer = wharf.Consumer({queue!r}, prefetch=5)\n"
+    assert program(source + "consumer.get(), consumer.get(), os._exit(7)", node.addr).wait() == 7
+    until(lambda: client.get_queue(queue).stats.ready == 5)
+    consumer = consume(queue, prefetch=5)
+    assert [consumer.get(SOON).json() for _ in range(4)] == [0, 2, 3, 4]
+    assert handles[1].get().state == "READY"
+
+
 def test_the_guide(program, node, client):
     client.create_queue("signups")
     handle = client.submit("signups", {"name": "ada"})

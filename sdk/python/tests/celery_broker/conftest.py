@@ -34,7 +34,7 @@ def new_app(url, stack):
         return app
 
     def close(app):
-        if connection := getattr(app.backend.result_consumer, "_connection", None):
+        if connection := getattr(getattr(app.backend, "result_consumer", None), "_connection", None):
             connection.close()
         app.pool.force_close_all()
 

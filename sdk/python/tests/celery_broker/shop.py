@@ -79,6 +79,26 @@ def crash():
     os._exit(1)
 
 
+@app.task(name="crash_once", bind=True, retry_on_worker_lost=True, default_retry_delay=0)
+def crash_once(self):
+    return "retried" if self.request.retries else os._exit(1)
+
+
+@app.task(name="crash_afterwards", on_success=lambda *_: os._exit(1))
+def crash_afterwards():
+    return "stored"
+
+
+def take_everything(message, body, *_):
+    note(f"strategy {(body or message.headers)['id']}")
+    message.ack()
+
+
+@app.task(name="own_strategy", Strategy=lambda *_: take_everything)
+def own_strategy():
+    """Like celery-batches, its strategy does not look for revocations."""
+
+
 @app.task(name="fetch")
 def fetch(number, size):
     note(f"fetch {number}")

@@ -115,6 +115,14 @@ def test_a_task_id_can_be_used_again(app, client, tasks):
     assert first.id == "same" and second.id.startswith("same.")
 
 
+def test_a_task_restores_a_queue_that_was_deleted_after_its_declaration(app, client, tasks):
+    app.send_task("echo", [1], ignore_result=True)
+    for route in client.list_routes(tasks):
+        client.delete_route(route.name)
+    client.delete_queue(tasks, force=True)
+    assert client.get(tasks, app.send_task("echo", [2], ignore_result=True).id).state == "READY"
+
+
 def test_a_repeated_publish_is_a_duplicate(connection):
     queue, channel, properties = declared(connection, "q"), connection.default_channel, {"delivery_mode": 2}
     for _ in range(2):

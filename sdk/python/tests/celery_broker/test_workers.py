@@ -214,6 +214,22 @@ def test_beat_and_events(new_app, celery, worker, tmp_path, pool):
 
 
 @full
+def test_embedded_beat_after_the_application_has_used_the_broker(program, node, url, client, namespace, tmp_path):
+    source = f"""
+        import celery, wharf.celery
+        app = celery.Celery(broker={url!r})
+        app.conf.beat_schedule = dict(tick=dict(task="tick", schedule=0.2, options=dict(queue="ticks")))
+        app.send_task("at_start", queue="ticks")
+        print("<sent>")
+        app.worker_main(["worker", "-c", "1", "--without-mingle", "-B", "-s", {str(tmp_path / "schedule")!r}])
+    """
+    running = program(source, node.addr)
+    running.expect("<sent>")
+    until(lambda: client.get_queue(f"{namespace}/ticks").stats.ready >= 3 or "Bad file" in running.output)
+    assert "Bad file" not in running.output
+
+
+@full
 def test_a_token_for_one_prefix(stack, new_app, worker):
     secure = stack.enter_context(Cluster(secure=True))
 

@@ -66,12 +66,16 @@ class Link:
                 return False
         return state.strip()[:1] in (b"T", b"t")
 
+    def _is_urgent(self, received: list[_frames.Frame]) -> bool:
+        return True
+
     def _read(self) -> None:
         reader = _frames.Reader(self._channel)
         while frames := reader.read():
             self.last_heard = monotonic()
             self.inbox.extend(frames)
-            self._signal.set()
+            if self._is_urgent(frames):
+                self._signal.set()
             if len(frames) > 2:
                 time.sleep(self._batch_seconds)
         self._ended = True

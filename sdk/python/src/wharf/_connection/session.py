@@ -222,8 +222,11 @@ class Session:
 
     def _send(self, request: proto.WorkRequest) -> None:
         assert self._stream is not None
-        request.received_fence = self._received_fence
+        request.received_fence = self._confirmed_fence()
         self._stream.send(request.SerializeToString())
+
+    def _confirmed_fence(self) -> int:
+        return self._received_fence
 
     def _exchange(self, stream: Stream, now: float) -> None:
         while (data := stream.receive(response_due=not self.attached)) is not None:

@@ -42,9 +42,6 @@ log = logging.getLogger("wharf")
 class Calls:
     """Safe to use from several threads, and across `fork`."""
 
-    relaying_pid = 0
-    """This process relays its calls even before it has a consumer."""
-
     def __init__(self, config: Config) -> None:
         self.nodes = Nodes(config)
         self._reset()
@@ -58,7 +55,7 @@ class Calls:
     def _relays(self) -> bool:
         if self._pid != os.getpid():
             self._reset()
-        return process.is_started() or self._pid == Calls.relaying_pid
+        return process.relays_calls()
 
     def call(self, request: Message, response: type[R], repeat: Repeat, timeout: float) -> R:
         """A `SubmitRequest` must have one package. Its rejection is raised."""

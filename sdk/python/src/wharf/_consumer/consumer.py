@@ -101,6 +101,11 @@ class Received:
                 return False
         return self._lost is None
 
+    def _start(self) -> None:
+        """From now on, the package becomes a suspect if this process dies."""
+        with suppress(Unavailable):
+            self._consumer._send(frames.STARTED, self.fence)
+
     def text(self) -> str:
         """The payload as UTF-8 text."""
         return self.payload.decode()
@@ -181,6 +186,7 @@ class Consumer:
             labels={key: str(value) for key, value in (labels or {}).items()},
             connect_timeout=seconds(connect_timeout),
         )
+        process.relay_calls()
         self._reader = _frames.Reader(self._socket)
         # The locks are reentrant, so that a signal handler can close the consumer.
         self._lock, self._reading = threading.RLock(), threading.RLock()
@@ -209,6 +215,11 @@ class Consumer:
 
         Raises `QueueNotFound` once if a queue is deleted. The consumer stays open, and resumes if the queue returns.
         """
+        if package := self._get_unstarted(timeout):
+            package._start()
+        return package
+
+    def _get_unstarted(self, timeout: Duration | None) -> Received | None:
         self._check_process()
         limit = math.inf if timeout is None else max(0, seconds(timeout))
         deadline = monotonic() + limit

@@ -3,6 +3,7 @@
 # What a new socket is for.
 FOR_CONSUMER = b"c"
 FOR_CALLS = b"r"
+FOR_HOLD = b"h"
 
 # From the application's process.
 SUBSCRIBE = 100  # fence: generation; body: JSON, the queues and the fences that the application has taken
@@ -11,6 +12,8 @@ CLOSE = 102
 CALL = 103  # fence: monotonic time; count: a Repeat; value: timeout; body: the request's type, a space, the request
 POST = 104  # like CALL, without a reply
 CONFIRM = 105  # fence
+STARTED = 106  # fence
+AUTO_DELETE = 107
 
 # From the connection process.
 READY = 110

@@ -10,7 +10,9 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from .._clock import monotonic
-from . import calls, frames, supplier
+from . import calls, frames, keeper, supplier
+
+_SERVERS = {frames.FOR_CONSUMER: supplier.serve, frames.FOR_CALLS: calls.serve, frames.FOR_HOLD: keeper.serve}
 
 
 def main() -> None:
@@ -23,7 +25,7 @@ def main() -> None:
         purpose, descriptors, _, _ = socket.recv_fds(control, 1, 1)
         if not purpose:
             break
-        serve = supplier.serve if purpose == frames.FOR_CONSUMER else calls.serve
+        serve = _SERVERS[purpose]
         threads = [thread for thread in threads if thread.is_alive()]
         for descriptor in descriptors:
             threads.append(threading.Thread(target=_run, args=(serve, _socket(descriptor)), daemon=True))
@@ -31,6 +33,7 @@ def main() -> None:
     deadline = monotonic() + supplier.SETTLE_SECONDS
     for thread in threads:
         thread.join(max(0, deadline - monotonic()))
+    keeper.delete_all()
     os._exit(0)
 
 

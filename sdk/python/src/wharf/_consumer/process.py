@@ -25,10 +25,17 @@ _lock = threading.Lock()
 _control: socket.socket | None = None
 _process: subprocess.Popen[bytes] | None = None
 _sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
+_relays_calls = False
 
 
-def is_started() -> bool:
-    return _control is not None
+def relay_calls() -> None:
+    """Leaves all further calls of this process, but not of its children, to the connection process."""
+    global _relays_calls
+    _relays_calls = True
+
+
+def relays_calls() -> bool:
+    return _relays_calls
 
 
 def connect(purpose: bytes, config: Config, **values: object) -> socket.socket:
@@ -88,8 +95,8 @@ def _start() -> socket.socket:
 
 def _after_fork() -> None:
     """A child must neither use its parent's sockets nor keep them open."""
-    global _control, _lock
-    _control, _lock = None, threading.Lock()
+    global _control, _lock, _relays_calls
+    _control, _lock, _relays_calls = None, threading.Lock(), False
     for inherited in list(_sockets):
         inherited.close()
 

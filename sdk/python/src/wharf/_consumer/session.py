@@ -17,8 +17,13 @@ CONFIRM_SECONDS = 3.0
 
 
 class ConsumerSession(Session):
-    """Its concurrency is 0, so the cluster counts every lease as running and recalls none. `limit` is its credit."""
+    """Its concurrency is 0, so the cluster counts every lease as running and recalls none. `limit` is its credit.
 
+    A concurrency would let the cluster take back packages that the application has started out of order. Instead, the
+    session confirms a delivery only once it has started. Unconfirmed ones do not become suspects if the consumer dies.
+    """
+
+    started_fence = 0
     problem: Error | None = None
     """Why the last attempt to connect failed."""
 
@@ -51,6 +56,18 @@ class ConsumerSession(Session):
         super().step(now)
         if self.attached and self.leases.credit_withheld and self.limit:
             self._set_credit()
+
+    def report_starts(self, now: float) -> None:
+        """Extends the leases, because the outcome shows that the cluster has seen `started_fence`."""
+        for lease in self.leases.by_fence.values():
+            lease.extend_at = 0
+        self.leases.check_timers(now)
+
+    def is_reporting(self) -> bool:
+        return self.attached and not all(lease.extend_at for lease in self.leases.by_fence.values())
+
+    def _confirmed_fence(self) -> int:
+        return self.started_fence
 
     def _wanted_credit(self) -> int:
         return self.limit or 0

@@ -58,6 +58,10 @@ class _Inlet(Link):
             self.offered.pop(fence, None)
         super().send(kind, fence, count, value, body)
 
+    def _is_urgent(self, received: list[_frames.Frame]) -> bool:
+        """The next request reports a start."""
+        return len(received) > 1 or received[0][0] != frames.STARTED
+
 
 def serve(channel: socket.socket) -> None:
     wake, outcome = Signal(), proto.Status()
@@ -120,6 +124,8 @@ class Supplier:
             # The offers are not released: the cluster must see that they were lost, in case one caused the crash.
             self._queues, self._subscribed_at, self._exit_at = [], now, now + SETTLE_SECONDS
             self._stopped = False
+            if self._session is not None:
+                self._session.report_starts(now)
         if self._session is None and self._queues:
             kinds: dict[str, list[str]] = {queue: [] for queue in self._queues}
             self._session = ConsumerSession(0, kinds, self._settings, self._nodes, self._link, self._wake, False)
@@ -137,7 +143,7 @@ class Supplier:
             self._wake.set()
         if now >= self._exit_at:
             raise DeadlineExceeded("the cluster did not confirm the last acknowledgements", outcome_unknown=True)
-        return not (dead and 0 < session.leases.unsettled() == len(session.leases.by_fence))
+        return not (dead and 0 < session.leases.unsettled() == len(session.leases.by_fence)) or session.is_reporting()
 
     def _step(self, session: ConsumerSession, now: float) -> None:
         if now - self._ticked_at > FROZEN_SECONDS and session.attached:
@@ -211,6 +217,8 @@ class Supplier:
                 self._subscribe(now, *json.loads(body))
             elif kind == frames.CONFIRM and self._session is not None:
                 self._session.confirm(fence)
+            elif kind == frames.STARTED and self._session is not None:
+                self._session.started_fence = max(self._session.started_fence, fence)
             elif kind == frames.CLOSE:
                 self._exit_at = now + SETTLE_SECONDS
                 self._subscribe(now, [], [])

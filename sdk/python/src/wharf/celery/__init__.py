@@ -3,21 +3,25 @@
     import wharf.celery
     app = Celery("shop", broker="wharf://node1:7411")
 
-See docs/guides/celery.md.
+The setting `broker_transport = "wharf.celery:Transport"` replaces the import. See docs/guides/celery.md.
 """
 
 from __future__ import annotations
 
 try:
     from celery.signals import worker_init
+    from kombu.messaging import Producer
     from kombu.transport import TRANSPORT_ALIASES
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("wharf.celery needs Celery; install the extra `celery`", name=error.name) from error
 
 from typing import Any
 
+from . import _daemon, _replies
 from ._broker import Disconnected, Refused
+from ._channel import maybe_declare
 from ._transport import Transport
+from ._wrap import wrap
 
 __all__ = ["Disconnected", "Refused", "Transport"]
 
@@ -32,3 +36,6 @@ def _on_worker_init(sender: Any, **_: object) -> None:
 
 TRANSPORT_ALIASES.update(wharf="wharf.celery:Transport", wharfs="wharf.celery:Transport")
 worker_init.connect(_on_worker_init)
+Producer.maybe_declare = wrap(Producer.maybe_declare, maybe_declare)
+_daemon.install()
+_replies.install()

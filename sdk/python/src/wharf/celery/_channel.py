@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import uuid
+import weakref
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,7 +19,7 @@ from .._connection.credit import MAX_CREDIT
 from .._transport import status
 from .._transport.call import Repeat
 from ..errors import Error, IdConflict, LeaseLost, QueueNotFound, Unroutable
-from . import _continuation, _names, _revoke
+from . import _continuation, _revoke
 from ._broker import READY, SCHEDULED, Refused, translating
 from ._message import TASK_ID, Message, Outgoing
 
@@ -38,6 +39,7 @@ class Channel(StdChannel):
         self.unacknowledged: dict[int, Message] = {}
         self.events: defaultdict[str, set[Callable[..., object]]] = defaultdict(set)
         self._broker, self._topology = connection.broker, connection.topology
+        self._polled_replies: weakref.WeakValueDictionary[int, Message] = weakref.WeakValueDictionary()
         self._session = str(uuid.uuid4())
         self._received_fence = 0
 
@@ -108,7 +110,7 @@ class Channel(StdChannel):
         self, message: Outgoing, exchange: str = "", routing_key: str = "", mandatory: bool = False, **options: Any
     ) -> None:
         exchange, routing_key, package = exchange or "", routing_key or "", proto.NewPackage()
-        message.fill(package, exchange, routing_key, self._broker.settings.reverse_priority)
+        message.fill(package, exchange, routing_key, self._broker.settings)
         if exchange and not mandatory and _is_event(message):
             self._broker.calls.post(self._publication(package, exchange, routing_key))
             return
@@ -140,7 +142,7 @@ class Channel(StdChannel):
             log.warning("task %s[%s] was dropped: %s", package.kind, package.labels[TASK_ID], error.message)
 
     def _publication(self, package: proto.NewPackage, exchange: str, routing_key: str) -> proto.PublishRequest:
-        subject = _names.subject(self._broker.settings.namespace, exchange, routing_key)
+        subject = self._topology.subject(exchange, routing_key)
         return proto.PublishRequest(subject=subject, package=package, unrouted_ok=True)
 
     def _send(self, package: proto.NewPackage, exchange: str, routing_key: str, timeout: float | None) -> bool:
@@ -182,13 +184,29 @@ class Channel(StdChannel):
     @translating()
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Message | None:
         name = self._broker.queue(queue)
-        received = self.connection.take_unread(name)
-        if (delivery := received._delivery if received else self._poll(name)) is None:
+        while (message := self._get(name)) and (no_ack or message.is_foreign):
+            self.basic_ack(message.delivery_tag)
+            if not message.is_foreign:
+                break
+        return message
+
+    def _get(self, queue: str) -> Message | None:
+        """A reply needs no lease, because Celery before 5.7 never settles most of those that it polls."""
+        if (inbox := self.connection.inbox(queue)) is None:
+            if (delivery := self._poll(queue)) is None:
+                return None
+            self.unacknowledged[delivery.fence] = message = Message(self, delivery)
+            return message
+        if not inbox and not self.connection.fill_inbox(queue) and (polled := self._poll(queue)):
+            inbox.append(polled)
+            done = proto.Completion(queue=queue, id=polled.package.id, fence=polled.fence)
+            self._broker.write(proto.CompletePackageRequest(completion=done), proto.CompletePackageResponse)
+        try:
+            reply = inbox.popleft()
+        except IndexError:
             return None
-        self.unacknowledged[delivery.fence] = message = Message(self, delivery)
-        message.received = received
-        if no_ack:
-            self.basic_ack(delivery.fence)
+        self._polled_replies[reply.fence] = message = Message(self, reply)
+        message.put_back = partial(self.connection.put_back, inbox, reply)
         return message
 
     def _poll(self, queue: str) -> proto.Delivery | None:
@@ -210,19 +228,23 @@ class Channel(StdChannel):
         self._settle(delivery_tag, requeue)
 
     def basic_recover(self, requeue: bool = False) -> None:
-        for tag in list(self.unacknowledged):
+        for tag in [*self.unacknowledged, *sorted(self._polled_replies, reverse=True)]:
             self._settle(tag, requeue=True)
 
     @translating()
     def _settle(self, tag: int, requeue: bool) -> None:
         if (message := self.unacknowledged.pop(tag, None)) is None:
+            if (reply := self._polled_replies.pop(tag, None)) and reply.put_back and requeue:
+                reply.put_back()
             return
         if (received := message.received) is None:
             self._settle_polled(message, requeue)
             return
         self.connection.update_slots()
         try:
-            if requeue and message.killed_process and message.failure:
+            if message.recovered:
+                received.ack()
+            elif requeue and message.killed_process and message.failure:
                 received.fail(message.failure[1], code=message.failure[0], retry_delay=0)
             elif requeue or self._cancel(message):
                 received.release()
@@ -261,8 +283,14 @@ class Channel(StdChannel):
                 for message in messages.values():
                     if message.received is None:
                         self._settle_polled(message, requeue=True)
-                    elif not message.received.cancelled:  # It is from another channel's consumer.
-                        message.received.release()
+
+
+def maybe_declare(original: Any, producer: Any, entity: Any, *args: Any, **kwargs: Any) -> Any:
+    """For every task, kombu copies the queue and its exchange before it finds that they are already declared."""
+    is_cacheable = entity and isinstance(channel := producer.channel, Channel) and entity.can_cache_declaration
+    if is_cacheable and hash(entity) in channel.connection.client.declared_entities:
+        return False
+    return original(producer, entity, *args, **kwargs)
 
 
 def _is_event(message: Outgoing) -> bool:

@@ -10,22 +10,27 @@ import os
 import socket
 import threading
 import weakref
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, ClassVar
 
+from .. import proto
 from .._clock import monotonic
 from .._connection.credit import MAX_CREDIT
 from .._consumer import Consumer, Received, process
 from ..errors import Error, FailedPrecondition, QueueNotFound
+from . import _replies
 from ._broker import Broker, Disconnected, translating
 from ._channel import Channel
-from ._message import Message
+from ._message import TASK_ID, Message
 from ._topology import Topology
 
 Callback = Callable[[Message], object]
+Inbox = deque[proto.Delivery]
+"""Replies that have left their queue. A requeued one waits here, so that it stays ahead of its task's later states."""
 
 log = logging.getLogger("wharf")
 _consuming: weakref.WeakSet[Connection] = weakref.WeakSet()
@@ -40,6 +45,8 @@ class _Feed:
     consumer: Consumer
     callbacks: dict[str, dict[str, Callback]] = field(default_factory=dict)
     """By queue and consumer tag."""
+    inboxes: dict[str, Inbox] = field(default_factory=dict)
+    """Of its temporary queues, if it has `no_ack`."""
     has_max_run: bool = False
     parked: bool = False
     """Its consumer is paused until the connection is used again."""
@@ -121,8 +128,12 @@ class Connection:
         else:
             feed = self._open_feed(channel, no_ack, queue, has_max_run)
         feed.callbacks.setdefault(queue, {})[tag] = callback
-        if declared and declared.temporary:
+        if replies := _replies.find(queue):  # It must survive a reconnect.
+            replies.consumed()
+        elif declared and declared.temporary:
             self.temporary_queues.add(queue)
+        if declared and declared.temporary and no_ack:
+            feed.inboxes.setdefault(queue, replies.inbox if replies else deque())
         self._pending.set()
 
     def _park_others(self, queue: str) -> None:
@@ -190,12 +201,33 @@ class Connection:
             if self.connected:
                 self._pending.set()  # The consumer may have read messages meanwhile.
 
-    def take_unread(self, queue: str) -> Received | None:
-        """Takes a message from any consumer of this process. `rpc://` polls a queue while it has an idle consumer."""
+    def inbox(self, queue: str) -> Inbox | None:
+        """None unless the queue carries replies for this process."""
+        if reader := self._reply_reader(queue):
+            return reader[1].inboxes[queue]
+        return replies.inbox if (replies := _replies.find(queue)) else None
+
+    def fill_inbox(self, queue: str) -> bool:
+        """Takes a message from the queue's idle consumer in this process. Returns False if there is no consumer."""
+        if not (reader := self._reply_reader(queue)):
+            return False
+        other, feed = reader
+        if received := other._next(feed):
+            feed.inboxes[queue].append(received._delivery)
+            other._pending.set()
+            received.ack()
+        return True
+
+    def put_back(self, inbox: Inbox, reply: proto.Delivery) -> None:
+        reply.redeliveries += 1
+        inbox.appendleft(reply)
+        for other, _ in self._readers(reply.package.queue):
+            other._pending.set()
+
+    def _reply_reader(self, queue: str) -> tuple[Connection, _Feed] | None:
         for other, feed in self._readers(queue):
-            if not feed.parked and (received := other._next(feed)):
-                other._pending.set()
-                return received
+            if other.connected and not feed.parked and queue in feed.inboxes:
+                return other, feed
         return None
 
     def drain_events(self, timeout: float | None = None) -> None:
@@ -224,6 +256,11 @@ class Connection:
             raise Disconnected("the connection is closed")
         self._pending.clear()
         for feed in sorted(self._feeds, key=lambda feed: not feed.no_ack):
+            for queue, inbox in feed.inboxes.items():
+                if inbox and queue in feed.callbacks:
+                    self._pending.set()
+                    self._call_back(feed, inbox.popleft(), None)
+                    return True
             if received := self._next(feed):
                 self._pending.set()
                 self._feeds = sorted(self._feeds, key=lambda other: other is feed)  # The channels take turns.
@@ -238,7 +275,7 @@ class Connection:
                 feed.parked = False
                 feed.consumer.set_queues(list(feed.callbacks))
             try:
-                received = feed.consumer.get(0)
+                received = feed.consumer._get_unstarted(0)
             except QueueNotFound as error:  # For example, a control queue has expired during a network outage.
                 if (queue := error.metadata.get("queue", "")) in feed.callbacks and queue in self.topology.queues:
                     log.warning("queue %s has expired or was deleted; declaring it again", queue)
@@ -261,14 +298,22 @@ class Connection:
         if not callbacks or feed.no_ack:
             with translating():
                 (received.ack if callbacks else received.release)()
-        if not callbacks:
-            return
+        if callbacks:
+            self._call_back(feed, received._delivery, None if feed.no_ack else received)
+
+    def _call_back(self, feed: _Feed, delivery: proto.Delivery, unsettled: Received | None) -> None:
+        callbacks = feed.callbacks[delivery.package.queue]
         tag = next(iter(callbacks))
         callbacks[tag] = callback = callbacks.pop(tag)  # The consumers of a queue take turns.
-        message = Message(feed.channel, received._delivery, tag)
-        if not feed.no_ack:
-            message.received = received
-            feed.channel.unacknowledged[received.fence] = message
+        message = Message(feed.channel, delivery, tag)
+        if unsettled:
+            message.received = unsettled
+            feed.channel.unacknowledged[delivery.fence] = message
+        if message.is_foreign:
+            feed.channel.basic_ack(delivery.fence)
+            return
+        if not (Connection.worker_name and (message.is_notice or TASK_ID in delivery.package.labels)):
+            message.start()  # A task starts when the worker's pool takes it.
         callback(message)
 
     def _close_feed(self, feed: _Feed) -> None:
@@ -310,6 +355,6 @@ class Connection:
 
 @atexit.register
 def _close_all() -> None:
-    """Celery never closes the connections of its pool and of `rpc://`, whose reply queues would stay for a day."""
+    """Celery never closes the connections of its pool and of `rpc://`, whose sessions would stay open."""
     for connection in list(_consuming):
         connection.close()

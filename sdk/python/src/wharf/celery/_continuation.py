@@ -14,7 +14,6 @@ from collections.abc import Callable
 from celery._state import get_current_worker_task
 
 from .._clock import monotonic
-from .._consumer.calls import Calls
 from ..errors import ResourceExhausted
 
 WARN_EVERY_SECONDS = 60
@@ -22,10 +21,11 @@ RETRY_SECONDS = 0.5
 _FULL = ("QUEUE_FULL", "QUOTA_EXCEEDED", "MEMORY_BUDGET", "DEDUP_BUDGET", "DISK_FULL")
 
 log = logging.getLogger("wharf")
+worker_pid = 0
 
 
 def in_worker() -> bool:
-    return Calls.relaying_pid == os.getpid() or _in_task()
+    return worker_pid == os.getpid() or _in_task()
 
 
 def _in_task() -> bool:

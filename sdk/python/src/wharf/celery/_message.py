@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -19,7 +19,8 @@ from kombu.utils import json
 from .. import proto
 from .._consumer import Received
 from .._convert import fill
-from . import _names
+from . import _names, _replies
+from ._settings import Settings
 
 CONTENT_TYPE = "application/vnd.kombu+json"
 TASK_ID = "celery.id"
@@ -29,6 +30,7 @@ MAX_PRIORITY = 9
 MAX_STAMP_LABELS = 48
 _NONCE = "wharf_nonce"
 _PLAIN_ID = re.compile(r"[ -~]{1,200}")
+_encode = json.JSONEncoder(separators=(",", ":")).encode
 
 
 @dataclass
@@ -58,7 +60,7 @@ class Outgoing:
         fields = self.decoded() if "task" not in self.headers and "reply_to" in self.properties else self.headers
         return fields if fields.get("task") and fields.get("id") else {}
 
-    def fill(self, package: proto.NewPackage, exchange: str, routing_key: str, reverse_priority: bool) -> None:
+    def fill(self, package: proto.NewPackage, exchange: str, routing_key: str, settings: Settings) -> None:
         body = self.body
         if isinstance(body, bytes) and self.content_encoding == "utf-8" and "compression" not in self.headers:
             with suppress(UnicodeDecodeError):
@@ -72,13 +74,17 @@ class Outgoing:
             "properties": {**dict(filter(_is_json, self.properties.items())), "priority": self.priority},
             "delivery_info": {"exchange": exchange, "routing_key": routing_key},
         }
-        package.payload, package.content_type = json.dumps(envelope, separators=(",", ":")).encode(), CONTENT_TYPE
+        if exchange:
+            envelope["namespace"] = settings.namespace
+        package.payload, package.content_type = _encode(envelope).encode(), CONTENT_TYPE
         priority = max(0, min(self.priority, MAX_PRIORITY))
-        package.id, package.priority = self.nonce, MAX_PRIORITY - priority if reverse_priority else priority
+        package.id, package.priority = self.nonce, MAX_PRIORITY - priority if settings.reverse_priority else priority
         if task := self.task():
             self._fill_task(package, task)
         elif (expiration := self.properties.get("expiration")) is not None:
             package.ttl.FromMilliseconds(max(1, int(expiration)))
+        elif seconds := _replies.result_ttl.get():
+            package.ttl.FromMilliseconds(max(1, int(1000 * float(seconds))))
 
     def _fill_task(self, package: proto.NewPackage, task: Mapping[str, Any]) -> None:
         """An expired task is still delivered, because the worker has to report it to the result backend."""
@@ -99,6 +105,10 @@ class Message(kombu.Message):
     """None unless the message came from a consumer."""
     failure: tuple[str, str] | None = None
     """A code and a message. Celery also acknowledges a task that has failed, which must not complete its package."""
+    recovered = False
+    """Despite the failure, the task has succeeded or was sent again."""
+    put_back: Callable[[], object] | None = None
+    """Requeues a polled reply, whose package is already completed."""
     killed_process = False
     """If so, requeueing it counts as an attempt."""
     revocation: str | None = None
@@ -110,9 +120,14 @@ class Message(kombu.Message):
         self.is_notice = package.kind == REVOKED or REVOKED in package.labels
         self.is_revoked = self.is_notice or delivery.checkpoint == REVOKED.encode()
         fields = _open(package)
+        self.is_foreign = _names.is_foreign(package.queue, fields.pop("namespace", None), package.labels)
         redelivered = delivery.redeliveries > 0 or delivery.attempt > 1
         fields["delivery_info"].update(redelivered=redelivered, consumer_tag=consumer_tag)
         super().__init__(channel=channel, delivery_tag=delivery.fence, **fields)
+
+    def start(self) -> None:
+        if self.received:
+            self.received._start()
 
     def decode(self) -> Any:
         try:
@@ -138,8 +153,10 @@ def stamp_labels(stamps: Mapping[str, Any]) -> list[str]:
 
 def _is_json(property: tuple[str, object]) -> bool:
     """Every unknown keyword of `apply_async` becomes a property. RabbitMQ ignores those, whatever their type."""
+    if (value := property[1]) is None or isinstance(value, (str, int)):
+        return True
     with suppress(TypeError, ValueError):
-        return isinstance(property[1], str | int | None) or bool(json.dumps(property[1]))
+        return bool(_encode(value))
     return False
 
 
@@ -157,6 +174,7 @@ def _open(package: proto.Package) -> dict[str, Any]:
             envelope = json.loads(package.payload)
             fields: dict[str, Any] = {name: dict(envelope[name]) for name in ("headers", "properties", "delivery_info")}
             fields["properties"].pop(_NONCE, None)
+            fields["namespace"] = envelope.get("namespace")
             fields["body"] = base64.b64decode(envelope["body"]) if envelope["base64"] else envelope["body"]
             return fields | {name: envelope[name] for name in ("content_type", "content_encoding")}
     content_type = package.content_type.partition(";")[0]

@@ -10,13 +10,15 @@ from typing import Any
 from .. import proto
 from .._api.messages import build
 from ..errors import FailedPrecondition, NotFound, PermissionDenied, QueueExists, RouteExists, UsageError
-from . import _names
+from . import _names, _replies
 from ._broker import Broker
 
 EXCHANGE_TYPES = frozenset(("direct", "topic", "fanout"))
 MAX_PAYLOAD = 8 << 20
 TEMPORARY_SECONDS = 60
 """How long an exclusive or auto-delete queue without `x-expires` outlives a consumer that has crashed."""
+REPLY_SECONDS = 86_400
+"""How long a reply queue outlives a lost host if results never expire. It is the default of `result_expires`."""
 
 
 @dataclass
@@ -42,16 +44,24 @@ class Topology:
             raise UsageError(f"exchange {name} has the type {type!r}; Wharf supports direct, topic and fanout")
         self._exchanges[name] = type
 
+    def subject(self, exchange: str, key: str) -> str:
+        if self._exchanges.get(exchange, "topic") == "topic":
+            _names.check_topic(key)
+        return _names.subject(self._broker.settings.namespace, exchange, key)
+
     def delete_exchange(self, name: str) -> None:
         namespace = self._broker.settings.namespace
-        subjects = _names.subject(namespace, name, "") + "."
-        self._delete([r for r in self._routes(namespace and f"{namespace}/") if f"{r.glob}.".startswith(subjects)])
+        subjects = tuple(f"{prefix}." for prefix in _names.prefixes(namespace, name))
+        routes = [r for r in self._routes(namespace and f"{namespace}/") if r.queue.rpartition("/")[0] == namespace]
+        self._delete([route for route in routes if f"{route.glob}.".startswith(subjects)])
         for declared in self.queues.values():
             declared.bindings = {binding for binding in declared.bindings if binding[0] != name}
 
     def declare(self, queue: str, temporary: bool, arguments: Mapping[str, Any]) -> proto.QueueStats:
         """An existing queue keeps its settings."""
         expires, ttl = arguments.get("x-expires"), arguments.get("x-message-ttl")
+        if replies := _replies.find(queue):
+            expires = max(expires or 1000 * REPLY_SECONDS, 1000 * TEMPORARY_SECONDS)
         settings = build(
             proto.QueueSettings,
             max_payload=MAX_PAYLOAD,
@@ -63,6 +73,10 @@ class Topology:
         declared = Declaration(settings, None if ttl is None else max(ttl, 1) / 1000, temporary)
         declared.bindings = self.queues.get(queue, declared).bindings
         self.queues[queue] = declared
+        config = self._broker.calls.nodes.config
+        if replies and replies.hold(config, proto.CreateQueueRequest(name=queue, settings=settings)):
+            with suppress(NotFound):  # Celery declares it for every task, and a read needs no commit.
+                return self.stats(queue)
         try:
             return self._create(queue)
         except PermissionDenied:

@@ -26,9 +26,7 @@ class Transport(base.Transport):
 
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
-        if client.hostname:  # `celery inspect stats` shows the host name, but not the password.
-            client.hostname, token = _settings.split_token(client.hostname)
-            client.password = token or client.password
+        _settings.prepare(client)
 
     def driver_version(self) -> str:
         return __version__

@@ -1,8 +1,4 @@
-"""Extends Celery's worker where a transport alone is not told enough. Other brokers' messages are not affected.
-
-Celery acknowledges a task in the same way whether it has succeeded, failed or been revoked, and sends the signal for a
-failure in the pool's child process. The methods that know the outcome are therefore wrapped.
-"""
+"""Extends Celery's worker where a transport alone is not told enough. Other brokers' messages are not affected."""
 
 from __future__ import annotations
 
@@ -11,29 +7,29 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import timedelta, timezone
-from functools import cache, partial, wraps
+from functools import cache, partial
 from itertools import islice
 from typing import Any
 
 from celery.concurrency.asynpool import RUN, AsynPool
 from celery.concurrency.base import BasePool
-from celery.exceptions import Ignore, InvalidTaskError, Retry, TimeLimitExceeded, WorkerLostError
-from celery.worker import state
+from celery.exceptions import InvalidTaskError
+from celery.worker import state, strategy
 from celery.worker.consumer import Consumer, Mingle
 from celery.worker.control import Panel
 from celery.worker.request import Request
 from kombu.exceptions import KombuError
-from kombu.utils.encoding import safe_str
 from kombu.utils.functional import maybe_list
 
 from .. import proto
-from .._consumer.calls import Calls
+from .._consumer import process
 from ..errors import Error, NotFound, Redacted
-from . import _revoke, _slots
+from . import _continuation, _outcome, _revoke, _slots
 from ._broker import SCHEDULED, Broker, Refused
 from ._channel import Channel
 from ._connection import Connection
 from ._message import Message
+from ._wrap import wrap
 
 MAX_SCHEDULED = 200
 """Each task takes one call, and `inspect` waits for one second."""
@@ -44,7 +40,8 @@ log = logging.getLogger("wharf")
 
 
 def install(worker: Any) -> None:
-    Calls.relaying_pid = os.getpid()
+    process.relay_calls()
+    _continuation.worker_pid = os.getpid()
     Connection.worker_name, Connection.on_drained = worker.hostname, _stop
     Connection.slot_limit = partial(_slots.limit, worker)
     worker.pool_putlocks = True  # Otherwise a prefork pool gets tasks long before it starts them.
@@ -53,16 +50,14 @@ def install(worker: Any) -> None:
 
 @cache
 def _patch() -> None:
+    _outcome.install()
     Mingle.compatible_transports = {*Mingle.compatible_transports, "wharf"}
-    Mingle.sync = _wrap(Mingle.sync, _mingle)
-    Request.__init__ = _wrap(Request.__init__, _init)
-    Request.revoked = _wrap(Request.revoked, _revoked)
-    Request.on_failure = _wrap(Request.on_failure, _on_failure)
-    Request.on_timeout = _wrap(Request.on_timeout, _on_timeout)
-    Request._announce_revoked = _wrap(Request._announce_revoked, _announce_revoked)
-    Consumer.on_unknown_task = _wrap(Consumer.on_unknown_task, _on_unknown_task)
-    AsynPool.flush = _wrap(AsynPool.flush, _flush)
-    BasePool.apply_async = _wrap(BasePool.apply_async, _apply_async)
+    Mingle.sync = wrap(Mingle.sync, _mingle)
+    Request.__init__ = wrap(Request.__init__, _init)
+    Request.revoked = wrap(Request.revoked, _revoked)
+    Consumer.update_strategies = wrap(Consumer.update_strategies, _update_strategies)
+    AsynPool.flush = wrap(AsynPool.flush, _flush)
+    BasePool.apply_async = wrap(BasePool.apply_async, _apply_async)
     commands: dict[str, Callable[..., Any]] = {
         "scheduled": _scheduled,
         "dump_schedule": _scheduled,
@@ -70,11 +65,7 @@ def _patch() -> None:
         "revoke": _revoke_held,
     }
     for name, wrapper in commands.items():
-        Panel.data[name] = _wrap(Panel.data[name], wrapper)
-
-
-def _wrap(original: Any, wrapper: Callable[..., Any]) -> Any:
-    return wraps(original)(lambda *args, **kwargs: wrapper(original, *args, **kwargs))
+        Panel.data[name] = wrap(Panel.data[name], wrapper)
 
 
 def _stop() -> None:
@@ -97,6 +88,20 @@ def _flush(original: Any, pool: Any) -> None:
     """
     if pool._state == RUN:
         original(pool)
+
+
+def _update_strategies(original: Any, consumer: Any) -> None:
+    original(consumer)
+    for name, handler in consumer.strategies.items():
+        if getattr(handler, "__module__", None) != strategy.__name__ and name in consumer.app.tasks:
+            consumer.strategies[name] = partial(_unless_revoked, handler, consumer, consumer.app.tasks[name])
+
+
+def _unless_revoked(handler: Any, consumer: Any, task: Any, message: Any, body: Any, *args: Any, **kwargs: Any) -> Any:
+    """A task's own strategy may ignore revocations. The default one discards the task and reports that."""
+    if isinstance(message, Message) and (message.is_revoked or (body or message.headers).get("id") in state.revoked):
+        message.is_revoked, handler = True, strategy.default(task, consumer.app, consumer)
+    return handler(message, body, *args, **kwargs)
 
 
 def _init(original: Any, request: Any, *args: Any, **kwargs: Any) -> None:
@@ -125,7 +130,7 @@ def _watch_slots(requests: Any) -> None:
         return
     requests._watches_slots = True
     for name in ("on_accepted", "on_success", "on_failure", "on_timeout", "_announce_revoked"):
-        setattr(requests, name, _wrap(getattr(requests, name), _update_slots))
+        setattr(requests, name, wrap(getattr(requests, name), _update_slots))
 
 
 def _update_slots(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
@@ -144,14 +149,18 @@ def _revoked(original: Any, request: Any) -> Any:
 def _apply_async(original: Any, pool: Any, target: Any, *args: Any, **options: Any) -> Any:
     """In a pool of threads or greenlets, a task can wait for long before it starts."""
     accept, succeed = options.get("accept_callback"), options.get("callback")
-    request = getattr(accept, "__self__", None)
-    if pool.uses_semaphore or not (accept and succeed and isinstance(getattr(request, "message", None), Message)):
+    request: Any = getattr(accept, "__self__", None)
+    if not (accept and succeed and isinstance(message := getattr(request, "message", None), Message)):
+        return original(pool, target, *args, **options)
+    if pool.uses_semaphore:
+        message.start()
         return original(pool, target, *args, **options)
     started = False
 
     def start(*args: Any) -> None:
         nonlocal started
-        if started := not _give_up(request):
+        if started := not request.revoked():
+            message.start()
             accept(*args)
 
     options.update(accept_callback=start, callback=lambda result: started and succeed(result))
@@ -167,45 +176,6 @@ def _give_up(request: Any) -> bool:
     state.task_ready(request)
     request.reject(requeue=True)
     return True
-
-
-def _on_failure(original: Any, request: Any, exc_info: Any, *args: Any, **kwargs: Any) -> Any:
-    error = exc_info.exception
-    if type(error).__name__ == "ExceptionWithTraceback":
-        error = error.exc
-    if request.task.acks_late and not isinstance(error, Retry | Ignore):
-        _record(request.message, type(error).__name__, safe_str(error), exc_info.traceback or "")
-    if isinstance(error, WorkerLostError | TimeLimitExceeded | SystemExit):
-        _blame(request.message)
-    return original(request, exc_info, *args, **kwargs)
-
-
-def _on_timeout(original: Any, request: Any, soft: bool, timeout: float) -> Any:
-    if request.task.acks_late and not soft:
-        _record(request.message, "TimeLimitExceeded", f"the task ran for more than {timeout}s")
-        _blame(request.message)
-    return original(request, soft, timeout)
-
-
-def _on_unknown_task(original: Any, consumer: Any, body: Any, message: Any, exc: Exception) -> Any:
-    _record(message, "NotRegistered", f"the worker has no task {exc}")
-    return original(consumer, body, message, exc)
-
-
-def _blame(message: Any) -> None:
-    if isinstance(message, Message):  # A shutdown kills processes too.
-        message.killed_process = state.should_stop is None and state.should_terminate is None
-
-
-def _record(message: Any, code: str, text: str, traceback: str = "") -> None:
-    if isinstance(message, Message) and message.failure is None:
-        message.failure = code, f"{code}: {text[:1000]}\n{traceback}".rstrip()
-
-
-def _announce_revoked(original: Any, request: Any, reason: str, *args: Any, **kwargs: Any) -> Any:
-    if isinstance(request.message, Message):
-        request.message.revocation = reason
-    return original(request, reason, *args, **kwargs)
 
 
 def _revoke_held(original: Any, panel: Any, task_id: Any, **kwargs: Any) -> Any:
@@ -259,5 +229,5 @@ def _requests(panel: Any, broker: Broker, packages: Iterable[proto.Package]) -> 
                 raise Redacted(f"the worker's token lacks the permission read-payload on {package.queue}")
             message = Message(None, proto.Delivery(package=package))
             message.accept = panel.consumer.task_consumer.accept
-            if "task" in message.headers:
+            if "task" in message.headers and not message.is_foreign:
                 yield Request(message, app=panel.app, hostname=panel.hostname)

@@ -1,0 +1,102 @@
+"""Records a task's outcome on its message, so that the package ends in the matching state.
+
+Celery acknowledges a task in the same way whether it has succeeded, failed or been revoked, and sends the signal for a
+failure in the pool's child process. The methods that know the outcome are therefore wrapped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from celery import states
+from celery.backends.rpc import RPCBackend
+from celery.exceptions import Ignore, Retry, Terminated, TimeLimitExceeded, WorkerLostError
+from celery.worker import state
+from celery.worker.consumer import Consumer
+from celery.worker.request import Request
+from kombu.utils.encoding import safe_str
+
+from ._message import Message
+from ._wrap import wrap
+
+
+def install() -> None:
+    Request.on_failure = wrap(Request.on_failure, _on_failure)
+    Request.on_timeout = wrap(Request.on_timeout, _on_timeout)
+    Request._announce_revoked = wrap(Request._announce_revoked, _announce_revoked)
+    Consumer.on_unknown_task = wrap(Consumer.on_unknown_task, _on_unknown_task)
+
+
+def _on_failure(original: Any, request: Any, exc_info: Any, *args: Any, **kwargs: Any) -> Any:
+    error = exc_info.exception
+    if type(error).__name__ == "ExceptionWithTraceback":
+        error = error.exc
+    if not _is_unsettled(request) or isinstance(error, Retry | Ignore | Terminated):
+        return original(request, exc_info, *args, **kwargs)
+    _record(request.message, type(error).__name__, safe_str(error), exc_info.traceback or "")
+    with _deciding(request, lost_process=isinstance(error, WorkerLostError | TimeLimitExceeded | SystemExit)):
+        return original(request, exc_info, *args, **kwargs)
+
+
+def _on_timeout(original: Any, request: Any, soft: bool, timeout: float) -> Any:
+    if soft or not _is_unsettled(request):
+        return original(request, soft, timeout)
+    _record(request.message, "TimeLimitExceeded", f"the task ran for more than {timeout}s")
+    with _deciding(request, lost_process=True):
+        return original(request, soft, timeout)
+
+
+def _is_unsettled(request: Any) -> bool:
+    return isinstance(request.message, Message) and request.task.acks_late and not request.acknowledged
+
+
+@contextmanager
+def _deciding(request: Any, lost_process: bool) -> Iterator[None]:
+    """Delays the settlement while Celery handles a failure, which can still end in a retry or a success."""
+    message, saved = request.message, (request._on_ack, request._on_reject)
+    settlements: list[tuple[Any, tuple[Any, ...]]] = []
+    events: set[str] = set()
+
+    def send_event(original: Any, type: str, **fields: Any) -> None:
+        events.add(type)
+        original(type, **fields)
+
+    # A shutdown kills processes too.
+    message.killed_process = lost_process and state.should_stop is None and state.should_terminate is None
+    request._on_ack = lambda *args: settlements.append((saved[0], args))
+    request._on_reject = lambda *args: settlements.append((saved[1], args))
+    request.send_event = wrap(request.send_event, send_event)
+    try:
+        yield
+    finally:
+        request._on_ack, request._on_reject = saved
+        del request.send_event
+        message.recovered = bool(events & {"task-retried", "task-succeeded"}) or (lost_process and _succeeded(request))
+        for settle, args in settlements:
+            settle(*args)
+
+
+def _succeeded(request: Any) -> bool:
+    """A process can die after it has stored its result. Only the client can read that of `rpc://`."""
+    if not request.ignore_result and not isinstance(backend := request.task.backend, RPCBackend):
+        with suppress(Exception):  # There is no backend, or it is down, so the failure stands.
+            return bool(backend.get_state(request.id) == states.SUCCESS)
+    return False
+
+
+def _on_unknown_task(original: Any, consumer: Any, body: Any, message: Any, exc: Exception) -> Any:
+    _record(message, "NotRegistered", f"the worker has no task {exc}")
+    return original(consumer, body, message, exc)
+
+
+def _record(message: Any, code: str, text: str, traceback: str = "") -> None:
+    if isinstance(message, Message) and message.failure is None:
+        message.failure = code, f"{code}: {text[:1000]}\n{traceback}".rstrip()
+
+
+def _announce_revoked(original: Any, request: Any, reason: str, *args: Any, **kwargs: Any) -> Any:
+    if isinstance(request.message, Message):
+        request.message.revocation = reason
+    return original(request, reason, *args, **kwargs)

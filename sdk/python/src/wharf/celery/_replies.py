@@ -1,0 +1,90 @@
+"""Extends the result backend `rpc://`. Its use of other brokers is not affected.
+
+Each thread has a backend and a reply queue, which only its own process can name. The queue lives as long as the
+backend, which every `AsyncResult` refers to, and each result in it expires by itself.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import weakref
+from collections import deque
+from contextvars import ContextVar
+from typing import Any
+
+from celery.backends.rpc import RPCBackend
+from kombu.common import oid_from
+
+from .. import proto
+from .._config import Config
+from .._consumer.keeper import Hold
+from ._wrap import wrap
+
+result_ttl: ContextVar[float | None] = ContextVar("result_ttl", default=None)
+"""Set while a result is being published."""
+
+
+class ReplyQueue:
+    def __init__(self) -> None:
+        self.pid = os.getpid()
+        self.inbox: deque[proto.Delivery] = deque()
+        self._holds: dict[tuple[Config, str], Hold] = {}
+
+    def hold(self, config: Config, queue: proto.CreateQueueRequest) -> bool:
+        """Returns whether the queue was already held."""
+        if (hold := self._holds.get((config, queue.name))) and not hold.has_ended():
+            return True
+        if os.name == "posix":
+            self._holds[config, queue.name] = Hold(config, queue)
+        return False
+
+    def consumed(self) -> None:
+        """As in AMQP, a queue that never had a consumer stays. A later thread with the same id can read it."""
+        for hold in self._holds.values():
+            hold.auto_delete()
+
+
+_queues: weakref.WeakValueDictionary[str, ReplyQueue] = weakref.WeakValueDictionary()
+
+
+def find(queue: str) -> ReplyQueue | None:
+    """Takes a queue's name in Wharf."""
+    found = _queues.get(queue.rpartition("/")[2])
+    return found if found and found.pid == os.getpid() else None
+
+
+def install() -> None:
+    RPCBackend.binding = property(wrap(RPCBackend.binding.fget, _binding))
+    RPCBackend.store_result = wrap(RPCBackend.store_result, _store_result)
+    RPCBackend._slurp_from_queue = wrap(RPCBackend._slurp_from_queue, _slurp)
+
+
+def _binding(original: Any, backend: Any) -> Any:
+    binding = original(backend)
+    if (name := binding.name) not in (owned := vars(backend).setdefault("_wharf_queues", {})):
+        # Other processes may read a queue whose name was inherited in a fork, or chosen by a subclass.
+        owned[name] = _queues.setdefault(name, ReplyQueue()) if name == oid_from(backend.app) else None
+    return binding
+
+
+def _store_result(original: Any, backend: Any, *args: Any, **kwargs: Any) -> Any:
+    token = result_ttl.set(backend.expires)
+    try:
+        return original(backend, *args, **kwargs)
+    finally:
+        result_ttl.reset(token)
+
+
+def _slurp(original: Any, backend: Any, task_id: str, accept: Any, limit: int = 1000, no_ack: bool = False) -> Any:
+    """Celery would drop the results that a poll has read if it fails, as it does after `limit` messages."""
+    if backend.app.pool.connection.transport.driver_type != "wharf":
+        return original(backend, task_id, accept, limit, no_ack)
+    messages: list[Any] = []
+    try:
+        messages.extend(original(backend, task_id, accept, sys.maxsize, no_ack))
+    except BaseException:
+        for message in reversed(messages):
+            message.requeue()
+        raise
+    return messages
