@@ -221,7 +221,7 @@ def test_embedded_beat_after_the_application_has_used_the_broker(program, node, 
         app.conf.beat_schedule = dict(tick=dict(task="tick", schedule=0.2, options=dict(queue="ticks")))
         app.send_task("at_start", queue="ticks")
         print("<sent>")
-        app.worker_main(["worker", "-c", "1", "--without-mingle", "-B", "-s", {str(tmp_path / "schedule")!r}])
+        app.worker_main(["worker", "-c1", "-Qcelery", "--without-mingle", "-B", "-s", {str(tmp_path / "schedule")!r}])
     """
     running = program(source, node.addr)
     running.expect("<sent>")
