@@ -2,6 +2,7 @@
 
 import uuid
 from contextlib import ExitStack
+from unittest.mock import Mock
 
 import pytest
 
@@ -103,6 +104,27 @@ def test_a_task_moves_to_another_queue(release, start, reconciled, client, space
     start(new := release("shop", "other", digest=OLD))
     reconciled(new)
     assert (client.get_schedule(name).queue, stranded.wait(SOON).state) == (space + "other", "CANCELLED")
+
+
+@pytest.mark.full
+def test_a_move_survives_an_outage(release, start, reconciled, client, space, monkeypatch):
+    stop = start(old := release("shop", digest=OLD))
+    reconciled(old)
+    stop()
+    stranded = client.trigger_schedule(f"{space}task.digest")
+    with monkeypatch.context() as patch:
+        patch.setattr(wharf.Client, "cancel", cancel := Mock(side_effect=wharf.Unavailable("no leader")))
+        start(new := release("shop", "other", digest=OLD))
+        until(lambda: cancel.called)
+    reconciled(new)
+    assert stranded.get().state == "CANCELLED"
+
+
+def test_a_worker_without_periodic_tasks_does_not_repeat_a_denied_call(release):
+    worker, denied = release(), Mock(side_effect=wharf.PermissionDenied("needs read"))
+    for _ in range(2):
+        worker._schedules.reconcile(Mock(list_schedules=denied))
+    assert denied.call_count == 1
 
 
 def test_a_mistake_stops_the_new_worker_while_the_old_one_runs(release, start, reconciled):

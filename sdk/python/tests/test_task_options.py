@@ -11,6 +11,7 @@ from support import SOON, until
 from wharf import proto
 from wharf._tasks import drift
 from wharf._worker.retry import Retry
+from wharf.testing import run_task
 
 HOOKS = """
 import asyncio, os, wharf
@@ -73,6 +74,12 @@ def test_a_unique_key_belongs_to_its_task(app, client, queue, debounce):
         tasks[name].options(unique_key=key).options(priority=1).delay()
     long = hashlib.sha256(b"a:" + b"x" * 256).hexdigest()
     assert [each.unique_key for each in client.list_packages(queue)] == ["a:c", "a:b:c", "a%3Ab:c", long]
+
+
+@pytest.mark.parametrize("key", ["7", "a%3Ab:7", ""])
+def test_a_task_reads_the_unique_key_that_its_caller_gave(key):
+    task = wharf.App().task(name="a:b", unique_key="default")(lambda: wharf.current_delivery().unique_key)
+    assert run_task(task.options(unique_key=key)) == key
 
 
 def test_only_the_chosen_exceptions_are_retried(app, new_queue):
@@ -175,3 +182,13 @@ def test_hooks_run_where_the_tasks_run(node, client, queue, program, pool):
     worker.process.terminate()
     assert worker.wait() == 0
     assert [line for line in worker.output.splitlines() if line.startswith("stopped")] == [f"stopped {pid}"]
+
+
+@pytest.mark.full
+def test_a_shutdown_hook_that_is_cut_short_is_reported(node, client, queue, program):
+    source = HOOKS.replace('print("stopped", os.getpid())', "asyncio.run(asyncio.Event().wait())")
+    worker = program(
+        source.replace("app.worker(", "app.worker(max_packages_per_child=1, "), node.addr, QUEUE=queue, POOL="process"
+    )
+    client.call(queue, kind="pid", timeout=SOON)
+    worker.expect("shutdown hooks may not have finished")

@@ -3,11 +3,11 @@
 import functools
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import date
 from types import MappingProxyType
 from typing import Any
-from uuid import UUID
+from uuid import UUID, uuid4
 
 import pytest
 
@@ -27,6 +27,14 @@ class User:
 @dataclass
 class Admin(User):
     level: int
+
+
+@dataclass
+class Traced:
+    trace: UUID = field(init=False, compare=False)
+
+    def __post_init__(self):
+        self.trace = uuid4()
 
 
 def test_a_valid_value_arrives_unchanged():
@@ -62,6 +70,9 @@ def test_an_annotation_that_allows_several_types(hint, value, received):
         (date, "2026-01-02", DAY),
         (dict[int, str], {"1": "a"}, {1: "a"}),
         (Any, (1, 2), [1, 2]),
+        (Any, {1: "a", None: "b"}, {"1": "a", "null": "b"}),
+        (dict[str, Any], {"counts": {7: 1}}, {"counts": {"7": 1}}),
+        (Traced, Traced(), Traced()),
     ],
 )
 def test_a_conversion_to_the_annotated_type_warns_the_caller(hint, value, received):
@@ -71,7 +82,7 @@ def test_a_conversion_to_the_annotated_type_warns_the_caller(hint, value, receiv
 
 @pytest.mark.parametrize(
     ("hint", "value"),
-    [(Any, {1: "a"}), (float, 2**53 + 1), (tuple[Any, Fee], (DAY, Fee(1)))],
+    [(Any, {1: "a", "1": "b"}), (float, 2**53 + 1), (tuple[Any, Fee], (DAY, Fee(1)))],
 )
 def test_a_changed_value_is_refused(hint, value):
     with pytest.raises(wharf.BadArguments):
@@ -132,3 +143,7 @@ def test_a_decorated_task_stores_its_arguments_by_name():
     assert package.payload == {"a": 1, "b": 2}
     changed = decorated(lambda b, c=3, a=0: [a, b, c], call)
     assert run_handler(changed.handle, package.payload, **package.options).result == [1, 2, 3]
+
+
+def test_a_call_by_keyword_has_no_label_that_would_conflict_with_a_stored_id():
+    assert not decorated(lambda a: None, print).package(a=1).options.get("labels")

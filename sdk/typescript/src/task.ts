@@ -156,8 +156,19 @@ export function defineTask(options: TaskOptions): unknown {
 
 /** Unique keys belong to a queue, so a task puts its name in front. The Python SDK builds the same key. */
 function scope(task: string, uniqueKey: string): string {
-  const key = `${task.replace(/[%:]/g, encodeURIComponent)}:${uniqueKey}`;
+  const key = keyPrefix(task) + uniqueKey;
   return Buffer.byteLength(key) > MAX_KEY_BYTES ? createHash("sha256").update(key).digest("hex") : key;
+}
+
+function keyPrefix(task: string): string {
+  return `${task.replace(/[%:]/g, encodeURIComponent)}:`;
+}
+
+/** @internal Gives the package of a task the unique key that its caller gave. */
+export function unscope(pkg: Delivery): Delivery {
+  const prefix = pkg.uniqueKey && keyPrefix(pkg.kind);
+  if (!prefix || !pkg.uniqueKey.startsWith(prefix)) return pkg;
+  return Object.assign(pkg, { uniqueKey: pkg.uniqueKey.slice(prefix.length) });
 }
 
 /** A replacer that throws where JSON would deliver something else than `Jsonified` promises. */

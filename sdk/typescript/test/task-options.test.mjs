@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { test } from "node:test";
-import { defineTask, RetryAfterError, Worker } from "wharf";
+import { Client, defineTask, RetryAfterError, Worker } from "wharf";
+import { Schedules } from "../dist/worker/periodic.js";
 import { collect, gate, sharedNode, until } from "./support/fixtures.mjs";
 
 const node = sharedNode();
@@ -45,6 +46,14 @@ test("a unique key belongs to its task, and has the same form as in Python", asy
     (await collect(node.client.list(queue))).map(({ uniqueKey }) => uniqueKey),
     ["a:c", "a:b:c", "a%3Ab:c", createHash("sha256").update(`a:${long}`).digest("hex")],
   );
+});
+
+test("a task reads the unique key that its caller gave", async () => {
+  const [task, seen] = [defineTask({ name: "a:b" }), []];
+  const worker = new Worker().task(task, (_, pkg) => void seen.push(pkg.uniqueKey));
+  const keys = ["7", "a%3Ab:7", ""];
+  for (const uniqueKey of keys) await worker.invoke(task.package({}, { uniqueKey }));
+  assert.deepEqual(seen, keys);
 });
 
 test("a task has its own backoff, and retries only the chosen errors", async (t) => {
@@ -94,6 +103,32 @@ test("periodic tasks follow a deployment, and keep an operator's pause", async (
   await old.worker.stop();
   await until(async () => !(await stored()).removed);
   assert.deepEqual(await stored(), { ...kept, changed: [NEW, true] });
+});
+
+test("a periodic task moves to another queue despite an outage", async (t) => {
+  const release = (queue) =>
+    node.worker(t, (worker) => worker.task(defineTask({ name: "t", queue, cron: OLD }), () => {}), { app: "move" });
+  const schedule = async () => (await collect(node.client.listSchedules({ prefix: "move/" })))[0];
+  const old = release("move/old");
+  await until(schedule);
+  await old.worker.stop();
+  const { queue, id } = await node.client.triggerSchedule("move/task.t");
+  const outage = Object.assign(await node.client.getQueue("missing").catch((error) => error), { code: "UNAVAILABLE" });
+  t.mock.method(Client.prototype, "cancel", () => Promise.reject(outage), { times: 1 });
+  release("move/new");
+  await until(async () => (await schedule()).package.queue === "move/new");
+  assert.equal((await node.client.get(queue, id)).state, "CANCELLED");
+});
+
+test("a worker without periodic tasks does not repeat a denied call", async (t) => {
+  const listSchedules = t.mock.fn(() => {
+    throw Object.assign(new Error(), { code: "PERMISSION_DENIED" });
+  });
+  const schedules = new Schedules("shop", assert.fail);
+  schedules.watch("q");
+  let rounds = 0;
+  await schedules.maintain({ listSchedules }, () => rounds++ < 2);
+  assert.equal(listSchedules.mock.callCount(), 1);
 });
 
 test("hooks surround the handlers", async (t) => {

@@ -206,7 +206,10 @@ def test_arguments_by_name(tasks, wharf_client):
         assert call({"args": [1], "kwargs": {"dry_run": 2}}).return_value == [1, 2]
         assert [call(payload).status for payload in ({"typo": 1}, [1], b"\xff")] == ["FAILED"] * 3
     with pytest.raises(wharf.BadArguments, match="strings as keys"):
-        tasks.echo.enqueue({1: "a"})
+        tasks.echo.enqueue({1: "a", "1": "b"})
+    with pytest.warns(wharf.ArgumentConverted, match="strings as keys"):
+        result = tasks.echo.enqueue({1: "a"})
+    assert tasks.echo.get_result(result.id).args == [{"1": "a"}]
 
 
 def test_task_options_apply_through_the_outbox(tasks, wharf_client):

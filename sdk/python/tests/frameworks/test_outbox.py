@@ -282,3 +282,15 @@ def test_names_decide_when_the_addresses_differ(outbox, monkeypatch, node, produ
 def test_the_relay_restores_the_settings_of_its_connection(outbox):
     outbox.relay().flush()
     assert outbox.sql("SELECT @@SESSION.wait_timeout") == outbox.sql("SELECT @@GLOBAL.wait_timeout")
+
+
+@pytest.mark.parametrize("name", ["sqlalchemy-sqlite"])
+@pytest.mark.parametrize(
+    ("variable", "producer", "relay", "sent"),
+    [("app", None, None, 1), ("app", None, "a", 1), ("app", "a", "b", 0), ("other", None, None, 0)],
+)
+def test_the_same_code_with_another_address(outbox, monkeypatch, node, wharf_node, variable, producer, relay, sent):
+    monkeypatch.setitem(globals(), "app", first := wharf.App(node.addr, name=producer))
+    commit(outbox, first.task(lambda: None).package())
+    monkeypatch.setitem(globals(), variable, second := wharf.App(wharf_node.addr, name=relay))
+    assert outbox.relay(second).flush() == sent

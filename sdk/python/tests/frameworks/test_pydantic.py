@@ -2,13 +2,15 @@
 
 from datetime import date
 from typing import Annotated, Any, Literal, TypeAliasType
+from uuid import UUID, uuid4
 
+import msgspec
 import pydantic
 import pytest
 from pydantic import BaseModel, Field
 
 import wharf
-from round_trips import BERLIN, CONTAINERS, FRAGILE, TIMES, VALID, Shape, check, deliver, one_of
+from round_trips import BERLIN, CONTAINERS, FRAGILE, TIMES, VALID, Color, Shape, check, deliver, one_of
 from wharf.testing import run_handler, run_task
 
 
@@ -91,6 +93,7 @@ def test_no_value_changes_silently():
         (Order | Refund, Refund(cents=1)),
         (pydantic.EmailStr, "nobody"),
         (pydantic.PositiveInt, 0),
+        (Annotated[int, msgspec.Meta(gt=0), Field(description="count")], 0),
         (pydantic.PositiveInt, "1"),
         (pydantic.SecretStr, pydantic.SecretStr("secret")),
     ],
@@ -118,3 +121,26 @@ def test_stored_bytes_are_base64():
         return (a + b[1] + c).hex()
 
     assert run_handler(read.handle, {"a": "/w==", "b": [{"cents": 1}, "/w=="], "c": "/w=="}).result == "ffffff"
+
+
+def test_a_private_attribute_that_each_instance_creates():
+    class Traced(Order):
+        _trace: UUID = pydantic.PrivateAttr(default_factory=uuid4)
+
+    with pytest.warns(wharf.ArgumentConverted, match="_trace"):
+        assert deliver(Traced, Traced(cents=1)).cents == 1
+
+
+def test_a_default_that_validation_would_change():
+    class Paint(Order, use_enum_values=True):
+        color: Color = Color.RED
+
+    assert deliver(Paint, Paint(cents=1)) == Paint(cents=1)
+
+
+def test_a_constraint_on_the_result_does_not_fail_a_task_that_has_run():
+    @wharf.App().task
+    def count() -> pydantic.PositiveInt:
+        return 0
+
+    assert run_task(count) == 0

@@ -82,6 +82,8 @@ export class Schedules {
     } catch (error) {
       // The worker's session reports an outage or an invalid token.
       if ((error as WharfError).code !== "PERMISSION_DENIED") return;
+      // Repeated denials would fill the audit log and raise an alert.
+      if (this.#declared.size === 0) this.#prefixes.clear();
     }
     const isLive = liveness(client);
     for (const name of new Set([...this.#declared.keys(), ...stored.keys()])) {
@@ -117,9 +119,11 @@ export class Schedules {
       this.#validated.add(name);
       this.log("info", `schedule ${name} will be updated once no worker has its current definition`);
     } else {
+      const moves = old && old.queue !== pkg.queue;
+      if (moves) await this.#cancelStranded(client, name, old.queue); // after the update, a failure would not be retried
       await client.createSchedule(wanted, { replace: !!stored });
       this.log("info", `${stored ? "updated" : "created"} schedule ${name}`);
-      if (old && old.queue !== pkg.queue) await this.#cancelStranded(client, name, old.queue);
+      if (moves) await this.#cancelStranded(client, name, old.queue); // it may have fired in between
     }
   }
 

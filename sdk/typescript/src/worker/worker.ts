@@ -4,7 +4,7 @@ import { positive, resolveConfig, type ConnectionOptions } from "../config";
 import { clientError } from "../errors";
 import { MAX_CREDIT } from "../limits";
 import { canonicalName, type NewPackage } from "../package";
-import type { Task, TaskHandler } from "../task";
+import { unscope, type Task, type TaskHandler } from "../task";
 import { tlsSource } from "../transport/credentials";
 import { Handlers, type Handler, type HandlerMiddleware, type HandlerOptions, type Registration } from "./handlers";
 import { invoke, type Invocation, type InvokeOptions } from "./invoke";
@@ -128,7 +128,7 @@ export class Worker {
     if (task.timing && !this.#schedules) {
       throw clientError(`task ${task.name} is periodic; name its application, as in new Worker({ app: "shop" })`);
     }
-    const run: Handler = (pkg) => handler(task.arguments(pkg), pkg);
+    const run: Handler = (pkg) => handler(task.arguments(pkg), unscope(pkg));
     this.#add(task.queue, { handler: run, kind: task.name, timeout, isTask: true, retry: task.retry });
     if (task.timing) this.#schedules?.declare(task.timing, task.package(undefined as Args));
     this.#options.settings.taskQueues.push(canonicalName(task.queue));

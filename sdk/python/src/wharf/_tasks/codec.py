@@ -8,6 +8,7 @@ from collections import abc
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import product
 from pathlib import PurePath
 from types import GenericAlias
 from typing import Any, get_args, get_origin, get_type_hints
@@ -36,9 +37,10 @@ def codec_for(hint: Any) -> Codec:
     if any(isinstance(part, type) and hasattr(part, "__get_pydantic_core_schema__") for part in own):
         return PydanticCodec(hint)
     # msgspec can write this annotation too, and pydantic might read the base64 in such a payload as text.
-    if bytes not in parts:
+    # It would also ignore msgspec's constraints.
+    if not any(part is bytes or isinstance(part, msgspec.Meta) for part in parts):
         with suppress(TypeError):
-            return PydanticCodec(hint)
+            return ConstrainedCodec(hint)
     return Codec(hint)
 
 
@@ -59,6 +61,9 @@ class Codec:
     def dump_result(self, value: object) -> object:
         return self._dump(value)
 
+    def load_result(self, plain: object) -> Any:
+        return self.load(plain)
+
     def load(self, plain: object) -> Any:
         return _load(plain, self._hint)
 
@@ -68,9 +73,8 @@ class Codec:
 
     def _round_trip(self, value: object) -> tuple[object, str | None]:
         received = self.load(plain := self._dump(value))
-        if (
-            type(value) is type(plain) and value == plain == received
-        ):  # It is plain JSON, which needs no walk in Python.
+        # Plain JSON needs no walk in Python.
+        if type(value) is type(plain) and value == plain == received:
             return plain, None
         return plain, self._compare(value, received)
 
@@ -126,6 +130,20 @@ class PydanticCodec(Codec):
     def _serialize(self, by_alias: bool, value: object) -> object:
         [plain] = self._adapter.dump_python([value], mode="json", by_alias=by_alias, round_trip=True, warnings=False)
         return _through_json(plain)
+
+
+class ConstrainedCodec(PydanticCodec):
+    """For a standard type with pydantic's metadata. A task that has run does not fail for its result's constraints."""
+
+    def dump_result(self, value: object) -> object:
+        with suppress(TypeError, ValueError):
+            return super().dump_result(value)
+        return self._dump(value)
+
+    def load_result(self, plain: object) -> Any:
+        with suppress(TypeError):
+            return self.load(plain)
+        return _load(plain, self._hint)
 
 
 def _parts(hint: Any, seen: dict[int, object], into_models: bool) -> Iterator[Any]:
@@ -191,13 +209,20 @@ def _dump_other(value: Any) -> object:
 def _dump_model(value: Any) -> object:
     """pydantic masks secrets, and can read a field under another name than it writes it."""
     cls = type(value)
-    for by_alias in (True, False):
-        plain = value.model_dump(mode="json", by_alias=by_alias, round_trip=True)
+    for omit_defaults, by_alias in product((False, True), (True, False)):
+        exclude = _constant_defaults(value) if omit_defaults else None
+        plain = value.model_dump(mode="json", by_alias=by_alias, round_trip=True, exclude=exclude)
         with suppress(TypeError, ValueError):
             if (sent := value.model_dump()) != (received := _load_other(cls, plain).model_dump()):
                 Comparison(True, _sort_key).check(sent, received, in_model=True)
             return plain
     raise TypeError(f"{cls.__name__} changes on its way through JSON; check its secrets, validators and Any fields")
+
+
+def _constant_defaults(model: Any) -> set[str]:
+    """pydantic does not validate a default, so it may change one that it reads from JSON."""
+    constant = {name for name, field in type(model).model_fields.items() if field.default_factory is None}
+    return constant.difference(model.model_fields_set)
 
 
 def _load_other(cls: Any, value: Any) -> Any:

@@ -7,6 +7,7 @@ another zone.
 from __future__ import annotations
 
 import dataclasses
+import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Set
 from datetime import datetime, time
 from decimal import Decimal
@@ -30,6 +31,7 @@ class Comparison:
     """`check` raises TypeError for a changed value. The messages name types and fields, but never values.
 
     A value that becomes its JSON form or its base class, or is parsed from its JSON form, is a `conversion`.
+    So is a field that each instance computes for itself.
     """
 
     def __init__(self, any_collection: bool = False, sort_key: Callable[[Any], str] = repr) -> None:
@@ -46,14 +48,19 @@ class Comparison:
             if not same_type:
                 self.conversion = _change(sent, received, field)
             for name in (ours | theirs) if same_type else theirs:
-                self.check(ours.get(name, ...), theirs.get(name, ...), name, in_model or is_model(type(sent)))
+                try:
+                    self.check(ours.get(name, ...), theirs.get(name, ...), name, in_model or is_model(type(sent)))
+                except TypeError:
+                    if not _is_computed(type(received), name):
+                        raise
+                    self.conversion = f"field {name!r} would be computed again"
             return
         if isinstance(received, Iterator):
             received = list(received)
         if isinstance(sent, Mapping) and isinstance(received, Mapping):
             keys = sent if sent.keys() == received.keys() else received
-            if keys is received and not in_model and list(sent) == list(map(str, received)):
-                self.conversion = "string keys would arrive as another type"
+            if keys is received and not in_model and _json_keys(sent) == _json_keys(received):
+                self.conversion = "keys would arrive as another type"
             else:
                 self._check_items(sent, keys, field, in_model)
             self._check_items(sent.values(), [received[key] for key in keys], field, in_model)
@@ -99,6 +106,20 @@ def _fields(value: Any) -> dict[str, Any] | None:
     else:
         return None if _has_equality(value) else getattr(value, "__dict__", None)
     return {name: getattr(value, name, ...) for name in names}
+
+
+def _is_computed(cls: Any, name: str) -> bool:
+    """Whether a field has neither a parameter nor a constant to start from, such as a cache or a creation time."""
+    if private := getattr(cls, "__private_attributes__", {}).get(name):
+        from pydantic import PrivateAttr
+
+        return private.default is PrivateAttr().default
+    field = getattr(cls, "__dataclass_fields__", {}).get(name)
+    return field is not None and not field.init and field.default is dataclasses.MISSING
+
+
+def _json_keys(mapping: Mapping[Any, Any]) -> list[object]:
+    return [json.dumps(key) if key is None or isinstance(key, (int, float)) else key for key in mapping]
 
 
 def _has_equality(value: object) -> bool:

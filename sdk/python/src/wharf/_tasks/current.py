@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextvars import ContextVar
+from contextvars import ContextVar, Token
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, cast
 
@@ -11,6 +11,7 @@ from .._convert import Duration
 from .._worker.delivery import AsyncDelivery, Delivery
 from ..errors import UsageError
 from ..types import NewPackage
+from .options import key_prefix
 
 running: ContextVar[Delivery | AsyncDelivery] = ContextVar("wharf.delivery")
 
@@ -32,6 +33,13 @@ if TYPE_CHECKING:
             return_exceptions: bool = False,
             timeout: Duration | None = None,
         ) -> Any: ...
+
+
+def enter_task(delivery: Delivery | AsyncDelivery) -> Token[Delivery | AsyncDelivery]:
+    """Makes the attempt the current one. Its `unique_key` is then the one that the caller gave."""
+    if delivery._package.unique_key:
+        delivery._key_prefix = key_prefix(delivery.kind)
+    return running.set(delivery)
 
 
 def current_delivery() -> EitherDelivery:

@@ -70,11 +70,14 @@ def override(defaults: PackageOptions, options: Mapping[str, Any]) -> PackageOpt
     return result
 
 
+def key_prefix(task: str) -> str:
+    return task.replace("%", "%25").replace(":", "%3A") + ":"
+
+
 def scope_unique_key(options: PackageOptions) -> PackageOptions:
     """Unique keys belong to a queue, so a task puts its name in front. The TypeScript SDK builds the same key."""
     if not (key := options.get("unique_key")) or not isinstance(key, str):
         return options
-    task = (options.get("kind") or "").replace("%", "%25").replace(":", "%3A")
-    if len((key := f"{task}:{key}").encode()) > MAX_KEY_BYTES:
+    if len((key := key_prefix(options.get("kind") or "") + key).encode()) > MAX_KEY_BYTES:
         key = hashlib.sha256(key.encode()).hexdigest()
     return {**options, "unique_key": key}

@@ -62,8 +62,11 @@ class Schedules:
         # Schedules are read before workers, and written only by connected ones, so a new one never looks abandoned.
         stored: dict[str, Schedule] = {}
         for prefix in self._prefixes:
-            with suppress(PermissionDenied):
+            try:
                 stored.update((each.name, each) for each in client.list_schedules(prefix))
+            except PermissionDenied:
+                if not self._own:  # Repeated denials would fill the audit log and raise an alert.
+                    self._prefixes = self._prefixes - {prefix}
         live = cache(partial(_live_digests, client))
         steps = {each.name: partial(self._put, client, live, each, stored.get(each.name)) for each in self._own}
         for name in stored.keys() - self._declared.keys():
@@ -95,10 +98,10 @@ class Schedules:
                 self._validated.add(name)
             self._report(logging.INFO, f"schedule {name} will be updated once no worker has its current definition")
         else:
+            _cancel_stranded(client, stored, package.queue)  # After the update, a failure would not be retried.
             _create(client, wanted, replace=stored is not None)
             log.info("%s schedule %s", "updated" if stored else "created", name)
-            if stored and stored.queue != package.queue:
-                _cancel_stranded(client, stored)
+            _cancel_stranded(client, stored, package.queue)  # It may have fired in between.
 
     def _remove(self, client: Client, live: Live, stored: Schedule) -> None:
         """A paused schedule stays, so that a rollback does not resume it."""
@@ -146,8 +149,10 @@ def _live_digests(client: Client, queue: str) -> set[str]:
     return {digest for key, value in labels if key.startswith(DIGEST_LABEL) for digest in value.split(",")}
 
 
-def _cancel_stranded(client: Client, old: Schedule) -> None:
+def _cancel_stranded(client: Client, old: Schedule | None, queue: str) -> None:
     """An occurrence that waits in the task's former queue would make the schedule skip all later ones."""
+    if old is None or old.queue == queue:
+        return
     for each in client.list_packages(old.queue, states=["READY", "SCHEDULED"], labels={"wharf.schedule": old.name}):
         client.cancel(old.queue, each.id, reason="the task has moved to another queue")
         log.warning("cancelled package %s/%s, because its task has moved to another queue", old.queue, each.id)

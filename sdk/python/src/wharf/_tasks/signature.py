@@ -65,7 +65,7 @@ class Signature:
         return None if value is None else self._result.dump_result(value)
 
     def load_result(self, value: object) -> Any:
-        return self._result.load(value)
+        return self._result.load_result(value)
 
     def _prepare(self) -> None:
         for name in self._signature.parameters:
@@ -161,7 +161,8 @@ class DecoratedSignature(Signature):
         except (TypeError, UsageError) as error:
             problem = error
         else:
-            call.positional = len(args)
+            if args or not self._by_keyword:
+                call.positional = len(args)
             return call
         calls = []
         for skip in range(len(self._positions) + 1):

@@ -21,7 +21,7 @@ from .._worker.delivery import AsyncDelivery, Delivery, PermanentFailure
 from .._worker.exceptions import BadArguments
 from .._worker.retry import Retry
 from ..types import NewPackage, PackageOptions
-from .current import running
+from .current import enter_task, running
 from .options import Definition, check_options, override, scope_unique_key
 
 if TYPE_CHECKING:
@@ -198,7 +198,7 @@ class Task(BaseTask[P, R]):
     def handle(self, delivery: Delivery) -> object:
         """The task as a `Worker` handler."""
         args, kwargs = self._load_arguments(delivery)
-        token = running.set(delivery)
+        token = enter_task(delivery)
         try:
             return self._dump_result(self._function(*args, **kwargs))
         finally:
@@ -215,7 +215,7 @@ class AsyncTask(BaseTask[P, R]):
     async def handle(self, delivery: AsyncDelivery) -> object:
         """The task as a `Worker` handler."""
         args, kwargs = self._load_arguments(delivery)
-        token = running.set(delivery)
+        token = enter_task(delivery)
         try:
             return self._dump_result(await self._function(*args, **kwargs))
         finally:

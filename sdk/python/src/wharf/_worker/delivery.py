@@ -51,6 +51,7 @@ class BaseDelivery:
         "_cut_off",
         "_driver",
         "_event",
+        "_key_prefix",
         "_message",
         "_on_cancel",
         "_package",
@@ -64,6 +65,7 @@ class BaseDelivery:
         self._message = message
         self._package = message.package
         self._store = store
+        self._key_prefix = ""
         self._run: Run | None = None
         self._driver: BlockingDriver | AsyncDriver | None = None
         self._root: object = None  # The task of the handler itself, or the id of its thread.
@@ -111,7 +113,7 @@ class BaseDelivery:
 
     @property
     def unique_key(self) -> str:
-        return self._package.unique_key
+        return self._package.unique_key.removeprefix(self._key_prefix)
 
     @property
     def batch(self) -> str:

@@ -52,6 +52,7 @@ class Slot:
         """Set once the first child is ready or has failed to start."""
         self._runtime, self._options = runtime, options
         self._arguments = pickle.dumps(options.initializer), pickle.dumps(handlers), options.max_memory_per_child
+        self._has_shutdown_hooks = bool(handlers.hooks.shutdown)
         self._packages_left = 0.0
         self._group: int | None = None
 
@@ -126,6 +127,8 @@ class Slot:
             deadline = monotonic() + patience
             while self._process.is_alive() and monotonic() < deadline:
                 self._process.join(POLL_SECONDS)
+            if patience and self._has_shutdown_hooks and self._process.is_alive():
+                log.warning("killing a pool process after %gs; its shutdown hooks may not have finished", patience)
             self._process.kill()
             self._process.join()
             with suppress(OSError):

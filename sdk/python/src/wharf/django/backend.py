@@ -8,6 +8,7 @@ import math
 import os
 import socket
 import traceback
+import warnings
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -28,9 +29,9 @@ from .. import _encoding, proto
 from .._api.messages import new_id
 from .._tasks.app import App
 from .._tasks.compare import Comparison
-from .._tasks.current import running
+from .._tasks.current import enter_task
 from .._tasks.options import override
-from .._tasks.task import AppPackage, P, R
+from .._tasks.task import AppPackage, ArgumentConverted, P, R
 from .._tasks.worker import AppWorker, Framework, reject_unknown, short_name
 from .._worker.delivery import Delivery, PermanentFailure
 from .._worker.exceptions import BadArguments, RetryAfter
@@ -84,10 +85,7 @@ class WharfBackend(BaseTaskBackend):
     def enqueue(self, task: Task[P, R], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult[P, R]:
         self.validate_task(task)
         call: Any = normalize_json({"args": args, "kwargs": kwargs})
-        try:  # Django leaves keys as they are, but JSON turns them into strings.
-            Comparison().check(call, json.loads(_encoding.encode(call)[0]))
-        except TypeError as error:
-            raise BadArguments(f"task {task.module_path}: {error}; use strings as keys") from None
+        _check_keys(task, call)
         package = self._package(task, call)
         package.options["id"] = package.options.get("id") or new_id()
         id = outbox.enqueue(package, using=self.outbox) if self.outbox else self.app._submit(package).id
@@ -167,7 +165,7 @@ class WharfBackend(BaseTaskBackend):
         started, worker = timezone.now(), f"{socket.gethostname()}-{os.getpid()}"
         _results.update(result, status=TaskResultStatus.RUNNING, started_at=started, last_attempted_at=started)
         result.worker_ids.extend([""] * (delivery.attempt - 1) + [worker])
-        running.set(delivery)
+        enter_task(delivery)
         task_started.send_robust(type(self), task_result=result)
         try:
             context: list[object] = [TaskContext(task_result=result)] if task.takes_context else []
@@ -201,6 +199,19 @@ def _handle(alias: str, queue: str, delivery: Delivery) -> object:
 def _retry(kind: str) -> Retry:
     task = _discovery.imported_task(kind)
     return definition_of(task and task.func).retry
+
+
+def _check_keys(task: AnyTask, call: object) -> None:
+    """Django leaves keys as they are, but JSON turns them into strings."""
+    comparison = Comparison()
+    try:
+        if call != (received := json.loads(_encoding.encode(call)[0])):
+            comparison.check(call, received)
+    except TypeError as error:
+        raise BadArguments(f"task {task.module_path}: {error}; use strings as keys") from None
+    if comparison.conversion:
+        message = f"task {task.module_path}: {comparison.conversion}; use strings as keys"
+        warnings.warn(message, ArgumentConverted, stacklevel=4)
 
 
 def _check_periodic(task: AnyTask) -> None:
