@@ -42,7 +42,7 @@ def check_importable(handlers: Handlers, initializer: Callable[[], object] | Non
     try:
         pickle.dumps((handlers, initializer))
     except (pickle.PicklingError, AttributeError, TypeError) as error:
-        functions = "handlers, middleware and the initializer"
+        functions = "handlers, middleware, hooks and the initializer"
         raise UsageError(f'with pool="process", define {functions} at the top level of a module: {error}') from error
 
 
@@ -52,6 +52,7 @@ class Slot:
         """Set once the first child is ready or has failed to start."""
         self._runtime, self._options = runtime, options
         self._arguments = pickle.dumps(options.initializer), pickle.dumps(handlers), options.max_memory_per_child
+        self._has_shutdown_hooks = bool(handlers.hooks.shutdown)
         self._packages_left = 0.0
         self._group: int | None = None
 
@@ -126,6 +127,8 @@ class Slot:
             deadline = monotonic() + patience
             while self._process.is_alive() and monotonic() < deadline:
                 self._process.join(POLL_SECONDS)
+            if patience and self._has_shutdown_hooks and self._process.is_alive():
+                log.warning("killing a pool process after %gs; its shutdown hooks may not have finished", patience)
             self._process.kill()
             self._process.join()
             with suppress(OSError):
@@ -169,6 +172,8 @@ class Slot:
                         notified = True
         status = self._reap(CANCEL_GRACE_SECONDS)
         if status >= 0:
-            return attempt.failure(delivery, f"exit:{status}", f"the pool process exited with status {status}")
+            return attempt.failure(
+                running.handler, delivery, f"exit:{status}", f"the pool process exited with status {status}"
+            )
         message = f"the pool process was killed by signal {-status} ({signal.strsignal(-status)})"
-        return attempt.failure(delivery, f"signal:{-status}", message)
+        return attempt.failure(running.handler, delivery, f"signal:{-status}", message)

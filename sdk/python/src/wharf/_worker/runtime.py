@@ -110,10 +110,13 @@ class Runtime:
         self.done.wait()
         self._channel.close()
 
-    def fail(self, error: BaseException) -> None:
+    def fail(self, error: BaseException, *, drain: bool = False) -> None:
         """Stops the worker with an error."""
         self.error = self.error or error
-        self._shutdown.abort = True
+        if drain:
+            self._shutdown.drain = True
+        else:
+            self._shutdown.abort = True
 
     @property
     def stopping(self) -> bool:
@@ -295,7 +298,7 @@ class Runtime:
             timeout = running.handler.timeout
             if timeout is not None and now - running.started > timeout and self._cancel(running.fence, "timeout"):
                 kind, _, body = attempt.failure(
-                    running.delivery, "timeout", f"the handler timed out after {timeout:g}s"
+                    running.handler, running.delivery, "timeout", f"the handler timed out after {timeout:g}s"
                 )
                 self._send(_frames.pack(kind, running.fence, 0, timeout, body))
         self._send(_frames.pack(_frames.ALIVE, count=unavailable, body=json.dumps(list(long_running.items())).encode()))

@@ -20,6 +20,7 @@ from .._middleware import HandlerMiddleware
 from ..errors import UsageError
 from . import processes, signals, threads
 from .handlers import Handlers
+from .hooks import H, Hooks
 from .runtime import Runtime, Shutdown
 from .tasks import TaskPool
 
@@ -136,10 +137,26 @@ class Worker:
         def register(function: F) -> F:
             if self._active.locked():
                 raise UsageError("handlers cannot be added while the worker is running")
-            self._handlers.add(queue, kind, function, None if timeout is None else seconds(timeout))
+            self._handlers.add(queue, kind, function, timeout)
             return function
 
         return register
+
+    def on_startup(self, hook: H, /) -> H:
+        """Calls the decorated function before the first package, in each process that runs handlers.
+
+        An `async def` hook runs on the handlers' event loop. An exception prevents the worker from starting.
+        """
+        self._handlers.hooks.startup.append(hook)
+        return hook
+
+    def on_shutdown(self, hook: H, /) -> H:
+        """Like `on_startup`, after the last package and in reverse order. An exception is logged.
+
+        It is not called after a failed startup, or in a process that is killed.
+        """
+        self._handlers.hooks.shutdown.append(hook)
+        return hook
 
     def run(self, *, handle_signals: bool = True) -> None:
         """Works until the worker is stopped or drained, or its queues have ended.
@@ -151,11 +168,15 @@ class Worker:
         if self._uses_tasks():
             asyncio.run(self.run_async(handle_signals=handle_signals))
             return
-        with self._running(handle_signals) as runtime:
+        with self._own_hooks().running(), self._running(handle_signals) as runtime:
             self._run_threads(runtime)
 
     async def run_async(self, *, handle_signals: bool = True) -> None:
         """Like `run`, on the current event loop. Cancelling it stops the worker at once."""
+        async with self._own_hooks().running_async():
+            await self._run_async(handle_signals)
+
+    async def _run_async(self, handle_signals: bool) -> None:
         with self._running(handle_signals) as runtime:
             if not self._uses_tasks():
                 serving = asyncio.ensure_future(asyncio.to_thread(self._run_threads, runtime))
@@ -200,7 +221,14 @@ class Worker:
                 running.result()
 
     def _uses_tasks(self) -> bool:
-        return self._pool == "thread" and any(handler.is_async for handler in self._handlers.by_key.values())
+        any_async = any(handler.is_async for handler in self._handlers.by_key.values())
+        return self._pool == "thread" and (any_async or self._handlers.hooks.any_async)
+
+    def _own_hooks(self) -> Hooks:
+        """They run while the worker handles no signals, so that Ctrl-C can interrupt one that hangs."""
+        if self._active.locked():
+            raise UsageError("the worker is already running")
+        return Hooks() if self._pool == "process" else self._handlers.hooks
 
     def _run_threads(self, runtime: Runtime) -> None:
         concurrency, pool = self._settings.concurrency, []
