@@ -4,11 +4,14 @@ import re
 import select
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import pytest
 
 import wharf
 from support import ROOT, SOON, until
+from wharf import proto
+from wharf._consumer.session import ConsumerSession
 
 
 @pytest.fixture
@@ -156,6 +159,19 @@ def test_only_packages_that_get_has_returned_become_suspects(program, node, cons
     consumer = consume(queue, prefetch=5)
     assert [consumer.get(SOON).json() for _ in range(4)] == [0, 2, 3, 4]
     assert handles[1].get().state == "READY"
+
+
+def test_a_prefetched_delivery_counts_as_progress_without_being_confirmed():
+    """On a slow link, the cluster would otherwise end the stream, and deliver the running packages again."""
+    nodes, stream = Mock(other_leads=lambda _: False), Mock()
+    session = ConsumerSession(0, {"q": []}, Mock(concurrency=0, max_in_flight=10), nodes, Mock(), Mock(), False)
+    session._stream, session.attached = stream, True
+    for fence in (1, 2):
+        session._handle(stream, proto.WorkResponse(deliver={"deliveries": [{"fence": fence}]}).SerializeToString(), 0)
+        session.tick(0)
+        session.tick(0)
+    sent = [proto.WorkRequest.FromString(call.args[0]) for call in stream.send.call_args_list]
+    assert sent == [proto.WorkRequest(extend={}, received_fence=0)] * 2
 
 
 def test_the_guide(program, node, client):

@@ -68,6 +68,12 @@ def gated(gate, value):
     return value
 
 
+@app.task(name="gated_retry", bind=True)
+def gated_retry(self, gate):
+    gated.run(gate, "retry")
+    raise self.retry(countdown=3600)
+
+
 @app.task(name="hold_gil")
 def hold_gil(seconds):
     note("hold")

@@ -72,3 +72,40 @@ def test_a_task_that_crashes_after_its_success_is_not_dead(new_app, worker, clie
     worker(app, pool="prefork")
     result = app.send_task("crash_afterwards")
     assert (client.wait(tasks, result.id, timeout=SOON).state, result.state) == ("COMPLETED", "SUCCESS")
+
+
+@full
+def test_an_earlier_success_of_its_id_does_not_stop_a_requeue(new_app, worker, client, tasks, tmp_path):
+    client.create_queue(tasks, max_attempts=1)
+    app = new_app(result_backend=f"file://{tmp_path}", task_acks_on_failure_or_timeout=False)
+    app.backend.mark_as_done("nightly", "yesterday")
+    worker(app, pool="prefork")
+    app.send_task("gated", [str(tmp_path / "never"), 1], task_id="nightly", time_limit=0.1)
+    assert client.wait(tasks, "nightly", timeout=SOON).state == "DEAD"
+
+
+@full
+def test_a_retry_after_the_revocation_is_cancelled(app, worker, client, tasks, tmp_path):
+    running = worker(app, pool="prefork")
+    result = app.send_task("gated_retry", [str(tmp_path / "gate")])
+    running.expect("<start")
+    assert app.control.revoke(result.id, reply=True, limit=1, timeout=SOON)
+    (tmp_path / "gate").touch()
+    client.wait(tasks, result.id, timeout=SOON)
+    assert client.get_queue(tasks).stats.scheduled == 0
+    running.expect(f"<revoked {result.id}>")
+
+
+@full
+def test_a_thread_settles_a_revoked_task_while_the_backend_is_down(new_app, worker, client, tasks, tmp_path):
+    (results := tmp_path / "results").mkdir()
+    app = new_app(result_backend=f"file://{results}")
+    running = worker(app, "-l", "INFO", pool="threads")
+    app.send_task("gated", [str(tmp_path / "gate"), 1], ignore_result=True)
+    revoked = app.send_task("echo", [2])
+    running.expect("] received", 2)
+    assert app.control.revoke(revoked.id, reply=True, limit=1, timeout=SOON)
+    results.rename(tmp_path / "gone")
+    (tmp_path / "gate").touch()
+    assert client.wait(tasks, revoked.id, timeout=SOON).state == "CANCELLED"
+    assert "could not report" in running.output

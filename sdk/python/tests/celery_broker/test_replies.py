@@ -3,11 +3,12 @@
 import gc
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from textwrap import dedent
 
 import pytest
 from celery.app.task import Context
 
-from support import SOON, until
+from support import SOON, children_of, is_running, until
 from wharf import proto
 from wharf._config import resolve
 from wharf._consumer.keeper import Hold
@@ -59,9 +60,9 @@ def test_a_requeued_state_does_not_overtake_the_result(app, reply_queues):
 
 def test_a_poll_loses_nothing_to_an_outage_or_a_backlog(app, monkeypatch):
     def fail_at_the_end(channel, queue):
-        if (delivery := poll(channel, queue)) is None:
+        if channel.connection.backlog(queue) == 1:
             raise Disconnected
-        return delivery
+        return poll(channel, queue)
 
     results, poll = [finished(app, number) for number in range(3)], Channel._poll
     with monkeypatch.context() as patch, pytest.raises(Disconnected):
@@ -91,7 +92,7 @@ def test_a_held_queue_is_declared_again_and_again(node, client, namespace):
     request = proto.CreateQueueRequest(name=f"{namespace}/q", settings={"expire_after_idle": {"seconds": 1}})
     hold = Hold(resolve(node.addr, {}), request)
     assert until(lambda: client.list_queues(request.name))
-    hold.end()
+    assert not hold.has_ended()
 
 
 def test_a_queue_lasts_as_long_as_its_thread_or_any_of_its_results(app, reply_queues):
@@ -117,3 +118,92 @@ def test_a_client_that_never_waits_leaves_no_queue(program, node, url, client, t
     program(source, node.addr).wait()
     assert client.get_queue(tasks).stats.ready == 2
     until(lambda: not reply_queues())
+
+
+@pytest.fixture
+def producer(program, node, url):
+    """Runs a program that has `app` and `finished`."""
+    start = f"""
+        import celery, os, sys, wharf.celery
+        from celery.app.task import Context
+        app = celery.Celery(broker={url!r}, backend="rpc://")
+        def finished(value):
+            result = app.send_task("echo")
+            app.backend.store_result(result.id, value, "SUCCESS", request=Context(reply_to=app.backend.oid))
+            return result
+    """
+    return lambda source, first="": program("\n".join([first, dedent(start), dedent(source)]), node.addr)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("end", ["sys.exit()", "os._exit(0)"])
+def test_a_forked_child_keeps_the_results_when_its_parent_exits(producer, reply_queues, tmp_path, end):
+    running = producer(f"""
+        import signal, time
+        result = finished(7)
+        if not (child := os.fork()):
+            signal.alarm({3 * SOON})
+        else:
+            print(f"<forked {{child}}>")
+        while not os.path.exists({str(tmp_path)!r} + ("/parent" if child else "/child")):
+            time.sleep(0.02)
+        {end} if child else print(f"<result {{result.result}}>")
+    """)
+    running.expect("<forked")
+    others = [pid for pid in children_of(running.process.pid) if f"<forked {pid}>" not in running.output]
+    (tmp_path / "parent").touch()
+    until(lambda: not any(map(is_running, [running.process.pid, *others])))
+    (tmp_path / "child").touch()
+    until(lambda: "<result" in running.output)
+    assert "<result 7>" in running.output
+
+
+@pytest.mark.full
+def test_a_client_that_has_waited_and_forked_leaves_no_queue(producer, reply_queues):
+    assert producer("finished(1).get(), os.fork() or os._exit(0)").wait() == 0
+    until(lambda: not reply_queues())
+
+
+@pytest.mark.full
+def test_more_greenlets_than_descriptors_can_send(producer, reply_queues):
+    pytest.importorskip("gevent")
+    source = """
+        import resource
+        resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
+        senders = []
+        for _ in range(70):
+            senders.append(gevent.spawn(app.send_task, "echo"))
+            senders[-1].get()
+    """
+    assert producer(source, first="import gevent.monkey; gevent.monkey.patch_all()").wait() == 0
+    until(lambda: not reply_queues())
+
+
+@pytest.mark.full
+def test_gevent_can_patch_after_the_import(producer):
+    """As in `gunicorn --preload`."""
+    pytest.importorskip("gevent")
+    source = """
+        import gevent.monkey
+        gevent.monkey.patch_all()
+        gevent.joinall([gevent.spawn(app.send_task, "echo") for _ in range(8)], raise_error=True)
+    """
+    assert producer(source).wait() == 0
+
+
+@pytest.mark.parametrize("python", ["/bin/false", pytest.param("/missing", marks=pytest.mark.full)])
+def test_sending_and_polling_need_no_connection_process(producer, python):
+    """In an embedded interpreter, `sys.executable` may not be Python."""
+    running = producer(f"sys.executable = {python!r}; assert [finished(n).result for n in (1, 2)] == [1, 2]")
+    assert running.wait() == 0
+    assert running.output.count("reply queues will expire") == 1
+
+
+def test_a_poll_ends_while_states_keep_arriving(app, monkeypatch):
+    def poll_slowly(channel, queue):
+        store(app, result, progress.pop(0), "PROGRESS")
+        return poll(channel, queue)
+
+    result, poll, progress = app.send_task("echo"), Channel._poll, list(range(20))
+    monkeypatch.setattr(Channel, "_poll", poll_slowly)
+    assert result.state == "PROGRESS"

@@ -13,7 +13,10 @@ CALL = 103  # fence: monotonic time; count: a Repeat; value: timeout; body: the 
 POST = 104  # like CALL, without a reply
 CONFIRM = 105  # fence
 STARTED = 106  # fence
-AUTO_DELETE = 107
+HOLD = 120  # fence: a number, which READY repeats; body: a CreateQueueRequest
+DROP = 121  # body: the queue of a hold that has ended
+AUTO_DELETE = 122  # body: the queue
+FORKED = 123
 
 # From the connection process.
 READY = 110

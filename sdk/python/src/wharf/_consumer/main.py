@@ -33,7 +33,6 @@ def main() -> None:
     deadline = monotonic() + supplier.SETTLE_SECONDS
     for thread in threads:
         thread.join(max(0, deadline - monotonic()))
-    keeper.delete_all()
     os._exit(0)
 
 

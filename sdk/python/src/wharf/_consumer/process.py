@@ -21,7 +21,7 @@ EXITED = "the connection process has exited"
 MAX_WAIT_SECONDS = 3600
 _BOOTSTRAP = "import sys; sys.path[:] = sys.argv[1:]; from wharf._consumer.main import main; main()"
 
-_lock = threading.Lock()
+_locks: dict[object, threading.Lock] = {}
 _control: socket.socket | None = None
 _process: subprocess.Popen[bytes] | None = None
 _sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
@@ -38,10 +38,15 @@ def relays_calls() -> bool:
     return _relays_calls
 
 
+def lock(key: object) -> threading.Lock:
+    """gevent can patch `threading` after this module is imported. An older lock would then block all greenlets."""
+    return _locks.setdefault((key, threading.Lock), threading.Lock())
+
+
 def connect(purpose: bytes, config: Config, **values: object) -> socket.socket:
     if os.name != "posix":
         raise UsageError("a consumer requires Linux or another POSIX system")
-    with _lock:
+    with lock("control"):
         control = _start() if _control is None or readable([_control.fileno()], 0) else _control
         ours, theirs = _pair()
         settings = json.dumps({"config": asdict(config), **values}).encode()
@@ -95,8 +100,8 @@ def _start() -> socket.socket:
 
 def _after_fork() -> None:
     """A child must neither use its parent's sockets nor keep them open."""
-    global _control, _lock, _relays_calls
-    _control, _lock, _relays_calls = None, threading.Lock(), False
+    global _control, _locks, _relays_calls
+    _control, _locks, _relays_calls = None, {}, False
     for inherited in list(_sockets):
         inherited.close()
 

@@ -23,7 +23,7 @@ class ConsumerSession(Session):
     session confirms a delivery only once it has started. Unconfirmed ones do not become suspects if the consumer dies.
     """
 
-    started_fence = 0
+    started_fence = _noted_fence = 0
     problem: Error | None = None
     """Why the last attempt to connect failed."""
 
@@ -51,6 +51,10 @@ class ConsumerSession(Session):
     def tick(self, now: float) -> None:
         self._ping_seconds = SHARED_PING_SECONDS if self.leases.by_fence else PING_SECONDS
         super().tick(now)
+        if self.attached and self._received_fence > max(self.started_fence, self._noted_fence):
+            # On a slow link, the cluster ends a stream that neither confirms deliveries nor sends more than pings.
+            self._noted_fence = self._received_fence
+            self._send(proto.WorkRequest(extend={}))
 
     def step(self, now: float) -> None:
         super().step(now)

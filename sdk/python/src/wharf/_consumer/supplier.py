@@ -10,6 +10,7 @@ import json
 import math
 import socket
 from collections import OrderedDict
+from contextlib import suppress
 from typing import Any
 
 from .. import _frames, proto
@@ -57,6 +58,13 @@ class _Inlet(Link):
             self.waiting.pop(fence, None)
             self.offered.pop(fence, None)
         super().send(kind, fence, count, value, body)
+
+    def worker_is_dead(self) -> bool:
+        """True only once its last frames are in the inbox, because they say what it had started."""
+        if super().worker_is_dead():
+            with suppress(OSError):
+                self._channel.shutdown(socket.SHUT_RD)
+        return self._ended
 
     def _is_urgent(self, received: list[_frames.Frame]) -> bool:
         """The next request reports a start."""

@@ -207,6 +207,11 @@ class Connection:
             return reader[1].inboxes[queue]
         return replies.inbox if (replies := _replies.find(queue)) else None
 
+    @translating()
+    def backlog(self, queue: str) -> int:
+        stats = self.topology.stats(queue)
+        return stats.ready + stats.leased + len(self.inbox(queue) or ())
+
     def fill_inbox(self, queue: str) -> bool:
         """Takes a message from the queue's idle consumer in this process. Returns False if there is no consumer."""
         if not (reader := self._reply_reader(queue)):

@@ -6,11 +6,14 @@ backend, which every `AsyncResult` refers to, and each result in it expires by i
 
 from __future__ import annotations
 
+import logging
 import os
 import sys
 import weakref
 from collections import deque
+from contextlib import closing
 from contextvars import ContextVar
+from itertools import islice
 from typing import Any
 
 from celery.backends.rpc import RPCBackend
@@ -19,13 +22,18 @@ from kombu.common import oid_from
 from .. import proto
 from .._config import Config
 from .._consumer.keeper import Hold
+from ..errors import Unavailable
 from ._wrap import wrap
 
+log = logging.getLogger("wharf")
 result_ttl: ContextVar[float | None] = ContextVar("result_ttl", default=None)
 """Set while a result is being published."""
 
 
 class ReplyQueue:
+    _can_hold = os.name == "posix" and not getattr(sys, "frozen", False)
+    """Sending and polling also work where no connection process can start, as in an embedded interpreter."""
+
     def __init__(self) -> None:
         self.pid = os.getpid()
         self.inbox: deque[proto.Delivery] = deque()
@@ -35,8 +43,12 @@ class ReplyQueue:
         """Returns whether the queue was already held."""
         if (hold := self._holds.get((config, queue.name))) and not hold.has_ended():
             return True
-        if os.name == "posix":
-            self._holds[config, queue.name] = Hold(config, queue)
+        try:
+            if ReplyQueue._can_hold:
+                self._holds[config, queue.name] = Hold(config, queue)
+        except (OSError, Unavailable) as error:
+            ReplyQueue._can_hold = False
+            log.warning("reply queues will expire instead of being deleted when this process exits: %s", error)
         return False
 
     def consumed(self) -> None:
@@ -77,12 +89,18 @@ def _store_result(original: Any, backend: Any, *args: Any, **kwargs: Any) -> Any
 
 
 def _slurp(original: Any, backend: Any, task_id: str, accept: Any, limit: int = 1000, no_ack: bool = False) -> Any:
-    """Celery would drop the results that a poll has read if it fails, as it does after `limit` messages."""
+    """Celery would drop the results that a poll has read if it fails, as it does after `limit` messages.
+
+    A poll reads only the backlog that it finds, because new states may arrive faster than it can read them.
+    """
     if backend.app.pool.connection.transport.driver_type != "wharf":
         return original(backend, task_id, accept, limit, no_ack)
     messages: list[Any] = []
     try:
-        messages.extend(original(backend, task_id, accept, sys.maxsize, no_ack))
+        with closing(original(backend, task_id, accept, sys.maxsize, no_ack)) as polled:
+            if first := next(polled, None):
+                messages.append(first)
+                messages.extend(islice(polled, first.channel.connection.backlog(first.held.queue)))
     except BaseException:
         for message in reversed(messages):
             message.requeue()

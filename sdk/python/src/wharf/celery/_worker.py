@@ -55,6 +55,7 @@ def _patch() -> None:
     Mingle.sync = wrap(Mingle.sync, _mingle)
     Request.__init__ = wrap(Request.__init__, _init)
     Request.revoked = wrap(Request.revoked, _revoked)
+    Request.on_retry = wrap(Request.on_retry, _on_retry)
     Consumer.update_strategies = wrap(Consumer.update_strategies, _update_strategies)
     AsynPool.flush = wrap(AsynPool.flush, _flush)
     BasePool.apply_async = wrap(BasePool.apply_async, _apply_async)
@@ -146,6 +147,17 @@ def _revoked(original: Any, request: Any) -> Any:
     return _give_up(request) or original(request)
 
 
+def _on_retry(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
+    """A task that was revoked while it ran has sent a new package, which must stay revoked after a restart."""
+    if isinstance(request.message, Message) and request.id in state.revoked:
+        command = {"method": "revoke", "arguments": {"task_id": request.id}}
+        try:
+            _revoke.apply(request.message.channel.connection.broker, command)
+        except Error as error:
+            log.warning("the retry of task %s is revoked only until the workers restart: %s", request.id, error)
+    return original(request, *args, **kwargs)
+
+
 def _apply_async(original: Any, pool: Any, target: Any, *args: Any, **options: Any) -> Any:
     """In a pool of threads or greenlets, a task can wait for long before it starts."""
     accept, succeed = options.get("accept_callback"), options.get("callback")
@@ -159,7 +171,14 @@ def _apply_async(original: Any, pool: Any, target: Any, *args: Any, **options: A
 
     def start(*args: Any) -> None:
         nonlocal started
-        if started := not request.revoked():
+        try:
+            started = not request.revoked()
+        except Exception:  # The pool would hide the error, and the task would keep its lease.
+            if not message.revocation:
+                raise
+            log.exception("could not report task %s as revoked", request.id)
+            request.acknowledge()
+        if started:
             message.start()
             accept(*args)
 
