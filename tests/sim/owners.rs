@@ -78,7 +78,8 @@ async fn overflow_subscriber(seed: u64, power_loss: Rc<Cell<bool>>) -> turmoil::
         tokio::join!(publisher.publish("news", NewPackage::new("", "")), fault).0?;
         let stored = async |queue| admin.get_queue(queue).await.map(|queue| queue.stats.unwrap_or_default().ready);
         assert_eq!((stored("news/all").await?, stored(QUEUE).await?), (published, published.min(LIMIT)));
-        assert_eq!(admin.list_route_policies("team/").await?[0].missed, published.saturating_sub(LIMIT));
+        let missed: u64 = admin.list_route_policies("team/").await?.iter().map(|policy| policy.missed).sum();
+        assert_eq!(missed, published.saturating_sub(LIMIT));
     }
     Ok(())
 }
