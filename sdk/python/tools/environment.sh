@@ -17,6 +17,8 @@ environment() {
     "$venv/bin/pip" install --quiet --disable-pip-version-check --editable "$sdk" "$@"
     echo "$wanted" >"$venv/installed"
   fi
+  # With PYTHONDONTWRITEBYTECODE, each process that a test starts would compile the SDK again.
+  "$venv/bin/python" -m compileall -q "$sdk/src"
   exec 9>&-
   bin=$venv/bin
 }
