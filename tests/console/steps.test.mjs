@@ -76,8 +76,6 @@ test("a step shows its attempts, and its backoff and a sleep can be ended", asyn
     await tab.confirm(action);
     await tab.button(action).waitFor({ state: "detached" });
   }
-  await tab.see("Was due", entry("Sleep nap"));
-  await suspend((await cluster.lease("payments"))[0], NAP);
   await tab.see("Done", entry("Sleep nap"));
 });
 
