@@ -27,6 +27,7 @@ const PUBLIC: &[&str] = &[
     "wharf/v1/member.proto",
     "wharf/v1/capacity.proto",
     "wharf/v1/workflow.proto",
+    "wharf/v1/group.proto",
 ];
 const INTERNAL: &[&str] =
     &["wharf/internal/v1/stored.proto", "wharf/internal/v1/snapshot.proto", "wharf/internal/v1/peer.proto"];
