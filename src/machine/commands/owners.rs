@@ -163,6 +163,7 @@ impl Machine {
                 })
                 .collect()
         };
+        self.note_routing_change();
         let principal: Arc<str> = principal.into();
         for ((referrer, name), permitted) in referrers.into_iter().zip(permitted) {
             self.state.owners.insert(

@@ -53,6 +53,7 @@ impl Machine {
         self.index.references.set_route(&stored, true);
         let route = Arc::new(Route { stored, policy, revision: self.state.next_revision() });
         self.state.routes.insert(name, route.clone());
+        self.note_routing_change();
         route
     }
 

@@ -30,11 +30,14 @@ impl Amounts {
     }
 }
 
+/// A parked package's place in line: its claim's `unroutable_at`, its sequence number and its slot.
+type Place = (Option<u64>, u64, Slot);
+
 /// None of its sets is empty.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Parking {
-    /// The parked packages in submit order, by what they wait for.
-    pub waiting: BTreeMap<Bound, BTreeSet<(u64, Slot)>>,
+    /// The parked packages by what they wait for. They are in submit order, but a result without a destination moves to the end.
+    pub waiting: BTreeMap<Bound, BTreeSet<Place>>,
     /// The READY packages that have a reservation, by queue and kind.
     pub returned: BTreeMap<(QueueNo, Arc<str>), BTreeSet<Slot>>,
     pub reserved: Amounts,
@@ -52,7 +55,7 @@ impl Parking {
     #[cold]
     fn count_claim(&mut self, slot: Slot, package: &Package, claim: &Claim, present: bool) {
         if let Some(need) = claim.awaited() {
-            return mark_in(&mut self.waiting, need.bound.clone(), (package.seq, slot), present);
+            return mark_in(&mut self.waiting, need.bound.clone(), (claim.unroutable_at, package.seq, slot), present);
         }
         self.reserved.count(&claim.needs, present);
         if package.phase == Phase::Ready {

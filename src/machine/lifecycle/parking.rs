@@ -28,7 +28,7 @@ impl Machine {
                 let used = needs.iter().find(|need| need.bound == *bound).map_or(0, |need| need.amount);
                 Need { bound: bound.clone(), amount: amount.saturating_sub(used) }
             });
-            let rest = Claim { needs: rest.collect(), waits_for: None };
+            let rest = Claim { needs: rest.collect(), waits_for: None, unroutable_at: None };
             self.set_claim(slot, Some(rest.into()));
         }
         Ok(())
@@ -52,7 +52,8 @@ impl Machine {
             Some(Need { bound: bound.clone(), amount })
         };
         let needs: Box<[Need]> = needs.iter().filter_map(claimed).collect();
-        let claim = self.shared(Claim { waits_for: needs.iter().position(|need| need.bound == *awaited), needs });
+        let waits_for = needs.iter().position(|need| need.bound == *awaited);
+        let claim = self.shared(Claim { waits_for, needs, unroutable_at: None });
         let (lease, session) = (self.lease_ref(slot), self.detach_lease(slot));
         let current = lease.fence;
         self.revoke(session, vec![lease], "the package is parked and will run again; see `wharf explain`");
@@ -69,7 +70,7 @@ impl Machine {
     /// The packages of a backlog mostly have equal claims, and share one allocation.
     fn shared(&self, claim: Claim) -> Arc<Claim> {
         let newest = claim.awaited().and_then(|need| self.index.parking.waiting.get(&need.bound)?.last());
-        let known = newest.and_then(|(_, slot)| self.state.packages.at(*slot).claim());
+        let known = newest.and_then(|(.., slot)| self.state.packages.at(*slot).claim());
         known.filter(|known| ***known == claim).cloned().unwrap_or_else(|| claim.into())
     }
 
@@ -96,7 +97,9 @@ impl Machine {
                 && let Some((slot, claim)) = self.next_to_return(&bound)
             {
                 let waits_for = claim.needs.iter().position(|need| self.stays_parked(slot, need));
-                let claim = self.shared(Claim { waits_for, needs: claim.needs.clone() });
+                let is_unroutable = waits_for.is_some_and(|at| !self.must_wait(&claim.needs[at], 0));
+                let unroutable_at = is_unroutable.then_some(self.state.routing);
+                let claim = self.shared(Claim { waits_for, needs: claim.needs.clone(), unroutable_at });
                 match waits_for {
                     Some(_) => self.set_claim(slot, Some(claim)),
                     // If it is overdue, the next `Tick` expires it.
@@ -115,11 +118,16 @@ impl Machine {
             || self.index.parking.waiting.keys().any(|bound| self.next_to_return(bound).is_some())
     }
 
-    /// The oldest package that waits for `bound`, if that has space now.
+    /// Has each parked result checked once more for a destination.
+    pub(crate) fn note_routing_change(&mut self) {
+        self.state.routing += u64::from(!self.index.parking.waiting.is_empty());
+    }
+
+    /// The first package that waits for `bound`, if it may be able to return now.
     fn next_to_return(&self, bound: &Bound) -> Option<(Slot, &Claim)> {
-        let (_, slot) = self.index.parking.waiting.get(bound)?.first()?;
+        let (unroutable_at, _, slot) = self.index.parking.waiting.get(bound)?.first()?;
         let claim = self.state.packages.at(*slot).claim()?;
-        (!self.stays_parked(*slot, claim.awaited()?)).then_some((*slot, claim))
+        (!self.must_wait(claim.awaited()?, 0) && *unroutable_at != Some(self.state.routing)).then_some((*slot, claim))
     }
 
     fn stays_parked(&self, slot: Slot, need: &Need) -> bool {

@@ -56,7 +56,7 @@ impl Machine {
         self.index.charge(&self.state, number, self.state.quotas_for(name.as_str()));
         self.index.arm_queue(&self.state, number);
         self.rewatch(&name);
-
+        self.note_routing_change();
         number
     }
 

@@ -44,6 +44,8 @@ pub struct Claim {
     pub needs: Box<[Need]>,
     /// The position of the need that the package waits for. None: it has returned, and all needs are reserved.
     pub waits_for: Option<usize>,
+    /// The value of `State::routing` at which its result last had no destination.
+    pub unroutable_at: Option<u64>,
 }
 
 impl Claim {
@@ -59,11 +61,15 @@ impl Claim {
             level: (*level).into(),
             amount: *amount,
         };
-        SnapshotClaim { needs: self.needs.iter().map(stored).collect(), waits_for: self.waits_for.map(|at| at as u32) }
+        SnapshotClaim {
+            needs: self.needs.iter().map(stored).collect(),
+            waits_for: self.waits_for.map(|at| at as u32),
+            unroutable_at: self.unroutable_at,
+        }
     }
 
     /// None: the record is invalid.
-    pub fn from_stored(SnapshotClaim { needs, waits_for }: SnapshotClaim) -> Option<Self> {
+    pub fn from_stored(SnapshotClaim { needs, waits_for, unroutable_at }: SnapshotClaim) -> Option<Self> {
         let need = |StoredNeed { scope, unit, level, amount, sender }| {
             let bound = Bound {
                 scope: scope.into(),
@@ -74,7 +80,7 @@ impl Claim {
             Some(Need { bound, amount })
         };
         let needs = needs.into_iter().map(need).collect::<Option<_>>()?;
-        Some(Self { needs, waits_for: waits_for.map(|at| at as usize) })
+        Some(Self { needs, waits_for: waits_for.map(|at| at as usize), unroutable_at })
             .filter(|claim| claim.waits_for.is_none() || claim.awaited().is_some())
     }
 }

@@ -56,6 +56,8 @@ pub struct State {
     pub next_sweep: u64,
     /// The revision at which a topology was last applied, or 0.
     pub declared: Revision,
+    /// Counts the changes that may have given a parked result a destination.
+    pub(crate) routing: u64,
     /// The smallest memory limit among the members. 0: none.
     pub node_memory: u64,
     pub(crate) member_settings: BTreeMap<NodeId, MemberSettings>,
@@ -103,6 +105,7 @@ impl State {
             stale_cursor: None,
             next_sweep: 1,
             declared: Revision(0),
+            routing: 0,
             node_memory: 0,
             member_settings: BTreeMap::new(),
             access: Arc::default(),

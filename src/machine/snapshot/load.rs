@@ -211,6 +211,7 @@ pub fn read_state(
     state.version = globals.version;
     state.last_backup = Wall(globals.last_backup);
     state.node_memory = globals.node_memory;
+    state.routing = globals.routing;
     state.member_settings = globals.member_settings;
     Arc::make_mut(&mut state.access).enabled = globals.auth_enabled;
     state.declared = Revision(globals.declared);

@@ -45,6 +45,7 @@ pub(crate) fn globals(state: &State) -> SnapshotGlobals {
         free_package: state.packages.free_head(),
         declared: state.declared.0,
         node_memory: state.node_memory,
+        routing: state.routing,
         member_settings: state.member_settings.clone(),
         last_backup: state.last_backup.0,
         auth_enabled: state.access.enabled,
