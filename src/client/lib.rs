@@ -73,6 +73,7 @@ mod error;
 mod failures;
 mod filter;
 mod follow;
+mod groups;
 mod ids;
 mod list;
 mod members;
@@ -119,7 +120,8 @@ pub use wharf_base::proto::v1::{
     Alarm, Alert, Attempt, Attribute, AttributeEvent, Backoff as BackoffSettings, Batch, Cause, ClusterSettings,
     Debounce, DeclaredQueue, Difference, Event, ExplainPackageResponse as Explanation, Failure as LastFailure,
     FailureGroup, FailureSelector, GetAuthResponse as AuthStatus, GetCertificatePolicyResponse as CertificatePolicy,
-    GetStatusResponse as NodeStatus, History, HistoryEntry, HistoryGap, Input, ListFailuresResponse as Failures,
+    GetStatusResponse as NodeStatus, Group, GroupLimits, History, HistoryEntry, HistoryGap, Input, KindConcurrency,
+    LimitsByGroup, ListFailuresResponse as Failures, ListGroupsRequest as GroupQuery, ListGroupsResponse as Groups,
     ListHistoryRequest as HistoryQuery, ListHistoryResponse as HistoryPage, ListReferencesRequest as ReferenceQuery,
     Member, Names, NewPackage, NodeReport, Package, PackageRef, Principal, Queue, QueueSettings, QueueStats, Quota,
     QuotaPolicy, QuotaUsage, RateLimit, Reference, Route, RoutePolicy, Schedule, State, StateHash, Topology,

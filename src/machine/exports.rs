@@ -36,6 +36,10 @@ pub mod explain {
     pub use crate::queries::explain::{Explanation, Why};
 }
 
+pub mod flow {
+    pub use crate::queries::flow::{GroupView, Pauses, Restrictions};
+}
+
 pub mod payloads {
     pub use crate::model::payload::{SharedPayload, StoredRef};
     pub use crate::snapshot::payloads::{Found, Scan};

@@ -153,6 +153,8 @@ pub mod metric {
     pub const QUEUE_BYTES: &str = "queue_bytes";
     pub const QUEUE_OLDEST_READY_SECONDS: &str = "queue_oldest_ready_seconds";
     pub const QUEUE_GROUPS: &str = "queue_groups";
+    pub const QUEUE_PAUSED_GROUPS: &str = "queue_paused_groups";
+    pub const QUEUE_PAUSED_BY_HANDLER: &str = "queue_paused_by_handler";
     pub const QUEUE_THROTTLED: &str = "queue_throttled";
     pub const QUEUE_RETRYING: &str = "queue_retrying";
     pub const QUEUE_SUSPENDED: &str = "queue_suspended";

@@ -142,6 +142,12 @@ pub const DEFAULT_MAX_SESSIONS: u32 = 10_000;
 pub const DEFAULT_MAX_QUEUES: u32 = 10_000;
 /// Distinct kinds in a queue at one time. Fixed.
 pub const MAX_KINDS_PER_QUEUE: usize = 10_000;
+/// Kinds with a concurrency limit, per queue. Fixed.
+pub const MAX_KIND_LIMITS: usize = 64;
+/// Groups with limits of their own, per queue. Fixed.
+pub const MAX_GROUP_LIMITS: usize = 1000;
+/// Once a queue has this many pauses, only groups with packages can be paused. Fixed.
+pub const MAX_EMPTY_GROUP_PAUSES: usize = 1000;
 /// The default memory budget for packages.
 pub const DEFAULT_MEMORY_BUDGET_BYTES: u64 = 4 << 30;
 /// The default limit on tombstones.

@@ -10,8 +10,8 @@ use futures::future::LocalBoxFuture;
 use super::Cli;
 use crate::commands::{
     alert, attr, auth, backup, batch, bench, call, cancel, check, cluster, demo, dev, doctor, explain, failures, get,
-    health, history, list, persist, queue, quota, retry, route, schedule, serve, steps, submit, subscribe, tls, token,
-    topology, verify, watch, work, worker,
+    group, health, history, list, persist, queue, quota, retry, route, schedule, serve, steps, submit, subscribe, tls,
+    token, topology, verify, watch, work, worker,
 };
 use crate::exit::{Exit, Failure};
 use crate::input::args::Target;
@@ -50,6 +50,7 @@ pub enum Command {
     Watchdog,
     Queue(queue::QueueCommand),
     Schedule(schedule::ScheduleCommand),
+    Group(group::GroupCommand),
     Batch(batch::BatchCommand),
     Route(route::RouteCommand),
     Publish(route::Publish),
@@ -163,6 +164,7 @@ pub fn dispatch(command: Command, target: &Target, explicit: Explicit) -> LocalB
         Command::Watchdog => boxed!(work::watchdog::run().await),
         Command::Queue(command) => boxed!(command.run(&client()?).await),
         Command::Schedule(command) => boxed!(command.run(&client()?).await),
+        Command::Group(command) => boxed!(command.run(&client()?).await),
         Command::Batch(command) => boxed!(command.run(&client()?).await),
         Command::Quota(command) => boxed!(command.run(&client()?).await),
         Command::Route(command) => boxed!(command.run(&client()?).await),

@@ -18,6 +18,7 @@ pub mod doctor;
 pub mod explain;
 pub mod failures;
 pub mod get;
+pub mod group;
 pub mod health;
 pub mod history;
 pub mod list;

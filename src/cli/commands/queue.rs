@@ -10,7 +10,7 @@ use wharf_client::{self as client, BackoffSettings, Client, Names, QueueSettings
 use crate::exit::{Exit, Failure};
 use crate::input::args::{self, Output};
 use crate::input::consent::{self, Consent};
-use crate::input::resource;
+use crate::input::{flow, resource};
 use crate::output::{self, rows};
 use crate::tools::selection::Purge;
 use crate::tools::{owners, packages};
@@ -94,6 +94,7 @@ struct Create {
 Examples:
   wharf queue update jobs --lease 2m --max-attempts 3
   wharf queue update jobs --max-in-flight 0           remove the limit
+  wharf queue update jobs --kind-concurrency export=2
   wharf queue update jobs --keep-finished 7d --if-revision 42
   wharf queue update jobs --payload-schema v2.json --any-kind")]
 struct Update {
@@ -201,6 +202,9 @@ struct Settings {
     /// Maximum number of leased packages across all workers, or 0 for no limit.
     #[arg(long, value_name = "N")]
     max_in_flight: Option<u32>,
+    /// Maximum number of leased packages of one kind across all workers. Can be repeated. 0 or `none` removes that kind's limit.
+    #[arg(long, value_name = "KIND=N", value_parser = flow::kind_limit)]
+    kind_concurrency: Vec<(String, u32)>,
     /// How long to retain finished packages [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     keep_finished: Option<Duration>,
@@ -361,7 +365,17 @@ impl Update {
                 *limit = limit.map(|limit| Rate::updated(current, limit, burst));
             }
         }
-        let queue = client.update_queue(&self.name, settings, &paths, self.if_revision).await?;
+        // The limits of kinds are replaced together, so a concurrent change must not be overwritten.
+        let mut if_revision = self.if_revision;
+        if let Some(kinds) = &mut settings.kind_concurrency {
+            let current = client.get_queue(&self.name).await?;
+            if_revision.get_or_insert(current.revision);
+            *kinds = flow::kind_limits(
+                current.settings.unwrap_or_default().kind_concurrency,
+                self.settings.kind_concurrency,
+            );
+        }
+        let queue = client.update_queue(&self.name, settings, &paths, if_revision).await?;
         show(self.output, queue)?;
         Ok(Exit::Ok)
     }
@@ -445,6 +459,9 @@ impl Settings {
             dead_blocks_group: self.dead_blocks_group,
             rate_limit: Rate::limit(self.rate_limit, self.rate_burst),
             group_rate_limit: Rate::limit(self.group_rate_limit, self.group_rate_burst),
+            kind_concurrency: (!self.kind_concurrency.is_empty())
+                .then(|| flow::kind_limits(None, self.kind_concurrency.clone())),
+            groups: None,
             payload_schema: self.rules.schema()?,
             allowed_kinds: listed(&self.rules.allow_kinds, self.rules.any_kind),
             allowed_content_types: listed(&self.rules.allow_content_types, self.rules.any_content_type),
@@ -465,6 +482,7 @@ impl Settings {
             ("max_payload", self.max_payload.is_some()),
             ("max_result", self.max_result.is_some()),
             ("max_in_flight", self.max_in_flight.is_some()),
+            ("kind_concurrency", !self.kind_concurrency.is_empty()),
             ("keep_finished", self.keep_finished.is_some()),
             ("keep_finished_count", self.keep_finished_count.is_some()),
             ("keep_finished_bytes", self.keep_finished_bytes.is_some()),

@@ -8,12 +8,13 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use wharf_base::input::{self, TextFile, de};
 use wharf_client::{
-    Alert as ClientAlert, BackoffSettings, DeclaredQueue, History, Names, Pattern, QueueSettings, Route as ClientRoute,
-    Topology,
+    Alert as ClientAlert, BackoffSettings, DeclaredQueue, History, LimitsByGroup, Names, Pattern, QueueSettings,
+    Route as ClientRoute, Topology,
 };
 
 use crate::exit::{self, Exit, Failure};
 use crate::input::args;
+use crate::input::flow::{self, OwnLimits};
 use crate::input::quota::{self, Limits};
 use crate::input::resource::supported;
 use crate::input::rule::{Rule, SecretFiles};
@@ -112,6 +113,11 @@ pub struct Queue {
     pub group_rate_limit: Option<Rate>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_rate_burst: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kind_concurrency: Option<BTreeMap<String, u32>>,
+    /// If omitted, the groups keep their limits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub groups: Option<BTreeMap<String, OwnLimits>>,
 }
 
 /// A route, which copies packages with matching subjects to a queue.
@@ -348,6 +354,10 @@ impl From<Queue> for QueueSettings {
             dead_blocks_group: queue.dead_blocks_group,
             rate_limit: Rate::limit(queue.rate_limit, queue.rate_burst),
             group_rate_limit: Rate::limit(queue.group_rate_limit, queue.group_rate_burst),
+            kind_concurrency: queue.kind_concurrency.map(|limits| flow::kind_limits(None, limits)),
+            groups: queue.groups.map(|groups| LimitsByGroup {
+                limits: groups.into_iter().map(|(key, limits)| (key, limits.into())).collect(),
+            }),
         }
     }
 }
@@ -373,6 +383,8 @@ impl From<QueueSettings> for Queue {
             rate_burst,
             group_rate_limit,
             group_rate_burst,
+            kind_concurrency: settings.kind_concurrency.map(|kinds| kinds.limits),
+            groups: settings.groups.map(OwnLimits::by_key),
             lease: span(settings.lease),
             max_run: span(settings.max_run),
             max_attempts: settings.max_attempts,

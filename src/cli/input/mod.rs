@@ -4,6 +4,7 @@ pub mod args;
 pub mod consent;
 pub mod content;
 pub mod filter;
+pub mod flow;
 pub mod manifest;
 pub mod pattern;
 pub mod quota;

@@ -18,6 +18,7 @@ const RENAMED: &[(&str, &str, &str)] = &[
     ("queues", "to", "queues"),
     ("step", "from-step", "step"),
     ("key", "message-key", "key"),
+    ("duration", "for", "duration"),
     ("worker", "name", "name"),
     ("allowed_kinds", "allow-kind", "allowed_kinds"),
     ("allowed_content_types", "allow-content-type", "allowed_content_types"),

@@ -18,8 +18,9 @@ impl Machine {
         let name = QueueName::parse(&op.name)
             .map_err(|error| Reject::BadField { field: "name".to_owned(), problem: error.to_string() })?;
         let wanted = op.settings.clone().unwrap_or_default();
-        let settings = Settings::default().merged(&wanted)?;
-        if let Some(number) = self.index.queue_by_name.get(&name).copied() {
+        let existing = self.index.queue_by_name.get(&name).copied();
+        let settings = Settings::declared(&wanted, existing.map(|number| &self.state.queues.at(number).settings))?;
+        if let Some(number) = existing {
             let queue = self.state.queues.at(number);
             if queue.deleting {
                 return Err(Reject::SweepUnderWay { queue: name.to_string() });
@@ -33,6 +34,7 @@ impl Machine {
         self.check_queue_count(0)?;
         self.check_queue_quotas(name.as_str(), &Added::new())?;
         self.check_dead_letter(&name, &settings)?;
+        self.check_own_limits(name.as_str(), &settings)?;
         let number = self.create_queue(name, settings);
         Ok(self.reply_queue(number))
     }
@@ -59,6 +61,7 @@ impl Machine {
         let queue = self.state.queues.at(number);
         let settings = queue.settings.merged(&op.settings.clone().unwrap_or_default())?;
         self.check_dead_letter(&queue.name, &settings)?;
+        self.check_own_limits(queue.name.as_str(), &settings)?;
         self.set_settings(number, settings);
         Ok(self.reply_queue(number))
     }
@@ -84,10 +87,8 @@ impl Machine {
         self.index.schemas -= u64::from(before.has_schema());
         self.index.schemas += u64::from(has_schema);
         self.apply_scheduling_settings(number, &before);
-        if self.state.has(version::SETTINGS_RECLAIM)
-            && self.state.queues.at(number).settings.restricts_starts_beyond(&before)
-        {
-            self.reclaim_queue(number);
+        if self.state.has(version::SETTINGS_RECLAIM) {
+            self.reclaim_restricted(number, &before);
         }
         self.reset_idle_timer(number);
 
@@ -98,6 +99,9 @@ impl Machine {
     pub(crate) fn on_pause_queue(&mut self, op: &PauseQueue) -> Result<Reply> {
         let number = self.queue_no(&op.name)?;
         self.check_queue_revision(number, op.if_revision)?;
+        if !op.paused {
+            self.set_pause(number, Arc::default(), None);
+        }
         if self.state.queues.at(number).paused != op.paused {
             let revision = self.state.next_revision();
             let queue = self.state.queues.at_mut(number);

@@ -46,6 +46,7 @@ impl Machine {
             Timer::Idle(queue) => self.idle_due(queue),
             Timer::Alert(number) => self.pause_over(number),
             Timer::Bucket(queue) => self.buckets_due(queue),
+            Timer::Pause(queue) => self.pauses_due(queue),
             Timer::Batch(revision) => self.batch_due(revision),
             Timer::Attribute(revision) => self.attribute_due(revision),
         }

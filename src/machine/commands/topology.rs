@@ -105,8 +105,10 @@ impl Machine {
             let at = Location { list: "queues", index };
             let name = at.name(&queue.name, &op.prefix)?;
             let wanted = queue.settings.clone().unwrap_or_default();
-            let settings = Settings::default().merged(&wanted).map_err(|reject| at.refusal("", reject))?;
             let number = self.index.queue_by_name.get(&name).copied();
+            let current = number.map(|number| &self.state.queues.at(number).settings);
+            let settings = Settings::declared(&wanted, current).map_err(|reject| at.refusal("", reject))?;
+            self.check_own_limits(name.as_str(), &settings)?;
             if number.is_some_and(|number| self.state.queues.at(number).deleting) {
                 return Err(Reject::SweepUnderWay { queue: name.to_string() });
             }

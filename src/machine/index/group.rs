@@ -4,21 +4,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use smallvec::{SmallVec, smallvec};
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{State as Phase, mutant};
 
 use crate::index::{mark, toggle};
 use crate::model::Slot;
 use crate::model::package::Package;
+use crate::model::queue::Queue;
 use crate::model::settings::Settings;
+
+/// There is more than one only in an unordered group that has packages of a kind with a limit.
+pub type Offers = SmallVec<[Slot; 2]>;
 
 /// The unfinished and DEAD packages of one group.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Group {
     waiting: Waiting,
     pub leased: u32,
-    /// Its one package in the queue's ready order.
-    pub offered: Option<Slot>,
+    /// Its packages in the queue's ready order, sorted by slot.
+    pub offered: Offers,
     /// It is in `Index::dirty`.
     pub dirty: bool,
     /// While it is dirty: the turn of an offered package that left without starting. 0: none.
@@ -52,7 +57,38 @@ struct Members {
     kinds: Option<Kinds>,
 }
 
-type ByKind = BTreeSet<(Arc<str>, u64)>;
+#[derive(Clone, Debug, Default, PartialEq)]
+struct ByKind {
+    all: BTreeSet<(Arc<str>, u64)>,
+    /// The oldest of each kind.
+    heads: BTreeMap<u64, Arc<str>>,
+}
+
+impl ByKind {
+    fn head(&self, kind: &Arc<str>) -> Option<u64> {
+        self.all.range((kind.clone(), 0)..).next().filter(|(found, _)| found == kind).map(|(_, seq)| *seq)
+    }
+
+    fn set(&mut self, kind: Arc<str>, seq: u64, present: bool) {
+        let before = self.head(&kind);
+        mark(&mut self.all, (kind.clone(), seq), present);
+        if before.is_none_or(|before| seq <= before) {
+            self.heads.remove(&before.unwrap_or(seq));
+            self.heads.extend(self.head(&kind).map(|head| (head, kind)));
+        }
+    }
+
+    /// The oldest of each kind with a limit, and of all other kinds together. Among those, `served` kinds go first.
+    fn next(&self, settings: &Settings, served: &BTreeSet<Arc<str>>) -> SmallVec<[u64; 2]> {
+        let is_unlimited = |kind: &Arc<str>| !settings.kind_concurrency.contains_key(&**kind);
+        let other = served.iter().filter(|kind| is_unlimited(kind)).filter_map(|kind| self.head(kind)).min();
+        let other = other.or_else(|| self.heads.iter().find(|(_, kind)| is_unlimited(kind)).map(|(seq, _)| *seq));
+        let limited = settings.kind_concurrency.keys().filter_map(|kind| self.head(&kind.as_str().into()));
+        let mut seqs: SmallVec<_> = limited.chain(other).collect();
+        seqs.sort_unstable();
+        seqs
+    }
+}
 
 /// The kinds of the READY packages. Most groups have one, and need no second order.
 #[derive(Clone, Debug)]
@@ -78,7 +114,16 @@ impl Group {
     pub fn has_several_kinds(&self) -> bool {
         let Waiting::Many(members) = &self.waiting else { return false };
         let Some(Kinds::Mixed(by_kind)) = &members.kinds else { return false };
-        by_kind.first().map(|(kind, _)| kind) != by_kind.last().map(|(kind, _)| kind)
+        by_kind.heads.len() > 1
+    }
+
+    /// The number of its READY, SCHEDULED or DEAD packages.
+    pub fn count(&self, phase: Phase) -> u64 {
+        match &self.waiting {
+            Waiting::None => 0,
+            Waiting::One(only) => u64::from(only.phase == phase),
+            Waiting::Many(members) => members.of(phase).len() as u64,
+        }
     }
 
     /// Its READY, SCHEDULED or DEAD packages in a range of sequence numbers, oldest first.
@@ -101,19 +146,34 @@ impl Group {
             }
         }
         if let Some(turn) = package.position().filter(|_| package.phase == Phase::Ready) {
-            (self.offered, self.unused_turn) = if present { (Some(slot), 0) } else { (None, turn) };
+            self.set_offered(slot, present);
+            self.unused_turn = if present { 0 } else { turn };
         }
     }
 
-    /// The package that may start next, apart from rate limits. Without strict order, it is the oldest of a `served`
-    /// kind, if any.
-    pub fn next(&self, settings: &Settings, served: &BTreeSet<Arc<str>>) -> Result<Slot, Blocked> {
-        let slot = match &self.waiting {
-            Waiting::One(only) if only.phase == Phase::Ready => only.slot,
-            Waiting::Many(members) => members.next(settings, served)?,
+    pub fn set_offered(&mut self, slot: Slot, present: bool) {
+        match self.offered.binary_search(&slot) {
+            Ok(at) if !present => drop(self.offered.remove(at)),
+            Err(at) if present => self.offered.insert(at, slot),
+            _ => {}
+        }
+    }
+
+    /// The packages that it should have in the queue's ready order, oldest first.
+    pub fn wanted(&self, key: &str, queue: &Queue, served: &BTreeSet<Arc<str>>) -> Offers {
+        let next = self.next(key, &queue.settings, served).ok();
+        next.filter(|_| !queue.is_throttled(key) && !queue.pauses.contains_key(key)).unwrap_or_default()
+    }
+
+    /// The packages that may start next, apart from rate limits, kind limits and pauses.
+    pub fn next(&self, key: &str, settings: &Settings, served: &BTreeSet<Arc<str>>) -> Result<Offers, Blocked> {
+        let concurrency = settings.concurrency_of(key);
+        let slots = match &self.waiting {
+            Waiting::One(only) if only.phase == Phase::Ready => smallvec![only.slot],
+            Waiting::Many(members) => members.next(concurrency == 1, settings, served)?,
             _ => return Err(Blocked::NothingReady),
         };
-        if (1..=self.leased).contains(&settings.group_concurrency) { Err(Blocked::Full) } else { Ok(slot) }
+        if (1..=self.leased).contains(&concurrency) { Err(Blocked::Full) } else { Ok(slots) }
     }
 }
 
@@ -180,7 +240,7 @@ impl Members {
             self.kinds = Some(Kinds::Mixed(Box::new(self.by_kind())));
         }
         if let Kinds::Mixed(by_kind) = self.kinds.get_or_insert_with(|| Kinds::One(kind.clone())) {
-            mark(by_kind, (kind, seq), present);
+            by_kind.set(kind, seq, present);
         }
         toggle(&mut self.ready, seq, slot, present);
         self.kinds.take_if(|_| self.ready.is_empty());
@@ -188,30 +248,31 @@ impl Members {
 
     fn by_kind(&self) -> ByKind {
         match &self.kinds {
-            None => ByKind::new(),
-            Some(Kinds::One(kind)) => self.ready.keys().map(|seq| (kind.clone(), *seq)).collect(),
+            None => ByKind::default(),
+            Some(Kinds::One(kind)) => ByKind {
+                all: self.ready.keys().map(|seq| (kind.clone(), *seq)).collect(),
+                heads: self.ready.keys().take(1).map(|seq| (*seq, kind.clone())).collect(),
+            },
             Some(Kinds::Mixed(by_kind)) => ByKind::clone(by_kind),
         }
     }
 
-    fn next(&self, settings: &Settings, served: &BTreeSet<Arc<str>>) -> Result<Slot, Blocked> {
+    fn next(&self, is_ordered: bool, settings: &Settings, served: &BTreeSet<Arc<str>>) -> Result<Offers, Blocked> {
         let oldest = if mutant::is(Mutant::IgnoreGroupOrder) {
             self.ready.last_key_value()
         } else {
             self.ready.first_key_value()
         };
-        let (seq, mut slot) = oldest.ok_or(Blocked::NothingReady)?;
-        if settings.group_concurrency == 1 {
+        let (seq, slot) = oldest.ok_or(Blocked::NothingReady)?;
+        if is_ordered {
             let dead = self.dead.first_key_value().filter(|_| settings.dead_blocks_group);
             let first = dead.into_iter().chain(self.scheduled.first_key_value()).min();
             if let Some((_, blocker)) = first.filter(|(earlier, _)| *earlier < seq) {
                 return Err(Blocked::Behind(*blocker));
             }
         } else if let Some(Kinds::Mixed(by_kind)) = &self.kinds {
-            let heads =
-                served.iter().filter_map(|kind| by_kind.range((kind.clone(), 0)..=(kind.clone(), u64::MAX)).next());
-            slot = heads.map(|(_, seq)| seq).min().map_or(slot, |seq| &self.ready[seq]);
+            return Ok(by_kind.next(settings, served).iter().map(|seq| self.ready[seq]).collect());
         }
-        Ok(*slot)
+        Ok(smallvec![*slot])
     }
 }

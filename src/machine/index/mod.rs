@@ -1,6 +1,7 @@
 //! Orders, lookups, timers and counts computed from the state. A restore rebuilds an equal index, which `check`
 //! verifies.
 
+pub mod flow;
 pub mod group;
 pub mod parking;
 pub mod queue;
@@ -25,6 +26,7 @@ use crate::index::sessions::{Class, ClassKey, ClassNo, SessionIndex};
 use crate::index::watches::Watches;
 use crate::model::package::Package;
 use crate::model::payload::PayloadBytes;
+use crate::model::queue::UNTIL_RESUMED;
 use crate::model::state::State;
 use crate::model::{QueueNo, SessionNo, Slot, overhead};
 use crate::tables::Cells;
@@ -116,6 +118,8 @@ pub enum Timer {
     Batch(u64),
     /// The attribute that was set at this revision expires.
     Attribute(u64),
+    /// The first of a queue's pauses ends.
+    Pause(QueueNo),
 }
 
 /// Wall-clock timers.
@@ -136,8 +140,8 @@ impl Index {
         let mut index = Self::default();
         for (number, queue) in state.queues.iter() {
             index.queue_by_name.insert(queue.name.clone(), number);
+            index.index_flow(state, number);
             let queue_index = index.of_queue_mut(number);
-            queue_index.index_rate_limits(queue);
             for (position, tombstone) in queue.tombstones.iter() {
                 queue.tombstones.id_hash(position + u64::from(AHEAD)).inspect(|later| queue_index.ids.fetch(*later));
                 queue_index.ids.insert(tombstone.id_hash, IdTarget::Tombstone(position as u32));
@@ -307,7 +311,10 @@ impl Index {
             Phase::Scheduled => {
                 self.alarms.insert((package.body.not_before().unwrap_or_default(), Alarm::Due(slot)));
             }
-            Phase::Leased => self.leases += 1,
+            Phase::Leased => {
+                self.leases += 1;
+                queue_index.count_kind_lease(package, true);
+            }
             _ if package.is_removable() => {
                 queue_index.finished.insert(package.finish_seq, slot);
                 queue_index.kept[phase as usize] += 1;
@@ -361,7 +368,12 @@ impl Index {
             Phase::Scheduled => {
                 self.alarms.remove(&(package.body.not_before().unwrap_or_default(), Alarm::Due(slot)));
             }
-            Phase::Leased => self.leases -= 1,
+            Phase::Leased => {
+                self.leases -= 1;
+                if queue_index.count_kind_lease(package, false) {
+                    self.candidates.insert(package.queue);
+                }
+            }
             _ if package.is_removable() => {
                 queue_index.finished.remove(package.finish_seq);
                 queue_index.kept[phase as usize] -= 1;
@@ -407,7 +419,7 @@ impl Index {
         }
     }
 
-    /// Arms a queue's rate limit, retention, tombstone and idle timers.
+    /// Arms a queue's rate limit, pause, retention, tombstone and idle timers.
     pub fn arm_queue(&mut self, state: &State, number: QueueNo) {
         let queue = state.queues.at(number);
         let queue_index = &mut self.by_queue[number as usize];
@@ -417,7 +429,9 @@ impl Index {
         let expires = queue.settings.expire_after_idle_ms > 0 && queue_index.sessions == 0 && !queue.deleting;
         let idle = expires.then(|| queue.idle_since.plus(queue.settings.expire_after_idle_ms));
         let bucket = queue_index.buckets.first().map(|(due, _)| *due);
+        let pause = queue_index.pauses.first().map(|(end, _)| *end).filter(|end| *end != UNTIL_RESUMED);
         for (armed, wanted, timer) in [
+            (&mut queue_index.pause_timer, pause, Timer::Pause(number)),
             (&mut queue_index.bucket_timer, bucket, Timer::Bucket(number)),
             (&mut queue_index.finished_timer, finished, Timer::Finished(number)),
             (&mut queue_index.tombstone_timer, tombstone, Timer::Tombstone(number)),

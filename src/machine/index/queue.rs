@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use wharf_base::types::{State as Phase, Ticks};
 
+use crate::index::flow::KindLimits;
 use crate::index::group::Group;
 use crate::index::quotas::Charge;
 use crate::index::sessions::ClassNo;
@@ -112,6 +113,10 @@ pub struct QueueIndex {
     /// The keys of its buckets, by when they are due.
     pub buckets: BTreeSet<(Ticks, Arc<str>)>,
     pub bucket_timer: Option<Ticks>,
+    /// The keys of its pauses, by when they end.
+    pub pauses: BTreeSet<(Ticks, Arc<str>)>,
+    pub pause_timer: Option<Ticks>,
+    pub kind_limits: Option<Box<KindLimits>>,
 }
 
 impl QueueIndex {
@@ -120,22 +125,27 @@ impl QueueIndex {
     pub fn enter_ready(&mut self, slot: Slot, package: &Package) {
         let Some(seq) = package.position() else { return };
         let head = Head { level: package.level, seq, slot };
-        self.all.of_mut(package.suspect).insert(head);
-        if self.has_kind_lanes
-            && let Some(kind) = self.kinds.get_mut(package.body.kind())
-        {
-            kind.lane.of_mut(package.suspect).insert(head);
-        }
+        self.change_ready(package, |ready| ready.insert(head));
     }
 
     #[inline(always)]
     pub fn leave_ready(&mut self, package: &Package) {
         let Some(seq) = package.position() else { return };
-        self.all.of_mut(package.suspect).remove(package.level, seq);
+        self.change_ready(package, |ready| ready.remove(package.level, seq));
+    }
+
+    /// Changes the ready orders that the package belongs in.
+    #[inline(always)]
+    fn change_ready(&mut self, package: &Package, change: impl Fn(&mut Ready)) {
+        let head = self.kind_limits.is_some().then(|| self.unlimited_head(package));
+        change(self.all.of_mut(package.suspect));
         if self.has_kind_lanes
             && let Some(kind) = self.kinds.get_mut(package.body.kind())
         {
-            kind.lane.of_mut(package.suspect).remove(package.level, seq);
+            change(kind.lane.of_mut(package.suspect));
+        }
+        if let Some(before) = head {
+            self.update_unlimited_head(package, before);
         }
     }
 
@@ -148,7 +158,7 @@ impl QueueIndex {
 
     /// Ready packages that only wait for a worker, as far as that is cheap to know.
     pub fn backlog(&self) -> u64 {
-        if self.limited { 0 } else { self.ready - self.grouped.len() as u64 }
+        if self.limited || self.kind_limits.is_some() { 0 } else { self.ready - self.grouped.len() as u64 }
     }
 
     /// The number of unfinished packages, which keep a sealed queue from ending.

@@ -10,6 +10,7 @@ use crate::machine::Machine;
 use crate::model::effect::{Delivery, Effect, LeaseRef};
 use crate::model::package::{Package, Settlement};
 use crate::model::reject::{Reject, Result};
+use crate::model::settings::Settings;
 use crate::model::{QueueNo, SessionNo, Slot, version};
 use crate::tables::ids::HashedId;
 
@@ -244,12 +245,20 @@ impl Machine {
         slots.len()
     }
 
-    /// Takes back all prefetched packages of a queue, which would otherwise start regardless of a new limit.
-    pub(crate) fn reclaim_queue(&mut self, queue: QueueNo) {
+    /// Takes back the prefetched packages of a queue that would otherwise start regardless of a new limit.
+    pub(crate) fn reclaim_restricted(&mut self, queue: QueueNo, before: &Settings) {
+        let after = self.state.queues.at(queue).settings.clone();
+        let restricts_all = after.restricts_starts_beyond(before);
+        if !restricts_all && before.own_limits() + after.own_limits() == 0 {
+            return;
+        }
         let sessions: Vec<SessionNo> = self.state.sessions.iter().map(|(number, _)| number).collect();
         for number in sessions {
             let mut slots = self.prefetch(number);
-            slots.retain(|slot| self.state.packages.at(*slot).queue == queue);
+            slots.retain(|slot| {
+                let package = self.state.packages.at(*slot);
+                package.queue == queue && (restricts_all || after.restricts_beyond(before, &package.body))
+            });
             self.reclaim(number, &slots, "reclaimed: the queue has a new limit");
             self.refresh(number);
         }

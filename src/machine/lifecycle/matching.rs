@@ -103,7 +103,7 @@ impl Machine {
         let queue = self.state.queues.get(number)?;
         let queue_index = self.index.of_queue(number);
         let cap = queue.settings.max_in_flight;
-        if queue.paused
+        if queue.is_paused()
             || queue.deleting
             || queue_index.ready == 0
             || queue_index.throttled
@@ -116,8 +116,9 @@ impl Machine {
             && let class = &self.index.classes[only as usize]
             && class.kinds(number).is_empty()
             && queue_index.all.suspects.is_empty()
+            && queue_index.kind_limits.is_none()
         {
-            // Fast path: one subscription class, no kind filter and no suspects.
+            // Fast path: one subscription class, no kind filter or limit, and no suspects.
             return Some((queue_index.all.plain.next(oldest)?, class.next(false)?.session));
         }
         self.choose_among(number, oldest)
@@ -143,11 +144,14 @@ impl Machine {
                     }
                 };
                 let kinds = class.kinds(number);
+                let limits = queue_index.kind_limits.as_ref().filter(|_| kinds.is_empty());
                 if kinds.is_empty() {
-                    offer(&queue_index.all);
+                    offer(limits.map_or(&queue_index.all, |limits| &limits.others));
                 }
-                kinds
-                    .iter()
+                let limited = limits.into_iter().flat_map(|limits| limits.kinds.keys().map(String::as_str));
+                limited
+                    .chain(kinds.iter().map(|kind| &**kind))
+                    .filter(|kind| queue_index.reached_limit(kind).is_none())
                     .filter_map(|kind| queue_index.kinds.get(kind))
                     .for_each(|kind| offer(queue_index.lane(kind)));
             }

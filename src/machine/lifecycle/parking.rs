@@ -13,7 +13,7 @@ use crate::machine::Machine;
 use crate::model::change::LeaseEnd;
 use crate::model::claim::{Bound, Claim, Need, Unit};
 use crate::model::reject::{Reject, Result};
-use crate::model::{NONE, Slot};
+use crate::model::{NONE, QueueNo, Slot};
 
 impl Machine {
     /// Checks the needs of a command on a leased package, and deducts them from its reservation. If one must wait, the package is
@@ -134,12 +134,20 @@ impl Machine {
         self.must_wait(need, 0) || (need.bound.unit == Unit::Route && !self.has_result_destination(slot))
     }
 
+    /// A package of a paused group cannot use its reservation, which would block the others.
+    pub(crate) fn drop_paused_reservations(&mut self, queue: QueueNo) {
+        let returned = self.index.parking.returned.range((queue, Arc::default())..(queue + 1, Arc::default()));
+        let is_paused = |slot: &Slot| self.state.queues.at(queue).has_paused_group_of(self.state.packages.at(*slot));
+        let paused: Vec<Slot> = returned.flat_map(|(_, slots)| slots).copied().filter(is_paused).collect();
+        paused.into_iter().for_each(|slot| self.set_claim(slot, None));
+    }
+
     /// The returned packages that no worker can receive. They lose their reservations, which would block the others.
     fn unserved_reservations(&self) -> impl Iterator<Item = Slot> {
         let unserved = self.index.parking.returned.iter().filter(|((queue, kind), _)| {
             let index = self.index.of_queue(*queue);
             let has_worker = index.sessions > 0 && (index.served_kinds.is_empty() || index.served_kinds.contains(kind));
-            !has_worker || self.state.queues.at(*queue).paused
+            !has_worker || self.state.queues.at(*queue).is_paused()
         });
         unserved.flat_map(|(_, slots)| slots.iter().copied())
     }

@@ -48,10 +48,11 @@ impl Machine {
             buckets: Default::default(),
             saved_turns: Default::default(),
             group_review: None,
+            pauses: Default::default(),
         });
         self.index.queue_by_name.insert(name.clone(), number);
         *self.index.of_queue_mut(number) = Default::default();
-        self.index.of_queue_mut(number).index_rate_limits(self.state.queues.at(number));
+        self.index.index_flow(&self.state, number);
         self.note_private_queue(&name, 0);
         self.index.charge(&self.state, number, self.state.quotas_for(name.as_str()));
         self.index.arm_queue(&self.state, number);
@@ -111,6 +112,7 @@ impl Machine {
         self.index.references.set_dead_letters(&name, &queue.settings, false);
         self.index.schemas -= u64::from(queue.settings.has_schema());
         self.index.queue_by_name.remove(&name);
+        self.index.count_flow_entries(number, queue.settings.own_limits() + queue.pauses.len(), 0);
         self.index.tombstones -= queue.tombstones.len();
         let queue_index = self.index.of_queue_mut(number);
         let timers = [
@@ -118,6 +120,7 @@ impl Machine {
             (queue_index.tombstone_timer, Timer::Tombstone(number)),
             (queue_index.idle_timer, Timer::Idle(number)),
             (queue_index.bucket_timer, Timer::Bucket(number)),
+            (queue_index.pause_timer, Timer::Pause(number)),
         ];
         *queue_index = Default::default();
         for (due, timer) in timers {

@@ -59,10 +59,11 @@ impl Machine {
 
     /// The hash of the package's group in `queue`, if that is ordered. The rest of it must not overtake a package that is skipped.
     pub(crate) fn ordered_group(&self, package: &Package, queue: QueueNo) -> Option<u64> {
-        let is_ordered =
-            self.state.has(version::ORDERED_SWEEPS) && self.state.queues.at(queue).settings.group_concurrency == 1;
+        let is_ordered = |group: &str| {
+            self.state.has(version::ORDERED_SWEEPS) && self.state.queues.at(queue).settings.is_ordered(group)
+        };
         let [group, _] = original_keys(package, self.state.version);
-        group.filter(|_| is_ordered).map(|group| hash_of(group) ^ u64::from(queue))
+        group.filter(|group| is_ordered(group)).map(|group| hash_of(group) ^ u64::from(queue))
     }
 
     /// Admits a copy to another queue, and leaves a record that points to it.

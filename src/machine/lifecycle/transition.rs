@@ -25,7 +25,8 @@ impl Machine {
         let (before, was_live) = (package.bytes(), !package.phase.is_finished());
         package.turn = 0;
         change(package);
-        if package.has_outdated_claim() {
+        let is_paused = || package.phase == Phase::Ready && self.state.queues.at(queue).has_paused_group_of(package);
+        if package.claim().is_some() && (package.has_outdated_claim() || is_paused()) {
             package.extra().claim = None;
         }
         package.changed = revision;

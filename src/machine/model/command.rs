@@ -9,12 +9,13 @@ pub use wharf_base::proto::internal::{
     ChangePackages, ChangeQuota, ChangeSchedule, ChargeQueues, CheckState, CloseSession, ClusterSettings, Command,
     Complete, CompleteRows, Completion, ContinueAs, CreateAlert, CreateQueue, CreateRoute, DeleteAlert,
     DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed,
-    Fingerprint, FireSchedules, Flow, Heard, LeaderStarted, Lease, MemberSettings, NamedStep, Names, NewPackage,
-    NoteBackup, OnBehalf, OpenSession, PackageRef, Park, PauseQueue, Principal, Publish, Purge, QueueSettings, Quota,
-    RaiseVersion, RateLimit, Reclaim, RecordSteps, Redrive, Release, Report, ReportProgress, RequestCancellation,
-    ResolveDead, Restore, RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue, SendMessage, SetAttribute,
-    SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows, Suspend, Tick,
-    Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
+    Fingerprint, FireSchedules, Flow, GroupLimits, Heard, KindConcurrency, LeaderStarted, Lease, LimitsByGroup,
+    MemberSettings, NamedStep, Names, NewPackage, NoteBackup, OnBehalf, OpenSession, PackageRef, Park, PauseGroup,
+    PauseQueue, Principal, Publish, Purge, QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim, RecordSteps,
+    Redrive, Release, ReleaseAndPause, Report, ReportProgress, RequestCancellation, ResolveDead, Restore,
+    RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue, SendMessage, SetAttribute, SetCluster, SetCredit,
+    SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows, Suspend, Tick, Unpark, UpdateGroup,
+    UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
 };
 use wharf_base::types::{PackageId, Revision, State as Phase};
 

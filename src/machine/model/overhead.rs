@@ -27,6 +27,9 @@ const FAILURE_BYTES: u64 = 384;
 /// The finish time, the worker and the result's header.
 const FINISH_BYTES: u64 = 192;
 
+/// A pause, or a limit of one kind or group, with its key and its index entries.
+pub const FLOW_ENTRY_BYTES: u64 = 768;
+
 /// The result must not change between `Index::link` and `Index::unlink`.
 #[inline(always)]
 pub fn of(package: &Package) -> u64 {

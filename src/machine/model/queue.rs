@@ -44,7 +44,12 @@ pub struct Queue {
     pub saved_turns: BTreeMap<Arc<str>, u64>,
     /// The sequence numbers of the packages whose groups may still follow earlier settings.
     pub group_review: Option<Range<u64>>,
+    /// When the pause of each group ends. A handler's pause of the whole queue has the empty key.
+    pub pauses: BTreeMap<Arc<str>, Ticks>,
 }
+
+/// The end of a pause that only an operator ends.
+pub const UNTIL_RESUMED: Ticks = Ticks(u64::MAX);
 
 impl Queue {
     pub fn next_tombstone_expiry(&self) -> Option<Ticks> {
@@ -54,6 +59,16 @@ impl Queue {
 
     pub fn count_lease_end(&mut self, cause: Cause) {
         self.lease_ends[cause as usize] += 1;
+    }
+
+    /// Whether an operator or a handler has stopped all its deliveries.
+    #[inline(always)]
+    pub fn is_paused(&self) -> bool {
+        self.paused || self.pauses.contains_key("")
+    }
+
+    pub fn has_paused_group_of(&self, package: &Package) -> bool {
+        package.body.group().is_some_and(|key| self.pauses.contains_key(key))
     }
 
     /// Whether the rate limit of a group, or with the empty key that of the queue, allows no start.

@@ -1,8 +1,13 @@
 //! Queue and cluster settings: defaults, validation and merging.
 
+mod flow;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use wharf_base::proto::internal;
-use wharf_base::proto::internal::{Names, RateLimit};
+use wharf_base::proto::internal::{GroupLimits, KindConcurrency, LimitsByGroup, Names, RateLimit};
 use wharf_base::types::limits;
 
 use crate::model::reject::Reject;
@@ -49,6 +54,9 @@ pub struct Settings {
     /// With a count of 0: none.
     pub rate_limit: RateLimit,
     pub group_rate_limit: RateLimit,
+    pub kind_concurrency: BTreeMap<String, u32>,
+    /// By group key. Each has at least one limit.
+    pub groups: Arc<BTreeMap<String, GroupLimits>>,
 }
 
 impl Default for Settings {
@@ -81,6 +89,8 @@ impl Default for Settings {
             dead_blocks_group: false,
             rate_limit: RateLimit::default(),
             group_rate_limit: RateLimit::default(),
+            kind_concurrency: BTreeMap::new(),
+            groups: Arc::default(),
         }
     }
 }
@@ -131,8 +141,22 @@ impl Settings {
             // A slice of a message would keep the whole message in memory.
             merged.payload_schema = Bytes::copy_from_slice(schema);
         }
+        if let Some(kinds) = &change.kind_concurrency {
+            merged.kind_concurrency.clone_from(&kinds.limits);
+        }
+        if let Some(LimitsByGroup { mut limits }) = change.groups.clone() {
+            limits.retain(|_, limits| *limits != GroupLimits::default());
+            merged.groups = limits.into();
+        }
         merged.validate()?;
         Ok(merged)
+    }
+
+    /// The settings of a queue that is created or declared. Applications set the limits of their customers' groups at run time,
+    /// so a declaration without any keeps the `current` ones.
+    pub fn declared(wanted: &internal::QueueSettings, current: Option<&Self>) -> Result<Self, Reject> {
+        Self { groups: current.map(|current| current.groups.clone()).unwrap_or_default(), ..Self::default() }
+            .merged(wanted)
     }
 
     /// The duration of a lease that is not extended.
@@ -144,17 +168,7 @@ impl Settings {
         !self.payload_schema.is_empty()
     }
 
-    /// Whether packages that were prefetched under `before` could break a rate or group limit.
-    pub fn restricts_starts_beyond(&self, before: &Self) -> bool {
-        let group_cap = |settings: &Self| settings.group_concurrency.checked_sub(1).unwrap_or(u32::MAX);
-        (self.is_rate_limited() && !before.is_rate_limited()) || group_cap(self) < group_cap(before)
-    }
-
-    pub fn is_rate_limited(&self) -> bool {
-        self.rate_limit.count > 0 || self.group_rate_limit.count > 0
-    }
-
-    /// Every field set. The last four are set only if they differ from their defaults, so that older members agree on
+    /// Every field set. The last six are set only if they differ from their defaults, so that older members agree on
     /// the hash.
     pub fn to_proto(&self) -> internal::QueueSettings {
         macro_rules! give {
@@ -165,6 +179,9 @@ impl Settings {
                     dead_blocks_group: self.dead_blocks_group.then_some(true),
                     rate_limit: Some(self.rate_limit).filter(|limit| limit.count > 0),
                     group_rate_limit: Some(self.group_rate_limit).filter(|limit| limit.count > 0),
+                    kind_concurrency: (!self.kind_concurrency.is_empty())
+                        .then(|| KindConcurrency { limits: self.kind_concurrency.clone() }),
+                    groups: (!self.groups.is_empty()).then(|| LimitsByGroup { limits: (*self.groups).clone() }),
                 }
             };
         }
@@ -172,15 +189,6 @@ impl Settings {
     }
 
     fn validate(&self) -> Result<(), Reject> {
-        let within = |field: &str, value: u64, low: u64, high: u64| {
-            if (low..=high).contains(&value) {
-                return Ok(());
-            }
-            Err(Reject::BadField {
-                field: format!("settings.{field}"),
-                problem: format!("must be {low} to {high}, got {value}"),
-            })
-        };
         within("lease", self.lease_ms, 1, DAY_MS)?;
         within("max_run", self.max_run_ms, 0, MAX_DURATION_MS)?;
         within("max_attempts", u64::from(self.max_attempts), 1, 1_000_000)?;
@@ -194,24 +202,12 @@ impl Settings {
         within("history", u64::from(self.history), 1, 3)?;
         within("expire_after_idle", self.expire_after_idle_ms, 0, MAX_DURATION_MS)?;
         within("default_priority", u64::from(self.default_priority), 0, u64::from(limits::MAX_PRIORITY))?;
-        for (field, limit) in [("rate_limit", &self.rate_limit), ("group_rate_limit", &self.group_rate_limit)] {
-            if *limit != RateLimit::default() {
-                within(&format!("{field}.period"), limit.period_ms, 1, 365 * DAY_MS)?;
-                within(
-                    &format!("{field}.count"),
-                    limit.count.into(),
-                    1,
-                    (limit.period_ms * 1_000_000).min(1_000_000_000),
-                )?;
-                within(&format!("{field}.burst"), limit.burst.into(), 0, 1_000_000)?;
-            }
-        }
+        self.validate_flow()?;
         self.validate_rules()
     }
 
     /// Validates the admission rules.
     fn validate_rules(&self) -> Result<(), Reject> {
-        let bad = |field: &str, problem: String| Err(Reject::BadField { field: format!("settings.{field}"), problem });
         let schema = self.payload_schema.len();
         if schema > limits::MAX_SCHEMA_BYTES {
             return bad("payload_schema", format!("is {schema} bytes; the limit is {}", limits::MAX_SCHEMA_BYTES));
@@ -244,6 +240,14 @@ impl Settings {
         let delay = delay.min(self.backoff_max_ms);
         delay.saturating_mul(9_000 + noise % 2_001) / 10_000
     }
+}
+
+fn bad(field: &str, problem: String) -> Result<(), Reject> {
+    Err(Reject::BadField { field: format!("settings.{field}"), problem })
+}
+
+fn within(field: &str, value: u64, low: u64, high: u64) -> Result<(), Reject> {
+    if (low..=high).contains(&value) { Ok(()) } else { bad(field, format!("must be {low} to {high}, got {value}")) }
 }
 
 /// The effective cluster settings that `apply` reads.

@@ -89,25 +89,43 @@ pub const OWNER_PAYS: u32 = 7;
 pub const WORKFLOWS: u32 = 7;
 /// From this version on, the schedules of periodic tasks are not pruned.
 pub(crate) const PERIODIC_TASKS: u32 = 7;
+/// From this version on, kinds and single groups can have limits, and groups can be paused.
+pub const FLOW_CONTROL: u32 = 7;
+
+/// Whether a command sets any queue's settings to some that `is_new` selects.
+fn has_settings(op: &Op, is_new: impl Fn(&QueueSettings) -> bool) -> bool {
+    match op {
+        Op::CreateQueue(op) => op.settings.iter().any(is_new),
+        Op::UpdateQueue(op) => op.settings.iter().any(is_new),
+        Op::ApplyTopology(op) => op.queues.iter().flat_map(|queue| &queue.settings).any(is_new),
+        _ => false,
+    }
+}
+
+/// Whether a command needs [`FLOW_CONTROL`].
+pub fn uses_flow_control(op: &Op) -> bool {
+    matches!(op, Op::UpdateGroup(_) | Op::PauseGroup(_) | Op::ReleaseAndPause(_))
+        || has_settings(op, |QueueSettings { kind_concurrency, groups, .. }| {
+            kind_concurrency.iter().any(|kinds| !kinds.limits.is_empty())
+                || groups.iter().any(|groups| !groups.limits.is_empty())
+        })
+}
 
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
 /// command must not be proposed. New packages are checked one by one, for their `flow`.
 pub fn uses_scheduling(op: &Op) -> bool {
-    let is_new = |settings: &Option<QueueSettings>| {
-        settings.as_ref().is_some_and(|settings| {
-            let QueueSettings { group_concurrency, dead_blocks_group, rate_limit, group_rate_limit, .. } = settings;
-            group_concurrency.is_some_and(|max| max != 1)
-                || *dead_blocks_group == Some(true)
-                || [rate_limit, group_rate_limit].into_iter().flatten().any(|limit| limit.count > 0)
-        })
-    };
     match op {
         Op::ChangeSchedule(_) | Op::FireSchedules(_) | Op::ChangeBatch(_) => true,
-        Op::CreateQueue(op) => is_new(&op.settings),
-        Op::UpdateQueue(op) => is_new(&op.settings),
-        Op::ApplyTopology(op) => !op.schedules.is_empty() || op.queues.iter().any(|queue| is_new(&queue.settings)),
+        Op::ApplyTopology(op) if !op.schedules.is_empty() => true,
         Op::SetAttribute(op) => op.attribute.as_ref().is_some_and(|attribute| attribute.ttl_ms > 0),
-        _ => false,
+        _ => has_settings(
+            op,
+            |QueueSettings { group_concurrency, dead_blocks_group, rate_limit, group_rate_limit, .. }| {
+                group_concurrency.is_some_and(|max| max != 1)
+                    || *dead_blocks_group == Some(true)
+                    || [rate_limit, group_rate_limit].into_iter().flatten().any(|limit| limit.count > 0)
+            },
+        ),
     }
 }
 
@@ -149,6 +167,7 @@ pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
             | Op::EndSleep(_),
         ) => Some(WORKFLOWS),
         Some(Op::OpenSession(op)) if !op.queue_kinds.is_empty() => Some(QUEUE_KINDS),
+        Some(op) if uses_flow_control(op) => Some(FLOW_CONTROL),
         Some(op) if uses_scheduling(op) => Some(SCHEDULING),
         _ => None,
     });

@@ -211,6 +211,7 @@ fn queue_indexes_equal(live: &QueueIndex, fresh: &QueueIndex) -> bool {
         && (&live.groups, &live.grouped, &live.unique) == (&fresh.groups, &fresh.grouped, &fresh.unique)
         && (live.limited, live.throttled, &live.buckets, live.bucket_timer)
             == (fresh.limited, fresh.throttled, &fresh.buckets, fresh.bucket_timer)
+        && (&live.pauses, live.pause_timer, &live.kind_limits) == (&fresh.pauses, fresh.pause_timer, &fresh.kind_limits)
         && live.classes.len() == fresh.classes.len()
         && (live.finished_timer, live.tombstone_timer, live.idle_timer)
             == (fresh.finished_timer, fresh.tombstone_timer, fresh.idle_timer)

@@ -15,7 +15,7 @@ impl Machine {
         for (slot, package) in state.packages.iter() {
             let name = || format!("{}/{}", package.body.queue(), package.body.id());
             let group = package.body.group().and_then(|key| self.index.of_queue(package.queue).groups.get(key));
-            let is_offered = group.is_some_and(|group| group.offered == Some(slot));
+            let is_offered = group.is_some_and(|group| group.offered.contains(&slot));
             let has_turn = package.turn != 0;
             let has_woken = group.is_none() && package.phase == Phase::Ready && package.run().is_some();
             expect(has_turn == is_offered || has_woken, &|| format!("{}: its turn disagrees with its group", name()));
@@ -57,8 +57,8 @@ impl Machine {
         for (number, queue) in state.queues.iter() {
             let queue_index = self.index.of_queue(number);
             for (key, group) in &queue_index.groups {
-                let next =
-                    group.next(&queue.settings, &queue_index.served_kinds).ok().filter(|_| !queue.is_throttled(key));
+                let mut next = group.wanted(key, queue, &queue_index.served_kinds);
+                next.sort_unstable();
                 let awaits_review = queue
                     .group_review
                     .as_ref()
@@ -68,7 +68,7 @@ impl Machine {
                 });
             }
             for key in queue.saved_turns.keys() {
-                expect(queue_index.groups.get(key).is_some_and(|group| group.offered.is_none()), &|| {
+                expect(queue_index.groups.get(key).is_some_and(|group| group.offered.is_empty()), &|| {
                     format!("group {key} of {}: has a stale turn", queue.name)
                 });
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use wharf_base::types::{PackageId, QueueName, State as Phase, Wall};
 
-use crate::index::group::Blocked;
+use crate::index::group::{Blocked, Offers};
 use crate::machine::Machine;
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
@@ -110,7 +110,7 @@ pub enum Why {
         by: PackageId,
         state: Phase,
     },
-    /// Its group has as many leases as `group_concurrency` allows.
+    /// Its group has as many leases as its concurrency allows.
     GroupCap {
         group: Arc<str>,
         limit: u32,
@@ -137,7 +137,7 @@ pub enum Why {
         queue: String,
         id: String,
     },
-    /// Nothing blocks it.
+    /// Nothing blocks it, unless [`Machine::restrictions`] does.
     Next,
 }
 
@@ -256,14 +256,19 @@ impl Machine {
         let (queue, mut reasons) = (self.state.queues.at(package.queue), Vec::new());
         let key = package.body.group();
         if let Some((key, group)) = key.and_then(|key| self.index.of_queue(package.queue).groups.get_key_value(key)) {
-            match group.next(&queue.settings, &self.index.of_queue(package.queue).served_kinds) {
+            let limited_kind =
+                |slot: Slot| queue.settings.kind_concurrency.get_key_value(&**self.state.packages.at(slot).body.kind());
+            let ahead = |next: Offers| {
+                next.iter().copied().find(|next| limited_kind(*next) == limited_kind(slot)).unwrap_or(next[0])
+            };
+            match group.next(key, &queue.settings, &self.index.of_queue(package.queue).served_kinds).map(ahead) {
                 Ok(next) if self.state.packages.at(next).seq >= package.seq => {}
                 Ok(by) | Err(Blocked::Behind(by)) => {
                     let by = self.state.packages.at(by);
                     reasons.push(Why::GroupBlocked { group: key.clone(), by: by.body.id().clone(), state: by.phase });
                 }
                 Err(Blocked::Full | Blocked::NothingReady) => {
-                    reasons.push(Why::GroupCap { group: key.clone(), limit: queue.settings.group_concurrency });
+                    reasons.push(Why::GroupCap { group: key.clone(), limit: queue.settings.concurrency_of(key) });
                 }
             }
         }

@@ -91,7 +91,7 @@ impl<'a> Search<'a> {
     /// Adds the members below `end` that can be waiting for something outside the group.
     fn add_group(&mut self, queue: QueueNo, key: &'a str, end: u64) {
         let Machine { state, index, .. } = self.machine;
-        let is_ordered = state.queues.at(queue).settings.group_concurrency == 1;
+        let is_ordered = state.queues.at(queue).settings.is_ordered(key);
         let Some(group) = index.of_queue(queue).groups.get(key).filter(|_| is_ordered && self.is_reachable()) else {
             return;
         };

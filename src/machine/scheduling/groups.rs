@@ -1,4 +1,5 @@
-//! Groups. At most one package of a group is in the queue's ready order, so matching never sees a blocked package.
+//! Groups. Only a group's next package is in the queue's ready order, so matching never sees a blocked package. An unordered group
+//! has a separate next package for each kind with a limit, so that such a kind delays no other.
 //!
 //! That package gets its position when the group becomes able to start it. It therefore queues behind the other groups'
 //! packages, however old it is, and groups take turns. Only a start uses up the turn: if the package is replaced,
@@ -10,7 +11,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::index::group::Group;
+use smallvec::SmallVec;
+
 use crate::machine::Machine;
 use crate::model::settings::Settings;
 use crate::model::{QueueNo, Slot, version};
@@ -44,42 +46,44 @@ impl Machine {
             }
             return;
         }
-        let next = group.next(&queue.settings, &queue_index.served_kinds).ok().filter(|_| !queue.is_throttled(key));
-        let offered = std::mem::replace(&mut group.offered, next);
-        if offered == next && next.is_some() {
-            return;
-        }
-        let turn = offered.map(|slot| {
-            let package = self.state.packages.at_mut(slot);
+        let wanted = group.wanted(key, queue, &queue_index.served_kinds);
+        let offered = std::mem::replace(&mut group.offered, wanted.clone());
+        group.offered.sort_unstable();
+        let mut turns = SmallVec::<[u64; 2]>::new();
+        for slot in offered.iter().filter(|slot| !wanted.contains(slot)) {
+            let package = self.state.packages.at_mut(*slot);
             queue_index.leave_ready(package);
-            std::mem::take(&mut package.turn)
-        });
-        let turn = turn.or(saved);
-        let Some(slot) = next else {
-            return queue.saved_turns.extend(turn.filter(|_| keeps_turns).map(|turn| (key.clone(), turn)));
-        };
-        let package = self.state.packages.at_mut(slot);
-        package.begin_turn(turn.unwrap_or(self.state.next_seq));
-        self.state.next_seq += u64::from(turn.is_none());
-        queue_index.enter_ready(slot, package);
-        self.index.candidates.insert(number);
+            turns.push(std::mem::take(&mut package.turn));
+        }
+        turns.sort_unstable();
+        let mut turns = turns.into_iter().chain(saved);
+        if wanted.is_empty() {
+            return queue.saved_turns.extend(turns.next().filter(|_| keeps_turns).map(|turn| (key.clone(), turn)));
+        }
+        for slot in wanted.into_iter().filter(|slot| !offered.contains(slot)) {
+            let (package, turn) = (self.state.packages.at_mut(slot), turns.next());
+            package.begin_turn(turn.unwrap_or(self.state.next_seq));
+            self.state.next_seq += u64::from(turn.is_none());
+            queue_index.enter_ready(slot, package);
+            self.index.candidates.insert(number);
+        }
     }
 
     /// Applies changed settings to a queue's groups, rate limits and workers.
     pub(crate) fn apply_scheduling_settings(&mut self, number: QueueNo, before: &Settings) {
+        self.apply_own_limits(number, before);
         let queue = self.state.queues.at_mut(number);
         let rules =
             |settings: &Settings| (settings.group_concurrency, settings.dead_blocks_group, settings.group_rate_limit);
-        let regroup = rules(before) != rules(&queue.settings);
-        let keeps = [
-            before.rate_limit == queue.settings.rate_limit,
-            before.group_rate_limit == queue.settings.group_rate_limit,
-        ];
-        if keeps != [true; 2] {
-            queue.buckets.retain(|key, _| keeps[usize::from(!key.is_empty())]);
+        let settings = &queue.settings;
+        let regroup =
+            rules(before) != rules(settings) || before.kind_concurrency.keys().ne(settings.kind_concurrency.keys());
+        if (before.rate_limit, before.group_rate_limit) != (settings.rate_limit, settings.group_rate_limit) {
+            queue.buckets.retain(|key, _| before.rate_limit_of(key) == settings.rate_limit_of(key));
             self.index.by_queue[number as usize].index_rate_limits(queue);
         }
-        if before.is_rate_limited() != queue.settings.is_rate_limited() {
+        if before.is_rate_limited() != settings.is_rate_limited() {
+            self.index.of_queue_mut(number).limited = settings.is_rate_limited();
             for (session, stored) in self.state.sessions.iter().filter(|(_, session)| session.queues.contains(&number))
             {
                 self.index.update_limited(session, stored);
@@ -94,6 +98,22 @@ impl Machine {
             let mut keys: Vec<Arc<str>> = self.index.of_queue(number).groups.keys().cloned().collect();
             keys.sort_unstable();
             keys.iter().for_each(|key| self.index.mark_group_dirty(number, key));
+        }
+    }
+
+    /// Applies changed limits of single kinds and groups.
+    fn apply_own_limits(&mut self, number: QueueNo, before: &Settings) {
+        let after = self.state.queues.at(number).settings.clone();
+        self.index.count_flow_entries(number, before.own_limits(), after.own_limits());
+        if before.kind_concurrency != after.kind_concurrency {
+            self.index.index_kind_limits(&self.state, number);
+        }
+        let keys = before.groups.keys().chain(after.groups.keys());
+        for key in keys.filter(|key| before.groups.get(*key) != after.groups.get(*key)) {
+            self.index.mark_group_dirty(number, &key.as_str().into());
+            if before.rate_limit_of(key) != after.rate_limit_of(key) {
+                self.set_bucket(number, key.as_str().into(), None);
+            }
         }
     }
 
@@ -128,7 +148,7 @@ impl Machine {
     pub(crate) fn apply_subscription_changes(&mut self) {
         while let Some(number) = self.index.resubscribed.pop_first() {
             if self.index.update_served_kinds(&self.state, number)
-                && self.state.queues.get(number).is_some_and(|queue| queue.settings.group_concurrency != 1)
+                && self.state.queues.get(number).is_some_and(|queue| queue.settings.has_unordered_groups())
             {
                 let mixed = self.index.of_queue(number).groups.iter().filter(|(_, group)| group.has_several_kinds());
                 for key in mixed.map(|(key, _)| key.clone()).collect::<BTreeSet<_>>() {
@@ -140,10 +160,10 @@ impl Machine {
 
     /// The positions in a queue's ready order that its groups have or may return to.
     pub(crate) fn turns(&self, queue: QueueNo) -> BTreeSet<u64> {
-        let turn = |group: &Group| {
-            group.offered.and_then(|slot| self.state.packages.at(slot).position()).unwrap_or(group.unused_turn)
-        };
-        let current = self.index.of_queue(queue).groups.values().map(turn).filter(|turn| *turn != 0);
+        let current = self.index.of_queue(queue).groups.values().flat_map(|group| {
+            let offered = group.offered.iter().map(|slot| self.state.packages.at(*slot).turn);
+            offered.chain([group.unused_turn]).filter(|turn| *turn != 0)
+        });
         current.chain(self.state.queues.at(queue).saved_turns.values().copied()).collect()
     }
 }

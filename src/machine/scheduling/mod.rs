@@ -5,5 +5,6 @@ pub mod batches;
 pub mod deadlock;
 pub mod dependencies;
 pub mod groups;
+pub mod pauses;
 pub mod rate;
 pub mod unique;

@@ -37,9 +37,9 @@ impl Machine {
     pub(crate) fn take_tokens(&mut self, slot: Slot) {
         let package = self.state.packages.at(slot);
         let (number, group) = (package.queue, package.body.group().cloned());
-        let settings = &self.state.queues.at(number).settings;
-        for (key, limit) in [(Some(Arc::default()), settings.rate_limit), (group, settings.group_rate_limit)] {
-            if let Some(key) = key.filter(|_| limit.count > 0) {
+        for key in [Arc::default()].into_iter().chain(group) {
+            let limit = self.state.queues.at(number).settings.rate_limit_of(&key);
+            if limit.count > 0 {
                 let bucket =
                     Bucket::after_start(self.state.queues.at(number).buckets.get(&key), limit, self.state.ticks);
                 self.set_bucket(number, key, Some(bucket));
@@ -64,7 +64,7 @@ impl Machine {
         self.index.arm_queue(&self.state, number);
     }
 
-    fn set_bucket(&mut self, number: QueueNo, key: Arc<str>, bucket: Option<Bucket>) {
+    pub(super) fn set_bucket(&mut self, number: QueueNo, key: Arc<str>, bucket: Option<Bucket>) {
         let (buckets, queue_index) = (&mut self.state.queues.at_mut(number).buckets, self.index.of_queue_mut(number));
         let before = match bucket {
             Some(bucket) => buckets.insert(key.clone(), bucket),

@@ -264,6 +264,7 @@ fn load_queue(stored: SnapshotQueue) -> Result<Queue, Broken> {
         old_until: Ticks(stored.old_until),
         buckets: stored.buckets.into_iter().map(scheduling::load_bucket).collect(),
         group_review: (stored.review_end > 0).then_some(stored.review_next..stored.review_end),
+        pauses: stored.pauses.into_iter().map(|(key, end)| (key.into(), Ticks(end))).collect(),
         saved_turns: stored.saved_turns.into_iter().map(|(group, turn)| (group.into(), turn)).collect(),
     })
 }

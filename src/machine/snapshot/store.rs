@@ -72,6 +72,7 @@ pub(crate) fn store_queue(queue: &Queue) -> SnapshotQueue {
         buckets: queue.buckets.iter().map(scheduling::store_bucket).collect(),
         review_next: queue.group_review.as_ref().map_or(0, |rest| rest.start),
         review_end: queue.group_review.as_ref().map_or(0, |rest| rest.end),
+        pauses: queue.pauses.iter().map(|(key, end)| (key.to_string(), end.0)).collect(),
         saved_turns: queue.saved_turns.iter().map(|(group, turn)| (group.to_string(), *turn)).collect(),
     }
 }

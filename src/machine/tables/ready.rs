@@ -44,7 +44,7 @@ impl Ready {
         }
     }
 
-    fn head_of(&self, level: u8) -> Option<Head> {
+    pub fn head_of(&self, level: u8) -> Option<Head> {
         let (seq, slot) = self.levels[level as usize].first()?;
         Some(Head { level, seq, slot })
     }
@@ -93,9 +93,14 @@ impl Ready {
         &self.levels
     }
 
+    /// The earliest package of each level.
+    pub fn heads(&self) -> impl Iterator<Item = Head> {
+        self.filled().filter_map(|level| self.head_of(level))
+    }
+
     /// The earliest of all levels' heads.
     pub fn oldest(&self) -> Option<Head> {
-        self.filled().filter_map(|level| self.head_of(level)).min_by_key(|head| head.seq)
+        self.heads().min_by_key(|head| head.seq)
     }
 }
 

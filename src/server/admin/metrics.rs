@@ -107,6 +107,14 @@ impl Encoder<'_> {
         let names = shown.iter().map(|queue| queue.name.as_str());
         let unread = names.map(|name| ([("queue", name)], sample.unread_messages.get(name).copied().unwrap_or(0)));
         self.gauges(metric::QUEUE_UNREAD_MESSAGES, "Messages in the mailboxes of unfinished packages", unread)?;
+        let pauses = shown
+            .iter()
+            .map(|queue| queue.name.as_str())
+            .map(|name| ([("queue", name)], sample.pauses.get(name).copied().unwrap_or_default()));
+        let groups = pauses.clone().map(|(labels, pauses)| (labels, pauses.groups));
+        self.gauges(metric::QUEUE_PAUSED_GROUPS, "Groups that are paused", groups)?;
+        let whole = pauses.map(|(labels, pauses)| (labels, u64::from(pauses.resume.is_some())));
+        self.gauges(metric::QUEUE_PAUSED_BY_HANDLER, "1 while a handler has paused the queue", whole)?;
         self.gauges(
             metric::QUEUE_THROTTLED,
             "1 while the queue's rate limit allows no start",
@@ -484,6 +492,7 @@ mod tests {
             quotas: Vec::new(),
             parked: 0,
             missed_copies: Vec::new(),
+            pauses: Default::default(),
             unread_messages: [("jobs".to_owned(), 9)].into(),
             batch_count: 0,
         }

@@ -32,6 +32,8 @@ pub struct Sample {
     pub missed_copies: Vec<(String, u64)>,
     /// By queue, for those that have any.
     pub unread_messages: std::collections::BTreeMap<String, u64>,
+    /// By queue.
+    pub pauses: std::collections::BTreeMap<String, wharf_machine::flow::Pauses>,
     pub batch_count: usize,
     /// Successful and failed webhook calls.
     pub notified: (u64, u64),
@@ -81,6 +83,9 @@ impl Sample {
                     .filter(|(_, policy)| policy.missed > 0)
                     .map(|(name, policy)| (name.to_owned(), policy.missed))
                     .collect()
+            }),
+            pauses: handle.view(|machine| {
+                queues.iter().map(|queue| (queue.name.to_string(), machine.pauses(queue.name.as_str()))).collect()
             }),
             unread_messages: handle.view(|machine| {
                 let counts = queues.iter().map(|queue| (&queue.name, machine.unread_messages(queue.name.as_str())));

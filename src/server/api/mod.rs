@@ -65,6 +65,7 @@ use wharf_base::proto::v1::batch_service_server::BatchServiceServer;
 use wharf_base::proto::v1::capacity_service_server::CapacityServiceServer;
 use wharf_base::proto::v1::cluster_service_server::ClusterServiceServer;
 use wharf_base::proto::v1::failure_service_server::FailureServiceServer;
+use wharf_base::proto::v1::group_service_server::GroupServiceServer;
 use wharf_base::proto::v1::inspect_service_server::InspectServiceServer;
 use wharf_base::proto::v1::member_service_server::MemberServiceServer;
 use wharf_base::proto::v1::package_service_server::PackageServiceServer;
@@ -122,6 +123,7 @@ impl Api {
             .add_service(limited!(AlertServiceServer))
             .add_service(limited!(ClusterServiceServer))
             .add_service(limited!(MemberServiceServer))
+            .add_service(limited!(GroupServiceServer))
             .add_service(limited!(CapacityServiceServer))
             .add_service(limited!(WorkflowServiceServer))
             .add_service(limited!(InspectServiceServer))

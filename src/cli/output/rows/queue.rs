@@ -1,9 +1,12 @@
 //! The printed form of a queue, with its settings and counts.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 use wharf_client::{self as client, History};
 
-use crate::output::{Period, Row, size_text};
+use crate::input::flow::OwnLimits;
+use crate::output::{Period, Row, size_text, time};
 use crate::units::Rate;
 
 #[derive(Serialize)]
@@ -62,6 +65,10 @@ struct Settings {
     group_rate_limit: Option<Rate>,
     #[serde(skip_serializing_if = "Option::is_none")]
     group_rate_burst: Option<u32>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    kind_concurrency: BTreeMap<String, u32>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    groups: BTreeMap<String, OwnLimits>,
 }
 
 #[derive(Serialize)]
@@ -87,6 +94,9 @@ struct Stats {
     complete_rate: f64,
     fail_rate: f64,
     groups: u64,
+    paused_groups: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resume_time: Option<String>,
     throttled: bool,
     retrying: u64,
     suspended: u64,
@@ -117,6 +127,8 @@ impl From<client::Queue> for Queue {
                 complete_rate: stats.complete_rate,
                 fail_rate: stats.fail_rate,
                 groups: stats.groups,
+                paused_groups: stats.paused_groups,
+                resume_time: stats.resume_time.and_then(time),
                 throttled: stats.throttled,
                 retrying: stats.retrying,
                 suspended: stats.suspended,
@@ -145,6 +157,8 @@ impl From<client::QueueSettings> for Settings {
             rate_burst,
             group_rate_limit,
             group_rate_burst,
+            kind_concurrency: settings.kind_concurrency.unwrap_or_default().limits,
+            groups: OwnLimits::by_key(settings.groups.unwrap_or_default()),
             lease: Period::of(settings.lease),
             max_run: settings.max_run.map(Period::of),
             max_attempts: settings.max_attempts.unwrap_or_default(),
@@ -176,7 +190,8 @@ impl From<client::QueueSettings> for Settings {
 
 impl Queue {
     fn marks(&self) -> String {
-        let marks = [(self.paused, "paused"), (self.sealed && !self.ended, "sealed"), (self.ended, "ended")];
+        let is_paused = self.paused || self.stats.resume_time.is_some();
+        let marks = [(is_paused, "paused"), (self.sealed && !self.ended, "sealed"), (self.ended, "ended")];
         let marks: Vec<&str> = marks.into_iter().filter_map(|(set, mark)| set.then_some(mark)).collect();
         if marks.is_empty() { "open".into() } else { marks.join(" ") }
     }
@@ -207,9 +222,11 @@ impl Row for Queue {
         let (stats, settings) = (&self.stats, &self.settings);
         let count = |count: u64| if count == 0 { String::new() } else { count.to_string() };
         let (backoff, kept_size) = (&settings.backoff, size_text(settings.keep_finished_bytes));
+        let kinds = settings.kind_concurrency.iter().map(|(kind, limit)| format!("{kind}={limit}"));
         vec![
             ("queue", self.name.clone()),
             ("status", self.marks()),
+            ("handler's pause", limit(stats.resume_time.as_ref().map(|time| format!("until {time}")))),
             ("scheduled", stats.scheduled.to_string()),
             ("  retrying", count(stats.retrying)),
             ("  suspended", count(stats.suspended)),
@@ -239,7 +256,10 @@ impl Row for Queue {
                 "keep finished",
                 format!("{}, up to {} packages and {kept_size}", settings.keep_finished, settings.keep_finished_count),
             ),
+            ("kind concurrency", kinds.collect::<Vec<_>>().join(", ")),
             ("groups", count(stats.groups)),
+            ("paused groups", count(stats.paused_groups)),
+            ("groups with limits", count(settings.groups.len() as u64)),
             (
                 "group concurrency",
                 limit(Some(settings.group_concurrency).filter(|most| *most != 1 || stats.groups > 0)),
@@ -264,6 +284,6 @@ fn limit(limit: Option<impl ToString>) -> String {
     limit.map(|limit| limit.to_string()).unwrap_or_default()
 }
 
-fn rate(rate: Option<Rate>, burst: Option<u32>) -> String {
+pub fn rate(rate: Option<Rate>, burst: Option<u32>) -> String {
     limit(rate) + &limit(burst.map(|burst| format!(", burst {burst}")))
 }

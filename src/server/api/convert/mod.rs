@@ -15,12 +15,15 @@ use wharf_base::env::Env;
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::v1;
 use wharf_base::types::{State, Wall};
+use wharf_machine::flow::Pauses;
 use wharf_machine::view::{FailureView, PackageView, QueueView, SessionStatus, SessionView};
 use wharf_machine::{command as stored, effect};
 
 pub use self::flow::{has_flow, public_package, restore_inputs, restored_inputs, template};
 pub use self::resources::{alert, find_quota, principal, quota, reference, route, schedule};
-pub use self::settings::{masked_settings, new_rate_limit, new_settings, rate_limit, settings};
+pub use self::settings::{
+    group_limits, masked_settings, new_group_limits, new_rate_limit, new_settings, rate_limit, settings,
+};
 pub use self::steps::steps;
 use crate::api::admission::content_hash;
 use crate::api::admission::validate::{At, Problems};
@@ -266,19 +269,19 @@ impl Rate {
 }
 
 /// A queue with its statistics.
-pub fn queue(view: &QueueView, rate: Rate) -> v1::Queue {
+pub fn queue(view: &QueueView, rate: Rate, pauses: Pauses) -> v1::Queue {
     v1::Queue {
         name: view.name.as_str().to_owned(),
         settings: Some(settings(&view.settings)),
         paused: view.paused,
         sealed: view.sealed,
         ended: view.ended,
-        stats: Some(queue_stats(view, rate)),
+        stats: Some(queue_stats(view, rate, pauses)),
         revision: view.revision.0,
     }
 }
 
-pub fn queue_stats(view: &QueueView, rate: Rate) -> v1::QueueStats {
+pub fn queue_stats(view: &QueueView, rate: Rate, pauses: Pauses) -> v1::QueueStats {
     let QueueView {
         name: _,
         settings: _,
@@ -320,6 +323,8 @@ pub fn queue_stats(view: &QueueView, rate: Rate) -> v1::QueueStats {
         time_to_drain: time_to_drain(rate, ready),
         groups,
         throttled,
+        paused_groups: pauses.groups,
+        resume_time: pauses.resume.map(timestamp),
         retrying,
         suspended,
     }
@@ -553,6 +558,14 @@ mod tests {
             history: v1::History::All as i32,
             default_priority: Some(9),
             group_concurrency: Some(2),
+            kind_concurrency: Some(v1::KindConcurrency { limits: [("export".to_owned(), 2)].into() }),
+            groups: Some(v1::LimitsByGroup {
+                limits: [(
+                    "acme".to_owned(),
+                    v1::GroupLimits { concurrency: Some(0), rate_limit: Some(Default::default()) },
+                )]
+                .into(),
+            }),
             dead_blocks_group: Some(true),
             rate_limit: Some(v1::RateLimit { count: 5, period: Some(duration(1_000)), burst: 2 }),
             group_rate_limit: Some(v1::RateLimit { count: 6, period: Some(duration(60_000)), burst: 0 }),

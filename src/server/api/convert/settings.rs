@@ -38,12 +38,18 @@ pub fn settings(settings: &stored::QueueSettings) -> v1::QueueSettings {
         dead_blocks_group,
         rate_limit,
         group_rate_limit,
+        ref kind_concurrency,
+        ref groups,
     } = *settings;
     v1::QueueSettings {
         group_concurrency: group_concurrency.or(Some(1)),
         dead_blocks_group: dead_blocks_group.or(Some(false)),
         rate_limit: self::rate_limit(rate_limit),
         group_rate_limit: self::rate_limit(group_rate_limit),
+        kind_concurrency: kind_concurrency.clone().map(|kinds| v1::KindConcurrency { limits: kinds.limits }),
+        groups: groups.as_ref().map(|groups| v1::LimitsByGroup {
+            limits: groups.limits.iter().map(|(key, limits)| (key.clone(), group_limits(*limits))).collect(),
+        }),
         lease: lease_ms.map(duration),
         max_run: max_run_ms.filter(|ms| *ms > 0).map(duration),
         max_attempts,
@@ -123,6 +129,8 @@ pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problem
         dead_blocks_group,
         rate_limit,
         group_rate_limit,
+        ref kind_concurrency,
+        ref groups,
     } = *settings;
     let backoff = backoff.unwrap_or_default();
     if let Some(priority) = default_priority {
@@ -162,6 +170,7 @@ pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problem
     let backoff_max_ms = backoff.max.map(|delay| problems.duration_ms(at, "backoff.max", &delay));
     let rate_limit = new_rate_limit(rate_limit, at, "rate_limit", problems);
     let group_rate_limit = new_rate_limit(group_rate_limit, at, "group_rate_limit", problems);
+    let groups = groups.as_ref().map(|groups| new_groups(groups, at, problems));
     let mut any = |field: &str, duration: &Option<Duration>| {
         duration.as_ref().map(|duration| problems.any_ms(at, field, duration))
     };
@@ -193,6 +202,8 @@ pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problem
         dead_blocks_group,
         rate_limit,
         group_rate_limit,
+        kind_concurrency: kind_concurrency.clone().map(|kinds| stored::KindConcurrency { limits: kinds.limits }),
+        groups,
     }
 }
 
@@ -249,6 +260,8 @@ pub fn masked_settings(
             "dead_blocks_group" => take!(dead_blocks_group or false),
             "rate_limit" => take!(rate_limit or stored::RateLimit::default()),
             "group_rate_limit" => take!(group_rate_limit or stored::RateLimit::default()),
+            "kind_concurrency" => take!(kind_concurrency or stored::KindConcurrency::default()),
+            "groups" => take!(groups or stored::LimitsByGroup::default()),
             _ => {
                 problems.bad(At::Top, "update_mask", format_args!("`{path}` is not a field of `settings`"));
                 continue;
@@ -285,4 +298,25 @@ pub fn new_rate_limit(
         problems.bad(at, format_args!("{field}.period"), "must be at most 365 days");
     }
     Some(stored::RateLimit { count, period_ms, burst })
+}
+
+pub fn group_limits(stored::GroupLimits { concurrency, rate_limit: own }: stored::GroupLimits) -> v1::GroupLimits {
+    v1::GroupLimits { concurrency, rate_limit: own.map(|own| rate_limit(Some(own)).unwrap_or_default()) }
+}
+
+pub fn new_group_limits(limits: v1::GroupLimits, at: At, field: &str, problems: &mut Problems) -> stored::GroupLimits {
+    let v1::GroupLimits { concurrency, rate_limit } = limits;
+    let rate_limit = match rate_limit {
+        Some(none) if none == v1::RateLimit::default() => Some(stored::RateLimit::default()),
+        own => new_rate_limit(own, at, &format!("{field}.rate_limit"), problems),
+    };
+    stored::GroupLimits { concurrency, rate_limit }
+}
+
+fn new_groups(groups: &v1::LimitsByGroup, at: At, problems: &mut Problems) -> stored::LimitsByGroup {
+    let limits = groups.limits.iter().map(|(key, own)| {
+        problems.key(at, "groups", key, limits::MAX_KEY_BYTES);
+        (key.clone(), new_group_limits(*own, at, "groups", problems))
+    });
+    stored::LimitsByGroup { limits: limits.collect() }
 }

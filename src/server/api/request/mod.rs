@@ -151,6 +151,9 @@ impl Core {
         if version::uses_scheduling(&op) {
             self.require_version(version::SCHEDULING)?;
         }
+        if version::uses_flow_control(&op) {
+            self.require_version(version::FLOW_CONTROL)?;
+        }
         let is_frequent = matches!(op, Op::Submit(_) | Op::Complete(_));
         if call.grant().is_enforced() && !is_frequent && self.raft.view(|machine| machine.needs_principal(&op)) {
             op = call.on_behalf(op, Vec::new());

@@ -169,6 +169,15 @@ rules! { r, c, m;
         redact |response, grant| templates(&mut response.schedule, grant);
     TriggerScheduleRequest: c.need(Manage, &r.name), audit r.name.clone();
 
+    UpdateGroupRequest: c.need(Manage, &r.queue),
+        audit format!("{} {} {} {}", r.queue, r.key, if r.reset { "reset" } else { "set" },
+            audit::to_json("GroupLimits", &r.limits.unwrap_or_default().encode_to_vec()));
+    PauseGroupRequest: c.need(Manage, &r.queue),
+        audit format!("{} {}{}", r.queue, r.key, r.duration.map(|time| format!(" for {time}")).unwrap_or_default());
+    ResumeGroupRequest: c.need(Manage, &r.queue), audit format!("{} {}", r.queue, r.key);
+    ListGroupsRequest: c.need(Read, &r.queue);
+    ReleaseAndPauseRequest: c.lease(&r.queue, &r.id, r.fence);
+
     OpenBatchRequest: present(&r.callback, |callback| c.package(callback)).and_then(|()| c.batch(Submit, &r.name));
     SealBatchRequest: c.batch(Submit, &r.name);
     GetBatchRequest: c.batch(Read, &r.name);

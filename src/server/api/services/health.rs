@@ -12,7 +12,7 @@ use wharf_base::proto::DESCRIPTOR_SET;
 use crate::raft::Handle;
 
 /// The node as a whole, and each service by name.
-const SERVICES: [&str; 22] = [
+const SERVICES: [&str; 23] = [
     "",
     "wharf.v1.PackageService",
     "wharf.v1.WorkerService",
@@ -33,6 +33,7 @@ const SERVICES: [&str; 22] = [
     "wharf.v1.SelectionService",
     "wharf.v1.StepService",
     "wharf.v1.MemberService",
+    "wharf.v1.GroupService",
     "wharf.v1.CapacityService",
     "wharf.v1.WorkflowService",
 ];

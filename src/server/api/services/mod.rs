@@ -9,6 +9,7 @@ mod batch;
 mod capacity;
 pub mod cluster;
 mod failure;
+mod group;
 pub mod health;
 pub mod inspect;
 mod listening;

@@ -1,6 +1,7 @@
 //! `QueueService`: manages queues, and lists and drains their workers.
 
 use bytes::Bytes;
+use prost::Message;
 use tokio::time::Instant;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::queue_service_server::QueueService;
@@ -114,16 +115,18 @@ impl Resource for QueueView {
     }
 
     fn size_bytes(&self) -> usize {
-        /// An upper bound, excluding the validation rules.
+        /// An upper bound, excluding the validation rules and the limits of single kinds and groups.
         const OVERHEAD_BYTES: usize = 1024;
         let rules = &self.settings;
         let lists = [&rules.allowed_kinds, &rules.allowed_content_types, &rules.required_labels];
         let names = lists.into_iter().flatten().flat_map(|list| &list.names).map(|name| name.len() + 2);
-        OVERHEAD_BYTES + rules.payload_schema.as_ref().map_or(0, Bytes::len) + names.sum::<usize>()
+        let limits = rules.groups.as_ref().map_or(0, Message::encoded_len)
+            + rules.kind_concurrency.as_ref().map_or(0, Message::encoded_len);
+        OVERHEAD_BYTES + limits + rules.payload_schema.as_ref().map_or(0, Bytes::len) + names.sum::<usize>()
     }
 
     fn message(&self, core: &Core) -> v1::Queue {
-        convert::queue(self, core.rates.of(self, Instant::now()))
+        convert::queue(self, core.rates.of(self, Instant::now()), core.raft.view(|machine| machine.pauses(self.name())))
     }
 
     fn check_name(name: &str) -> Result<(), Refusal> {

@@ -52,8 +52,10 @@ impl Rpc for v1::SearchQueuesRequest {
             bytes += view.size_bytes();
             bytes <= limits::MAX_LIST_BYTES
         });
-        let queues = page.map(|(view, rate)| convert::queue(view, *rate)).collect();
-        let (count, total) = (found.len() as u64, Some(total(&found)));
+        let pauses = |view: &QueueView| core.raft.view(|machine| machine.pauses(view.name.as_str()));
+        let queues = page.map(|(view, rate)| convert::queue(view, *rate, pauses(view))).collect();
+        let paused_groups = found.iter().map(|(view, _)| pauses(view).groups).sum();
+        let (count, total) = (found.len() as u64, Some(total(&found, paused_groups)));
         Ok(v1::SearchQueuesResponse { queues, count, total, revision: core.revision() })
     }
 }
@@ -75,7 +77,7 @@ fn key(order: Order, view: &QueueView, rate: Rate) -> f64 {
     }
 }
 
-fn total(queues: &[(&QueueView, Rate)]) -> v1::QueueStats {
+fn total(queues: &[(&QueueView, Rate)], paused_groups: u64) -> v1::QueueStats {
     let count = |of: fn(&QueueView) -> u64| queues.iter().map(|(view, _)| of(view)).sum();
     let sum = |of: fn(&Rate) -> f64| queues.iter().fold(0.0, |sum, (_, rate)| sum + of(rate));
     let rate =
@@ -93,6 +95,8 @@ fn total(queues: &[(&QueueView, Rate)]) -> v1::QueueStats {
         oldest_ready_age: Some(convert::duration(oldest.unwrap_or(0))),
         workers: count(|view| view.workers),
         groups: count(|view| view.groups),
+        paused_groups,
+        resume_time: None,
         throttled: queues.iter().any(|(view, _)| view.throttled),
         submit_rate: rate.submit,
         complete_rate: rate.complete,

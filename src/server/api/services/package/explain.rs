@@ -1,5 +1,6 @@
 //! `ExplainPackage`: says in plain words why a package is not running, and what would change that.
 
+mod flow;
 mod steps;
 
 use wharf_base::proto::text::escape;
@@ -8,7 +9,8 @@ use wharf_base::proto::v1::{self};
 use wharf_base::types::permission::Action;
 use wharf_base::types::{QueueName, State, Wall};
 use wharf_machine::Machine;
-use wharf_machine::explain::Why;
+use wharf_machine::explain::{Explanation, Why};
+use wharf_machine::flow::Restrictions;
 
 use self::steps::{remarks, why_final, why_suspended};
 use crate::api::admission::validate::{At, Problems};
@@ -28,7 +30,8 @@ impl Rpc for v1::ExplainPackageRequest {
         let queue = problems.queue(At::Top, "queue", &self.queue);
         problems.id(At::Top, &self.id);
         problems.check()?;
-        let (explained, revision) = core.read(false, call, |machine| machine.explain(&queue, &self.id)).await?;
+        let explain = |machine: &Machine| (machine.explain(&queue, &self.id), machine.restrictions(&queue, &self.id));
+        let ((explained, restrictions), revision) = core.read(false, call, explain).await?;
         let explained = explained?;
         let state = explained.state;
         let package =
@@ -50,7 +53,7 @@ impl Rpc for v1::ExplainPackageRequest {
         let mut reasons = parked
             .filter(|_| state == State::Scheduled)
             .or(specific)
-            .unwrap_or_else(|| explained.reasons.iter().map(|why| in_words(&queue, &self.id, state, why)).collect());
+            .unwrap_or_else(|| all_in_words(&queue, &self.id, &explained, &restrictions));
         reasons.extend(run.iter().flat_map(|run| remarks(&queue, &self.id, state, run)));
         reasons.extend(core.raft.view(|machine| why_undelivered(machine, call, &queue, &self.id)));
         Ok(v1::ExplainPackageResponse { state: state as i32, reasons, revision: revision.0 })
@@ -74,6 +77,17 @@ fn why_undelivered(machine: &Machine, call: &Call, queue: &str, id: &str) -> Vec
 /// A package as the arguments of a command. Queue names never need quoting, and an id must not be parsed as a flag.
 fn arguments(queue: &str, id: &str) -> String {
     format!("{queue} {}{}", if id.starts_with('-') { "-- " } else { "" }, shell_quote(id))
+}
+
+fn all_in_words(queue: &str, id: &str, explained: &Explanation, restrictions: &Restrictions) -> Vec<v1::Reason> {
+    let mut reasons = flow::why_restricted(queue, restrictions);
+    let is_restricted = !reasons.is_empty();
+    for why in explained.reasons.iter().filter(|why| !is_restricted || **why != Why::Next) {
+        reasons.push(
+            flow::own_limit(queue, restrictions, why).unwrap_or_else(|| in_words(queue, id, explained.state, why)),
+        );
+    }
+    reasons
 }
 
 fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
