@@ -3,6 +3,7 @@
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { words } from "../core/format.js";
+import { KIND_LIMITS_HINT } from "../core/limits.js";
 import { packageHref } from "../core/router.js";
 import { can, showChange } from "../core/session.js";
 import { SETTING_GROUPS, changedSettings, settingText } from "../core/settings.js";
@@ -10,7 +11,7 @@ import { RATE_HINT } from "../core/values.js";
 import { field, fieldset, openDialog, runAction } from "../ui/dialog.js";
 import { enteredPackage, packageFields } from "../ui/package-form.js";
 import { toast } from "../ui/toast.js";
-import { button, withCode } from "../ui/widgets.js";
+import { button, inline, withCode } from "../ui/widgets.js";
 
 /** @import { Queue } from "../core/types.js" */
 
@@ -18,11 +19,12 @@ import { button, withCode } from "../ui/widgets.js";
 const CHOICES = { history: ["NONE", "FAILURES", "ALL"], flag: ["NO", "YES"] };
 
 /** @param {Queue} queue */
-export function pauseButton({ name, paused }) {
-  const label = paused ? "Resume" : "Pause";
-  return (
-    can("manage", name) && button(label, () => (paused ? resume : pause)(name), { "aria-label": `${label} ${name}` })
-  );
+export function pauseButton({ name, paused, stats }) {
+  /** @type {(label: string, action: typeof pause) => import("../core/dom.js").Child} */
+  const control = (label, action) => button(label, () => action(name), { "aria-label": `${label} ${name}` });
+  // A handler's pause ends by itself, so the operator can still pause the queue.
+  const endEarly = !paused && stats.resumeTime && control("Resume", resume);
+  return can("manage", name) && inline([endEarly, paused ? control("Resume", resume) : control("Pause", pause)]);
 }
 
 /** @param {string} name */
@@ -55,6 +57,7 @@ export function editSettings({ name, settings, revision }) {
   function control(setting) {
     const props = { name: setting.path, value: settingText(settings, setting), placeholder: setting.unset };
     const options = CHOICES[setting.type]?.map((value) => h("option", { value }, words(value)));
+    if (setting.type === "kinds") return h("div.field.full", null, field(setting.label, "input", props));
     if (!options) return field(setting.label, setting.type === "schema" ? "textarea" : "input", props);
     return field(setting.label, "select", props, options);
   }
@@ -64,6 +67,8 @@ export function editSettings({ name, settings, revision }) {
       fieldset(
         title,
         h("div.fields", null, group.map(control)),
+        group.some(({ type }) => type === "kinds") &&
+          h("p.muted", null, withCode(`Kind concurrency is ${KIND_LIMITS_HINT}.`)),
         group.some(({ type }) => type === "rate") && h("p.muted", null, withCode(`A rate limit is ${RATE_HINT}.`)),
       ),
     ),

@@ -1,6 +1,7 @@
 // The settings of a queue, and their conversion to and from the text of a form field.
 
 import { SIZE_UNITS, TIME_UNITS, seconds } from "./format.js";
+import { kindLimitsText, parseKindLimits } from "./limits.js";
 import { parseDuration, parseNumber, parseRate, parseSize } from "./values.js";
 
 /** @import { RateLimit, Settings } from "./types.js" */
@@ -9,7 +10,7 @@ import { parseDuration, parseNumber, parseRate, parseSize } from "./values.js";
  * @typedef {object} Setting
  * @property {string} path Field of `QueueSettings`.
  * @property {string} label
- * @property {"duration" | "size" | "number" | "text" | "names" | "schema" | "history" | "flag" | "rate"} type
+ * @property {"duration" | "size" | "number" | "text" | "names" | "schema" | "history" | "flag" | "rate" | "kinds"} type
  * @property {string} [unset] What an empty value means. A setting without this is required.
  * @property {boolean} [isZeroUnset] If true, the API writes the empty value as 0.
  */
@@ -26,6 +27,7 @@ export const SETTING_GROUPS = {
     { path: "maxRun", label: "Max run time", type: "duration", unset: "No limit" },
     { path: "maxInFlight", label: "Max in flight", type: "number", unset: "No limit", isZeroUnset: true },
     { path: "defaultPriority", label: "Default priority", type: "number" },
+    { path: "kindConcurrency", label: "Kind concurrency", type: "kinds", unset: "No limits" },
   ],
   "Groups and rate limits": [
     { path: "groupConcurrency", label: "Group concurrency", type: "number", unset: "No limit", isZeroUnset: true },
@@ -73,6 +75,7 @@ export function settingText(settings, { path, type, isZeroUnset }) {
   if (value === undefined || (isZeroUnset && value === 0)) return "";
   if (type === "duration") return durationText(String(value));
   if (type === "rate") return rateText(/** @type {RateLimit} */ (value));
+  if (type === "kinds") return kindLimitsText(/** @type {{ limits: Record<string, number> }} */ (value).limits);
   if (type === "size") return withUnit(Number(value), EXACT_SIZE_UNITS, "B");
   if (type !== "names") return String(value);
   return /** @type {{ names: string[] }} */ (value).names.map((name) => name || '""').join(", ");
@@ -122,6 +125,8 @@ function parse(text, { label, type }) {
       return text === "YES";
     case "rate":
       return parseRate(text, label);
+    case "kinds":
+      return { limits: parseKindLimits(text, label) };
     case "names":
       return { names: text.split(",").flatMap((name) => (name.trim() === '""' ? "" : name.trim() || [])) };
     default:

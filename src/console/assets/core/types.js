@@ -4,9 +4,10 @@
 /**
  * @typedef {{ scheduled: string, ready: string, leased: string, completed: string, dead: string, cancelled: string,
  *   expired: string, bytes: string, oldestReadyAge?: string, workers: string, submitRate: number,
- *   completeRate: number, failRate: number, timeToDrain?: string, groups: string,
+ *   completeRate: number, failRate: number, timeToDrain?: string, groups: string, pausedGroups: string, resumeTime?: string,
  *   throttled: boolean, retrying: string, suspended: string }} Stats
- * @typedef {{ deadLetterQueue: string, [setting: string]: unknown }} Settings
+ * @typedef {{ deadLetterQueue: string, groupConcurrency: number, groupRateLimit?: RateLimit,
+ *   groups?: { limits: Record<string, GroupLimits> }, [setting: string]: unknown }} Settings
  * @typedef {{ name: string, settings: Settings, paused: boolean, sealed: boolean, ended: boolean, stats: Stats,
  *   revision: string }} Queue
  * @typedef {{ cause: string, message: string, code: string, time?: string, worker: string }} Failure
@@ -39,6 +40,9 @@
  *   completed: string, dead: string, cancelled: string, expired: string, createTime?: string, finishTime?: string,
  *   expireAfterIdle?: string }} Batch
  * @typedef {{ count: number, period: string, burst: number }} RateLimit
+ * @typedef {{ concurrency?: number, rateLimit?: RateLimit }} GroupLimits
+ * @typedef {{ key: string, ready: string, scheduled: string, leased: string, dead: string, limits?: GroupLimits,
+ *   paused: boolean, resumeTime?: string, throttled: boolean }} Group
  * @typedef {{ fence: string, worker: string, beginTime?: string, endTime?: string, state: string, cause: string,
  *   charged: boolean, failure?: Failure }} Attempt
  * @typedef {{ worker: string, session: string, status: string, queues: string[], kinds: string[],
@@ -85,6 +89,10 @@
  *   "CapacityService/ListQuotaPolicies": { policies: QuotaPolicy[] },
  *   "CapacityService/ListRoutePolicies": { policies: RoutePolicy[] },
  *   "ClusterService/GetStatus": Status,
+ *   "GroupService/ListGroups": { groups: Group[], total: string },
+ *   "GroupService/PauseGroup": Changed,
+ *   "GroupService/ResumeGroup": Changed,
+ *   "GroupService/UpdateGroup": Changed,
  *   "InspectService/FindPackages": { packages: Package[] },
  *   "InspectService/GetActivity": { samples: Sample[] },
  *   "InspectService/GetWorker": { worker: Worker, packages: Package[] },

@@ -165,7 +165,8 @@ function describe(node) {
       return { tone: "neutral", detail: "Webhook", props: {} };
     case "queue": {
       const { name, queue, takesDeadLetters } = node;
-      const activity = queue?.paused ? "paused" : `${rate(queue?.stats.completeRate ?? 0)}/s`;
+      const activity =
+        queue?.paused || queue?.stats.resumeTime ? "paused" : `${rate(queue?.stats.completeRate ?? 0)}/s`;
       const detail = queue ? `${count(queue.stats.ready)} ready · ${activity}` : "Queue";
       return { tone: takesDeadLetters ? "bad" : "info", detail, props: { href: queueHref(name) } };
     }

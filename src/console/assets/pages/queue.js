@@ -1,4 +1,4 @@
-// One queue: its figures, packages, workers and settings.
+// One queue: its figures, packages, groups, workers and settings.
 
 import { editSettings, pauseButton, submitPackage } from "../actions/queue.js";
 import { call } from "../core/api.js";
@@ -9,6 +9,7 @@ import { href } from "../core/router.js";
 import { can } from "../core/session.js";
 import { SETTING_GROUPS, settingText } from "../core/settings.js";
 import { activityCharts, statTiles } from "../ui/activity.js";
+import { groupList } from "../ui/group-list.js";
 import { queueBadges, workerTable } from "../ui/lists.js";
 import { packageList } from "../ui/package-list.js";
 import { table, tableFooter } from "../ui/table.js";
@@ -51,6 +52,7 @@ export function queuePage(name) {
   const none = empty("No unfinished packages", "Submit one from the command line:", `wharf submit ${name} 'hello'`);
   const packages = packageList({ queue: name }, "unfinished", none);
   const charts = activityCharts(name);
+  const groups = groupList(queue);
 
   function view() {
     const { data } = queue;
@@ -74,6 +76,7 @@ export function queuePage(name) {
         statTiles(stats, name),
         charts(),
         card("Packages", packages()),
+        groups(),
         card(
           "Workers",
           loaded(workers, (list) => (list.workers.length > 0 ? workerTable(list.workers) : noWorkers(name))),

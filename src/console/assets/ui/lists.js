@@ -7,6 +7,7 @@ import { NONE, count, rate } from "../core/format.js";
 import { href, workerHref } from "../core/router.js";
 import { can } from "../core/session.js";
 import { oldestAge, timeToDrain } from "./activity.js";
+import { queuePauseBadges } from "./pauses.js";
 import { table } from "./table.js";
 import { ago, badge, clipped, inline, meter, muted, queueLink, stateBadge } from "./widgets.js";
 
@@ -55,7 +56,7 @@ export const QUEUE_COLUMNS = [
 
 /** @type {(queue: Queue) => Child} */
 export const queueBadges = ({ name, paused, sealed, ended, stats }) => [
-  paused && badge("Paused", "warn"),
+  queuePauseBadges(paused, stats),
   stats.throttled && badge("Rate limited", "violet"),
   Number(stats.retrying) > 0 &&
     h(
