@@ -7,6 +7,7 @@ use wharf_base::types::{Cause, Ticks, limits};
 use crate::index::quotas::Usage;
 use crate::lifecycle::lease::LeaseStatus;
 use crate::machine::Machine;
+use crate::machine::ceilings::Demand;
 use crate::model::claim::Level;
 use crate::model::command::{
     GroupLimits, Lease, LimitsByGroup, PauseGroup, QueueSettings, ReleaseAndPause, Reply, UpdateGroup,
@@ -31,7 +32,7 @@ impl Machine {
         let settings =
             current.merged(&QueueSettings { groups: Some(LimitsByGroup { limits }), ..Default::default() })?;
         if settings != *current {
-            self.check_own_limits(self.state.queues.at(number).name.as_str(), &settings)?;
+            self.check_own_limits([(self.state.queues.at(number).name.as_str(), &settings)])?;
             self.set_settings(number, settings);
         }
         Ok(Reply::Done)
@@ -51,7 +52,7 @@ impl Machine {
             if queue.pauses.len() >= max {
                 return bad(format!("the group has no packages, and the queue already has at least {max} pauses"));
             }
-            self.check_flow_entries(queue.name.as_str(), 1)?;
+            self.check_flow_entries([(queue.name.as_str(), 1)])?;
         }
         self.pause(
             number,
@@ -82,15 +83,21 @@ impl Machine {
         self.drop_paused_reservations(queue);
     }
 
-    /// Checks that there is memory for the limits of single kinds and groups that these settings add to a queue.
-    pub(super) fn check_own_limits(&self, queue: &str, settings: &Settings) -> Result<()> {
-        let before = self.index.queue(queue).map_or(0, |number| self.state.queues.at(number).settings.own_limits());
-        self.check_flow_entries(queue, settings.own_limits().saturating_sub(before))
+    /// Checks that there is memory for the limits of single kinds and groups that these settings add to their queues.
+    pub(super) fn check_own_limits<'a>(&self, queues: impl IntoIterator<Item = (&'a str, &'a Settings)>) -> Result<()> {
+        self.check_flow_entries(queues.into_iter().map(|(queue, settings)| {
+            let before = self.index.queue(queue).map_or(0, |number| self.state.queues.at(number).settings.own_limits());
+            (queue, settings.own_limits().saturating_sub(before))
+        }))
     }
 
     /// They stop at the ceiling instead of the limit, because operators need them when a backlog has filled the budget.
-    fn check_flow_entries(&self, queue: &str, added: usize) -> Result<()> {
-        let usage = Usage { memory: added as u64 * overhead::FLOW_ENTRY_BYTES, ..Usage::default() };
-        self.check_needs(&self.needs_in(&self.quotas_of(queue), usage, Level::Ceiling))
+    fn check_flow_entries<'a>(&self, added: impl IntoIterator<Item = (&'a str, usize)>) -> Result<()> {
+        let mut demand = Demand::default();
+        for (queue, count) in added.into_iter().filter(|(_, count)| *count > 0) {
+            let usage = Usage { memory: count as u64 * overhead::FLOW_ENTRY_BYTES, ..Usage::default() };
+            demand.add(&self.quotas_of(queue), usage);
+        }
+        self.check_needs_fit(&self.needs(&demand, Level::Ceiling))
     }
 }

@@ -34,7 +34,7 @@ impl Machine {
         self.check_queue_count(0)?;
         self.check_queue_quotas(name.as_str(), &Added::new())?;
         self.check_dead_letter(&name, &settings)?;
-        self.check_own_limits(name.as_str(), &settings)?;
+        self.check_own_limits([(name.as_str(), &settings)])?;
         let number = self.create_queue(name, settings);
         Ok(self.reply_queue(number))
     }
@@ -61,7 +61,7 @@ impl Machine {
         let queue = self.state.queues.at(number);
         let settings = queue.settings.merged(&op.settings.clone().unwrap_or_default())?;
         self.check_dead_letter(&queue.name, &settings)?;
-        self.check_own_limits(queue.name.as_str(), &settings)?;
+        self.check_own_limits([(queue.name.as_str(), &settings)])?;
         self.set_settings(number, settings);
         Ok(self.reply_queue(number))
     }

@@ -108,12 +108,12 @@ impl Machine {
             let number = self.index.queue_by_name.get(&name).copied();
             let current = number.map(|number| &self.state.queues.at(number).settings);
             let settings = Settings::declared(&wanted, current).map_err(|reject| at.refusal("", reject))?;
-            self.check_own_limits(name.as_str(), &settings)?;
             if number.is_some_and(|number| self.state.queues.at(number).deleting) {
                 return Err(Reject::SweepUnderWay { queue: name.to_string() });
             }
             at.declare(&mut queues, name, (number, settings))?;
         }
+        self.check_own_limits(queues.iter().map(|(name, (_, settings))| (name.as_str(), settings)))?;
         Ok(queues)
     }
 

@@ -199,8 +199,17 @@ impl Machine {
 
     /// Checks a request that has no lease. The refusal is retryable.
     pub(crate) fn check_needs(&self, needs: &[Need]) -> Result<()> {
-        let Some(Need { bound, .. }) = needs.iter().find(|need| self.must_wait(need, 0)) else { return Ok(()) };
-        Err(match (&*bound.scope, bound.unit) {
+        needs.iter().find(|need| self.must_wait(need, 0)).map_or(Ok(()), |need| Err(self.refusal_at(&need.bound)))
+    }
+
+    /// The same for what does not drain, and so must fit below the thresholds.
+    pub(crate) fn check_needs_fit(&self, needs: &[Need]) -> Result<()> {
+        let exceeds = |need: &&Need| self.gauge(&need.bound).is_some_and(|at| at.used + need.amount > at.threshold);
+        needs.iter().find(exceeds).map_or(Ok(()), |need| Err(self.refusal_at(&need.bound)))
+    }
+
+    fn refusal_at(&self, bound: &Bound) -> Reject {
+        match (&*bound.scope, bound.unit) {
             ("", Unit::Ids) => Reject::DedupBudget { limit: self.dedup_budget() },
             ("", _) => self.over_budget(),
             (quota, unit) => Reject::QuotaExceeded {
@@ -208,6 +217,6 @@ impl Machine {
                 limit: self.gauge(bound).map_or(0, |gauge| gauge.threshold),
                 unit: if unit == Unit::Bytes && bound.level != Level::Limit { "ceiling" } else { unit_name(unit) },
             },
-        })
+        }
     }
 }
