@@ -39,7 +39,8 @@ UNIONS = {"destination": ("queue", "subject"), "reference": ("route", "alert", "
 # The probability that a field is set. The first match counts.
 PRESENCE = {
     r"^CreateQueueRequest\.name$|\.force$": 0.85,
-    r"^(List(?!Packages|Attempts)|Watch|GetActivity)\w*\.(queue|id)$": 0.5,
+    r"GroupRequest\.(key|limits)$|^ReleaseAndPauseRequest\.|^GroupLimits\.concurrency$": 1,
+    r"^(List(?!Packages|Attempts|Groups)|Watch|GetActivity)\w*\.(queue|id)$": 0.5,
     r"^PackageFilter\.(queue|origin_queue|all_queues)$": 0.45,
     r"^Topology\.|\.(with_payload|to|webhook|start_revision|page_size|prefix|result|max_attempts)$": 0.5,
     r"\.(name|queue|id|from|session|subject|fence|packages?|payload|settings|update_mask|above|by|retry_delay)$": 1,
@@ -155,7 +156,9 @@ class Generator:
                 presence = (field in choices) * (presence if descriptor.name == "NewPackage" else 1)
             if not presence or not self.chance(presence + self.extra_presence):
                 continue
-            if is_map(field):
+            if is_map(field) and (value := field.message_type.fields_by_name["value"]).type != value.TYPE_STRING:
+                fields[field.name] = {str(self.string(".key", self.foreign_share)): self.value(value)}
+            elif is_map(field):
                 fields[field.name] = self.labels()
             elif field.is_repeated:
                 fields[field.name] = [self.value(field) for _ in range(self.random.choice((1, 1, 2)))]

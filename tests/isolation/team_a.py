@@ -43,6 +43,11 @@ WEIGHTS = {
     "RequestCancellation": 2,
     "RetryFromStep": 2,
     "EndSleep": 2,
+    "UpdateGroup": 2,
+    "PauseGroup": 2,
+    "ResumeGroup": 2,
+    "ListGroups": 2,
+    "ReleaseAndPause": 2,
     "SearchPackages": 2,
     "ChangePackages": 3,
 }
@@ -50,12 +55,14 @@ MUST_SUCCEED = ("CreateQueue", "Submit", "LeasePackages", "FailPackage", "Redriv
 MUST_SUCCEED += ("ListQuotas", "ListQuotaPolicies", "ListRoutePolicies", "ListReferences", "RemoveReference")
 MUST_SUCCEED += ("RecordSteps", "SuspendPackage", "SignalPackage", "SearchPackages", "ChangePackages")
 MUST_SUCCEED += ("SendMessage", "ContinuePackage", "RequestCancellation", "RetryFromStep", "EndSleep")
+ON_GROUPS = ("UpdateGroup", "PauseGroup", "ResumeGroup", "ListGroups", "ReleaseAndPause")
+MUST_SUCCEED += ON_GROUPS
 MUST_FAIL = ("SetQuota", "DeleteQuota", "AdoptReferences", "GetCertificatePolicy")
 MUST_FAIL += ("UpdateQuotaPolicy", "UpdateRoutePolicy")
 # These get a new lease first, because most of the remembered ones have ended.
-ON_A_LEASE = ("RecordSteps", "SuspendPackage", "ReportProgress", "ContinuePackage")
+ON_A_LEASE = ("RecordSteps", "SuspendPackage", "ReportProgress", "ContinuePackage", "ReleaseAndPause")
 # These succeed easily, so they can use B's names more often.
-PREPARED = ("ContinuePackage", *ON_STEPS)
+PREPARED = ("ContinuePackage", *ON_STEPS, *ON_GROUPS)
 # A reaches only the second.
 QUOTAS = {"a/*": 100_000, "a/q2": 3}
 BLOCKING = ("Wait", "Call")
@@ -93,6 +100,8 @@ class TeamA:
                 self.compare(method, request, self.generator.random.choice(names))
             else:
                 self.call(method, request)
+            if method == "ReleaseAndPause":
+                self.client.call("ResumeQueue", name="a/steps")
         for method in MUST_SUCCEED:
             if not self.successes[method]:
                 self.report("An RPC never succeeded", method, "adjust the tables in generator.py")

@@ -15,7 +15,7 @@ BEFORE = ("old", f"{SECRET}1")
 AFTER = ("new", f"{SECRET}2")
 CATCH_ALL = f"b/{SECRET}-catch-all"
 IDS = ("completed", "dead", "leased", "cancelled", "expired", "scheduled", "ready", "dependent", "debounced")
-IDS += ("suspended", "child", "receiving")
+IDS += ("suspended", "child", "receiving", "paused")
 SLEEP = {"name": "nap", "sleep": HOUR}
 CONTENT = {"payload": SECRET.encode(), "kind": f"{SECRET}-kind", "labels": {"note": SECRET}}
 
@@ -102,6 +102,9 @@ class TeamB:
         self.do("SealQueue", name=sealed)
         self.do("OpenBatch", name=f"b/{tag}-batch", callback={"queue": hidden, **CONTENT})
         self.create_packages(tag, jobs)
+        for queue, key in ((jobs, SECRET), (events, "b-key")):
+            self.do("UpdateGroup", queue=queue, key=key, limits={"concurrency": 7})
+            self.do("PauseGroup", queue=queue, key=key)
         self.submit(events, "b-dead", reply_to=paused)
         self.do("FailPackage", failed={**self.lease(tag, events), "message": SECRET, "permanent": True})
 
@@ -139,6 +142,8 @@ class TeamB:
         self.do("SuspendPackage", held=self.lease(tag, jobs), waits=waits, wake_on_any=True)
         for id, name in (("b-receiving", SECRET), ("b-leased", "go")):
             self.do("SendMessage", queue=jobs, id=id, name=name, value=SECRET.encode(), key="b-key")
+        self.submit(jobs, "b-paused", group_key=f"{SECRET}-paused")
+        self.do("ReleaseAndPause", **self.lease(tag, jobs), duration=HOUR)
         self.submit(jobs, "b-cancelled")
         self.do("CancelPackage", queue=jobs, id="b-cancelled", reason=SECRET)
         self.submit(jobs, "b-expired", ttl={"nanos": 1_000_000})
@@ -154,6 +159,7 @@ class TeamB:
         self.do("EndSleep", queue=f"b/{tag}-jobs", id="b-receiving", step=SLEEP["name"])
         self.do("RequestCancellation", queue=f"b/{tag}-jobs", id="b-receiving", reason=SECRET, deadline=HOUR)
         self.do("RetryFromStep", queue=f"b/{tag}-jobs", id="b-dead", step=SLEEP["name"])
+        self.do("ResumeGroup", queue=f"b/{tag}-events", key="b-key")
         self.do("SealBatch", name=f"b/{tag}-batch")
         self.do("CompletePackage", completion={**self.held[tag], "result": SECRET.encode()})
         self.do("Publish", subject=f"b.{tag}.paid", package={"id": f"{SECRET}-{tag}-again", **CONTENT})
@@ -182,6 +188,8 @@ class TeamB:
             full = [self.client.call("GetPackage", queue=queue, id=package.id, with_payload=True) for package in found]
             full += [self.client.call("ListSteps", queue=queue, id=package.id, with_values=True) for package in found]
             self.note(f"packages of {self.stable(queue)}", [self.plain(response) for response in full])
+            if queue != CATCH_ALL:
+                self.note(f"groups of {self.stable(queue)}", self.plain(self.client.call("ListGroups", queue=queue)))
 
     def read_streams(self) -> None:
         """Sends a last event to each stream, and records what precedes it."""

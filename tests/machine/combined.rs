@@ -176,7 +176,35 @@ impl Run {
         })
     }
 
+    /// A pause, or a limit of one kind or group.
+    fn flow_op(&mut self) -> Option<Op> {
+        let (queue, key) = (self.pick(&QUEUES).into(), self.pick(&["g", "h"]).into());
+        Some(match self.rng.random_range(0..4) {
+            0 => {
+                let rate_limit = self.pick(&[None, Some(RateLimit { count: 5, period_ms: 1_000, burst: 1 })]);
+                let limits =
+                    Some(GroupLimits { concurrency: self.pick(&[None, Some(0), Some(1), Some(2)]), rate_limit });
+                Op::UpdateGroup(UpdateGroup { queue, key, limits, reset: self.rng.random() })
+            }
+            1 => Op::PauseGroup(PauseGroup { queue, key, duration_ms: self.pick(&[None, Some(0), Some(500)]) }),
+            2 => {
+                let (queue, id, fence) = self.any(|state| state == State::Leased)?;
+                Op::ReleaseAndPause(ReleaseAndPause { lease: Some(Lease { queue, id, fence }), duration_ms: 300 })
+            }
+            _ => {
+                let limits =
+                    ["x", "y"].into_iter().filter(|_| self.rng.random()).map(|kind| (kind.into(), 1)).collect();
+                let settings =
+                    QueueSettings { kind_concurrency: Some(KindConcurrency { limits }), ..Default::default() };
+                Op::UpdateQueue(UpdateQueue { name: queue, settings: Some(settings), if_revision: None })
+            }
+        })
+    }
+
     fn op(&mut self) -> Option<Op> {
+        if self.harness.machine.version() >= version::FLOW_CONTROL && self.rng.random_bool(0.1) {
+            return self.flow_op();
+        }
         if self.harness.machine.version() >= version::WORKFLOWS && self.rng.random_bool(0.15) {
             return self.workflow_op();
         }
@@ -261,9 +289,13 @@ impl Run {
         })
     }
 
-    /// Completes what runs, and retries the DEAD packages that `explain` names.
+    /// Completes what runs, ends endless pauses, and retries the DEAD packages that `explain` names.
     fn advice(&self, view: &PackageView) -> Option<Op> {
         let (queue, id) = (view.queue.to_string(), view.id.to_string());
+        let group = self.harness.machine.restrictions(&queue, &id).group;
+        if let Some(group) = group.filter(|group| group.paused && group.resume.is_none()) {
+            return Some(Op::PauseGroup(PauseGroup { queue, key: group.key, duration_ms: Some(0) }));
+        }
         self.harness.machine.explain(&queue, &id).unwrap().reasons.into_iter().find_map(|why| match why {
             Why::InHand { .. } => Some(complete(Completion {
                 queue: queue.clone(),

@@ -100,12 +100,15 @@ fn name(op: &Op) -> &'static str {
         Op::RequestCancellation(_) => "request_cancellation",
         Op::RetryFromStep(_) => "retry_from_step",
         Op::EndSleep(_) => "end_sleep",
+        Op::UpdateGroup(_) => "update_group",
+        Op::PauseGroup(_) => "pause_group",
+        Op::ReleaseAndPause(_) => "release_and_pause",
         Op::ReportProgress(_) => "report_progress",
     }
 }
 
 /// The number of variants of `Command.op` in stored.proto.
-const COMMANDS: usize = 67;
+const COMMANDS: usize = 70;
 
 fn access(change: Change) -> Op {
     Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
@@ -616,6 +619,28 @@ fn isolation_samples() -> Vec<(&'static str, Op)> {
     ]
 }
 
+/// Pauses, and the limits of single kinds and groups.
+fn flow_samples() -> Vec<(&'static str, Op)> {
+    use wharf_base::proto::internal;
+    let (queue, key) = (|| "team/mail".to_owned(), || "tenant".to_owned());
+    let rate_limit = Some(internal::RateLimit { count: 100, period_ms: 1 << 33, burst: 5 });
+    let own = internal::GroupLimits { concurrency: Some(0), rate_limit };
+    let settings = Some(QueueSettings {
+        kind_concurrency: Some(internal::KindConcurrency { limits: [("letter".into(), 2)].into() }),
+        groups: Some(internal::LimitsByGroup { limits: [(key(), own)].into() }),
+        ..QueueSettings::default()
+    });
+    let pause = |duration_ms| Op::PauseGroup(internal::PauseGroup { queue: queue(), key: key(), duration_ms });
+    let lease = Some(Lease { queue: queue(), id: "p".into(), fence: 7 });
+    vec![
+        ("", Op::UpdateGroup(internal::UpdateGroup { queue: queue(), key: key(), limits: Some(own), reset: true })),
+        ("", pause(None)),
+        (".resume", pause(Some(0))),
+        ("", Op::ReleaseAndPause(internal::ReleaseAndPause { lease, duration_ms: 1 << 33 })),
+        (".own_limits", Op::CreateQueue(CreateQueue { name: queue(), settings })),
+    ]
+}
+
 /// A command as the leader logs it.
 pub fn in_rows(op: Op) -> Op {
     let framed = rows::frame(&Command { op: Some(op) }, version::ROWS).bytes;
@@ -644,6 +669,7 @@ fn stored_batches_decode_and_encode_unchanged() {
     let scheduling = scheduling_samples()
         .into_iter()
         .chain(isolation_samples())
+        .chain(flow_samples())
         .map(|(suffix, op)| (format!("{}{suffix}", name(&op)), op));
     for (name, op) in first.chain(later).chain(scheduling) {
         names.insert(format!("{name}.hex"));

@@ -5,6 +5,7 @@
 //! delivery, even after the lease has ended.
 
 mod commands;
+mod groups;
 mod queries;
 mod scheduling;
 mod simulation;
@@ -129,9 +130,10 @@ impl Runner {
                 Op::Complete(op) => op.completions.iter().map(|part| part.fence).collect(),
                 Op::Fail(op) => op.failed.iter().map(|part| part.fence).collect(),
                 Op::Release(op) => op.leases.iter().map(|part| part.fence).collect(),
+                Op::ReleaseAndPause(op) => op.lease.iter().map(|lease| lease.fence).collect(),
                 _ => continue,
             };
-            let Ok(Reply::Settled(_)) = &outcome.result else { continue };
+            let Ok(Reply::Settled(_) | Reply::Done) = &outcome.result else { continue };
             if sent {
                 for fence in fences {
                     self.workers.values_mut().for_each(|worker| worker.forget(fence));
@@ -166,6 +168,7 @@ impl goldenscript::Runner for Runner {
         }
         let out = match self.query(&line.name, &mut args)? {
             Some(out) => out,
+            None if line.name == "groups" => self.groups(&mut args)?,
             None if line.name == "steps" => self.steps(&mut args)?,
             None => self.drive(&line.name, &mut args)?.ok_or_else(|| format!("unknown command `{}`", line.name))?,
         };

@@ -26,6 +26,7 @@ use wharf_machine::{Effect, Reject};
 use crate::harness::Harness;
 
 mod capacity;
+mod flow;
 mod resources;
 mod scheduling;
 

@@ -10,6 +10,7 @@
 //! - `pipelines`: the ceiling of a quota, in every order of small pipelines and in random large ones.
 //! - `alerts`: their limits, and that every event is reported.
 //! - `fairness`: equal workers get equal shares.
+//! - `starvation`: every kind and group makes progress under a load that never ends.
 //! - `memory`: the memory budget covers what packages allocate.
 //! - `fixtures`: stored bytes must always decode.
 //! - `logs`: recorded logs must always replay to the same states.
@@ -35,5 +36,6 @@ mod random;
 mod render;
 mod scheduling;
 mod scripts;
+mod starvation;
 mod teams;
 mod workflows;

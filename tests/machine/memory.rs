@@ -7,10 +7,11 @@ use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::internal::suspend::Wait;
 use wharf_base::proto::internal::suspend::wait::Due;
 use wharf_base::proto::internal::{Flow, PayloadLocation};
+use wharf_base::types::limits::{MAX_KEY_BYTES, MAX_KIND_LIMITS};
 use wharf_base::types::stored::{PayloadFile, StoredPayload};
 use wharf_machine::command::{
-    Batch, Command, CreateQueue, Fail, Failed, Lease, NewPackage, Op, OpenSession, Publish, RaiseVersion, Submit,
-    Suspend,
+    Batch, Command, CreateQueue, Fail, Failed, GroupLimits, KindConcurrency, Lease, NewPackage, Op, OpenSession,
+    PauseGroup, Publish, QueueSettings, RaiseVersion, Submit, Suspend, UpdateGroup, UpdateQueue,
 };
 use wharf_machine::{Applied, Effect, Machine, Meta, version};
 
@@ -156,6 +157,34 @@ fn a_sleeping_package_is_charged_at_least_what_it_allocates() {
     }
     let (allocated, charged) = ((ALLOCATED.get() - before) as u64, machine.summary().packages_bytes);
     assert!((allocated..2 * allocated).contains(&charged), "{allocated} allocated, {charged} charged");
+}
+
+#[test]
+fn pauses_and_limits_are_charged_at_least_what_they_allocate() {
+    fn key(n: usize) -> String {
+        format!("{n:0MAX_KEY_BYTES$}")
+    }
+    let additions: [fn(String, usize) -> Op; 3] = [
+        |queue, n| Op::PauseGroup(PauseGroup { queue, key: key(n), duration_ms: Some(60_000) }),
+        |queue, n| {
+            let limits = Some(GroupLimits { concurrency: Some(2), rate_limit: None });
+            Op::UpdateGroup(UpdateGroup { queue, key: key(n), limits, reset: false })
+        },
+        |name, n| {
+            let kind_concurrency = Some(KindConcurrency { limits: (0..=n).map(|n| (key(n), 1)).collect() });
+            let settings = Some(QueueSettings { kind_concurrency, ..QueueSettings::default() });
+            Op::UpdateQueue(UpdateQueue { name, settings, if_revision: None })
+        },
+    ];
+    for add in additions {
+        let mut machine = machine_with(&["q".into()]);
+        let before = ALLOCATED.get();
+        for n in 0..MAX_KIND_LIMITS {
+            apply(&mut machine, add("q".into(), n));
+        }
+        let (allocated, charged) = ((ALLOCATED.get() - before) as u64, machine.summary().packages_bytes);
+        assert!((allocated..3 * allocated).contains(&charged), "{allocated} allocated, {charged} charged");
+    }
 }
 
 #[test]

@@ -11,7 +11,8 @@ use wharf_base::proto::internal::alert::{
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::internal::route::Pattern;
 use wharf_machine::command::{
-    Alert, ClusterSettings, Flow, Names, NewPackage, PackageRef, QueueSettings, RateLimit, Route,
+    Alert, ClusterSettings, Flow, GroupLimits, KindConcurrency, LimitsByGroup, Names, NewPackage, PackageRef,
+    QueueSettings, RateLimit, Route,
 };
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -226,7 +227,7 @@ pub fn schedule(name: String, args: &mut Args, wall: u64) -> Result<wharf_machin
 }
 
 /// `rate="2/1s" burst=3`, or `rate=none`, each with this prefix.
-fn rate_limit(args: &mut Args, prefix: &str) -> Result<Option<RateLimit>> {
+pub fn rate_limit(args: &mut Args, prefix: &str) -> Result<Option<RateLimit>> {
     let Some(text) = args.text(&format!("{prefix}rate")) else { return Ok(None) };
     let (count, period) = if text == "none" { ("0", "0") } else { text.split_once('/').ok_or("count/period")? };
     let burst = args.number(&format!("{prefix}burst"))?.unwrap_or(0);
@@ -279,6 +280,19 @@ fn names(text: &str) -> Names {
     Names { names: if text == "none" { Vec::new() } else { text.split(',').map(name).collect() } }
 }
 
+/// `"a=1,b1..b9=2"`, or `none`.
+fn limits<T>(args: &mut Args, key: &str, convert: fn(u32) -> T) -> Result<Option<BTreeMap<String, T>>> {
+    let Some(text) = args.text(key) else { return Ok(None) };
+    let mut limits = BTreeMap::new();
+    for entry in names(&text).names {
+        let (names, limit) = entry.split_once('=').ok_or("name=limit")?;
+        for name in expand(names)? {
+            limits.insert(name, convert(limit.parse()?));
+        }
+    }
+    Ok(Some(limits))
+}
+
 /// The settings of `create` and `update`.
 pub fn queue_settings(args: &mut Args) -> Result<QueueSettings> {
     Ok(QueueSettings {
@@ -309,6 +323,9 @@ pub fn queue_settings(args: &mut Args) -> Result<QueueSettings> {
         dead_blocks_group: args.text("dead_blocks").map(|text| text == "yes"),
         rate_limit: rate_limit(args, "")?,
         group_rate_limit: rate_limit(args, "group_")?,
+        kind_concurrency: limits(args, "kind_limits", |limit| limit)?.map(|limits| KindConcurrency { limits }),
+        groups: limits(args, "group_limits", |limit| GroupLimits { concurrency: Some(limit), rate_limit: None })?
+            .map(|limits| LimitsByGroup { limits }),
     })
 }
 

@@ -506,9 +506,10 @@ pub fn queue(view: &QueueView) -> String {
     line
 }
 
-/// Every setting in force, except those of groups and rate limits while they have their defaults.
+/// Every setting in force, except those of flow control while they have their defaults.
 pub fn queue_settings(settings: &QueueSettings) -> String {
-    let optional = ["group_concurrency", "dead_blocks_group", "rate_limit", "group_rate_limit"];
+    let optional =
+        ["group_concurrency", "dead_blocks_group", "rate_limit", "group_rate_limit", "kind_concurrency", "groups"];
     let text = optional.iter().fold(format!("{settings:?}"), |text, name| text.replace(&format!(", {name}: None"), ""));
     unwrapped(text, "QueueSettings ")
 }

@@ -51,7 +51,7 @@ scripts! { commands:
     create_route delete_route publish set_attribute delete_attribute apply_topology create_alert delete_alert report
     set_node_memory rewind_clock check_state change_access restore note_backup resolve_dead change_schedule fire_schedules change_batch
     change_quota on_behalf adopt change_packages record_steps suspend signal report_progress set_member_settings
-    update_quota_policy update_route_policy park unpark charge_queues
+    update_quota_policy update_route_policy park unpark charge_queues update_group pause_group release_and_pause
 }
 
 scripts! { stories:
@@ -63,5 +63,5 @@ scripts! { stories:
     group_order group_turns rate_limits rate_and_prefetch unique_keys debounce batches dependencies cascades attribute_ttl declared_schedules
     redrive_intact undo_purge group_progress callback_queue net_limits schedules_fire_once concurrent_purges
     steps_concurrent steps_deadlock steps_resume steps_at_quota alerts_at_budget ceilings reservations other_quotas suspended_route shared_webhooks
-    shared_results steps_restored
+    shared_results steps_restored kind_limits flow_at_budget paused_reservations
 }

@@ -109,6 +109,10 @@ pub const TABLE: &[Planted] = {
         planted(CountFinishedBytes, "completed packages do not fill a queue", Simulation, scheduling::LIMITS),
         planted(ForgetStep, "a recorded step does not run again", Simulation, scheduling::STEP_ONCE),
         planted(LoseWakeUp, "a signal wakes the package that waits for it", Simulation, scheduling::WAKE_UP),
+        planted(IgnoreKindLimit, "a kind's leases stay within its limit", Machine, "features_combined"),
+        planted(KindBlocksGroup, "a kind at its limit delays no other", Machine, "features_combined"),
+        planted(IgnoreGroupLimit, "a group's own limit replaces the queue's", Machine, "features_combined"),
+        planted(IgnoreGroupPause, "a paused group starts nothing", Machine, "features_combined"),
     ]
 };
 

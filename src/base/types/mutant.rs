@@ -66,6 +66,10 @@ mutants! {
     IgnoreUniqueKey,
     ForgetStep,
     LoseWakeUp,
+    IgnoreKindLimit,
+    KindBlocksGroup,
+    IgnoreGroupLimit,
+    IgnoreGroupPause,
 }
 
 /// The environment variable that selects the mutant of a process.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use wharf_base::types::mutant::{self, Mutant};
+
 use crate::index::Index;
 use crate::index::queue::{Lane, QueueIndex};
 use crate::model::package::Package;
@@ -28,7 +30,7 @@ impl QueueIndex {
     #[inline(always)]
     pub fn reached_limit(&self, kind: &str) -> Option<u32> {
         let Concurrency { leased, limit } = *self.kind_limits.as_ref()?.kinds.get(kind)?;
-        (leased >= limit).then_some(limit)
+        (leased >= limit && !mutant::is(Mutant::IgnoreKindLimit)).then_some(limit)
     }
 
     /// Counts a lease that begins or ends. Returns whether its kind has a limit.

@@ -86,6 +86,9 @@ impl ByKind {
         let limited = settings.kind_concurrency.keys().filter_map(|kind| self.head(&kind.as_str().into()));
         let mut seqs: SmallVec<_> = limited.chain(other).collect();
         seqs.sort_unstable();
+        if mutant::is(Mutant::KindBlocksGroup) {
+            seqs.truncate(1);
+        }
         seqs
     }
 }
@@ -162,7 +165,8 @@ impl Group {
     /// The packages that it should have in the queue's ready order, oldest first.
     pub fn wanted(&self, key: &str, queue: &Queue, served: &BTreeSet<Arc<str>>) -> Offers {
         let next = self.next(key, &queue.settings, served).ok();
-        next.filter(|_| !queue.is_throttled(key) && !queue.pauses.contains_key(key)).unwrap_or_default()
+        let is_paused = queue.pauses.contains_key(key) && !mutant::is(Mutant::IgnoreGroupPause);
+        next.filter(|_| !queue.is_throttled(key) && !is_paused).unwrap_or_default()
     }
 
     /// The packages that may start next, apart from rate limits, kind limits and pauses.

@@ -284,6 +284,8 @@ impl Runner {
                 ids = vec!["package".to_owned(), "message".to_owned()];
                 self.workflow_command(name, args)?
             }
+            "group" => self.change_group(args)?,
+            "release_and_pause" => self.release_and_pause(args)?,
             "change" => self.change_packages(args)?,
             "schedule" => self.change_schedule(args)?,
             "fire" => self.fire_schedules(args)?,

@@ -155,7 +155,8 @@ impl Runner {
                     let (queue, id) = self.split(&word);
                     match machine.explain(&queue, &id) {
                         Ok(found) => {
-                            writeln!(out, "{queue}/{id} {} {}", found.state.as_str(), render::whys(&found.reasons))?
+                            let (whys, restrictions) = (render::whys(&found.reasons), self.restrictions(&queue, &id));
+                            writeln!(out, "{queue}/{id} {} {whys}{restrictions}", found.state.as_str())?
                         }
                         Err(reject) => writeln!(out, "{queue}/{id} refused: {}", render::reject(&reject))?,
                     }

@@ -1,7 +1,7 @@
 //! Repeats a scheduling run with tokens, payloads and a tight memory budget, which its reference model does not cover.
 
 use wharf_base::proto::internal::change_access::{Change, Create, Disable, Enable, Permit, Revoke, Rotate};
-use wharf_machine::command::{ChangeAccess, NewPackage, Op, SetNodeMemory};
+use wharf_machine::command::{ChangeAccess, Lease, NewPackage, Op, SetNodeMemory};
 use wharf_machine::{Effect, Machine};
 
 use super::Log;
@@ -53,6 +53,7 @@ fn adapt(op: &mut Op, index: u64, machine: &Machine, leases: &mut Leases) {
                 (failed.queue, failed.id, failed.fence) = lease;
             }
         }
+        Op::ReleaseAndPause(pause) => pause.lease = leases.pop().map(|(queue, id, fence)| Lease { queue, id, fence }),
         Op::FireSchedules(fire) => {
             for firing in &mut fire.firings {
                 firing.revision = machine.schedule(&firing.name).map(|view| view.revision.0).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Groups, rate limits, unique keys, dependencies, batches, schedules and attribute TTLs, combined at random and
-//! checked against a reference model.
+//! Groups, rate and kind limits, pauses, unique keys, dependencies, batches, schedules and attribute TTLs, combined at
+//! random and checked against a reference model.
 
 mod model;
 
@@ -15,14 +15,15 @@ use wharf_base::proto::internal::{change_batch, change_schedule};
 use wharf_base::types::State;
 use wharf_machine::command::{
     Attribute, Batch, Cancel, ChangeBatch, ChangeSchedule, Complete, Completion, CreateQueue, DeleteQueue,
-    DetachSession, Fail, Failed, FireSchedules, Flow, LeaderStarted, Lease, NewPackage, Op, OpenSession, PackageRef,
-    PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, RateLimit, Reclaim, Redrive, Release, Retry, Schedule,
-    SetAttribute, SetCredit, Speaker, Submit, Tick, UpdateQueue,
+    DetachSession, Fail, Failed, FireSchedules, Flow, GroupLimits, KindConcurrency, LeaderStarted, Lease,
+    LimitsByGroup, NewPackage, Op, OpenSession, PackageRef, PauseGroup, PauseQueue, Publish, Purge, QueueSettings,
+    RaiseVersion, RateLimit, Reclaim, Redrive, Release, ReleaseAndPause, Retry, Schedule, SetAttribute, SetCredit,
+    Speaker, Submit, Tick, UpdateGroup, UpdateQueue,
 };
 use wharf_machine::view::BatchStatus;
 use wharf_machine::{Meta, version};
 
-use self::model::{Key, LETTERS, Model, Package};
+use self::model::{GROUPS, Key, LETTERS, Model, Package};
 use crate::harness::Harness;
 use crate::random::number;
 use crate::render;
@@ -32,7 +33,7 @@ const FULL_SEEDS: u64 = 200;
 const STEPS: usize = 200;
 const CREDIT: u32 = 5;
 /// The number of situations that `Model::seen` distinguishes.
-const SITUATIONS: usize = 25;
+const SITUATIONS: usize = 28;
 
 /// `a` has a dead-letter queue. `c` keeps no finished package, and is deleted now and then.
 const QUEUES: [&str; 3] = ["a", "b", "c"];
@@ -87,7 +88,8 @@ impl Run {
         self.model.follow(self.harness.wall, &ops, &applied, &self.harness.machine);
     }
 
-    /// Removes all limits and adds a worker for every queue. Every package and every batch must then finish.
+    /// Removes the queues' rate limits and the endless pauses, and adds a worker for every queue. Every package and every
+    /// batch must then finish.
     fn drain(&mut self) {
         let mut ops = vec![Op::OpenSession(OpenSession { concurrency: 100, max_in_flight: 100, ..self.worker() })];
         for name in ALL_QUEUES {
@@ -101,6 +103,9 @@ impl Run {
             let settings = Some(QueueSettings { group_concurrency: Some(1), ..settings });
             ops.push(Op::UpdateQueue(UpdateQueue { name: name.into(), settings, if_revision: None }));
             ops.push(Op::PauseQueue(PauseQueue { name: name.into(), paused: false, if_revision: None }));
+            for key in GROUPS.into_iter().filter(|key| self.model.awaits_resume(name, key)) {
+                ops.push(Op::PauseGroup(PauseGroup { queue: name.into(), key: key.into(), duration_ms: Some(0) }));
+            }
         }
         ops.extend(self.model.batches.keys().map(|name| of_batch(name.clone(), change_batch::Change::Seal(true))));
         for _ in 0..STEPS {
@@ -124,7 +129,7 @@ impl Run {
 
     fn ops(&mut self) -> Vec<Op> {
         let queue = self.pick(&QUEUES).to_owned();
-        let op = match self.rng.random_range(0..104) {
+        let op = match self.rng.random_range(0..114) {
             0..22 => {
                 let (count, atomic) = (self.rng.random_range(1..4), self.chance(0.4));
                 Some(Op::Submit(Submit { packages: self.packages(count, None), atomic }))
@@ -168,6 +173,7 @@ impl Run {
             100..102 => self
                 .speaker(|_, _| true)
                 .map(|Speaker { session, epoch, .. }| Op::Reclaim(Reclaim { session, epoch, count: 2 })),
+            102..112 => self.flow_op(queue),
             _ => {
                 let attribute = Attribute { name: queue, ttl_ms: self.pick(&[300, 5_000]), ..Attribute::default() };
                 Some(Op::SetAttribute(SetAttribute { attribute: Some(attribute), if_revision: None }))
@@ -176,14 +182,44 @@ impl Run {
         op.into_iter().collect()
     }
 
+    fn flow_op(&mut self, queue: String) -> Option<Op> {
+        let key = self.pick(&GROUPS).into();
+        Some(match self.rng.random_range(0..3) {
+            0 => Op::UpdateGroup(UpdateGroup { queue, key, limits: Some(self.own_limits()), reset: self.chance(0.4) }),
+            1 => Op::PauseGroup(PauseGroup {
+                queue,
+                key,
+                duration_ms: self.pick(&[None, Some(0), Some(0), Some(600), Some(3_000)]),
+            }),
+            _ => {
+                let Completion { queue, id, fence, .. } = self.running(1).pop()?;
+                Op::ReleaseAndPause(ReleaseAndPause {
+                    lease: Some(Lease { queue, id, fence }),
+                    duration_ms: self.pick(&[0, 300, 2_000]),
+                })
+            }
+        })
+    }
+
+    fn own_limits(&mut self) -> GroupLimits {
+        let concurrency = self.pick(&[None, Some(0), Some(1), Some(2), Some(3)]);
+        GroupLimits { concurrency, rate_limit: self.rate_limit(0.6).filter(|_| self.chance(0.4)) }
+    }
+
+    fn rate_limit(&mut self, chance: f64) -> Option<RateLimit> {
+        let limit = RateLimit { count: self.pick(&[1, 2, 5, 100]), period_ms: 1_000, burst: self.pick(&[0, 1, 3]) };
+        Some(if self.chance(chance) { limit } else { RateLimit::default() })
+    }
+
     fn settings(&mut self, queue: &str) -> QueueSettings {
-        let mut limit = |chance| {
-            let limit = RateLimit { count: self.pick(&[1, 2, 5, 100]), period_ms: 1_000, burst: self.pick(&[0, 1, 3]) };
-            Some(if self.chance(chance) { limit } else { RateLimit::default() })
-        };
+        let kinds = self.pick::<&[_]>(&[&[], &[], &[("", 1)], &[("red", 1)], &[("", 2), ("blue", 1)]]);
+        let limits = kinds.iter().map(|&(kind, limit)| (kind.into(), limit)).collect();
+        let groups = self.chance(0.3).then(|| LimitsByGroup { limits: [("g1".into(), self.own_limits())].into() });
         QueueSettings {
-            rate_limit: limit(0.25),
-            group_rate_limit: limit(0.3),
+            kind_concurrency: Some(KindConcurrency { limits }),
+            groups,
+            rate_limit: self.rate_limit(0.25),
+            group_rate_limit: self.rate_limit(0.3),
             group_concurrency: Some(self.pick(&[1, 1, 1, 2, 0])),
             dead_blocks_group: Some(self.chance(0.5)),
             lease_ms: Some(if queue == "b" { 2_000 } else { 3_600_000 }),
@@ -207,7 +243,7 @@ impl Run {
         let flow = Flow { group, unique, debounce_ms, debounce_max_ms: 2 * debounce_ms, ..Flow::default() };
         NewPackage {
             queue: queue.into(),
-            kind: self.pick(&["", "", "red"]).into(),
+            kind: self.pick(&["", "", "red", "blue"]).into(),
             priority: self.chance(0.3).then(|| self.pick(&[0, 9])),
             schedule: (debounce_ms == 0 && self.chance(0.1)).then_some(Delay::DelayMs(1_200)),
             expiry: self.chance(0.15).then(|| Expiry::TtlMs(self.pick(&[0, 900, 4_000]))),

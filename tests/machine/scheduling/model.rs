@@ -1,19 +1,24 @@
 //! A reference model of the scheduling features, written from the API's documentation. It has no indexes. It follows
 //! the commands and the stream of changes, and checks each change by scanning all packages.
 
+mod flow;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_base::proto::internal::new_package::Schedule as Delay;
 use wharf_base::proto::internal::{change_batch, change_schedule};
 use wharf_base::types::State;
-use wharf_machine::command::{Flow, NewPackage, Op, OpenSession, QueueSettings, RateLimit, Reply};
+use wharf_machine::command::{Flow, NewPackage, Op, OpenSession, QueueSettings, Reply};
 use wharf_machine::view::{BatchStatus, PackageView, SessionView};
 use wharf_machine::{Applied, Change, Effect, Machine};
+
+use self::flow::{concurrency, kind_limit, limit};
 
 pub type Key = (String, String);
 
 /// Receives replies and dead letters, which have no keys of their own.
 pub const LETTERS: &str = "letters";
+pub const GROUPS: [&str; 3] = ["g1", "g2", "g3"];
 const OUTCOMES: [State; 4] = [State::Completed, State::Dead, State::Cancelled, State::Expired];
 /// The tolerance of a rate limit without a burst.
 const TOLERANCE_MS: u64 = 25;
@@ -28,6 +33,7 @@ pub struct Package {
     kind: String,
     flow: Flow,
     order: usize,
+    attempts: u32,
     /// When its delay or backoff ends.
     due: u64,
     deadline: Option<u64>,
@@ -43,6 +49,8 @@ pub struct Package {
 struct Queue {
     settings: QueueSettings,
     paused: bool,
+    /// When the pause of each group ends. A handler's pause of the whole queue has the empty key.
+    pauses: BTreeMap<String, u64>,
     /// The times of all starts under the current limits, by group. Those of the whole queue have the empty key.
     starts: BTreeMap<String, Vec<u64>>,
 }
@@ -115,6 +123,7 @@ impl Model {
         }
         self.check_nothing_waits();
         self.compare(machine);
+        self.compare_groups(machine);
     }
 
     fn begin(&mut self, op: &Op, reply: &Reply) {
@@ -133,10 +142,16 @@ impl Model {
             }
             Op::UpdateQueue(op) => {
                 let (queue, new) = (self.queues.get_mut(&op.name).unwrap(), op.settings.clone().unwrap());
-                let old = std::mem::replace(&mut queue.settings, new.clone());
-                queue.starts.retain(|group, _| limit(&old, group) == limit(&new, group));
+                queue.configure(QueueSettings { groups: new.groups.or(queue.settings.groups.clone()), ..new });
             }
-            Op::PauseQueue(op) => self.queues.get_mut(&op.name).unwrap().paused = op.paused,
+            Op::PauseQueue(op) => {
+                let queue = self.queues.get_mut(&op.name).unwrap();
+                queue.paused = op.paused;
+                queue.pauses.retain(|key, _| op.paused || !key.is_empty());
+            }
+            Op::UpdateGroup(op) => self.queues.get_mut(&op.queue).unwrap().update_group(op),
+            Op::PauseGroup(op) => self.pause(&op.queue, &op.key, op.duration_ms.map_or(u64::MAX, |ms| self.now + ms)),
+            Op::ReleaseAndPause(op) => self.release_and_pause(op),
             Op::OpenSession(op) => drop(self.sessions.insert(op.session.clone(), (op.clone(), 0))),
             Op::DetachSession(op) => drop(self.sessions.remove(&op.speaker.as_ref().unwrap().session)),
             Op::SetCredit(op) => drop(self.restrained.remove(&op.speaker.as_ref().unwrap().session)),
@@ -165,6 +180,7 @@ impl Model {
             }
             Op::Tick(_) => {
                 self.last_tick = self.now;
+                self.queues.values_mut().for_each(|queue| queue.pauses.retain(|_, end| *end > self.now));
                 self.attributes.retain(|_, expire| *expire > self.now);
                 for batch in self.batches.values_mut() {
                     if batch.status == BatchStatus::Open && batch.joined + batch.idle_ms <= self.now {
@@ -277,13 +293,18 @@ impl Model {
         let code = view.last_failure.as_ref().map_or("", |failure| &*failure.code);
         match (from, change.to) {
             (_, State::Leased) => self.grant(at, change.session().unwrap().to_string()),
+            (State::Leased, to) if matches!(op, Some(Op::ReleaseAndPause(_))) => {
+                assert!(matches!(to, State::Ready | State::Expired), "a pause makes {key:?} {to:?}");
+                assert_eq!(view.attempts, package.attempts, "a pause costs {key:?} an attempt");
+            }
             (State::Scheduled, State::Ready) => {
                 assert!(package.awaits.is_empty() && !package.doomed && package.due <= self.now, "{key:?} is early");
             }
             (State::Dead, State::Ready) => {
                 let settings = &self.queues[&key.0].settings;
-                let blocks =
-                    settings.dead_blocks_group() && settings.group_concurrency() == 1 && !package.flow.group.is_empty();
+                let blocks = settings.dead_blocks_group()
+                    && concurrency(settings, &package.flow.group) == 1
+                    && !package.flow.group.is_empty();
                 for holder in self.holders(&key.0, &package.flow.unique) {
                     assert!(
                         blocks && self.packages[holder].state == State::Scheduled,
@@ -309,6 +330,7 @@ impl Model {
         }
         let package = &mut self.packages[at];
         (package.state, package.fence, package.gone) = (change.to, view.fence.0, view.moved_to.is_some());
+        package.attempts = view.attempts;
         if from == State::Leased {
             package.due = view.due.map_or(0, |due| due.0);
             let is_attached = self.sessions.contains_key(&package.session);
@@ -351,6 +373,7 @@ impl Model {
             kind: view.body.as_ref().unwrap().kind().to_string(),
             flow: *new.flow.unwrap_or_default(),
             order: at,
+            attempts: 0,
             due: if let Some(Delay::DelayMs(delay)) = new.schedule { self.now + delay } else { 0 },
             deadline: None,
             awaits: Vec::new(),
@@ -466,11 +489,12 @@ impl Model {
         let (queue, group) = (&self.queues[&package.key.0], &package.flow.group);
         let settings = &queue.settings;
         let peers = self.packages.iter().filter(|other| other.key.0 == package.key.0 && !other.gone);
-        let running = peers.clone().filter(|other| other.state == State::Leased).count();
+        let running = peers.clone().filter(|other| other.state == State::Leased);
+        let of_kind = running.clone().filter(|other| other.kind == package.kind).count();
         let peers = peers.filter(|other| !group.is_empty() && other.flow.group == *group);
         let earlier = |state| peers.clone().any(|other| other.state == state && other.order < package.order);
         let (leased, cap) =
-            (peers.clone().filter(|other| other.state == State::Leased).count(), settings.group_concurrency());
+            (peers.clone().filter(|other| other.state == State::Leased).count(), concurrency(settings, group));
         // Throttled if, in any window that ends now, the starts so far need more time than the window has.
         let is_throttled = |key: &str| {
             let (limit, starts) = (limit(settings, key), queue.starts.get(key).map_or(&[][..], Vec::as_slice));
@@ -484,11 +508,21 @@ impl Model {
         let is_served =
             |kind: &str| workers.clone().any(|worker| worker.kinds.is_empty() || worker.kinds.contains(&kind.into()));
         let rank = |package: &Package| (cap != 1 && !is_served(&package.kind), package.order);
+        // Only strict order makes other kinds wait for one that has a limit.
+        let is_ordered_with = |other: &Package| {
+            cap == 1
+                || other.kind == package.kind
+                || [other, package].iter().all(|one| kind_limit(settings, &one.kind).is_none())
+        };
         let obstacles = [
             (queue.paused, "paused"),
-            ((1..=running).contains(&(settings.max_in_flight() as usize)), "queue cap"),
+            (queue.pauses.contains_key(""), "paused by a handler"),
+            (queue.pauses.contains_key(group), "paused group"),
+            ((1..=running.count()).contains(&(settings.max_in_flight() as usize)), "queue cap"),
             (
-                peers.clone().any(|other| other.state == State::Ready && rank(other) < rank(package)),
+                peers
+                    .clone()
+                    .any(|other| other.state == State::Ready && is_ordered_with(other) && rank(other) < rank(package)),
                 "behind a ready package",
             ),
             (cap == 1 && earlier(State::Scheduled), "behind a scheduled package"),
@@ -496,6 +530,7 @@ impl Model {
             (cap > 0 && leased >= cap as usize, "group cap"),
             (is_throttled(""), "queue rate"),
             (!group.is_empty() && is_throttled(group), "group rate"),
+            (kind_limit(settings, &package.kind).is_some_and(|limit| of_kind >= limit as usize), "kind cap"),
         ];
         obstacles.into_iter().find(|(applies, _)| *applies).map(|(_, name)| name)
     }
@@ -505,8 +540,9 @@ impl Model {
     }
 
     fn can_take(&self, hello: &OpenSession, package: &Package) -> bool {
-        let is_limited =
-            |queue: &String| ["", "group"].iter().any(|key| limit(&self.queues[queue].settings, key).count > 0);
+        let is_limited = |queue: &String| {
+            ["", "other"].iter().chain(&GROUPS).any(|key| limit(&self.queues[queue].settings, key).count > 0)
+        };
         let most = if hello.queues.iter().any(is_limited) { hello.concurrency } else { hello.max_in_flight };
         hello.queues.contains(&package.key.0)
             && (hello.kinds.is_empty() || hello.kinds.contains(&package.kind))
@@ -572,9 +608,4 @@ impl Model {
             }
         }
     }
-}
-
-/// The limit of a group, or with the empty key that of the queue.
-fn limit(settings: &QueueSettings, group: &str) -> RateLimit {
-    if group.is_empty() { settings.rate_limit } else { settings.group_rate_limit }.unwrap_or_default()
 }

@@ -2,6 +2,7 @@
 
 use wharf_base::proto::internal::RateLimit;
 use wharf_base::types::limits;
+use wharf_base::types::mutant::{self, Mutant};
 
 use super::{DAY_MS, Settings, bad, within};
 use crate::model::body::PackageBody;
@@ -15,7 +16,8 @@ fn is_lower(limit: u32, before: u32) -> bool {
 impl Settings {
     /// 0: no limit.
     pub fn concurrency_of(&self, group: &str) -> u32 {
-        self.groups.get(group).and_then(|own| own.concurrency).unwrap_or(self.group_concurrency)
+        let own = self.groups.get(group).filter(|_| !mutant::is(Mutant::IgnoreGroupLimit));
+        own.and_then(|own| own.concurrency).unwrap_or(self.group_concurrency)
     }
 
     /// Whether only the oldest unfinished package of the group can run.
