@@ -133,6 +133,11 @@ impl CallWorker {
             let request = v1::SuspendPackageRequest { held, snooze: Some(duration(delay)), ..Default::default() };
             return self.client.call(Repeat::Safe, request).await.map(drop);
         }
+        if let Some(length) = result.as_ref().err().and_then(Failure::pause_duration) {
+            let (queue, id, duration) = (queue.clone(), id.clone(), Some(duration(length)));
+            let request = v1::ReleaseAndPauseRequest { queue, id, fence: lease.fence, duration };
+            return self.client.call(Repeat::Safe, request).await.map(drop);
+        }
         let result = result.map(|completion| completion.traced(lease.package.trace_context()));
         match Settlement::of(queue, id, lease.fence, result) {
             Settlement::Done(completion) => {

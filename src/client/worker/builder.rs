@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use tonic::Code;
 use wharf_base::types::limits;
 
+use super::batch::{Batcher, Outcomes};
 use super::delivery::{Completion, Delivery, Failure};
 use super::event::{Event, Lease, Summary};
 use super::run::{Handle, Runner};
@@ -41,7 +42,7 @@ pub(super) struct Options {
     pub concurrency: u32,
     /// `None` selects adaptive prefetch, up to [`Self::credit`].
     pub max_in_flight: Option<u32>,
-    pub max_in_flight_bytes: u64,
+    pub max_in_flight_bytes: Option<u64>,
     pub batch: usize,
     pub extend: bool,
     pub max_silence: Option<Duration>,
@@ -73,7 +74,7 @@ impl Worker {
             labels: BTreeMap::new(),
             concurrency: 1,
             max_in_flight: None,
-            max_in_flight_bytes: limits::DEFAULT_MAX_IN_FLIGHT_BYTES,
+            max_in_flight_bytes: None,
             batch: limits::MAX_SETTLEMENTS_PER_MESSAGE,
             extend: true,
             max_silence: None,
@@ -137,6 +138,48 @@ impl Worker {
             handler(delivery).map(|done| done.into().traced(trace)).map_err(Into::into)
         };
         self.run_with(Handle::Inline(Box::new(handle))).await
+    }
+
+    /// Like [`Self::run`], for a handler that takes up to `size` packages, at most 1,000. A partial batch runs after `wait`,
+    /// or when the worker drains. [`Builder::concurrency`] counts batches. The packages cannot use steps.
+    ///
+    /// The handler returns [`Outcomes`]. Its own `Err` or panic fails the packages that are on their first attempt and will be
+    /// retried. The others run again in halves, and fail only when they are alone.
+    ///
+    /// ```no_run
+    /// # use wharf_client::{Client, Delivery, Error, Failure};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let worker = client.worker(["events"]).build();
+    /// worker.run_batches(500, std::time::Duration::from_secs(1), async |events: Vec<Delivery>| {
+    ///     println!("{} events", events.len());
+    ///     Ok::<_, Failure>(())
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn run_batches<H, R, O, F>(mut self, size: u32, wait: Duration, handler: H) -> Result<Summary, Error>
+    where
+        H: Fn(Vec<Delivery>) -> R + Send + Sync + 'static,
+        R: Future<Output = Result<O, F>> + Send + 'static,
+        O: Into<Outcomes>,
+        F: Into<Failure>,
+    {
+        let options = &mut self.options;
+        let max = options.max_in_flight.unwrap_or(u32::MAX).min(limits::MAX_IN_FLIGHT_CEILING);
+        if !(1..=max).contains(&size) {
+            let message = format!("the batch size is {size}; use 1 to {max}, the most that this worker can hold");
+            return Err(Error::refused(Code::InvalidArgument, message));
+        }
+        let slots = options.concurrency;
+        options.concurrency = slots.saturating_mul(size).min(max);
+        options.max_in_flight.get_or_insert(options.concurrency + size);
+        options.max_in_flight_bytes.get_or_insert(limits::DEFAULT_MAX_IN_FLIGHT_BYTES * u64::from(size));
+        let handler = Arc::new(handler);
+        let handle = move |deliveries: Vec<Delivery>| {
+            let handler = handler.clone();
+            async move { handler(deliveries).await.map(Into::into).map_err(Into::into) }.boxed()
+        };
+        let batcher = Batcher::new(Box::new(handle), slots as usize, size as usize, wait.min(FOREVER));
+        self.run_with(Handle::Batched(batcher)).await
     }
 
     async fn run_with(self, handle: Handle) -> Result<Summary, Error> {
@@ -204,9 +247,9 @@ impl Builder {
         self
     }
 
-    /// Limits the total size of the packages that the worker holds. Default: 16 MiB.
+    /// Limits the total size of the packages that the worker holds. Default: 16 MiB, times the size of a batch.
     pub fn max_in_flight_bytes(mut self, bytes: u64) -> Self {
-        self.worker.options.max_in_flight_bytes = bytes;
+        self.worker.options.max_in_flight_bytes = Some(bytes);
         self
     }
 

@@ -20,6 +20,8 @@ use super::steps::failure::{CANCEL_REQUESTED, CHILD_TIMEOUT, MESSAGE_TIMEOUT, SI
 use crate::call::FOREVER;
 use crate::{Error, NewPackage, Package, PackageRef, TraceContext};
 
+const MAX_PAUSE: Duration = Duration::from_secs(365 * 86_400);
+
 /// A leased package. Dereferences to the [`Package`].
 pub struct Delivery {
     /// The package, with its payload. It is boxed so that a delivery is cheap to move.
@@ -40,7 +42,7 @@ pub struct Delivery {
     pub(super) context: Option<Arc<Context>>,
     pub(super) steps: Vec<v1::Step>,
     pub(super) run_id: String,
-    /// `None` for inline handlers, which cannot use steps.
+    /// `None` for inline and batch handlers, which cannot use steps.
     pub(super) shared: Option<Arc<Shared>>,
 }
 
@@ -210,6 +212,7 @@ pub(super) enum Then {
     Release,
     /// For this long, or until the handler's waits let it continue.
     Suspend(Option<Duration>),
+    PauseGroup(Duration),
 }
 
 impl Failure {
@@ -243,6 +246,19 @@ impl Failure {
         Self { then: Then::Suspend(Some(delay.min(FOREVER))), ..Self::new("the package is snoozed") }
     }
 
+    /// Pauses the deliveries of the package's group, or of its queue if it has no group, for up to 365 days. The package keeps
+    /// its place, and no attempt is counted or step recorded.
+    ///
+    /// ```
+    /// # use wharf_client::Failure;
+    /// fn check(status: u16) -> Result<(), Failure> {
+    ///     if status == 429 { Err(Failure::pause_group(std::time::Duration::from_secs(30))) } else { Ok(()) }
+    /// }
+    /// ```
+    pub fn pause_group(duration: Duration) -> Self {
+        Self { then: Then::PauseGroup(duration.min(MAX_PAUSE)), ..Self::new("the group is paused") }
+    }
+
     /// Returns the error message.
     pub fn message(&self) -> &str {
         &self.message
@@ -253,9 +269,9 @@ impl Failure {
         &self.code
     }
 
-    /// Returns true for a snooze, an unfinished [wait](Delivery::sleep) or [`Delivery::continue_as`]. These are not errors.
+    /// Returns true for a snooze, a pause, an unfinished [wait](Delivery::sleep) or [`Delivery::continue_as`]. These are not errors.
     pub fn is_suspension(&self) -> bool {
-        matches!(self.then, Then::Suspend(_))
+        matches!(self.then, Then::Suspend(_) | Then::PauseGroup(_))
     }
 
     /// Returns true if [`Delivery::wait_signal`] timed out.
@@ -306,6 +322,10 @@ impl Failure {
 
     pub(crate) fn snooze_delay(&self) -> Option<Duration> {
         if let Then::Suspend(delay) = self.then { delay } else { None }
+    }
+
+    pub(crate) fn pause_duration(&self) -> Option<Duration> {
+        if let Then::PauseGroup(duration) = self.then { Some(duration) } else { None }
     }
 
     /// Your own error code, at most 256 bytes.

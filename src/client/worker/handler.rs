@@ -4,18 +4,17 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures::FutureExt;
-use tokio_util::sync::CancellationToken;
 
-use super::delivery::{Completion, Failure};
+use super::delivery::Failure;
 
 /// Runs a handler, and drops it `grace` after its lease is lost.
-pub(super) async fn run_handler(
-    work: impl Future<Output = Result<Completion, Failure>>,
-    cancelled: CancellationToken,
+pub(super) async fn run_handler<T>(
+    work: impl Future<Output = Result<T, Failure>>,
+    lost: impl Future<Output = ()>,
     grace: Duration,
-) -> Result<Completion, Failure> {
+) -> Result<T, Failure> {
     let too_late = async {
-        cancelled.cancelled().await;
+        lost.await;
         tokio::time::sleep(grace).await;
     };
     tokio::select! {

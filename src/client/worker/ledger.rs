@@ -21,6 +21,7 @@ use wharf_base::types::limits;
 
 use super::delivery::{Completion, Failure};
 use super::event::{Kind, Name};
+use super::pauses::Scope;
 use super::settle::{self, Refusal, Settlement};
 use crate::Error;
 use crate::error::reason;
@@ -56,6 +57,7 @@ pub(super) struct Ledger {
 
 struct Entry {
     name: Name,
+    group: String,
     length: Duration,
     /// The lease is not extended automatically while its handler runs.
     manual: bool,
@@ -123,8 +125,17 @@ impl Ledger {
         self.received_fence
     }
 
+    /// No lease that is held or still to arrive has a lower fence.
+    pub fn oldest_fence(&self) -> u64 {
+        self.leases.keys().next().copied().unwrap_or(self.received_fence)
+    }
+
     pub fn name(&self, fence: u64) -> Option<&Name> {
         self.leases.get(&fence).map(|entry| &entry.name)
+    }
+
+    pub fn scope(&self, fence: u64) -> Option<Scope> {
+        self.leases.get(&fence).map(|entry| (entry.name.queue.text().into_owned(), entry.group.clone()))
     }
 
     /// Lists all leases, for a Hello.
@@ -138,10 +149,12 @@ impl Ledger {
         self.received_fence = self.received_fence.max(fence);
         let package = delivery.package.as_ref()?;
         let name = Name { queue: package.queue.as_str().into(), id: package.id.as_str().into(), fence };
+        let group = package.group_key.clone();
         let length = std_duration(delivery.lease);
         let stage = Stage::Queued(delivery);
         let entry = Entry {
             name,
+            group,
             length,
             manual: false,
             by: None,
@@ -211,6 +224,17 @@ impl Ledger {
             if let Some(entry) = self.leases.get_mut(&fence) {
                 entry.stage = Stage::Settling { result: Err(Failure::release()), sent: false };
                 self.unsent.insert(fence);
+            }
+        }
+    }
+
+    /// Releases the prefetched packages that match.
+    pub fn release_if(&mut self, matches: impl Fn(&Delivery) -> bool) {
+        for (fence, entry) in &mut self.leases {
+            if matches!(&entry.stage, Stage::Queued(delivery) if matches(delivery)) {
+                entry.stage = Stage::Settling { result: Err(Failure::release()), sent: false };
+                self.queued.remove(fence);
+                self.unsent.insert(*fence);
             }
         }
     }

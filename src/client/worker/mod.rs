@@ -13,6 +13,7 @@
 //! - A revoked lease is never settled, and its handler's token is cancelled at once.
 //! - A suspension is a unary call, made after the handler has returned. Only its response decides the lease's outcome.
 
+mod batch;
 mod builder;
 mod context;
 mod delivery;
@@ -20,6 +21,7 @@ mod event;
 mod handler;
 mod ledger;
 mod link;
+mod pauses;
 mod prefetch;
 mod progress;
 mod run;
@@ -28,6 +30,7 @@ mod spread;
 pub(crate) mod steps;
 mod subscription;
 
+pub use batch::Outcomes;
 pub use builder::{Builder, Worker};
 pub use delivery::{Completion, Delivery, Failure};
 pub use event::{Event, Kind, Lease, Summary};

@@ -1,5 +1,7 @@
 //! The worker's event loop, which owns the stream, starts handlers, sends the ledger's messages, reconnects and drains.
 
+mod batches;
+
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,6 +21,7 @@ use wharf_base::proto::v1::work_response::Response;
 use wharf_base::proto::v1::{self, Drain, Hello, Ping, SetCredit, Welcome};
 use wharf_base::types::limits;
 
+use super::batch::{BatchResult, Batcher, Member};
 use super::builder::{Options, Worker};
 use super::context::Context;
 use super::delivery::{Completion, Delivery, ExtendRequest, Failure};
@@ -26,6 +29,7 @@ use super::event::{Event, Kind, Name, Summary};
 use super::handler::{panicked, run_handler};
 use super::ledger::{Change, Ledger, Renewal, held};
 use super::link::{Greeting, Link, LinkEvent, Up};
+use super::pauses::Pauses;
 use super::prefetch::Prefetch;
 use super::progress::Reporter;
 use super::spread::Spread;
@@ -45,13 +49,18 @@ pub(super) enum Handle {
     Spawned(Box<dyn Fn(Delivery) -> BoxFuture<'static, Result<Completion, Failure>> + Send + Sync>),
     /// Runs in the worker's loop.
     Inline(Box<dyn FnMut(Delivery) -> Result<Completion, Failure> + Send>),
+    /// Runs in a separate task for each batch.
+    Batched(Batcher),
 }
 
-/// The fence, the result and the time that the handler took.
-type Finished = (u64, Ended, Duration);
+enum Finished {
+    /// The fence, the result and the time that the handler took.
+    Package(u64, Ended, Duration),
+    Batch(Vec<Member>, BatchResult),
+}
 
 /// The fence, and the response to a unary call for its lease.
-type Called = (u64, Result<(), Error>);
+type Called<T = ()> = (u64, Result<T, Error>);
 
 pub(super) struct Runner {
     client: Client,
@@ -72,12 +81,15 @@ pub(super) struct Runner {
     context: Arc<Context>,
     /// Leases whose suspension has no response yet. The ledger still extends them.
     suspending: BTreeMap<u64, Name>,
-    suspensions: JoinSet<Called>,
+    suspensions: JoinSet<Called<u64>>,
+    pauses: Pauses,
     uploads: JoinSet<Called>,
     subscription: Subscription,
     drain: BoxFuture<'static, ()>,
     draining: Option<Draining>,
     next_ping: Instant,
+    /// When the partial batch stops waiting.
+    batch_due: Option<Instant>,
     /// When to stop trying to attach. `None` while attached.
     give_up_at: Option<Instant>,
     /// When the worker last attached.
@@ -104,7 +116,7 @@ struct Draining {
 enum Step {
     LinkEvent(LinkEvent),
     Finished(Result<Finished, JoinError>),
-    Suspended(Called),
+    Suspended(Called<u64>),
     Uploaded(Called),
     QueueBack(String),
     ExtendRequest(ExtendRequest),
@@ -138,11 +150,13 @@ impl Runner {
             context: Arc::new(Context::new(client.clone(), extend_request)),
             suspending: BTreeMap::new(),
             suspensions: JoinSet::new(),
+            pauses: Pauses::default(),
             uploads: JoinSet::new(),
             subscription,
             drain,
             draining: None,
             next_ping: now,
+            batch_due: None,
             give_up_at: Some(now + options.attach_timeout),
             attached_at: None,
             contact: now,
@@ -202,6 +216,7 @@ impl Runner {
                 self.on_extend_request(extend_request);
             }
             self.ledger.tick(now);
+            self.fill_batches(now);
             self.contact = self.link.up().map_or(self.contact, |up| up.last_response);
             match now.saturating_duration_since(self.contact) {
                 silence if silence < START_WITHIN && self.link.up().is_some() => self.start_handlers(now),
@@ -210,6 +225,7 @@ impl Runner {
                 }
                 _ => {}
             }
+            self.time_batches(now);
             self.watch_silence(now);
             self.check_finished(now);
             if self.is_done {
@@ -231,6 +247,12 @@ impl Runner {
             }
         };
         let is_polling = self.draining.is_none() && self.subscription.is_polling();
+        let sealed = async {
+            match &mut self.handle {
+                Handle::Batched(batcher) => batcher.flush_when_sealed(&self.client, &self.options.queues).await,
+                _ => futures::future::pending().await,
+            }
+        };
         tokio::select! {
             // A fixed polling order keeps simulations deterministic. No branch starves, because each iteration of the
             // loop also drains the other sources and checks the timers.
@@ -243,6 +265,7 @@ impl Runner {
             Some(Ok(ended)) = self.uploads.join_next(), if !self.uploads.is_empty() => Step::Uploaded(ended),
             Some(extend_request) = self.extend_requests.recv() => Step::ExtendRequest(extend_request),
             () = permit => Step::Wake,
+            () = sealed => Step::Wake,
             () = sleep_until(wake) => Step::Wake,
         }
     }
@@ -252,6 +275,7 @@ impl Runner {
         let mut wake = self.next_ping;
         let mut sooner = |at: Option<Instant>| wake = at.map_or(wake, |at| wake.min(at));
         sooner(self.ledger.next_due());
+        sooner(self.batch_due);
         sooner(self.link.up().and_then(|up| up.probe_at));
         sooner(self.link.up().map(|up| up.suspect_at().max(Instant::now() + PROBE_INTERVAL)));
         sooner(self.draining.as_ref().map(|draining| draining.close_by.unwrap_or(draining.handlers_until)));
@@ -382,8 +406,12 @@ impl Runner {
             Response::Welcome(_) => {}
             Response::Pong(pong) => self.set_fleet_size(pong.workers),
             Response::Deliver(deliver) => {
+                let may_be_paused = self.pauses.advance(self.ledger.oldest_fence());
                 for delivery in deliver.deliveries {
                     self.delivered(delivery);
+                }
+                if may_be_paused {
+                    self.release_paused();
                 }
             }
             Response::Settled(settled) => {
@@ -487,7 +515,7 @@ impl Runner {
     fn finished(&mut self, finished: Result<Finished, JoinError>) {
         match finished {
             // The ledger discards the result of a lost lease.
-            Ok((fence, ended, took)) => {
+            Ok(Finished::Package(fence, ended, took)) => {
                 self.conclude(fence, ended);
                 // A draining worker takes no more packages, so its credit is irrelevant.
                 if let Some(prefetch) = self.prefetch.as_mut().filter(|_| self.draining.is_none()) {
@@ -495,6 +523,7 @@ impl Runner {
                     self.ledger.recall(prefetch.surplus(self.ledger.waiting()));
                 }
             }
+            Ok(Finished::Batch(members, result)) => self.conclude_batch(members, result),
             // Handlers catch their panics, and only the end of the worker aborts them.
             Err(error) => tracing::error!(error = %error, "a handler's task failed"),
         }
@@ -516,6 +545,11 @@ impl Runner {
     fn suspend(&mut self, fence: u64, pause: Pause, reporter: Option<Reporter>) {
         let Some(lease) = self.ledger.name(fence) else { return };
         let held = held(lease);
+        if let Pause::Group(_) = pause
+            && let Some(scope) = self.ledger.scope(fence)
+        {
+            self.pauses.request(fence, scope);
+        }
         self.suspending.insert(fence, lease.clone());
         let client = self.client.clone();
         self.suspensions.spawn(async move {
@@ -526,7 +560,10 @@ impl Runner {
         });
     }
 
-    fn suspended(&mut self, (fence, result): Called) {
+    fn suspended(&mut self, (fence, result): Called<u64>) {
+        if self.pauses.answered(fence, *result.as_ref().unwrap_or(&0)) {
+            self.release_paused();
+        }
         let Some(lease) = self.suspending.remove(&fence) else { return };
         if let Err(error) = &result
             && !steps::is_lease_lost(error)
@@ -535,7 +572,16 @@ impl Runner {
             return;
         }
         self.ledger.remove(fence, "the package was suspended");
-        self.changed(Change::Settled { lease, kind: Kind::Release, result });
+        self.changed(Change::Settled { lease, kind: Kind::Release, result: result.map(drop) });
+    }
+
+    fn release_paused(&mut self) {
+        self.ledger.release_if(|delivery| self.pauses.covers(delivery));
+        if let Handle::Batched(batcher) = &mut self.handle {
+            for fence in batcher.remove(|member| self.pauses.covers(&member.delivery)) {
+                self.ledger.finish(fence, Err(Failure::release()));
+            }
+        }
     }
 
     fn on_extend_request(&mut self, extend_request: ExtendRequest) {
@@ -545,24 +591,26 @@ impl Runner {
     }
 
     fn start_handlers(&mut self, now: Instant) {
+        if self.pauses.is_pending() {
+            return;
+        }
         let handle = match &mut self.handle {
+            Handle::Batched(_) => return self.start_batches(now),
             Handle::Inline(handle) => {
                 let observer = self.options.on_event.as_deref();
-                let mut snoozes = Vec::new();
-                while self.ledger.work_next(|lease, delivery| {
-                    observer.inspect(|observe| observe(&Event::Started { lease: lease.to_lease() }));
-                    let delivery = Delivery::new(delivery, OnceLock::new(), None, None);
-                    let result = std::panic::catch_unwind(AssertUnwindSafe(|| handle(delivery)))
-                        .unwrap_or_else(|panic| Err(panicked(&*panic)));
-                    if let Err(failure) = &result
-                        && let Some(delay) = failure.snooze_delay()
-                    {
-                        snoozes.push((lease.fence, delay));
-                    }
-                    result
-                }) {}
-                for (fence, delay) in snoozes {
-                    self.suspend(fence, Pause::Snooze(delay), None);
+                let mut suspensions = Vec::new();
+                while !matches!(suspensions.last(), Some((_, Pause::Group(_))))
+                    && self.ledger.work_next(|lease, delivery| {
+                        observer.inspect(|observe| observe(&Event::Started { lease: lease.to_lease() }));
+                        let delivery = Delivery::new(delivery, OnceLock::new(), None, None);
+                        let result = std::panic::catch_unwind(AssertUnwindSafe(|| handle(delivery)))
+                            .unwrap_or_else(|panic| Err(panicked(&*panic)));
+                        suspensions.extend(Pause::of(&result).map(|pause| (lease.fence, pause)));
+                        result
+                    })
+                {}
+                for (fence, pause) in suspensions {
+                    self.suspend(fence, pause, None);
                 }
                 return;
             }
@@ -580,8 +628,8 @@ impl Runner {
             let work = handle(Delivery::new(delivery, signal.into(), Some(context), Some(driver.shared())));
             let grace = self.options.cancel_grace;
             self.tasks.spawn(async move {
-                let result = run_handler(driver.run(work), cancelled, grace).await;
-                (fence, driver.finish(result), now.elapsed())
+                let result = run_handler(driver.run(work), cancelled.cancelled(), grace).await;
+                Finished::Package(fence, driver.finish(result), now.elapsed())
             });
         }
     }
@@ -710,7 +758,7 @@ fn greeting(options: &Options, subscription: &Subscription, prefetch: Option<&Pr
         session: options.session.clone(),
         labels: options.labels.clone(),
         max_in_flight: credit(options, prefetch),
-        max_in_flight_bytes: options.max_in_flight_bytes,
+        max_in_flight_bytes: options.max_in_flight_bytes.unwrap_or(limits::DEFAULT_MAX_IN_FLIGHT_BYTES),
         concurrency: options.concurrency,
         held: ledger.held(),
         max_silence: options.max_silence.map(duration),

@@ -35,7 +35,9 @@ impl Settlement {
             Err(failure) => {
                 let Failure { message, code, then, origin: _ } = truncated(failure);
                 let (permanent, retry_delay) = match then {
-                    Then::Release | Then::Suspend(_) => return Self::Release(v1::Held { queue, id, fence }),
+                    Then::Release | Then::Suspend(_) | Then::PauseGroup(_) => {
+                        return Self::Release(v1::Held { queue, id, fence });
+                    }
                     Then::Die => (true, None),
                     Then::Retry(delay) => (false, delay.map(duration)),
                 };

@@ -58,6 +58,7 @@ Environment of the command:
   TRACEPARENT, TRACESTATE                             the package's W3C trace context, if any
   WHARF_CHILDREN                                      a file for child packages
   WHARF_PROGRESS, WHARF_SNOOZE                        files for a progress report and a snooze
+  WHARF_PAUSE_GROUP                                   like WHARF_SNOOZE, but pauses the whole group
 
 The command does not inherit the worker's credentials (WHARF_TOKEN, WHARF_TOKEN_FILE, WHARF_CERT,
 WHARF_KEY). If it calls Wharf itself, set them in the command, or in a manifest's `env`. A manifest's

@@ -82,9 +82,9 @@ impl Program {
         }
         let completion = finished.into_outcome(&self.no_retry_exit_codes)?;
         let children = children.read().await?;
-        if let Some(delay) = reports.snooze(!children.is_empty())? {
+        if let Some(suspension) = reports.suspension(!children.is_empty())? {
             reports.forward_progress(&delivery);
-            return Err(Failure::snooze(delay));
+            return Err(suspension);
         }
         Ok(Completion { children, ..completion })
     }

@@ -1,4 +1,4 @@
-//! The files in which the `--exec` command reports its progress or asks for a snooze. The last line of each counts.
+//! The files in which the `--exec` command reports its progress or asks for a snooze or a pause. The last line of each counts.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
@@ -12,6 +12,7 @@ use crate::output;
 
 const PROGRESS: &str = "WHARF_PROGRESS";
 const SNOOZE: &str = "WHARF_SNOOZE";
+const PAUSE_GROUP: &str = "WHARF_PAUSE_GROUP";
 const READ_EVERY: Duration = Duration::from_millis(500);
 /// How much of the end of a file is read.
 const TAIL_BYTES: u64 = 16 << 10;
@@ -20,6 +21,7 @@ const TAIL_BYTES: u64 = 16 << 10;
 pub struct Reports {
     progress: Option<TempPath>,
     snooze: Option<TempPath>,
+    pause_group: Option<TempPath>,
     last_progress: String,
     warned: bool,
 }
@@ -30,13 +32,14 @@ impl Reports {
         Self {
             progress: file("wharf-progress-"),
             snooze: file("wharf-snooze-"),
+            pause_group: file("wharf-pause-"),
             last_progress: String::new(),
             warned: false,
         }
     }
 
     pub fn variables(&self) -> impl Iterator<Item = (&str, &Path)> {
-        [(PROGRESS, &self.progress), (SNOOZE, &self.snooze)]
+        [(PROGRESS, &self.progress), (SNOOZE, &self.snooze), (PAUSE_GROUP, &self.pause_group)]
             .into_iter()
             .filter_map(|(name, path)| Some((name, path.as_deref()?)))
     }
@@ -62,14 +65,18 @@ impl Reports {
         self.last_progress = line;
     }
 
-    /// The delay that the command asked for, if any.
-    pub fn snooze(&self, has_children: bool) -> Result<Option<Duration>, Failure> {
-        let failure = |problem: &str| Failure::new(format!("{SNOOZE}: {problem}")).with_code("snooze");
-        match last_line(self.snooze.as_deref()).map_err(|error| failure(&error.to_string()))? {
-            None => Ok(None),
-            Some(_) if has_children => Err(failure("a command that snoozes cannot also submit children")),
-            Some(line) => args::duration(&line).map(Some).map_err(|problem| failure(&problem)),
-        }
+    /// The pause or else the snooze that the command asked for, if any.
+    pub fn suspension(&self, has_children: bool) -> Result<Option<Failure>, Failure> {
+        let read = |name: &str, code: &str, path: &Option<TempPath>| {
+            let failure = |problem: &str| Failure::new(format!("{name}: {problem}")).with_code(code);
+            match last_line(path.as_deref()).map_err(|error| failure(&error.to_string()))? {
+                None => Ok(None),
+                Some(_) if has_children => Err(failure("a command that snoozes or pauses cannot also submit children")),
+                Some(line) => args::duration(&line).map(Some).map_err(|problem| failure(&problem)),
+            }
+        };
+        let pause = read(PAUSE_GROUP, "pause", &self.pause_group)?.map(Failure::pause_group);
+        Ok(pause.or(read(SNOOZE, "snooze", &self.snooze)?.map(Failure::snooze)))
     }
 }
 

@@ -193,7 +193,7 @@ impl Driver {
             Some(execution) => (execution.scheduler.lock().close().finish(result), execution.reporter.lock().take()),
             None => ((result, None), None),
         };
-        let pause = pause.or_else(|| result.as_ref().err()?.snooze_delay().map(Pause::Snooze));
+        let pause = pause.or_else(|| Pause::of(&result));
         Ended { result, pause, reporter }
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn record(failure: Failure, status: Status) -> StepRecord {
     let effect = match then {
         Then::Die => Some(Effect::Permanent),
         Then::Retry(delay) => delay.map(Effect::RetryDelay),
-        Then::Release | Then::Suspend(_) => None,
+        Then::Release | Then::Suspend(_) | Then::PauseGroup(_) => None,
     };
     let StepValue { bytes: value, content_type } =
         effect.and_then(|effect| StepValue::json(&effect).ok()).unwrap_or_default();

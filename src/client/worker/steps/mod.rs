@@ -292,7 +292,10 @@ impl Delivery {
     }
 
     fn execution(&self) -> Result<&Execution, Failure> {
-        let shared = self.shared.as_ref().ok_or_else(|| misuse("steps need `Worker::run`, not `run_inline`".into()))?;
+        let shared = self
+            .shared
+            .as_ref()
+            .ok_or_else(|| misuse("steps need `Worker::run`, not `run_inline` or `run_batches`".into()))?;
         shared.execution(self).ok_or_else(Failure::release)
     }
 

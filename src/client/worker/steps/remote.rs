@@ -12,7 +12,9 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Code;
 use wharf_base::proto::durations::duration;
 use wharf_base::proto::v1::observation::Action;
-use wharf_base::proto::v1::{ContinuePackageRequest, Held, RecordStepsRequest, StepRecord, SuspendPackageRequest};
+use wharf_base::proto::v1::{
+    ContinuePackageRequest, Held, RecordStepsRequest, ReleaseAndPauseRequest, StepRecord, SuspendPackageRequest,
+};
 use wharf_base::types::limits;
 
 use super::Pause;
@@ -116,20 +118,27 @@ async fn send_batches(client: Client, mut queued: mpsc::Receiver<Queued>) {
     }
 }
 
-pub(in crate::worker) async fn suspend(client: &Client, held: Held, pause: Pause) -> Result<(), Error> {
+/// Returns the revision of a group's pause, and otherwise 0.
+pub(in crate::worker) async fn suspend(client: &Client, held: Held, pause: Pause) -> Result<u64, Error> {
     let held = Some(held);
     let request = match pause {
         Pause::Snooze(delay) => {
             SuspendPackageRequest { held, snooze: Some(duration(delay)), wake_on_any: true, waits: Vec::new() }
         }
         Pause::Wait(waits) => SuspendPackageRequest { held, snooze: None, wake_on_any: true, waits },
+        Pause::Group(length) => {
+            let Held { queue, id, fence } = held.unwrap_or_default();
+            let request = ReleaseAndPauseRequest { queue, id, fence, duration: Some(duration(length)) };
+            let paused = retry(client, || client.call(Repeat::Safe, request.clone())).await;
+            return paused.map(|response| response.revision).map_err(|error| error.needing("`pause_group`"));
+        }
         Pause::Continue(request) => {
             let request = ContinuePackageRequest { held, ..*request };
             let continued = retry(client, || client.call(Repeat::Safe, request.clone())).await;
-            return continued.map(drop).map_err(|error| error.needing("`continue_as`").in_step("continue_as"));
+            return continued.map(|_| 0).map_err(|error| error.needing("`continue_as`").in_step("continue_as"));
         }
     };
-    retry(client, || client.call(Repeat::Safe, request.clone())).await.map(drop).map_err(|error| {
+    retry(client, || client.call(Repeat::Safe, request.clone())).await.map(|_| 0).map_err(|error| {
         let error = error.needing("durable steps");
         match error.metadata().get("index").and_then(|index| request.waits.get(index.parse::<usize>().ok()?)) {
             Some(wait) => error.in_step(&wait.name),

@@ -31,6 +31,15 @@ pub(in crate::worker) enum Pause {
     Snooze(Duration),
     Wait(Vec<Wait>),
     Continue(Box<ContinuePackageRequest>),
+    Group(Duration),
+}
+
+impl Pause {
+    /// The suspension that a handler's result asks for.
+    pub fn of<T>(result: &Result<T, Failure>) -> Option<Self> {
+        let failure = result.as_ref().err()?;
+        failure.snooze_delay().map(Self::Snooze).or(failure.pause_duration().map(Self::Group))
+    }
 }
 
 /// What the driver does next.

@@ -167,7 +167,7 @@ impl HandlerTest {
                 Some(Pause::Wait(waits)) if self.suspend(&waits) => continue,
                 Some(Pause::Wait(waits)) => waiting.extend(waits.into_iter().map(|wait| wait.name)),
                 Some(Pause::Continue(request)) => continued_as = Some(request.payload),
-                Some(Pause::Snooze(_)) | None => {}
+                Some(Pause::Snooze(_) | Pause::Group(_)) | None => {}
             }
             return Outcome { result, steps: self.steps, waiting, continued_as };
         }

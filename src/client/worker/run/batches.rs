@@ -1,0 +1,70 @@
+//! The part of the event loop that runs a batch handler.
+
+use tokio::time::Instant;
+
+use super::{Finished, Handle, Runner, START_WITHIN};
+use crate::worker::batch::{BatchResult, Member};
+use crate::worker::handler::run_handler;
+use crate::worker::steps::{Ended, Pause};
+use crate::worker::{Delivery, Event};
+
+impl Runner {
+    /// Gives the batcher the leases that the cluster treats as running.
+    pub(super) fn fill_batches(&mut self, now: Instant) {
+        let Handle::Batched(batcher) = &mut self.handle else { return };
+        batcher.remove(|member| member.lost.is_cancelled());
+        for _ in batcher.held()..self.options.concurrency as usize {
+            let Some((_, delivery, lost)) = self.ledger.start(now, self.options.extend) else { break };
+            batcher.add(delivery, lost, now);
+        }
+    }
+
+    pub(super) fn time_batches(&mut self, now: Instant) {
+        let Handle::Batched(batcher) = &self.handle else { return };
+        self.batch_due = batcher.due().filter(|due| *due > now);
+        if batcher.held() > 0 {
+            // A batch starts only shortly after a response.
+            self.next_ping = self.next_ping.min(now + START_WITHIN / 2);
+        }
+    }
+
+    pub(super) fn start_batches(&mut self, now: Instant) {
+        let Handle::Batched(batcher) = &mut self.handle else { return };
+        while self.tasks.len() < batcher.slots
+            && let Some(members) = batcher.take(now, self.draining.is_some())
+        {
+            let deliveries = members.iter().map(|member| {
+                let signal = member.lost.child_token();
+                self.signals.insert(member.delivery.fence, signal.clone());
+                let delivery = Delivery::new(member.delivery.clone(), signal.into(), Some(self.context.clone()), None);
+                if let Some(observer) = &self.options.on_event {
+                    observer(&Event::Started { lease: delivery.lease_name() });
+                }
+                delivery
+            });
+            let (work, grace) = ((batcher.handler)(deliveries.collect()), self.options.cancel_grace);
+            self.tasks.spawn(async move {
+                let all_lost = async {
+                    for member in &members {
+                        member.lost.cancelled().await;
+                    }
+                };
+                let result = run_handler(work, all_lost, grace).await;
+                Finished::Batch(members, result)
+            });
+        }
+    }
+
+    pub(super) fn conclude_batch(&mut self, members: Vec<Member>, result: BatchResult) {
+        let Handle::Batched(batcher) = &mut self.handle else { return };
+        let fences: Vec<_> = members.iter().map(|member| member.delivery.fence).collect();
+        let outcomes = batcher.finish(members, result);
+        for (fence, result) in outcomes {
+            self.conclude(fence, Ended { pause: Pause::of(&result), result, reporter: None });
+        }
+        for fence in fences {
+            self.signals.remove(&fence);
+        }
+        self.release_paused();
+    }
+}
