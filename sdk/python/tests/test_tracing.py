@@ -79,3 +79,20 @@ def test_the_context_does_not_affect_deduplication(client, queue, monkeypatch):
     client.submit(queue, "x", id="a")
     monkeypatch.setenv("TRACEPARENT", PARENT)
     assert client.submit(queue, "x", id="a").duplicate
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("opentelemetry"), reason="OpenTelemetry is not installed")
+def test_a_batch_is_one_span_linked_to_its_producers(node, client, queue, monkeypatch):
+    from opentelemetry import trace
+    from opentelemetry.sdk.trace import TracerProvider
+
+    first, _ = (client.submit(queue, labels={"wharf.traceparent": PARENT}) for _ in range(2))
+    monkeypatch.setattr(trace, "get_tracer_provider", TracerProvider)
+    worker = wharf.Worker(node.addr)
+
+    @worker.batch_handler(queue, size=3, wait=0.01)
+    async def handle(_packages):
+        return [[f"{link.context.span_id:x}" for link in trace.get_current_span().links], None]
+
+    with worker.background():
+        assert first.result() == [PARENT.split("-")[2]] * 2

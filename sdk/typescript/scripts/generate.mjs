@@ -35,6 +35,9 @@ const BUILT_IN = {
 /** Senders may pass this message already encoded, so that it is validated and measured once, outside any batch. */
 const PRE_ENCODED = ".wharf.v1.NewPackage";
 
+/** Messages that only give presence to their one map. They appear as that map. */
+const MAP_WRAPPERS = new Set([".wharf.v1.KindConcurrency", ".wharf.v1.LimitsByGroup"]);
+
 const root = new protobuf.Root();
 root.resolvePath = (_, file) => join(protos, file);
 const files = readdirSync(join(protos, "wharf/v1")).filter((file) => file.endsWith(".proto"));
@@ -80,6 +83,15 @@ function valueOf(field) {
     const zero = JSON.stringify(resolved.valuesById[0]);
     const write = (value) => `f.writeEnum(w, ${value}, ${label}, ${type}Names)`;
     return { type, init: type, wire: VARINT, zero, read: `${type}Names[r.int32()] ?? ${zero}`, write };
+  }
+  if (MAP_WRAPPERS.has(resolved.fullName)) {
+    return {
+      type: `${type}["limits"]`,
+      init: `${type}Init["limits"]`,
+      wire: DELIMITED,
+      read: `read${type}(r, f.readEnd(r)).limits`,
+      write: (value) => `f.writeMessage(w, ${value}, ${label}, (w, limits) => write${type}(w, { limits }))`,
+    };
   }
   const encoded = resolved.fullName === PRE_ENCODED;
   return {

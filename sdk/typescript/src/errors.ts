@@ -260,3 +260,21 @@ export class RetryAfterError extends Error {
     this.code = options.code;
   }
 }
+
+const MAX_PAUSE_MS = 365 * 86_400_000;
+
+/**
+ * Throw it in a handler to pause the package's group, or its queue if it has no group, for up to 365 days. The package
+ * keeps its place, and no attempt is counted or step recorded.
+ */
+export class PauseGroupError extends Error {
+  override name = "PauseGroupError";
+  /** In milliseconds. */
+  readonly duration: number;
+
+  constructor(duration: number) {
+    super(`pause for ${duration} ms`);
+    if (!Number.isFinite(duration)) throw new RangeError(`a pause needs a number of milliseconds, not ${duration}`);
+    this.duration = Math.min(Math.max(0, duration), MAX_PAUSE_MS);
+  }
+}

@@ -6,7 +6,7 @@ export { Client } from "./client/client";
 export type { Feed } from "./client/feed";
 export type { OutgoingPackage, SubmitMiddleware } from "./client/middleware";
 export type { Changed, ChangeOptions, FailureGroups, Filter, FoundPackage, SelectedFailures } from "./client/selection";
-export type { QueueChanges, QueueSettings, RateLimit } from "./client/settings";
+export type { GroupLimits, QueueChanges, QueueSettings, RateLimit } from "./client/settings";
 export { BatchError, Submitted } from "./client/submitted";
 export type {
   Attribute,
@@ -42,6 +42,7 @@ export {
   NotFoundError,
   PackageFailedError,
   PackageNotFoundError,
+  PauseGroupError,
   PermanentError,
   PermissionDeniedError,
   QueueFullError,
@@ -77,6 +78,7 @@ export type {
   Failure,
   FailureGroup,
   GetStatusResponse as Status,
+  Group,
   PackageFilterCondition as Condition,
   Progress,
   QueueStats,
@@ -108,6 +110,7 @@ export type { Step } from "./steps/values";
 export { defineTask, type Jsonified, type Task, type TaskHandler, type TaskOptions, type TaskResult } from "./task";
 export type { CallOptions } from "./transport/unary";
 export { Delivery, type Winner } from "./worker/delivery";
+export type { BatchHandler, BatchHandlerOptions, BatchMiddleware } from "./worker/handlers";
 export type { Handler, HandlerMiddleware, HandlerOptions } from "./worker/handlers";
 export type { Invocation, InvokeOptions } from "./worker/invoke";
 export type { ErrorFilter } from "./worker/retry";

@@ -101,18 +101,9 @@ export async function traceSend<T>(
 
 /** Starts the consumer span of one attempt. The producer's span is both its parent and its link. */
 export function traceAttempt(pkg: { queue: string; id: string; labels: TraceLabels }, attempt: number): Trace {
-  const parent = pkg.labels[TRACEPARENT];
-  const state = pkg.labels[TRACESTATE];
-  if (!api || !tracer) return untraced(parent ? toLabels(parent, state) : undefined);
-  const [, traceId, spanId, flags] = TRACEPARENT_FORMAT.exec(parent ?? "") ?? [];
-  let context = api.ROOT_CONTEXT;
-  const links: Api.Link[] = [];
-  if (traceId && spanId && flags) {
-    const traceState = state ? api.createTraceState(state) : undefined;
-    const producer = { traceId, spanId, traceFlags: parseInt(flags, 16), traceState, isRemote: true };
-    context = api.trace.setSpanContext(context, producer);
-    links.push({ context: producer });
-  }
+  if (!api || !tracer) return untraced(producerLabels(pkg));
+  const links = producerLinks(api, pkg.labels);
+  const context = links[0] ? api.trace.setSpanContext(api.ROOT_CONTEXT, links[0].context) : api.ROOT_CONTEXT;
   const all = { ...attributes("process", pkg.queue, pkg.id), "messaging.wharf.attempt": attempt };
   const span = tracer.startSpan(
     `process ${pkg.queue}`,
@@ -120,4 +111,26 @@ export function traceAttempt(pkg: { queue: string; id: string; labels: TraceLabe
     context,
   );
   return traced(api, span, context);
+}
+
+/** Starts the consumer span of a batch, in a new trace. It links to the span of each producer. */
+export function traceBatch(packages: readonly { queue: string; labels: TraceLabels }[]): Trace {
+  if (!api || !tracer) return untraced();
+  const { queue } = packages[0]!;
+  const links = packages.flatMap(({ labels }) => producerLinks(api, labels));
+  const all = { ...attributes("process", queue, undefined), "messaging.batch.message_count": packages.length };
+  const options = { kind: api.SpanKind.CONSUMER, attributes: all, links };
+  return traced(api, tracer.startSpan(`process ${queue}`, options, api.ROOT_CONTEXT), api.ROOT_CONTEXT);
+}
+
+export function producerLabels({ labels }: { labels: TraceLabels }): TraceLabels | undefined {
+  const parent = labels[TRACEPARENT];
+  return parent ? toLabels(parent, labels[TRACESTATE]) : undefined;
+}
+
+function producerLinks(api: typeof Api, labels: TraceLabels): Api.Link[] {
+  const [, traceId, spanId, flags] = TRACEPARENT_FORMAT.exec(labels[TRACEPARENT] ?? "") ?? [];
+  if (!traceId || !spanId || !flags) return [];
+  const traceState = labels[TRACESTATE] ? api.createTraceState(labels[TRACESTATE]) : undefined;
+  return [{ context: { traceId, spanId, traceFlags: parseInt(flags, 16), traceState, isRemote: true } }];
 }

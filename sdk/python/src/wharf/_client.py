@@ -9,7 +9,20 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from google.protobuf.message import Message
 
-from ._api import attributes, batches, bulk, failures, packages, queues, routes, schedules, selection, steps, teams
+from ._api import (
+    attributes,
+    batches,
+    bulk,
+    failures,
+    groups,
+    packages,
+    queues,
+    routes,
+    schedules,
+    selection,
+    steps,
+    teams,
+)
 from ._api.feed import Feed
 from ._api.method import describe
 from ._config import ConnectOptions, resolve
@@ -237,6 +250,10 @@ class Client:
     unseal_queue = _method(queues.unseal_queue)
     wait_queue = _method(queues.wait_queue)
     redrive_queue = _method(queues.redrive_queue)
+    update_group = _method(groups.update_group)
+    pause_group = _method(groups.pause_group)
+    resume_group = _method(groups.resume_group)
+    list_groups = _method(groups.list_groups)
     list_workers = _method(queues.list_workers)
     drain_worker = _method(queues.drain_worker)
     create_schedule = _method(schedules.create_schedule)

@@ -56,6 +56,11 @@ def _set(message: Any, field: Any, value: Any) -> None:
                 target.FromMicroseconds((value - _EPOCH) // timedelta(microseconds=1))
             case "Names":
                 fill(target, {"names": value})
+            case "KindConcurrency":
+                target.limits.update(value)
+            case "LimitsByGroup":
+                for key, limits in dict(value).items():
+                    fill(target.limits[key], dict(limits))
             case "RateLimit" if not isinstance(value, Mapping):
                 fill(target, parse_rate(value))
             case _:
@@ -97,5 +102,9 @@ def _plain(field: Any, value: Any) -> Any:
             return _EPOCH + timedelta(seconds=value.seconds, microseconds=value.nanos // 1000)
         case "Names":
             return list(value.names)
+        case "KindConcurrency":
+            return dict(value.limits)
+        case "LimitsByGroup":
+            return {key: to_dict(limits) for key, limits in value.limits.items()}
         case _:
             return to_dict(value)

@@ -20,6 +20,8 @@ RECORD = 19  # fence; value: a request number; body: a StepRecord without the le
 PROGRESS = 20  # fence; body: a ReportProgressRequest without the lease
 RECORDS = 22  # like RECORD; body: a RecordStepsRequest without the leases, whose records stay in one request
 CONTINUE = 23  # like SUSPEND; body: a ContinuePackageRequest without the lease
+PAUSE = 24  # like SUSPEND; body: a ReleaseAndPauseRequest without the lease. It always gets a PAUSED.
+POLL_SEAL = 26  # count: the index of a batch handler's session
 
 # From the connection process.
 DELIVER = 9  # fence: session index; body: a WorkResponse
@@ -31,6 +33,8 @@ LOG = 14  # count: level; body: the message
 EXIT = 15  # body: a Status
 CUT_OFF = 17  # fence; count: 1 once the package may have been reassigned, 0 when the cluster confirms the lease
 RECORDED = 21  # fence; count: 1 if a graceful cancellation is pending; value: the request number; body: a Status
+PAUSED = 25  # fence; value: the revision of the pause, or 0 if it was refused
+SEALED = 27  # count: session index; value: 1 if its queue is sealed
 
 Frame = tuple[int, int, int, float, bytes]
 """Kind, fence, count, value and body."""

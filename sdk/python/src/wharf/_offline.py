@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +12,9 @@ from . import _encoding, _frames, proto
 from ._api.messages import fill_package, new_id, to_package
 from ._offline_steps import OfflineSteps
 from ._tasks.task import AsyncTask, P, R, Task
+from ._worker import batch
 from ._worker.delivery import AsyncDelivery, BaseDelivery, Delivery
+from ._worker.exceptions import PauseGroup
 from ._worker.reply import Reply
 from ._worker.steps.asynchronous import call_handler_async
 from ._worker.steps.blocking import call_handler
@@ -65,6 +67,8 @@ class Outcome:
     """The last report."""
     continued: Package | None = None
     """The package with its new payload, if the handler has called `continue_as`."""
+    paused: float | None = None
+    """The seconds for which the handler has paused its group."""
 
 
 def run_handler(handler: Callable[[Any], Any], payload: object = None, **options: Unpack[AttemptOptions]) -> Outcome:
@@ -90,6 +94,24 @@ async def run_handler_async(
     return outcome
 
 
+def run_batch_handler(
+    handler: Callable[[Any], Any], payloads: Iterable[object], **options: Unpack[AttemptOptions]
+) -> list[Outcome | BaseException]:
+    """Runs one batch, and returns each package's outcome or exception. The handler's own exception is raised."""
+    if inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__):
+        return asyncio.run(run_batch_handler_async(handler, payloads, **options))
+    run = _Batch(payloads, options, is_async=False)
+    return run.outcomes(batch.call(handler, run.delivery))
+
+
+async def run_batch_handler_async(
+    handler: Callable[[Any], Awaitable[Any]], payloads: Iterable[object], **options: Unpack[AttemptOptions]
+) -> list[Outcome | BaseException]:
+    """Like `run_batch_handler`, for an `async def` handler on the current event loop."""
+    run = _Batch(payloads, options, is_async=True)
+    return run.outcomes(await batch.call_async(handler, run.delivery))
+
+
 def run_task(task: Task[P, R] | AsyncTask[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
     """Calls a task as a worker would: the arguments and the result pass through JSON."""
     package = task.package(*args, **kwargs)
@@ -104,6 +126,8 @@ async def run_task_async(task: AsyncTask[P, R], /, *args: P.args, **kwargs: P.kw
 
 
 def _result(task: Task[P, R] | AsyncTask[P, R], outcome: Outcome) -> R:
+    if outcome.paused is not None:
+        raise PauseGroup(outcome.paused)
     if outcome.waiting or outcome.snoozed is not None or outcome.continued is not None:
         ended = "has snoozed" if outcome.continued is None else "has called continue_as"
         state = f"waits at step {outcome.waiting[0]!r}" if outcome.waiting else ended
@@ -154,13 +178,15 @@ class _Attempt:
     def outcome(self, value: object) -> Outcome | None:
         """Returns None if the handler has to run again."""
         delivery, waiting, snoozed, progress, continued = self.delivery, [], None, None, None
-        added = delivery._children or []
+        added, paused = delivery._children or [], None
         if (request := delivery._steps().ending) is not None:
             value, added = None, []
             if isinstance(request, proto.ContinuePackageRequest):
                 continued = replace(
                     to_package(delivery._package), payload=request.payload, content_type=request.content_type
                 )
+            elif isinstance(request, proto.ReleaseAndPauseRequest):
+                paused = request.duration.ToTimedelta().total_seconds()
             elif request.HasField("snooze"):
                 snoozed = request.snooze.ToTimedelta().total_seconds()
             elif not (waiting := self._steps.suspend(request.waits)):
@@ -170,7 +196,9 @@ class _Attempt:
             progress = report.fraction, report.message
         children = [to_package(_accepted(child)) for child in self._steps.children + added]
         result = _encoding.decode(*_encoding.encode(value))
-        return Outcome(result, children, self._checkpoints, self._steps.values(), waiting, snoozed, progress, continued)
+        return Outcome(
+            result, children, self._checkpoints, self._steps.values(), waiting, snoozed, progress, continued, paused
+        )
 
     def _store(self, kind: int, _fence: int, data: bytes) -> Reply:
         if self.delivery.cancelled:
@@ -183,6 +211,25 @@ class _Attempt:
             for record in proto.RecordStepsRequest.FromString(data).records:
                 self._steps.record(record)
         return Reply().resolve(self._steps.cancelling)
+
+
+class _Batch:
+    def __init__(self, payloads: Iterable[object], options: AttemptOptions, is_async: bool) -> None:
+        messages = [_Attempt(Delivery, payload, dict(options)).delivery._message for payload in payloads]
+        if not messages:
+            raise UsageError("a batch needs at least one payload")
+        self.delivery = batch.BatchDelivery(messages, is_async)
+        if options.get("cancelled"):
+            self.delivery._cancel("cancelled")
+
+    def outcomes(self, returned: object) -> list[Outcome | BaseException]:
+        def outcome(member: BaseDelivery, value: object) -> Outcome | BaseException:
+            if isinstance(value, BaseException):
+                return value
+            children = [to_package(_accepted(child)) for child in member._children or ()]
+            return Outcome(_encoding.decode(*_encoding.encode(value)), children, [])
+
+        return list(map(outcome, self.delivery.members, self.delivery.outcomes(returned)))
 
 
 def _accepted(new: proto.NewPackage) -> proto.Package:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
@@ -98,6 +98,25 @@ def consuming(active: Tracer, delivery: proto.Delivery) -> Iterator[None]:
     }
     links = [trace.Link(producer)] if producer.is_valid else []
     with active.start_as_current_span(f"process {package.queue}", parent, trace.SpanKind.CONSUMER, attributes, links):
+        yield
+
+
+@contextmanager
+def consuming_batch(active: Tracer, packages: Sequence[proto.Package]) -> Iterator[None]:
+    """Runs a batch in a new trace, whose consumer span links to the span of each producer."""
+    from opentelemetry import context, trace
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    root, queue = context.Context(), packages[0].queue
+    parents = (TraceContextTextMapPropagator().extract(_carrier(package), root) for package in packages)
+    producers = (trace.get_current_span(parent).get_span_context() for parent in parents)
+    links = [trace.Link(producer) for producer in producers if producer.is_valid]
+    attributes: dict[str, str | int] = {
+        **_attributes("process", queue, ""),
+        "messaging.batch.message_count": len(packages),
+    }
+    del attributes["messaging.message.id"]
+    with active.start_as_current_span(f"process {queue}", root, trace.SpanKind.CONSUMER, attributes, links):
         yield
 
 

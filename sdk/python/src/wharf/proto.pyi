@@ -818,7 +818,22 @@ class QueueSettings(_Message):
     dead_blocks_group: _b.bool
     rate_limit: RateLimit
     group_rate_limit: RateLimit
-    def __init__(self, *, lease: _t.Any = ..., max_run: _t.Any = ..., max_attempts: _t.Any = ..., backoff: _t.Any = ..., dead_letter_queue: _t.Any = ..., max_packages: _t.Any = ..., max_bytes: _t.Any = ..., max_payload: _t.Any = ..., max_result: _t.Any = ..., max_in_flight: _t.Any = ..., keep_finished: _t.Any = ..., keep_finished_count: _t.Any = ..., keep_finished_bytes: _t.Any = ..., dedup_window: _t.Any = ..., history: _t.Any = ..., default_priority: _t.Any = ..., expire_after_idle: _t.Any = ..., payload_schema: _t.Any = ..., allowed_kinds: _t.Any = ..., allowed_content_types: _t.Any = ..., required_labels: _t.Any = ..., group_concurrency: _t.Any = ..., dead_blocks_group: _t.Any = ..., rate_limit: _t.Any = ..., group_rate_limit: _t.Any = ...) -> None: ...
+    kind_concurrency: KindConcurrency
+    groups: LimitsByGroup
+    def __init__(self, *, lease: _t.Any = ..., max_run: _t.Any = ..., max_attempts: _t.Any = ..., backoff: _t.Any = ..., dead_letter_queue: _t.Any = ..., max_packages: _t.Any = ..., max_bytes: _t.Any = ..., max_payload: _t.Any = ..., max_result: _t.Any = ..., max_in_flight: _t.Any = ..., keep_finished: _t.Any = ..., keep_finished_count: _t.Any = ..., keep_finished_bytes: _t.Any = ..., dedup_window: _t.Any = ..., history: _t.Any = ..., default_priority: _t.Any = ..., expire_after_idle: _t.Any = ..., payload_schema: _t.Any = ..., allowed_kinds: _t.Any = ..., allowed_content_types: _t.Any = ..., required_labels: _t.Any = ..., group_concurrency: _t.Any = ..., dead_blocks_group: _t.Any = ..., rate_limit: _t.Any = ..., group_rate_limit: _t.Any = ..., kind_concurrency: _t.Any = ..., groups: _t.Any = ...) -> None: ...
+
+class KindConcurrency(_Message):
+    limits: _t.MutableMapping[_b.str, _b.int]
+    def __init__(self, *, limits: _t.Any = ...) -> None: ...
+
+class LimitsByGroup(_Message):
+    limits: _t.MutableMapping[_b.str, GroupLimits]
+    def __init__(self, *, limits: _t.Any = ...) -> None: ...
+
+class GroupLimits(_Message):
+    concurrency: _b.int
+    rate_limit: RateLimit
+    def __init__(self, *, concurrency: _t.Any = ..., rate_limit: _t.Any = ...) -> None: ...
 
 class RateLimit(_Message):
     count: _b.int
@@ -849,7 +864,9 @@ class QueueStats(_Message):
     throttled: _b.bool
     retrying: _b.int
     suspended: _b.int
-    def __init__(self, *, scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., bytes: _t.Any = ..., oldest_ready_age: _t.Any = ..., workers: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ..., fail_rate: _t.Any = ..., time_to_drain: _t.Any = ..., groups: _t.Any = ..., throttled: _t.Any = ..., retrying: _t.Any = ..., suspended: _t.Any = ...) -> None: ...
+    paused_groups: _b.int
+    resume_time: _t.Any
+    def __init__(self, *, scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., bytes: _t.Any = ..., oldest_ready_age: _t.Any = ..., workers: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ..., fail_rate: _t.Any = ..., time_to_drain: _t.Any = ..., groups: _t.Any = ..., throttled: _t.Any = ..., retrying: _t.Any = ..., suspended: _t.Any = ..., paused_groups: _t.Any = ..., resume_time: _t.Any = ...) -> None: ...
 
 class Queue(_Message):
     name: _b.str
@@ -1294,6 +1311,76 @@ class PurgeFailuresResponse(_Message):
     count: _b.int
     revision: _b.int
     def __init__(self, *, count: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class Group(_Message):
+    key: _b.str
+    ready: _b.int
+    scheduled: _b.int
+    leased: _b.int
+    dead: _b.int
+    limits: GroupLimits
+    paused: _b.bool
+    resume_time: _t.Any
+    throttled: _b.bool
+    def __init__(self, *, key: _t.Any = ..., ready: _t.Any = ..., scheduled: _t.Any = ..., leased: _t.Any = ..., dead: _t.Any = ..., limits: _t.Any = ..., paused: _t.Any = ..., resume_time: _t.Any = ..., throttled: _t.Any = ...) -> None: ...
+
+class UpdateGroupRequest(_Message):
+    queue: _b.str
+    key: _b.str
+    limits: GroupLimits
+    reset: _b.bool
+    def __init__(self, *, queue: _t.Any = ..., key: _t.Any = ..., limits: _t.Any = ..., reset: _t.Any = ...) -> None: ...
+
+class UpdateGroupResponse(_Message):
+    group: Group
+    revision: _b.int
+    def __init__(self, *, group: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class PauseGroupRequest(_Message):
+    queue: _b.str
+    key: _b.str
+    duration: _t.Any
+    def __init__(self, *, queue: _t.Any = ..., key: _t.Any = ..., duration: _t.Any = ...) -> None: ...
+
+class PauseGroupResponse(_Message):
+    group: Group
+    revision: _b.int
+    def __init__(self, *, group: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ResumeGroupRequest(_Message):
+    queue: _b.str
+    key: _b.str
+    def __init__(self, *, queue: _t.Any = ..., key: _t.Any = ...) -> None: ...
+
+class ResumeGroupResponse(_Message):
+    group: Group
+    revision: _b.int
+    def __init__(self, *, group: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ListGroupsRequest(_Message):
+    queue: _b.str
+    prefix: _b.str
+    paused: _b.bool
+    limit: _b.int
+    stale_ok: _b.bool
+    def __init__(self, *, queue: _t.Any = ..., prefix: _t.Any = ..., paused: _t.Any = ..., limit: _t.Any = ..., stale_ok: _t.Any = ...) -> None: ...
+
+class ListGroupsResponse(_Message):
+    groups: _c.RepeatedCompositeFieldContainer[Group]
+    total: _b.int
+    revision: _b.int
+    def __init__(self, *, groups: _t.Any = ..., total: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ReleaseAndPauseRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    fence: _b.int
+    duration: _t.Any
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., duration: _t.Any = ...) -> None: ...
+
+class ReleaseAndPauseResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
 
 class ListNodesRequest(_Message):
     def __init__(self) -> None: ...

@@ -23,6 +23,8 @@ from ._clock import monotonic
 from ._config import Config
 from ._offline import AttemptOptions as AttemptOptions
 from ._offline import Outcome as Outcome
+from ._offline import run_batch_handler as run_batch_handler
+from ._offline import run_batch_handler_async as run_batch_handler_async
 from ._offline import run_handler as run_handler
 from ._offline import run_handler_async as run_handler_async
 from ._offline import run_task as run_task

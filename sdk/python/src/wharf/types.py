@@ -89,6 +89,13 @@ class RateLimit(TypedDict, total=False):
     burst: int
 
 
+class GroupLimits(TypedDict, total=False):
+    """Replaces `group_concurrency` and `group_rate_limit` for one group. 0 and `{}` mean no limit."""
+
+    concurrency: int | None
+    rate_limit: str | RateLimit | None
+
+
 class QueueSettings(TypedDict, total=False):
     """Settings of a queue. In `update_queue`, None clears a setting that has no default."""
 
@@ -117,6 +124,8 @@ class QueueSettings(TypedDict, total=False):
     dead_blocks_group: bool
     rate_limit: str | RateLimit | None
     group_rate_limit: str | RateLimit | None
+    kind_concurrency: Mapping[str, int] | None
+    groups: Mapping[str, GroupLimits] | None
 
 
 class NewPackage:
@@ -390,6 +399,24 @@ class QueueStats:
     throttled: bool
     retrying: int = 0
     suspended: int = 0
+    paused_groups: int = 0
+    resume_time: datetime | None = None
+    """When deliveries resume, while a handler has paused the queue."""
+
+
+@dataclass(frozen=True)
+class Group:
+    """A snapshot of a group. Without `limits`, it has those of the queue."""
+
+    key: str
+    ready: int
+    scheduled: int
+    leased: int
+    dead: int
+    limits: GroupLimits | None
+    paused: bool
+    resume_time: datetime | None
+    throttled: bool
 
 
 @dataclass(frozen=True)

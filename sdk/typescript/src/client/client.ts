@@ -23,7 +23,8 @@ import { ReconnectingFeed, type Feed } from "./feed";
 import { Producer } from "./producer";
 import { change, encodeFilter, toFailureGroups, toFound } from "./selection";
 import type { Changed, ChangeOptions, FailureGroups, Filter, FoundPackage } from "./selection";
-import { changedPaths, toRateLimit, toSettings, type QueueChanges, type QueueSettings, type RateLimit } from "./settings";
+import { changedPaths, toGroupLimits, toRateLimit, toSettings } from "./settings";
+import type { GroupLimits, QueueChanges, QueueSettings, RateLimit } from "./settings";
 import type { Submitted } from "./submitted";
 import { emitWarnings, encodeMessage, toAttribute, toBatch, toQueue, toSchedule } from "./types";
 import type {
@@ -447,6 +448,34 @@ export class Client {
 
   deleteRoute(name: string, options: Conditional = {}): Promise<void> {
     return deletion(this.#call("RouteService/DeleteRoute", { ...options, name }, unlessConditional(options)));
+  }
+
+  // Groups
+
+  /** Changes the given limits of a group. With `reset`, the others return to the queue's settings. */
+  async updateGroup(
+    queue: string,
+    key: string,
+    limits: GroupLimits,
+    options?: CallOptions & { reset?: boolean },
+  ): Promise<proto.Group> {
+    const request = { ...options, queue, key, limits: toGroupLimits(limits) };
+    return (await this.#call("GroupService/UpdateGroup", request, IDEMPOTENT)).group!;
+  }
+
+  /** Stops a group's deliveries for `duration` milliseconds, by default until it is resumed. */
+  async pauseGroup(queue: string, key: string, options: CallOptions & { duration?: number } = {}): Promise<proto.Group> {
+    if (typeof options !== "object") throw clientError("use pauseGroup(queue, key, { duration })");
+    return (await this.#call("GroupService/PauseGroup", { ...options, queue, key }, IDEMPOTENT)).group!;
+  }
+
+  async resumeGroup(queue: string, key: string, options?: CallOptions): Promise<proto.Group> {
+    return (await this.#call("GroupService/ResumeGroup", { ...options, queue, key }, IDEMPOTENT)).group!;
+  }
+
+  /** Returns the groups with the most unfinished packages, by default 100. */
+  async listGroups(queue: string, options?: Options<proto.ListGroupsRequestInit, "queue">): Promise<proto.Group[]> {
+    return (await this.#call("GroupService/ListGroups", { ...options, queue }, READ)).groups;
   }
 
   // Queues

@@ -24,6 +24,8 @@ export class Lease {
   sentCheckpoint: Checkpoint | undefined;
   /** The unary call that carries a large completion or a suspension. */
   upload: AbortController | undefined;
+  /** The call of a pause. It starts at once, and outlives the lease, because the worker waits for its revision. */
+  pause: Promise<number> | undefined;
   progress: ProgressSender | undefined;
   resendAt = 0;
   /** Since when the package has waited for a slot while the cluster treats it as running. */

@@ -164,7 +164,8 @@ export class Leases {
     if (!error || (isLeaseEnded(error) && error.outcomeUnknown)) return this.#forget(lease);
     if (isLeaseEnded(error)) return this.#lose(lease, error.message);
     const continues = lease.settlement?.kind === "suspend" && lease.settlement.continuation;
-    const settlement = rejection(`${continues ? "continueAs" : "the suspension"} was rejected`, error);
+    const what = lease.pause ? "the pause" : continues ? "continueAs" : "the suspension";
+    const settlement = rejection(`${what} was rejected`, error);
     const message = `package ${lease.queue}/${lease.id} failed: ${settlement.failure.message}`;
     this.notify({ type: "log", level: "error", message });
     this.settle(lease, settlement);

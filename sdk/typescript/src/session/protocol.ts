@@ -16,7 +16,7 @@ export interface Settings {
   labels: Record<string, string>;
   concurrency: number;
   maxInFlight: number | undefined;
-  maxInFlightBytes: number;
+  maxInFlightBytes: number | undefined;
   maxSilence: number;
   connectTimeout: number;
   exitWhenEnded: boolean;
@@ -24,11 +24,22 @@ export interface Settings {
   taskQueues: string[];
 }
 
+/** What a batch handler takes. Each has its own session. */
+export interface Batching {
+  queue: string;
+  kind?: string;
+  size: number;
+  wait: number;
+}
+
 export interface ThreadData {
   port: MessagePort;
   config: Config;
   settings: Settings;
   subscriptions: Subscription[];
+  batches: Batching[];
+  /** One counter, of the slots that batches occupy. */
+  runningBatches: Int32Array;
   /** The memory of `Tickets`. */
   tickets: SharedArrayBuffer;
   /** One counter, which the application's thread increments while its event loop turns. */
@@ -40,6 +51,8 @@ export interface Suspension {
   kind: "suspend";
   waits: WaitInit[];
   snooze: number | undefined;
+  /** Set if the package is released instead, and this group is paused for `snooze`. */
+  pauses?: { queue: string; group: string };
   continuation?: Omit<ContinuePackageRequestInit, "held">;
 }
 
@@ -79,6 +92,10 @@ export type Notice =
   | { type: "revoke"; fence: number; reason: string }
   /** The session of these running packages has been out of contact for long enough to lose them, or is back. */
   | { type: "contact"; fences: number[]; cutOff: boolean }
+  /** Answers every pause. The revision is 0 if it was refused. */
+  | { type: "paused"; fence: number; revision: number }
+  /** The partial batch of this entry of `batches` must stop waiting. */
+  | { type: "flush"; batch: number }
   /** The tickets are valid again. */
   | { type: "wake" }
   /** The outcome of the lease's checkpoints up to `serial`. */

@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 import { clearTimeout, performance, setTimeout } from "../clock";
 import { createError, type WharfError } from "../errors";
 import type { Delivery, Goaway, Welcome, WorkRequestInit, WorkResponse } from "../generated/proto";
-import { BATCH_BYTES, TICK_MS } from "../limits";
+import { BATCH_BYTES, MAX_CREDIT, TICK_MS } from "../limits";
 import type { Call, Connection } from "../transport/connection";
 import type { Nodes } from "../transport/nodes";
 import { Retry } from "../transport/retry";
@@ -15,10 +15,12 @@ import { held, type Lease } from "./lease";
 import { Leases, type Upload } from "./leases";
 import type { MissingQueues } from "./missing";
 import { isolate, type Level, type Notify, type Settings, type Settlement } from "./protocol";
+import { SealPoll } from "./seal";
 import { Spread } from "./spread";
 import { helloFields, splitByKinds, type Subscription } from "./subscriptions";
 import type { Tickets } from "./tickets";
 
+const DEFAULT_MAX_IN_FLIGHT_BYTES = 16 << 20;
 const PING_MS = 1_000;
 /** A `Hello` can be queued behind those of the whole fleet. A dead node is still detected by its silence. */
 const WELCOME_PATIENCE_FACTOR = 4;
@@ -59,6 +61,9 @@ export class Session {
   finished = false;
   receivedFence = 0;
   readonly #id = randomUUID();
+  /** In packages. */
+  readonly #concurrency: number;
+  readonly #sealPoll: SealPoll | undefined;
   readonly #credit: Credit;
   readonly #retry: Retry;
   /** The part of the subscription that the latest `Hello` named. */
@@ -90,8 +95,14 @@ export class Session {
   constructor(
     private subscription: Subscription,
     private readonly context: SessionContext,
+    readonly batch?: { size: number; wait: number; flush: () => void },
   ) {
-    this.#credit = new Credit(context.settings.concurrency, context.settings.maxInFlight);
+    const { concurrency, maxInFlight } = context.settings;
+    // Each slot runs a batch, and one more batch is prefetched.
+    const fixed = maxInFlight ?? (batch && Math.min((concurrency + 1) * batch.size, MAX_CREDIT));
+    this.#concurrency = Math.min(concurrency * (batch?.size ?? 1), fixed ?? MAX_CREDIT);
+    this.#credit = new Credit(this.#concurrency, fixed);
+    this.#sealPoll = batch && new SealPoll(context.nodes, subscription[0]!.queue, batch.flush);
     this.#retry = new Retry(context.nodes);
     this.leases = new Leases(context.tickets, context.notify, context.upload);
   }
@@ -120,7 +131,8 @@ export class Session {
   drain(): void {
     if (this.draining) return;
     this.draining = true;
-    this.leases.recall(Infinity);
+    this.leases.recall(this.batch ? this.leases.unsettled() - this.#concurrency : Infinity);
+    this.batch?.flush();
   }
 
   /** Gives the prefetched packages back, and takes no more, while no handler can start. */
@@ -151,10 +163,11 @@ export class Session {
     if (outdated && !this.draining) return this.disconnect();
     if (this.context.nodes.hasBetter(this.#stream.connection)) return this.disconnect();
     this.leases.checkTimers(now);
+    this.#sealPoll?.tick(this.leases.longestWait(this.#concurrency, now), now);
     const unsettled = this.leases.unsettled();
     if (unsettled === 0) this.#progressAt = now;
     else if (now - this.#progressAt > STALL_MS) this.#credit.stalled(now - this.#progressAt);
-    if (this.leases.creditWithheld && unsettled < this.context.settings.concurrency && !this.#paused) this.#setCredit();
+    if (this.leases.creditWithheld && unsettled < this.#concurrency && !this.#paused) this.#setCredit();
     if (now - this.#pingedAt >= PING_MS) this.#ping(now);
   }
 
@@ -200,7 +213,7 @@ export class Session {
     this.#subscribed = this.#existing();
     if (this.#subscribed.length === 0) return this.#retry.reset();
     if (this.context.nodes.searching(this.#changed)) return;
-    const { name, labels, maxInFlightBytes, concurrency } = this.context.settings;
+    const { name, labels, maxInFlightBytes } = this.context.settings;
     const connection = this.context.nodes.forLongCall();
     const call = connection.open("WorkerService/Work", {
       message: (response, bytes) => {
@@ -218,8 +231,8 @@ export class Session {
         ...helloFields(this.#subscribed),
         labels,
         maxInFlight: this.#credit.value,
-        maxInFlightBytes,
-        concurrency,
+        maxInFlightBytes: maxInFlightBytes ?? DEFAULT_MAX_IN_FLIGHT_BYTES * (this.batch?.size ?? 1),
+        concurrency: this.#concurrency,
         held: [...this.leases.byFence.values()].map(held),
         maxSilence: this.#linkSilence,
       },
@@ -303,7 +316,7 @@ export class Session {
       this.#endedQueues.delete(delivery.package?.queue ?? "");
       return this.leases.add(delivery, late, now);
     });
-    if (this.draining || this.#paused) this.leases.recall(Infinity);
+    if (this.draining || this.#paused) this.leases.recall(this.batch ? tickets.filter(Boolean).length : Infinity);
     else this.context.notify({ type: "deliver", response: isolate(bytes), tickets });
   }
 

@@ -65,6 +65,12 @@ export class StepCalls {
     );
   }
 
+  /** Resolves to the revision of the pause. */
+  async pause(held: Held, duration: number | undefined): Promise<number> {
+    const [request, options] = [{ ...held, duration }, { timeout: Infinity }];
+    return (await persist(() => unary(this.nodes, "GroupService/ReleaseAndPause", request, POLICY, options))).revision;
+  }
+
   flush(): void {
     while (this.#queued.length + this.#observing.length > 0 && this.#requests < MAX_REQUESTS) {
       for (const queue of [this.#observing, this.#queued]) if (queue.length > 0) void this.#send(takeBatch(queue));

@@ -48,8 +48,12 @@ class ConnectionThread implements SessionContext {
     this.#steps = new StepCalls(this.#uploadNodes, () => this.changed());
     this.settings = data.settings;
     this.tickets = new Tickets(data.tickets);
-    this.#turns = new Turns(this.#sessions, data.settings.concurrency);
+    this.#turns = new Turns(this.#sessions, data.settings.concurrency, data.runningBatches);
     for (const subscription of data.subscriptions) this.addSession(subscription);
+    for (const [batch, { queue, kind, size, wait }] of data.batches.entries()) {
+      const flush = (): void => this.notify({ type: "flush", batch });
+      this.#sessions.push(new Session([{ queue, kinds: kind === undefined ? [] : [kind] }], this, { size, wait, flush }));
+    }
   }
 
   addSession(subscription: Subscription): void {
@@ -67,6 +71,7 @@ class ConnectionThread implements SessionContext {
   readonly notify = (notice: Notice): void => this.data.port.postMessage(notice);
 
   readonly upload = (lease: Lease, signal: AbortSignal): Promise<unknown> => {
+    if (lease.pause) return lease.pause;
     if (lease.settlement?.kind === "suspend") return this.#steps.suspend(held(lease), lease.settlement, signal);
     return unary(this.#uploadNodes, "WorkerService/CompletePackage", { completion: lease.completion() }, IDEMPOTENT, {
       timeout: Infinity,
@@ -97,6 +102,9 @@ class ConnectionThread implements SessionContext {
       return;
     }
     const { fence } = command;
+    if (command.type === "settle" && command.settlement.kind === "suspend" && command.settlement.pauses) {
+      void this.#pause(fence, command.settlement.snooze);
+    }
     for (const session of this.#sessions) {
       const lease = session.leases.byFence.get(fence);
       if (!lease) continue;
@@ -114,6 +122,12 @@ class ConnectionThread implements SessionContext {
         command.type === "record" ? { type: "recorded", ...answer } : { type: "checkpointed", fence, ...answer },
       );
     }
+  }
+
+  async #pause(fence: number, duration: number | undefined): Promise<void> {
+    const lease = this.#sessions.map(({ leases }) => leases.byFence.get(fence)).find(Boolean);
+    const revision = lease ? await (lease.pause = this.#steps.pause(held(lease), duration)).catch(() => 0) : 0;
+    this.notify({ type: "paused", fence, revision });
   }
 
   #record(lease: Lease, { serial, records }: Extract<Command, { type: "record" }>): void {

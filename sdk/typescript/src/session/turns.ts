@@ -1,5 +1,5 @@
 /**
- * Shares one concurrency limit among several sessions. A worker has several only on a cluster without
+ * Shares one concurrency limit among several sessions. A worker has several with batch handlers, on a cluster without
  * `Hello.subscriptions`, or if it has more queues and kinds than one session can take.
  *
  * The cluster runs the timers of each session's oldest leases, so it would charge attempts to a package that only waits
@@ -22,6 +22,7 @@ export class Turns {
   constructor(
     private readonly sessions: readonly Session[],
     private readonly concurrency: number,
+    private readonly runningBatches: Int32Array,
   ) {}
 
   allows(session: Session): boolean {
@@ -32,7 +33,7 @@ export class Turns {
   tick(now: number): void {
     if (this.sessions.length === 1 || this.#hasFreeSlot()) return;
     for (const session of this.sessions) {
-      if (session.leases.longestWait(this.concurrency, now) < MAX_WAIT_MS) continue;
+      if (session.leases.longestWait(this.concurrency, now) < MAX_WAIT_MS + (session.batch?.wait ?? 0)) continue;
       this.#waiting.add(session);
       this.#full = true;
     }
@@ -49,6 +50,7 @@ export class Turns {
   }
 
   #hasFreeSlot(): boolean {
-    return this.sessions.reduce((sum, { leases }) => sum + leases.running().length, 0) < this.concurrency;
+    const plain = this.sessions.reduce((sum, { leases, batch }) => sum + (batch ? 0 : leases.running().length), 0);
+    return plain + Atomics.load(this.runningBatches, 0) < this.concurrency;
   }
 }

@@ -24,6 +24,7 @@ const HANDLER_ENDED = clientError("steps cannot continue after the handler has r
 
 /** What the steps need from their attempt. */
 export interface StepsOwner extends JournalOwner {
+  readonly delivery: { queue: string; group: string };
   readonly hasChildren: boolean;
   isCancelled(): boolean;
   abort(reason: Error): void;

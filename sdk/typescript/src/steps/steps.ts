@@ -2,11 +2,13 @@
 
 import { AsyncResource } from "node:async_hooks";
 import { encodeContent, toBytes } from "../content";
+import { PauseGroupError } from "../errors";
 import * as proto from "../generated/proto";
 import { MAX_PAYLOAD_BYTES, MAX_STEP_BYTES, MAX_STEP_NAME_BYTES } from "../limits";
 import type { NewPackage, PackageOptions } from "../package";
 import { isolate, type StepRecord } from "../session/protocol";
 import { checkFields, encode } from "../wire/fields";
+import { paused } from "../worker/settlement";
 import { Branch } from "./branches";
 import type { Ending, Outcome, Plan } from "./call";
 import { Abandoned, Cancelled } from "./errors";
@@ -146,6 +148,11 @@ export class Steps extends Execution {
     throw this.suspend({ snooze: notNegative(delay) });
   }
 
+  /** Returns the error that unwinds the handler. */
+  pause(error: PauseGroupError): Error {
+    return this.suspend(paused(error, this.owner.delivery));
+  }
+
   continueAs(value: unknown): never {
     this.checkRunning();
     this.checkNotNested("continueAs");
@@ -185,6 +192,10 @@ export class Steps extends Execution {
       value = await runInStep(this, name, body);
     } catch (error) {
       if (this.isStop(error)) throw error;
+      if (error instanceof PauseGroupError) {
+        this.checkRunning();
+        throw this.pause(error);
+      }
       const record = { ...errorRecord(name, "PENDING", error), attempts: policy && attempts };
       const backoff = policy && backoffAfter(policy, attempts, error);
       return backoff === undefined ? failure(record, error, policy) : { record: { ...record, backoff } };

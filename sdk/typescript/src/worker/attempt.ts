@@ -3,7 +3,7 @@
 import { AsyncResource } from "node:async_hooks";
 import { clearTimeout, performance, setTimeout } from "../clock";
 import { encodeContent, rejectLoss, toBytes } from "../content";
-import { clientError, deadlineError, leaseLostError, RetryAfterError } from "../errors";
+import { clientError, deadlineError, leaseLostError, PauseGroupError, RetryAfterError } from "../errors";
 import type * as proto from "../generated/proto";
 import { MAX_CHECKPOINT_BYTES, MAX_TIMER_MS } from "../limits";
 import { encodePackage, type NewPackage, type PackageOptions } from "../package";
@@ -20,7 +20,7 @@ import type { Retry } from "./retry";
 import { completed, describe, failed, thrown } from "./settlement";
 
 /** An aborted handler that has not returned after this long no longer counts against the concurrency. */
-const ABORT_GRACE_MS = 5_000;
+export const ABORT_GRACE_MS = 5_000;
 
 export interface AttemptOwner {
   readonly concurrency: number;
@@ -111,9 +111,14 @@ export class Attempt implements DeliveryOwner, StepsOwner {
    * While the worker is cut off, the package may be running elsewhere, so a handler that watches for cancellation is
    * aborted. Any other would run on regardless, so its result is kept in case the lease has survived.
    */
-  setCutOff(cutOff: boolean): void {
+  setCutOff(fences: number[], cutOff: boolean): void {
+    if (!fences.includes(this.delivery.fence)) return;
     this.#cutOff = cutOff;
     if (this.#controller) this.#abortIfCutOff();
+  }
+
+  revoke(fence: number, reason: string): void {
+    if (fence === this.delivery.fence) this.abort(leaseLostError(reason));
   }
 
   get signal(): AbortSignal {
@@ -221,6 +226,7 @@ export class Attempt implements DeliveryOwner, StepsOwner {
 
   #throw(error: unknown): void {
     if (!this.#returned) this.exception = error;
+    if (!this.#returned && error instanceof PauseGroupError) error = this.steps.pause(error);
     const settlement = thrown(error);
     if (settlement.kind === "fail") settlement.failure.permanent ||= !this.#mayRetry(error);
     this.#close(settlement, error instanceof RetryAfterError ? "warn" : "error");

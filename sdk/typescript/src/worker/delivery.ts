@@ -1,4 +1,5 @@
 import { createHash } from "node:crypto";
+import { PauseGroupError } from "../errors";
 import type * as proto from "../generated/proto";
 import { toInputs, type Input } from "../input";
 import { PayloadReader, toBatchCounts, type BatchCounts, type NewPackage, type PackageOptions } from "../package";
@@ -235,6 +236,7 @@ export class Delivery extends PayloadReader {
 
   /** @internal */
   suspendsDespite(exception: unknown): boolean {
+    if (exception instanceof PauseGroupError) this.#owner.steps.pause(exception);
     return this.#owner.startedSteps?.overrides(exception) ?? false;
   }
 }

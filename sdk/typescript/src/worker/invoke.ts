@@ -10,6 +10,7 @@ import { LocalSteps, type LocalStepOptions } from "../steps/local";
 import { toStep, type Step } from "../steps/values";
 import { decode, EMPTY } from "../wire/fields";
 import { Attempt } from "./attempt";
+import { callBatch, isError, Member } from "./batch";
 import type { Handlers, Registration } from "./handlers";
 
 /** The defaults of a queue. */
@@ -39,6 +40,8 @@ export interface Invocation<Result = unknown> {
   progress: Report[];
   /** If the handler called `snooze`, its delay. There is no result then. */
   snoozed?: number;
+  /** If the handler threw a `PauseGroupError`, its duration. There is no result then. */
+  paused?: number;
   /** If the handler called `continueAs`, its decoded payload. There is no result then. */
   continued?: { payload: unknown };
 }
@@ -55,14 +58,33 @@ export function invoke(handlers: Handlers, input: NewPackage, options: InvokeOpt
   return complete(prepare(handlers, decode(proto.readNewPackage, encodePackage(input, undefined)), options));
 }
 
+export async function invokeBatch(handlers: Handlers, inputs: readonly NewPackage[]): Promise<(Invocation | Error)[]> {
+  const packages = inputs.map((input) => toLeased(decode(proto.readNewPackage, encodePackage(input, undefined)), []));
+  const matches = packages.map(({ queue, kind }) => handlers.batches[handlers.findBatch(queue, kind)]);
+  const [registration, ...others] = new Set(matches);
+  if (!registration || others.length > 0) throw clientError("no batch handler takes all of these packages", "NOT_FOUND");
+  const members = packages.map((pkg, index) => {
+    const message = { ...decode(proto.readDelivery, EMPTY), package: pkg, fence: index + 1, attempt: 1 };
+    return new Member(message, { poll() {}, log() {} });
+  });
+  return (await callBatch(registration, members)).map((outcome, index) => {
+    if (isError(outcome)) return outcome;
+    const settlement = members[index]!.settlement(outcome) as Extract<Settlement, { kind: "done" | "fail" }>;
+    if (settlement.kind === "fail") return clientError(settlement.failure.message!);
+    const result = decodeContent(toBytes(settlement.result.data), settlement.result.contentType);
+    return { result, children: (settlement.children ?? []).map(toChild), checkpoints: [], steps: [], progress: [] };
+  });
+}
+
 function prepare(handlers: Handlers, sent: proto.NewPackage, options: InvokeOptions): Run {
   const pkg = toLeased(sent, options.inputs ?? []);
   const registration = handlers.find(pkg.queue, pkg.kind);
   if (!registration) throw clientError(`queue ${pkg.queue} has no handler for the kind \`${pkg.kind}\``, "NOT_FOUND");
   const steps = new LocalSteps(options, (child) =>
-    complete(prepare(handlers, child, { signal: options.signal })).then(({ result, snoozed, continued }) => {
+    complete(prepare(handlers, child, { signal: options.signal })).then(({ result, snoozed, paused, continued }) => {
       if (continued) throw clientError("the child has called continueAs; pass its result in the option calls");
       if (snoozed !== undefined) throw clientError("the child has snoozed; pass its result in the option calls");
+      if (paused !== undefined) throw clientError("the child has paused; pass its result in the option calls");
       return result;
     }),
   );
@@ -81,7 +103,9 @@ async function complete(run: Run): Promise<Invocation> {
     const continued = { payload: decodeContent(toBytes(payload), contentType) };
     return { result: undefined, children: [], ...sent, continued };
   }
-  if (outcome.kind === "suspend") return { result: undefined, children: [], ...sent, snoozed: outcome.snooze };
+  if (outcome.kind === "suspend") {
+    return { result: undefined, children: [], ...sent, [outcome.pauses ? "paused" : "snoozed"]: outcome.snooze };
+  }
   const result = decodeContent(toBytes(outcome.result.data), outcome.result.contentType);
   return { result, children: (outcome.children ?? []).map(toChild), ...sent };
 }

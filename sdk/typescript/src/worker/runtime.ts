@@ -4,7 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 import { MessageChannel, receiveMessageOnPort, Worker as Thread, type MessagePort } from "node:worker_threads";
 import { clearTimeout, performance, setImmediate, setInterval, setTimeout } from "../clock";
 import type { Config } from "../config";
-import { clientError, createError, leaseLostError, type ErrorFields } from "../errors";
+import { clientError, createError, type ErrorFields } from "../errors";
 import { readWorkResponse, type Delivery } from "../generated/proto";
 import { MAX_TIMER_MS } from "../limits";
 import type { Command, Level, Notice, Report, Settings, Settlement, StepRecord, ThreadData } from "../session/protocol";
@@ -12,7 +12,10 @@ import { splitByKinds, splitBySize } from "../session/subscriptions";
 import { Tickets } from "../session/tickets";
 import { decode } from "../wire/fields";
 import { Attempt, type AttemptOwner } from "./attempt";
+import { BatchAttempt } from "./batch";
+import { Batcher } from "./batcher";
 import type { Handlers } from "./handlers";
+import { Pauses } from "./pauses";
 
 const HEARTBEAT_MS = 250;
 /** After starting handlers for this long, the worker lets the event loop handle I/O and signals. */
@@ -49,10 +52,15 @@ export class Runtime implements AttemptOwner {
   readonly #heartbeat = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
   readonly #timers: NodeJS.Timeout[] = [];
   readonly #prefetched: { message: Delivery; ticket: number }[] = [];
-  readonly #running = new Set<Attempt>();
+  readonly #running = new Set<Attempt | BatchAttempt>();
+  readonly #batchers: Batcher[];
+  readonly #runningBatches = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+  readonly #pauses = new Pauses();
   readonly #checkpoints = new Set<PendingCheckpoint>();
   readonly #records = new Map<number, (notice: Extract<Notice, { type: "recorded" }>) => void>();
   #serial = 0;
+  #batchTimer: NodeJS.Timeout | undefined;
+  #stopped = false;
   #sliceEnd: number | undefined;
   #starting = false;
   #draining = false;
@@ -66,12 +74,15 @@ export class Runtime implements AttemptOwner {
   ) {
     const { config, settings } = options;
     const subscriptions = splitBySize(handlers.subscription());
-    const tickets = Tickets.allocate(subscriptions.flatMap(splitByKinds).length);
+    const batches = handlers.batches.map(({ queue, kind, size, wait }) => ({ queue, kind, size, wait }));
+    const tickets = Tickets.allocate(subscriptions.flatMap(splitByKinds).length + batches.length);
     const { port1, port2: port } = new MessageChannel();
-    const workerData: ThreadData = { port, config, settings, subscriptions, tickets, heartbeat: this.#heartbeat };
+    const shared = { tickets, heartbeat: this.#heartbeat, runningBatches: this.#runningBatches };
+    const workerData: ThreadData = { port, config, settings, subscriptions, batches, ...shared };
     this.concurrency = settings.concurrency;
     this.done = new Promise((resolve) => (this.#resolve = resolve));
     this.#tickets = new Tickets(tickets);
+    this.#batchers = handlers.batches.map((registration) => new Batcher(registration, this.#tickets));
     // The application's flags, such as loaders, do not apply to the thread.
     this.#thread = new Thread(require.resolve("../session/thread"), { workerData, transferList: [port], execArgv: [] });
     this.#thread.on("error", (error) => this.#finish(error));
@@ -82,7 +93,7 @@ export class Runtime implements AttemptOwner {
     this.#timers.push(setInterval(() => Atomics.add(this.#heartbeat, 0, 1), HEARTBEAT_MS));
   }
 
-  /** Lets the running handlers finish, and gives the other packages back. */
+  /** Lets the running handlers and the partial batches finish, and gives the other packages back. */
   drain(): void {
     if (this.#draining) return;
     this.#draining = true;
@@ -101,6 +112,8 @@ export class Runtime implements AttemptOwner {
   abort(): void {
     if (this.#finished) return;
     this.drain();
+    this.#stopped = true;
+    this.#releaseUnstarted(() => true);
     for (const attempt of this.#running) attempt.abort(stoppedError(), { kind: "release" });
     this.#timers.push(setTimeout(() => this.#finish(), STOP_MS).unref());
   }
@@ -114,6 +127,7 @@ export class Runtime implements AttemptOwner {
   }
 
   settle(fence: number, settlement: Settlement, busyMs: number): void {
+    if (settlement.kind === "suspend" && settlement.pauses) this.#pauses.request(fence, settlement.pauses);
     // Not batched here: the next handler may block this thread for minutes.
     this.#send({ type: "settle", fence, settlement, busyMs });
   }
@@ -142,8 +156,8 @@ export class Runtime implements AttemptOwner {
     if (stuck !== this.#paused) this.#send({ type: "pause", paused: (this.#paused = stuck) });
   }
 
-  vacate(attempt: Attempt): void {
-    this.#running.delete(attempt);
+  vacate(attempt: Attempt | BatchAttempt): void {
+    if (this.#running.delete(attempt) && attempt instanceof BatchAttempt) Atomics.sub(this.#runningBatches, 0, 1);
     if (this.#paused) this.aborted();
     this.#startHandlers();
   }
@@ -160,16 +174,20 @@ export class Runtime implements AttemptOwner {
     switch (notice.type) {
       case "deliver":
         for (const [index, message] of decode(readWorkResponse, notice.response).deliver!.deliveries.entries()) {
-          this.#prefetched.push({ message, ticket: notice.tickets[index]! });
+          this.#delivered(message, notice.tickets[index]!);
         }
         return;
       case "revoke":
         return this.#revoke(notice.fence, notice.reason);
       case "contact":
-        for (const attempt of this.#running) {
-          if (notice.fences.includes(attempt.delivery.fence)) attempt.setCutOff(notice.cutOff);
-        }
+        for (const attempt of this.#running) attempt.setCutOff(notice.fences, notice.cutOff);
         return;
+      case "paused":
+        this.#pauses.answered(notice.fence, notice.revision);
+        if (!this.#pauses.pending) this.#releaseUnstarted((message) => this.#pauses.covers(message));
+        return;
+      case "flush":
+        return this.#batchers[notice.batch]!.flush();
       case "wake":
         return;
       case "checkpointed":
@@ -185,18 +203,64 @@ export class Runtime implements AttemptOwner {
     }
   }
 
+  #delivered(message: Delivery, ticket: number): void {
+    if (this.#stopped || this.#pauses.covers(message)) return this.#release(message, ticket);
+    const batch = this.handlers.findBatch(message.package!.queue, message.package!.kind);
+    if (batch < 0) this.#prefetched.push({ message, ticket });
+    else this.#batchers[batch]!.add(message, ticket, performance.now());
+  }
+
+  #releaseUnstarted(matches: (message: Delivery) => boolean): void {
+    for (const { message, ticket } of this.#prefetched) if (matches(message)) this.#release(message, ticket);
+    for (const batcher of this.#batchers) for (const message of batcher.remove(matches)) this.#release(message);
+  }
+
+  #release({ fence }: Delivery, ticket?: number): void {
+    if (ticket === undefined || this.#tickets.claim(ticket)) this.settle(fence, { kind: "release" }, 0);
+  }
+
   #startHandlers(): void {
     if (this.#starting) return;
     this.#starting = true;
-    while (this.#canStart() && this.#inSlice()) {
-      const { message, ticket } = this.#prefetched.shift()!;
-      if (this.#tickets.claim(ticket)) this.#scope.runInAsyncScope(() => this.#start(message));
+    while (this.#running.size < this.concurrency && !this.#pauses.pending && !this.#finished) {
+      const next = this.#draining ? undefined : this.#prefetched[0];
+      const batcher = this.#dueBatcher(next?.message.fence ?? Infinity);
+      if (!(batcher ?? next) || !this.#canStart() || !this.#inSlice()) break;
+      if (batcher) this.#scope.runInAsyncScope(() => this.#startBatch(batcher));
+      else if (this.#tickets.claim(this.#prefetched.shift()!.ticket)) {
+        this.#scope.runInAsyncScope(() => this.#start(next!.message));
+      }
     }
     this.#starting = false;
   }
 
+  /** Finds the oldest batch before this fence that can run, and sets the timer for those that wait. */
+  #dueBatcher(before: number): Batcher | undefined {
+    let oldest: Batcher | undefined;
+    let delay = Infinity;
+    for (const batcher of this.#batchers) {
+      const left = batcher.due() - performance.now();
+      if (left > 0) delay = Math.min(delay, left);
+      else if (batcher.nextFence < (oldest?.nextFence ?? before)) oldest = batcher;
+    }
+    clearTimeout(this.#batchTimer);
+    if (delay <= MAX_TIMER_MS) this.#batchTimer = setTimeout(() => this.#startHandlers(), delay).unref();
+    return oldest;
+  }
+
+  #startBatch(batcher: Batcher): void {
+    const messages = batcher.take();
+    if (messages.length === 0) return;
+    const batch = new BatchAttempt(messages, batcher.registration, this, (again) => {
+      batcher.split(again);
+      this.#releaseUnstarted((message) => this.#pauses.covers(message));
+    });
+    this.#running.add(batch);
+    Atomics.add(this.#runningBatches, 0, 1);
+    void batch.run();
+  }
+
   #canStart(): boolean {
-    if (this.#draining || this.#running.size >= this.concurrency || this.#prefetched.length === 0) return false;
     if (this.#tickets.valid) return true;
     this.#send({ type: "confirm" });
     return false;
@@ -226,7 +290,8 @@ export class Runtime implements AttemptOwner {
   }
 
   #revoke(fence: number, reason: string): void {
-    for (const attempt of this.#running) if (attempt.delivery.fence === fence) attempt.abort(leaseLostError(reason));
+    for (const attempt of this.#running) attempt.revoke(fence, reason);
+    for (const batcher of this.#batchers) batcher.remove((message) => message.fence === fence);
   }
 
   #checkpointed(fence: number, serial: number, error: ErrorFields | undefined): void {

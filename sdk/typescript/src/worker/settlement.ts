@@ -2,7 +2,7 @@
 
 import { inspect } from "node:util";
 import { encodeLossy, type Content, type OnLoss } from "../content";
-import { PermanentError, RetryAfterError } from "../errors";
+import { PermanentError, RetryAfterError, type PauseGroupError } from "../errors";
 import {
   MAX_BATCH_ITEMS,
   MAX_FAILURE_BYTES,
@@ -10,7 +10,7 @@ import {
   MAX_MESSAGE_BYTES,
   MAX_PAYLOAD_BYTES,
 } from "../limits";
-import { isolate, type Settlement } from "../session/protocol";
+import { isolate, type Settlement, type Suspension } from "../session/protocol";
 
 /** Leaves space for the lease's key and the framing of 1,000 children. */
 const MAX_COMPLETION_BYTES = MAX_MESSAGE_BYTES - (16 << 10);
@@ -44,6 +44,10 @@ export function completed(value: unknown, children: Uint8Array[] | undefined, on
 
 export function failed(code: string, message: string): Settlement {
   return { kind: "fail", failure: { code, message: shorten(message, MAX_FAILURE_BYTES) } };
+}
+
+export function paused({ duration }: PauseGroupError, { queue, group }: { queue: string; group: string }): Suspension {
+  return { kind: "suspend", waits: [], snooze: duration, pauses: { queue, group } };
 }
 
 export function thrown(error: unknown): Settlement {

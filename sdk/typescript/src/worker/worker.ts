@@ -7,7 +7,8 @@ import { canonicalName, type NewPackage } from "../package";
 import { unscope, type Task, type TaskHandler } from "../task";
 import { tlsSource } from "../transport/credentials";
 import { Handlers, type Handler, type HandlerMiddleware, type HandlerOptions, type Registration } from "./handlers";
-import { invoke, type Invocation, type InvokeOptions } from "./invoke";
+import type { BatchHandler, BatchHandlerOptions } from "./handlers";
+import { invoke, invokeBatch, type Invocation, type InvokeOptions } from "./invoke";
 import { Schedules } from "./periodic";
 import { Runtime, type Logger, type RuntimeOptions } from "./runtime";
 import { describe } from "./settlement";
@@ -27,7 +28,7 @@ export interface WorkerOptions extends ConnectionOptions {
   labels?: Record<string, string>;
   /** Packages held, running and prefetched together. By default, it prefetches for 100 ms plus two round trips. */
   maxInFlight?: number;
-  /** The same limit in bytes. Default: 16 MiB. */
+  /** The same limit in bytes. Default: 16 MiB, times the size of a batch. */
   maxInFlightBytes?: number;
   /** Milliseconds that the event loop may be blocked before the worker gives up its packages. Default: 5 minutes. */
   maxSilence?: number;
@@ -68,10 +69,10 @@ export class Worker {
   #stopping = false;
 
   constructor(options: WorkerOptions = {}) {
-    const { concurrency = 1, maxInFlight, maxInFlightBytes = 16 << 20, maxSilence = 300_000 } = options;
+    const { concurrency = 1, maxInFlight, maxInFlightBytes, maxSilence = 300_000 } = options;
     checkRange("concurrency", concurrency, 1, MAX_CREDIT);
     if (maxInFlight !== undefined) checkRange("maxInFlight", maxInFlight, concurrency, MAX_CREDIT);
-    checkRange("maxInFlightBytes", maxInFlightBytes, 1, Number.MAX_SAFE_INTEGER);
+    checkRange("maxInFlightBytes", maxInFlightBytes ?? 1, 1, Number.MAX_SAFE_INTEGER);
     if (!(maxSilence >= MIN_SILENCE_MS))
       throw clientError(`maxSilence must be at least ${MIN_SILENCE_MS} ms, not ${maxSilence}`);
     this.#handlers = new Handlers([...(options.middleware ?? [])]);
@@ -106,6 +107,29 @@ export class Worker {
       throw clientError("use handler(queue, function) or handler(queue, options, function)");
     }
     return this.#add(queue, { handler, kind, timeout, isTask: false });
+  }
+
+  /**
+   * Like `handler`, for a function that takes an array of packages. A batch counts as 1 against the concurrency. If it
+   * throws, the packages that are on their first attempt and will be retried fail. The others run again in halves, and
+   * fail only when they are alone.
+   *
+   * @example
+   * worker.batchHandler("events", { size: 500, wait: 1000 }, async (packages) => {
+   *   await insertAll(packages.map((pkg) => pkg.json()));
+   * });
+   */
+  batchHandler(queue: string, options: BatchHandlerOptions, handler: BatchHandler): this {
+    if (typeof queue !== "string" || typeof handler !== "function") {
+      throw clientError("use batchHandler(queue, options, function)");
+    }
+    if (this.#run) throw clientError("handlers cannot be added while the worker is running", "FAILED_PRECONDITION");
+    const { kind, size = 100, wait = 1_000, middleware } = options;
+    const timeout = positive(options.timeout ?? Infinity, "timeout");
+    checkRange("size", size, 1, this.#options.settings.maxInFlight ?? MAX_CREDIT);
+    if (typeof wait !== "number" || !(wait >= 0)) throw clientError(`wait must be 0 or more milliseconds, not ${wait}`);
+    this.#handlers.addBatch({ queue: canonicalName(queue), kind, size, wait, timeout, handler }, middleware);
+    return this;
   }
 
   #add(queue: string, { timeout, ...registration }: Registration): this {
@@ -158,13 +182,18 @@ export class Worker {
     return (await invoke(this.#handlers, pkg, options)) as Invocation<Result>;
   }
 
+  /** Like `invoke`, for one batch. Returns each package's outcome or error. */
+  invokeBatch<Result = unknown>(packages: readonly NewPackage[]): Promise<(Invocation<Result> | Error)[]> {
+    return invokeBatch(this.#handlers, packages) as Promise<(Invocation<Result> | Error)[]>;
+  }
+
   /**
    * Works until the worker is stopped or drained, or its queues have ended. It waits for a cluster that is not up yet,
    * and rejects only with an error that retrying cannot fix, such as an `UnauthenticatedError`.
    */
   async run(): Promise<void> {
     if (this.#run) throw clientError("the worker is already running", "FAILED_PRECONDITION");
-    if (this.#handlers.subscription().length === 0)
+    if (this.#handlers.subscription().length + this.#handlers.batches.length === 0)
       throw clientError("the worker has no handlers; call handler() first");
     tlsSource(this.#options.config); // an error from the connection thread would lose its class
     this.#stopping = false;

@@ -7,6 +7,7 @@ import logging
 import os
 import signal
 import socket
+import threading
 from contextlib import suppress
 
 from .. import _frames, proto
@@ -30,6 +31,7 @@ FROZEN_SECONDS = 3.0
 """A gap of this length between ticks means that this process was frozen, and its leases may have ended."""
 GOODBYE_SECONDS = 2.0
 DISCOVERY_SECONDS = 0.3
+SEAL_POLL_TIMEOUT_SECONDS = 10.0
 
 
 def main(descriptor: int) -> None:
@@ -61,7 +63,12 @@ class Connection:
         self._step_calls = StepCalls(self._nodes, link, wake)
         self._settings = Settings(**values["settings"])
         self._kinds: subscription.Kinds = values["kinds"]
-        self._open_sessions(subscription.plan(self._kinds))
+        self._batch_queues = [queue for queue, _, _ in values["batches"]]
+        self._sessions = [
+            Session(index, {queue: [] if kind is None else [kind]}, self._settings, self._nodes, link, wake, True, size)
+            for index, (queue, kind, size) in enumerate(values["batches"])
+        ]
+        self._open_sessions(subscription.plan(self._kinds) if self._kinds else [])
         self._may_start_until = 0.0
         self._groups: set[int] = set()
         self._suspended = self._draining = False
@@ -95,9 +102,11 @@ class Connection:
             self._wake.wait(max(0, wake_at - monotonic()))
 
     def _open_sessions(self, plan: list[subscription.Kinds]) -> None:
-        self._sessions = [
-            Session(index, kinds, self._settings, self._nodes, self._link, self._wake, shared=len(plan) > 1)
-            for index, kinds in enumerate(plan)
+        """Replaces the sessions of the plain handlers."""
+        first = len(self._batch_queues)
+        self._sessions[first:] = [
+            Session(index, kinds, self._settings, self._nodes, self._link, self._wake, shared=first + len(plan) > 1)
+            for index, kinds in enumerate(plan, first)
         ]
 
     def _step(self, now: float) -> None:
@@ -136,6 +145,18 @@ class Connection:
             context = Context(self._nodes, DISCOVERY_SECONDS)
             run(invoke(context, proto.GetStatusRequest(), proto.GetStatusResponse, Repeat.READ))
 
+    def _poll_seal(self, index: int) -> None:
+        """The worker asks again only after an answer, so it gets none if it lacks the permission."""
+        context = Context(self._nodes, SEAL_POLL_TIMEOUT_SECONDS)
+        request = proto.GetQueueRequest(name=self._batch_queues[index])
+        try:
+            sealed = run(invoke(context, request, proto.GetQueueResponse, Repeat.READ)).queue.sealed
+        except Error as error:
+            if error.code == "PERMISSION_DENIED":
+                return
+            sealed = False
+        self._link.send(_frames.SEALED, count=index, value=sealed)
+
     @staticmethod
     def _has_settlements(session: Session) -> bool:
         return session.leases.unsettled() < len(session.leases.by_fence)
@@ -145,6 +166,8 @@ class Connection:
         while inbox:
             kind, fence, count, value, body = inbox.popleft()
             if fence:
+                if kind == _frames.PAUSE and not any(fence in each.leases.by_fence for each in self._sessions):
+                    self._link.send(_frames.PAUSED, fence)
                 for session in self._sessions:
                     if (lease := session.leases.by_fence.get(fence)) is None:
                         continue
@@ -161,6 +184,8 @@ class Connection:
                         self._step_calls.settled(session, lease)
             elif kind == _frames.GROUP:
                 (self._groups.add if count else self._groups.discard)(int(value))
+            elif kind == _frames.POLL_SEAL:
+                threading.Thread(target=self._poll_seal, args=[count], daemon=True).start()
             elif kind == _frames.ALIVE:
                 self._share_slots(count, dict(json.loads(body)))
             else:

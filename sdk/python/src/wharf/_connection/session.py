@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import uuid
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import grpc
@@ -18,11 +18,12 @@ from .._transport.nodes import Nodes
 from .._transport.operation import Signal
 from .._transport.stream import Stream, StreamEnded
 from ..errors import Error, QueueNotFound, TlsError, Unavailable
-from .credit import Credit
+from .credit import MAX_CREDIT, Credit
 from .leases import Lease, Leases
 from .link import Link
 from .subscription import PROBE_FENCE, Kinds, Subscription
 
+DEFAULT_MAX_IN_FLIGHT_BYTES = 16 << 20
 PING_SECONDS = 1.0
 SHARED_PING_SECONDS = 0.4
 """A package starts only shortly after a response on each of the worker's sessions that has leases."""
@@ -58,10 +59,17 @@ class Settings:
     labels: dict[str, str]
     concurrency: int
     max_in_flight: int | None
-    max_in_flight_bytes: int
+    max_in_flight_bytes: int | None
     max_silence: float
     connect_timeout: float | None
     exit_when_ended: bool
+
+    def for_batches(self, size: int) -> Settings:
+        """Each slot runs `size` packages, and one more batch is prefetched."""
+        credit = self.max_in_flight or min((self.concurrency + 1) * size, MAX_CREDIT)
+        limit = self.max_in_flight_bytes or DEFAULT_MAX_IN_FLIGHT_BYTES * size
+        running = min(self.concurrency * size, credit)
+        return replace(self, concurrency=running, max_in_flight=credit, max_in_flight_bytes=limit)
 
 
 class KindsRefused(Exception):
@@ -80,8 +88,11 @@ class Session:
         link: Link,
         signal: Signal,
         shared: bool,
+        batch_size: int = 0,
     ) -> None:
         """`shared` means that other sessions use the same slots."""
+        settings = settings.for_batches(batch_size) if batch_size else settings
+        self._packages_per_slot = batch_size or 1
         self.leases = Leases(link)
         self.attached = False
         self.finished = False
@@ -90,11 +101,11 @@ class Session:
         self.limit: int | None = None
         self.heard_at = self.served_at = 0.0
         self._subscription = Subscription(kinds)
-        self._ping_seconds = SHARED_PING_SECONDS if shared else PING_SECONDS
+        self._ping_seconds = SHARED_PING_SECONDS if shared or batch_size else PING_SECONDS
         self._settings, self._nodes, self._link, self._signal = settings, nodes, link, signal
         self._id = str(uuid.uuid4())
         # A fixed prefetch could keep the packages of the other sessions waiting for long.
-        self._credit = Credit(settings.concurrency, None if shared else settings.max_in_flight)
+        self._credit = Credit(settings.concurrency, None if shared and not batch_size else settings.max_in_flight)
         self._stream: Stream | None = None
         self._uploads: list[tuple[Lease, Node, Any]] = []
         self._backoff = Backoff()
@@ -127,7 +138,8 @@ class Session:
                 self._send(proto.WorkRequest(drain={}))
 
     def set_limit(self, limit: int | None) -> None:
-        """Caps the credit, and hands back the unstarted packages beyond it."""
+        """Caps the credit at this many slots, and hands back the unstarted packages beyond it."""
+        limit = limit and limit * self._packages_per_slot
         if limit != self.limit:
             self.limit = limit
             if self.attached:
@@ -208,7 +220,7 @@ class Session:
             session=self._id,
             labels=settings.labels,
             max_in_flight=self._hello_credit,
-            max_in_flight_bytes=settings.max_in_flight_bytes,
+            max_in_flight_bytes=settings.max_in_flight_bytes or DEFAULT_MAX_IN_FLIGHT_BYTES,
             concurrency=settings.concurrency,
             held=[
                 {"queue": lease.queue, "id": lease.id, "fence": lease.fence} for lease in self.leases.by_fence.values()

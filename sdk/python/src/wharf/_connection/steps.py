@@ -1,4 +1,4 @@
-"""The unary calls that belong to a lease: step records, suspensions, continuations and progress reports.
+"""The unary calls that belong to a lease: step records, suspensions, continuations, pauses and progress reports.
 
 They are sent while the lease's session is attached, and repeated for as long as the lease lives.
 """
@@ -24,7 +24,7 @@ from .._transport.operation import Signal
 from .._worker.exceptions import PERMANENT_REASONS
 from .leases import BATCH_ITEMS, Lease
 from .link import Link
-from .session import Session
+from .session import VERSION_WAIT_SECONDS, Session
 
 MAX_RECORD_CALLS = 2
 """Further records wait for a response, and then share a request."""
@@ -36,7 +36,13 @@ REFUSED_SECONDS = 60.0
 """How long a call is repeated while the cluster has no capacity for it, or has not finalized its upgrade."""
 REPORT_SECONDS = 1.0
 _LEASE_ENDED = ("LEASE_LOST", "ALREADY_FINISHED", "PACKAGE_NOT_FOUND", "QUEUE_NOT_FOUND")
-_ENDINGS = {_frames.SUSPEND: proto.SuspendPackageRequest, _frames.CONTINUE: proto.ContinuePackageRequest}
+_ENDINGS = {
+    _frames.SUSPEND: proto.SuspendPackageRequest,
+    _frames.CONTINUE: proto.ContinuePackageRequest,
+    _frames.PAUSE: proto.ReleaseAndPauseRequest,
+}
+_ACTIONS = {_frames.SUSPEND: "suspended", _frames.CONTINUE: "continued", _frames.PAUSE: "paused"}
+_FEATURES = {_frames.CONTINUE: "continue_as", _frames.PAUSE: "PauseGroup"}
 
 
 @dataclass(slots=True)
@@ -61,7 +67,7 @@ class _Item:
 
     def fill(self, message: Any, body: bytes = b"") -> Any:
         message.MergeFromString(body or self.body)
-        held, lease = message.held, self.lease
+        held, lease = getattr(message, "held", message), self.lease
         held.queue, held.id, held.fence = lease.queue, lease.id, lease.fence
         return message
 
@@ -195,9 +201,11 @@ class StepCalls:
             if len(self._suspending) == MAX_SINGLE_CALLS:
                 self._suspensions += waiting[index:]
                 return
-            if not item.is_held():
+            # A pause is repeated even if it has ended the lease, because the worker waits for its revision.
+            is_pause = item.lease.settlement == _frames.PAUSE
+            if not (item.is_held() or is_pause):
                 continue
-            if item.is_due(now) and item.lease.fence not in self._reports:
+            if (now >= item.send_at) if is_pause else (item.is_due(now) and item.lease.fence not in self._reports):
                 self._suspending.append(self._start([item], item.fill(_ENDINGS[item.lease.settlement]())))
             else:
                 self._suspensions.append(item)
@@ -206,14 +214,18 @@ class StepCalls:
         for call, error in self._finished(self._suspending):
             (item,) = call.items
             lease, leases = item.lease, item.session.leases
+            if error is not None and _plan_retry(item, error, now):
+                self._suspensions.append(item)
+                continue
+            if lease.settlement == _frames.PAUSE:
+                revision = 0 if error else proto.ReleaseAndPauseResponse.FromString(call.future.result()).revision
+                self._link.send(_frames.PAUSED, lease.fence, value=revision)
             if error is None:
                 leases.conclude(lease, lease.settlement, None, now)
-            elif _plan_retry(item, error, now):
-                self._suspensions.append(item)
             elif error.reason in _LEASE_ENDED:
                 leases.revoke(lease.fence, str(error))
             elif item.is_held():
-                action = "suspended" if lease.settlement == _frames.SUSPEND else "continued"
+                action = _ACTIONS[lease.settlement]
                 message = f"the package cannot be {action}: {error}"[:4096]
                 self._link.log(logging.ERROR, f"package {lease.queue}/{lease.id} failed: {message}")
                 permanent = error.reason in PERMANENT_REASONS
@@ -271,7 +283,7 @@ class StepCalls:
     def _error_of(self, call: _Call) -> errors.Error | None:
         if call.future.code() is grpc.StatusCode.OK:
             return None
-        feature = "continue_as" if call.items[0].lease.settlement == _frames.CONTINUE else "durable steps"
+        feature = _FEATURES.get(call.items[0].lease.settlement, "durable steps")
         return status.explain_unimplemented(self._nodes.failed(call.node, call.future), feature)
 
 
@@ -279,7 +291,10 @@ def _plan_retry(item: _Item, error: errors.Error, now: float) -> bool:
     """Returns whether the item is sent again. The session deals with expired credentials."""
     if error.code in ("RESOURCE_EXHAUSTED", "INTERNAL") or error.reason == "VERSION_TOO_LOW":
         item.refused_at = min(item.refused_at, now)
-        if now - item.refused_at > REFUSED_SECONDS:
+        # The worker starts nothing while a pause has no answer.
+        if now - item.refused_at > (
+            VERSION_WAIT_SECONDS if item.lease.settlement == _frames.PAUSE else REFUSED_SECONDS
+        ):
             return False
     elif not (status.is_transient(error) or error.code in ("ABORTED", "UNAUTHENTICATED")):
         return False

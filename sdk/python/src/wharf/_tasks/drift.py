@@ -34,9 +34,9 @@ def check_queue(client: Client, queue: str, settings: QueueSettings) -> None:
 
 def _differences(declared: Mapping[str, Any], actual: Mapping[str, Any], path: str = "") -> Iterator[str]:
     for name, wanted in declared.items():
-        found = actual[name]
+        found = actual.get(name)
         if isinstance(wanted, dict) and isinstance(found, dict):
-            yield from _differences(_given(wanted), found, f"{name}.")
+            yield from _differences(_given(wanted), found, f"{path}{name}.")
         elif (wanted or found) and _show(wanted) != _show(found):
             yield f"{path}{name} is {_show(found)}, not {_show(wanted)}"
 

@@ -7,16 +7,18 @@ import logging
 import os
 import sys
 import traceback
+from contextlib import AbstractContextManager
 from contextvars import copy_context
 from datetime import timedelta
 from typing import TYPE_CHECKING, NoReturn
 
 from .. import _encoding, _tracing, proto
-from .._frames import CONTINUE, DONE, FAIL, RELEASE, SUSPEND
+from .._frames import CONTINUE, DONE, FAIL, PAUSE, RELEASE, SUSPEND
 from .._transport.node import MAX_MESSAGE_BYTES
 from . import step_errors
+from .batch import BadResult, BatchDelivery
 from .delivery import CUT_OFF, BaseDelivery, PermanentFailure, RetryAfter
-from .exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY
+from .exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY, pause_request
 from .handlers import Handler
 from .steps.asynchronous import call_handler_async
 from .steps.blocking import call_handler
@@ -32,51 +34,79 @@ MAX_SUMMARY_BYTES = 1024
 
 Settlement = tuple[int, int, bytes]
 """The kind, count and body of a frame."""
+Outcome = Settlement | list[Settlement]
+"""A batch whose handler has returned has a settlement for each member."""
 
+_ENDINGS = {
+    proto.SuspendPackageRequest: SUSPEND,
+    proto.ContinuePackageRequest: CONTINUE,
+    proto.ReleaseAndPauseRequest: PAUSE,
+}
 _NO_RESULT: Settlement = (DONE, 0, b"")
 DISCARDED: Settlement = (FAIL, 0, b"")
 """Stands in for the settlement of a cancelled attempt, which is never sent."""
 log = logging.getLogger("wharf")
 
 
-class _BadResult(Exception):
-    def __init__(self, code: str, message: str) -> None:
-        super().__init__(message)
-        self.code = code
-
-
-def run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Settlement:
+def run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Outcome:
     """Runs a blocking handler in a copy of the thread's context, so that its context variables end with it."""
     return copy_context().run(_run, handler, delivery, tracer)
 
 
-def _run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Settlement:
-    _tracing.current_package.set(delivery._package)
+def _run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Outcome:
+    _tracing.current_package.set(None if handler.batching else delivery._package)
     pid = os.getpid()
     try:
         if tracer is None:
-            return _completed(delivery, call_handler(handler.function, delivery), pid)
-        with _tracing.consuming(tracer, delivery._message):
-            return _completed(delivery, call_handler(handler.function, delivery), pid)
+            return _returned(handler, delivery, call_handler(handler.function, delivery), pid)
+        with _span(tracer, delivery):
+            return _returned(handler, delivery, call_handler(handler.function, delivery), pid)
     except BaseException as error:
         return _raised(handler, delivery, error, pid)
 
 
-async def run_async(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Settlement:
-    _tracing.current_package.set(delivery._package)
+async def run_async(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Outcome:
+    _tracing.current_package.set(None if handler.batching else delivery._package)
     pid = os.getpid()
     try:
         if tracer is None:
-            return _completed(delivery, await call_handler_async(handler.function, delivery), pid)
-        with _tracing.consuming(tracer, delivery._message):
-            return _completed(delivery, await call_handler_async(handler.function, delivery), pid)
+            return _returned(handler, delivery, await call_handler_async(handler.function, delivery), pid)
+        with _span(tracer, delivery):
+            return _returned(handler, delivery, await call_handler_async(handler.function, delivery), pid)
     except BaseException as error:
         return _raised(handler, delivery, error, pid)
+
+
+def _span(tracer: Tracer, delivery: BaseDelivery) -> AbstractContextManager[None]:
+    if isinstance(delivery, BatchDelivery):
+        return _tracing.consuming_batch(tracer, [member._package for member in delivery.members])
+    return _tracing.consuming(tracer, delivery._message)
+
+
+def _returned(handler: Handler, delivery: BaseDelivery, value: object, pid: int) -> Outcome:
+    if not isinstance(delivery, BatchDelivery) or delivery.suspended:
+        return _completed(delivery, value, pid)
+    try:
+        outcomes = delivery.outcomes(value)
+    except BadResult as error:  # Running it again in halves would repeat work that has succeeded.
+        return [_raised(handler, delivery, error, pid)] * len(delivery.members)
+    return [_settle_member(handler, *pair, pid) for pair in zip(delivery.members, outcomes, strict=True)]
+
+
+def _settle_member(handler: Handler, member: BaseDelivery, outcome: object, pid: int) -> Settlement:
+    if not isinstance(outcome, BaseException):
+        try:
+            return _completed(member, outcome, pid)
+        except BadResult as error:
+            return _raised(handler, member, error, pid)
+    if (request := pause_request(outcome)) is not None:
+        return PAUSE, 0, request.SerializeToString()
+    return _raised(handler, member, outcome, pid, sdk_frames=0)
 
 
 def failure(handler: Handler, delivery: BaseDelivery, code: str, message: str) -> Settlement:
     """Logs and returns a failure that is not an exception of the handler."""
-    log.error("package %s/%s failed on attempt %d: %s", delivery.queue, delivery.id, delivery.attempt, message)
+    log.error("%s: %s", delivery._describe_failure(), message)
     return _failed(handler, delivery, proto.Failed(code=code, message=_shorten(message, MAX_FAILURE_BYTES)), None)
 
 
@@ -111,7 +141,7 @@ def _completed(delivery: BaseDelivery, value: object, pid: int) -> Settlement:
     if delivery._cancel_reason == CUT_OFF:
         return _released(delivery)
     if delivery._run is not None and (ending := delivery._run.ending) is not None:
-        return CONTINUE if isinstance(ending, proto.ContinuePackageRequest) else SUSPEND, 0, ending.SerializeToString()
+        return _ENDINGS[type(ending)], 0, ending.SerializeToString()
     if value is None and delivery._children is None:
         return _NO_RESULT
     try:
@@ -121,25 +151,27 @@ def _completed(delivery: BaseDelivery, value: object, pid: int) -> Settlement:
         if inspect.iscoroutine(value):
             value.close()
             problem = "it is a coroutine; await it, in a handler that is declared with `async def`"
-        raise _BadResult("RESULT_NOT_SERIALIZABLE", f"the result is not bytes, text or JSON: {problem}") from None
+        raise BadResult("RESULT_NOT_SERIALIZABLE", f"the result is not bytes, text or JSON: {problem}") from None
     children = delivery._children or ()
     if len(result) > MAX_RESULT_BYTES:
-        raise _BadResult("RESULT_TOO_LARGE", f"the result has {len(result):,} bytes; the limit is {MAX_RESULT_BYTES:,}")
+        raise BadResult("RESULT_TOO_LARGE", f"the result has {len(result):,} bytes; the limit is {MAX_RESULT_BYTES:,}")
     if len(children) > MAX_CHILDREN:
-        raise _BadResult("TOO_MANY_CHILDREN", f"there are {len(children):,} children; the limit is {MAX_CHILDREN:,}")
+        raise BadResult("TOO_MANY_CHILDREN", f"there are {len(children):,} children; the limit is {MAX_CHILDREN:,}")
     body = proto.Completion(result=result, result_content_type=content_type, children=children).SerializeToString()
     if len(body) > MAX_COMPLETION_BYTES:
         message = f"the result and children have {len(body):,} bytes; the limit is {MAX_COMPLETION_BYTES:,}"
-        raise _BadResult("CHILDREN_TOO_LARGE", message)
+        raise BadResult("CHILDREN_TOO_LARGE", message)
     return DONE, len(children), body
 
 
-def _raised(handler: Handler, delivery: BaseDelivery, error: BaseException, pid: int) -> Settlement:
+def _raised(
+    handler: Handler, delivery: BaseDelivery, error: BaseException, pid: int, sdk_frames: int = 2
+) -> Settlement:
     if os.getpid() != pid:
         _exit_fork(error)
     if delivery._cancel_reason == CUT_OFF:
         return _released(delivery)
-    if isinstance(error, _BadResult):
+    if isinstance(error, BadResult):
         return failure(handler, delivery, error.code, str(error))
     code, summary, trace = step_errors.code_of(error), type(error).__name__, ""
     failed = proto.Failed(permanent=isinstance(error, PermanentFailure))
@@ -148,9 +180,11 @@ def _raised(handler: Handler, delivery: BaseDelivery, error: BaseException, pid:
             failed.permanent, code = True, final_code
         elif isinstance(error, RetryAfter):
             failed.retry_delay.FromTimedelta(timedelta(seconds=min(error.delay, MAX_RETRY_DELAY.total_seconds())))
-        frames = error.__traceback__ and error.__traceback__.tb_next
-        # The first two frames are the SDK's. Each part is shortened, so that a huge message cannot displace the rest.
-        parts = traceback.format_exception(type(error), error, frames and frames.tb_next)
+        frames = error.__traceback__
+        for _ in range(sdk_frames):
+            frames = frames and frames.tb_next
+        # Each part is shortened, so that a huge message cannot displace the rest.
+        parts = traceback.format_exception(type(error), error, frames)
         trace = "".join(_shorten(part, MAX_SUMMARY_BYTES) for part in parts)
         if text := str(error):
             summary = _shorten(f"{summary}: {text}", MAX_SUMMARY_BYTES)
@@ -164,7 +198,7 @@ def _raised(handler: Handler, delivery: BaseDelivery, error: BaseException, pid:
 
 
 def _log_failure(delivery: BaseDelivery, error: BaseException, summary: str) -> None:
-    line = ("package %s/%s failed on attempt %d: %s", delivery.queue, delivery.id, delivery.attempt, summary)
+    line = ("%s: %s", delivery._describe_failure(), summary)
     if isinstance(error, RetryAfter):
         log.warning(*line)
         return

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from .. import _tracing, proto
 from . import attempt
+from .batch import BatchDelivery
 from .delivery import AsyncDelivery, BaseDelivery, Delivery
 from .handlers import Handlers
 from .reply import Reply
@@ -92,7 +93,7 @@ class Child:
             self._current = None
             self._send("settle", (settlement, too_large, delivery._progress))
 
-    async def _run_async(self, delivery: BaseDelivery) -> attempt.Settlement:
+    async def _run_async(self, delivery: BaseDelivery) -> attempt.Outcome:
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         assert task is not None
         delivery._on_cancel = lambda: loop.call_soon_threadsafe(task.cancel)
@@ -132,6 +133,13 @@ class Child:
                     handler = self._handlers.find(message.package.queue, message.package.kind)
                     delivery = (AsyncDelivery if handler.is_async else Delivery)(message, self._store)
                     self._deliveries.put(delivery)
+                elif kind == "run batch":
+                    messages = list(map(proto.Delivery.FromString, value))
+                    handler = self._handlers.find(messages[0].package.queue, messages[0].package.kind)
+                    self._deliveries.put(delivery := BatchDelivery(messages, handler.is_async))
+                elif kind == "cancel members" and isinstance(delivery, BatchDelivery):
+                    for index, reason in value:
+                        delivery.members[index]._cancel(reason)
                 elif kind == "cancel" and delivery is not None:
                     delivery._cancel(value)
                 elif kind == "cut off" and delivery is not None:

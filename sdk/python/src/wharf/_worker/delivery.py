@@ -147,7 +147,7 @@ class BaseDelivery:
 
     @property
     def suspended(self) -> bool:
-        """True once this run ends in a wait, a snooze or `continue_as`. Middleware and `finally` can check it."""
+        """True once this run ends in a wait, snooze, pause or `continue_as`. Middleware and `finally` can check it."""
         return self._run is not None and self._run.ending is not None
 
     @property
@@ -228,6 +228,9 @@ class BaseDelivery:
         run_id = (step is not None and step.run_id) or self._message.run_id
         run_id = run_id or f"{self.queue}/{self.id}@{self._package.create_time.ToMilliseconds()}"
         return hashlib.sha256(f"{run_id}\n{name}".encode()).hexdigest()[:32]
+
+    def _describe_failure(self) -> str:
+        return f"package {self.queue}/{self.id} failed on attempt {self.attempt}"
 
     def _steps(self) -> Run:
         if self._run is None:

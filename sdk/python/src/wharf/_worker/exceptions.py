@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import builtins
+import sys
 from datetime import timedelta
 
-from .._convert import Duration, seconds
+from .. import proto
+from .._convert import Duration, fill, seconds
 
 PERMANENT_REASONS = ("STEP_LIMIT", "STEP_CONFLICT", "WOULD_DEADLOCK")
 """The server's errors about a step that another attempt would get too."""
 CANCEL_REQUESTED = "CANCEL_REQUESTED"
 MAX_RETRY_DELAY = timedelta(days=3650)
+MAX_PAUSE = timedelta(days=365)
 
 
 class PermanentFailure(Exception):
@@ -27,6 +31,29 @@ class RetryAfter(Exception):
         self.delay = max(0.0, float(seconds(delay)))
         self.code = code
         super().__init__(message or f"retry in {self.delay:g}s")
+
+
+class PauseGroup(Exception):
+    """Raise it in a handler to pause the package's group, or its queue if it has no group, for up to 365 days.
+
+    The package keeps its place, and no attempt is counted or step recorded.
+    """
+
+    def __init__(self, duration: Duration) -> None:
+        self.duration = min(max(0.0, float(seconds(duration))), MAX_PAUSE.total_seconds())
+        super().__init__(self.duration)
+
+
+def pause_request(error: BaseException) -> proto.ReleaseAndPauseRequest | None:
+    """The request for a `PauseGroup`, or for the longest in an exception group that holds nothing else."""
+    if sys.version_info >= (3, 11) and isinstance(error, builtins.BaseExceptionGroup):
+        requests = [request for each in error.exceptions if (request := pause_request(each)) is not None]
+        if len(requests) == len(error.exceptions):
+            return max(requests, key=lambda request: request.duration.ToNanoseconds())
+    if not isinstance(error, PauseGroup):
+        return None
+    fill(pause := proto.ReleaseAndPauseRequest(), {"duration": error.duration})
+    return pause
 
 
 class BadArguments(TypeError):

@@ -11,6 +11,7 @@ from typing import Any
 from .. import _django_db, _middleware
 from .._convert import Duration, seconds
 from ..errors import UsageError
+from . import batch
 from .hooks import Hooks
 from .retry import Retry
 from .steps.asynchronous import call_handler_async
@@ -24,11 +25,19 @@ RetryOf = Callable[[str], Retry]
 
 
 @dataclass(frozen=True)
+class Batching:
+    size: int
+    wait: float
+    middleware: Sequence[_middleware.HandlerMiddleware] | None
+
+
+@dataclass(frozen=True)
 class Handler:
     function: Callable[[Any], Any]
     is_async: bool
     timeout: float | None
     retry: RetryOf | None
+    batching: Batching | None = None
 
 
 class Handlers:
@@ -44,16 +53,28 @@ class Handlers:
         function: Callable[[Any], Any],
         timeout: Duration | None,
         retry: RetryOf | None = None,
+        batching: Batching | None = None,
     ) -> None:
         key = queue.removeprefix("default/"), kind
         if key in self.by_key:
             raise UsageError(f"queue {queue} already has a handler" + ("" if kind is None else f" for kind {kind!r}"))
+        for (other_queue, other_kind), other in self.by_key.items():
+            # A batch handler has its own session, and a subscription cannot exclude kinds.
+            if (batching or other.batching) and other_queue == key[0] and None in (kind, other_kind):
+                raise UsageError(f"queue {queue} has a batch handler and another handler; give each a kind")
         is_async = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
-        if self._middleware:
+        if batching:
+            if batching.middleware is None and self._middleware:
+                advice = "pass batch_handler its own middleware, which takes the list, or middleware=[]"
+                raise UsageError(f"the worker's middleware takes one package; {advice}")
+            if layers := tuple(batching.middleware or ()):
+                function = partial(_middleware.handle_async if is_async else _middleware.handle, layers, function)
+            function = partial(batch.call_async if is_async else batch.call, function)
+        elif self._middleware:
             # A suspension reaches the middleware as a normal return.
             function = partial(call_handler_async if is_async else call_handler, function)
             function = partial(_middleware.handle_async if is_async else _middleware.handle, self._middleware, function)
-        self.by_key[key] = Handler(function, is_async, None if timeout is None else seconds(timeout), retry)
+        self.by_key[key] = Handler(function, is_async, None if timeout is None else seconds(timeout), retry, batching)
 
     def prepared(self) -> Handlers:
         """Returns a copy for one run in this process, with the hooks of the frameworks that it has imported."""
@@ -66,10 +87,15 @@ class Handlers:
     def find(self, queue: str, kind: str) -> Handler:
         return self.by_key.get((queue, kind)) or self.by_key[queue, None]
 
+    def batched(self) -> list[tuple[str, str | None, int]]:
+        """Returns the queue, kind and size of each batch handler. Their sessions come first, in this order."""
+        return [(*key, handler.batching.size) for key, handler in self.by_key.items() if handler.batching]
+
     def kinds(self) -> dict[str, list[str]]:
-        """Returns the sorted kinds of each queue, or none for a queue whose handlers take all kinds."""
-        kinds_of: dict[str, list[str]] = {queue: [] for queue, _ in self.by_key}
-        for queue, kind in self.by_key:
+        """Returns the sorted kinds of each queue's plain handlers, or none if they take all kinds."""
+        keys = [key for key, handler in self.by_key.items() if not handler.batching]
+        kinds_of: dict[str, list[str]] = {queue: [] for queue, _ in keys}
+        for queue, kind in keys:
             if kind is not None and (queue, None) not in self.by_key:
                 kinds_of[queue].append(kind)
         return {queue: sorted(kinds) for queue, kinds in kinds_of.items()}

@@ -17,6 +17,7 @@ from .._clock import monotonic
 from .._frames import RELEASE
 from ..errors import Error, UsageError
 from . import attempt, child
+from .batch import BatchDelivery
 from .handlers import Handlers
 from .runtime import CANCEL_GRACE_SECONDS, Attempt, Runtime
 
@@ -142,15 +143,19 @@ class Slot:
         self._pipe.close()
         return self._process.exitcode or 0
 
-    def _run(self, running: Attempt) -> attempt.Settlement:
+    def _run(self, running: Attempt) -> attempt.Outcome:
         delivery, notified, cut_off = running.delivery, False, False
+        members = dict(enumerate(delivery.members)) if isinstance(delivery, BatchDelivery) else {}
         with suppress(EOFError, OSError):
-            self._pipe.send(("run", delivery._message.SerializeToString()))
+            if members:
+                self._pipe.send(("run batch", [each._message.SerializeToString() for each in members.values()]))
+            else:
+                self._pipe.send(("run", delivery._message.SerializeToString()))
             while True:
                 if self._pipe.poll(POLL_SECONDS):
                     kind, value = self._pipe.recv()
                     if kind == "settle":
-                        settlement: attempt.Settlement = value[0]
+                        settlement: attempt.Outcome = value[0]
                         too_large, delivery._progress = value[1:]
                         self._packages_left = 0 if too_large else self._packages_left - 1
                         return settlement
@@ -170,6 +175,10 @@ class Slot:
                     if not notified:
                         self._pipe.send(("cancel", reason))
                         notified = True
+                elif lost := [(index, each._cancel_reason) for index, each in members.items() if each._cancel_reason]:
+                    self._pipe.send(("cancel members", lost))
+                    for index, _ in lost:
+                        del members[index]
         status = self._reap(CANCEL_GRACE_SECONDS)
         if status >= 0:
             return attempt.failure(

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 from collections import Counter, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 
@@ -21,8 +21,11 @@ from .._connection.session import Settings
 from .._transport import status
 from ..errors import Error, LeaseLost
 from . import attempt
+from .batch import BatchDelivery
+from .batcher import Batcher
 from .delivery import AsyncDelivery, BaseDelivery, Delivery
 from .handlers import Handler, Handlers
+from .pauses import Pauses
 from .reply import Reply
 
 CANCEL_GRACE_SECONDS = 5.0
@@ -44,7 +47,7 @@ class Shutdown:
 
 
 class Attempt:
-    """A package that occupies one of the worker's slots."""
+    """A package or a batch that occupies one of the worker's slots. A batch has a negative number as its fence."""
 
     __slots__ = ("cancelled_at", "delivery", "fence", "handler", "session", "started")
 
@@ -69,6 +72,14 @@ class Runtime:
         self._send_lock = threading.Lock()
         self._prefetched: deque[tuple[int, proto.Delivery]] = deque()
         self._running: dict[int, Attempt] = {}
+        self._batchers = [
+            Batcher(session, handlers.by_key[queue, kind])
+            for session, (queue, kind, _) in enumerate(handlers.batched())
+        ]
+        self._members: dict[int, tuple[Attempt, BaseDelivery]] = {}
+        """The leases of the running batches."""
+        self._batch_number = 0
+        self._pauses = Pauses()
         self._checkpoints: dict[int, deque[Reply]] = {}
         self._records: dict[int, dict[int, Reply]] = {}
         self._record_number = 0
@@ -91,7 +102,12 @@ class Runtime:
             self._process = subprocess.Popen(
                 command, stdin=theirs.fileno(), close_fds=close_fds, start_new_session=True
             )
-        values = {"config": asdict(config), "settings": asdict(self._settings), "kinds": self._handlers.kinds()}
+        values = {
+            "config": asdict(config),
+            "settings": asdict(self._settings),
+            "kinds": self._handlers.kinds(),
+            "batches": self._handlers.batched(),
+        }
         self._send(_frames.pack(_frames.CONFIGURE, body=json.dumps(values).encode()))
         self._configured = True
         for group in list(self._groups):
@@ -138,13 +154,18 @@ class Runtime:
             self._unavailable_since.remove(since)
 
     def take(self, wait: bool) -> Attempt | None:
-        """Starts the oldest prefetched package. With `wait`, returns None only once the run is over."""
+        """Starts the oldest package or batch. With `wait`, returns None only once the run is over."""
         with self._lock:
             # After a handler has blocked the process, revocations may be unread. A current tick comes after them.
-            while not self._prefetched or self._shutdown.drain or (now := monotonic()) > self._may_start_until:
+            while True:
+                if (now := monotonic()) <= self._may_start_until and not self._pauses.pending:
+                    if self._batchers and (batch := self._take_batch(now)):
+                        return batch
+                    if self._prefetched and not self._shutdown.drain:
+                        break
                 if not wait or self.done.is_set():
                     return None
-                self._available.wait()
+                self._available.wait(self.batch_delay(now))
             session, message = self._prefetched.popleft()
             package, fence = message.package, message.fence
             handler = self._handlers.find(package.queue, package.kind)
@@ -152,11 +173,58 @@ class Runtime:
             started = self._running[fence] = Attempt(handler, delivery, session, fence, now)
             return started
 
-    def finish(self, running: Attempt, settlement: attempt.Settlement) -> None:
+    def batch_delay(self, now: float) -> float | None:
+        """The time until the next partial batch stops waiting."""
+        if not self._batchers:
+            return None
+        delays = (batcher.due() - now for batcher in self._batchers)
+        return min((delay for delay in delays if 0 < delay < threading.TIMEOUT_MAX), default=None)
+
+    def _take_batch(self, now: float) -> Attempt | None:
+        batcher = min((each for each in self._batchers if each.due() <= now), key=Batcher.next_fence, default=None)
+        if (
+            batcher is None
+            or self._aborted
+            or (self._prefetched and self._prefetched[0][1].fence < batcher.next_fence())
+        ):
+            return None
+        batch = BatchDelivery(batcher.take(), batcher.handler.is_async)
+        number = self._batch_number = self._batch_number - 1
+        started = self._running[number] = Attempt(batcher.handler, batch, batcher.session, number, now)
+        self._members.update({member.fence: (started, member) for member in batch.members})
+        self._available.notify()
+        return started
+
+    def _settle_batch(self, running: Attempt, outcome: attempt.Outcome) -> None:
+        assert isinstance(running.delivery, BatchDelivery)
+        messages, frames = [member._message for member in running.delivery.members], []
+        with self._lock:
+            held = {message.fence for message in messages if self._members.pop(message.fence, None)}
+            batcher = self._batchers[running.session]
+            for message, (kind, count, body) in batcher.finish(messages, outcome, held):
+                frames.append(_frames.pack(kind, message.fence, count, body=body))
+                if kind == _frames.PAUSE:
+                    self._pauses.request(message)
+            paused = batcher.remove(self._pauses.covers) if self._pauses.revisions else []
+        self._send(b"".join(frames))
+        self._send_releases(paused)
+
+    def _settle_cancelled(self, running: Attempt, settlement: attempt.Settlement, seconds: float = 0) -> None:
+        if running.handler.batching:
+            self._settle_batch(running, settlement)
+        else:
+            self._send(_frames.pack(settlement[0], running.fence, 0, seconds, settlement[2]))
+
+    def finish(self, running: Attempt, settlement: attempt.Outcome) -> None:
         with self._lock:
             del self._running[running.fence]
             if running.cancelled_at != math.inf:
                 return
+            if settlement[0] == _frames.PAUSE and not running.handler.batching:
+                self._pauses.request(running.delivery._message)
+        if running.handler.batching or isinstance(settlement, list):
+            self._settle_batch(running, settlement)
+            return
         # Each settlement is written at once, because the next handler may hold the GIL.
         kind, count, body = settlement
         if kind != _frames.DONE and (report := running.delivery._progress) is not None:
@@ -199,8 +267,9 @@ class Runtime:
                 if not self._handle(frames):
                     return
                 with self._lock:
-                    self._available.notify(len(self._prefetched))
-                if self._prefetched and self.on_change:
+                    waiting = len(self._prefetched) + sum(each.waiting() > 0 for each in self._batchers)
+                    self._available.notify(waiting)
+                if waiting and self.on_change:
                     self.on_change()
             assert self._process is not None
             raise Error(f"the worker's connection process exited with status {self._process.wait()}")
@@ -223,9 +292,12 @@ class Runtime:
                 self._revoke(revoked)
                 revoked = {}
             if kind == _frames.DELIVER:
-                deliveries = proto.WorkResponse.FromString(body).deliver.deliveries
+                self._delivered(fence, list(proto.WorkResponse.FromString(body).deliver.deliveries))
+            elif kind == _frames.PAUSED:
+                self._paused(fence, int(value))
+            elif kind == _frames.SEALED:
                 with self._lock:
-                    self._prefetched.extend([(fence, delivery) for delivery in deliveries])
+                    self._batchers[count].polled(bool(value))
             elif kind == _frames.TICK:
                 self._may_start_until, ticked = value, True
             elif kind == _frames.RECALL:
@@ -235,7 +307,8 @@ class Runtime:
             elif kind == _frames.RECORDED:
                 self._recorded(fence, int(value), proto.Status.FromString(body), bool(count))
             elif kind == _frames.CUT_OFF:
-                if running := self._running.get(fence):
+                member = self._members.get(fence)
+                if running := member[0] if member else self._running.get(fence):
                     running.delivery._set_cut_off(bool(count))
             elif kind == _frames.LOG:
                 log.log(count, "%s", body.decode())
@@ -246,28 +319,81 @@ class Runtime:
         self._revoke(revoked)
         if ticked:
             self._check_attempts()
+            self._poll_seals()
         self._check_shutdown()
         return True
 
+    def _delivered(self, session: int, messages: list[proto.Delivery]) -> None:
+        if self._pauses.revisions and (paused := {each.fence for each in messages if self._pauses.covers(each)}):
+            self._send_releases(paused)
+            messages = [each for each in messages if each.fence not in paused]
+        with self._lock:
+            if session < len(self._batchers):
+                self._batchers[session].add(messages, monotonic())
+            else:
+                self._prefetched.extend([(session, message) for message in messages])
+
+    def _paused(self, fence: int, revision: int) -> None:
+        with self._lock:
+            self._pauses.answered(fence, revision)
+            fences = [] if self._pauses.pending else self._remove_unstarted(self._pauses.covers)
+        self._send_releases(fences)
+
+    def _remove_unstarted(self, matches: Callable[[proto.Delivery], bool]) -> list[int]:
+        """Returns their fences. The caller holds the lock."""
+        fences = {message.fence for _, message in self._prefetched if matches(message)}
+        self._prefetched = deque(entry for entry in self._prefetched if entry[1].fence not in fences)
+        return [*fences, *(fence for batcher in self._batchers for fence in batcher.remove(matches))]
+
+    def _send_releases(self, fences: Collection[int]) -> None:
+        if fences:
+            self._send(b"".join(_frames.pack(_frames.RELEASE, fence) for fence in fences))
+
+    def _poll_seals(self) -> None:
+        with self._lock:
+            sessions = [batcher.session for batcher in self._batchers if batcher.start_poll(monotonic())]
+        for session in sessions:
+            self._send(_frames.pack(_frames.POLL_SEAL, count=session))
+
+    def _drain_batches(self) -> None:
+        """Makes the batches due that the cluster treats as running, and releases the prefetched ones."""
+        fences = []
+        with self._lock:
+            running = Counter(batch.session for batch, _ in self._members.values())
+            for each in self._batchers:
+                fences += each.recall(running[each.session] + each.waiting() - self._settings.concurrency * each.size)
+                each.flush()
+            if self._aborted:
+                fences += self._remove_unstarted(lambda _: True)
+        self._send_releases(fences)
+
     def _release(self, count: float, session: int | None = None) -> None:
         """Releases the newest prefetched packages."""
-        released: list[bytes] = []
+        released: list[int] = []
         with self._lock:
+            if session is not None and session < len(self._batchers):
+                released = self._batchers[session].recall(int(count))
             kept: deque[tuple[int, proto.Delivery]] = deque()
             for index, message in reversed(self._prefetched):
                 if len(released) < count and session in (None, index):
-                    released.append(_frames.pack(_frames.RELEASE, message.fence))
+                    released.append(message.fence)
                 else:
                     kept.appendleft((index, message))
             self._prefetched = kept
-        if released:
-            self._send(b"".join(released))
+        self._send_releases(released)
 
     def _revoke(self, reasons: dict[int, str]) -> None:
         if not reasons:
             return
         with self._lock:
-            self._prefetched = deque(entry for entry in self._prefetched if entry[1].fence not in reasons)
+            self._remove_unstarted(lambda message: message.fence in reasons)
+            members = [self._members.pop(fence) for fence in reasons if fence in self._members]
+            wanted = {batch for batch, _ in self._members.values()}
+        for batch, member in members:
+            log.warning("package %s/%s lost its lease: %s", member.queue, member.id, reasons[member.fence])
+            member._cancel(reasons[member.fence])
+            if batch not in wanted:
+                self._cancel(batch.fence, reasons[member.fence])
         for fence, reason in reasons.items():
             if running := self._cancel(fence, reason):
                 log.warning("package %s/%s lost its lease: %s", running.delivery.queue, running.delivery.id, reason)
@@ -297,10 +423,10 @@ class Runtime:
                 long_running[running.session] += 1
             timeout = running.handler.timeout
             if timeout is not None and now - running.started > timeout and self._cancel(running.fence, "timeout"):
-                kind, _, body = attempt.failure(
+                failure = attempt.failure(
                     running.handler, running.delivery, "timeout", f"the handler timed out after {timeout:g}s"
                 )
-                self._send(_frames.pack(kind, running.fence, 0, timeout, body))
+                self._settle_cancelled(running, failure, timeout)
         self._send(_frames.pack(_frames.ALIVE, count=unavailable, body=json.dumps(list(long_running.items())).encode()))
 
     def _check_shutdown(self) -> None:
@@ -313,12 +439,14 @@ class Runtime:
             log.info("draining: %d packages are running", len(self._running))
             self._send(_frames.pack(_frames.DRAIN))
         self._release(math.inf)
+        self._drain_batches()
         if not self._aborted and (shutdown.abort or monotonic() > self._abort_at):
             self._aborted = True
             for fence in list(self._running):
                 if running := self._cancel(fence, "the worker is stopping"):
                     log.warning("releasing package %s/%s unfinished", running.delivery.queue, running.delivery.id)
-                    self._send(_frames.pack(_frames.RELEASE, fence))
+                    self._settle_cancelled(running, (_frames.RELEASE, 0, b""))
+            self._drain_batches()
             self._send(_frames.pack(_frames.ABORT))
 
     def _checkpointed(self, fence: int, outcome: proto.Status) -> None:
@@ -344,6 +472,7 @@ class Runtime:
 
     def _end(self) -> None:
         with self._lock:
+            self._aborted = True
             self._prefetched.clear()
         for fence in list(self._running):
             self._cancel(fence, "the worker has stopped")

@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 
 from .. import _tracing
+from .._clock import monotonic
 from . import attempt, threads
 from .runtime import CANCEL_GRACE_SECONDS, Attempt, Runtime
 
@@ -22,6 +23,7 @@ class TaskPool:
         self._tracer = _tracing.tracer()
         self._tasks: set[asyncio.Task[None]] = set()
         self._done = asyncio.Event()
+        self._batch_timer: asyncio.TimerHandle | None = None
         self._blocking: queue.SimpleQueue[Attempt | None] = queue.SimpleQueue()
         self._threads: list[threading.Thread] = []
         if has_blocking_handlers:
@@ -36,6 +38,8 @@ class TaskPool:
                 await asyncio.wait_for(self._done.wait(), 0.2)
 
     async def close(self) -> None:
+        if self._batch_timer is not None:
+            self._batch_timer.cancel()
         for _ in self._threads:
             self._blocking.put(None)
         if self._tasks:
@@ -49,6 +53,10 @@ class TaskPool:
     def _fill(self) -> None:
         if self._runtime.done.is_set():
             self._done.set()
+        if (delay := self._runtime.batch_delay(monotonic())) is not None:
+            if self._batch_timer is not None:
+                self._batch_timer.cancel()
+            self._batch_timer = self._loop.call_later(delay, self._fill)
         while self._free and (running := self._runtime.take(wait=False)) is not None:
             self._free -= 1
             if running.handler.is_async:

@@ -19,7 +19,7 @@ from .._convert import Duration, seconds
 from .._middleware import HandlerMiddleware
 from ..errors import UsageError
 from . import processes, signals, threads
-from .handlers import Handlers
+from .handlers import Batching, Handlers
 from .hooks import H, Hooks
 from .runtime import Runtime, Shutdown
 from .tasks import TaskPool
@@ -60,7 +60,7 @@ class Worker:
         name: str | None = None,
         labels: Mapping[str, str] | None = None,
         max_in_flight: int | None = None,
-        max_in_flight_bytes: int = 16 << 20,
+        max_in_flight_bytes: int | None = None,
         max_silence: Duration = 300,
         drain_timeout: Duration = 300,
         connect_timeout: Duration | None = None,
@@ -80,7 +80,7 @@ class Worker:
             name: Name in `wharf worker list`. Default: `WHARF_WORKER`, or else the host name and process id.
             labels: Metadata for `wharf worker list`.
             max_in_flight: Packages held, running and prefetched together. By default it follows the handlers' speed.
-            max_in_flight_bytes: The same limit in bytes.
+            max_in_flight_bytes: The same limit in bytes. Default: 16 MiB, times the size of a batch.
             max_silence: How long a handler may hold the GIL before the worker counts as hung and loses its packages.
             drain_timeout: How long a drain waits for running handlers before it cancels and releases them.
             connect_timeout: How long to wait for the cluster, or for a queue to be created. Default: indefinitely.
@@ -91,7 +91,7 @@ class Worker:
             raise UsageError(f"concurrency is {concurrency}; use 1 to {MAX_CREDIT:,}")
         if max_in_flight is not None and not concurrency <= max_in_flight <= MAX_CREDIT:
             raise UsageError(f"max_in_flight is {max_in_flight}; use {concurrency} (the concurrency) to {MAX_CREDIT:,}")
-        if max_in_flight_bytes < 1:
+        if max_in_flight_bytes is not None and max_in_flight_bytes < 1:
             raise UsageError(f"max_in_flight_bytes is {max_in_flight_bytes}; it must be positive")
         if seconds(max_silence) < 1:
             raise UsageError(f"max_silence is {max_silence}; use at least 1 second")
@@ -133,11 +133,49 @@ class Worker:
         """
         if not isinstance(queue, str):
             raise UsageError('handler needs a queue name, as in @worker.handler("thumbnails")')
+        return self._registrar(queue, kind, timeout, None)
 
+    def batch_handler(
+        self,
+        queue: str,
+        *,
+        size: int = 100,
+        wait: Duration = 1.0,
+        kind: str | None = None,
+        timeout: Duration | None = None,
+        middleware: Sequence[HandlerMiddleware] | None = None,
+    ) -> Callable[[F], F]:
+        """Like `handler`, for a function that takes a list of packages. A batch counts as 1 against the concurrency.
+
+            @worker.batch_handler("events", size=500, wait=1.0)
+            def store(packages):
+                insert_all([package.json() for package in packages])
+
+        It returns None to complete all packages, or a list with a result or an exception for each. If it raises, the
+        packages that are on their first attempt and will be retried fail. The others run again in halves, and fail only
+        when they are alone.
+
+        Args:
+            size: The most packages in a batch, up to 1,000.
+            wait: How long a package waits for its batch to fill.
+            middleware: Wraps each batch, and takes the list. It replaces the worker's middleware.
+        """
+        if not isinstance(queue, str):
+            raise UsageError('batch_handler needs a queue name, as in @worker.batch_handler("events")')
+        limit = self._settings.max_in_flight or MAX_CREDIT
+        if not (isinstance(size, int) and 1 <= size <= limit):
+            raise UsageError(f"size is {size!r}; use 1 to {limit:,}, the most that this worker can hold")
+        if not seconds(wait) >= 0:
+            raise UsageError(f"wait is {wait}; use 0 or more seconds")
+        return self._registrar(queue, kind, timeout, Batching(size, seconds(wait), middleware))
+
+    def _registrar(
+        self, queue: str, kind: str | None, timeout: Duration | None, batching: Batching | None
+    ) -> Callable[[F], F]:
         def register(function: F) -> F:
             if self._active.locked():
                 raise UsageError("handlers cannot be added while the worker is running")
-            self._handlers.add(queue, kind, function, timeout)
+            self._handlers.add(queue, kind, function, timeout, batching=batching)
             return function
 
         return register

@@ -12,7 +12,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from ..._clock import monotonic
-from ..exceptions import Cancelled, Suspended
+from ..exceptions import Cancelled, Suspended, pause_request
 from ..reply import Reply
 from . import idle
 from .calls import Call, Failure
@@ -38,6 +38,8 @@ async def call_handler_async(function: Callable[[Any], Awaitable[Any]], delivery
     try:
         value = await function(delivery)
     except BaseException as error:
+        if (request := pause_request(error)) is not None:
+            delivery._steps().pause(request)
         if (run := delivery._run) is not None and await _conclude(run, error):
             return None
         raise

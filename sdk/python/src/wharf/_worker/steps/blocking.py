@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from ... import _django_db
-from ..exceptions import Cancelled, Suspended
+from ..exceptions import Cancelled, Suspended, pause_request
 from . import executors
 from .calls import Call, Failure
 from .functions import FunctionCall
@@ -29,6 +29,8 @@ def call_handler(function: Callable[[Any], Any], delivery: BaseDelivery) -> Any:
     try:
         value = function(delivery)
     except BaseException as error:
+        if (request := pause_request(error)) is not None:
+            delivery._steps().pause(request)
         if (run := delivery._run) is None:
             raise
         if run.is_waiting and run.being_caught():  # One thread's wait must not hide the failure of another.

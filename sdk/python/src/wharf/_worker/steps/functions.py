@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from ... import _django_db, _encoding, proto
 from .. import step_errors
-from ..exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY, Cancelled, PermanentFailure, RetryAfter
+from ..exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY, Cancelled, PermanentFailure, RetryAfter, pause_request
 from .calls import Call
 from .history import Arrival
 
@@ -101,6 +101,8 @@ class FunctionCall(Call):
         return record
 
     def raised(self, error: Exception) -> proto.StepRecord:
+        if (request := pause_request(error)) is not None:
+            self.run.leave(request)
         record = self.run.last_tries[self.name] = step_errors.record(self.name, _PENDING, error)
         if self._policy is not None:
             record.attempts = self._attempts = self._attempts + 1

@@ -31,7 +31,7 @@ MAX_WAITS = 1000
 MAX_REQUEST_BYTES = MAX_MESSAGE_BYTES - (16 << 10)
 CAPACITY_SNOOZE_SECONDS = 60
 
-Ending = proto.SuspendPackageRequest | proto.ContinuePackageRequest
+Ending = proto.SuspendPackageRequest | proto.ContinuePackageRequest | proto.ReleaseAndPauseRequest
 
 log = logging.getLogger("wharf")
 inside: ContextVar[Call | None] = ContextVar("wharf.step", default=None)
@@ -182,11 +182,16 @@ class Run:
         self._end(request)
 
     def leave(self, request: Ending) -> NoReturn:
-        """Snoozes or continues. A step that has just failed stays unfinished, so it runs again after a snooze."""
+        """Snoozes, pauses or continues. A step that has just failed stays unfinished, so the next run repeats it."""
         with self.lock:
             self.check_active()
             self._end(request)
         raise Suspended
+
+    def pause(self, request: proto.ReleaseAndPauseRequest) -> None:
+        """The handler has raised `PauseGroup`. The next run starts the waits of its other branches."""
+        with self.lock:
+            self._end(request)
 
     def continue_as(self, payload: object) -> NoReturn:
         self.check_active()
