@@ -8,7 +8,9 @@ from protocol import connect, send, serve, wait
 import wharf.celery  # noqa: F401
 
 # Celery has its own results and retries, creates missing queues, and reconnects after any error.
-settings = connect(unsupported=["bulk", "cancellation", "fatal_errors", "results", "retries", "steps", "waits"])
+settings = connect(
+    unsupported=["bulk", "cancellation", "fatal_errors", "flow_control", "results", "retries", "steps", "waits"]
+)
 app = Celery("conformance", broker=f"wharf://{settings.pop('addr')}")
 app.conf.update(
     broker_transport_options=settings,

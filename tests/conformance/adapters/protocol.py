@@ -34,7 +34,7 @@ def serve(commands):
 
     def read():
         for command in map(json.loads, sys.stdin):
-            if command["command"] == "work":
+            if command["command"] in ("work", "work_batches"):
                 work.put(command)
                 return
             threading.Thread(target=execute, kwargs=command, daemon=True).start()

@@ -38,11 +38,26 @@ def work(queue, name, concurrency):
             package.sleep("nap", 0.1)
             package.wait_signal("go")
         wait(job, package.id, lambda: package.cancelled)
+        if job.get("pause") and not package.redeliveries:
+            raise wharf.PauseGroup(3600)
         if job.get("permanent"):
             raise wharf.PermanentFailure("failed on purpose")
         if package.attempt <= job.get("failures", 0):
             raise RuntimeError("failed on purpose")
         return name + " " * job.get("result_bytes", 0)
+
+    worker.run()
+
+
+def work_batches(queue, count):
+    worker = wharf.Worker(**settings)
+
+    @worker.batch_handler(queue, size=count, wait=3600)
+    def handle(packages):
+        if any(each.attempt <= each.json().get("failures", 0) for each in packages):
+            raise RuntimeError("failed on purpose")
+        failure = wharf.PermanentFailure("failed on purpose")
+        return [failure if each.json().get("permanent") else len(packages) for each in packages]
 
     worker.run()
 
@@ -60,6 +75,7 @@ serve(
         "wait": lambda queue, id: client.wait(queue, id).state,
         "watch": watch,
         "work": work,
+        "work_batches": work_batches,
         "interpret": interpret,
         "finish": finish,
     }

@@ -36,6 +36,7 @@ struct Job {
     seconds: f64,
     gate: Option<PathBuf>,
     failures: u32,
+    pause: bool,
     permanent: bool,
     result_bytes: usize,
 }
@@ -90,6 +91,10 @@ async fn execute(client: Client, command: Command) -> Result<Value, Error> {
             let worker = worker.concurrency(command.concurrency).drain_on_signals();
             worker.run(move |delivery| handle(delivery, name.clone())).await.map(|_| Value::Null)
         }
+        "work_batches" => {
+            let worker = client.worker([queue]).drain_on_signals().build();
+            worker.run_batches(command.count as u32, FOREVER, handle_batch).await.map(|_| Value::Null)
+        }
         "interpret" => {
             let worker = client.worker([queue]).concurrency(command.concurrency);
             worker.run(rust_programs::interpret).await.map(|_| Value::Null)
@@ -119,6 +124,9 @@ async fn handle(delivery: Delivery, name: String) -> Result<Completion, Failure>
         }
         sleep(Duration::from_millis(10)).await;
     }
+    if job.pause && delivery.redeliveries == 0 {
+        return Err(Failure::pause_group(FOREVER));
+    }
     if job.permanent {
         return Err(Failure::permanent("failed on purpose"));
     }
@@ -126,6 +134,17 @@ async fn handle(delivery: Delivery, name: String) -> Result<Completion, Failure>
         return Err(Failure::new("failed on purpose"));
     }
     Ok(Completion::new(name + &" ".repeat(job.result_bytes)))
+}
+
+async fn handle_batch(deliveries: Vec<Delivery>) -> Result<Vec<Result<String, Failure>>, Failure> {
+    let outcome = |delivery: &Delivery| {
+        let job: Job = serde_json::from_slice(&delivery.payload).expect("a job");
+        if delivery.attempt <= job.failures {
+            return Err(Failure::new("failed on purpose"));
+        }
+        Ok(if job.permanent { Err(Failure::permanent("failed on purpose")) } else { Ok(deliveries.len().to_string()) })
+    };
+    deliveries.iter().map(outcome).collect()
 }
 
 fn emit(event: &str, id: &str) {

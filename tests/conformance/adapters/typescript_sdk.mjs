@@ -8,7 +8,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { finish, interpret } from "./typescript_programs.mjs";
 
 const load = createRequire(import.meta.url);
-const { Client, PermanentError, Worker } = load("../../../sdk/typescript");
+const { Client, PauseGroupError, PermanentError, Worker } = load("../../../sdk/typescript");
 // Only the scenario ends a function, however slow the machine is.
 load("../../../sdk/typescript/dist/steps/withheld.js").Withheld.limitMs = 3_600_000;
 
@@ -32,6 +32,7 @@ async function handle(pkg, name) {
     }
     await sleep(10);
   }
+  if (job.pause && pkg.redeliveries === 0) throw new PauseGroupError(3_600_000);
   if (job.permanent) throw new PermanentError("failed on purpose");
   if (pkg.attempt <= (job.failures ?? 0)) throw new Error("failed on purpose");
   return name + " ".repeat(job.result_bytes ?? 0);
@@ -52,6 +53,13 @@ const commands = {
   async work({ queue, name, concurrency }) {
     const worker = new Worker({ ...settings, name, concurrency });
     worker.handler(queue, (pkg) => handle(pkg, name));
+    await worker.run();
+  },
+  async work_batches({ queue, count }) {
+    const worker = new Worker(settings).batchHandler(queue, { size: count, wait: 3_600_000 }, (packages) => {
+      if (packages.some((pkg) => pkg.attempt <= (pkg.json().failures ?? 0))) throw new Error("failed on purpose");
+      return packages.map((pkg) => (pkg.json().permanent ? new PermanentError("failed on purpose") : packages.length));
+    });
     await worker.run();
   },
   async interpret({ queue, concurrency }) {

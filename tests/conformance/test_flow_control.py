@@ -1,0 +1,50 @@
+"""Batch handlers, and handlers that pause their group."""
+
+import pytest
+from adapter import SOON, until
+
+pytestmark = pytest.mark.needs("flow_control")
+
+
+@pytest.mark.parametrize("max_attempts", [1, 3])
+def test_only_the_poison_package_of_a_batch_dies(connect, node, producer, queue, max_attempts):
+    node.client.update_queue(queue, max_attempts=max_attempts, backoff={"initial": 0.01})
+    producer.submit(queue, "poison", failures=9)
+    producer.submit(queue, "invalid", permanent=True)
+    ids = producer.submit_many(queue, 5)
+    node.client.seal_queue(queue)
+    connect(node).begin("work_batches", queue=queue, count=100).result(SOON)
+    outcomes = {each.id: (each.state, each.attempts) for each in node.client.list_packages(queue)}
+    shared = min(max_attempts, 2)
+    assert outcomes.pop("poison") == ("DEAD", max_attempts)
+    assert outcomes == {"invalid": ("DEAD", shared), **dict.fromkeys(ids, ("COMPLETED", shared))}
+
+
+def test_a_drain_runs_the_partial_batch(connect, node, producer, queue):
+    ids, worker = producer.submit_many(queue, 5), connect(node)
+    ended = worker.begin("work_batches", queue=queue, count=3)
+    node.client.wait(queue, ids[2], timeout=SOON)
+    worker.terminate()
+    ended.result(SOON)
+    assert [int(node.client.get(queue, id).result()) for id in ids] == [3, 3, 3, 2, 2]
+
+
+@pytest.mark.full
+def test_leases_are_extended_while_a_batch_fills(connect, node, producer, queue):
+    node.client.update_queue(queue, lease=5, max_attempts=1)
+    producer.submit(queue, "first")
+    node.client.submit(queue, {}, delay=12)
+    connect(node).begin("work_batches", queue=queue, count=2)
+    assert int(node.client.wait(queue, "first", timeout=SOON).result()) == 2
+
+
+def test_a_pause_spends_no_attempt_and_holds_back_prefetched_packages(connect, node, queue):
+    node.client.update_queue(queue, max_attempts=1, group_concurrency=0)
+    node.client.submit(queue, {"pause": True}, id="a1", group="a")
+    node.client.submit(queue, {}, id="a2", group="a")
+    worker = connect(node).work(queue)
+    until(lambda: [each.ready for each in node.client.list_groups(queue, paused=True)] == [2], "the releases")
+    node.client.submit(queue, {}, id="b", group="b").result(SOON)
+    node.client.resume_group(queue, "a")
+    assert [node.client.wait(queue, id, timeout=SOON).state for id in ("a1", "a2")] == ["COMPLETED"] * 2
+    assert worker.ids("started") == ["a1", "b", "a1", "a2"]
