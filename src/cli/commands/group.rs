@@ -55,6 +55,7 @@ struct Named {
     #[arg(value_parser = args::queue)]
     queue: String,
     /// Group key.
+    #[arg(id = "group_key", value_name = "KEY")]
     key: String,
     #[command(flatten)]
     output: Output,
