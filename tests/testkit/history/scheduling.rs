@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use wharf_client::{Package, Queue};
+use wharf_client::{GroupLimits, Package, Queue, RateLimit};
 
 use super::Key;
 
@@ -67,19 +67,38 @@ pub struct FlowSettings {
     /// Starts per second, and the burst.
     pub rate: (u32, u32),
     pub group_rate: (u32, u32),
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub kind_concurrency: BTreeMap<String, u32>,
+    /// The concurrency and the rate of each group that has a limit of its own.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub groups: BTreeMap<String, (u32, (u32, u32))>,
+}
+
+impl FlowSettings {
+    /// A group's concurrency and rate.
+    pub fn of_group(&self, key: &str) -> (u32, (u32, u32)) {
+        self.groups.get(key).copied().unwrap_or((self.group_concurrency, self.group_rate))
+    }
 }
 
 impl From<Queue> for FlowSettings {
     /// The rate limits must have a period of one second.
     fn from(queue: Queue) -> Self {
         let settings = queue.settings.unwrap_or_default();
+        let group_concurrency = settings.group_concurrency.unwrap_or(1);
+        let rate = |limit: Option<RateLimit>| limit.map_or((0, 0), |limit| (limit.count, limit.burst));
+        let effective = |(key, own): (String, GroupLimits)| {
+            (key, (own.concurrency.unwrap_or(group_concurrency), rate(own.rate_limit.or(settings.group_rate_limit))))
+        };
         Self {
             queue: queue.name,
             revision: queue.revision,
-            group_concurrency: settings.group_concurrency.unwrap_or(1),
+            group_concurrency,
             dead_blocks_group: settings.dead_blocks_group.unwrap_or_default(),
-            rate: settings.rate_limit.map_or((0, 0), |limit| (limit.count, limit.burst)),
-            group_rate: settings.group_rate_limit.map_or((0, 0), |limit| (limit.count, limit.burst)),
+            rate: rate(settings.rate_limit),
+            group_rate: rate(settings.group_rate_limit),
+            kind_concurrency: settings.kind_concurrency.unwrap_or_default().limits,
+            groups: settings.groups.unwrap_or_default().limits.into_iter().map(effective).collect(),
         }
     }
 }

@@ -16,6 +16,8 @@ use crate::history::{Event, History};
 
 pub const GROUP_ORDER: &str = "groups run in order";
 pub const GROUP_TURNS: &str = "groups do not starve";
+pub const KIND_LIMIT: &str = "kind limits hold";
+pub const PAUSES: &str = "pauses stop deliveries";
 pub const SUBMIT_ORDER: &str = "bulk submits keep group order";
 pub const RATE_LIMIT: &str = "rate limits hold";
 pub const UNIQUE_KEY: &str = "unique keys are exclusive";
@@ -42,6 +44,8 @@ pub const CEILING: &str = "pipelines follow the ceiling";
 pub const INVARIANTS: &[&str] = &[
     GROUP_ORDER,
     GROUP_TURNS,
+    KIND_LIMIT,
+    PAUSES,
     SUBMIT_ORDER,
     RATE_LIMIT,
     UNIQUE_KEY,
@@ -150,10 +154,11 @@ impl<'a> Replay<'a> {
         if package.state == "LEASED" {
             found.extend([(UNIQUE_KEY, self.concurrent_key(package)), (DEPENDENCIES, self.early_start(package))]);
             if let Some(settings) = settings {
+                found.push((KIND_LIMIT, self.excess_of_kind(package, settings)));
                 found.push((RATE_LIMIT, self.excess_start((settings.revision, None), settings.rate, seen_us)));
                 if !package.group.is_empty() {
                     let bucket = (settings.revision, Some(package.group.as_str()));
-                    found.push((RATE_LIMIT, self.excess_start(bucket, settings.group_rate, seen_us)));
+                    found.push((RATE_LIMIT, self.excess_start(bucket, settings.of_group(&package.group).1, seen_us)));
                     found.push((GROUP_ORDER, self.out_of_order(package, settings)));
                 }
             }
@@ -177,9 +182,16 @@ impl<'a> Replay<'a> {
         self.packages.values().copied().filter(move |other| other.queue == queue)
     }
 
+    fn excess_of_kind(&self, package: &'a Transition, settings: &FlowSettings) -> Option<String> {
+        let limit = *settings.kind_concurrency.get(&package.kind)?;
+        let leased =
+            self.in_queue(&package.queue).filter(|other| other.kind == package.kind && other.state == "LEASED");
+        (leased.count() >= limit as usize).then(|| format!("exceeds the limit of {limit} for kind {}", package.kind))
+    }
+
     fn out_of_order(&self, package: &'a Transition, settings: &FlowSettings) -> Option<String> {
         let group = || self.in_queue(&package.queue).filter(|other| other.group == package.group);
-        let limit = settings.group_concurrency as usize;
+        let limit = settings.of_group(&package.group).0 as usize;
         if limit > 0 && group().filter(|other| other.state == "LEASED").count() >= limit {
             return Some(format!("exceeds the group concurrency of {limit}"));
         }

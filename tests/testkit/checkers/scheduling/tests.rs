@@ -40,7 +40,14 @@ fn each_rule_rejects_a_violation_and_accepts_its_exceptions() {
     let blocking = &FlowSettings { dead_blocks_group: true, ..strict.clone() };
     let limited = &FlowSettings { rate: (1, 1), ..unordered.clone() };
     let per_group = &FlowSettings { group_rate: (1, 1), ..unordered.clone() };
+    let per_kind = &FlowSettings { kind_concurrency: [("x".into(), 1)].into(), ..unordered.clone() };
+    let own = &FlowSettings { groups: [("g".into(), (2, (0, 0))), ("h".into(), (0, (1, 1)))].into(), ..strict.clone() };
     for (settings, changes, expected) in [
+        (per_kind, "a LEASED kind=x, b LEASED kind=x", Some(KIND_LIMIT)),
+        (per_kind, "a LEASED kind=x, b LEASED kind=y, a READY, c LEASED kind=x", None),
+        (own, "a LEASED group=g, b LEASED group=g", None),
+        (own, "a LEASED group=g, b LEASED group=g, c LEASED group=g", Some(GROUP_ORDER)),
+        (own, "a LEASED group=h, b LEASED group=h, c LEASED group=h", Some(RATE_LIMIT)),
         (strict, "a SCHEDULED group=g, b LEASED group=g", Some(GROUP_ORDER)),
         (strict, "a DEAD group=g, b LEASED group=g", None),
         (blocking, "a DEAD group=g, b LEASED group=g", Some(GROUP_ORDER)),

@@ -27,6 +27,10 @@ impl Operator {
                     client.change_packages(&Filter::queue(queue).ids([id]), &Action::RunNow).await?;
                 }
                 ["retry", queue, id, ..] => drop(client.retry_package(queue, id, None).await?),
+                // Any other pause must end by itself.
+                ["group", "resume", queue, key] if reason.why.ends_with("until it is resumed") => {
+                    client.resume_group(queue, key).await?;
+                }
                 ["work", "--queue", queue, "--kind", kind, ..] if self.workers.is_empty() => {
                     let worker = client.worker([queue]).name("advised").kind(kind).build();
                     let handler = |_| async { Ok::<_, Failure>(Completion::new("")) };

@@ -3,12 +3,14 @@
 //! Most errors are ignored, because the checkers read what happened from the watches. At the end, following the advice
 //! of `explain` must finish every package, and every batch must have its callback.
 
+mod flow;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use futures::future::join3;
+use futures::future::join4;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout_at};
@@ -16,8 +18,8 @@ use wharf_client::{Completion, Delivery, Error, Failure, NewPackage, QueueSettin
 
 use super::advice::Operator;
 use super::{
-    KIND, MIXED, POLL_EVERY, SECOND, Scheduling, UNFINISHED, UNSERVED_KIND, compared, every_second, job, list,
-    original_id, per_second,
+    KIND, LIMITED_KIND, MIXED, POLL_EVERY, SECOND, Scheduling, UNFINISHED, UNSERVED_KIND, compared, every_second, job,
+    list, original_id, per_second,
 };
 use crate::checkers::scheduling::{ADVICE, CALLBACK, INTACT};
 use crate::history::Event;
@@ -40,6 +42,10 @@ enum Feature {
     Groups,
     UnservedKind,
     RateLimits,
+    KindLimits,
+    GroupLimits,
+    OperatorPauses,
+    HandlerPauses,
     UniqueKeys,
     Debounce,
     Dependencies,
@@ -76,7 +82,7 @@ pub async fn run(shared: Scheduling, mut rng: Rng) -> Result<()> {
     let mut worker = JoinSet::new();
     worker.spawn(mixed.clone().work());
     let bulk = timeout_at(mixed.shared.healed_at, mixed.submit_in_bulk());
-    let (batches, (), _) = join3(mixed.submit(), mixed.operate(), bulk).await;
+    let (batches, (), (), _) = join4(mixed.submit(), mixed.operate(), mixed.pause_groups(), bulk).await;
     mixed.finish(&batches.context("opening and sealing batches")?).await.context("draining the queues")
 }
 
@@ -103,6 +109,8 @@ impl Mixed {
             dead_blocks_group: Some(self.below(2) == 0),
             rate_limit: self.sometimes(Feature::RateLimits, 2).then(|| per_second(10)),
             group_rate_limit: self.sometimes(Feature::RateLimits, 2).then(|| per_second(4)),
+            kind_concurrency: self.random_kind_limits(),
+            groups: self.random_group_limits(),
             max_packages: Some(if self.sometimes(Feature::FullQueue, 2) { 8 + self.below(16) } else { MAX_BACKLOG }),
             dead_letter_queue: if self.sometimes(Feature::DeadLetters, 2) { DEAD_LETTERS } else { "" }.to_owned(),
             dedup_window: DAY.try_into().ok(),
@@ -144,6 +152,9 @@ impl Mixed {
         package.priority = Some(4 + self.below(2) as u32);
         if self.has(Feature::Groups) {
             package = package.with_group(["", "a", "a", "b", "c"][self.below(5) as usize]);
+        }
+        if self.sometimes(Feature::KindLimits, 2) {
+            package = package.with_kind(LIMITED_KIND);
         }
         if package.group_key == "c" && self.sometimes(Feature::UnservedKind, 6) {
             package = package.with_kind(UNSERVED_KIND);
@@ -227,6 +238,8 @@ impl Mixed {
                     "dead_blocks_group",
                     "rate_limit",
                     "group_rate_limit",
+                    "kind_concurrency",
+                    "groups",
                     "max_packages",
                     "dead_letter_queue",
                 ];
@@ -256,7 +269,14 @@ impl Mixed {
 
     async fn work(self: Arc<Self>) {
         loop {
-            let worker = self.shared.client.worker([MIXED, SIDE]).name("scheduling").kind(KIND).concurrency(4);
+            let worker = self
+                .shared
+                .client
+                .worker([MIXED, SIDE])
+                .name("scheduling")
+                .kind(KIND)
+                .kind(LIMITED_KIND)
+                .concurrency(4);
             let mixed = self.clone();
             drop(worker.max_in_flight(8).run(move |delivery| mixed.clone().handle(delivery)).await);
             sleep(POLL_EVERY).await;
@@ -284,6 +304,7 @@ impl Mixed {
                     done.with_child(job(SIDE, &format!("child{}", delivery.fence)).with_group(&package.group_key))
                 );
             }
+            3 if self.has(Feature::HandlerPauses) => Failure::pause_group(SECOND / 5),
             _ => return Ok(done),
         };
         if is_tracked && self.has(Feature::Checkpoints) && delivery.extend(None, id.to_owned()).await.is_ok() {
@@ -295,7 +316,9 @@ impl Mixed {
     async fn finish(&self, batches: &[String]) -> Result<(), Error> {
         let (shared, client) = (&self.shared, &self.shared.client);
         shared
-            .retry(|| self.update(QueueSettings::default(), &["rate_limit", "group_rate_limit", "max_packages"]))
+            .retry(|| {
+                self.update(QueueSettings::default(), &["rate_limit", "group_rate_limit", "groups", "max_packages"])
+            })
             .await?;
         if self.has(Feature::Schedule) {
             shared.retry(|| client.pause_schedule(MIXED, None)).await?;

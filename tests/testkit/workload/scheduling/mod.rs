@@ -31,6 +31,8 @@ pub(super) const MIXED: &str = "scheduling/mixed";
 /// The kind that the workers accept, and one that they do not.
 const KIND: &str = "job";
 const UNSERVED_KIND: &str = "unserved";
+/// A kind that can have a concurrency limit.
+const LIMITED_KIND: &str = "limited";
 const UNFINISHED: &[State] = &[State::Scheduled, State::Ready, State::Leased];
 const POLL_EVERY: Duration = Duration::from_millis(100);
 const SECOND: Duration = Duration::from_secs(1);

@@ -1,5 +1,7 @@
 //! Short scripts that each test a promise of the guides, on new queues.
 
+mod flow;
+
 use anyhow::{Context, Result, ensure};
 use futures::future::{BoxFuture, pending};
 use tokio::task::JoinSet;
@@ -18,7 +20,7 @@ use crate::checkers::scheduling::{
 /// A name, which its queues also have, and a script.
 pub type Scenario = (&'static str, fn(&mut Trial) -> BoxFuture<'_, Result<()>>);
 
-pub const ALL: [Scenario; 25] = [
+pub const ALL: [Scenario; 28] = [
     ("redrive-in-place", |trial| Box::pin(trial.redrive(false))),
     ("redrive-dead-letters", |trial| Box::pin(trial.redrive(true))),
     ("restore", |trial| Box::pin(trial.restore())),
@@ -26,6 +28,9 @@ pub const ALL: [Scenario; 25] = [
     ("turn-after-replace", |trial| Box::pin(trial.keep_turn(Removal::Replace))),
     ("turn-after-expiry", |trial| Box::pin(trial.keep_turn(Removal::Expire))),
     ("unserved-kind", |trial| Box::pin(trial.unserved_kind())),
+    ("own-limits", |trial| Box::pin(trial.own_limits())),
+    ("handler-pauses-group", |trial| Box::pin(trial.handler_pause("g"))),
+    ("handler-pauses-queue", |trial| Box::pin(trial.handler_pause(""))),
     ("dead-group-head", |trial| Box::pin(trial.dead_group_head())),
     ("after-duplicate", |trial| Box::pin(trial.after_duplicate())),
     ("after-failure", |trial| Box::pin(trial.after_failure())),

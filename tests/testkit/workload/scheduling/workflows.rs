@@ -3,7 +3,7 @@
 //! One task per job plays its operator. The cluster's wall clock can jump or stand still after a clock fault, so no job relies on
 //! a timer: the operator ends every sleep and backoff that it finds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use wharf_client::proto::v1::step::{Status, Type};
-use wharf_client::{Delivery, Error, Failure, NewMessage, NewPackage, Package, QueueSettings, State};
+use wharf_client::{Delivery, Error, Failure, NewMessage, NewPackage, Package, QueueSettings, Sent, State};
 
 use super::{KIND, POLL_EVERY, SECOND, Scheduling, UNSERVED_KIND, compared, job};
 use crate::checkers::scheduling::{CLEAN_UP, MAILBOX, ONE_WINNER, REPAIR, STEP_ONCE, WAKE_UP};
@@ -32,7 +32,8 @@ const ENTITY: &str = "entity";
 const RACE: &str = "race";
 const SAGA: &str = "saga";
 const REPAIRED: &str = "repaired";
-const KINDS: [&str; 4] = [ENTITY, RACE, SAGA, REPAIRED];
+const UNREAD: &str = "unread";
+const KINDS: [&str; 5] = [ENTITY, RACE, SAGA, REPAIRED, UNREAD];
 
 /// The maps are keyed by the idempotency key of a step.
 struct Workflows {
@@ -41,12 +42,15 @@ struct Workflows {
     decisions: Mutex<BTreeMap<String, String>>,
     /// The fence under which an acknowledged step ran.
     fences: Mutex<BTreeMap<String, u64>>,
+    /// The jobs that were found DEAD because of an unread message.
+    unread: Mutex<BTreeSet<String>>,
 }
 
 pub async fn run(shared: Scheduling, mut rng: Rng) -> Result<()> {
-    let settings = QueueSettings { max_attempts: Some(100), ..Default::default() };
+    let settings = QueueSettings { max_attempts: Some(100), dedup_window: DAY.try_into().ok(), ..Default::default() };
     shared.retry(|| shared.client.create_queue(JOBS, settings.clone())).await?;
-    let workflows = Arc::new(Workflows { shared, decisions: Mutex::default(), fences: Mutex::default() });
+    let workflows =
+        Arc::new(Workflows { shared, decisions: Mutex::default(), fences: Mutex::default(), unread: Mutex::default() });
     let (mut worker, mut jobs) = (JoinSet::new(), JoinSet::new());
     worker.spawn(workflows.clone().work());
     while !workflows.shared.is_healed() {
@@ -87,6 +91,7 @@ impl Workflows {
             RACE => self.race(&delivery).await,
             SAGA => self.saga(&delivery).await,
             REPAIRED => self.repaired(&delivery).await,
+            UNREAD => read_one(&delivery).await,
             _ => pause(&delivery, 0).await,
         }
     }
@@ -174,6 +179,12 @@ impl Workflows {
     }
 }
 
+/// Reads only the first of the messages that are sent before its signal.
+async fn read_one(delivery: &Delivery) -> Result<(), Failure> {
+    delivery.wait_signal("go", None).await?;
+    delivery.receive("only", "next", None).await.map(drop)
+}
+
 /// Takes a time that differs between leases, so that a race that ran again could end differently.
 async fn pause(delivery: &Delivery, offset: u64) -> Result<(), Failure> {
     sleep(Duration::from_millis([1, 2, 3, 150][((delivery.fence + offset) % 4) as usize])).await;
@@ -212,6 +223,13 @@ impl Workflows {
             }
             return Ok(());
         }
+        if package.kind == UNREAD {
+            shared.retry(|| self.send_to_key(id, id, "0")).await?;
+            let second = format!("{id}-second");
+            let sent = shared.retry(|| self.send_to_key(id, &second, "1")).await?;
+            self.expect(MAILBOX, id, "recipient of a message to its unique key", sent.id, id);
+            return shared.retry(|| client.signal(JOBS, id, "go", "", "").map(unless_ended)).await;
+        }
         shared.retry(|| client.submit(package.clone())).await?;
         sleep(rng.ms(0, 800)).await;
         match package.kind.as_str() {
@@ -221,10 +239,19 @@ impl Workflows {
         }
     }
 
+    /// Sends a message to the holder of a unique key, or starts the job `id` if there is none.
+    async fn send_to_key(&self, unique_key: &str, id: &str, message_key: &str) -> Result<Sent, Error> {
+        let package = job(JOBS, id).with_kind(UNREAD).with_unique_key(unique_key);
+        self.shared.client.submit_with_message(package, NewMessage::new("next", "").with_key(message_key)).await
+    }
+
     /// Reads the job and does what it needs next. Returns true once it has ended.
     async fn advance(&self, id: &str) -> Result<bool, Error> {
         let client = &self.shared.client;
         let package = client.get_package(JOBS, id).await?;
+        if package.state() == State::Dead && failure_code(&package) == "UNREAD_MESSAGES" {
+            self.unread.lock().insert(id.to_owned());
+        }
         match package.state() {
             State::Completed | State::Cancelled => return self.check_end(&package).await.map(|()| true),
             State::Dead if failure_code(&package) == BAD_QUOTE => {
@@ -251,6 +278,11 @@ impl Workflows {
 
     async fn check_end(&self, package: &Package) -> Result<(), Error> {
         let id = &package.id;
+        if package.kind == UNREAD {
+            self.expect(MAILBOX, id, "died of its unread message", self.unread.lock().contains(id), true);
+            let sent = self.send_to_key(id, &format!("{id}-third"), "1").await?;
+            self.expect(MAILBOX, id, "a repeat after its end is a duplicate", sent.duplicate && !sent.started, true);
+        }
         if package.kind != SAGA {
             self.expect(WAKE_UP, id, "final state", package.state(), State::Completed);
             return Ok(());
