@@ -32,6 +32,9 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn create_queue(&self, name: &str, settings: QueueSettings) -> Result<Queue, Error> {
+        if super::groups::has_own_limits(&settings) {
+            self.require_own_limits(name).await?;
+        }
         let request = CreateQueueRequest { name: name.to_owned(), settings: Some(settings) };
         let response = self.call(Repeat::Safe, request).await?;
         some(response.queue)

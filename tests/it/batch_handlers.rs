@@ -92,3 +92,21 @@ async fn a_command_pauses_its_group() {
     shell(&ctx.cluster.addrs(), ctx.cluster.dir(), script).await.ok();
     assert_eq!(outcome(&ctx, "a").await, "1 3\n");
 }
+
+#[tokio::test]
+async fn an_operators_drain_runs_the_partial_batch() {
+    let ctx = setup(&["a", "b", "c"]).await;
+    let client = ctx.client.clone();
+    let worker = ctx.client.worker([QUEUE]).build().run_batches(2, HOUR, move |jobs: Vec<Delivery>| {
+        let client = client.clone();
+        async move {
+            if jobs.len() == 2 {
+                let workers = client.list_workers(QUEUE).await.unwrap();
+                client.drain_worker(&workers[0].session).await.unwrap();
+            }
+            Ok::<_, Failure>(())
+        }
+    });
+    tokio::time::timeout(SOON, worker).await.unwrap().unwrap();
+    assert_eq!(ctx.client.get_queue(QUEUE).await.unwrap().stats.unwrap().completed, 3);
+}

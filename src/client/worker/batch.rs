@@ -10,12 +10,13 @@ use futures::future::{BoxFuture, pending};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
+use wharf_base::proto::durations::std_duration;
 use wharf_base::proto::v1;
 
 use super::delivery::{Completion, Delivery, Failure, Then};
 use crate::Client;
 
-const SEAL_POLL: Duration = Duration::from_secs(1);
+const QUEUE_POLL: Duration = Duration::from_secs(1);
 
 type Outcome = Result<Completion, Failure>;
 pub(super) type BatchResult = Result<Outcomes, Failure>;
@@ -64,12 +65,12 @@ pub(super) struct Batcher {
     /// Parts of failed batches, which run again.
     halves: VecDeque<Vec<Member>>,
     running: usize,
-    sealed: Option<BoxFuture<'static, ()>>,
+    futile: Option<BoxFuture<'static, ()>>,
 }
 
 impl Batcher {
     pub fn new(handler: BatchHandler, slots: usize, size: usize, wait: Duration) -> Self {
-        Self { handler, slots, size, wait, filling: Vec::new(), halves: VecDeque::new(), running: 0, sealed: None }
+        Self { handler, slots, size, wait, filling: Vec::new(), halves: VecDeque::new(), running: 0, futile: None }
     }
 
     /// The number of packages that wait or run.
@@ -102,7 +103,7 @@ impl Batcher {
         let members = match self.halves.pop_front() {
             Some(half) => half,
             None if self.due()? <= now || is_draining || self.filling.len() >= self.size => {
-                self.sealed = None;
+                self.futile = None;
                 self.filling.drain(..self.size.min(self.filling.len())).collect()
             }
             None => return None,
@@ -111,13 +112,20 @@ impl Batcher {
         Some(members)
     }
 
-    /// Makes the partial batch due once the queues are sealed. They cannot end while it is leased. Cancel safe.
-    pub async fn flush_when_sealed(&mut self, client: &Client, queues: &[String]) {
+    /// Makes this and every later partial batch due, because an operator is draining the session.
+    pub fn stop_waiting(&mut self, now: Instant) {
+        self.wait = Duration::ZERO;
+        self.filling.iter_mut().for_each(|member| member.due = now);
+    }
+
+    /// Makes the partial batch due when [`until_futile`] returns. Cancel safe.
+    pub async fn flush_when_futile(&mut self, client: &Client, queues: &[String]) {
         if self.due().is_none_or(|due| due <= Instant::now()) {
             return pending().await;
         }
-        self.sealed.get_or_insert_with(|| until_sealed(client.clone(), queues.to_vec()).boxed()).await;
-        self.sealed = None;
+        let wait = self.wait;
+        self.futile.get_or_insert_with(|| until_futile(client.clone(), queues.to_vec(), wait).boxed()).await;
+        self.futile = None;
         let now = Instant::now();
         self.filling.iter_mut().for_each(|member| member.due = now);
     }
@@ -148,16 +156,27 @@ impl Batcher {
     }
 }
 
-async fn until_sealed(client: Client, queues: Vec<String>) {
-    sleep(SEAL_POLL).await;
-    for queue in queues {
-        loop {
-            match client.get_queue(&queue).await {
-                Ok(found) if found.sealed => break,
-                Err(error) if error.is_not_found() => break,
+/// Returns once all queues are sealed, because they cannot end while a partial batch is leased, or if a queue's `max_run`
+/// would end the leases during the wait.
+async fn until_futile(client: Client, queues: Vec<String>, wait: Duration) {
+    loop {
+        sleep(QUEUE_POLL).await;
+        let mut all_sealed = true;
+        for queue in &queues {
+            match client.get_queue(queue).await {
+                Ok(found) => {
+                    all_sealed &= found.sealed;
+                    let max_run = found.settings.and_then(|settings| settings.max_run);
+                    if max_run.is_some() && std_duration(max_run) <= wait {
+                        return;
+                    }
+                }
                 Err(error) if error.code() == Code::PermissionDenied => return pending().await,
-                _ => sleep(SEAL_POLL).await,
+                Err(error) => all_sealed &= error.is_not_found(),
             }
+        }
+        if all_sealed {
+            return;
         }
     }
 }

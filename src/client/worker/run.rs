@@ -247,9 +247,9 @@ impl Runner {
             }
         };
         let is_polling = self.draining.is_none() && self.subscription.is_polling();
-        let sealed = async {
+        let flushed = async {
             match &mut self.handle {
-                Handle::Batched(batcher) => batcher.flush_when_sealed(&self.client, &self.options.queues).await,
+                Handle::Batched(batcher) => batcher.flush_when_futile(&self.client, &self.options.queues).await,
                 _ => futures::future::pending().await,
             }
         };
@@ -265,7 +265,7 @@ impl Runner {
             Some(Ok(ended)) = self.uploads.join_next(), if !self.uploads.is_empty() => Step::Uploaded(ended),
             Some(extend_request) = self.extend_requests.recv() => Step::ExtendRequest(extend_request),
             () = permit => Step::Wake,
-            () = sealed => Step::Wake,
+            () = flushed => Step::Wake,
             () = sleep_until(wake) => Step::Wake,
         }
     }
@@ -424,6 +424,11 @@ impl Runner {
                     }
                 }
                 self.warn_of_refusal();
+            }
+            Response::Recall(recall) if recall.count == 0 => {
+                if let Handle::Batched(batcher) = &mut self.handle {
+                    batcher.stop_waiting(now);
+                }
             }
             Response::Recall(recall) => self.ledger.recall(recall.count as usize),
             Response::Revoke(revoke) => {

@@ -161,8 +161,12 @@ impl Registry {
                     self.forget(&stream);
                 }
             }
-            // Deliveries stop, and the stream ends with `SessionClosed`.
-            Effect::SessionDraining { .. } => {}
+            // Deliveries stop, and the stream ends with `SessionClosed`. The empty recall starts a partial batch.
+            Effect::SessionDraining { session, epoch } => {
+                if let Some(stream) = self.stream_at_epoch(&session, epoch) {
+                    stream.push(Message::Recall { count: 0 });
+                }
+            }
             Effect::QueueEnded { .. } | Effect::SweepFinished { .. } | Effect::Fingerprint => {}
         }
         None
