@@ -9,7 +9,7 @@ use crate::model::effect::Effect;
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::session::Session;
-use crate::model::{SessionNo, Slot};
+use crate::model::{SessionNo, Slot, version};
 
 impl Machine {
     /// Updates a session's credit after a lease has ended, or removes the session if it has drained.
@@ -89,8 +89,10 @@ impl Machine {
         };
         let culprit =
             slots.iter().zip(held).find(|(_, package)| begun(package) && package.suspect).map(|(slot, _)| *slot);
+        // The suspect may be innocent. Unless the others become suspects too, one of them could get each suspect charged in turn.
+        let suspects_others = died && (culprit.is_none() || self.state.has(version::ALL_SUSPECTED));
         let marks: Vec<bool> =
-            slots.iter().map(|slot| died && culprit.is_none() && begun(self.state.packages.at(*slot))).collect();
+            slots.iter().map(|slot| suspects_others && begun(self.state.packages.at(*slot))).collect();
         for (slot, mark) in slots.into_iter().zip(marks) {
             // Not `detach_lease`, which would start prefetched leases.
             let package = self.state.packages.at(slot);

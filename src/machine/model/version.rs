@@ -91,6 +91,8 @@ pub const WORKFLOWS: u32 = 7;
 pub(crate) const PERIODIC_TASKS: u32 = 7;
 /// From this version on, kinds and single groups can have limits, and groups can be paused.
 pub const FLOW_CONTROL: u32 = 7;
+/// From this version on, all that a lost worker was running become suspects, even if one already was.
+pub(crate) const ALL_SUSPECTED: u32 = 7;
 
 /// Whether a command sets any queue's settings to some that `is_new` selects.
 fn has_settings(op: &Op, is_new: impl Fn(&QueueSettings) -> bool) -> bool {

@@ -413,7 +413,7 @@ impl Model {
             }
             match culprit {
                 Some(culprit) if known && culprit == *fence => self.charge(key, false, None, machine)?,
-                None if known => {
+                _ if known => {
                     self.package(key).suspect = true;
                     self.requeue(key)?;
                 }
