@@ -18,14 +18,18 @@ use crate::model::package::{Activity, Carried, Extra, Package, Settlement};
 use crate::model::run::Run;
 use crate::model::scheduling::{Input, key};
 use crate::model::{QueueNo, Slot, version};
+use crate::tables::ready::CONTINUATION_LEVEL;
 
 impl Machine {
+    /// A handler that submits continuations cannot be parked, so they must drain before they reach the ceiling.
+    #[inline(always)]
+    pub(super) fn goes_first(&self, new: &WrittenPackage<'_>) -> bool {
+        new.more.authority.is_some_and(|asked| asked.continuation) && self.is_above_limit(new.queue)
+    }
+
     #[inline(always)]
     pub(crate) fn body_of(&self, new: &WrittenPackage<'_>, profile: Arc<Profile>) -> PackageBody {
-        // A handler that submits continuations cannot be parked, so they must drain before they reach the ceiling.
-        let goes_first = new.more.authority.is_some_and(|asked| asked.continuation) && self.is_above_limit(new.queue);
-        let priority = if goes_first { Some(limits::MAX_PRIORITY) } else { new.more.priority };
-        let priority = priority.map(|priority| priority.min(limits::MAX_PRIORITY) as u8);
+        let priority = new.more.priority.map(|priority| priority.min(limits::MAX_PRIORITY) as u8);
         let (id, now) = (new.named.id.clone(), self.state.wall);
         match self.pending.fan_out.as_ref().and_then(|fan_out| fan_out.share(new.payload)) {
             Some(shared) => PackageBody::external(profile, id, priority, now, triomphe::ArcUnion::from_second(shared)),
@@ -93,6 +97,7 @@ impl Machine {
             body,
             new.content_hash,
             (extra != Extra::default()).then(|| extra.into()),
+            self.goes_first(new),
         );
         self.state.next_seq = next_seq.unwrap_or(self.state.next_seq);
         if position.is_some() && self.state.packages.at(slot).body.cached_bytes() > 0 {
@@ -224,6 +229,7 @@ impl Machine {
         body: PackageBody,
         content_hash: u64,
         extra: Option<triomphe::Arc<Extra>>,
+        goes_first: bool,
     ) -> Slot {
         let (revision, now) = (self.state.next_revision(), self.state.clocks());
         let target = self.state.queues.at_mut(queue);
@@ -236,7 +242,7 @@ impl Machine {
         };
         let overdue = body.expire().is_some_and(|expire| expire <= self.state.wall);
         let mut package = Package {
-            level: level(&target.settings, &body),
+            level: if goes_first { CONTINUATION_LEVEL } else { level(&target.settings, &body) },
             body,
             queue,
 

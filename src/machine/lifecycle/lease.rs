@@ -6,12 +6,14 @@ use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{Cause, Fence, PackageId, State as Phase, Ticks, limits, mutant};
 
 use crate::lifecycle::finish::FailedAttempt;
+use crate::lifecycle::transition::level;
 use crate::machine::Machine;
 use crate::model::effect::{Delivery, Effect, LeaseRef};
 use crate::model::package::{Package, Settlement};
 use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, SessionNo, Slot, version};
 use crate::tables::ids::HashedId;
+use crate::tables::ready::CONTINUATION_LEVEL;
 
 /// The status of the lease that a settlement names.
 pub enum LeaseStatus {
@@ -68,7 +70,10 @@ impl Machine {
             lease_ms: settings.first_lease_ms(),
             attempt: package.attempts + 1,
             max_attempts: package.body.max_attempts().unwrap_or(settings.max_attempts),
-            priority: u32::from(package.level),
+            priority: u32::from(match package.level {
+                CONTINUATION_LEVEL => level(settings, &package.body),
+                priority => priority,
+            }),
             checkpoint: package.checkpoint(),
             inputs: package.inputs(),
             redeliveries: package.extra.as_ref().map_or(0, |extra| extra.redeliveries),

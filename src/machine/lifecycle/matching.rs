@@ -5,8 +5,11 @@
 //! prevent starvation, every [`limits::OLDEST_EVERY`]th grant ignores priorities. The session that uses the lowest
 //! share of its credit gets the package, and ties go to the least recently served. A package that is suspected of
 //! crashing workers goes only to a session that holds no other suspect.
+//!
+//! Continuations that were submitted above a limit go before every priority, and their queues are served out of turn. A
+//! worker that runs every stage of a pipeline therefore finishes what it has begun before it begins more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{State as Phase, limits, mutant};
@@ -18,6 +21,9 @@ use crate::model::effect::{Delivery, Effect};
 use crate::model::queue::SweepKind;
 use crate::model::{QueueNo, SessionNo, Slot};
 use crate::tables::ready::Head;
+
+/// 2^64 divided by the golden ratio, for Fibonacci hashing.
+const FIBONACCI: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// A candidate for the next grant.
 #[derive(Clone, Copy)]
@@ -36,7 +42,10 @@ impl Machine {
         self.update_groups();
         self.apply_subscription_changes();
         self.index.candidates.extend(self.state.sweeps.values().map(|sweep| sweep.queue));
+        let mut continuing: VecDeque<QueueNo> =
+            self.index.candidates.iter().copied().filter(|queue| self.can_continue(*queue)).collect();
         while budget > 0 {
+            let out_of_turn = self.next_out_of_turn(&mut continuing);
             let cursor = self.state.cursor;
             let turn = self
                 .index
@@ -45,7 +54,7 @@ impl Machine {
                 .next()
                 .copied()
                 .or_else(|| self.index.candidates.first().copied());
-            let Some(queue) = turn else { break };
+            let Some(queue) = out_of_turn.or(turn) else { break };
             match self.choose(queue) {
                 Some((head, _)) if self.index.in_review.contains(&queue) && self.withdraw_if_outdated(head.slot) => {
                     budget -= 1
@@ -63,7 +72,9 @@ impl Machine {
                     if self.delivers {
                         deliveries.entry(session).or_default().push(self.delivery(slot));
                     }
-                    self.state.cursor = queue + 1;
+                    if out_of_turn.is_none() {
+                        self.state.cursor = queue + 1;
+                    }
                     budget -= 1;
                     // Avoid revisiting an empty queue. With many queues, most grants leave theirs empty.
                     if self.index.of_queue(queue).ready == 0 {
@@ -79,6 +90,30 @@ impl Machine {
             let (session, epoch) = self.address(number);
             self.pending.effects.push(Effect::Deliver { session, epoch, deliveries });
         }
+    }
+
+    /// Whether a queue has continuations that go first, and a session to lease to.
+    #[inline(always)]
+    fn can_continue(&self, number: QueueNo) -> bool {
+        self.state.queues.get(number).is_some()
+            && self.index.of_queue(number).all.plain.has_continuations()
+            && self.choose(number).is_some()
+    }
+
+    /// Rotates through the queues that can continue. To prevent starvation, one grant in [`limits::OLDEST_EVERY`] is left
+    /// to the round-robin. A hash selects it, because every n-th grant could always be another worker's.
+    #[inline(always)]
+    fn next_out_of_turn(&self, continuing: &mut VecDeque<QueueNo>) -> Option<QueueNo> {
+        if continuing.is_empty() || self.state.grants.wrapping_mul(FIBONACCI) < u64::MAX / limits::OLDEST_EVERY {
+            return None;
+        }
+        while let Some(queue) = continuing.pop_front() {
+            if self.can_continue(queue) {
+                continuing.push_back(queue);
+                return Some(queue);
+            }
+        }
+        None
     }
 
     /// The queue's next package and the session to lease it to.

@@ -13,6 +13,7 @@ use crate::model::package::Package;
 use crate::model::settings::Settings;
 use crate::model::view::FailureView;
 use crate::model::{NONE, Slot};
+use crate::tables::ready::CONTINUATION_LEVEL;
 
 impl Machine {
     /// Applies `change` to a package and reindexes it. `end` is how its lease ended, if it had one.
@@ -61,7 +62,10 @@ impl Machine {
             package.suspension().is_some_and(|suspension| suspension.is_snooze) && package.body.group().is_none();
         let (now, turn) = (self.state.wall, if goes_last { self.state.next_seq } else { 0 });
         self.state.next_seq += u64::from(goes_last);
-        let level = level(&self.state.queues.at(package.queue).settings, &package.body);
+        let level = match package.level {
+            CONTINUATION_LEVEL => CONTINUATION_LEVEL,
+            _ => level(&self.state.queues.at(package.queue).settings, &package.body),
+        };
         self.transition(slot, end, |package| {
             package.phase = Phase::Ready;
             package.level = level;

@@ -20,7 +20,7 @@ pub struct Package {
     pub body: PackageBody,
     pub queue: QueueNo,
     pub phase: Phase,
-    /// Its priority, determined when it last became ready.
+    /// Its priority, determined when it last became ready, or `CONTINUATION_LEVEL`.
     pub level: u8,
     /// It was running when a worker died.
     pub suspect: bool,

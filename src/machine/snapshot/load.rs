@@ -34,6 +34,7 @@ use crate::model::view::{AttributeView, FailureView};
 use crate::model::{QueueNo, version};
 use crate::snapshot::owners::{load_owner, load_private_queue};
 use crate::snapshot::{FORMAT, PACKAGE, TOMBSTONE_BYTES, scheduling};
+use crate::tables::ready::CONTINUATION_LEVEL;
 use crate::tables::slab::{NONE, Slab, Slot};
 use crate::tables::tombstones::{Tombstone, Tombstones};
 
@@ -338,7 +339,7 @@ fn load_package(
         body,
         queue: stored.queue,
         phase,
-        level: stored.level.min(limits::MAX_PRIORITY) as u8,
+        level: stored.level.min(u32::from(CONTINUATION_LEVEL)) as u8,
         suspect: stored.suspect,
         settlement,
         seq: stored.seq,

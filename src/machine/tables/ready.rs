@@ -4,7 +4,9 @@ use wharf_base::types::limits::MAX_PRIORITY;
 
 use super::ordered::Ordered;
 
-const LEVELS: usize = MAX_PRIORITY as usize + 1;
+/// The level of a continuation that was submitted above a limit. It is higher than every priority.
+pub const CONTINUATION_LEVEL: u8 = MAX_PRIORITY as u8 + 1;
+const LEVELS: usize = CONTINUATION_LEVEL as usize + 1;
 
 /// A waiting package: its level, sequence and slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +53,10 @@ impl Ready {
 
     pub fn is_empty(&self) -> bool {
         self.mask == 0
+    }
+
+    pub fn has_continuations(&self) -> bool {
+        self.mask & (1 << CONTINUATION_LEVEL) != 0
     }
 
     /// The non-empty levels, lowest first. There is usually one, and the others are not read.
