@@ -105,7 +105,7 @@ CONTAINERS = [in_list, in_dict, beside_set, optional, in_dataclass]
 
 def describe(value):
     if isinstance(value, datetime | time):
-        return type(value), value.isoformat(), value.tzinfo is None
+        return type(value), value.isoformat(), value.tzinfo is None, getattr(value.tzinfo, "key", None)
     if isinstance(value, dict):
         return dict, [(describe(key), describe(item)) for key, item in value.items()]
     if isinstance(value, list | tuple):

@@ -82,6 +82,35 @@ def test_a_task_reads_the_unique_key_that_its_caller_gave(key):
     assert run_task(task.options(unique_key=key)) == key
 
 
+def test_an_id_that_was_stored_with_an_unprefixed_key_can_be_repeated(app, client, queue):
+    client.submit(queue, {"n": 1}, kind="t", id="old", unique_key="7")
+    task = app.task(queue=queue, name="t")(lambda n: None).options(id="old", unique_key="7")
+    assert task.delay(1).duplicate
+    assert asyncio.run(task.delay_async(1)).duplicate
+    with pytest.raises(wharf.IdConflict):
+        task.delay(2)
+
+
+@pytest.mark.parametrize(("own", "is_async"), [(None, False), (None, True), (5, False)])
+def test_max_attempts_applies_to_a_schedule_that_sets_none(app, client, queue, own, is_async):
+    runs = []
+
+    def fail():
+        runs.append(1)
+        raise KeyError("broken")
+
+    async def fail_async():
+        fail()
+
+    app.task(queue=queue, name="t", max_attempts=2, backoff=0)(fail_async if is_async else fail)
+    client.create_schedule(queue, queue, kind="t", cron="0 0 29 2 *", max_attempts=own)
+    with app.worker().background():
+        dead = client.trigger_schedule(queue).wait(SOON)
+    client.delete_schedule(queue)
+    assert (dead.state, dead.last_failure.code, len(runs)) == ("DEAD", "KeyError", own or 2)
+    assert "broken" in dead.last_failure.message
+
+
 def test_only_the_chosen_exceptions_are_retried(app, new_queue):
     errors = [ConnectionError(), wharf.RetryAfter(0), PermissionError(), KeyError()]
     queue = new_queue(backoff={"initial": 3600, "max": 3600})

@@ -4,19 +4,23 @@ import functools
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import date
+from datetime import date, datetime, timedelta, timezone
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
+import msgspec
 import pytest
 
 import wharf
-from round_trips import CONTAINERS, FRAGILE, VALID, Fee, check, deliver
+from round_trips import BERLIN, CONTAINERS, FRAGILE, VALID, Fee, check, deliver, describe
 from wharf.testing import run_handler, run_task
 
 pytestmark = pytest.mark.filterwarnings("error::FutureWarning")
 DAY = date(2026, 1, 2)
+REPEATED = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=BERLIN)
+PARIS = ZoneInfo("Europe/Paris")
 
 
 @dataclass
@@ -89,6 +93,47 @@ def test_a_changed_value_is_refused(hint, value):
         deliver(hint, value)
 
 
+class Slot(msgspec.Struct, frozen=True):
+    at: datetime
+
+
+class Booking(NamedTuple):
+    slot: Slot
+
+
+def test_a_datetime_keeps_its_zone_and_fold():
+    for at in (REPEATED, REPEATED.replace(fold=0), REPEATED.replace(tzinfo=None)):
+        [booking] = deliver(Iterable[Booking], iter([Booking(Slot(at))]))
+        assert repr(booking.slot.at) == repr(at)
+    times = [REPEATED + timedelta(days=n) for n in range(400)]
+    times += [datetime(2026, 1, 1, tzinfo=PARIS), datetime(2026, 1, 2, tzinfo=timezone(timedelta(hours=1)))]
+    assert describe(deliver(list[datetime], times)) == describe(times)
+
+
+def remind(times: list[datetime]):
+    return times[0].isoformat()
+
+
+def test_a_worker_needs_no_zone_to_read_a_datetime(caplog):
+    task, text = wharf.App().task(remind), REPEATED.isoformat()
+    assert task.package([REPEATED]).payload == {"times": [text]}
+    assert run_handler(task.handle, {"times": [text]}, labels={"task.zones": '{"*":"No/Where"}'}).result == text
+    assert "No/Where is unknown" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("id", "times"),
+    [
+        ("own", [REPEATED]),
+        (None, [REPEATED, REPEATED.replace(tzinfo=PARIS)]),
+        (None, [datetime(2000 + n, 1, 1, tzinfo=PARIS if n % 2 else BERLIN) for n in range(60)]),
+    ],
+)
+def test_a_lost_zone_warns_the_caller(id, times):
+    with pytest.warns(wharf.ArgumentConverted, match="lose its zone"):
+        assert not wharf.App().task(remind).options(id=id).package(times).options.get("labels")
+
+
 def decorated(function, call):
     return wharf.App().task(functools.wraps(function)(lambda *args, **kwargs: call(function, *args, **kwargs)))
 
@@ -126,13 +171,67 @@ def test_a_decorator_that_supplies_an_argument(function, call, day):
         task.package(object())
 
 
-def test_a_decorator_sees_the_call_as_it_was_written():
+def test_a_decorator_gets_a_call_that_fits_by_name_and_any_other_as_it_was_written():
     task = decorated(lambda a, b=0: None, lambda _, *args, **kwargs: [args, kwargs])
-    assert run_task(task, 1, b=2) == [[1], {"b": 2}]
+    assert run_task(task, 1, b=2) == [[], {"a": 1, "b": 2}]
     assert run_task(task, 1, lock=True) == [[1], {"lock": True}]
     task = decorated(variadic, lambda _, *args, **kwargs: [args, kwargs])
-    for args, kwargs in [([1], {"day": 2, "session": 3}), ([1, 2, 3, 4], {"x": 5}), ([1, 2], {"tenant": 3})]:
+    assert run_task(task, 1, day=2, session=3) == [[1, 2], {"session": 3}]
+    for args, kwargs in [([1, 2, 3, 4], {"x": 5}), ([1, 2], {"tenant": 3})]:
         assert run_task(task, *args, **kwargs) == [args, kwargs]
+
+
+def greet(user_id: int):
+    return user_id
+
+
+def test_a_decorator_that_passes_its_arguments_on_keeps_the_validation():
+    inner = greet
+
+    @wharf.App().task
+    @functools.wraps(inner)
+    def task(*args, **kwargs):
+        return [kwargs["user_id"], inner(*args, **kwargs)]
+
+    assert run_task(task, 7) == [7, 7]
+    for args, kwargs in [((), {}), (("7",), {}), ((7, 8), {}), ((7,), {"typo": 1})]:
+        with pytest.raises(wharf.BadArguments):
+            task.package(*args, **kwargs)
+
+
+def test_a_decorator_that_changes_its_arguments_takes_other_calls():
+    inner = greet
+
+    def assigns(*args, **kwargs):
+        kwargs["user_id"] = 7
+        return inner(*args, **kwargs)
+
+    def updates(*args, **kwargs):
+        kwargs.update(user_id=7)
+        return inner(*args, **kwargs)
+
+    def prepends(*args, **kwargs):
+        args = (7, *args)
+        return inner(*args, **kwargs)
+
+    def chooses(*args, **kwargs):
+        return inner(*args, **kwargs) if "user_id" in kwargs else inner(7, *args, **kwargs)
+
+    for wrapper in (assigns, updates, prepends, chooses):
+        assert run_task(wharf.App().task(functools.wraps(inner)(wrapper))) == 7
+    assert run_task(wharf.App().task(functools.wraps(inner)(lambda *args: inner(*args))), 7) == 7
+
+
+def test_a_type_error_within_a_decorated_function_does_not_repeat_it():
+    runs = []
+
+    def function(n):
+        runs.append(n)
+        function(n, n=n)
+
+    with pytest.raises(TypeError, match="multiple values"):
+        run_task(decorated(function, lambda inner, *args, **kwargs: inner(*args, **kwargs)), 1)
+    assert runs == [1]
 
 
 def test_a_decorated_task_stores_its_arguments_by_name():
@@ -145,5 +244,5 @@ def test_a_decorated_task_stores_its_arguments_by_name():
     assert run_handler(changed.handle, package.payload, **package.options).result == [1, 2, 3]
 
 
-def test_a_call_by_keyword_has_no_label_that_would_conflict_with_a_stored_id():
-    assert not decorated(lambda a: None, print).package(a=1).options.get("labels")
+def test_a_decorated_call_has_no_label_that_would_conflict_with_a_stored_id():
+    assert not decorated(lambda a: None, print).package(1).options.get("labels")

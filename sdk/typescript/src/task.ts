@@ -5,7 +5,7 @@ import { isDate, isNativeError, isRegExp } from "node:util/types";
 import type { Client } from "./client/client";
 import type { Submitted } from "./client/submitted";
 import type { SubmitOneOptions, SubmitOptions } from "./client/types";
-import { clientError } from "./errors";
+import { clientError, IdConflictError } from "./errors";
 import type { NewPackage, PackageOptions } from "./package";
 import type { ChildOptions } from "./steps/steps";
 import type { Delivery } from "./worker/delivery";
@@ -61,6 +61,8 @@ export class Task<Args extends object | void, Result = void, Received = Jsonifie
   readonly retry: Retry;
   /** @internal */
   readonly timing: Timing | undefined;
+  /** @internal */
+  readonly maxAttempts: number | undefined;
   readonly #defaults: PackageOptions;
   readonly #parse: ((json: unknown) => Received) | undefined;
 
@@ -76,6 +78,7 @@ export class Task<Args extends object | void, Result = void, Received = Jsonifie
     this.retry = new Retry({ backoff, retryOn, noRetryOn });
     this.name = name;
     this.queue = queue;
+    this.maxAttempts = defaults.maxAttempts;
     this.#defaults = defaults;
     this.#parse = parse;
   }
@@ -83,13 +86,13 @@ export class Task<Args extends object | void, Result = void, Received = Jsonifie
   /** Like `Client.submit`. It creates the queue if that is missing and the client has the permission. */
   async submit(client: Client, args: Args, options?: Own<SubmitOneOptions>): Promise<Submitted<TaskResult<Result>>> {
     const { queue, payload, ...fields } = this.package(args, options);
-    return client.submit(queue, payload, { createQueue: true, ...fields });
+    return orEarlierForm(fields, (form) => client.submit(queue, payload, { createQueue: true, ...form }));
   }
 
   /** Like `Client.call`, and creates the queue as `submit` does. */
   async call(client: Client, args: Args, options?: Own<SubmitOptions>): Promise<TaskResult<Result>> {
     const { queue, payload, ...fields } = this.package(args, options);
-    return client.call(queue, payload, { createQueue: true, ...fields });
+    return orEarlierForm(fields, (form) => client.call(queue, payload, { createQueue: true, ...form }));
   }
 
   /** Submits the task atomically with the completion of `parent`. The queue must exist. */
@@ -158,6 +161,17 @@ export function defineTask(options: TaskOptions): unknown {
 function scope(task: string, uniqueKey: string): string {
   const key = keyPrefix(task) + uniqueKey;
   return Buffer.byteLength(key) > MAX_KEY_BYTES ? createHash("sha256").update(key).digest("hex") : key;
+}
+
+/** Release 0.2 stored a unique key without the prefix. Its ids are duplicates only in that form. */
+async function orEarlierForm<T>(fields: PackageOptions, send: (form: PackageOptions) => Promise<T>): Promise<T> {
+  try {
+    return await send(fields);
+  } catch (error) {
+    const prefix = keyPrefix(fields.kind ?? "");
+    if (!(error instanceof IdConflictError) || !fields.uniqueKey?.startsWith(prefix)) throw error;
+    return send({ ...fields, uniqueKey: fields.uniqueKey.slice(prefix.length) });
+  }
 }
 
 function keyPrefix(task: string): string {

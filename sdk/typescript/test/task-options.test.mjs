@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { test } from "node:test";
-import { Client, defineTask, RetryAfterError, Worker } from "wharf";
+import { Client, defineTask, IdConflictError, RetryAfterError, Worker } from "wharf";
 import { Schedules } from "../dist/worker/periodic.js";
 import { collect, gate, sharedNode, until } from "./support/fixtures.mjs";
 
@@ -46,6 +46,28 @@ test("a unique key belongs to its task, and has the same form as in Python", asy
     (await collect(node.client.list(queue))).map(({ uniqueKey }) => uniqueKey),
     ["a:c", "a:b:c", "a%3Ab:c", createHash("sha256").update(`a:${long}`).digest("hex")],
   );
+});
+
+test("an id that was stored with an unprefixed key can be repeated", async (t) => {
+  const [queue, options] = [await node.queue(), { id: "old", uniqueKey: "7" }];
+  const task = defineTask({ name: "t", queue });
+  await node.client.submit(queue, { n: 1 }, { kind: "t", ...options });
+  assert.equal((await task.submit(node.client, { n: 1 }, options)).duplicate, true);
+  await assert.rejects(task.submit(node.client, { n: 2 }, options), IdConflictError);
+  node.worker(t, (worker) => worker.task(task, ({ n }) => n));
+  assert.equal(await task.call(node.client, { n: 1 }, options), 1);
+});
+
+test("a task's maxAttempts applies to a schedule that sets none", async (t) => {
+  for (const maxAttempts of [undefined, 5]) {
+    const queue = await node.queue();
+    const fail = t.mock.fn(() => Promise.reject(new RangeError("broken")));
+    node.worker(t, (worker) => worker.task(defineTask({ name: "t", queue, maxAttempts: 2, backoff: 0 }), fail));
+    await node.client.createSchedule({ name: queue, cron: OLD, package: { queue, kind: "t", maxAttempts } });
+    const { state, lastFailure } = await node.client.wait(queue, (await node.client.triggerSchedule(queue)).id);
+    await node.client.deleteSchedule(queue);
+    assert.deepEqual([state, lastFailure.code, fail.mock.callCount()], ["DEAD", "RangeError", maxAttempts ?? 2]);
+  }
 });
 
 test("a task reads the unique key that its caller gave", async () => {

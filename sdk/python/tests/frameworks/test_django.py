@@ -212,6 +212,17 @@ def test_arguments_by_name(tasks, wharf_client):
     assert tasks.echo.get_result(result.id).args == [{"1": "a"}]
 
 
+def test_max_attempts_applies_to_a_schedule_that_sets_none(tasks, wharf_client):
+    wharf_client.create_queue("default")
+    wharf_client.create_schedule("monthly", "default", kind="shop.tasks.invoice", cron="0 0 29 2 *")
+    with default_task_backend.worker(["default"]).background():
+        id = wharf_client.trigger_schedule("monthly").id
+        [error] = finished(tasks.invoice.get_result(f"default:{id}")).errors
+    wharf_client.delete_schedule("monthly")
+    assert error.exception_class is ConnectionError
+    assert "attempt 1" in error.traceback
+
+
 def test_task_options_apply_through_the_outbox(tasks, wharf_client):
     seen = []
 

@@ -87,6 +87,16 @@ def test_only_a_commit_enqueues(outbox, wharf_client):
     assert (package.json(), package.labels, package.max_attempts) == ({"n": 2}, {"tenant": "request"}, 9)
 
 
+@pytest.mark.parametrize("name", ["sqlalchemy-sqlite"])
+def test_an_id_that_was_stored_with_an_unprefixed_key_can_be_repeated(outbox, wharf_client):
+    wharf_client.create_queue("q")
+    task = wharf.App().task(queue="q", name="t")(lambda n: None)
+    for id, n in [("same", 1), ("changed", 2)]:
+        wharf_client.submit("q", {"n": 1}, kind="t", id=id, unique_key=id)
+        commit(outbox, task.options(id=id, unique_key=id).package(n))
+    assert (outbox.relay().flush(), outbox.sql(REJECTED), ids(wharf_client)) == (1, ["changed"], ["same", "changed"])
+
+
 def test_rejected_rows_are_set_aside(outbox, wharf_client):
     wharf_client.create_queue("q", max_payload=10)
     wharf_client.submit("q", 1, id="taken")

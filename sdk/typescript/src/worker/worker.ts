@@ -5,6 +5,7 @@ import { clientError } from "../errors";
 import { MAX_CREDIT } from "../limits";
 import { canonicalName, type NewPackage } from "../package";
 import { unscope, type Task, type TaskHandler } from "../task";
+import { enforceLimit, exceedsLimit } from "../task-attempts";
 import { tlsSource } from "../transport/credentials";
 import { Handlers, type Handler, type HandlerMiddleware, type HandlerOptions, type Registration } from "./handlers";
 import { invoke, type Invocation, type InvokeOptions } from "./invoke";
@@ -128,7 +129,14 @@ export class Worker {
     if (task.timing && !this.#schedules) {
       throw clientError(`task ${task.name} is periodic; name its application, as in new Worker({ app: "shop" })`);
     }
-    const run: Handler = (pkg) => handler(task.arguments(pkg), unscope(pkg));
+    const call: Handler = (pkg) => handler(task.arguments(pkg), unscope(pkg));
+    const run: Handler = (pkg) => {
+      if (!exceedsLimit(pkg, task.maxAttempts)) return call(pkg);
+      const client = new Client({ ...this.#connection, middleware: [] });
+      return enforceLimit(client, pkg, (text) => this.#runtime?.log("warn", text))
+        .finally(() => client.close())
+        .then(() => call(pkg));
+    };
     this.#add(task.queue, { handler: run, kind: task.name, timeout, isTask: true, retry: task.retry });
     if (task.timing) this.#schedules?.declare(task.timing, task.package(undefined as Args));
     this.#options.settings.taskQueues.push(canonicalName(task.queue));

@@ -52,11 +52,15 @@ class Codec:
         self._iterable = get_origin(hint) is Iterable
         self._any_collection = any(part in _ABSTRACT for part in _parts(hint, {}, into_models=True))
 
+    def repeatable(self, value: object) -> object:
+        """Reads an `Iterable` into a list, because it may be an iterator."""
+        if self._iterable and isinstance(value, Iterable) and not isinstance(value, (str, bytes)):
+            return list(value)
+        return value
+
     def dump_argument(self, value: object) -> tuple[object, str | None]:
         """Loads the JSON again, so that a mistake fails in the caller. Returns it with any `Comparison.conversion`."""
-        if self._iterable and isinstance(value, Iterable) and not isinstance(value, (str, bytes)):
-            value = list(value)
-        return self._round_trip(value)
+        return self._round_trip(self.repeatable(value))
 
     def dump_result(self, value: object) -> object:
         return self._dump(value)

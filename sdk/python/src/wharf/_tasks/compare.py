@@ -15,8 +15,8 @@ from enum import Enum
 from typing import Any
 
 _BINARY = (bytes, bytearray, memoryview)
-_SCALARS = frozenset((str, int, float, bool, type(None)))
-_JSON = _SCALARS | {list, dict}
+SCALARS = frozenset((str, int, float, bool, type(None)))
+_JSON = SCALARS | {list, dict}
 
 
 def is_model(cls: object) -> bool:
@@ -41,10 +41,10 @@ class Comparison:
 
     def check(self, sent: Any, received: Any, field: str = "", in_model: bool = False) -> None:
         same_type = type(sent) is type(received)
-        if same_type and type(sent) in _SCALARS and sent == received:
+        if same_type and type(sent) in SCALARS and sent == received:
             return
-        if (theirs := _fields(received)) is not None and isinstance(sent, type(received)):
-            ours = _fields(sent) or {}
+        if (theirs := fields_of(received)) is not None and isinstance(sent, type(received)):
+            ours = fields_of(sent) or {}
             if not same_type:
                 self.conversion = _change(sent, received, field)
             for name in (ours | theirs) if same_type else theirs:
@@ -88,7 +88,7 @@ class Comparison:
             self.check(ours, theirs, field, in_model)
 
 
-def _fields(value: Any) -> dict[str, Any] | None:
+def fields_of(value: Any) -> dict[str, Any] | None:
     """Returns None for a value that is compared as a whole."""
     cls = type(value)
     if cls in _JSON or isinstance(value, (Enum, type)):

@@ -2,37 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextvars import ContextVar, Token
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, ParamSpec, cast
 
-from .._convert import Duration
 from .._worker.delivery import AsyncDelivery, Delivery
 from ..errors import UsageError
-from ..types import NewPackage
 from .options import key_prefix
 
 running: ContextVar[Delivery | AsyncDelivery] = ContextVar("wharf.delivery")
 
 if TYPE_CHECKING:
+    P = ParamSpec("P")
+
+    def _either(method: Callable[P, object]) -> Callable[P, Any]: ...
 
     class EitherDelivery(Delivery, AsyncDelivery):
         """A type checker cannot know which kind of task is running, so these results may be awaited or not."""
 
-        def save_checkpoint(self, value: object) -> Any: ...
-        def retrying(self, max_attempts: int = 3, backoff: Duration = 1, max_backoff: Duration = 60) -> Any: ...
-        def sleep(self, name: str, duration: Duration) -> Any: ...
-        def sleep_until(self, name: str, time: datetime) -> Any: ...
-        def first(self, *branches: Callable[[], object]) -> Any: ...
-        def call_all(
-            self,
-            name: str,
-            packages: Iterable[NewPackage],
-            *,
-            return_exceptions: bool = False,
-            timeout: Duration | None = None,
-        ) -> Any: ...
+        save_checkpoint = _either(Delivery.save_checkpoint)
+        retrying = _either(Delivery.retrying)
+        sleep = _either(Delivery.sleep)
+        sleep_until = _either(Delivery.sleep_until)
+        first = _either(Delivery.first)
+        call_all = _either(Delivery.call_all)
 
 
 def enter_task(delivery: Delivery | AsyncDelivery) -> Token[Delivery | AsyncDelivery]:

@@ -12,6 +12,7 @@ from .._convert import Duration
 from .._worker.retry import Exceptions, Retry
 from ..errors import UsageError
 from ..types import Backoff, PackageOptions
+from . import zones
 
 MAX_KEY_BYTES = 256
 _ALTERNATIVES = {"delay": "not_before", "not_before": "delay", "ttl": "expire_time", "expire_time": "ttl"}
@@ -81,3 +82,13 @@ def scope_unique_key(options: PackageOptions) -> PackageOptions:
     if len((key := key_prefix(options.get("kind") or "") + key).encode()) > MAX_KEY_BYTES:
         key = hashlib.sha256(key.encode()).hexdigest()
     return {**options, "unique_key": key}
+
+
+def earlier_form(options: PackageOptions) -> PackageOptions | None:
+    """Returns a call's options as release 0.2 stored them, if they differ. Its ids are duplicates only in that form."""
+    earlier = options.copy()
+    if key := options.get("unique_key"):
+        earlier["unique_key"] = key.removeprefix(key_prefix(options.get("kind") or ""))
+    if labels := options.get("labels"):
+        earlier["labels"] = {name: value for name, value in labels.items() if name != zones.LABEL}
+    return None if earlier == options else earlier

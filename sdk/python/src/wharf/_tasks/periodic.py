@@ -22,6 +22,7 @@ from .._client import Client
 from .._transport import status
 from ..errors import BadField, Error, NotFound, PermissionDenied, RevisionMismatch, ScheduleExists, UsageError
 from ..types import NewPackage, Schedule
+from .attempts import SCHEDULE_LABEL
 
 APP_LABEL = "task.app"
 DIGEST_LABEL = "task.declaration"
@@ -153,7 +154,7 @@ def _cancel_stranded(client: Client, old: Schedule | None, queue: str) -> None:
     """An occurrence that waits in the task's former queue would make the schedule skip all later ones."""
     if old is None or old.queue == queue:
         return
-    for each in client.list_packages(old.queue, states=["READY", "SCHEDULED"], labels={"wharf.schedule": old.name}):
+    for each in client.list_packages(old.queue, states=["READY", "SCHEDULED"], labels={SCHEDULE_LABEL: old.name}):
         client.cancel(old.queue, each.id, reason="the task has moved to another queue")
         log.warning("cancelled package %s/%s, because its task has moved to another queue", old.queue, each.id)
 

@@ -7,16 +7,20 @@ from __future__ import annotations
 
 import inspect
 import re
+import traceback
 import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from itertools import takewhile
 from types import GenericAlias, SimpleNamespace
 from typing import Any, NoReturn, get_type_hints
 
 from ..errors import UsageError
+from . import zones
 from .codec import Codec, codec_for
+from .decorators import keeps_signature
 
 Arguments = tuple[Sequence[Any], Mapping[str, Any]]
 _PLAIN = Codec(Any)
@@ -24,15 +28,15 @@ _PLAIN = Codec(Any)
 
 @dataclass
 class Call:
-    """The stored form of a call. A decorator gets the first `positional` arguments by position."""
+    """The stored form of a call, and the datetimes within its arguments."""
 
     payload: dict[str, Any] = field(default_factory=dict)
     conversions: list[str] = field(default_factory=list)
-    positional: int | None = None
+    times: list[datetime] = field(default_factory=list)
 
 
 def signature_of(function: Callable[..., Any], task: str) -> Signature:
-    return (DecoratedSignature if hasattr(function, "__wrapped__") else Signature)(function, task)
+    return (Signature if keeps_signature(function) else DecoratedSignature)(function, task)
 
 
 class Signature:
@@ -56,10 +60,14 @@ class Signature:
             call.payload[name] = self._dump(call, name, list(value) if name == self._rest else value)
         return call
 
-    def load_arguments(self, payload: dict[str, Any], positional: int | None) -> Arguments:
+    def load_arguments(self, payload: dict[str, Any]) -> Arguments:
         if missing := self._required - payload.keys():
             raise TypeError(f"missing argument {min(missing)!r}")
         return self._load_by_name(payload)
+
+    def by_position(self, error: TypeError, arguments: Arguments) -> Arguments | None:
+        """Returns another form of a call that has failed only because its arguments were passed by keyword."""
+        return None
 
     def dump_result(self, value: object) -> object:
         return None if value is None else self._result.dump_result(value)
@@ -74,7 +82,9 @@ class Signature:
     def _load_by_name(self, payload: dict[str, Any]) -> Arguments:
         if unknown := payload.keys() - self._signature.parameters.keys():
             raise TypeError(f"unexpected argument {min(unknown)!r}")
-        values = {name: self._load(name, value) for name, value in payload.items()}
+        return self._arrange({name: self._load(name, value) for name, value in payload.items()})
+
+    def _arrange(self, values: dict[str, Any]) -> Arguments:
         if self._by_keyword:
             return (), values
         bound = self._signature.bind_partial()
@@ -84,7 +94,10 @@ class Signature:
 
     def _dump(self, call: Call, name: str, value: object) -> Any:
         try:
-            plain, conversion = self._codec(name).dump_argument(value)
+            codec = self._codec(name)
+            plain, conversion = codec.dump_argument(value := codec.repeatable(value))
+            if type(value) is not type(plain) or value != plain:
+                zones.collect(value, call.times, {})
         except (TypeError, ValueError, RecursionError) as error:
             raise TypeError(f"argument {name!r}: {error}") from None
         if conversion:
@@ -127,10 +140,11 @@ class Signature:
 
 
 class DecoratedSignature(Signature):
-    """A decorator can supply, consume or replace arguments, so the worker repeats the call as it was written.
+    """For a decorator that may supply, consume or replace arguments.
 
-    A call that fits the inner function is stored by name. Any other has its keywords by name, and its positional
-    arguments in a list under `*N`. N is the number of parameters to skip to find the annotations that restore them.
+    A call that fits the inner function is stored and passed by name, like that of any task. Any other is repeated as it
+    was written. It has its keywords by name, and its positional arguments in a list under `*N`. N is the number of
+    parameters to skip to find the annotations that restore them.
     """
 
     def _prepare(self) -> None:
@@ -147,23 +161,16 @@ class DecoratedSignature(Signature):
             self._outer = self._signature
 
     def dump_arguments(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Call:
-        try:
-            self._outer.bind(*args, **kwargs)
-        except TypeError:
-            call = super().dump_arguments(args, kwargs)
-            args, kwargs = self._load_by_name(call.payload)
-            self._outer.bind(*args, **kwargs)
-            return call
         # A failed try must not leave an exhausted iterator for the next one.
         args, kwargs = [_repeatable(each) for each in args], {name: _repeatable(each) for name, each in kwargs.items()}
         try:
             call = super().dump_arguments(args, kwargs)
+            passed, named = self._arrange(call.payload)
+            self._outer.bind(*passed, **named)
+            return call
         except (TypeError, UsageError) as error:
             problem = error
-        else:
-            if args or not self._by_keyword:
-                call.positional = len(args)
-            return call
+        self._outer.bind(*args, **kwargs)
         calls = []
         for skip in range(len(self._positions) + 1):
             with suppress(TypeError, UsageError):
@@ -174,21 +181,37 @@ class DecoratedSignature(Signature):
             raise TypeError(f"no annotation of the decorated function restores these arguments; {problem}")
         return calls[0]
 
-    def load_arguments(self, payload: dict[str, Any], positional: int | None) -> Arguments:
+    def load_arguments(self, payload: dict[str, Any]) -> Arguments:
         if key := next((name for name in payload if re.fullmatch(r"\*\d+", name)), None):
             written = [self._one(at, each, self._load) for at, each in enumerate(payload[key], int(key[1:]))]
             return written, {name: self._one(name, each, self._load) for name, each in payload.items() if name != key}
-        args, kwargs = self._load_by_name(payload)
-        if positional is None:
-            return args, kwargs
-        # The defaults are left out again, because the decorator may supply those parameters.
-        count = len(list(takewhile(payload.__contains__, self._positions[:positional])))
-        named = dict(zip(self._positions, args, strict=False)) if args else kwargs
-        if payload.keys() - self._keywords <= {self._more, *self._positions[:count]}:
-            args = [named[name] for name in self._positions[:count]]
-        keywords = (payload.keys() & self._keywords) - set(self._positions[: len(args)])
-        keywords.update(payload.get(self._more or "", ()))
-        return args, {name: each for name, each in {**named, **kwargs}.items() if name in keywords}
+        return self._load_by_name(payload)
+
+    def by_position(self, error: TypeError, arguments: Arguments) -> Arguments | None:
+        """`f(7)` also fits `f(session, n=0)`. Only the call shows that the decorator supplies `session` itself."""
+        inner, (args, kwargs) = inspect.unwrap(self._function), arguments
+        if args or not str(error).startswith(
+            f"{getattr(inner, '__qualname__', '')}() got multiple values for argument"
+        ):
+            return None
+        code = getattr(inner, "__code__", None)
+        if any(frame.f_code is code for frame, _ in traceback.walk_tb(error.__traceback__)):
+            return None  # The function has started, and must not run twice.
+        return self._split(kwargs)
+
+    def _arrange(self, values: dict[str, Any]) -> Arguments:
+        """Leaves out the defaults, because the decorator may supply those parameters."""
+        if self._by_keyword:
+            return (), values
+        args, named = self._split(values)
+        if named.keys() - self._keywords - {self._more}:  # Some of the others can only be passed by position.
+            args = super()._arrange(values)[0]
+        keywords = self._keywords.difference(self._positions[: len(args)])
+        return args, {name: named[name] for name in named if name in keywords} | values.get(self._more or "", {})
+
+    def _split(self, values: Mapping[str, Any]) -> Arguments:
+        leading = list(takewhile(values.__contains__, self._positions))
+        return [values[name] for name in leading], {name: values[name] for name in values if name not in leading}
 
     def _dump_as_written(self, skip: int, args: Sequence[object], kwargs: Mapping[str, object]) -> Call:
         call = Call()

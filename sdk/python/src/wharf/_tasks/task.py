@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import importlib
 import sys
 import warnings
@@ -21,6 +22,7 @@ from .._worker.delivery import AsyncDelivery, Delivery, PermanentFailure
 from .._worker.exceptions import BadArguments
 from .._worker.retry import Retry
 from ..types import NewPackage, PackageOptions
+from . import attempts, zones
 from .current import enter_task, running
 from .options import Definition, check_options, override, scope_unique_key
 
@@ -32,9 +34,6 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 R = TypeVar("R")
-
-POSITIONAL_LABEL = "task.positional"
-"""See `signature.Call`. It is not in the payload, which workers of all releases and languages read."""
 
 
 class ArgumentConverted(FutureWarning):
@@ -157,8 +156,14 @@ class BaseTask(Generic[P, R]):
         for conversion in call.conversions:
             message = f"task {self.name}: {conversion}; convert it yourself, or change the annotation"
             warnings.warn(message, ArgumentConverted, stacklevel=3)
-        if call.positional is not None:
-            options = override(options, {"labels": {POSITIONAL_LABEL: str(call.positional)}})
+        try:
+            if call.times and (label := zones.describe(call.times)):
+                if options.get("id"):  # Labels are content, so repeating an id of release 0.2 would be a conflict.
+                    raise ValueError("the call has an id")
+                options = override(options, {"labels": {zones.LABEL: label}})
+        except ValueError as error:
+            message = f"task {self.name}: a datetime would lose its zone, because {error}; pass UTC and a ZoneInfo"
+            warnings.warn(message, ArgumentConverted, stacklevel=3)
         return AppPackage(self.app, self.queue, call.payload, options)
 
     def _retry(self, _kind: str) -> Retry:
@@ -168,8 +173,10 @@ class BaseTask(Generic[P, R]):
         try:
             if not isinstance(payload := delivery.json() if delivery.payload else {}, dict):
                 raise TypeError("the payload must be a JSON object of arguments by name")
-            positional = delivery._package.labels.get(POSITIONAL_LABEL)
-            return self._signature().load_arguments(payload, int(positional) if positional else None)
+            arguments = self._signature().load_arguments(payload)
+            if label := delivery._package.labels.get(zones.LABEL):
+                arguments = zones.restore(arguments, label)
+            return arguments
         except (TypeError, ValueError) as error:
             raise BadArguments(f"task {self.name}: {error}") from None
 
@@ -197,10 +204,17 @@ class Task(BaseTask[P, R]):
 
     def handle(self, delivery: Delivery) -> object:
         """The task as a `Worker` handler."""
+        if attempts.exceeds_limit(delivery, self._options):
+            attempts.enforce_limit(self.app.client, delivery)
         args, kwargs = self._load_arguments(delivery)
         token = enter_task(delivery)
         try:
-            return self._dump_result(self._function(*args, **kwargs))
+            try:
+                return self._dump_result(self._function(*args, **kwargs))
+            except TypeError as error:
+                if (again := self._signature().by_position(error, (args, kwargs))) is None:
+                    raise
+            return self._dump_result(self._function(*again[0], **again[1]))
         finally:
             running.reset(token)
 
@@ -214,10 +228,17 @@ class AsyncTask(BaseTask[P, R]):
 
     async def handle(self, delivery: AsyncDelivery) -> object:
         """The task as a `Worker` handler."""
+        if attempts.exceeds_limit(delivery, self._options):
+            await asyncio.to_thread(attempts.enforce_limit, self.app.client, delivery)
         args, kwargs = self._load_arguments(delivery)
         token = enter_task(delivery)
         try:
-            return self._dump_result(await self._function(*args, **kwargs))
+            try:
+                return self._dump_result(await self._function(*args, **kwargs))
+            except TypeError as error:
+                if (again := self._signature().by_position(error, (args, kwargs))) is None:
+                    raise
+            return self._dump_result(await self._function(*again[0], **again[1]))
         finally:
             running.reset(token)
 

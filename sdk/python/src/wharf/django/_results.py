@@ -16,6 +16,7 @@ from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
 from django.utils import timezone
 
+from .._tasks.attempts import EXHAUSTED
 from .._worker.exceptions import BadArguments
 from ..types import Failure, Package, State
 
@@ -98,7 +99,7 @@ def from_package(task: AnyTask, package: Package) -> AnyResult:
 
 def _exception_path(failure: Failure) -> str:
     """The message starts with the exception's class, and only the traceback after it has the module."""
-    name = re.split(r"[:\n]", failure.message, maxsplit=1)[0]
+    name = re.split(r"[:\n]", failure.message.split(EXHAUSTED, 1)[-1], maxsplit=1)[0]
     if qualified := re.findall(rf"^([\w.]+\.{re.escape(name)})(?::|$)", failure.message, re.MULTILINE):
         return str(qualified[-1])
     return f"builtins.{name}" if isinstance(getattr(builtins, name, None), type) else "wharf.PackageFailed"

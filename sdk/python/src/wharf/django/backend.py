@@ -27,6 +27,7 @@ from django.utils.module_loading import import_string
 
 from .. import _encoding, proto
 from .._api.messages import new_id
+from .._tasks import attempts
 from .._tasks.app import App
 from .._tasks.compare import Comparison
 from .._tasks.current import enter_task
@@ -168,6 +169,8 @@ class WharfBackend(BaseTaskBackend):
         enter_task(delivery)
         task_started.send_robust(type(self), task_result=result)
         try:
+            if attempts.exceeds_limit(delivery, definition_of(task.func).defaults):
+                attempts.enforce_limit(self.app.client, delivery)
             context: list[object] = [TaskContext(task_result=result)] if task.takes_context else []
             value = _call(task, delivery, *context, *result.args, **result.kwargs)
             if delivery.suspended:

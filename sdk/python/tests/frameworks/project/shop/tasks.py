@@ -72,3 +72,9 @@ def echo(args=None, dry_run=False):
 @task_options(max_attempts=7, no_retry_on=KeyError)
 def look_up():
     raise KeyError
+
+
+@task
+@task_options(max_attempts=1, backoff=0)
+def invoice():
+    raise ConnectionError(f"attempt {wharf.current_delivery().attempt}")
