@@ -1,4 +1,5 @@
 import json
+import os
 import uuid
 from pathlib import Path
 
@@ -52,7 +53,8 @@ def celery(program, node):
 
     def start(app, *args):
         source = f"import sys, celery.__main__; sys.argv[1:] = {['-A', 'shop', *args]}; celery.__main__.main()"
-        return program(source, node.addr, SHOP_SETTINGS=json.dumps(app.settings), PYTHONPATH=Path(__file__).parent)
+        path = os.pathsep.join(filter(None, [str(Path(__file__).parent), os.environ.get("PYTHONPATH")]))
+        return program(source, node.addr, SHOP_SETTINGS=json.dumps(app.settings), PYTHONPATH=path)
 
     return start
 

@@ -33,11 +33,18 @@ def expect_each_once(running):
 @full
 @pytest.mark.parametrize("late", [False, True])
 @pytest.mark.parametrize(
-    ("pool", "queues"),
-    [("solo", ["celery"]), ("solo", ["next"]), ("prefork", ["celery", "celery"]), ("prefork", ["next", "celery"])],
+    ("pool", "queues", "reverse"),
+    [
+        ("solo", ["celery"], True),
+        ("solo", ["next", "next"], False),
+        ("threads", ["next", "next", "next"], True),
+        ("prefork", ["celery", "celery"], False),
+        ("prefork", ["next", "next", "celery"], True),
+    ],
 )
-def test_a_backlog_of_chains_drains_on_one_worker(new_app, worker, node, namespace, pool, queues, late):
-    app = new_app(task_ignore_result=True, task_acks_late=late)
+def test_a_backlog_of_chains_drains_on_one_worker(new_app, worker, node, namespace, pool, queues, reverse, late):
+    options = {"reverse_priority": reverse, "read_ahead": False}  # The read-ahead depends on the machine's speed.
+    app = new_app(task_ignore_result=True, task_acks_late=late, broker_transport_options=options)
     node.run("quota", "set", f"{namespace}/*", "--bytes", "1MiB", "--submit-rate", f"{CHAINS}/h")
     send_chains(app, queues)
     expect_each_once(worker(app, "-Q", "celery,next", pool=pool))

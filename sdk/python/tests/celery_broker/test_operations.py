@@ -108,6 +108,20 @@ def test_a_revocation_keeps_dead_letters(app, url, client, namespace, tasks):
     assert [(package.kind, package.state) for package in client.list_packages(dead)] == [("echo", "READY")]
 
 
+@pytest.mark.parametrize("name", ["q", "q" * 200], ids=["short", "long"])
+@pytest.mark.parametrize("order", [1, -1])
+def test_dead_letters_stay_out_of_a_declared_queue(url, client, namespace, name, order):
+    with Connection(url) as connection:
+        limited, other = queues = [Queue(name, max_length=1)(connection), Queue(f"{name}.dead")(connection)]
+        for queue in queues[::order]:
+            queue.declare()
+        connection.Producer().publish("failed", routing_key=name)
+        limited.get().reject()
+        dead = client.get_queue(f"{namespace}/{name}").settings["dead_letter_queue"]
+        until(lambda: client.get_queue(dead).stats.ready == 1)
+        assert other.get() is None
+
+
 def test_rejected_messages_do_not_count_against_max_length(url, client, namespace):
     with Connection(url) as connection:
         queue, producer = Queue("q", max_length=1)(connection.default_channel), connection.Producer()

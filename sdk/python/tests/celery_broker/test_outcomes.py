@@ -75,6 +75,17 @@ def test_a_task_that_crashes_after_its_success_is_not_dead(new_app, worker, clie
 
 
 @full
+@pytest.mark.parametrize("requeue", [False, True])
+def test_an_earlier_success_of_its_id_does_not_hide_a_crash(new_app, worker, client, tasks, tmp_path, requeue):
+    client.create_queue(tasks, max_attempts=1)
+    app = new_app(result_backend=f"file://{tmp_path}", task_reject_on_worker_lost=requeue, timezone="Asia/Tokyo")
+    app.backend.mark_as_done("nightly", "yesterday")
+    worker(app, pool="prefork")
+    app.send_task("crash", task_id="nightly")
+    assert client.wait(tasks, "nightly", timeout=SOON).state == "DEAD"
+
+
+@full
 def test_an_earlier_success_of_its_id_does_not_stop_a_requeue(new_app, worker, client, tasks, tmp_path):
     client.create_queue(tasks, max_attempts=1)
     app = new_app(result_backend=f"file://{tmp_path}", task_acks_on_failure_or_timeout=False)

@@ -12,7 +12,7 @@ from support import SOON, children_of, is_running, until
 from wharf import proto
 from wharf._config import resolve
 from wharf._consumer.keeper import Hold
-from wharf.celery import Disconnected, _connection
+from wharf.celery import Disconnected, _connection, _continuation
 from wharf.celery._channel import Channel
 
 
@@ -69,6 +69,13 @@ def test_a_poll_loses_nothing_to_an_outage_or_a_backlog(app, monkeypatch):
         patch.setattr(Channel, "_poll", fail_at_the_end)
         results[0].ready()
     assert [app.backend.get_task_meta(each.id, backlog_limit=2)["result"] for each in results] == [0, 1, 2]
+
+
+def test_a_result_that_overtakes_a_state_is_not_lost(app, node, namespace, monkeypatch):
+    result = store(app, app.send_task("echo"), None, "STARTED")
+    node.run("quota", "set", f"{namespace}/*", "--bytes", "1", "--ceiling", "1MiB")
+    monkeypatch.setattr(_continuation, "in_worker", lambda: True)
+    assert store(app, result, 1).state == "SUCCESS"
 
 
 def test_results_survive_a_reconnect(app):

@@ -242,7 +242,7 @@ class Channel(StdChannel):
             return
         self.connection.update_slots()
         try:
-            if message.recovered and not requeue:  # The success may be that of an earlier task with this id.
+            if message.recovered and not requeue:
                 received.ack()
             elif requeue and message.killed_process and message.failure:
                 received.fail(message.failure[1], code=message.failure[0], retry_delay=0)

@@ -47,6 +47,11 @@ def _rewrite(name: str) -> str:
     return f"{stem or 'queue'}-{digest(name)}"
 
 
+def dead_letters(queue: str) -> str:
+    """No other name is rewritten to this one."""
+    return f"{route_prefix(queue)}dead-{digest(queue, 'dead')}"
+
+
 def route_prefix(queue: str) -> str:
     namespace, slash, name = queue.rpartition("/")
     return f"{namespace}{slash}{name[:_STEM_LENGTH]}."

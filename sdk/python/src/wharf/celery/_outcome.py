@@ -6,13 +6,15 @@ failure in the pool's child process. The methods that know the outcome are there
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from datetime import timezone
 from typing import Any
 
 from celery import states
 from celery.backends.rpc import RPCBackend
 from celery.exceptions import Ignore, Retry, Terminated, TimeLimitExceeded, WorkerLostError
+from celery.utils.time import maybe_iso8601
 from celery.worker import state
 from celery.worker.consumer import Consumer
 from celery.worker.request import Request
@@ -27,6 +29,8 @@ def install() -> None:
     Request.on_timeout = wrap(Request.on_timeout, _on_timeout)
     Request._announce_revoked = wrap(Request._announce_revoked, _announce_revoked)
     Consumer.on_unknown_task = wrap(Consumer.on_unknown_task, _on_unknown_task)
+    if hasattr(Request, "_success_was_stored"):  # Celery 5.7
+        Request._success_was_stored = wrap(Request._success_was_stored, _success_was_stored)
 
 
 def _on_failure(original: Any, request: Any, exc_info: Any, *args: Any, **kwargs: Any) -> Any:
@@ -82,8 +86,24 @@ def _succeeded(request: Any) -> bool:
     """A process can die after it has stored its result. Only the client can read that of `rpc://`."""
     if not request.ignore_result and not isinstance(backend := request.task.backend, RPCBackend):
         with suppress(Exception):  # There is no backend, or it is down, so the failure stands.
-            return bool(backend.get_state(request.id) == states.SUCCESS)
+            result = backend.get_task_meta(request.id, cache=False)
+            return result["status"] == states.SUCCESS and not _is_earlier(result, request)
     return False
+
+
+def _success_was_stored(original: Any, request: Any) -> Any:
+    result = original(request)
+    return False if result and isinstance(request.message, Message) and _is_earlier(result, request) else result
+
+
+def _is_earlier(result: Mapping[str, Any], request: Any) -> bool:
+    """Whether the result is that of an earlier task with this id. This run's would have a time from the same clock."""
+    if not request.time_start:
+        return True
+    if not (done := maybe_iso8601(result.get("date_done"))):
+        return False
+    started = request.time_start if done.microsecond else int(request.time_start)  # MySQL stores whole seconds.
+    return bool(done.replace(tzinfo=done.tzinfo or timezone.utc).timestamp() < started)
 
 
 def _on_unknown_task(original: Any, consumer: Any, body: Any, message: Any, exc: Exception) -> Any:

@@ -10,7 +10,7 @@ from typing import Any
 from .. import proto
 from .._api.messages import build
 from ..errors import FailedPrecondition, NotFound, PermissionDenied, QueueExists, RouteExists, UsageError
-from . import _names, _replies
+from . import _dead_letters, _names, _replies
 from ._broker import Broker
 
 EXCHANGE_TYPES = frozenset(("direct", "topic", "fanout"))
@@ -143,13 +143,13 @@ class Topology:
         if not declared.temporary and (declared.settings.max_packages or declared.settings.max_bytes):
             try:
                 self.stats(queue)
-            except NotFound:  # DEAD packages would fill the new queue.
-                request.settings.dead_letter_queue = dead = self._broker.queue(f"{queue.rpartition('/')[2]}.dead")
-                with suppress(QueueExists):
-                    self._broker.write(proto.CreateQueueRequest(name=dead), proto.CreateQueueResponse)
+            except NotFound:
+                request.settings.dead_letter_queue = _dead_letters.create(self._broker, queue)
         try:
             return self._broker.write(request, proto.CreateQueueResponse).queue.stats
         except QueueExists:
+            if not declared.temporary:
+                _dead_letters.vacate(self._broker, queue, declared.settings)
             return self.stats(queue)
 
     def _routes(self, prefix: str) -> list[proto.Route]:
