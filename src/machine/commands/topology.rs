@@ -105,13 +105,15 @@ impl Machine {
             let at = Location { list: "queues", index };
             let name = at.name(&queue.name, &op.prefix)?;
             let wanted = queue.settings.clone().unwrap_or_default();
-            let settings = Settings::default().merged(&wanted).map_err(|reject| at.refusal("", reject))?;
             let number = self.index.queue_by_name.get(&name).copied();
+            let current = number.map(|number| &self.state.queues.at(number).settings);
+            let settings = Settings::declared(&wanted, current).map_err(|reject| at.refusal("", reject))?;
             if number.is_some_and(|number| self.state.queues.at(number).deleting) {
                 return Err(Reject::SweepUnderWay { queue: name.to_string() });
             }
             at.declare(&mut queues, name, (number, settings))?;
         }
+        self.check_own_limits(queues.iter().map(|(name, (_, settings))| (name.as_str(), settings)))?;
         Ok(queues)
     }
 

@@ -212,6 +212,7 @@ pub fn read_state(
     state.version = globals.version;
     state.last_backup = Wall(globals.last_backup);
     state.node_memory = globals.node_memory;
+    state.routing = globals.routing;
     state.member_settings = globals.member_settings;
     Arc::make_mut(&mut state.access).enabled = globals.auth_enabled;
     state.declared = Revision(globals.declared);
@@ -264,6 +265,7 @@ fn load_queue(stored: SnapshotQueue) -> Result<Queue, Broken> {
         old_until: Ticks(stored.old_until),
         buckets: stored.buckets.into_iter().map(scheduling::load_bucket).collect(),
         group_review: (stored.review_end > 0).then_some(stored.review_next..stored.review_end),
+        pauses: stored.pauses.into_iter().map(|(key, end)| (key.into(), Ticks(end))).collect(),
         saved_turns: stored.saved_turns.into_iter().map(|(group, turn)| (group.into(), turn)).collect(),
     })
 }
