@@ -18,6 +18,7 @@ const PUBLIC: &[&str] = &[
     "wharf/v1/backup.proto",
     "wharf/v1/inspect.proto",
     "wharf/v1/failure.proto",
+    "wharf/v1/job.proto",
     "wharf/v1/schedule.proto",
     "wharf/v1/batch.proto",
     "wharf/v1/quota.proto",
@@ -58,6 +59,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.internal.v1.SendMessage.start")
         .boxed(".wharf.internal.v1.SnapshotRare.run")
         .boxed(".wharf.internal.v1.SnapshotRare.claim")
+        .boxed(".wharf.internal.v1.SnapshotRare.stranded")
         .extern_path(".google.rpc", "::tonic_types::pb")
         // Implemented in `proto/lists.rs`.
         .extern_path(".wharf.v1.Deliver", "crate::proto::v1::Deliver")

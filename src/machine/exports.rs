@@ -36,6 +36,11 @@ pub mod explain {
     pub use crate::queries::explain::{Explanation, Why};
 }
 
+pub mod job {
+    pub use crate::model::identity::Identity;
+    pub use crate::queries::job::Job;
+}
+
 pub mod payloads {
     pub use crate::model::payload::{SharedPayload, StoredRef};
     pub use crate::snapshot::payloads::{Found, Scan};

@@ -77,7 +77,7 @@ PINNING = ("Route.queue", "Alert.queue", ".dead_letter_queue")
 # These often name one more queue, so that it disappears while packages refer to it.
 TRANSIENT = ("CreateQueueRequest.name", "DeleteQueueRequest.name", ".forward_to", ".reply_to")
 # These need a package with steps, which team A prepares before each call.
-ON_STEPS = ("RequestCancellation", "RetryFromStep", "EndSleep")
+ON_STEPS = ("RequestCancellation", "RetryFromStep", "EndSleep", "RetryJob")
 RECENT = 12
 
 

@@ -43,6 +43,7 @@ WEIGHTS = {
     "RequestCancellation": 2,
     "RetryFromStep": 2,
     "EndSleep": 2,
+    "RetryJob": 2,
     "SearchPackages": 2,
     "ChangePackages": 3,
 }
@@ -87,7 +88,7 @@ class TeamA:
             if method in ON_A_LEASE:
                 self.lease(f"a-steps-{step}")
             elif method in ON_STEPS:
-                self.prepare_steps(f"a-steps-{step}", dead=method == "RetryFromStep")
+                self.prepare_steps(f"a-steps-{step}", dead=method in ("RetryFromStep", "RetryJob"))
             request = self.generator.request(method)
             if names := list(existing_names(request)):
                 self.compare(method, request, self.generator.random.choice(names))

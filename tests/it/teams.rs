@@ -37,6 +37,28 @@ async fn count(ctx: &TestContext, queue: &str) -> usize {
 }
 
 #[tokio::test]
+async fn a_job_is_followed_and_corrected_only_with_permissions_on_both_queues() {
+    let ctx = teams().await;
+    let script = "wharf token create blind --allow 'manage:a/*' --allow 'manage,read-payload:b/*' > blind.token
+        wharf queue update a/q --max-attempts 1 --dead-letter-queue b/q
+        wharf submit a/q old --id p; wharf queue seal a/q; wharf work a/q --exec 'exit 1'";
+    ctx.sh_as("admin", script).await.ok();
+    assert!(ctx.sh_as("a", "wharf get a/q p -o json").await.json()["current"].is_null());
+    assert!(!ctx.sh_as("a", "wharf explain a/q p").await.ok().contains("b/q"));
+    refused(&ctx, "a", "retry a/q p --payload secret", "NOT_DEAD").await;
+    refused(&ctx, "blind", "retry a/q p --payload secret", "read-payload").await;
+    assert_eq!(ctx.sh_as("admin", "wharf get a/q p --payload").await.ok(), "old");
+
+    ctx.sh_as("admin", "wharf retry a/q p --payload secret; wharf work a/q --exec cat").await.ok();
+    assert_eq!(ctx.sh_as("a", "wharf get a/q p --result").await.ok(), "secret");
+    assert_eq!(ctx.sh_as("a", "wharf count --all-queues --id p").await.ok(), "1");
+    let explained = ctx.sh_as("a", "wharf explain a/q p").await;
+    assert!(explained.ok().contains("a/q/p is COMPLETED") && !explained.out.contains("retry"), "{}", explained.out);
+    let log = || async { Some(ctx.read("node-1/data/audit.log")).filter(|log| log.contains("new payload of 6 bytes")) };
+    assert!(!until("the audit record", log).await.contains("secret"));
+}
+
+#[tokio::test]
 async fn a_team_cannot_access_the_resources_of_another() {
     let ctx = teams().await;
     let inbox = ctx.sh_as("b", "wharf queue create --private -o json").await.json();

@@ -159,6 +159,12 @@ impl Run {
                 content_type: self.pick(&["", "t"]).into(),
                 read_signals: vec![self.pick(&["go", "other"]).into()],
             }),
+            4 if self.rng.random_bool(0.7) => {
+                let payload = Some(vec![2; self.pick(&[0, 2_000])].into());
+                let job = self.harness.machine.job(&queue, &id, &|_| true).ok()?;
+                let (queue, id) = (job.current.queue.to_string(), job.current.id.to_string());
+                Op::RetryJob(RetryJob { queue, id, if_revision: None, to: job.retry_in?.to_string(), payload })
+            }
             4 => Op::RetryFromStep(NamedStep { queue, id, step: name.into() }),
             5 => Op::EndSleep(NamedStep { queue, id, step: "sleep".into() }),
             6 | 7 => {

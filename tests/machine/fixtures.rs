@@ -21,7 +21,7 @@ use wharf_machine::command::{
     DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail,
     Failed, Fingerprint, Heard, LeaderStarted, Lease, MemberSettings, NamedStep, Names, NewPackage, NoteBackup, Op,
     OpenSession, Park, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, RecordSteps, Redrive, Release,
-    Report, ReportProgress, RequestCancellation, ResolveDead, Restore, Retry, RewindClock, Route, SealQueue,
+    Report, ReportProgress, RequestCancellation, ResolveDead, Restore, Retry, RetryJob, RewindClock, Route, SealQueue,
     SendMessage, SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit,
     Suspend, Tick, Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
 };
@@ -96,6 +96,7 @@ fn name(op: &Op) -> &'static str {
         Op::Suspend(_) => "suspend",
         Op::Signal(_) => "signal",
         Op::SendMessage(_) => "send_message",
+        Op::RetryJob(_) => "retry_job",
         Op::ContinueAs(_) => "continue_as",
         Op::RequestCancellation(_) => "request_cancellation",
         Op::RetryFromStep(_) => "retry_from_step",
@@ -105,7 +106,7 @@ fn name(op: &Op) -> &'static str {
 }
 
 /// The number of variants of `Command.op` in stored.proto.
-const COMMANDS: usize = 67;
+const COMMANDS: usize = 68;
 
 fn access(change: Change) -> Op {
     Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
@@ -341,6 +342,13 @@ fn samples() -> Vec<Op> {
         Op::SendMessage(SendMessage {
             message: Some(Signal { name: "m".into(), key: "k".into(), ..Signal::default() }),
             start: Some(package().into()),
+        }),
+        Op::RetryJob(RetryJob {
+            queue: queue(),
+            id: "p".into(),
+            if_revision: Some(7),
+            to: "t".into(),
+            payload: Some("v".into()),
         }),
         Op::ContinueAs(ContinueAs {
             lease: Some(lease()),

@@ -63,11 +63,31 @@ fn a_full_mailbox_refuses_the_sender() {
 
 #[test]
 fn a_move_to_disk_does_not_bring_back_the_payload_from_before_a_continuation() {
+    replace_during_move(|lease| {
+        vec![Op::ContinueAs(ContinueAs {
+            lease: Some(lease),
+            payload: vec![2; PAYLOAD_BYTES].into(),
+            ..ContinueAs::default()
+        })]
+    });
+}
+
+#[test]
+fn a_move_to_disk_does_not_undo_a_correction() {
+    replace_during_move(|Lease { queue, id, fence }| {
+        let failed = vec![Failed { queue: queue.clone(), id: id.clone(), fence, permanent: true, ..Failed::default() }];
+        let retry =
+            RetryJob { to: queue.clone(), queue, id, if_revision: None, payload: Some(vec![2; PAYLOAD_BYTES].into()) };
+        vec![Op::Fail(Fail { speaker: None, failed }), Op::RetryJob(retry)]
+    });
+}
+
+fn replace_during_move(commands: fn(Lease) -> Vec<Op>) {
     let mut machine = leased();
     let found = machine.freeze().payloads(|_| true).next().unwrap();
-    let lease = Some(Lease { queue: "q".into(), id: "a".into(), fence: machine.package("q", "a").unwrap().fence.0 });
-    let next = ContinueAs { lease, payload: vec![2; PAYLOAD_BYTES].into(), ..ContinueAs::default() };
-    apply(&mut machine, Op::ContinueAs(next)).unwrap();
+    for op in commands(Lease { queue: "q".into(), id: "a".into(), fence: machine.package("q", "a").unwrap().fence.0 }) {
+        apply(&mut machine, op).unwrap();
+    }
     let location = PayloadLocation {
         file: 1,
         len: PAYLOAD_BYTES as u32,

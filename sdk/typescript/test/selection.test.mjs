@@ -89,3 +89,16 @@ test("an error on a later page admits the earlier changes", async () => {
     await assert.rejects(action, { code: "PERMISSION_DENIED", outcomeUnknown: changed > 0 });
   }
 });
+
+test("a dead letter is corrected by its original id", async (t) => {
+  const { client } = node;
+  const dead = await node.queue();
+  const queue = await node.queue({ deadLetterQueue: dead, maxAttempts: 1 });
+  node.worker(t, (worker) => worker.handler(queue, (pkg) => assert.equal(pkg.payload.length, 0)));
+  await (await client.submit(queue, "wrong", { id: "a" })).wait();
+  const letter = await client.getJob(queue, "a");
+  assert.equal(letter.queue, dead);
+  const { id } = await client.retryJob(queue, "a", { payload: "", ifRevision: letter.revision });
+  await client.wait(queue, id);
+  assert.equal((await client.getJob(queue, "a")).state, "COMPLETED");
+});

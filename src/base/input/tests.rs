@@ -123,3 +123,11 @@ fn quoted_values_are_one_short_line() {
     assert_eq!(escape("é\n\u{1b}\u{202e}\\"), "é\\n\\u{1b}\\u{202e}\\");
     assert_eq!(quote(&"é".repeat(1000)).chars().count(), EXCERPT_CHARS + 3);
 }
+
+#[test]
+fn times_can_be_pasted_from_the_console() {
+    for text in ["2030-01-31 08:00:00 UTC", "2030-01-31 13:30:00 UTC+5:30", "2030-01-30 22:00:00 UTC-10"] {
+        assert_eq!(super::timestamp(text).unwrap().to_string(), "2030-01-31T08:00:00Z");
+    }
+    assert!(super::timestamp("2030-01-31 08:00:00 UTC+").is_err());
+}

@@ -35,6 +35,10 @@ pub fn rate(text: &str) -> Result<(u32, Duration), String> {
 pub fn duration(text: &str) -> Result<Duration, String> {
     let invalid = |why: &str| format!("{} is not a valid duration: {why}", quote(text));
     let trimmed = text.trim();
+    // jiff takes a comma for a decimal point, but it can also separate thousands.
+    if trimmed.as_bytes().windows(2).any(|pair| pair[0].is_ascii_digit() && pair[1] == b',') {
+        return Err(invalid("a comma in a number is ambiguous; write 3600s or 3.6s"));
+    }
     let (number, unit) = split_number(trimmed);
     match (number.parse::<f64>(), unit) {
         (Ok(0.0), "") => return Ok(Duration::ZERO),
@@ -82,13 +86,16 @@ fn split_number(text: &str) -> (&str, &str) {
     (number, unit.trim_start())
 }
 
-/// Parses RFC 3339, or a time followed by `UTC` or an offset. The time zone is required.
+/// Parses RFC 3339, or a time followed by `UTC`, an offset or both, as in `UTC+5:30`. The time zone is required.
 pub fn timestamp(text: &str) -> Result<Timestamp, String> {
     let trimmed = text.trim();
     if let Ok(at) = trimmed.parse() {
         return Ok(at);
     }
     let upper = trimmed.to_uppercase();
+    if let Some(at) = with_named_offset(&upper) {
+        return Ok(at);
+    }
     let zoned = match ["UTC", "GMT", "Z"].iter().find_map(|zone| upper.strip_suffix(zone)) {
         Some(local) => local.trim_end().parse::<civil::DateTime>().ok().map(|local| format!("{local}Z")),
         None => None,
@@ -108,6 +115,15 @@ pub fn timestamp(text: &str) -> Result<Timestamp, String> {
             quote(text)
         ),
     })
+}
+
+/// Parses `2030-01-31 14:05:09 UTC+1`, as the console shows it.
+fn with_named_offset(text: &str) -> Option<Timestamp> {
+    let (local, offset) = text.split_once("UTC")?;
+    let (sign, offset) = offset.split_at_checked(1).filter(|(sign, _)| matches!(*sign, "+" | "-"))?;
+    let (hours, minutes) =
+        Some(offset.split_once(':').unwrap_or((offset, "00"))).filter(|(hours, _)| !hours.is_empty())?;
+    format!("{}{sign}{hours:0>2}:{minutes}", local.trim_end()).parse().ok()
 }
 
 /// Parses `host`, `host:port` or `http://host:port/` and returns `host:port`, with an IPv6 host in brackets.

@@ -24,9 +24,31 @@ pub fn escape(text: &str) -> Cow<'_, str> {
     escaped.into()
 }
 
+/// Escapes the control characters that JSON allows in strings. The document keeps its value.
+pub fn escape_json(json: String) -> String {
+    let is_unescaped = |c: char| c >= ' ' && is_control(c);
+    if !json.contains(is_unescaped) {
+        return json;
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        if is_unescaped(c) {
+            escaped += &format!("\\u{:04x}", u32::from(c));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_keeps_its_layout() {
+        assert_eq!(escape_json("[\n\"ä\u{7f}\u{9b}\u{202e}\"]".into()), "[\n\"ä\\u007f\\u009b\\u202e\"]");
+    }
 
     #[test]
     fn only_control_characters_are_escaped() {

@@ -2,11 +2,12 @@
 
 use clap::Args;
 use serde::Serialize;
-use wharf_client::Client;
+use wharf_client::{Client, State};
 
 use crate::exit::Exit;
 use crate::input::args::{self, Output};
 use crate::output::{self, Format, rows};
+use crate::tools::packages;
 
 /// Explain why a package is not running, and what would unblock it.
 #[derive(Args, Debug)]
@@ -45,8 +46,20 @@ impl Explain {
         let answer = client.explain_package(&self.queue, &self.id).await?;
         let state = rows::state(answer.state());
         if self.output.output == Format::Table {
+            let (mut state, mut reasons) = (state, answer.reasons.clone());
+            if matches!(answer.state(), State::Dead | State::Cancelled)
+                && let Some(job) = packages::follow(client, &self.queue, &self.id).await?
+                && (&job.current.queue, &job.current.id) != (&self.queue, &self.id)
+                && job.current.moved_to.is_empty()
+            {
+                let current = if job.retriable { State::Dead } else { job.current.state() };
+                state = rows::state(current);
+                if matches!(current, State::Scheduled | State::Ready | State::Leased) {
+                    reasons.extend(client.explain_package(&job.current.queue, &job.current.id).await?.reasons);
+                }
+            }
             output::line(format_args!("{}/{} is {state}", self.queue, self.id))?;
-            for reason in &answer.reasons {
+            for reason in &reasons {
                 output::line(format_args!("- {}", reason.why))?;
                 output::line(format_args!("  {}", reason.remedy))?;
             }

@@ -213,6 +213,9 @@ async fn list(client: &Client, filter: PackageFilter, format: Format) -> anyhow:
     if format == Format::Table && groups.iter().any(|group| group.next_attempt_time.is_some()) {
         output::note("to end the backoff of a RETRYING group: wharf retry QUEUE --now --pattern PATTERN");
     }
+    if format == Format::Table && groups.iter().any(|group| group.condition == Condition::Stranded.as_str_name()) {
+        output::note("a STRANDED group returns when you retry its dead dependencies");
+    }
     if format == Format::Table && groups.iter().any(|group| !group.origin_queues.is_empty()) {
         output::note("to select one group of dead letters, pass both --origin and --pattern");
     }

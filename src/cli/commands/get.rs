@@ -3,15 +3,17 @@
 use std::time::Duration;
 
 use clap::Args;
-use wharf_client::{self as client, Client};
+use serde::Serialize;
+use wharf_base::proto::v1::JobIdentity;
+use wharf_client::{Client, State};
 
 use crate::exit::Exit;
 use crate::input::args::{self, Output};
 use crate::input::resource::PackageId;
-use crate::output::{self, rows};
+use crate::output::{self, Row, rows};
 use crate::tools::packages;
 
-/// Show a package.
+/// Show a package, following it to its dead letter and back.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -31,7 +33,7 @@ pub struct Get {
 #[derive(Args, Debug)]
 #[group(multiple = false)]
 struct Raw {
-    /// Print only the payload, unmodified. Among finished packages, only DEAD ones keep their payload.
+    /// Print only the payload, unmodified. Among finished packages, only DEAD and stranded ones keep their payload.
     #[arg(long)]
     payload: bool,
     /// Print only the result, unmodified. Fails if there is no result.
@@ -62,8 +64,26 @@ pub struct Wait {
 
 impl Get {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
-        let package = client.get_package(&self.named.queue, &self.named.id).await?;
-        self.raw.print(package, self.output)?;
+        let PackageId { queue, id } = &self.named;
+        let (current, original, retriable, stranded) = match packages::follow(client, queue, id).await? {
+            Some(job) => (job.current, job.original, job.retriable, job.stranded),
+            None => (client.get_package(queue, id).await?, None, false, false),
+        };
+        if self.raw.payload || self.raw.result {
+            output::raw(if self.raw.payload { packages::payload(&current) } else { packages::result(&current) }?)?;
+            return Ok(Exit::Ok);
+        }
+        let is_dead_letter = retriable && matches!(current.state(), State::Ready | State::Scheduled);
+        let (named, current) = match current.queue == *queue && current.id == *id {
+            true => (current, None),
+            false => match client.get_package(queue, id).await {
+                Err(error) if error.is_not_found() => (current.clone(), Some(current)),
+                named => (named?, Some(current)),
+            },
+        };
+        let (named, current) = (rows::Package::by_id(named), current.map(rows::Package::by_id));
+        let shown = Shown { named, current, original: original.map(Original::from), stranded, is_dead_letter };
+        output::one(self.output.output, &shown)?;
         Ok(Exit::Ok)
     }
 }
@@ -86,13 +106,54 @@ impl Wait {
     }
 }
 
-impl Raw {
-    fn print(&self, package: client::Package, output: Output) -> anyhow::Result<()> {
-        let bytes = match self {
-            Self { payload: true, .. } => packages::payload(&package)?,
-            Self { result: true, .. } => packages::result(&package)?,
-            _ => return Ok(output::one(output.output, &rows::Package::by_id(package))?),
-        };
-        Ok(output::raw(bytes)?)
+/// In JSON, the named record has the top level while it is stored. A table shows the current one.
+#[derive(Serialize)]
+struct Shown {
+    #[serde(flatten)]
+    named: rows::Package,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    current: Option<rows::Package>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    original: Option<Original>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stranded: bool,
+    #[serde(skip)]
+    is_dead_letter: bool,
+}
+
+#[derive(Serialize)]
+struct Original {
+    queue: String,
+    id: String,
+    create_time: String,
+}
+
+impl From<JobIdentity> for Original {
+    fn from(JobIdentity { queue, id, create_time }: JobIdentity) -> Self {
+        Self { queue, id, create_time: create_time.and_then(output::time).unwrap_or_default() }
+    }
+}
+
+impl Row for Shown {
+    const HEAD: &'static [&'static str] = rows::Package::HEAD;
+
+    fn cells(&self) -> Vec<String> {
+        self.current.as_ref().unwrap_or(&self.named).cells()
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        let (mut details, mut place) = (self.current.as_ref().unwrap_or(&self.named).details(), Vec::new());
+        for (name, value) in &mut details {
+            match (*name, &self.original) {
+                ("queue", Some(original)) => place.push(std::mem::replace(value, original.queue.clone())),
+                ("id", Some(original)) => place.push(std::mem::replace(value, original.id.clone())),
+                ("created", Some(original)) => value.clone_from(&original.create_time),
+                ("state", _) if self.is_dead_letter => *value = format!("DEAD (its dead letter is {value})"),
+                ("state", _) if self.stranded => value.push_str(" (stranded: it returns with its dependency)"),
+                _ => {}
+            }
+        }
+        details.insert(2, ("stored as", place.join("/")));
+        details
     }
 }

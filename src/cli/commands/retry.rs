@@ -1,5 +1,7 @@
 //! `wharf retry`: requeues dead packages and dead letters, or ends a backoff.
 
+use std::path::{Path, PathBuf};
+
 use clap::Args;
 use wharf_client::selection::{Action, Condition, Filter, PackageFilter};
 use wharf_client::{self as client, Client, Package, State};
@@ -9,6 +11,7 @@ use crate::input::args::{self, Output};
 use crate::input::consent::Consent;
 use crate::input::filter::FilterFlags;
 use crate::output::{self, Format, rows};
+use crate::tools::packages;
 use crate::tools::selection::{change, follow, is_narrowed, is_unsupported, of_queue};
 
 /// Make dead packages READY again and reset their attempts, or end a backoff with --now.
@@ -20,6 +23,7 @@ confirmation unless you pass --yes, and prints the number of packages.
 Examples:
   wharf retry jobs 0190a…
   wharf retry orders order-7 --from-step quote
+  wharf retry orders order-7 --file corrected.json
   wharf retry --origin jobs --error 'HTTP 503' --failed-since 2h
   wharf retry jobs --now                       every package that is in a backoff
   wharf retry jobs --now --state scheduled     also the delayed and snoozed ones")]
@@ -36,6 +40,12 @@ pub struct Retry {
     /// Forget this durable step and the later ones, so that they run again with new idempotency keys. Needs one ID.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["now", "all", "if_revision", "dry_run"], value_parser = args::key)]
     from_step: Option<String>,
+    /// Replace the payload with this text. Needs one ID, and the permission read-payload.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, conflicts_with_all = ["file", "now", "all", "from_step", "dry_run"])]
+    payload: Option<String>,
+    /// Replace the payload with the content of this file, or - for standard input.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["now", "all", "from_step", "dry_run"])]
+    file: Option<PathBuf>,
     /// Fail unless the package is at this revision.
     #[arg(long, value_name = "REVISION", conflicts_with = "dry_run")]
     if_revision: Option<u64>,
@@ -57,15 +67,21 @@ impl Retry {
             if let Some(step) = &self.from_step {
                 return from_step(client, &filter.queue, id, step, self.output.output).await;
             }
-            let package = match self.now {
-                true => run_now(client, &filter.queue, id).await?,
-                false => retry(client, &filter.queue, id, self.if_revision).await?,
+            let payload =
+                self.file.as_deref().map(read_correction).transpose()?.or(self.payload.map(String::into_bytes));
+            let package = match payload {
+                Some(payload) => client.retry_job(&filter.queue, id, Some(payload.into()), self.if_revision).await?,
+                None if self.now => run_now(client, &filter.queue, id).await?,
+                None => retry(client, &filter.queue, id, self.if_revision).await?,
             };
             output::one(self.output.output, &rows::Package::from(package))?;
             return Ok(Exit::Ok);
         }
         if self.from_step.is_some() {
             return Err(usage("--from-step needs one ID and no filters").next("wharf retry --help").into());
+        }
+        if self.payload.is_some() || self.file.is_some() {
+            return Err(usage("a new payload needs one ID and no filters").next("wharf retry --help").into());
         }
         filter.ids.extend(self.ids);
         if !self.now && !filter.ids.is_empty() && !filter.queue.is_empty() && filter.origin_queue.is_empty() {
@@ -83,6 +99,12 @@ impl Retry {
         change(client, &filter, if self.now { Action::RunNow } else { Action::Retry }, self.consent, self.output.output)
             .await
     }
+}
+
+/// A pipeline that has failed must not erase the only copy of a payload.
+fn read_correction(file: &Path) -> anyhow::Result<Vec<u8>> {
+    let payload = Some(args::read_payload(file)?).filter(|payload| !payload.is_empty());
+    Ok(payload.ok_or_else(|| usage("--file is empty; for an empty payload, pass --payload ''"))?)
 }
 
 async fn from_step(client: &Client, queue: &str, id: &str, step: &str, format: Format) -> anyhow::Result<Exit> {
@@ -146,6 +168,20 @@ async fn retry(client: &Client, queue: &str, id: &str, if_revision: Option<u64>)
     if if_revision.is_some() && if_revision != named.as_ref().map(|package| package.revision) {
         return Err(refusal.into());
     }
+    if let Some(job) = packages::follow(client, queue, id).await? {
+        if job.stranded {
+            let message = format!("{queue}/{id} returns when its dead dependency is retried (NOT_DEAD)");
+            return Err(Failure::new(Exit::Failed, message)
+                .next(output::package_command("explain", queue, id, &[]))
+                .into());
+        }
+        // `send_back` also works during an upgrade, but only for a dead letter that came straight from this queue.
+        let Package { queue: now_in, id: now_as, labels, revision, .. } = &job.current;
+        let is_direct = labels.get("wharf.origin-queue").is_some_and(|origin| origin == queue && now_in != queue);
+        if job.retriable && !is_direct && (now_in != queue || now_as != id) {
+            return Ok(client.retry_job(queue, id, None, Some(*revision)).await?);
+        }
+    }
     let letter = match dead_letter(client, queue, id, named.as_ref()).await {
         Err(error) if is_unsupported(&error) => return Err(refusal.into()),
         result => result?,
@@ -179,7 +215,7 @@ async fn dead_letter(
     Ok(found.into_iter().flatten().filter(|found| !found.origin_queue.is_empty()).find_map(|found| found.package))
 }
 
-/// Returns the package in its origin queue, where it keeps the dead letter's id unless it has steps or a parent.
+/// Returns the package in its origin queue, where it keeps the dead letter's id unless it has steps, a parent or dependents.
 async fn send_back(client: &Client, letter: Package) -> anyhow::Result<Package> {
     let filter = Filter::queue(&letter.queue).ids([&letter.id]).max_revision(letter.revision);
     if !change_one(client, &filter, Action::Retry).await? {

@@ -27,7 +27,7 @@ pub struct FilterFlags {
     /// Only packages in this state. Can be repeated.
     #[arg(long = "state", value_enum, value_name = "STATE", value_delimiter = ',')]
     states: Vec<AnyState>,
-    /// Only DEAD packages and dead letters. With --retrying or --suspended, any of them matches.
+    /// Only DEAD packages and dead letters. With --retrying, --suspended or --stranded, any of them matches.
     #[arg(long)]
     dead: bool,
     /// Only packages in the backoff after a failed attempt.
@@ -36,6 +36,9 @@ pub struct FilterFlags {
     /// Only packages that their handler has suspended, or that are parked.
     #[arg(long)]
     suspended: bool,
+    /// Only packages that were cancelled because a dependency died, and that return when it is retried.
+    #[arg(long)]
+    stranded: bool,
     /// Only packages of this kind.
     #[arg(long)]
     kind: Option<String>,
@@ -121,6 +124,7 @@ impl FilterFlags {
             (self.dead, Condition::Dead),
             (self.retrying, Condition::Retrying),
             (self.suspended, Condition::Suspended),
+            (self.stranded, Condition::Stranded),
         ];
         Ok(PackageFilter {
             queue: self.queue.unwrap_or_default(),

@@ -16,6 +16,7 @@ use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 use wharf_base::input::escape;
+use wharf_base::proto::text::escape_json;
 
 use crate::units;
 
@@ -274,12 +275,8 @@ fn print_pairs(out: &mut impl Write, pairs: &[(&'static str, String)]) -> io::Re
 }
 
 fn json_line(out: &mut impl Write, value: &(impl Serialize + ?Sized), pretty: bool) -> io::Result<()> {
-    if pretty {
-        serde_json::to_writer_pretty(&mut *out, value)?;
-    } else {
-        serde_json::to_writer(&mut *out, value)?;
-    }
-    writeln!(out)
+    let json = if pretty { serde_json::to_string_pretty(value) } else { serde_json::to_string(value) };
+    writeln!(out, "{}", escape_json(json?))
 }
 
 #[cfg(test)]

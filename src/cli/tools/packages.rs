@@ -34,6 +34,14 @@ pub async fn wait(client: &Client, queue: &str, id: &str, within: Duration) -> R
     }
 }
 
+/// Follows a job to its current record. An older server has only the named one.
+pub async fn follow(client: &Client, queue: &str, id: &str) -> Result<Option<client::Job>, client::Error> {
+    match client.get_job(queue, id).await {
+        Err(error) if error.code() == tonic::Code::Unimplemented => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// Suggests a longer `--within` after a timeout, which does not mean that the cluster has a problem.
 pub fn explain_timeout(error: client::Error) -> anyhow::Error {
     if !error.is_timeout() {

@@ -138,6 +138,7 @@ impl Machine {
             Op::Heard(op) => self.on_heard(op),
             Op::Cancel(op) => self.on_cancel(op),
             Op::Retry(op) => self.on_retry(op),
+            Op::RetryJob(op) => self.on_retry_job(op),
             Op::Purge(op) => self.on_purge(op),
             Op::Redrive(op) => self.on_redrive(op),
             Op::ResolveDead(op) => self.on_resolve_dead(op),

@@ -1,4 +1,4 @@
-//! `Cancel`, `RequestCancellation`, `Retry`, `ChangePackages` and its predecessor `ResolveDead`, which act on individual packages.
+//! `Cancel`, `RequestCancellation`, `Retry`, `RetryJob`, `ChangePackages` and its predecessor `ResolveDead`, which act on individual packages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,13 +7,16 @@ use wharf_base::types::{State as Phase, limits};
 
 use crate::commands::expect;
 use crate::lifecycle::cancellation::CANCELLED;
+use crate::lifecycle::capacity::Size;
 use crate::machine::Machine;
 use crate::model::body::Profile;
-use crate::model::command::{Cancel, ChangePackages, Reply, RequestCancellation, ResolveDead, Retry};
+use crate::model::claim::Level;
+use crate::model::command::{Cancel, ChangePackages, Reply, RequestCancellation, ResolveDead, Retry, RetryJob};
 use crate::model::labels::dead_letter_origin;
+use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::view::PackageView;
-use crate::model::{Slot, version};
+use crate::model::{QueueNo, Slot, version};
 use crate::queries::select::Action;
 
 impl Machine {
@@ -32,6 +35,7 @@ impl Machine {
         let package = self.state.packages.at(slot);
         let before = self.package_view(slot);
         match package.phase {
+            Phase::Cancelled if package.is_stranded() => self.abandon(slot),
             Phase::Cancelled => {}
             phase if phase.is_finished() => return Err(Reject::AlreadyFinished { state: phase }),
             _ => cancel(self),
@@ -43,13 +47,59 @@ impl Machine {
         let slot = self.package_slot(&op.queue, &op.id)?;
         self.check_revision(slot, op.if_revision)?;
         let package = self.state.packages.at(slot);
-        if package.phase != Phase::Dead || package.moved() {
+        if !package.phase.is_finished() || !package.is_retriable() {
             return Err(Reject::NotDead { state: package.phase });
         }
 
         let before = self.package_view(slot);
         self.retry(slot)?;
         Ok(self.reply_package(slot, before))
+    }
+
+    pub(crate) fn on_retry_job(&mut self, op: &RetryJob) -> Result<Reply> {
+        let (mut slot, to) = (self.package_slot(&op.queue, &op.id)?, self.queue_no(&op.to)?);
+        self.check_revision(slot, op.if_revision)?;
+        let package = self.state.packages.at(slot);
+        let stays = package.queue == to;
+        if !package.is_retriable() || (stays && !package.phase.is_finished()) {
+            return Err(Reject::NotDead { state: package.phase });
+        }
+        op.payload.iter().try_for_each(|payload| self.check_correction(slot, to, payload.len()))?;
+
+        let (before, name) = (self.package_view(slot), self.state.queues.at(to).name.clone());
+        if stays {
+            self.retry(slot)?;
+        } else {
+            let id = self.redrive_one(slot, Some(&name), &mut BTreeSet::new())?;
+            slot = self.package_slot(&op.to, &id.text())?;
+        }
+        // A stranded package can expire as it returns.
+        let is_returned = |package: &&Package| {
+            !package.phase.is_finished() && (!stays || package.create_revision == before.create_revision)
+        };
+        let Some(package) = self.state.packages.get(slot).filter(is_returned) else {
+            return Ok(self.reply_package(slot, before));
+        };
+        if let Some(payload) = &op.payload {
+            // It keeps its content hash, so that a repeat of its submit is still a duplicate.
+            let corrected = Package { body: package.body.with_payload(payload), ..package.clone() };
+            self.replace_package(slot, corrected);
+        }
+        Ok(Reply::Package(Arc::new(self.package_view(slot))))
+    }
+
+    /// A retry is exempt from limits, but what a new payload adds is not.
+    fn check_correction(&self, slot: Slot, queue: QueueNo, len: usize) -> Result<()> {
+        let (old, max) =
+            (self.state.packages.at(slot).body.payload_len(), self.state.queues.at(queue).settings.max_payload);
+        if len as u64 > max {
+            let problem = format!("is {len} bytes; the queue's max_payload is {max}");
+            return Err(Reject::BadField { field: "payload".to_owned(), problem });
+        }
+        let memory = self.memory_cost(len as u64, len).saturating_sub(self.memory_cost(old as u64, old));
+        let added = Size { packages: 0, bytes: len.saturating_sub(old) as u64, memory };
+        self.check_queue_limits(queue, added, None)?;
+        self.check_needs(&self.needs_in(self.quotas_at(queue), added.into(), Level::Limit))
     }
 
     pub(crate) fn on_resolve_dead(&mut self, op: &ResolveDead) -> Result<Reply> {
@@ -105,6 +155,8 @@ impl Machine {
 
     fn change_package(&mut self, slot: Slot, op: &ChangePackages, stopped_groups: &mut BTreeSet<u64>) -> Result<()> {
         match op.action() {
+            Action::Retry if self.state.packages.at(slot).is_stranded() => return self.retry(slot),
+            Action::Cancel if self.state.packages.at(slot).is_stranded() => self.abandon(slot),
             Action::Retry => return self.redrive_one(slot, None, stopped_groups).map(drop),
             Action::RunNow => self.run_now(slot),
             Action::Cancel => self.cancel(slot, CANCELLED, &op.reason),

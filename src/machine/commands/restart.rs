@@ -71,8 +71,8 @@ impl Machine {
         check_rules(settings, Origin::Submit(0), &(&new).into())
     }
 
-    /// Replaces a leased package with one that has the same identity and lease.
-    fn replace_package(&mut self, slot: Slot, next: Package) {
+    /// Replaces an unfinished package with one that has the same identity and lease.
+    pub(super) fn replace_package(&mut self, slot: Slot, next: Package) {
         let before = std::mem::replace(self.state.packages.at_mut(slot), next);
         let after = self.state.packages.at(slot);
         self.index.unlink(slot, &before);

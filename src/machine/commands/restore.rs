@@ -93,7 +93,17 @@ impl Machine {
         let state_of = |after: &PackageRef| {
             Some(self.package(&after.queue, &self.resolve_dependency(after).id.text()).ok()?.state)
         };
+        // With a dependency that can return, it is restored as stranded, unless it already is.
+        let is_stranded = self.find(queue, &new.named).is_some_and(|slot| self.state.packages.at(slot).is_stranded());
+        let can_complete = |after: &PackageRef| {
+            let record = self
+                .index
+                .queue(&after.queue)
+                .and_then(|queue| self.dependency_record(queue, &self.resolve_dependency(after)));
+            record.is_some_and(|(record, _)| !record.is_removable() || record.phase == Phase::Completed)
+        };
         awaited
+            .filter(|after| !self.state.has(version::JOBS) || is_stranded || !can_complete(after))
             .filter_map(state_of)
             .any(|state| state.is_finished() && state != Phase::Completed)
             .then_some(Skipped::DependencyFailed)

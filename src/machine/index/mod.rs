@@ -2,6 +2,7 @@
 //! verifies.
 
 pub mod group;
+pub mod jobs;
 pub mod parking;
 pub mod queue;
 pub mod quotas;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 
 use wharf_base::types::{QueueName, State as Phase, Ticks, Wall};
 
+use crate::index::jobs::Jobs;
 use crate::index::parking::Parking;
 use crate::index::queue::QueueIndex;
 use crate::index::quotas::QuotaIndex;
@@ -79,6 +81,7 @@ pub struct Index {
     /// Waiting packages, by the creation revisions of the package that they wait for and of themselves.
     pub dependents: BTreeMap<(u64, u64), Slot>,
     pub catalog: Catalog,
+    pub jobs: Jobs,
     pub references: References,
     /// The sum over all queues.
     pub repeated_result_bytes: u64,
@@ -175,7 +178,7 @@ impl Index {
             if package.phase == Phase::Leased {
                 index.add_lease(slot, package);
             }
-            if !package.phase.is_finished() {
+            if !package.phase.is_finished() || package.is_stranded() {
                 index.dependents.extend(package.awaited().map(|awaited| ((awaited, package.create_revision.0), slot)));
             }
         }
@@ -247,6 +250,7 @@ impl Index {
         queue_index.bytes += bytes;
         self.bytes += bytes;
         self.payloads.add(&package.body);
+        self.jobs.set_copy(slot, package, true);
         self.count_results(package, true);
         if !package.phase.is_finished() {
             self.count_schedule_run(package, true);
@@ -259,7 +263,8 @@ impl Index {
 
     /// Removes a package that was already unlinked. Its id stays in the id table.
     #[inline(always)]
-    pub fn forget(&mut self, package: &Package) {
+    pub fn forget(&mut self, slot: Slot, package: &Package) {
+        self.jobs.set_copy(slot, package, false);
         let bytes = package.bytes();
         let queue_index = &mut self.by_queue[package.queue as usize];
         queue_index.by_seq.remove(package.seq);
@@ -318,6 +323,10 @@ impl Index {
                 queue_index.finished_overhead += overhead;
                 self.with_finished.insert(package.queue);
             }
+            Phase::Cancelled => {
+                queue_index.stranded += 1;
+                queue_index.kept[phase as usize] += 1;
+            }
             _ => {
                 queue_index.dead.insert(package.seq, slot);
                 queue_index.kept[phase as usize] += 1;
@@ -327,6 +336,9 @@ impl Index {
             && let Some(expire) = package.body.expire()
         {
             self.alarms.insert((expire, Alarm::Expire(slot)));
+        }
+        if queue_index.letters > 0 {
+            self.jobs.count_letter(package, true);
         }
         self.parking.count(slot, package, true);
         if package.body.relations().is_some() {
@@ -374,6 +386,10 @@ impl Index {
                     self.with_finished.remove(&package.queue);
                 }
             }
+            Phase::Cancelled => {
+                queue_index.stranded -= 1;
+                queue_index.kept[phase as usize] -= 1;
+            }
             _ => {
                 queue_index.dead.remove(package.seq);
                 queue_index.kept[phase as usize] -= 1;
@@ -383,6 +399,9 @@ impl Index {
             && let Some(expire) = package.body.expire()
         {
             self.alarms.remove(&(expire, Alarm::Expire(slot)));
+        }
+        if queue_index.letters > 0 {
+            self.jobs.count_letter(package, false);
         }
         self.parking.count(slot, package, false);
         if package.body.relations().is_some() {

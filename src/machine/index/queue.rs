@@ -61,6 +61,8 @@ pub struct QueueIndex {
     pub finished_bytes: u64,
     /// DEAD and not moved.
     pub dead: Ordered,
+    /// CANCELLED, and able to return with a dependency.
+    pub stranded: u64,
     /// The dead letters, in any state.
     pub letters: u64,
     /// The number of retained finished packages, indexed by state.
@@ -158,7 +160,7 @@ impl QueueIndex {
 
     /// What counts against `max_packages`.
     pub fn counted(&self) -> u64 {
-        self.live() + self.dead.len() as u64
+        self.live() + self.dead.len() as u64 + self.stranded
     }
 
     /// Adds the queue to `touched` if an alert monitors it. Called when its counts change.

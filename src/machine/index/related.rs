@@ -31,7 +31,7 @@ fn add(total: &mut u64, bytes: u64, present: bool) {
 }
 
 /// Adds or removes one occurrence of a key. Returns the number of its other occurrences.
-fn count<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, present: bool) -> u64 {
+pub(super) fn count<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, present: bool) -> u64 {
     let (key, before) = counts.remove_entry(&key).unwrap_or((key, 0));
     let after = if present { before + 1 } else { before - 1 };
     counts.extend((after > 0).then_some((key, after)));
@@ -46,7 +46,9 @@ impl Index {
         if let Some(key) = package.body.unique_key().filter(|_| !package.phase.is_finished()) {
             toggle(&mut queue_index.unique, (key.clone(), package.seq), slot, present);
         }
-        let Some(key) = package.body.group().filter(|_| !package.is_removable()) else { return };
+        let Some(key) = package.body.group().filter(|_| !package.is_removable() && !package.is_stranded()) else {
+            return;
+        };
         let group = queue_index.groups.entry(key.clone()).or_default();
         group.set(slot, package, present);
         if package.phase == Phase::Ready {

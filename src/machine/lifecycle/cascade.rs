@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use wharf_base::types::{Cause, State as Phase, limits};
+use wharf_base::types::{Cause, limits};
 
 use crate::index::Alarm;
 use crate::machine::Machine;
-use crate::model::scheduling::{Cascade, DEPENDENCY_FAILED};
+use crate::model::scheduling::Cascade;
 use crate::model::view::FailureView;
 use crate::model::{Slot, truncate};
 
@@ -47,15 +47,23 @@ impl Machine {
                 self.cancel_orphan(child, cascade.failure.as_deref().unwrap_or_default(), cascade.deadline);
                 continue;
             }
-            let waiting = (cascade.create_revision, 0)..=(cascade.create_revision, cascade.revision);
+            let first = cascade.successor.as_ref().map_or(0, |successor| successor.next_dependent);
+            let waiting = (cascade.create_revision, first)..=(cascade.create_revision, cascade.revision);
             let mut waiting = self.index.dependents.range(waiting).map(|(edge, slot)| (*edge, *slot));
             let (next, is_last) = (waiting.next(), waiting.next().is_none());
             if is_last {
                 self.state.cascades.pop_front();
             }
-            if let Some((edge, slot)) = next {
-                self.index.dependents.remove(&edge);
-                self.update_dependent(slot, &cascade);
+            let Some((edge, slot)) = next else { continue };
+            if !is_last && let Some(successor) = &mut self.state.cascades[0].successor {
+                successor.next_dependent = edge.1 + 1;
+            }
+            match &cascade.successor {
+                Some(successor) if cascade.failure.is_none() => self.follow_retry(slot, edge.0, successor),
+                _ => {
+                    self.index.dependents.remove(&edge);
+                    self.update_dependent(slot, &cascade);
+                }
             }
         }
     }
@@ -69,9 +77,9 @@ impl Machine {
         }
         let needs_it =
             package.each_input().any(|input| input.awaits == outcome.create_revision && !input.is_predecessor);
-        if let Some(failure) = outcome.failure.as_ref().filter(|_| needs_it) {
-            self.note_cancellation(slot, DEPENDENCY_FAILED, failure);
-            return self.finish(slot, Phase::Cancelled);
+        // The completion of a dead letter is not that of its job.
+        if (needs_it && outcome.failure.is_some()) || package.dead_dependencies().contains(&outcome.create_revision) {
+            return self.fail_dependent(slot, outcome);
         }
         self.update_quota_usage();
         let package = self.state.packages.at(slot);
@@ -88,7 +96,7 @@ impl Machine {
         let package = self.state.packages.at_mut(slot);
         package.carried_mut().inputs = inputs;
         self.index.count_results(package, true);
-        let (is_waiting, not_before) = (package.awaits_inputs(), package.body.not_before());
+        let (is_waiting, not_before) = (package.awaits_inputs() || package.is_stranded(), package.body.not_before());
         self.note_resize(slot, before);
         match not_before {
             _ if is_waiting => {}

@@ -26,7 +26,7 @@ pub struct FailedAttempt<'a> {
 }
 
 impl Machine {
-    /// Gives a package its final state. Drops the payload, unless the package is DEAD and can be retried.
+    /// Gives a package its final state. Drops the payload, unless the package is DEAD or stranded.
     pub(crate) fn finish(&mut self, slot: Slot, phase: Phase) {
         self.finish_as(slot, phase, None, None);
     }
@@ -65,7 +65,7 @@ impl Machine {
                 Extra { finish: wall, worker, ..Extra::clone(own) }.into()
             }
         };
-        if phase != Phase::Dead || moved_to.is_some() || package.moved() {
+        if (phase != Phase::Dead && extra.stranded.is_none()) || moved_to.is_some() || package.moved() {
             self.index.payloads.remove(&package.body);
             self.index.count_results(package, false);
         }
@@ -218,7 +218,7 @@ fn shared_extra(
     last.get_or_insert_with(|| Extra { finish, worker: worker.cloned(), ..Extra::default() }.into()).clone()
 }
 
-fn drop_payload(package: &mut Package) {
+pub(super) fn drop_payload(package: &mut Package) {
     if package.body.payload_len() > 0 {
         package.body = package.body.without_payload();
     }

@@ -75,7 +75,7 @@ impl Machine {
         let mut profile = self.profile_of(queue, new);
         let replaced =
             if flow.debounce_ms > 0 { self.debounce(queue, &new.named.id, flow, &mut profile) } else { None };
-        let (mut inputs, failure) = self.inputs_for(queue, &flow.after);
+        let (mut inputs, outcomes) = self.inputs_for(queue, &flow.after);
         // A package never goes ahead of one that it waits for: in one group, neither would ever start.
         let position = match (origin.rules().order, origin) {
             (Order::Original, Origin::Restore(_, details)) if flow.debounce_ms == 0 => details.seq.filter(|seq| {
@@ -98,7 +98,8 @@ impl Machine {
         if position.is_some() && self.state.packages.at(slot).body.cached_bytes() > 0 {
             self.index.replacements.insert(slot);
         }
-        self.await_inputs(slot, failure);
+        self.await_inputs(slot);
+        self.state.cascades.extend(outcomes);
         self.join_batch(&flow.batch);
         Submitted::default()
     }

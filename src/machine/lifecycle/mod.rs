@@ -23,6 +23,7 @@ pub mod redrive;
 pub mod retention;
 pub mod routing;
 pub mod session;
+pub mod stranded;
 pub mod subscribers;
 pub mod suspension;
 pub mod transition;

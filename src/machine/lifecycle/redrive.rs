@@ -69,10 +69,12 @@ impl Machine {
     fn move_to(&mut self, slot: Slot, number: QueueNo, mut new: NewPackage) -> Result<PackageId> {
         let (package, target) = (self.state.packages.at(slot), self.state.queues.at(number).name.clone());
         let dead = package.phase == Phase::Dead;
-        // Signals and parents address a package by its id, so it gets that back unless another package has taken it.
-        let is_addressed = package.has_steps() || package.extra.as_ref().is_some_and(|extra| extra.is_awaited);
-        if let Some(id) = label(&package.body, ORIGIN_ID)
-            .filter(|_| is_addressed && dead_letter_origin(package).as_ref() == Some(&target))
+        // Signals, parents and dependents address a package by its id, so it gets that back unless another package has taken it.
+        let is_addressed = package.has_steps()
+            || package.extra.as_ref().is_some_and(|extra| extra.is_awaited)
+            || (self.state.has(version::JOBS) && self.has_dependents(package));
+        let redirected = dead_letter_origin(package).as_ref() != Some(&target);
+        if let Some(id) = label(&package.body, ORIGIN_ID).filter(|_| is_addressed && !redirected)
             && (1..=limits::MAX_ID_BYTES).contains(&id.len())
             && self.find(number, &id.into()).is_none_or(|record| self.state.packages.at(record).moved())
         {
@@ -86,12 +88,15 @@ impl Machine {
         if let Some(batch) = batch {
             self.retract_outcome(&batch, Some(Phase::Dead));
         }
+        if let Some(copy) = self.find(number, &(&id).into()) {
+            self.notify_of_return(slot, copy, redirected);
+        }
         let phase = if dead { Phase::Dead } else { Phase::Cancelled };
         self.finish_as(slot, phase, Some(format!("{target}/{id}").into()), None);
         Ok(id)
     }
 
-    /// Retries a DEAD package in its own queue.
+    /// Retries a DEAD or stranded package in its own queue.
     pub(crate) fn retry(&mut self, slot: Slot) -> Result<()> {
         let package = self.state.packages.at(slot);
         let flow = package.body.unique_key().map(|key| Box::new(Flow { unique: key.to_string(), ..Flow::default() }));
@@ -104,6 +109,10 @@ impl Machine {
     pub(super) fn revive(&mut self, slot: Slot) {
         let wall = self.state.wall;
         self.recount_in_batch(slot);
+        self.notify_of_return(slot, slot, false);
+        if self.state.packages.at(slot).is_stranded() {
+            return self.bring_back(slot);
+        }
         self.take_key_back(slot);
         self.transition(slot, None, |package| {
             package.phase = Phase::Ready;
@@ -135,7 +144,7 @@ impl Machine {
                 inputs.retain(|input| !input.is_predecessor || input.awaits != 0);
                 inputs.push(predecessor.clone());
             });
-            self.await_inputs(holder, None);
+            self.await_inputs(holder);
         }
     }
 }

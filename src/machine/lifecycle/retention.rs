@@ -27,10 +27,13 @@ impl Machine {
     /// Like [`Machine::remove`], with the state for its tombstone.
     #[inline(always)]
     pub(crate) fn remove_as(&mut self, slot: Slot, remembered: Option<Phase>) {
+        if !self.index.dependents.is_empty() && !self.state.packages.at(slot).is_removable() {
+            self.notify_of_loss(slot);
+        }
         let package = self.state.packages.remove(slot);
         let number = package.queue;
         self.index.unlink(slot, &package);
-        self.index.forget(&package);
+        self.index.forget(slot, &package);
         if !self.index.replacements.is_empty() {
             self.index.replacements.remove(&slot);
         }

@@ -49,7 +49,7 @@ impl Machine {
     /// Ends a lease. The package waits for the end of the snooze or, without one, for its active steps.
     pub(crate) fn suspend(&mut self, slot: Slot, snooze: Option<Suspension>) {
         let now = self.state.wall;
-        self.await_inputs(slot, None);
+        self.await_inputs(slot);
         self.pass_on_cancellation(slot);
         let waits = match snooze {
             Some(snooze) => self.change_run(slot, |run| run.suspension.insert(snooze).due > now.0),

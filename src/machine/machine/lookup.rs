@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
-use wharf_base::types::{Epoch, QueueName, Ticks};
+use wharf_base::types::{Epoch, QueueName, State as Phase, Ticks};
 
 use crate::machine::Machine;
 use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, SessionNo, Slot};
 use crate::tables::ids::{HashedId, IdTarget};
 use crate::tables::tombstones::Tombstone;
+
+/// The copies of a job that a lookup examines. Part of the machine version.
+const MAX_MOVES: usize = 32;
 
 impl Machine {
     /// The content hash of the package with this id, or of its latest tombstone.
@@ -46,13 +49,39 @@ impl Machine {
 
     /// The last stored package among this one, its dead letter and their redriven copies.
     pub(crate) fn latest_copy(&self, slot: Slot) -> Slot {
-        const MAX_MOVES: usize = 32;
         let next = |slot: &Slot| {
             let package = self.state.packages.at(*slot);
             let copy = self.locate_copy(package.carried()?.moved_to.as_ref()?, package.content_hash)?;
             (self.state.packages.at(copy).run_id() == package.run_id()).then_some(copy)
         };
         std::iter::successors(Some(slot), next).take(MAX_MOVES).last().unwrap_or(slot)
+    }
+
+    /// The stored records of the job with this id, newest first, back to the one that has the id.
+    pub(crate) fn records_of(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
+        let (named, packages) = (id.into(), &self.state.packages);
+        let stored = self.find(queue, &named);
+        let record = stored.map(|slot| packages.at(slot));
+        // A later job can have used the id again.
+        let has_moved = match record {
+            Some(record) => record.moved(),
+            None => self.find_tombstone(queue, &named).is_none_or(|tombstone| tombstone.phase == Phase::Dead),
+        };
+        if !has_moved {
+            return Vec::from_iter(stored);
+        }
+        let (queue, id, mut create) = match record.and_then(|record| record.original()) {
+            Some(original) => (original.queue, original.id, Some(original.create)),
+            None => (self.state.queues.at(queue).name.as_str(), id, record.map(|record| record.body.create())),
+        };
+        let copies = self.index.jobs.copies(Some(queue), id).take(MAX_MOVES).filter(|slot| {
+            let copy = packages.at(*slot);
+            record.is_none_or(|record| record.create_revision < copy.create_revision)
+                && copy
+                    .original()
+                    .is_some_and(|of| (of.queue, of.id) == (queue, id) && of.create == *create.get_or_insert(of.create))
+        });
+        copies.chain(stored).collect()
     }
 
     /// The latest unexpired tombstone for this id. A redrive can lead to several.

@@ -12,9 +12,9 @@ pub use wharf_base::proto::internal::{
     Fingerprint, FireSchedules, Flow, Heard, LeaderStarted, Lease, MemberSettings, NamedStep, Names, NewPackage,
     NoteBackup, OnBehalf, OpenSession, PackageRef, Park, PauseQueue, Principal, Publish, Purge, QueueSettings, Quota,
     RaiseVersion, RateLimit, Reclaim, RecordSteps, Redrive, Release, Report, ReportProgress, RequestCancellation,
-    ResolveDead, Restore, RestoredResult, Retry, RewindClock, Route, Schedule, SealQueue, SendMessage, SetAttribute,
-    SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows, Suspend, Tick,
-    Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
+    ResolveDead, Restore, RestoredResult, Retry, RetryJob, RewindClock, Route, Schedule, SealQueue, SendMessage,
+    SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows,
+    Suspend, Tick, Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
 };
 use wharf_base::types::{PackageId, Revision, State as Phase};
 

@@ -7,6 +7,7 @@ pub mod claim;
 pub mod command;
 pub mod effect;
 pub mod entry;
+pub mod identity;
 pub mod labels;
 pub mod options;
 pub mod overhead;

@@ -33,6 +33,7 @@ pub fn of(package: &Package) -> u64 {
     let history = match package.phase {
         Phase::Leased => 0,
         _ if package.attempts > 0 || package.run().is_some_and(|run| run.is_letter) => FAILURE_BYTES,
+        _ if package.is_stranded() => FAILURE_BYTES,
         phase if phase.is_finished() => FINISH_BYTES,
         _ => 0,
     };

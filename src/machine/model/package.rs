@@ -3,6 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, LazyLock};
 
+use wharf_base::proto::internal::Stranded;
 use wharf_base::types::{Blob, Fence, Revision, State as Phase, Ticks, Wall};
 
 use crate::model::body::PackageBody;
@@ -109,6 +110,8 @@ pub struct Extra {
     pub run: Option<Arc<Run>>,
     /// It does not count against budgets, because parking must not use the space that it waits for.
     pub claim: Option<Arc<Claim>>,
+    /// See `lifecycle::stranded`.
+    pub stranded: Option<Box<Stranded>>,
     /// The number of leases before the current or last one.
     pub redeliveries: u32,
     /// A parent has waited for it, and finds it again by its id.
@@ -251,9 +254,25 @@ impl Package {
         self.carried().is_some_and(|carried| carried.moved_to.is_some())
     }
 
-    /// Finished and subject to retention. DEAD packages stay until they are moved or resolved.
+    /// Finished and subject to retention. DEAD and stranded packages stay until they are moved or resolved.
     pub fn is_removable(&self) -> bool {
-        self.phase.is_finished() && (self.phase != Phase::Dead || self.moved())
+        self.phase.is_finished() && (self.phase != Phase::Dead || self.moved()) && !self.is_stranded()
+    }
+
+    /// CANCELLED because a dependency died, and able to return.
+    #[inline(always)]
+    pub(crate) fn is_stranded(&self) -> bool {
+        self.phase == Phase::Cancelled && self.extra.as_ref().is_some_and(|extra| extra.stranded.is_some())
+    }
+
+    /// The creation revisions of the records whose return it waits for.
+    pub(crate) fn dead_dependencies(&self) -> &[u64] {
+        self.extra.as_ref().and_then(|extra| extra.stranded.as_ref()).map_or(&[], |stranded| &stranded.dead)
+    }
+
+    /// Dead, or stranded only because its unique key was held when its dependencies returned.
+    pub(crate) fn is_retriable(&self) -> bool {
+        self.is_dead() || (self.is_stranded() && self.dead_dependencies().is_empty())
     }
 
     #[inline(always)]

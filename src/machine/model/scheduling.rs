@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wharf_base::proto::internal::{AwaitedChild, TimeSpan};
+use wharf_base::proto::internal::{AwaitedChild, Successor, TimeSpan};
 use wharf_base::types::{Blob, QueueName, Revision, Ticks, Wall, limits};
 
 use crate::model::command::{Flow, NewPackage, Schedule};
@@ -192,6 +192,8 @@ pub struct Cascade {
     pub deadline: Option<Wall>,
     /// The code of an awaited child's failure.
     pub code: Option<Arc<str>>,
+    /// With `failure`, the package has died and can return. Without, it has been retried.
+    pub successor: Option<Box<Successor>>,
 }
 
 /// The failure code of a package that was cancelled because a dependency did not complete.

@@ -82,6 +82,8 @@ pub const ALERT_RESERVE: u32 = 6;
 pub const MEMBER_SETTINGS: u32 = 7;
 /// From this version on, accepted work continues up to a ceiling, where it is parked. Quotas have submit rates.
 pub const CEILINGS: u32 = 7;
+/// From this version on, the dependents of a dead job are kept and return with it, and there is the command `RetryJob`.
+pub const JOBS: u32 = 7;
 /// From this version on, new routes are optional, webhooks take turns, and a private queue counts only against its creator's
 /// own quotas.
 pub const OWNER_PAYS: u32 = 7;
@@ -135,6 +137,7 @@ pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
         Some(Op::Restore(_) | Op::NoteBackup(_)) => Some(BACKUP),
         Some(Op::ResolveDead(_)) => Some(RESOLVE_DEAD),
         Some(Op::ChangePackages(_)) => Some(SELECTION),
+        Some(Op::RetryJob(_)) => Some(JOBS),
         Some(Op::Signal(signal)) if !signal.key.is_empty() => Some(WORKFLOWS),
         Some(Op::RecordSteps(_) | Op::Suspend(_) | Op::Signal(_) | Op::ReportProgress(_)) => Some(STEPS),
         Some(Op::OnBehalf(_) | Op::ChangeQuota(_) | Op::Adopt(_)) => Some(ISOLATION),

@@ -131,6 +131,7 @@ impl Machine {
         same("shared results", live.repeated_result_bytes == fresh.repeated_result_bytes);
         same("quotas", live.quotas == fresh.quotas && live.outdated_usage.is_empty());
         same("parked packages and reservations", live.parking == fresh.parking);
+        same("copies and dead letters of jobs", live.jobs == fresh.jobs);
         same("dependents", live.dependents == fresh.dependents);
         same("schedules, batches and expiring attributes", live.catalog == fresh.catalog);
         same("unsettled groups", live.dirty.is_empty());
@@ -208,6 +209,7 @@ fn queue_indexes_equal(live: &QueueIndex, fresh: &QueueIndex) -> bool {
         && kinds(live).eq(kinds(fresh))
         && live.finished == fresh.finished
         && live.dead == fresh.dead
+        && live.stranded == fresh.stranded
         && (&live.groups, &live.grouped, &live.unique) == (&fresh.groups, &fresh.grouped, &fresh.unique)
         && (live.limited, live.throttled, &live.buckets, live.bucket_timer)
             == (fresh.limited, fresh.throttled, &fresh.buckets, fresh.bucket_timer)

@@ -11,6 +11,7 @@ impl Machine {
     pub(crate) fn check_scheduling(&self, expect: &mut dyn FnMut(bool, &dyn Fn() -> String)) {
         let state = &self.state;
         let mut awaitable: BTreeSet<u64> = state.cascades.iter().map(|cascade| cascade.create_revision).collect();
+        let mut retriable = BTreeSet::new();
         let mut pending: BTreeMap<&str, u64> = BTreeMap::new();
         for (slot, package) in state.packages.iter() {
             let name = || format!("{}/{}", package.body.queue(), package.body.id());
@@ -29,7 +30,12 @@ impl Machine {
                 };
                 expect(is_sound, &|| format!("{}: its suspension disagrees with its state or steps", name()));
             }
+            let awaits = |dead: &u64| package.is_stranded() && package.awaited().any(|awaited| awaited == *dead);
+            expect(package.dead_dependencies().iter().all(awaits), &|| {
+                format!("{}: has a stale dead dependency", name())
+            });
             if package.phase.is_finished() {
+                retriable.extend((!package.is_removable()).then_some(package.create_revision.0));
                 continue;
             }
             let may_wait = package.phase == Phase::Scheduled || !package.awaits_inputs();
@@ -42,7 +48,11 @@ impl Machine {
             }
         }
         for ((awaited, _), slot) in &self.index.dependents {
-            expect(awaitable.contains(awaited), &|| format!("slot {slot} waits for a package that will never finish"));
+            let can_return =
+                retriable.contains(awaited) && state.packages.at(*slot).dead_dependencies().contains(awaited);
+            expect(awaitable.contains(awaited) || can_return, &|| {
+                format!("slot {slot} waits for a package that will never finish")
+            });
         }
         for (name, batch) in state.batches.iter().filter(|(_, batch)| batch.is_active()) {
             let found = pending.get(&**name).copied().unwrap_or(0);

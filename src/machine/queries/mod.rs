@@ -6,6 +6,7 @@ pub mod check;
 pub mod check_scheduling;
 pub mod dead;
 pub mod explain;
+pub mod job;
 pub mod list;
 pub mod read;
 pub mod references;

@@ -112,7 +112,7 @@ impl Machine {
         }
     }
 
-    fn tombstone_view(&self, queue: QueueNo, id: &str, tombstone: Tombstone) -> PackageView {
+    pub(super) fn tombstone_view(&self, queue: QueueNo, id: &str, tombstone: Tombstone) -> PackageView {
         PackageView {
             body: None,
             queue: self.state.queues.at(queue).name.clone(),

@@ -82,12 +82,12 @@ impl Machine {
         Ok(own.map(|found| (found.package, found.stored)))
     }
 
-    /// The unfinished packages of a queue, with `dead` its DEAD ones, and their dependents in other queues, in
+    /// The unfinished packages of a queue, with `dead` its DEAD and stranded ones, and their dependents in other queues, in
     /// submission order.
     pub fn plan_restore(&self, queue: &str, dead: bool) -> Result<impl Iterator<Item = Restorable<'_>> + use<'_>> {
         let queue = self.queue_no(queue)?;
         let (packages, queue_index) = (&self.state.packages, self.index.of_queue(queue));
-        let is_wanted = |package: &Package| !package.is_removable() && (dead || package.phase != Phase::Dead);
+        let is_wanted = |package: &Package| !package.is_removable() && (dead || !package.phase.is_finished());
         let mut slots: Vec<Slot> = queue_index.by_seq.slots().filter(|slot| is_wanted(packages.at(*slot))).collect();
         let (mut elsewhere, mut visited) = (BTreeSet::new(), 0);
         while let Some(revision) = slots.get(visited).map(|slot| packages.at(*slot).create_revision.0) {
@@ -126,8 +126,8 @@ impl Machine {
                 package: package.to_new(),
                 stored: package.body.stored(),
                 details,
-                is_superseded: shares_key && package.phase == Phase::Dead,
-                has_successor: shares_key && package.phase != Phase::Dead,
+                is_superseded: shares_key && package.phase.is_finished(),
+                has_successor: shares_key && !package.phase.is_finished(),
             }
         }))
     }

@@ -8,6 +8,7 @@ pub use wharf_base::proto::internal::change_packages::Action;
 use wharf_base::types::{PackageId, QueueName, Revision, State as Phase, Wall};
 
 use crate::machine::Machine;
+use crate::model::identity::Identity;
 use crate::model::labels::{ORIGIN_ID, SCHEDULE, dead_letter_origin, label, original_keys};
 
 use crate::model::package::Package;
@@ -27,6 +28,7 @@ pub enum Condition {
     Dead = 1,
     Retrying,
     Suspended,
+    Stranded,
 }
 
 /// The conditions of `wharf.v1.PackageFilter`, apart from those on errors and revisions. An empty one matches everything.
@@ -43,6 +45,13 @@ pub struct Filter {
     pub schedule: String,
     pub created: Option<Range<Wall>>,
     pub failed: Option<Range<Wall>>,
+}
+
+impl Filter {
+    /// Whether a copy has the id and the creation time of its job. With only `queue`, a filter addresses single records.
+    fn follows_jobs(&self) -> bool {
+        self.queue.is_empty() || !self.origin.is_empty()
+    }
 }
 
 /// What is left to examine. A position is a sequence number or, for newest first, its complement, so positions always ascend.
@@ -100,6 +109,11 @@ impl<'a> Selected<'a> {
         dead_letter_origin(self.package)
     }
 
+    /// The identity of its job, if it is a copy.
+    pub fn original(self) -> Option<Identity<'a>> {
+        self.package.original()
+    }
+
     pub fn condition(self) -> Option<Condition> {
         self.package.condition(&self.filter.conditions)
     }
@@ -133,12 +147,16 @@ impl<'a> Selected<'a> {
 impl Package {
     /// The first of these conditions, or of all, that the package is in. A dead letter that has a handler can be in two.
     fn condition(&self, among: &[Condition]) -> Option<Condition> {
-        let among =
-            if among.is_empty() { &[Condition::Dead, Condition::Retrying, Condition::Suspended] } else { among };
+        let among = if among.is_empty() {
+            &[Condition::Dead, Condition::Retrying, Condition::Suspended, Condition::Stranded]
+        } else {
+            among
+        };
         among.iter().copied().find(|condition| match condition {
             Condition::Dead => self.is_dead(),
             Condition::Retrying => self.phase == Phase::Scheduled && self.ticks.0 != 0,
             Condition::Suspended => self.is_suspended(),
+            Condition::Stranded => self.is_stranded(),
         })
     }
 
@@ -147,19 +165,13 @@ impl Package {
         self.create_revision.0 <= revision && self.extra.as_ref().is_none_or(|extra| extra.finish.0 == 0)
     }
 
-    /// The ids under which it was submitted to `origin`, and under which it last died there.
-    fn former_ids<'a>(&'a self, origin: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-        let first = self.run().and_then(|run| run.id.strip_prefix(origin)?.strip_prefix('/')?.rsplit_once('@'));
-        first.map(|(id, _)| id).into_iter().chain(label(&self.body, ORIGIN_ID)).filter(|_| self.is_letter())
-    }
-
     pub(crate) fn is_subject_to(&self, action: Action) -> bool {
         match action {
-            Action::Retry => self.is_dead(),
+            Action::Retry => self.is_retriable(),
             Action::RunNow => {
                 self.phase == Phase::Scheduled && !self.awaits_inputs() && !self.waits_for_steps() && !self.is_parked()
             }
-            Action::Cancel => !self.phase.is_finished(),
+            Action::Cancel => !self.phase.is_finished() || self.is_stranded(),
             Action::Purge => self.phase != Phase::Leased,
             Action::Unspecified => false,
         }
@@ -196,6 +208,7 @@ impl Machine {
         let letters = index.letters.min(index.ready + index.scheduled);
         let waiting = of(Condition::Dead, letters)
             + of(Condition::Retrying, index.retrying)
+            + of(Condition::Stranded, index.stranded)
             + of(Condition::Suspended, index.suspended);
         (waiting + of(Condition::Dead, index.dead.len() as u64), waiting == 0)
     }
@@ -219,16 +232,25 @@ impl Machine {
         positions: RangeInclusive<u64>,
     ) -> Scan {
         let mut cursors = BinaryHeap::new();
+        let copies =
+            filter.ids.iter().filter(|_| filter.follows_jobs()).flat_map(|id| self.index.jobs.copies(None, &id.text()));
+        let copies: BTreeSet<_> =
+            copies.take(MAX_LOOKUPS).map(|slot| (self.state.packages.at(slot).queue, slot)).collect();
         for (name, queue) in queues.iter().filter_map(|name| Some((name, self.queue_no(name.as_str()).ok()?))) {
             let cursor = |next, last, only_dead| Reverse(Cursor { next, last, queue, name: name.clone(), only_dead });
             let has_own_ids = filter.origin.is_empty() || filter.origin == name.as_str();
-            if has_own_ids && (1..=MAX_LOOKUPS).contains(&(filter.ids.len() * queues.len())) {
+            if has_own_ids && (1..=MAX_LOOKUPS).contains(&(filter.ids.len() * queues.len() + copies.len())) {
                 let seqs = filter
                     .ids
                     .iter()
                     .filter_map(|id| self.find(queue, &id.into()))
-                    .map(|slot| self.state.packages.at(slot).seq);
-                let found = seqs.map(|seq| if newest_first { !seq } else { seq }).filter(|at| positions.contains(at));
+                    .chain(copies.range((queue, 0)..=(queue, Slot::MAX)).map(|(_, slot)| *slot))
+                    .map(|slot| self.state.packages.at(slot).seq)
+                    .collect::<BTreeSet<_>>();
+                let found = seqs
+                    .into_iter()
+                    .map(|seq| if newest_first { !seq } else { seq })
+                    .filter(|at| positions.contains(at));
                 cursors.extend(found.map(|at| cursor(at, at, false)));
             } else {
                 cursors.push(cursor(*positions.start(), *positions.end(), self.candidates(queue, filter).1));
@@ -276,16 +298,26 @@ impl Machine {
         let Filter { queue, origin, ids, wanted, conditions, group, batch, schedule, created, failed } = filter;
         let body = &package.body;
         let is_dead_job = queue.is_empty() && wanted.states != 0 && package.is_dead();
-        let had_id = || !origin.is_empty() && package.former_ids(origin).any(|id| ids.contains(&id.into()));
+        let original = || package.original().filter(|_| filter.follows_jobs());
+        let had_id = || {
+            let died_as = label(body, ORIGIN_ID).filter(|_| !origin.is_empty() && package.is_letter());
+            original().map(|original| original.id).into_iter().chain(died_as).any(|id| ids.contains(&id.into()))
+        };
+        let began_there =
+            || queue.is_empty() && package.is_letter() && original().is_some_and(|original| original.queue == origin);
         wanted.takes(package, if is_dead_job { Phase::Dead } else { package.phase })
             && !(queue.is_empty() && package.moved())
             && (conditions.is_empty() || package.condition(conditions).is_some())
-            && (origin.is_empty() || dead_letter_origin(package).as_ref().unwrap_or(body.queue()).as_str() == origin)
+            && (origin.is_empty()
+                || dead_letter_origin(package).as_ref().unwrap_or(body.queue()).as_str() == origin
+                || began_there())
             && (ids.is_empty() || ids.contains(body.id()) || had_id())
             && (group.is_empty() || original_keys(package, self.state.version)[0] == Some(group))
             && (batch.is_empty() || self.is_member(package, batch))
             && (schedule.is_empty() || label(body, SCHEDULE) == Some(schedule))
-            && created.as_ref().is_none_or(|times| times.contains(&body.create()))
+            && created
+                .as_ref()
+                .is_none_or(|times| times.contains(&original().map_or(body.create(), |original| original.create)))
             && failed
                 .as_ref()
                 .is_none_or(|times| package.last_failure().is_some_and(|failure| times.contains(&failure.time)))

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use wharf_base::proto::internal::Successor;
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{Blob, QueueName, State as Phase, limits, mutant};
 
@@ -25,21 +26,27 @@ pub(crate) struct InputSpace {
     memory: usize,
 }
 
+fn cause_of(package: &Package) -> Option<&str> {
+    Some(truncate(package.carried()?.failure.as_ref()?.message.lines().next()?, CAUSE_BYTES))
+}
+
 impl Cascade {
     pub(crate) fn of(package: &Package) -> Self {
         let carried = package.carried();
-        let failure =
-            carried.and_then(|carried| carried.failure.as_ref()).filter(|failure| !failure.message.is_empty());
-        let cause = failure.map(|failure| truncate(failure.message.lines().next().unwrap_or_default(), CAUSE_BYTES));
         Self {
             create_revision: package.create_revision.0,
             revision: package.revision().0,
-            failure: describe(package.body.queue(), &package.body.id().text(), package.phase, cause),
+            failure: describe(package.body.queue(), &package.body.id().text(), package.phase, cause_of(package)),
             result: carried.map(|carried| carried.result.clone()).unwrap_or_default(),
             content_type: carried.and_then(|carried| carried.result_content_type.clone()),
             ..Self::default()
         }
     }
+}
+
+pub(crate) fn successor(record: &Package) -> Successor {
+    let (queue, id) = (record.body.queue().to_string(), record.body.id().to_string());
+    Successor { create_revision: record.create_revision.0, queue, id, ..Successor::default() }
 }
 
 /// None for a completed package. The text is stored, so it is part of the machine version.
@@ -123,9 +130,25 @@ impl Machine {
         Some(self.state.packages.at(slot)).filter(|package| package.create_revision.0 == input.awaits)
     }
 
-    /// The inputs of the package that is inserted next, and why it must be cancelled if a dependency has failed
-    /// already.
-    pub(crate) fn inputs_for(&self, target: QueueNo, after: &[PackageRef]) -> (Vec<Input>, Option<Arc<str>>) {
+    /// The record that stands for a dependency, and whether the job is dead or stranded. The submitter's permission is for
+    /// this queue, so a job that runs in another one is not followed.
+    pub(crate) fn dependency_record(&self, queue: QueueNo, named: &HashedId) -> Option<(&Package, bool)> {
+        if self.state.has(version::JOBS) {
+            let current = self.state.packages.at(*self.records_of(queue, &named.id.text()).first()?);
+            let is_here = current.queue == queue;
+            if !current.is_removable() && if is_here { current.phase.is_finished() } else { current.is_letter() } {
+                return Some((current, true));
+            }
+            if is_here {
+                return Some((current, false));
+            }
+        }
+        self.find(queue, named).map(|slot| (self.state.packages.at(slot), false))
+    }
+
+    /// The inputs of the package that is inserted next, and the outcomes that cancel it if dependencies have failed already.
+    pub(crate) fn inputs_for(&self, target: QueueNo, after: &[PackageRef]) -> (Vec<Input>, Vec<Cascade>) {
+        let (own, mut outcomes) = (self.state.revision.0 + 1, Vec::new());
         let (mut space, mut failure) = (self.input_space(target, 0), None);
         let inputs = after.iter().filter(|_| !mutant::is(Mutant::IgnoreDependencies)).filter_map(|after| {
             let PackageRef { queue, id, completed } = after;
@@ -137,11 +160,24 @@ impl Machine {
                 return Some(input);
             }
             let number = self.index.queue(queue);
-            let package = number.and_then(|number| self.find(number, &named)).map(|slot| self.state.packages.at(slot));
+            let record = number.and_then(|number| self.dependency_record(number, &named));
+            if let Some((dead, true)) = record {
+                let phase = if dead.is_stranded() { Phase::Cancelled } else { Phase::Dead };
+                let id = if Some(dead.queue) == number { dead.body.id() } else { &named.id };
+                outcomes.push(Cascade {
+                    create_revision: dead.create_revision.0,
+                    revision: own,
+                    failure: describe(&name, &id.text(), phase, cause_of(dead)),
+                    successor: Some(Successor { next_dependent: own, ..successor(dead) }.into()),
+                    ..Cascade::default()
+                });
+                return Some(Input::new(name, &id.text(), dead.create_revision.0));
+            }
+            let package = record.map(|(package, _)| package);
             if let Some(package) = package.filter(|package| !package.phase.is_finished()) {
                 return Some(Input::awaiting(package));
             }
-            let id = &named.id.text();
+            let id = &package.map_or(&named.id, |package| package.body.id()).text();
             let outcome = package.map(Cascade::of).unwrap_or_else(|| {
                 // Since the check, it may have been replaced, or evicted with a dedup window of zero.
                 let phase = number
@@ -149,8 +185,8 @@ impl Machine {
                     .map_or(Phase::Cancelled, |tombstone| tombstone.phase);
                 Cascade { failure: describe(&name, id, phase, None), ..Cascade::default() }
             });
-            // A failed input names the new package itself, for which `await_inputs` stores the failure.
-            let mut input = Input::new(name, id, self.state.revision.0 + 1);
+            // A failed input names the new package itself.
+            let mut input = Input::new(name, id, own);
             match outcome.failure {
                 Some(why) => failure = failure.take().or(Some(why)),
                 None => self.receive(target, &mut input, &outcome, &mut space),
@@ -158,7 +194,11 @@ impl Machine {
             input.omitted |= package.is_none() && input.awaits == 0;
             Some(input)
         });
-        (inputs.collect(), failure)
+        let inputs = inputs.collect();
+        if failure.is_some() {
+            outcomes = vec![Cascade { create_revision: own, revision: own, failure, ..Cascade::default() }];
+        }
+        (inputs, outcomes)
     }
 
     /// Whether an earlier outcome of the package has yet to reach some of its dependents, or it is about to be cancelled.
@@ -167,33 +207,70 @@ impl Machine {
     }
 
     /// Registers a new package with those that it waits for.
-    pub(crate) fn await_inputs(&mut self, slot: Slot, failure: Option<Arc<str>>) {
+    pub(crate) fn await_inputs(&mut self, slot: Slot) {
         let package = self.state.packages.at(slot);
         let own = package.create_revision.0;
         self.index.dependents.extend(package.awaited().map(|awaited| ((awaited, own), slot)));
-        if failure.is_some() {
+    }
+
+    fn stop_awaiting(&mut self, slot: Slot) {
+        let package = self.state.packages.at(slot);
+        for awaited in package.awaited() {
+            self.index.dependents.remove(&(awaited, package.create_revision.0));
+        }
+    }
+
+    pub(crate) fn has_dependents(&self, package: &Package) -> bool {
+        let own = package.create_revision.0;
+        self.index.dependents.range((own, 0)..=(own, u64::MAX)).next().is_some()
+    }
+
+    /// An unfinished cascade may still be handing dependents over to a copy.
+    fn may_have_dependents(&self, package: &Package) -> bool {
+        self.has_dependents(package)
+            || (self.state.has(version::JOBS) && !self.state.cascades.is_empty() && package.original().is_some())
+    }
+
+    /// A package has just finished: it waits for nothing unless it is stranded, and those that wait for it will be updated.
+    #[inline(never)]
+    pub(crate) fn notify_dependents(&mut self, slot: Slot) {
+        if !self.state.packages.at(slot).is_stranded() {
+            self.stop_awaiting(slot);
+        }
+        let package = self.state.packages.at(slot);
+        if self.may_have_dependents(package) {
+            let failure = package.carried().and_then(|carried| carried.failure.as_ref());
+            let has_code = package.phase != Phase::Completed && self.state.has(version::WORKFLOWS);
+            let code = failure.filter(|_| has_code).and_then(|failure| key(&failure.code));
+            let can_return = self.state.has(version::JOBS) && (package.phase == Phase::Dead || package.is_stranded());
+            let successor = can_return.then(|| successor(self.state.packages.at(self.latest_copy(slot))).into());
+            self.state.cascades.push_back(Cascade { code, successor, ..Cascade::of(package) });
+        }
+    }
+
+    /// A dead or stranded package has been retried, and is now `record`.
+    pub(crate) fn notify_of_return(&mut self, slot: Slot, record: Slot, redirected: bool) {
+        let package = self.state.packages.at(slot);
+        if self.state.has(version::JOBS) && self.may_have_dependents(package) {
             self.state.cascades.push_back(Cascade {
-                create_revision: own,
-                revision: own,
-                failure,
+                create_revision: package.create_revision.0,
+                revision: self.state.revision.0,
+                successor: Some(Successor { redirected, ..successor(self.state.packages.at(record)) }.into()),
                 ..Cascade::default()
             });
         }
     }
 
-    /// A package has just finished: it waits for nothing any more, and those that wait for it will be updated.
+    /// A DEAD or stranded package can no longer return.
     #[inline(never)]
-    pub(crate) fn notify_dependents(&mut self, slot: Slot) {
-        let package = self.state.packages.at(slot);
-        let own = package.create_revision.0;
-        for awaited in package.awaited() {
-            self.index.dependents.remove(&(awaited, own));
+    pub(crate) fn notify_of_loss(&mut self, slot: Slot) {
+        if !self.state.has(version::JOBS) {
+            return;
         }
-        if self.index.dependents.range((own, 0)..=(own, u64::MAX)).next().is_some() {
-            let failure = package.carried().and_then(|carried| carried.failure.as_ref());
-            let has_code = package.phase != Phase::Completed && self.state.has(version::WORKFLOWS);
-            let code = failure.filter(|_| has_code).and_then(|failure| key(&failure.code));
-            self.state.cascades.push_back(Cascade { code, ..Cascade::of(package) });
+        self.stop_awaiting(slot);
+        let package = self.state.packages.at(slot);
+        if self.may_have_dependents(package) {
+            self.state.cascades.push_back(Cascade { revision: self.state.revision.0, ..Cascade::of(package) });
         }
     }
 }

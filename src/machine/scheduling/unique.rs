@@ -62,7 +62,10 @@ impl Machine {
     pub(crate) fn may_take_key_back(&self, slot: Slot) -> bool {
         let dead = self.state.packages.at(slot);
         let settings = &self.state.queues.at(dead.queue).settings;
-        let blocks = dead.body.group().is_some() && settings.dead_blocks_group && settings.group_concurrency == 1;
+        let blocks = dead.phase == Phase::Dead
+            && dead.body.group().is_some()
+            && settings.dead_blocks_group
+            && settings.group_concurrency == 1;
         let mut holders = self.holders_of(dead.queue, dead.body.unique_key()).map(|slot| self.state.packages.at(slot));
         // They would mistake the unfinished cascade of its death for the end of the retry.
         let is_cascading = self.is_cascading(dead);

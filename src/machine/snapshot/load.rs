@@ -419,6 +419,7 @@ fn load_extra(
         run: stored.run.map(|run| Run::from_stored(*run).into()),
         redeliveries: stored.redeliveries,
         is_awaited: stored.is_awaited,
+        stranded: stored.stranded,
         leased: stored.leased.map(Ticks),
         finish: Wall(stored.finish),
         worker: stored.worker.map(Into::into),

@@ -31,7 +31,7 @@ impl Scan {
     }
 
     /// Debounced packages that arrived with a payload in memory, but have the sequence number of one that they
-    /// replaced. Also those that have continued with a new payload.
+    /// replaced. Also those that have continued or were retried with a new payload.
     pub fn replacements() -> Self {
         Self(Cursor::Replacements { slot: 0 })
     }
@@ -40,8 +40,8 @@ impl Scan {
 /// A package that a scan found.
 pub struct Found {
     slot: Slot,
-    /// Only a new generation can have another payload.
-    generation: u32,
+    /// A package that has changed since can have another payload.
+    revision: Revision,
     /// Slots and sequence numbers are reused, but revisions are not.
     pub create_revision: Revision,
     pub content_hash: u64,
@@ -53,7 +53,7 @@ impl Found {
         let Package { body, create_revision, content_hash, .. } = package;
         Self {
             slot,
-            generation: package.generation(),
+            revision: package.revision(),
             create_revision: *create_revision,
             content_hash: *content_hash,
             body: body.clone(),
@@ -140,7 +140,7 @@ impl Machine {
             let body = &package.body;
             let crc = || body.stored().map_or_else(|| crc32c::crc32c(body.payload()), |stored| stored.location().crc);
             package.create_revision == found.create_revision
-                && (package.generation() == found.generation || crc() == to.location().crc)
+                && (package.revision() == found.revision || crc() == to.location().crc)
                 && package.body.payload_len() == to.location().len as usize
         });
         if is_same && self.has_payload_files() {

@@ -155,7 +155,7 @@ pub fn load_batch(record: SnapshotBatch, state: &mut State) -> Result<(), Broken
 }
 
 fn store_cascade(
-    Cascade { create_revision, revision, failure, result, content_type, orphan, deadline, code }: &Cascade,
+    Cascade { create_revision, revision, failure, result, content_type, orphan, deadline, code, successor }: &Cascade,
 ) -> SnapshotCascade {
     SnapshotCascade {
         create_revision: *create_revision,
@@ -166,11 +166,12 @@ fn store_cascade(
         orphan: orphan.as_deref().cloned(),
         deadline: deadline.unwrap_or_default().0,
         code: text(code),
+        successor: successor.as_deref().cloned(),
     }
 }
 
 pub fn load_cascade(
-    SnapshotCascade { create_revision, revision, failure, result, content_type, orphan, deadline, code }: SnapshotCascade,
+    SnapshotCascade { create_revision, revision, failure, result, content_type, orphan, deadline, code, successor }: SnapshotCascade,
     state: &mut State,
 ) {
     let (failure, result, content_type) = (key(&failure), Blob::copied(&result), key(&content_type));
@@ -183,6 +184,7 @@ pub fn load_cascade(
         orphan: orphan.map(Box::new),
         deadline: (deadline != 0).then_some(Wall(deadline)),
         code: key(&code),
+        successor: successor.map(Box::new),
     });
 }
 

@@ -198,6 +198,7 @@ fn store_extra(extra: &Extra, finish_seq: u64, turn: u64) -> SnapshotRare {
         claim: extra.claim.as_ref().map(|claim| claim.to_stored().into()),
         redeliveries: extra.redeliveries,
         is_awaited: extra.is_awaited,
+        stranded: extra.stranded.clone(),
         inputs: carried.inputs.iter().flat_map(|inputs| inputs.iter()).map(scheduling::store_input).collect(),
         worker: extra.worker.as_ref().map(|text| text.to_string()),
     }

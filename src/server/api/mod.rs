@@ -66,6 +66,7 @@ use wharf_base::proto::v1::capacity_service_server::CapacityServiceServer;
 use wharf_base::proto::v1::cluster_service_server::ClusterServiceServer;
 use wharf_base::proto::v1::failure_service_server::FailureServiceServer;
 use wharf_base::proto::v1::inspect_service_server::InspectServiceServer;
+use wharf_base::proto::v1::job_service_server::JobServiceServer;
 use wharf_base::proto::v1::member_service_server::MemberServiceServer;
 use wharf_base::proto::v1::package_service_server::PackageServiceServer;
 use wharf_base::proto::v1::queue_service_server::QueueServiceServer;
@@ -126,6 +127,7 @@ impl Api {
             .add_service(limited!(WorkflowServiceServer))
             .add_service(limited!(InspectServiceServer))
             .add_service(limited!(FailureServiceServer))
+            .add_service(limited!(JobServiceServer))
             .add_service(limited!(ScheduleServiceServer))
             .add_service(limited!(BatchServiceServer))
             .add_service(limited!(AuthServiceServer))

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
 use wharf_base::env::Clock;
+use wharf_base::proto::text::escape_json;
 use wharf_base::types::{NodeId, limits};
 
 /// One line of the log, without its time and node.
@@ -107,7 +108,7 @@ impl Audit {
         let omitted_denials = Some(self.omitted.swap(0, Relaxed)).filter(|count| *count > 0);
         let record = Record { method: &shortened(record.method), target: &shortened(record.target), ..record };
         let line = serde_json::to_string(&Line { time, node: *node, record, omitted_denials });
-        if line.ok().is_none_or(|line| lines.try_send(line + "\n").is_err()) {
+        if line.ok().is_none_or(|line| lines.try_send(escape_json(line) + "\n").is_err()) {
             self.lost.fetch_add(1, Relaxed);
         }
     }

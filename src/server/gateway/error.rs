@@ -5,6 +5,7 @@ use http::{HeaderValue, StatusCode, header};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
+use wharf_base::proto::text::escape_json;
 
 use crate::api::errors::{self, DOMAIN, Refusal};
 
@@ -88,7 +89,8 @@ impl IntoResponse for Error {
             Some("REVISION_COMPACTED") => StatusCode::GONE,
             _ => describe(self.code()).1,
         });
-        let mut response = (status, super::json::response(self.to_json().to_string().into_bytes())).into_response();
+        let mut response =
+            (status, super::json::response(escape_json(self.to_json().to_string()).into_bytes())).into_response();
         if let Some(delay) = self.status.get_details_retry_info().and_then(|info| info.retry_delay) {
             response.headers_mut().insert(header::RETRY_AFTER, (delay.as_millis().div_ceil(1000) as u64).into());
         }

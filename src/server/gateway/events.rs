@@ -10,6 +10,7 @@ use http::header;
 use prost::Message;
 use tonic::Code;
 use wharf_base::input::quote;
+use wharf_base::proto::text::escape_json;
 use wharf_base::proto::v1;
 
 use super::bridge::{self, Bridge, Call};
@@ -40,7 +41,7 @@ pub fn retry_later(error: &Error) -> Response {
 }
 
 fn error_event(error: &Error) -> Event {
-    Event::default().event("error").data(error.to_json().to_string())
+    Event::default().event("error").data(escape_json(error.to_json().to_string()))
 }
 
 async fn open(bridge: Bridge, request: Request) -> Result<Response, Error> {

@@ -1,4 +1,4 @@
-//! Rejects filters whose conditions are all empty, which would act on a whole queue. Unlike protobuf, JSON distinguishes an empty
+//! Rejects empty selections, which would widen an action. Unlike protobuf, JSON distinguishes an empty
 //! value from an absent one.
 
 use serde_json::Value;
@@ -8,13 +8,18 @@ use super::error::Error;
 const SCOPE: &[&str] =
     &["queue", "originQueue", "origin_queue", "allQueues", "all_queues", "maxRevision", "max_revision"];
 
-/// Refuses a request whose filter has conditions, all of which are empty.
+/// Refuses a request with an empty list, or whose filter has conditions, all of which are empty.
 pub fn check_not_empty(request: &[u8]) -> Result<(), Error> {
     let request: Value = serde_json::from_slice(request).map_err(|error| Error::bad_field("body", error))?;
+    for (prefix, object) in [("", &request), ("filter.", &request["filter"])] {
+        if let Some((name, _)) = object.as_object().into_iter().flatten().find(|(_, value)| is_empty_list(value)) {
+            let problem = "is empty, so it selects nothing. To select regardless of it, omit the field";
+            return Err(Error::bad_field(&format!("{prefix}{name}"), problem));
+        }
+    }
     let fields = request["filter"].as_object().into_iter().flatten();
     let given: Vec<_> = fields.filter(|(name, value)| !SCOPE.contains(&name.as_str()) && !value.is_null()).collect();
     let is_empty = |(name, value): &(&String, &Value)| match value {
-        Value::Array(items) => items.is_empty(),
         Value::Object(entries) => entries.is_empty(),
         // The empty pattern selects the failures without a message.
         _ => value.as_str() == Some("") && !matches!(name.as_str(), "errorPattern" | "error_pattern"),
@@ -26,6 +31,20 @@ pub fn check_not_empty(request: &[u8]) -> Result<(), Error> {
         )),
         _ => Ok(()),
     }
+}
+
+fn is_empty_list(value: &Value) -> bool {
+    value.as_array().is_some_and(Vec::is_empty)
+}
+
+/// Makes the filters of a `GroupFailuresResponse` valid in an action.
+pub fn omit_empty_lists(response: &[u8]) -> serde_json::Result<String> {
+    let mut response: Value = serde_json::from_slice(response)?;
+    let groups = response["groups"].as_array_mut().into_iter().flatten();
+    for filter in groups.filter_map(|group| group["filter"].as_object_mut()) {
+        filter.retain(|_, value| !is_empty_list(value));
+    }
+    Ok(response.to_string())
 }
 
 #[cfg(test)]
@@ -40,7 +59,9 @@ mod tests {
             (r#""kind":"","labels":{},"maxRevision":"7""#, false),
             (r#""maxRevision":"7""#, true),
             (r#""ids":["a"],"kind":"""#, true),
-            (r#""ids":[],"errorPattern":"""#, true),
+            (r#""errorPattern":"""#, true),
+            (r#""ids":[],"conditions":["DEAD"]"#, false),
+            (r#""states":[],"kind":"k""#, false),
         ] {
             let body = format!(r#"{{"action":"PURGE","filter":{{"queue":"q",{fields}}}}}"#);
             assert_eq!(json::parse(descriptor.clone(), body.into()).await.is_ok(), is_valid, "{fields}");

@@ -11,6 +11,7 @@ use prost_types::FileDescriptorSet;
 use tonic::Code;
 use wharf_base::input::BYTE_ORDER_MARK;
 use wharf_base::proto::DESCRIPTOR_SET;
+use wharf_base::proto::text::escape_json;
 use wharf_base::types::limits;
 
 use super::error::Error;
@@ -47,7 +48,7 @@ pub async fn parse(descriptor: MessageDescriptor, body: Bytes) -> Result<Bytes, 
             return Ok(Bytes::new());
         }
         check_shape(text)?;
-        let is_action = descriptor.name() == "ChangePackagesRequest";
+        let is_action = matches!(descriptor.name(), "ChangePackagesRequest" | "PurgePackagesRequest");
         let (mut json, mut track) = (serde_json::Deserializer::from_slice(text), serde_path_to_error::Track::new());
         let message = DynamicMessage::deserialize(
             descriptor.clone(),
@@ -73,12 +74,17 @@ pub async fn parse(descriptor: MessageDescriptor, body: Bytes) -> Result<Bytes, 
 /// Protobuf to JSON, including fields that have their default value.
 pub async fn render(descriptor: MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Error> {
     convert_by_size(message.len(), move || {
+        let has_filters = descriptor.name() == "GroupFailuresResponse";
         let message = DynamicMessage::decode(descriptor, message).map_err(internal)?;
         let mut json = serde_json::Serializer::new(Vec::new());
         message
             .serialize_with_options(&mut json, &SerializeOptions::new().skip_default_fields(false))
             .map_err(internal)?;
-        Ok(json.into_inner())
+        let json = match has_filters {
+            true => super::filter::omit_empty_lists(&json.into_inner()).map_err(internal)?,
+            false => String::from_utf8(json.into_inner()).map_err(internal)?,
+        };
+        Ok(escape_json(json).into_bytes())
     })
     .await
 }

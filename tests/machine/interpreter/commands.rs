@@ -280,6 +280,7 @@ impl Runner {
                 Op::NoteBackup(NoteBackup {})
             }
             "step" | "suspend" | "continue" | "progress" => self.handler_command(name, args, &mut ids)?,
+            "retry_job" => self.retry_job(args)?,
             "signal" | "send" | "cancel_gracefully" | "retry_from" | "end_sleep" => {
                 ids = vec!["package".to_owned(), "message".to_owned()];
                 self.workflow_command(name, args)?

@@ -4,10 +4,25 @@ use std::fmt::Write as _;
 
 use wharf_machine::Wanted;
 use wharf_machine::command::{ApplyTopology, CreateQueue};
+use wharf_machine::job::Job;
 
 use super::{Result, Runner};
 use crate::parse::{self, Args};
 use crate::render;
+
+fn describe_job(job: &Job<'_>) -> String {
+    let view = &job.current;
+    let payload = view.body.as_ref().map(|body| body.payload()).filter(|payload| !payload.is_empty());
+    let parts = [
+        Some(format!("{}/{} {}", view.queue, view.id, view.state.as_str())),
+        payload.map(|payload| format!("payload={}", payload.escape_ascii())),
+        job.original.map(|original| format!("original={}/{}", original.queue, original.id)),
+        job.retry_in.as_ref().map(|queue| format!("retry_in={queue}")),
+        job.is_stranded.then(|| "stranded".to_owned()),
+        job.dead_dependency.map(|input| format!("by={}", input.id)),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(" ")
+}
 
 impl Runner {
     /// Runs a query, or returns `None` if the line is not one.
@@ -49,6 +64,16 @@ impl Runner {
                     match machine.package(&queue, &id) {
                         Ok(view) => writeln!(out, "{}", render::package(&view))?,
                         Err(reject) => writeln!(out, "{queue}/{id} refused: {}", render::reject(&reject))?,
+                    }
+                }
+            }
+            "job" => {
+                let hidden = args.text("hide").unwrap_or_default();
+                for word in args.rest() {
+                    let (queue, id) = self.split(&word);
+                    match machine.job(&queue, &id, &|queue| queue != hidden) {
+                        Ok(job) => writeln!(out, "{word}: {}", describe_job(&job))?,
+                        Err(reject) => writeln!(out, "{word} refused: {}", render::reject(&reject))?,
                     }
                 }
             }

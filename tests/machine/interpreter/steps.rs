@@ -6,7 +6,7 @@ use wharf_base::proto::internal::suspend::Wait;
 use wharf_base::proto::internal::suspend::wait::Due;
 use wharf_machine::command::{
     ChangePackages, ContinueAs, Flow, NamedStep, NewPackage, Op, RecordSteps, ReportProgress, RequestCancellation,
-    SendMessage, Signal, Suspend,
+    RetryJob, SendMessage, Signal, Suspend,
 };
 use wharf_machine::select::Action;
 use wharf_machine::steps::{DurableStep, Kind, Status};
@@ -112,6 +112,19 @@ impl Runner {
                 Op::RequestCancellation(RequestCancellation { queue, id, reason: name, deadline_ms })
             }
         })
+    }
+
+    /// Follows the job first, as the server does.
+    pub(super) fn retry_job(&self, args: &mut Args) -> Result<Op> {
+        let (queue, id) = self.package_name(args)?;
+        let job = self.harness.machine.job(&queue, &id, &|_| true).map_err(|reject| format!("{reject:?}"))?;
+        Ok(Op::RetryJob(RetryJob {
+            queue: job.current.queue.to_string(),
+            id: job.current.id.to_string(),
+            if_revision: args.number("if_revision")?,
+            to: job.retry_in.map_or(queue, |to| to.to_string()),
+            payload: Some(value(args)?).filter(|payload| !payload.is_empty()),
+        }))
     }
 
     pub(super) fn change_packages(&self, args: &mut Args) -> Result<Op> {

@@ -353,6 +353,7 @@ impl Model {
             | Op::Suspend(_)
             | Op::Signal(_)
             | Op::SendMessage(_)
+            | Op::RetryJob(_)
             | Op::ContinueAs(_)
             | Op::RequestCancellation(_)
             | Op::RetryFromStep(_)

@@ -32,7 +32,7 @@ const FULL_SEEDS: u64 = 200;
 const STEPS: usize = 200;
 const CREDIT: u32 = 5;
 /// The number of situations that `Model::seen` distinguishes.
-const SITUATIONS: usize = 25;
+const SITUATIONS: usize = 26;
 
 /// `a` has a dead-letter queue. `c` keeps no finished package, and is deleted now and then.
 const QUEUES: [&str; 3] = ["a", "b", "c"];

@@ -1,6 +1,8 @@
 //! A reference model of the scheduling features, written from the API's documentation. It has no indexes. It follows
 //! the commands and the stream of changes, and checks each change by scanning all packages.
 
+mod returns;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_base::proto::internal::new_package::Schedule as Delay;
@@ -9,6 +11,8 @@ use wharf_base::types::State;
 use wharf_machine::command::{Flow, NewPackage, Op, OpenSession, QueueSettings, RateLimit, Reply};
 use wharf_machine::view::{BatchStatus, PackageView, SessionView};
 use wharf_machine::{Applied, Change, Effect, Machine};
+
+use self::returns::Fate;
 
 pub type Key = (String, String);
 
@@ -35,6 +39,7 @@ pub struct Package {
     awaits: Vec<(usize, bool)>,
     /// A dependency has failed.
     doomed: bool,
+    fate: Fate,
     /// It may be a suspect.
     lost_worker: bool,
 }
@@ -89,6 +94,7 @@ pub struct Model {
     /// Ticks and the wall clock advance together, so the model uses only the wall clock.
     now: u64,
     last_tick: u64,
+    last_order: usize,
     /// All sessions at the end of the entry, detached ones too.
     workers: Vec<SessionView>,
 }
@@ -115,6 +121,7 @@ impl Model {
         }
         self.check_nothing_waits();
         self.compare(machine);
+        self.compare_stranded(machine);
     }
 
     fn begin(&mut self, op: &Op, reply: &Reply) {
@@ -249,7 +256,12 @@ impl Model {
             (Op::Purge(op), _) if op.states.is_empty() || op.states.contains(&(State::Dead as u32)) => {
                 self.forget_dead(&op.queue);
             }
+            (Op::Cancel(op), _) => self.packages[self.by_key[&(op.queue.clone(), op.id.clone())]].fate.is_lost = true,
             (Op::DeleteQueue(op), _) => {
+                self.packages
+                    .iter_mut()
+                    .filter(|package| package.key.0 == op.name)
+                    .for_each(|package| package.fate.is_lost = true);
                 self.forget_dead(&op.name);
                 self.sessions.values_mut().for_each(|(hello, _)| hello.queues.retain(|queue| *queue != op.name));
             }
@@ -265,7 +277,7 @@ impl Model {
 
     fn forget_dead(&mut self, queue: &str) {
         let dead = self.packages.iter_mut().filter(|package| package.key.0 == queue && package.state == State::Dead);
-        dead.for_each(|package| package.gone = true);
+        dead.for_each(|package| (package.gone, package.fate.is_lost) = (true, true));
     }
 
     /// `op` is `None` for the grants at the end of an entry.
@@ -292,10 +304,13 @@ impl Model {
                     self.packages[holder].awaits.push((at, false));
                 }
                 self.seen.insert("retry");
+                self.note_return(at, at);
             }
+            (State::Cancelled, State::Scheduled) => self.bring_back(at),
             (_, State::Cancelled) if code == "DEPENDENCY_FAILED" => {
                 assert!(package.doomed, "{key:?} is cancelled without a cause");
                 self.seen.insert("failed dependency");
+                self.packages[at].fate.is_stranded = true;
             }
             (_, State::Cancelled) if code == "REPLACED" => {
                 assert_eq!(self.holders(&key.0, &package.flow.unique).last(), Some(&at));
@@ -319,6 +334,7 @@ impl Model {
             }
         }
         if change.to.is_finished() {
+            self.note_end(at, view.moved_to.as_deref());
             for other in &mut self.packages {
                 other.doomed |= other.awaits.contains(&(at, true)) && change.to != State::Completed;
                 other.awaits.retain(|(awaited, _)| *awaited != at);
@@ -334,8 +350,7 @@ impl Model {
         if !matches!(op, Op::Redrive(_)) {
             return self.requests[id].clone();
         }
-        let mut origins = id.rmatch_indices('#').map(|(end, _)| &id[..end]);
-        let flow = origins.find_map(|id| self.requests.get(id)).unwrap().0.flow.clone().unwrap_or_default();
+        let flow = former_ids(id).find_map(|id| self.requests.get(id)).unwrap().0.flow.clone().unwrap_or_default();
         let flow = Some(Box::new(Flow { group: flow.group, unique: flow.unique, ..Flow::default() }));
         (NewPackage { flow, ..NewPackage::default() }, None)
     }
@@ -350,30 +365,35 @@ impl Model {
             session: String::new(),
             kind: view.body.as_ref().unwrap().kind().to_string(),
             flow: *new.flow.unwrap_or_default(),
-            order: at,
+            order: self.next_order(),
             due: if let Some(Delay::DelayMs(delay)) = new.schedule { self.now + delay } else { 0 },
             deadline: None,
             awaits: Vec::new(),
             doomed: false,
+            fate: Fate::default(),
             lost_worker: false,
         };
         for (after, input) in package.flow.after.iter_mut().zip(view.inputs.iter().flat_map(|inputs| inputs.iter())) {
-            if after.id != *input.id {
+            if former_ids(&input.id).all(|id| id != after.id) {
                 let holder = &self.packages[self.by_key[&(after.queue.clone(), input.id.to_string())]];
                 assert_eq!(holder.flow.unique, self.requests[&after.id].0.flow.as_ref().unwrap().unique);
-                after.id = input.id.to_string();
             }
+            after.id = input.id.to_string();
             match self.by_key.get(&(after.queue.clone(), after.id.clone())).map(|at| (*at, self.packages[*at].state)) {
                 Some((_, State::Completed)) => {}
                 Some((at, state)) if !state.is_finished() => package.awaits.push((at, true)),
-                _ => package.doomed = true,
+                failed => {
+                    package.doomed = true;
+                    package
+                        .fate
+                        .note_failure(failed.map(|(at, _)| self.latest_record(at)).filter(|at| self.can_return(*at)));
+                }
             }
         }
         self.take_key(&mut package, parent);
         self.join_batch(&mut package.flow, parent);
         if matches!(op, Op::Redrive(_)) && key.0 != LETTERS {
-            let original =
-                key.1.rmatch_indices('#').find_map(|(end, _)| self.by_key.get(&(key.0.clone(), key.1[..end].into())));
+            let original = former_ids(&key.1).find_map(|id| self.by_key.get(&(key.0.clone(), id.into())));
             package.flow.batch = std::mem::take(&mut self.packages[*original.unwrap()].flow.batch);
             self.batches.entry(package.flow.batch.clone()).and_modify(|batch| batch.joined = self.now);
         }
@@ -572,6 +592,11 @@ impl Model {
             }
         }
     }
+}
+
+/// An id, and those from which dead letters can have derived it.
+fn former_ids(id: &str) -> impl Iterator<Item = &str> {
+    [id].into_iter().chain(id.rmatch_indices('#').map(|(end, _)| &id[..end]))
 }
 
 /// The limit of a group, or with the empty key that of the queue.

@@ -377,6 +377,8 @@ class QueueStats:
     leased: int
     completed: int
     dead: int
+    dead_letters: int = field(default=0, kw_only=True)
+    stranded: int = field(default=0, kw_only=True)
     cancelled: int
     expired: int
     bytes: int
@@ -601,7 +603,7 @@ class PackageFilter(TypedDict, total=False):
     """At most 1,000."""
     states: Sequence[State | str]
     conditions: Sequence[str]
-    """Any of DEAD (which includes dead letters), RETRYING (in a backoff) and SUSPENDED."""
+    """Any of DEAD (which includes dead letters), RETRYING (in a backoff), SUSPENDED and STRANDED."""
     kind: str
     labels: Mapping[str, str]
     group: str
@@ -642,7 +644,7 @@ class Count:
 
 @dataclass(frozen=True)
 class SelectedFailures(FailureGroup):
-    """A group of packages whose `condition` is DEAD or RETRYING. `filter` selects them, without later failures."""
+    """Packages whose `condition` is DEAD, RETRYING or STRANDED. `filter` selects them, without later failures."""
 
     condition: str
     filter: PackageFilter

@@ -130,6 +130,12 @@ export class Client {
     return toPackage((await this.#call("PackageService/GetPackage", request, READ)).package);
   }
 
+  /** Like `get`, but follows the package to its dead letter and back, and returns the current record. */
+  async getJob(queue: string, id: string, options?: Options<proto.GetJobRequestInit, "queue" | "id">): Promise<Package> {
+    const request = { withPayload: true, ...options, queue, id };
+    return toPackage((await this.#call("JobService/GetJob", request, READ)).package);
+  }
+
   /** Returns the reasons why a package is not running, such as `GROUP_BLOCKED`, `RATE_LIMITED` or `DEPENDENCY`. */
   explain(queue: string, id: string, options?: CallOptions): Promise<proto.ExplainPackageResponse> {
     return this.#call("PackageService/ExplainPackage", { ...options, queue, id }, READ);
@@ -163,6 +169,15 @@ export class Client {
   ): Promise<Package | proto.RetryFromStepResponse> {
     if (step !== undefined) return this.#call("WorkflowService/RetryFromStep", { ...options, queue, id, step }, ONCE);
     return toPackage((await this.#call("PackageService/RetryPackage", { ...options, queue, id }, ONCE)).package);
+  }
+
+  /**
+   * Runs a dead job again, also from a dead-letter queue, and returns the record that will run. `payload` replaces its
+   * payload but not its content type, and needs the permission `read-payload`.
+   */
+  async retryJob(queue: string, id: string, options: Conditional & { payload?: unknown } = {}): Promise<Package> {
+    const payload = options.payload === undefined ? undefined : toBytes(encodeContent(options.payload).data);
+    return toPackage((await this.#call("JobService/RetryJob", { ...options, queue, id, payload }, ONCE)).package);
   }
 
   /** Removes the packages in the given states, by default all but LEASED, and returns their number. */

@@ -23,7 +23,9 @@ pub async fn change(
     format: Format,
 ) -> anyhow::Result<Exit> {
     let (verb, done, effects) = match action {
-        Action::Retry if filter.conditions().any(|condition| condition != Condition::Dead) => {
+        Action::Retry
+            if filter.conditions().any(|condition| !matches!(condition, Condition::Dead | Condition::Stranded)) =>
+        {
             return Err(usage("a retry applies only to dead packages")
                 .next("wharf retry --now, to end a backoff")
                 .into());

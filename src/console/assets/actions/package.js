@@ -1,6 +1,7 @@
-// Actions on a package: retry, run now, cancel and purge.
+// Actions on a package: retry, correct, run now, cancel and purge.
 
 import { call } from "../core/api.js";
+import { decodeBytes, decodeText, encodeText } from "../core/bytes.js";
 import { h } from "../core/dom.js";
 import { queueHref } from "../core/router.js";
 import { can, showChange } from "../core/session.js";
@@ -12,13 +13,14 @@ import { button } from "../ui/widgets.js";
 import { CASCADE, confirmAction, isPermitted } from "./selection.js";
 import { cancelGracefully, sendButtons } from "./steps.js";
 
-/** @import { Package, Step } from "../core/types.js" */
+/** @import { Job, Package, Step } from "../core/types.js" */
 
 /**
- * @param {Package} item
+ * @param {Job} job
  * @param {Step[]} steps
  */
-export function packageButtons(item, steps) {
+export function packageButtons(job, steps) {
+const item = job.package;
   const { queue, id, state, labels } = item;
   const isDead = state === "DEAD" && !item.movedTo;
   const isDeadLetter = state === "READY" && "wharf.attempts" in labels;
@@ -31,12 +33,13 @@ export function packageButtons(item, steps) {
   return [
     (isUnfinished || isDead) && can("signal", queue) && sendButtons(item, steps),
     can("manage", queue) && [
-      isDead && button("Retry", () => retryPackage(item), { class: "primary" }),
+      (isDead || (job.stranded && job.retriable)) && button("Retry", () => retryPackage(item), { class: "primary" }),
       isDeadLetter &&
         isPermitted("RETRY", queue, labels["wharf.origin-queue"]) &&
         button("Retry", () => confirmAction("RETRY", selection, leave), { class: "primary" }),
+      job.retriable && can("read-payload", queue) && button("Edit and retry", () => openDialog("Edit and retry", correction(job))),
       isDelayed && button("Run now", () => confirmAction("RUN_NOW", selection)),
-      isDead || isDeadLetter
+      isDead || isDeadLetter || job.stranded
         ? button("Purge", () => confirmAction("PURGE", selection, leave))
         : isUnfinished && [
             (calls.length > 0 || state === "LEASED") && button("Cancel gracefully", () => cancelGracefully(item)),
@@ -56,6 +59,28 @@ function retryPackage({ queue, id, revision }) {
       toast("Requeued the package.");
     },
   });
+}
+
+/** @type {(job: Job) => Promise<import("../ui/dialog.js").Content>} */
+async function correction({ package: shown }) {
+  const { queue, id } = shown;
+  const { package: item } = await call("PackageService/GetPackage", { queue, id, withPayload: true });
+  const text = decodeText(decodeBytes(item.payload), false);
+  // A text area would change carriage returns, and the decoder drops a byte order mark.
+  const isText = text !== undefined && !text.includes("\r") && encodeText(text) === item.payload;
+  return {
+    body: [
+      h("p", null, "The job runs again with this payload, and the old one is discarded. Its checkpoint and completed steps remain."),
+      field(isText ? "Payload" : "Payload (base64)", "textarea", { name: "payload", rows: 12 }, isText ? text : item.payload),
+    ],
+    confirm: "Retry",
+    isWide: true,
+    async action(entered) {
+      const payload = isText ? encodeText(entered("payload")) : entered("payload").replace(/\s/g, "");
+      await showChange(await call("JobService/RetryJob", { queue, id, payload, ifRevision: item.revision }));
+      toast("Requeued the job with the new payload.");
+    },
+  };
 }
 
 /** @param {Package} item */

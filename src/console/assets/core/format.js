@@ -26,6 +26,9 @@ export const SIZE_UNITS = [
 /** @type {(value: string | number) => string} */
 export const count = (value) => INTEGER.format(Number(value));
 
+/** @type {(stats: import("./types.js").Stats) => number} Includes the jobs that wait in dead-letter queues. */
+export const deadJobs = (stats) => Number(stats.dead) + Number(stats.deadLetters);
+
 /** @type {(value: number) => string} */
 export const compact = (value) => COMPACT.format(value);
 

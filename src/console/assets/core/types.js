@@ -3,6 +3,7 @@
 
 /**
  * @typedef {{ scheduled: string, ready: string, leased: string, completed: string, dead: string, cancelled: string,
+ *   deadLetters: string, stranded: string,
  *   expired: string, bytes: string, oldestReadyAge?: string, workers: string, submitRate: number,
  *   completeRate: number, failRate: number, timeToDrain?: string, groups: string,
  *   throttled: boolean, retrying: string, suspended: string }} Stats
@@ -25,7 +26,9 @@
  *   schedule: string, errorContains: string, errorPattern: string, since: string, until: string, failedSince: string,
  *   failedUntil: string }>} Filter
  * @typedef {{ package: Package, preview?: string, payloadBytes?: string, condition?: string, originQueue?: string,
- *   error?: string }} FoundPackage
+ *   error?: string, original?: Identity }} FoundPackage
+ * @typedef {{ queue: string, id: string, createTime?: string }} Identity
+ * @typedef {{ package: Package, original?: Identity, retriable: boolean, stranded: boolean }} Job
  * @typedef {{ queue: string, id: string, error: { message: string } }} Skipped
  * @typedef {{ queue: string, id: string, completed: boolean, result: string, resultContentType: string,
  *   resultOmitted: boolean }} Input
@@ -91,6 +94,8 @@
  *   "InspectService/ListAttempts": { attempts: Attempt[] },
  *   "InspectService/ListNodes": { nodes: NodeReport[], node: string },
  *   "InspectService/SearchQueues": { queues: Queue[], count: string, total: Stats },
+ *   "JobService/GetJob": Job,
+ *   "JobService/RetryJob": Changed,
  *   "PackageService/CancelPackage": Changed,
  *   "PackageService/ExplainPackage": { state: string, reasons: { code: string, why: string, remedy: string }[] },
  *   "PackageService/GetPackage": { package: Package },

@@ -1,4 +1,4 @@
-// What is failing? Dead and retrying packages, grouped by queue, origin queue and error.
+// What is failing? Dead, retrying and stranded packages, grouped by queue, origin queue and error.
 
 import { actionLabel, confirmAction, isPermitted } from "../actions/selection.js";
 import { call } from "../core/api.js";
@@ -28,6 +28,7 @@ const OFFERED = [
   ["RETRYING", "CANCEL"],
   ["DEAD", "RETRY"],
   ["DEAD", "PURGE"],
+  ["STRANDED", "CANCEL"],
 ];
 
 /** @type {Record<string, (row: Row) => string | number>} */
@@ -54,7 +55,7 @@ export function failuresPage() {
   });
   const view = () => [
     ui.pageHeader("Failures", {
-      summary: ui.queueScope("/failures") || "Dead and retrying packages, grouped by error",
+      summary: ui.queueScope("/failures") || "Failed packages, grouped by error",
       actions: result.data && pageActions(result.data, result.isLoading),
     }),
     h(
@@ -139,7 +140,8 @@ function groupTable({ rows, partial }, isLoading) {
         ]);
   }
   const order = sorting("-count", Object.keys(SORT_KEYS));
-  const dead = sum(rows.filter((row) => row.condition === "DEAD"));
+  /** @type {(condition: string) => number} */
+  const total = (condition) => sum(rows.filter((row) => row.condition === condition));
   return [
     table({
       label: "Failures",
@@ -159,7 +161,8 @@ function groupTable({ rows, partial }, isLoading) {
     tableFooter(
       [
         `${plural(sum(rows), "package")} in ${plural(rows.length, "group")}: `,
-        `${count(dead)} dead and ${count(sum(rows) - dead)} retrying.`,
+        `${count(total("DEAD"))} dead and ${count(total("RETRYING"))} retrying.`,
+total("STRANDED") > 0 && ` ${count(total("STRANDED"))} stranded will return when their dependencies are retried.`,
         partial && " More match than this list can show. An action counts all of them before you confirm it.",
       ],
       undefined,

@@ -17,8 +17,9 @@ import * as ui from "../ui/widgets.js";
 
 /**
  * @import { Child } from "../core/dom.js"
- * @import { Attempt, Package, Page } from "../core/types.js"
- * @typedef {{ item: Package, recorded?: Attempt[], isRemoved: boolean }} Found `recorded` has the attempts from history.
+ * @import { Attempt, Identity, Job, Package, Page } from "../core/types.js"
+ * @typedef {{ item: Package, job?: Job, recorded?: Attempt[], isRemoved: boolean }} Found `recorded` has the attempts
+ *   from history.
  */
 
 const EXPLAIN_TIMEOUT_SECONDS = 2;
@@ -53,8 +54,9 @@ export function packagePage(queue, id) {
     (signal) => call("PackageService/ExplainPackage", { queue, id }, { signal, timeout: EXPLAIN_TIMEOUT_SECONDS }),
     { optional: true },
   );
-  // The payload is loaded once for each package that has had this id, and again when `continue_as` has replaced it and
-  // the steps. It comes with the results of the inputs, so it is also loaded when another input has been completed.
+  // The payload is loaded once for each package that has had this id, and again when a correction or `continue_as` can
+  // have replaced it.
+  // It comes with the results of the inputs, so it is also loaded when another input has been completed.
   const firstStep = () => steps.data?.find(isCall)?.createTime;
   const completedInputs = () => found.data?.item.inputs.filter((input) => input.completed).length;
   const payload = poll(
@@ -65,7 +67,7 @@ export function packagePage(queue, id) {
     },
     {
       every: Infinity,
-      key: () => `${found.data?.item.createRevision} ${firstStep()} ${completedInputs()} ${can("read-payload", queue)}`,
+      key: () => `${found.data?.item.createRevision} ${found.data?.job?.retriable} ${found.data?.item.lastFailure?.time} ${firstStep()} ${completedInputs()} ${can("read-payload", queue)}`,
     },
   );
   const [payloadCard, resultCard, checkpointCard] = [
@@ -97,7 +99,7 @@ export function packagePage(queue, id) {
     if (!can("read-payload", queue)) return REDACTED;
     if (payload.isLoading || payload.error) return payload.error?.message ?? "Loading…";
     if (item.movedTo) return "The payload has moved to another queue with the package.";
-    return UNFINISHED.includes(item.state) || item.state === "DEAD" ? "Empty." : "Discarded when the package finished.";
+    return UNFINISHED.includes(item.state) || item.state === "DEAD" || found.data?.job?.stranded ? "Empty." : "Discarded when the package finished.";
   }
 
   /** @param {Package} item */
@@ -108,7 +110,7 @@ export function packagePage(queue, id) {
   }
 
   /** @param {Found} data */
-  function content({ item, recorded, isRemoved }) {
+  function content({ item, job, recorded, isRemoved }) {
     const noResult = item.redacted ? REDACTED : item.resultEvicted || isRemoved ? "No longer stored." : "Empty.";
     const error = (!recorded && attempts.error) || (!isRemoved && steps.error);
     const incomplete = error && h("p.card-body.muted", null, ui.withCode(error.message));
@@ -142,7 +144,7 @@ export function packagePage(queue, id) {
         h(
           "div.stack",
           null,
-          item.createTime && ui.card("Details", h("div.card-body", null, details(item))),
+          item.createTime && ui.card("Details", h("div.card-body", null, details(item, job?.original))),
           !isRemoved && payloadCard(payload.data?.payload ?? "", item.contentType, whyNoPayload(item)),
           item.state === "COMPLETED" && resultCard(item.result, item.resultContentType, noResult),
           item.checkpoint && checkpointCard(item.checkpoint, "", ""),
@@ -152,13 +154,13 @@ export function packagePage(queue, id) {
   }
 
   const view = () => [
-    ui.pageHeader(id, {
+    ui.pageHeader(found.data?.job?.original?.id ?? id, {
       trail: [
         ["Queues", href("/queues")],
         [queue, queueHref(queue)],
       ],
-      badges: found.data && ui.stateBadge(found.data.item.suspended ? "SUSPENDED" : found.data.item.state),
-      actions: found.data && !found.data.isRemoved && packageButtons(found.data.item, steps.data ?? []),
+      badges: found.data && statusBadge(found.data),
+      actions: found.data?.job && packageButtons(found.data.job, steps.data ?? []),
     }),
     ui.loaded(found, content),
   ];
@@ -166,18 +168,21 @@ export function packagePage(queue, id) {
 }
 
 /**
- * Reads a package from its queue or, once it has been removed, from the node's history.
+ * Reads a package from its queue or, once it has been removed, from the node's history. If the job has moved, this
+ * opens its current record.
  * @param {string} queue
  * @param {string} id
  * @param {AbortSignal} signal
  * @returns {Promise<Found>}
  */
 async function findPackage(queue, id, signal) {
-  const stored = await call("PackageService/GetPackage", { queue, id, staleOk: true }, { signal }).catch((error) => {
+  const stored = await call("JobService/GetJob", { queue, id, staleOk: true }, { signal }).catch((error) => {
     if (error instanceof ApiError && error.reason === "PACKAGE_NOT_FOUND") return error;
     throw error;
   });
-  if (!(stored instanceof ApiError) && stored.package.createTime) return { item: stored.package, isRemoved: false };
+  if (!(stored instanceof ApiError) && (stored.package.queue !== queue || stored.package.id !== id) && !signal.aborted)
+    location.replace(packageHref(stored.package.queue, stored.package.id));
+  if (!(stored instanceof ApiError) && stored.package.createTime) return { item: stored.package, job: stored, isRemoved: false };
   const history = await call("PackageService/ListHistory", { queue, id, pageSize: 1 }, { signal }).catch(
     () => undefined,
   );
@@ -185,6 +190,13 @@ async function findPackage(queue, id, signal) {
   if (entry) return { item: entry.package, recorded: entry.attempts, isRemoved: true };
   if (stored instanceof ApiError) throw stored;
   return { item: stored.package, isRemoved: true };
+}
+
+/** @param {Found} found */
+function statusBadge({ item, job }) {
+  if (job?.stranded) return ui.stateBadge("STRANDED");
+  if (job?.retriable && item.state !== "DEAD") return ui.badge("Dead letter", "bad");
+  return ui.stateBadge(item.suspended ? "SUSPENDED" : item.state);
 }
 
 /** @type {(item: Package) => Child} */
@@ -224,13 +236,14 @@ function failureCard({ queue, state, lastFailure, labels }) {
   );
 }
 
-/** @param {Package} item */
-function details(item) {
+/** @type {(item: Package, original?: Identity) => Child} */
+function details(item, original) {
   const { "wharf.origin-queue": originQueue, "wharf.origin-id": originId } = item.labels;
   const { "wharf.schedule": schedule, "wharf.batch": callbackOf } = item.labels;
   const labels = Object.fromEntries(Object.entries(item.labels).filter(([key]) => key !== "wharf.error"));
   return ui.facts([
     ["Queue", ui.queueLink(item.queue)],
+    ["Stored as", original && original.id !== item.id && h("code", null, item.id)],
     ["Kind", item.kind],
     ["Group", item.groupKey],
     ["Unique key", item.uniqueKey],
@@ -239,7 +252,7 @@ function details(item) {
     ["Schedule", schedule && ui.scheduleLink(schedule)],
     ["Priority", item.priority],
     ["Attempts", `${item.attempts} of ${item.maxAttempts}`],
-    ["Submitted", ui.fullTime(item.createTime)],
+    ["Submitted", ui.fullTime((original ?? item).createTime)],
     ["Not before", item.state === "SCHEDULED" && !item.suspended && ui.fullTime(item.notBefore)],
     ["Expires", ui.fullTime(item.expireTime)],
     ["Finished", ui.fullTime(item.finishTime)],

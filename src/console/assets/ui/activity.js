@@ -2,7 +2,7 @@
 
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { NONE, count, rate, seconds, span } from "../core/format.js";
+import { NONE, count, deadJobs, rate, seconds, span } from "../core/format.js";
 import { SLOW, poll } from "../core/resource.js";
 import { href } from "../core/router.js";
 import { chart } from "./chart.js";
@@ -109,7 +109,7 @@ export function statTiles(stats, queue) {
     tile("Scheduled", count(stats.scheduled), "delayed, retrying or waiting", list("scheduled")),
     tile("Suspended", count(stats.suspended), "waiting or parked", packages("suspended")),
     tile("Retrying", count(stats.retrying), "after a failed attempt", packages("retrying"), isRetrying),
-    tile("Dead", count(stats.dead), "excluding dead letters", failures, Number(stats.dead) > 0),
+    tile("Dead", count(deadJobs(stats)), Number(stats.stranded) > 0 ? `and ${count(stats.stranded)} stranded` : "including dead letters", failures, deadJobs(stats) + Number(stats.stranded) > 0),
   );
 }
 

@@ -7,14 +7,15 @@ import { param, setParams } from "../core/router.js";
 import { field } from "./dialog.js";
 import { button } from "./widgets.js";
 
-const ALWAYS_SHOWN = ["q", "queue", "kind", "labels"];
+/** Shown without a value. A phone has space only for the first. */
+const COMMON = ["q", "queue", "kind", "labels"];
 const TYPING_PAUSE_MS = 250;
 
 /** @param {import("../core/types.js").Filter} [scope] Conditions that the page itself sets, which get no field. */
 export function filterForm(scope = {}) {
   const fields = FILTER_FIELDS.filter(({ key }) => !(key in scope));
   // A field that has had a value stays, so that it does not vanish while the user edits it.
-  const shown = new Set(ALWAYS_SHOWN);
+  const used = new Set(COMMON.slice(0, 1));
   let lastEdit = -Infinity;
 
   /** @param {import("../core/filter.js").FilterField} filterField */
@@ -24,7 +25,7 @@ export function filterForm(scope = {}) {
       lastEdit = performance.now();
       setParams({ [name]: isTime && value ? new Date(value).toISOString() : value, page: "" });
     }
-    const props = { name: `filter-${name}`, autocomplete: "off", oninput };
+    const props = { name: `filter-${name}`, class: !used.has(name) && "spare", autocomplete: "off", oninput };
     if (!isTime) return field(label, "input", { ...props, type: "search", placeholder: hint, value: param(name) });
     const time = Date.parse(param(name));
     const value = Number.isNaN(time) ? "" : localTime(time).replace(/:00$/, "");
@@ -33,22 +34,22 @@ export function filterForm(scope = {}) {
   }
 
   function showAll() {
-    fields.forEach(({ name }) => shown.add(name));
+    fields.forEach(({ name }) => used.add(name));
     redraw();
   }
 
   function view() {
     const given = fields.filter(({ name }) => param(name));
-    given.forEach(({ name }) => shown.add(name));
+    given.forEach(({ name }) => used.add(name));
     const clear = () => setParams({ ...Object.fromEntries(given.map(({ name }) => [name, ""])), page: "" });
     return h(
       "div.fields.filters",
       { role: "group", "aria-label": "Filter" },
-      fields.map((each) => shown.has(each.name) && control(each)),
+      fields.map((each) => (used.has(each.name) || COMMON.includes(each.name)) && control(each)),
       h(
         "div.inline",
         null,
-        fields.some(({ name }) => !shown.has(name)) && button("More filters", showAll),
+        fields.some(({ name }) => !used.has(name)) && button("More filters", showAll),
         given.length > 0 && button("Clear", clear),
       ),
     );

@@ -3,7 +3,7 @@
 import { pauseButton } from "../actions/queue.js";
 import { drainButton } from "../actions/worker.js";
 import { h } from "../core/dom.js";
-import { NONE, count, rate } from "../core/format.js";
+import { NONE, count, deadJobs, rate } from "../core/format.js";
 import { href, workerHref } from "../core/router.js";
 import { can } from "../core/session.js";
 import { oldestAge, timeToDrain } from "./activity.js";
@@ -43,7 +43,7 @@ export const QUEUE_COLUMNS = [
     sort: "dead",
     kind: "number",
     cell: ({ name, stats }) =>
-      stats.dead === "0" ? muted("0") : h("a.bad", { href: href("/failures", { queue: name }) }, count(stats.dead)),
+      deadJobs(stats) === 0 ? muted("0") : h("a.bad", { href: href("/failures", { queue: name }) }, count(deadJobs(stats))),
   },
   statColumn("Oldest", "oldest_ready_age", oldestAge),
   statColumn("In/s", "submit_rate", (stats) => rate(stats.submitRate)),

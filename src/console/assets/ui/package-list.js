@@ -4,7 +4,7 @@ import { ACTIONS, SCAN_TIMEOUT_SECONDS, actionLabel, confirmAction, isPermitted 
 import { ApiError, call } from "../core/api.js";
 import { h, redraw } from "../core/dom.js";
 import { filterParams, pageFilter } from "../core/filter.js";
-import { capitalized, plural, zonedClock } from "../core/format.js";
+import { capitalized, dateTime, plural } from "../core/format.js";
 import { poll } from "../core/resource.js";
 import { hrefWith, param } from "../core/router.js";
 import { can } from "../core/session.js";
@@ -35,6 +35,7 @@ const VIEWS = {
   retrying: { conditions: ["RETRYING"] },
   suspended: { conditions: ["SUSPENDED"] },
   dead: { conditions: ["DEAD"] },
+  stranded: { conditions: ["STRANDED"] },
   completed: { states: ["COMPLETED"] },
   cancelled: { states: ["CANCELLED"] },
   expired: { states: ["EXPIRED"] },
@@ -45,7 +46,7 @@ const VIEWS = {
 const APPLIES = {
   RETRY: (row) => row.condition === "DEAD",
   RUN_NOW: (row) => row.package.state === "SCHEDULED",
-  CANCEL: (row) => UNFINISHED.includes(row.package.state) && row.condition !== "DEAD",
+  CANCEL: (row) => row.condition === "STRANDED" || (UNFINISHED.includes(row.package.state) && row.condition !== "DEAD"),
   PURGE: (row) => row.package.state !== "LEASED",
 };
 
@@ -117,7 +118,7 @@ export function packageList(scope, defaultView, none) {
 
   /** @type {(listing: Listing) => Child} */
   const footer = ({ nextPageToken }) =>
-    tableFooter(`${isOldestFirst() ? "Oldest" : "Newest"} first, as of ${zonedClock(list.time)}`, [
+    tableFooter(`${isOldestFirst() ? "Oldest" : "Newest"} first, as of ${dateTime(list.time)}`, [
       button("Refresh", () => list.refresh()),
       linkButton("Reverse order", hrefWith({ order: isOldestFirst() ? "" : "oldest", page: "" })),
       tokenLinks(nextPageToken),

@@ -17,27 +17,27 @@ import { ago, badge, clipped, inline, muted, packageLink, queueLink, stateBadge 
  * @param {{ withQueue?: boolean, withLease?: boolean, checkboxes?: Column<FoundPackage> | false }} [options]
  */
 export function packageTable(rows, { withQueue = false, withLease = false, checkboxes = false } = {}) {
-  /** @type {(label: string, text: (row: FoundPackage) => string) => Column<FoundPackage> | false} */
-  const textColumn = (label, text) => rows.some(text) && { label, cell: (row) => clipped(text(row)) };
-  /** @type {(label: string, time: (item: Package) => string | undefined) => Column<FoundPackage> | false} */
+  /** @type {(label: string, text: (row: FoundPackage) => string, kind?: "text") => Column<FoundPackage> | false} */
+  const textColumn = (label, text, kind) => rows.some(text) && { label, kind, cell: (row) => clipped(text(row)) };
+  /** @type {(label: string, time: (item: Package, row: FoundPackage) => string | undefined) => Column<FoundPackage> | false} */
   const timeColumn = (label, time) =>
-    rows.some((row) => time(row.package)) && { label, kind: "number", cell: (row) => ago(time(row.package)) };
+    rows.some((row) => time(row.package, row)) && { label, kind: "number", cell: (row) => ago(time(row.package, row)) };
   return table({
     label: "Packages",
     rows,
     key: ({ package: { queue, id } }) => `${queue} ${id}`,
     columns: [
       checkboxes,
-      { label: "Id", cell: ({ package: { queue, id } }) => packageLink(queue, id) },
+      { label: "Id", kind: "text", cell: ({ package: { queue, id }, original }) => packageLink(queue, id, original?.id) },
       withQueue && { label: "Queue", cell: (row) => [queueLink(row.package.queue), originNote(row.originQueue)] },
       { label: "State", cell: (row) => stateCell(row, withLease) },
       textColumn("Kind", (row) => row.package.kind),
       textColumn("Group", (row) => row.package.groupKey),
-      textColumn("Payload", payloadText),
-      textColumn("Last error", errorText),
+      textColumn("Payload", payloadText, "text"),
+      textColumn("Last error", errorText, "text"),
       { label: "Attempts", kind: "number", cell: attemptsText },
       timeColumn("Due", (item) => (item.state === "SCHEDULED" ? item.notBefore : undefined)),
-      timeColumn("Submitted", (item) => item.createTime),
+      timeColumn("Submitted", (item, { original }) => (original ?? item).createTime),
       withLease && timeColumn("Lease expires", (item) => item.leaseExpireTime),
     ],
   });
@@ -49,7 +49,7 @@ export const originNote = (originQueue) => originQueue && h("div.muted", null, c
 /** @type {(row: FoundPackage, withLease: boolean) => Child} */
 function stateCell({ package: item, condition, originQueue }, withLease) {
   if (condition === "DEAD" && originQueue) return badge("Dead letter", "bad");
-  if (condition === "RETRYING") return stateBadge(condition);
+  if (condition === "RETRYING" || condition === "STRANDED") return stateBadge(condition);
   if (item.movedTo) return [stateBadge(item.state), h("div.muted", null, clipped(`moved to ${item.movedTo}`))];
   if (item.suspended) return stateBadge("SUSPENDED");
   const lease = item.leaseExpireTime ? badge("Running", "warn") : badge("Prefetched");

@@ -11,7 +11,8 @@ import { linkButton, muted } from "./widgets.js";
  * @typedef {object} Column
  * @property {string} label
  * @property {(row: T) => Child} cell
- * @property {"number" | "actions" | "wide" | "check"} [kind] Numbers and actions align right, and a wide column wraps.
+ * @property {"number" | "actions" | "wide" | "text" | "check"} [kind] Numbers and actions align right. A wide column
+ *   wraps, and a text column has a few lines.
  * @property {Child} [control] Shown in the heading, in place of the label.
  * @property {string} [sort] Value of the `sort` parameter, if the column can be sorted.
  */

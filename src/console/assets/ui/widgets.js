@@ -18,6 +18,7 @@ const TONES = {
   SCHEDULED: "violet",
   SUSPENDED: "violet",
   RETRYING: "warn",
+  STRANDED: "warn",
   READY: "info",
   LEASED: "warn",
   COMPLETED: "good",
@@ -45,8 +46,8 @@ export const clipped = (text) => (text ? h("span.clip", { title: text }, text) :
 /** @type {(name: string) => Child} */
 export const queueLink = (name) => h("a.clip", { href: queueHref(name), title: name }, name);
 
-/** @type {(queue: string, id: string) => Child} */
-export const packageLink = (queue, id) => h("a.clip.mono", { href: packageHref(queue, id), title: id }, id);
+/** @type {(queue: string, id: string, text?: string) => Child} */
+export const packageLink = (queue, id, text = id) => h("a.clip.mono", { href: packageHref(queue, id), title: id }, text);
 
 /** @type {(queue: string, id: string) => Child} */
 export const placeLink = (queue, id) => inline([packageLink(queue, id), muted("in"), queueLink(queue)]);

@@ -309,6 +309,9 @@ pub fn queue_stats(view: &QueueView, rate: Rate) -> v1::QueueStats {
         leased,
         completed,
         dead,
+        // `services::job::with_failures` adds these.
+        dead_letters: 0,
+        stranded: 0,
         cancelled,
         expired,
         bytes,

@@ -297,6 +297,12 @@ impl<'a> Check<'a> {
         )
     }
 
+    /// Retrying a job that this queue stores or will run.
+    pub fn retry(self, queue: &str, replaces_payload: bool) -> Verdict {
+        self.need(Action::Manage, queue)?;
+        if replaces_payload { self.need(Action::ReadPayload, queue).and_then(|()| self.deliver(queue)) } else { Ok(()) }
+    }
+
     pub fn drain(self, session: &str) -> Verdict {
         self.some(Action::Manage)?;
         let queues =

@@ -123,6 +123,12 @@ rules! { r, c, m;
     ListAttemptsRequest: c.need(Read, &r.queue);
     GetWorkerRequest: c.some(Read);
 
+    GetJobRequest: c.need(Read, &r.queue), redact |response, grant| payloads(&mut response.package, grant);
+    RetryJobRequest: c.retry(&r.queue, r.payload.is_some()), audit match &r.payload {
+        Some(payload) => format!("{} {} with a new payload of {} bytes", r.queue, r.id, payload.len()),
+        None => format!("{} {}", r.queue, r.id),
+    }, redact |response, grant| payloads(&mut response.package, grant);
+
     ListFailuresRequest: c.one_or_some(Read, &r.queue);
     RetryFailuresRequest: present(&r.selector, |selector| c.redrive(&selector.queue, "")),
         audit r.selector.as_ref().filter(|_| !r.validate_only).map(|selector| selector.queue.clone());

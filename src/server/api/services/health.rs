@@ -12,7 +12,7 @@ use wharf_base::proto::DESCRIPTOR_SET;
 use crate::raft::Handle;
 
 /// The node as a whole, and each service by name.
-const SERVICES: [&str; 22] = [
+const SERVICES: [&str; 23] = [
     "",
     "wharf.v1.PackageService",
     "wharf.v1.WorkerService",
@@ -22,6 +22,7 @@ const SERVICES: [&str; 22] = [
     "wharf.v1.TopologyService",
     "wharf.v1.InspectService",
     "wharf.v1.FailureService",
+    "wharf.v1.JobService",
     "wharf.v1.ScheduleService",
     "wharf.v1.BatchService",
     "wharf.v1.AlertService",

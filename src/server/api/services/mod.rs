@@ -11,6 +11,7 @@ pub mod cluster;
 mod failure;
 pub mod health;
 pub mod inspect;
+mod job;
 mod listening;
 pub mod package;
 pub mod queue;

@@ -123,7 +123,7 @@ impl Resource for QueueView {
     }
 
     fn message(&self, core: &Core) -> v1::Queue {
-        convert::queue(self, core.rates.of(self, Instant::now()))
+        super::job::with_failures(core, convert::queue(self, core.rates.of(self, Instant::now())))
     }
 
     fn check_name(name: &str) -> Result<(), Refusal> {

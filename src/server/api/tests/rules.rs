@@ -68,6 +68,8 @@ fn cases() -> Vec<Case> {
         on_q(of!(SubmitRequest, packages: vec![new()]), &["submit"]),
         stream("PackageService/SubmitStream", of!(SubmitStreamRequest, packages: vec![new()]), &["submit"]),
         on_q(of!(GetPackageRequest, queue: q()), &["read"]),
+        on_q(of!(GetJobRequest, queue: q()), &["read"]),
+        on_q(of!(RetryJobRequest, queue: q()), &["manage"]),
         on_q(of!(ListPackagesRequest, queue: q()), &["read"]),
         on_q(of!(WaitPackageRequest, queue: q()), &["read"]),
         on_q(of!(CallPackageRequest, package: Some(new())), &["submit", "read-payload"]),

@@ -131,6 +131,8 @@ struct Replay<'a> {
     is_complete: bool,
     /// By creation revision, without the package whose change is being checked.
     packages: BTreeMap<u64, &'a Transition>,
+    /// By creation revision: when the watch first saw a package, or saw it return with a dependency.
+    entered: BTreeMap<u64, u64>,
     /// No later change can have happened before this time.
     earliest_us: u64,
     /// The earliest possible time of each lease, by revision of the settings and by group.
@@ -144,7 +146,9 @@ impl<'a> Replay<'a> {
         settings: Option<&FlowSettings>,
         seen_us: u64,
     ) -> Vec<(&'static str, String)> {
-        self.packages.remove(&package.create_revision);
+        if self.packages.remove(&package.create_revision).is_none_or(|before| before.state == "CANCELLED") {
+            self.entered.insert(package.create_revision, package.revision);
+        }
         self.earliest_us = self.earliest_us.max(package.number(SENT_US).unwrap_or_default());
         let mut found = Vec::new();
         if package.state == "LEASED" {
@@ -199,8 +203,12 @@ impl<'a> Replay<'a> {
             false => Some(package.create_revision),
         };
         let latest = |other: &Transition| {
+            // A dependent can return at the end of its queue, and so does a job that gets its id back.
+            if !other.after.is_empty() {
+                return self.entered[&other.create_revision];
+            }
             position(other)
-                .filter(|_| other.unique_key.is_empty() && other.after.is_empty())
+                .filter(|_| other.unique_key.is_empty() && !group().any(|record| record.id == other.id && record.moved))
                 .unwrap_or(other.create_revision)
         };
         let own = position(package)?;

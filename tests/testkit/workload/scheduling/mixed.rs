@@ -212,7 +212,12 @@ impl Mixed {
     async fn random_operation(&self) -> Result<()> {
         let client = &self.shared.client;
         match self.below(12) {
-            0..=2 if self.has(Feature::Retry) => {
+            0 if self.has(Feature::Retry) => {
+                let records = list(client, MIXED, &[State::Dead]).await?;
+                let record = records.get(self.below(records.len() as u64) as usize).context("no such package")?;
+                client.retry_job(MIXED, &record.id, Some("corrected".into()), None).await?;
+            }
+            1..=2 if self.has(Feature::Retry) => {
                 client.retry_package(MIXED, &self.random_id(&[State::Dead]).await?, None).await?;
             }
             3..=4 if self.has(Feature::Cancel) => {

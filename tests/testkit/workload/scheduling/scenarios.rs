@@ -18,7 +18,7 @@ use crate::checkers::scheduling::{
 /// A name, which its queues also have, and a script.
 pub type Scenario = (&'static str, fn(&mut Trial) -> BoxFuture<'_, Result<()>>);
 
-pub const ALL: [Scenario; 25] = [
+pub const ALL: [Scenario; 26] = [
     ("redrive-in-place", |trial| Box::pin(trial.redrive(false))),
     ("redrive-dead-letters", |trial| Box::pin(trial.redrive(true))),
     ("restore", |trial| Box::pin(trial.restore())),
@@ -28,7 +28,8 @@ pub const ALL: [Scenario; 25] = [
     ("unserved-kind", |trial| Box::pin(trial.unserved_kind())),
     ("dead-group-head", |trial| Box::pin(trial.dead_group_head())),
     ("after-duplicate", |trial| Box::pin(trial.after_duplicate())),
-    ("after-failure", |trial| Box::pin(trial.after_failure())),
+    ("after-failure", |trial| Box::pin(trial.after_failure(false))),
+    ("after-dead-letter", |trial| Box::pin(trial.after_failure(true))),
     ("batch-members", |trial| Box::pin(trial.batch_members())),
     ("callback-queue", |trial| Box::pin(trial.callback_queue())),
     ("finished-bytes", |trial| Box::pin(trial.finished_bytes())),
@@ -199,15 +200,19 @@ impl Trial {
         self.expect_deliveries(DEPENDENCIES, &["a", "c"]).await.map(drop)
     }
 
-    /// A failure cancels dependents transitively, and a retry does not bring them back.
-    async fn after_failure(&mut self) -> Result<()> {
-        self.create(QueueSettings::default()).await?;
-        self.submit([self.job("a"), self.job("b").with_after("", "a"), self.job("c").with_after("", "b")]).await?;
+    /// A death cancels dependents transitively. They return with the job, whose payload is corrected.
+    async fn after_failure(&mut self, dead_letters: bool) -> Result<()> {
+        let source = self.create_for_redrive(dead_letters).await?;
+        let jobs = [self.job("a"), self.job("b").with_after("", "a"), self.job("c").with_after("", "b")];
+        self.submit(jobs.map(|job| NewPackage { payload: "first".into(), ..job.with_group("g") })).await?;
         self.fail_next(permanent()).await?;
-        self.client.retry_package(&self.queue, "a", None).await?;
-        self.expect_deliveries(DEPENDENCIES, &["a"]).await?;
-        let state = self.state("c").await?;
-        self.expect(DEPENDENCIES, "indirect dependent", state, State::Cancelled);
+        let (a, c) = (self.client.get_job(&self.queue, "a").await?, self.client.get_job(&self.queue, "c").await?);
+        self.expect(INTACT, "queue of the dead job", a.current.queue, source);
+        self.expect(DEPENDENCIES, "indirect dependent", (c.current.state(), c.stranded), (State::Cancelled, true));
+        self.client.retry_job(&self.queue, "a", Some("second".into()), None).await?;
+        let leases = self.expect_deliveries(DEPENDENCIES, &["a", "b", "c"]).await?;
+        let payloads: Vec<_> = leases.iter().map(|lease| String::from_utf8_lossy(&lease.package.payload)).collect();
+        self.expect(INTACT, "payloads", payloads, ["second", "first", "first"]);
         Ok(())
     }
 

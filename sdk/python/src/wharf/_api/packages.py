@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from .. import _tracing, proto
 from .._clock import monotonic
 from .._convert import Duration, seconds, to_dict
+from .._encoding import encode
 from .._middleware import submitting
 from .._transport import status
 from .._transport.call import Context, Repeat, invoke, invoke_waiting
@@ -145,6 +146,13 @@ def get(context: Context, queue: str, id: str, *, with_payload: bool = True) -> 
     return to_package((yield from invoke(context, request, proto.GetPackageResponse, Repeat.READ)).package)
 
 
+def get_job(context: Context, queue: str, id: str, *, with_payload: bool = True) -> Operation[Package]:
+    """Like `get`, but follows the package to its dead letter and back, and returns the current record."""
+    request = proto.GetJobRequest(queue=queue, id=id, with_payload=with_payload)
+    with status.requiring("get_job"):
+        return to_package((yield from invoke(context, request, proto.GetJobResponse, Repeat.READ)).package)
+
+
 def list_packages(
     context: Context,
     queue: str,
@@ -208,6 +216,20 @@ def retry(
         return package
     request = build(proto.RetryPackageRequest, queue=queue, id=id, if_revision=if_revision)
     return to_package((yield from invoke(context, request, proto.RetryPackageResponse, Repeat.NEVER)).package)
+
+
+def retry_job(
+    context: Context, queue: str, id: str, *, payload: object = None, if_revision: int | None = None
+) -> Operation[Package]:
+    """Runs a dead job again, also from a dead-letter queue, and returns the record that will run.
+
+    `payload` replaces its payload but not its content type, and needs the permission `read-payload`. `if_revision` is
+    the revision that `get_job` returned.
+    """
+    data = None if payload is None else encode(payload)[0]
+    request = build(proto.RetryJobRequest, queue=queue, id=id, payload=data, if_revision=if_revision)
+    with status.requiring("retry_job"):
+        return to_package((yield from invoke(context, request, proto.RetryJobResponse, Repeat.NEVER)).package)
 
 
 def purge(context: Context, queue: str, *, states: Sequence[State | str] = ()) -> Operation[int]:

@@ -159,6 +159,16 @@ fn log_line<'a>(lines: &[&'a str]) -> Option<&'a str> {
 
 /// The summary, with `#` in place of ids, numbers, addresses and paths. Exception types and statuses remain.
 pub fn pattern(error: &str) -> String {
+    as_displayed(&masked(error))
+}
+
+/// Text as a browser shows it, so that a copy of a pattern selects its group.
+pub fn as_displayed(text: &str) -> String {
+    let words = text.split(|c: char| c.is_whitespace() || wharf_base::input::is_unprintable(c));
+    words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
+}
+
+fn masked(error: &str) -> String {
     let summary = summary(error);
     let mut rest = &*summary;
     let mut pattern = String::with_capacity(rest.len().min(PATTERN_BYTES));
@@ -344,6 +354,11 @@ mod tests {
     const TRACEBACK: &str = "Traceback (most recent call last):\n  File \"job.py\", line 1, in <module>\n    run()\n";
 
     /// Each case is the output before the line, the line, and the output after it.
+    #[test]
+    fn a_pattern_has_nothing_that_a_copy_would_lose() {
+        assert_eq!(pattern("ERROR:  no\tsuch \u{202e}table"), "ERROR: no such table");
+    }
+
     #[test]
     fn the_summary_names_the_error() {
         let chained = format!("{TRACEBACK}KeyError: 1\n\nDuring handling, another exception occurred:\n\n{TRACEBACK}");

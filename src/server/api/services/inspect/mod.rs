@@ -147,7 +147,12 @@ impl Rpc for v1::FindPackagesRequest {
         problems.id(At::Top, &self.id);
         problems.check()?;
         let queues = core.readable_queues(call).await;
-        let find = |queue: &str| core.raft.view(|machine| machine.package(queue, &self.id)).ok();
+        let find = |queue: &str| {
+            core.raft.view(|machine| {
+                let copy = || super::job::follow(machine, call, queue, &self.id).map(|job| job.current);
+                machine.package(queue, &self.id).or_else(|_| copy()).ok()
+            })
+        };
         let found = queues.iter().filter_map(|queue| find(queue.name.as_str())).take(limits::DEFAULT_LIST_PAGE);
         Ok(v1::FindPackagesResponse { packages: found.map(|view| outline(&view)).collect(), revision: core.revision() })
     }

@@ -1,5 +1,7 @@
 //! `SearchQueues`: filters, sorts and adds up the counters of all queues.
 
+use std::collections::BTreeMap;
+
 use tokio::time::Instant;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::search_queues_request::Order;
@@ -11,6 +13,7 @@ use crate::api::admission::validate::{At, Problems};
 use crate::api::convert::{self, Rate};
 use crate::api::errors::Refusal;
 use crate::api::request::{Call, Core, Placement, Rpc, paging};
+use crate::api::services::job::{count_failures, with_failures};
 use crate::api::services::resource::Resource;
 
 impl Core {
@@ -42,6 +45,14 @@ impl Rpc for v1::SearchQueuesRequest {
                 && (has_dead_letter_queue || !self.with_dead_letter_queue)
         });
         let mut found: Vec<_> = views.map(|view| (view, core.rates.of(view, now))).collect();
+        // The keys must not change during the sort.
+        let letters = found
+            .iter()
+            .filter(|_| order == Order::Dead)
+            .map(|&(view, _)| (&view.name, core.raft.view(|machine| machine.dead_letters_of(view.name.as_str()))));
+        let letters: BTreeMap<_, _> = letters.collect();
+        let key =
+            |order, view: &QueueView, rate| key(order, view, rate) + *letters.get(&view.name).unwrap_or(&0) as f64;
         match (order, self.descending) {
             (Order::Unspecified | Order::Name, true) => found.reverse(),
             (_, true) => found.sort_by(|a, b| key(order, b.0, b.1).total_cmp(&key(order, a.0, a.1))),
@@ -52,9 +63,10 @@ impl Rpc for v1::SearchQueuesRequest {
             bytes += view.size_bytes();
             bytes <= limits::MAX_LIST_BYTES
         });
-        let queues = page.map(|(view, rate)| convert::queue(view, *rate)).collect();
-        let (count, total) = (found.len() as u64, Some(total(&found)));
-        Ok(v1::SearchQueuesResponse { queues, count, total, revision: core.revision() })
+        let queues = page.map(|(view, rate)| with_failures(core, convert::queue(view, *rate))).collect();
+        let (count, mut total) = (found.len() as u64, total(&found));
+        found.iter().for_each(|(view, _)| count_failures(core, view.name.as_str(), &mut total));
+        Ok(v1::SearchQueuesResponse { queues, count, total: Some(total), revision: core.revision() })
     }
 }
 
@@ -87,6 +99,8 @@ fn total(queues: &[(&QueueView, Rate)]) -> v1::QueueStats {
         leased: count(|view| view.leased),
         completed: count(|view| view.completed),
         dead: count(|view| view.dead),
+        dead_letters: 0,
+        stranded: 0,
         cancelled: count(|view| view.cancelled),
         expired: count(|view| view.expired),
         bytes: count(|view| view.bytes),

@@ -1,5 +1,6 @@
 //! `ExplainPackage`: says in plain words why a package is not running, and what would change that.
 
+mod job;
 mod steps;
 
 use wharf_base::proto::text::escape;
@@ -8,13 +9,14 @@ use wharf_base::proto::v1::{self};
 use wharf_base::types::permission::Action;
 use wharf_base::types::{QueueName, State, Wall};
 use wharf_machine::Machine;
-use wharf_machine::explain::Why;
+use wharf_machine::explain::{Explanation, Why};
 
 use self::steps::{remarks, why_final, why_suspended};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::{Call, Core, Placement, Rpc};
+use crate::api::services::job::follow;
 use crate::api::text::shell_quote;
 use crate::raft::shortages;
 
@@ -28,7 +30,12 @@ impl Rpc for v1::ExplainPackageRequest {
         let queue = problems.queue(At::Top, "queue", &self.queue);
         problems.id(At::Top, &self.id);
         problems.check()?;
-        let (explained, revision) = core.read(false, call, |machine| machine.explain(&queue, &self.id)).await?;
+        let explain = |machine: &Machine| {
+            // A job can outlive the record that it left when it died.
+            let removed = |_| Explanation { state: State::Dead, reasons: vec![Why::Finished] };
+            machine.explain(&queue, &self.id).or_else(|_| follow(machine, call, &queue, &self.id).map(removed))
+        };
+        let (explained, revision) = core.read(false, call, explain).await?;
         let explained = explained?;
         let state = explained.state;
         let package =
@@ -47,10 +54,18 @@ impl Rpc for v1::ExplainPackageRequest {
                 (format!("it is parked, and will run again: {why}"), shortages::remedy(&shortage).to_owned());
             vec![v1::Reason { code: Code::Suspended.into(), why, remedy }]
         });
+        let specific = core
+            .raft
+            .view(|machine| job::why_finished(machine, call, &queue, &self.id))
+            .map(|reason| vec![reason])
+            .or(specific);
         let mut reasons = parked
             .filter(|_| state == State::Scheduled)
             .or(specific)
             .unwrap_or_else(|| explained.reasons.iter().map(|why| in_words(&queue, &self.id, state, why)).collect());
+        if let Some(reason) = reasons.iter_mut().find(|reason| reason.code() == Code::NoWorkers) {
+            core.raft.view(|machine| job::note_dead_letter(machine, call, &queue, &self.id, reason));
+        }
         reasons.extend(run.iter().flat_map(|run| remarks(&queue, &self.id, state, run)));
         reasons.extend(core.raft.view(|machine| why_undelivered(machine, call, &queue, &self.id)));
         Ok(v1::ExplainPackageResponse { state: state as i32, reasons, revision: revision.0 })
@@ -80,12 +95,16 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
     let package = arguments(queue, id);
     let start_worker = format!("wharf work --queue {queue} --exec CMD");
     let (code, text, remedy) = match why {
+        Why::Finished if state == State::Dead => (
+            Code::Finished,
+            "the package failed permanently and has been removed".to_owned(),
+            format!("before you submit it with another id, check whether a copy was retried: wharf history {queue}"),
+        ),
         Why::Finished => {
             let text = match state {
                 State::Completed => "the package was completed",
                 State::Cancelled => "the package was cancelled",
-                State::Expired => "the package expired while it was waiting for a worker",
-                _ => "the package failed permanently and has been removed",
+                _ => "the package expired while it was waiting for a worker",
             };
             let remedy = format!("to run it again, submit it with another id; to inspect it: wharf get {package}");
             (Code::Finished, text.to_owned(), remedy)

@@ -10,7 +10,7 @@ use wharf_machine::select::{Condition, Filter, Scan, Selected};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::{Call, Core};
-use crate::api::services::failure::pattern::{PATTERN_BYTES, pattern};
+use crate::api::services::failure::pattern::{PATTERN_BYTES, as_displayed, pattern};
 
 const AT: At = At::In("filter");
 /// A slice ends once it has searched this many bytes of errors.
@@ -82,16 +82,17 @@ impl Selection {
                 None => problems.bad(AT, "states", format_args!("{number} is not a package state")),
             }
         }
-        let known = [Condition::Dead, Condition::Retrying, Condition::Suspended];
+        let known = [Condition::Dead, Condition::Retrying, Condition::Suspended, Condition::Stranded];
         if conditions.iter().any(|number| known.iter().all(|condition| *condition as i32 != *number)) {
-            problems.bad(AT, "conditions", "must be DEAD, RETRYING or SUSPENDED");
+            problems.bad(AT, "conditions", "must be DEAD, RETRYING, SUSPENDED or STRANDED");
         }
         filter.conditions = known.into_iter().filter(|condition| conditions.contains(&(*condition as i32))).collect();
         if error_pattern.is_some() && filter.conditions.is_empty() && filter.wanted.states == 0 {
-            filter.conditions = vec![Condition::Dead, Condition::Retrying];
+            filter.conditions = vec![Condition::Dead, Condition::Retrying, Condition::Stranded];
         }
         problems.check()?;
         let max_revision = if max_revision == 0 { u64::MAX } else { max_revision };
+        let error_pattern = error_pattern.as_deref().map(as_displayed);
         Ok(Self { filter, max_revision, error_contains: error_contains.to_lowercase(), error_pattern })
     }
 
@@ -132,7 +133,7 @@ impl Selection {
     fn matches_error(&self, error: &str, code: &str) -> bool {
         let wanted = &self.error_contains;
         let is_in = |text: &str| text.to_lowercase().contains(wanted);
-        (wanted.is_empty() || is_in(error) || is_in(code) || (wanted.contains('#') && is_in(&pattern(error))))
+        (wanted.is_empty() || is_in(error) || is_in(code) || (wanted.contains(['#', ' ']) && is_in(&pattern(error))))
             && self.error_pattern.as_ref().is_none_or(|wanted| *wanted == pattern(error))
     }
 }

@@ -1,4 +1,4 @@
-//! `GroupFailures`: groups dead and retrying packages by queue and error pattern.
+//! `GroupFailures`: groups dead, retrying and stranded packages by queue and error pattern.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,7 +92,7 @@ pub async fn find(
     by_origin: bool,
 ) -> Result<v1::GroupFailuresResponse, Refusal> {
     if filter.conditions.is_empty() {
-        filter.conditions = vec![Condition::Dead as i32, Condition::Retrying as i32];
+        filter.conditions = vec![Condition::Dead as i32, Condition::Retrying as i32, Condition::Stranded as i32];
     }
     let (selection, revision, end) = (Selection::of(Some(filter.clone()))?, core.revision(), page_end(call));
     filter.max_revision = selection.max_revision.min(revision);

@@ -17,15 +17,17 @@ use crate::api::errors::Refusal;
 use crate::api::request::paging::{self, Tokens};
 use crate::api::request::{Call, Core, Placement, Rpc};
 use crate::api::services::failure::pattern::summary;
+use crate::api::services::job::identity;
 
 /// The payloads that a page reads from disk for its previews. A payload's checksum covers all of it.
 const PREVIEW_READ_BYTES: usize = 16 << 20;
 
-fn found(selected: Selected<'_>) -> (v1::FoundPackage, Option<PackageBody>) {
+fn found(call: &Call, selected: Selected<'_>) -> (v1::FoundPackage, Option<PackageBody>) {
     let view = selected.view();
     let found = v1::FoundPackage {
         package: Some(convert::package(&view, false)),
         preview: Bytes::new(),
+        original: selected.original().map(|original| identity(call, original)),
         payload_bytes: view.body.as_ref().map_or(0, |body| body.payload_len() as u64),
         condition: selected.condition().map_or(0, |condition| condition as i32),
         origin_queue: selected.origin().map(|queue| queue.to_string()).unwrap_or_default(),
@@ -75,7 +77,7 @@ impl Rpc for v1::SearchPackagesRequest {
         while scan.position().is_some() && !is_full && Instant::now() < end {
             let take = |package: Selected<'_>| {
                 if package.check_unchanged(selection.max_revision).is_ok() {
-                    let (found, body) = found(package);
+                    let (found, body) = found(call, package);
                     bytes += found.encoded_len() + preview;
                     page.push((found, body));
                     is_full = page.len() >= size || bytes >= limits::MAX_LIST_BYTES;

@@ -1,0 +1,57 @@
+//! Follows a job through dead-letter queues and redrives.
+
+use bytes::Bytes;
+use wharf_base::proto::v1::{GetJobRequest, GetJobResponse, JobIdentity, RetryJobRequest};
+
+use super::call::Repeat;
+use super::{Client, Error, Package};
+
+/// A submitted package, or the dead letter or redriven copy that now stands for it.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Job {
+    /// The latest record that the caller may read, with its payload.
+    pub current: Package,
+    /// Where and when the job was submitted, if `current` is a copy.
+    pub original: Option<JobIdentity>,
+    /// Whether [`Client::retry_job`] applies to it.
+    pub retriable: bool,
+    /// It was cancelled because a dependency died, and returns when that is retried.
+    pub stranded: bool,
+}
+
+impl Client {
+    /// Returns the current record of the job that was submitted with this id, or that has a copy with it.
+    ///
+    /// ```no_run
+    /// # async fn example(client: wharf_client::Client) -> Result<(), wharf_client::Error> {
+    /// println!("it is now in {}", client.get_job("orders", "order-7").await?.current.queue);
+    /// # Ok(()) }
+    /// ```
+    pub async fn get_job(&self, queue: &str, id: &str) -> Result<Job, Error> {
+        let request = GetJobRequest { queue: queue.to_owned(), id: id.to_owned(), stale_ok: false, with_payload: true };
+        let GetJobResponse { package, original, retriable, stranded, revision: _ } =
+            self.call(Repeat::Safe, request).await.map_err(|error| error.needing("following a job"))?;
+        Ok(Job { current: package.unwrap_or_default(), original, retriable, stranded })
+    }
+
+    /// Runs a dead job again, also from a dead-letter queue, and returns the record that will run. `payload` replaces its
+    /// payload, which needs the permission `read-payload`. `if_revision` is that of the current record.
+    ///
+    /// ```no_run
+    /// # async fn example(client: wharf_client::Client) -> Result<(), wharf_client::Error> {
+    /// client.retry_job("mail", "welcome-7", Some("ada@example.com".into()), None).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn retry_job(
+        &self,
+        queue: &str,
+        id: &str,
+        payload: Option<Bytes>,
+        if_revision: Option<u64>,
+    ) -> Result<Package, Error> {
+        let request = RetryJobRequest { queue: queue.to_owned(), id: id.to_owned(), payload, if_revision };
+        let response = self.call(Repeat::IfNotApplied, request).await;
+        Ok(response.map_err(|error| error.needing("retrying a job"))?.package.unwrap_or_default())
+    }
+}

@@ -1,0 +1,110 @@
+//! `JobService`: reads and retries the current record of a job.
+
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::job_service_server::JobService;
+use wharf_base::types::limits;
+use wharf_base::types::permission::Action;
+use wharf_machine::command::{NewPackage, Op, RetryJob};
+use wharf_machine::job::{Identity, Job};
+use wharf_machine::{Machine, Reject, Reply, version};
+
+use super::package::key;
+use crate::api::admission::validate::{At, Problems};
+use crate::api::convert;
+use crate::api::errors::Refusal;
+use crate::api::request::{Call, Check, Core, Placement, Rpc, unary_service};
+use crate::raft::handle::Lane;
+
+unary_service! {
+    JobService {
+        async fn get_job(GetJobRequest) -> GetJobResponse;
+        async fn retry_job(RetryJobRequest) -> RetryJobResponse;
+    }
+}
+
+/// Follows a job as far as the caller may read.
+pub(super) fn follow<'a>(machine: &'a Machine, call: &Call, queue: &str, id: &str) -> Result<Job<'a>, Reject> {
+    machine.job(queue, id, &|queue| call.grant().allows(Action::Read, queue))
+}
+
+pub(super) fn identity(call: &Call, Identity { queue, id, create, .. }: Identity<'_>) -> v1::JobIdentity {
+    let queue = if call.grant().allows(Action::Read, queue) { queue } else { "" };
+    v1::JobIdentity { queue: queue.to_owned(), id: id.to_owned(), create_time: Some(convert::timestamp(create)) }
+}
+
+/// Adds a queue's dead letters and stranded packages to statistics.
+pub(super) fn count_failures(core: &Core, queue: &str, stats: &mut v1::QueueStats) {
+    core.raft.view(|machine| {
+        stats.dead_letters += machine.dead_letters_of(queue);
+        stats.stranded += machine.stranded_in(queue);
+    });
+}
+
+pub(super) fn with_failures(core: &Core, mut queue: v1::Queue) -> v1::Queue {
+    count_failures(core, &queue.name, queue.stats.get_or_insert_default());
+    queue
+}
+
+impl Rpc for v1::GetJobRequest {
+    fn placement(&self) -> Placement {
+        Placement::of_read(self.stale_ok)
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let queue = key(&self.queue, &self.id)?;
+        let read = |machine: &Machine| {
+            follow(machine, call, queue.as_str(), &self.id).map(|job| {
+                (
+                    job.current,
+                    job.original.map(|original| identity(call, original)),
+                    job.retry_in.is_some(),
+                    job.is_stranded,
+                )
+            })
+        };
+        let (found, revision) = core.read(self.stale_ok, call, read).await?;
+        let (mut view, original, retriable, stranded) = found?;
+        if let Some(body) = view.body.as_mut().filter(|_| self.with_payload) {
+            *body = core.raft.payloads().load_one(body.clone()).await.map_err(Refusal::Payload)?;
+        }
+        let package = Some(convert::package(&view, self.with_payload));
+        Ok(v1::GetJobResponse { package, original, retriable, stranded, revision: revision.0 })
+    }
+}
+
+impl Rpc for v1::RetryJobRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let (Self { queue, id, payload, if_revision }, mut problems) = (self.clone(), Problems::default());
+        let (queue, len) = (key(&queue, &id)?, payload.as_ref().map_or(0, |payload| payload.len()));
+        problems.at_most(At::Top, "payload", len, limits::MAX_PAYLOAD_CEILING_BYTES as usize);
+        problems.check()?;
+        core.require_version(version::JOBS)?;
+        let read =
+            |machine: &Machine| follow(machine, call, queue.as_str(), &id).map(|job| (job.current, job.retry_in));
+        let (current, to) = core.read(false, call, read).await?.0?;
+        let (from, to) = (current.queue.to_string(), to.ok_or(Reject::NotDead { state: current.state })?.to_string());
+
+        let check = Check { core, call };
+        [&from, &to].into_iter().try_for_each(|queue| check.retry(queue, payload.is_some()))?;
+        check.transfer(&from, &to)?;
+        if let Some(payload) = &payload {
+            let new = [NewPackage { queue: to.clone(), payload: payload.clone(), ..NewPackage::default() }];
+            if let Some((_, cause)) =
+                core.schemas.validate(core.schemas.cases(&new, |_| "payload".to_owned())).await?.pop()
+            {
+                return Err(cause.into());
+            }
+        }
+        let if_revision = if_revision.or(Some(current.revision.0));
+        let op = Op::RetryJob(RetryJob { queue: from, id: current.id.to_string(), if_revision, to, payload });
+        if len > 0 {
+            core.ready_to_submit(&op, call).await?;
+        }
+        match core.propose(if len > 0 { Lane::Submit } else { Lane::Settle }, op, call).await? {
+            (Reply::Package(view), revision) => {
+                Ok(v1::RetryJobResponse { package: Some(convert::package(&view, false)), revision: revision.0 })
+            }
+            _ => Err(Refusal::Internal("unexpected state machine reply to a retry")),
+        }
+    }
+}

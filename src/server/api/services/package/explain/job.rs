@@ -1,0 +1,64 @@
+//! Explains the records of a job that has moved, and stranded packages.
+
+use wharf_base::proto::text::escape;
+use wharf_base::proto::v1;
+use wharf_base::proto::v1::reason::Code;
+use wharf_base::types::State;
+use wharf_machine::Machine;
+use wharf_machine::view::PackageView;
+
+use super::arguments;
+use crate::api::request::Call;
+use crate::api::services::job::follow;
+
+/// None: the named record is the whole story.
+pub(super) fn why_finished(machine: &Machine, call: &Call, queue: &str, id: &str) -> Option<v1::Reason> {
+    let (job, named) = (follow(machine, call, queue, id).ok()?, arguments(queue, id));
+    let PackageView { queue: now_in, id: now_as, state, moved_to, .. } = &job.current;
+    let (place, current) = (format!("`{now_in}/{now_as}`"), arguments(now_in.as_str(), &now_as.text()));
+    let (why, remedy) = if let Some(input) = job.dead_dependency {
+        (
+            format!(
+                "it was cancelled because its dependency `{}` of queue `{}` failed, and returns when that does",
+                input.id, input.queue
+            ),
+            format!("see how to retry that one: wharf explain {}", arguments(input.queue.as_str(), &input.id)),
+        )
+    } else if job.is_stranded {
+        (
+            "its dead dependency was retried, but another package had its unique key".to_owned(),
+            format!("cancel it, or run once the key is free: wharf retry {named}"),
+        )
+    } else if moved_to.is_some() {
+        (
+            "the job has moved, and its copy was removed or is in a queue that you may not read".to_owned(),
+            format!("it may have run since; see: wharf history {queue}"),
+        )
+    } else if current == named {
+        return None;
+    } else if job.retry_in.is_some() && *state == State::Dead {
+        (
+            format!("the job has failed permanently again, as {place}"),
+            format!("fix the cause, then run: wharf retry {named}"),
+        )
+    } else if job.retry_in.is_some() {
+        let to = format!("{now_in}/{now_as}").into();
+        return Some(super::in_words(queue, id, State::Dead, &super::Why::Moved { to }));
+    } else if state.is_finished() {
+        (
+            format!("the job continued as {place}, which is {}", state.as_str()),
+            format!("to inspect it: wharf get {named}"),
+        )
+    } else {
+        (format!("the job continues as {place}, which is {}", state.as_str()), format!("wharf explain {current}"))
+    };
+    Some(v1::Reason { code: Code::Finished.into(), why: escape(&why).into_owned(), remedy })
+}
+
+/// A dead-letter queue usually has no workers, and starting one would consume the job.
+pub(super) fn note_dead_letter(machine: &Machine, call: &Call, queue: &str, id: &str, reason: &mut v1::Reason) {
+    if follow(machine, call, queue, id).is_ok_and(|job| job.retry_in.is_some()) {
+        reason.why = format!("the job failed permanently, and waits as a dead letter; {}", reason.why);
+        reason.remedy = format!("fix the cause, then send it back: wharf retry {}", arguments(queue, id));
+    }
+}

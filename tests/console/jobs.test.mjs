@@ -1,0 +1,66 @@
+// One job from its death to its corrected retry, with a dependent. The tests share one node and run in order.
+
+import assert from "node:assert/strict";
+import { after, afterEach, before, test } from "node:test";
+import { launchChromium } from "./support/chromium.mjs";
+import { TestCluster, base64 } from "./support/cluster.mjs";
+import { Tab } from "./support/console.mjs";
+
+const ID = "0190a7c2-5b1e-7f3a-9c44-2d8e6f1b3a57";
+const PAYLOAD = '{"order":"order-20417","currency":"EURO","amount":1999}';
+const ERROR = "PartnerError: HTTP 422 unknown currency in the request";
+
+let cluster, browser, tab;
+
+before(async () => {
+  [cluster, browser] = await Promise.all([TestCluster.start(1), launchChromium()]);
+  tab = await Tab.open(browser, cluster.url);
+  for (const queue of ["dead", "shipping"]) await cluster.createQueue(queue);
+  await cluster.createQueue("payments", { deadLetterQueue: "dead", payloadSchema: '{"required":["order"]}' });
+  await cluster.submit("payments", [{ id: ID, kind: "charge-card", payload: base64(PAYLOAD) }]);
+  await cluster.submit("shipping", [{ id: "ship", groupKey: "customer-1042", payload: base64("the address"), after: [{ queue: "payments", id: ID }] }]);
+  await cluster.fail("payments", [ERROR]);
+});
+afterEach(() => tab.assertNoProblems());
+after(() => Promise.all([browser?.close(), cluster?.nodes.close()]));
+
+test("a dead letter counts for its queue, and its dependent is among the failures", async () => {
+  await tab.go("/queues?sort=-dead");
+  await tab.column("Queues", "Dead", ["1", "0", "0"]);
+  await tab.go("/failures");
+  await tab.see("Stranded", tab.row("Failures", "shipping"));
+  await tab.assertFits();
+  await tab.go(`/packages?state=all&id=${ID}`);
+  await tab.column("Packages", "Id", [ID]);
+});
+
+test("a laptop shows the whole id, payload and error, and a phone's first screen has a row", async () => {
+  await tab.go("/packages?state=all");
+  await tab.column("Packages", "Id", [ID, "ship"]);
+  await tab.page.reload();
+  await tab.see("2 matching packages");
+  await tab.assertFits();
+  for (const text of [ID, PAYLOAD, ERROR]) {
+    const cell = tab.page.getByText(text, { exact: true });
+    assert.ok(await cell.evaluate((box) => box.scrollHeight <= box.clientHeight + 1), `${text} is clipped`);
+  }
+  await tab.page.setViewportSize({ width: 390, height: 660 });
+  const { y } = await tab.link(ID).boundingBox();
+  assert.ok(y < 560, `the first row begins at ${y} px`);
+});
+
+test("the operator corrects the payload, and the dependent returns", async () => {
+  await tab.go(`/queues/payments/packages/${ID}`);
+  await tab.see("waits as a dead letter");
+  await tab.heading(ID);
+  await tab.button("Edit and retry").click();
+  assert.equal(await tab.dialog.getByLabel("Payload").inputValue(), PAYLOAD);
+  await tab.fill({ Payload: "{}" });
+  await tab.reject("Retry", "order");
+  await tab.assertFits();
+  await tab.fill({ Payload: '{"order":"corrected"}' });
+  await tab.confirm("Retry");
+  await tab.see("corrected", tab.card("Payload"));
+  const { state, payload } = await cluster.package("shipping", "ship");
+  assert.deepEqual([state, payload], ["SCHEDULED", base64("the address")]);
+});
