@@ -18,7 +18,9 @@ before(async () => {
   for (const queue of ["dead", "shipping"]) await cluster.createQueue(queue);
   await cluster.createQueue("payments", { deadLetterQueue: "dead", payloadSchema: '{"required":["order"]}' });
   await cluster.submit("payments", [{ id: ID, kind: "charge-card", payload: base64(PAYLOAD) }]);
-  await cluster.submit("shipping", [{ id: "ship", groupKey: "customer-1042", payload: base64("the address"), after: [{ queue: "payments", id: ID }] }]);
+  await cluster.submit("shipping", [
+    { id: "ship", groupKey: "customer-1042", payload: base64("the address"), after: [{ queue: "payments", id: ID }] },
+  ]);
   await cluster.fail("payments", [ERROR]);
 });
 afterEach(() => tab.assertNoProblems());
@@ -46,13 +48,17 @@ test("a laptop shows the whole id, payload and error, and a phone's first screen
   }
   await tab.page.setViewportSize({ width: 390, height: 660 });
   const { y } = await tab.link(ID).boundingBox();
-  assert.ok(y < 560, `the first row begins at ${y} px`);
+  assert.ok(y < 500, `the first row begins at ${y} px`);
 });
 
 test("the operator corrects the payload, and the dependent returns", async () => {
   await tab.go(`/queues/payments/packages/${ID}`);
   await tab.see("waits as a dead letter");
   await tab.heading(ID);
+  await tab.link("Open the original record").click();
+  await tab.see(ERROR, tab.card("Timeline"));
+  await tab.see("was moved to a dead-letter queue");
+  await tab.page.goBack();
   await tab.button("Edit and retry").click();
   assert.equal(await tab.dialog.getByLabel("Payload").inputValue(), PAYLOAD);
   await tab.fill({ Payload: "{}" });

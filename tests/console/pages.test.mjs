@@ -280,10 +280,7 @@ test("a dead letter links to its origin, and returns there", async () => {
   await cluster.submit("shop/orders", ["eu/7"]);
   await cluster.fail("shop/orders", ["out of stock"]);
   await tab.go("/queues/shop%2Forders/packages/eu%2F7");
-  await tab
-    .card("Details")
-    .getByRole("link", { name: /^eu\/7#/ })
-    .click();
+  await tab.see(/^eu\/7#/, tab.card("Details"));
   await tab.link("eu/7", tab.card("Details")).waitFor();
   await tab.see("out of stock", tab.card("Last error"));
   await tab.button("Retry").click();

@@ -119,7 +119,9 @@ impl Machine {
                     {
                         let package = self.state.packages.at_mut(slot);
                         self.index.unlink(slot, package);
+                        self.index.jobs.set_copy(slot, package, false);
                         package.edit_run(|run| run.id = former.run_id.as_str().into());
+                        self.index.jobs.set_copy(slot, package, true);
                         self.index.link(slot, package);
                     }
                     self.awaiting(step, child)

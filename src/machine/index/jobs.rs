@@ -14,7 +14,7 @@ use crate::tables::ids::hash_of;
 pub struct Jobs {
     /// By the hashes of the original id and queue, and by creation revision. Callers compare the names.
     copies: BTreeMap<(u64, u64, u64), Slot>,
-    /// Waiting dead letters, by the queue in which they died and by the one to which they were submitted.
+    /// Unfinished and DEAD dead letters, by the queue in which they died and by the one to which they were submitted.
     pub letters: BTreeMap<Box<str>, u64>,
 }
 
@@ -33,10 +33,11 @@ impl Jobs {
         self.copies.range(range).rev().map(|(_, slot)| *slot)
     }
 
-    /// A submitter can imitate the labels of a dead letter, but not its identity.
+    /// A submitter can imitate the labels of a dead letter, but not its identity. A grant does not reindex a package, so
+    /// a leased letter counts too.
     #[inline(never)]
     pub fn count_letter(&mut self, package: &Package, present: bool) {
-        if package.is_dead()
+        if !package.is_removable()
             && let Some((original, origin)) = package.original().zip(dead_letter_origin(package))
         {
             count(&mut self.letters, origin.as_str().into(), present);

@@ -1,5 +1,6 @@
 //! A stored package: its state, lease and history. What its submitter set is in its [body](super::body).
 
+use std::num::NonZeroU64;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, LazyLock};
 
@@ -128,10 +129,24 @@ pub struct Extra {
     /// Dead letters and redriven copies inherit it.
     pub authority: Option<Authority>,
     /// When the current lease started to count against `max_run`, if it has.
-    pub leased: Option<Ticks>,
+    pub leased: Option<LeaseStart>,
     pub finish: Wall,
     /// The last holder's name, kept once it is finished.
     pub worker: Option<Arc<str>>,
+}
+
+/// A time whose `Option` takes eight bytes, which keeps [`Extra`] within the size that it is charged.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct LeaseStart(NonZeroU64);
+
+impl LeaseStart {
+    pub fn new(ticks: Ticks) -> Self {
+        Self(NonZeroU64::MIN.saturating_add(ticks.0))
+    }
+
+    pub fn ticks(self) -> Ticks {
+        Ticks(self.0.get() - 1)
+    }
 }
 
 /// How a holder ended its lease; repeating it gives the same answer.
@@ -245,7 +260,7 @@ impl Package {
         if max_run_ms == 0 {
             return end;
         }
-        let begin = *self.extra().leased.get_or_insert(now);
+        let begin = self.extra().leased.get_or_insert(LeaseStart::new(now)).ticks();
         end.min(begin.plus(max_run_ms))
     }
 

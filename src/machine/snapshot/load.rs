@@ -22,7 +22,7 @@ use wharf_base::types::{Blob, Cause, Epoch, Fence, QueueName, Revision, State as
 use crate::model::alert::{Alert, EventDetail};
 use crate::model::body::{BodyOptions, PackageBody, Profile};
 use crate::model::claim::Claim;
-use crate::model::package::{Activity, Carried, Extra, Package, Settlement};
+use crate::model::package::{Activity, Carried, Extra, LeaseStart, Package, Settlement};
 use crate::model::payload::StoredRef;
 use crate::model::queue::{Queue, Route, Sweep, SweepKind};
 use crate::model::reject::Broken;
@@ -420,7 +420,7 @@ fn load_extra(
         redeliveries: stored.redeliveries,
         is_awaited: stored.is_awaited,
         stranded: stored.stranded,
-        leased: stored.leased.map(Ticks),
+        leased: stored.leased.map(Ticks).map(LeaseStart::new),
         finish: Wall(stored.finish),
         worker: stored.worker.map(Into::into),
     })

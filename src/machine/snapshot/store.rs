@@ -185,7 +185,7 @@ fn store_extra(extra: &Extra, finish_seq: u64, turn: u64) -> SnapshotRare {
             time: failure.time.0,
             worker: failure.worker.to_string(),
         }),
-        leased: extra.leased.map(|ticks| ticks.0),
+        leased: extra.leased.map(|start| start.ticks().0),
         finish: extra.finish.0,
         finish_seq,
         renewals: extra.renewals.into(),

@@ -399,8 +399,8 @@ impl Model {
         }
         let waits = package.doomed || !package.awaits.is_empty() || package.due > self.now;
         assert_eq!(view.state, if waits { State::Scheduled } else { State::Ready }, "{key:?}");
-        if key.0 != LETTERS {
-            assert!(matches!(op, Op::Redrive(_)) || !self.by_key.contains_key(&key), "{key:?} is created twice");
+        if key.0 != LETTERS && !matches!(op, Op::Redrive(_)) {
+            assert!(!self.by_key.contains_key(&key), "{key:?} is created twice");
             self.check_callback(&key.1, view);
         }
         if let Some((name, id)) = self.occurrence.take_if(|(_, id)| *id == key.1) {

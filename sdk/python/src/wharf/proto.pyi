@@ -836,6 +836,8 @@ class QueueStats(_Message):
     leased: _b.int
     completed: _b.int
     dead: _b.int
+    dead_letters: _b.int
+    stranded: _b.int
     cancelled: _b.int
     expired: _b.int
     bytes: _b.int
@@ -849,7 +851,7 @@ class QueueStats(_Message):
     throttled: _b.bool
     retrying: _b.int
     suspended: _b.int
-    def __init__(self, *, scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., bytes: _t.Any = ..., oldest_ready_age: _t.Any = ..., workers: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ..., fail_rate: _t.Any = ..., time_to_drain: _t.Any = ..., groups: _t.Any = ..., throttled: _t.Any = ..., retrying: _t.Any = ..., suspended: _t.Any = ...) -> None: ...
+    def __init__(self, *, scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., dead_letters: _t.Any = ..., stranded: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., bytes: _t.Any = ..., oldest_ready_age: _t.Any = ..., workers: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ..., fail_rate: _t.Any = ..., time_to_drain: _t.Any = ..., groups: _t.Any = ..., throttled: _t.Any = ..., retrying: _t.Any = ..., suspended: _t.Any = ...) -> None: ...
 
 class Queue(_Message):
     name: _b.str
@@ -1390,6 +1392,39 @@ class GetWorkerResponse(_Message):
     revision: _b.int
     def __init__(self, *, worker: _t.Any = ..., packages: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
+class JobIdentity(_Message):
+    queue: _b.str
+    id: _b.str
+    create_time: _t.Any
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., create_time: _t.Any = ...) -> None: ...
+
+class GetJobRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    stale_ok: _b.bool
+    with_payload: _b.bool
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., stale_ok: _t.Any = ..., with_payload: _t.Any = ...) -> None: ...
+
+class GetJobResponse(_Message):
+    package: Package
+    original: JobIdentity
+    retriable: _b.bool
+    stranded: _b.bool
+    revision: _b.int
+    def __init__(self, *, package: _t.Any = ..., original: _t.Any = ..., retriable: _t.Any = ..., stranded: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class RetryJobRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    payload: _b.bytes
+    if_revision: _b.int
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., payload: _t.Any = ..., if_revision: _t.Any = ...) -> None: ...
+
+class RetryJobResponse(_Message):
+    package: Package
+    revision: _b.int
+    def __init__(self, *, package: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
 class SetPriorityRequest(_Message):
     node: _b.int
     priority: _b.int
@@ -1646,6 +1681,7 @@ class PackageFilter(_Message):
     DEAD: _b.int
     RETRYING: _b.int
     SUSPENDED: _b.int
+    STRANDED: _b.int
     queue: _b.str
     origin_queue: _b.str
     all_queues: _b.bool
@@ -1682,7 +1718,8 @@ class FoundPackage(_Message):
     condition: _b.int
     origin_queue: _b.str
     error: _b.str
-    def __init__(self, *, package: _t.Any = ..., preview: _t.Any = ..., payload_bytes: _t.Any = ..., condition: _t.Any = ..., origin_queue: _t.Any = ..., error: _t.Any = ...) -> None: ...
+    original: JobIdentity
+    def __init__(self, *, package: _t.Any = ..., preview: _t.Any = ..., payload_bytes: _t.Any = ..., condition: _t.Any = ..., origin_queue: _t.Any = ..., error: _t.Any = ..., original: _t.Any = ...) -> None: ...
 
 class SearchPackagesResponse(_Message):
     packages: _c.RepeatedCompositeFieldContainer[FoundPackage]

@@ -20,7 +20,7 @@ import { cancelGracefully, sendButtons } from "./steps.js";
  * @param {Step[]} steps
  */
 export function packageButtons(job, steps) {
-const item = job.package;
+  const item = job.package;
   const { queue, id, state, labels } = item;
   const isDead = state === "DEAD" && !item.movedTo;
   const isDeadLetter = state === "READY" && "wharf.attempts" in labels;
@@ -37,7 +37,9 @@ const item = job.package;
       isDeadLetter &&
         isPermitted("RETRY", queue, labels["wharf.origin-queue"]) &&
         button("Retry", () => confirmAction("RETRY", selection, leave), { class: "primary" }),
-      job.retriable && can("read-payload", queue) && button("Edit and retry", () => openDialog("Edit and retry", correction(job))),
+      job.retriable &&
+        can("read-payload", queue) &&
+        button("Edit and retry", () => openDialog("Edit and retry", correction(job))),
       isDelayed && button("Run now", () => confirmAction("RUN_NOW", selection)),
       isDead || isDeadLetter || job.stranded
         ? button("Purge", () => confirmAction("PURGE", selection, leave))
@@ -62,22 +64,37 @@ function retryPackage({ queue, id, revision }) {
 }
 
 /** @type {(job: Job) => Promise<import("../ui/dialog.js").Content>} */
-async function correction({ package: shown }) {
+async function correction({ package: shown, original }) {
   const { queue, id } = shown;
   const { package: item } = await call("PackageService/GetPackage", { queue, id, withPayload: true });
+  // Under its original name, the job returns to its own queue even from a chain of dead-letter queues.
+  const named = original?.queue ? { queue: original.queue, id: original.id } : undefined;
+  const followed = named && (await call("JobService/GetJob", named).catch(() => undefined));
+  const target = followed?.package.revision === item.revision ? named : undefined;
   const text = decodeText(decodeBytes(item.payload), false);
   // A text area would change carriage returns, and the decoder drops a byte order mark.
   const isText = text !== undefined && !text.includes("\r") && encodeText(text) === item.payload;
   return {
     body: [
-      h("p", null, "The job runs again with this payload, and the old one is discarded. Its checkpoint and completed steps remain."),
-      field(isText ? "Payload" : "Payload (base64)", "textarea", { name: "payload", rows: 12 }, isText ? text : item.payload),
+      h(
+        "p",
+        null,
+        "The job runs again",
+        target && [" in ", h("code", null, target.queue)],
+        " with this payload, and the old one is discarded. Its checkpoint and completed steps remain.",
+      ),
+      field(
+        isText ? "Payload" : "Payload (base64)",
+        "textarea",
+        { name: "payload", rows: 12 },
+        isText ? text : item.payload,
+      ),
     ],
     confirm: "Retry",
     isWide: true,
     async action(entered) {
       const payload = isText ? encodeText(entered("payload")) : entered("payload").replace(/\s/g, "");
-      await showChange(await call("JobService/RetryJob", { queue, id, payload, ifRevision: item.revision }));
+      await showChange(await call("JobService/RetryJob", { queue, id, ...target, payload, ifRevision: item.revision }));
       toast("Requeued the job with the new payload.");
     },
   };

@@ -162,7 +162,8 @@ function groupTable({ rows, partial }, isLoading) {
       [
         `${plural(sum(rows), "package")} in ${plural(rows.length, "group")}: `,
         `${count(total("DEAD"))} dead and ${count(total("RETRYING"))} retrying.`,
-total("STRANDED") > 0 && ` ${count(total("STRANDED"))} stranded will return when their dependencies are retried.`,
+        total("STRANDED") > 0 &&
+          ` ${count(total("STRANDED"))} stranded will return when their dependencies are retried.`,
         partial && " More match than this list can show. An action counts all of them before you confirm it.",
       ],
       undefined,

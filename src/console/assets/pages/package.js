@@ -6,7 +6,7 @@ import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { capitalized, percent, withLocalTimes, words } from "../core/format.js";
 import { FAST, SLOW, poll } from "../core/resource.js";
-import { href, packageHref, queueHref } from "../core/router.js";
+import { href, packageHref, param, queueHref } from "../core/router.js";
 import { can } from "../core/session.js";
 import { inputsCard } from "../ui/inputs.js";
 import { UNFINISHED } from "../ui/package-list.js";
@@ -67,7 +67,8 @@ export function packagePage(queue, id) {
     },
     {
       every: Infinity,
-      key: () => `${found.data?.item.createRevision} ${found.data?.job?.retriable} ${found.data?.item.lastFailure?.time} ${firstStep()} ${completedInputs()} ${can("read-payload", queue)}`,
+      key: () =>
+        `${found.data?.item.createRevision} ${found.data?.job?.retriable} ${found.data?.item.lastFailure?.time} ${firstStep()} ${completedInputs()} ${can("read-payload", queue)}`,
     },
   );
   const [payloadCard, resultCard, checkpointCard] = [
@@ -99,7 +100,9 @@ export function packagePage(queue, id) {
     if (!can("read-payload", queue)) return REDACTED;
     if (payload.isLoading || payload.error) return payload.error?.message ?? "Loading…";
     if (item.movedTo) return "The payload has moved to another queue with the package.";
-    return UNFINISHED.includes(item.state) || item.state === "DEAD" || found.data?.job?.stranded ? "Empty." : "Discarded when the package finished.";
+    return UNFINISHED.includes(item.state) || item.state === "DEAD" || found.data?.job?.stranded
+      ? "Empty."
+      : "Discarded when the package finished.";
   }
 
   /** @param {Package} item */
@@ -169,20 +172,26 @@ export function packagePage(queue, id) {
 
 /**
  * Reads a package from its queue or, once it has been removed, from the node's history. If the job has moved, this
- * opens its current record.
+ * opens its current record, unless the parameter `record` is set.
  * @param {string} queue
  * @param {string} id
  * @param {AbortSignal} signal
  * @returns {Promise<Found>}
  */
 async function findPackage(queue, id, signal) {
-  const stored = await call("JobService/GetJob", { queue, id, staleOk: true }, { signal }).catch((error) => {
+  const { hash } = location;
+  const stored = await call(
+    param("record") ? "PackageService/GetPackage" : "JobService/GetJob",
+    { queue, id, staleOk: true },
+    { signal },
+  ).catch((error) => {
     if (error instanceof ApiError && error.reason === "PACKAGE_NOT_FOUND") return error;
     throw error;
   });
-  if (!(stored instanceof ApiError) && (stored.package.queue !== queue || stored.package.id !== id) && !signal.aborted)
+  if (!(stored instanceof ApiError) && (stored.package.queue !== queue || stored.package.id !== id) && location.hash === hash)
     location.replace(packageHref(stored.package.queue, stored.package.id));
-  if (!(stored instanceof ApiError) && stored.package.createTime) return { item: stored.package, job: stored, isRemoved: false };
+  if (!(stored instanceof ApiError) && stored.package.createTime)
+    return { item: stored.package, job: { retriable: false, stranded: false, ...stored }, isRemoved: false };
   const history = await call("PackageService/ListHistory", { queue, id, pageSize: 1 }, { signal }).catch(
     () => undefined,
   );
@@ -261,6 +270,12 @@ function details(item, original) {
     ["Forward to", item.forwardTo],
     ["Moved to", item.movedTo && movedLink(item)],
     ["Origin", originQueue && originId && ui.placeLink(originQueue, originId)],
+    [
+      "Earlier attempts",
+      original?.queue &&
+        original.id !== item.id &&
+        h("a", { href: `${packageHref(original.queue, original.id)}?record=1` }, "Open the original record"),
+    ],
     ["Labels", ui.labelList(labels)],
   ]);
 }

@@ -109,7 +109,13 @@ export function statTiles(stats, queue) {
     tile("Scheduled", count(stats.scheduled), "delayed, retrying or waiting", list("scheduled")),
     tile("Suspended", count(stats.suspended), "waiting or parked", packages("suspended")),
     tile("Retrying", count(stats.retrying), "after a failed attempt", packages("retrying"), isRetrying),
-    tile("Dead", count(deadJobs(stats)), Number(stats.stranded) > 0 ? `and ${count(stats.stranded)} stranded` : "including dead letters", failures, deadJobs(stats) + Number(stats.stranded) > 0),
+    tile(
+      "Dead",
+      count(deadJobs(stats)),
+      Number(stats.stranded) > 0 ? `and ${count(stats.stranded)} stranded` : "including dead letters",
+      failures,
+      deadJobs(stats) + Number(stats.stranded) > 0,
+    ),
   );
 }
 

@@ -43,7 +43,9 @@ export const QUEUE_COLUMNS = [
     sort: "dead",
     kind: "number",
     cell: ({ name, stats }) =>
-      deadJobs(stats) === 0 ? muted("0") : h("a.bad", { href: href("/failures", { queue: name }) }, count(deadJobs(stats))),
+      deadJobs(stats) === 0
+        ? muted("0")
+        : h("a.bad", { href: href("/failures", { queue: name }) }, count(deadJobs(stats))),
   },
   statColumn("Oldest", "oldest_ready_age", oldestAge),
   statColumn("In/s", "submit_rate", (stats) => rate(stats.submitRate)),

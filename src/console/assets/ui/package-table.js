@@ -28,7 +28,11 @@ export function packageTable(rows, { withQueue = false, withLease = false, check
     key: ({ package: { queue, id } }) => `${queue} ${id}`,
     columns: [
       checkboxes,
-      { label: "Id", kind: "text", cell: ({ package: { queue, id }, original }) => packageLink(queue, id, original?.id) },
+      {
+        label: "Id",
+        kind: "text",
+        cell: ({ package: { queue, id }, original }) => packageLink(queue, id, original?.id),
+      },
       withQueue && { label: "Queue", cell: (row) => [queueLink(row.package.queue), originNote(row.originQueue)] },
       { label: "State", cell: (row) => stateCell(row, withLease) },
       textColumn("Kind", (row) => row.package.kind),

@@ -47,7 +47,8 @@ export const clipped = (text) => (text ? h("span.clip", { title: text }, text) :
 export const queueLink = (name) => h("a.clip", { href: queueHref(name), title: name }, name);
 
 /** @type {(queue: string, id: string, text?: string) => Child} */
-export const packageLink = (queue, id, text = id) => h("a.clip.mono", { href: packageHref(queue, id), title: id }, text);
+export const packageLink = (queue, id, text = id) =>
+  h("a.clip.mono", { href: packageHref(queue, id), title: id }, text);
 
 /** @type {(queue: string, id: string) => Child} */
 export const placeLink = (queue, id) => inline([packageLink(queue, id), muted("in"), queueLink(queue)]);

@@ -80,7 +80,7 @@ async fn each_condition_selects_the_same_packages_in_lists_and_counts() {
         (Filter { conditions: vec![Condition::Retrying.into()], ..all() }, "waits"),
         (Filter { states: vec![v1::State::Dead.into()], ..all() }, "a0 a1 c0 c1 b0 b1 member"),
         (Filter { error_contains: "keyerror".into(), ..all() }, "a1 c1 b1"),
-        (Filter { ids: vec!["c1".into(), "waits".into(), "b0".into()], ..all() }, "c1 waits"),
+        (Filter { ids: vec!["c1".into(), "waits".into(), "b0".into()], ..all() }, "c1 b0 waits"),
         (Filter { ids: vec!["b0".into(), "a0".into()], origin_queue: "b".into(), ..all() }, "b0"),
         (Filter { kind: "waits".into(), ..all() }, "waits"),
         (Filter { labels: [("user".into(), "member".into())].into(), ..all() }, "member"),
