@@ -40,6 +40,11 @@ pub mod flow {
     pub use crate::queries::flow::{GroupView, Pauses, Restrictions};
 }
 
+pub mod job {
+    pub use crate::model::identity::Identity;
+    pub use crate::queries::job::Job;
+}
+
 pub mod payloads {
     pub use crate::model::payload::{SharedPayload, StoredRef};
     pub use crate::snapshot::payloads::{Found, Scan};

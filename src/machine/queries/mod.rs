@@ -7,6 +7,7 @@ pub mod check_scheduling;
 pub mod dead;
 pub mod explain;
 pub mod flow;
+pub mod job;
 pub mod list;
 pub mod read;
 pub mod references;

@@ -15,7 +15,6 @@ use wharf_base::env::Env;
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::v1;
 use wharf_base::types::{State, Wall};
-use wharf_machine::flow::Pauses;
 use wharf_machine::view::{FailureView, PackageView, QueueView, SessionStatus, SessionView};
 use wharf_machine::{command as stored, effect};
 
@@ -269,19 +268,19 @@ impl Rate {
 }
 
 /// A queue with its statistics.
-pub fn queue(view: &QueueView, rate: Rate, pauses: Pauses) -> v1::Queue {
+pub fn queue(view: &QueueView, rate: Rate) -> v1::Queue {
     v1::Queue {
         name: view.name.as_str().to_owned(),
         settings: Some(settings(&view.settings)),
         paused: view.paused,
         sealed: view.sealed,
         ended: view.ended,
-        stats: Some(queue_stats(view, rate, pauses)),
+        stats: Some(queue_stats(view, rate)),
         revision: view.revision.0,
     }
 }
 
-pub fn queue_stats(view: &QueueView, rate: Rate, pauses: Pauses) -> v1::QueueStats {
+pub fn queue_stats(view: &QueueView, rate: Rate) -> v1::QueueStats {
     let QueueView {
         name: _,
         settings: _,
@@ -312,6 +311,11 @@ pub fn queue_stats(view: &QueueView, rate: Rate, pauses: Pauses) -> v1::QueueSta
         leased,
         completed,
         dead,
+        // `services::queue::with_all_stats` adds these four.
+        paused_groups: 0,
+        resume_time: None,
+        dead_letters: 0,
+        stranded: 0,
         cancelled,
         expired,
         bytes,
@@ -323,8 +327,6 @@ pub fn queue_stats(view: &QueueView, rate: Rate, pauses: Pauses) -> v1::QueueSta
         time_to_drain: time_to_drain(rate, ready),
         groups,
         throttled,
-        paused_groups: pauses.groups,
-        resume_time: pauses.resume.map(timestamp),
         retrying,
         suspended,
     }

@@ -12,6 +12,7 @@ mod failure;
 mod group;
 pub mod health;
 pub mod inspect;
+mod job;
 mod listening;
 pub mod package;
 pub mod queue;

@@ -59,6 +59,22 @@ pub fn shown_worker(view: &SessionView, call: &Call) -> v1::Worker {
     v1::Worker { other_queues: worker.queues.len() < view.queues.len(), ..worker }
 }
 
+/// Adds the statistics that a `QueueView` does not have.
+pub(super) fn add_stats(core: &Core, queue: &str, stats: &mut v1::QueueStats) {
+    core.raft.view(|machine| {
+        stats.dead_letters += machine.dead_letters_of(queue);
+        stats.stranded += machine.stranded_in(queue);
+        let pauses = machine.pauses(queue);
+        stats.paused_groups += pauses.groups;
+        stats.resume_time = pauses.resume.map(convert::timestamp);
+    });
+}
+
+pub(super) fn with_all_stats(core: &Core, mut queue: v1::Queue) -> v1::Queue {
+    add_stats(core, &queue.name, queue.stats.get_or_insert_default());
+    queue
+}
+
 /// A queue's canonical name.
 fn named(text: &str) -> Result<QueueName, Refusal> {
     QueueName::parse(text).map_err(|error| Refusal::BadFields(vec![("name".to_owned(), error.to_string())]))
@@ -126,7 +142,7 @@ impl Resource for QueueView {
     }
 
     fn message(&self, core: &Core) -> v1::Queue {
-        convert::queue(self, core.rates.of(self, Instant::now()), core.raft.view(|machine| machine.pauses(self.name())))
+        with_all_stats(core, convert::queue(self, core.rates.of(self, Instant::now())))
     }
 
     fn check_name(name: &str) -> Result<(), Refusal> {
