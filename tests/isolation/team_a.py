@@ -48,6 +48,7 @@ WEIGHTS = {
     "ResumeGroup": 2,
     "ListGroups": 2,
     "ReleaseAndPause": 2,
+    "RetryJob": 2,
     "SearchPackages": 2,
     "ChangePackages": 3,
 }
@@ -94,7 +95,7 @@ class TeamA:
             if method in ON_A_LEASE:
                 self.lease(f"a-steps-{step}")
             elif method in ON_STEPS:
-                self.prepare_steps(f"a-steps-{step}", dead=method == "RetryFromStep")
+                self.prepare_steps(f"a-steps-{step}", dead=method in ("RetryFromStep", "RetryJob"))
             request = self.generator.request(method)
             if names := list(existing_names(request)):
                 self.compare(method, request, self.generator.random.choice(names))

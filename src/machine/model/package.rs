@@ -1,8 +1,10 @@
 //! A stored package: its state, lease and history. What its submitter set is in its [body](super::body).
 
+use std::num::NonZeroU64;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, LazyLock};
 
+use wharf_base::proto::internal::Stranded;
 use wharf_base::types::{Blob, Fence, Revision, State as Phase, Ticks, Wall};
 
 use crate::model::body::PackageBody;
@@ -109,6 +111,8 @@ pub struct Extra {
     pub run: Option<Arc<Run>>,
     /// It does not count against budgets, because parking must not use the space that it waits for.
     pub claim: Option<Arc<Claim>>,
+    /// See `lifecycle::stranded`.
+    pub stranded: Option<Box<Stranded>>,
     /// The number of leases before the current or last one.
     pub redeliveries: u32,
     /// A parent has waited for it, and finds it again by its id.
@@ -125,10 +129,24 @@ pub struct Extra {
     /// Dead letters and redriven copies inherit it.
     pub authority: Option<Authority>,
     /// When the current lease started to count against `max_run`, if it has.
-    pub leased: Option<Ticks>,
+    pub leased: Option<LeaseStart>,
     pub finish: Wall,
     /// The last holder's name, kept once it is finished.
     pub worker: Option<Arc<str>>,
+}
+
+/// A time whose `Option` takes eight bytes, which keeps [`Extra`] within the size that it is charged.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct LeaseStart(NonZeroU64);
+
+impl LeaseStart {
+    pub fn new(ticks: Ticks) -> Self {
+        Self(NonZeroU64::MIN.saturating_add(ticks.0))
+    }
+
+    pub fn ticks(self) -> Ticks {
+        Ticks(self.0.get() - 1)
+    }
 }
 
 /// How a holder ended its lease; repeating it gives the same answer.
@@ -242,7 +260,7 @@ impl Package {
         if max_run_ms == 0 {
             return end;
         }
-        let begin = *self.extra().leased.get_or_insert(now);
+        let begin = self.extra().leased.get_or_insert(LeaseStart::new(now)).ticks();
         end.min(begin.plus(max_run_ms))
     }
 
@@ -251,9 +269,25 @@ impl Package {
         self.carried().is_some_and(|carried| carried.moved_to.is_some())
     }
 
-    /// Finished and subject to retention. DEAD packages stay until they are moved or resolved.
+    /// Finished and subject to retention. DEAD and stranded packages stay until they are moved or resolved.
     pub fn is_removable(&self) -> bool {
-        self.phase.is_finished() && (self.phase != Phase::Dead || self.moved())
+        self.phase.is_finished() && (self.phase != Phase::Dead || self.moved()) && !self.is_stranded()
+    }
+
+    /// CANCELLED because a dependency died, and able to return.
+    #[inline(always)]
+    pub(crate) fn is_stranded(&self) -> bool {
+        self.phase == Phase::Cancelled && self.extra.as_ref().is_some_and(|extra| extra.stranded.is_some())
+    }
+
+    /// The creation revisions of the records whose return it waits for.
+    pub(crate) fn dead_dependencies(&self) -> &[u64] {
+        self.extra.as_ref().and_then(|extra| extra.stranded.as_ref()).map_or(&[], |stranded| &stranded.dead)
+    }
+
+    /// Dead, or stranded only because its unique key was held when its dependencies returned.
+    pub(crate) fn is_retriable(&self) -> bool {
+        self.is_dead() || (self.is_stranded() && self.dead_dependencies().is_empty())
     }
 
     #[inline(always)]
