@@ -144,18 +144,3 @@ def test_incomplete_failure_groups_are_reported(fake, caplog):
     client = fake(GroupFailures=lambda *_: proto.GroupFailuresResponse(partial=True))
     assert client.group_failures(all_queues=True) == []
     assert "narrow the filter" in caplog.text
-
-
-def test_a_dead_letter_is_corrected_by_its_original_id(client, new_queue, work):
-    dead = new_queue()
-    queue = new_queue(dead_letter_queue=dead, max_attempts=1)
-    work(queue, lambda package: package.json["to"])
-    assert client.submit(queue, {}, id="a").wait().state == "DEAD"
-    client.submit(queue, {"to": "bo"}, id="b", after=["a"])
-    stats = client.get_queue(queue).stats
-    assert (stats.dead, stats.dead_letters, stats.stranded) == (0, 1, 1)
-    letter = client.get_job(queue, "a")
-    assert (letter.queue, letter.json) == (dead, {})
-    client.retry_job(queue, "a", payload={"to": "ann"}, if_revision=letter.revision)
-    assert client.wait(queue, "b").result == "bo"
-    assert client.get_job(queue, "a").result == "ann"

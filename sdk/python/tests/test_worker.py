@@ -144,6 +144,21 @@ def test_permanent_failure_and_retry_after(client, new_queue, work):
     assert client.redrive_queue(queue) == 1
 
 
+def test_a_dead_letter_is_corrected_by_its_original_id(client, new_queue, work):
+    dead = new_queue()
+    queue = new_queue(dead_letter_queue=dead, max_attempts=1)
+    work(queue, lambda package: package.json()["to"])
+    assert client.submit(queue, {}, id="a").wait().state == "DEAD"
+    client.submit(queue, {"to": "bo"}, id="b", after=["a"])
+    stats = client.get_queue(queue).stats
+    assert (stats.dead, stats.dead_letters, stats.stranded) == (0, 1, 1)
+    letter = client.get_job(queue, "a")
+    assert (letter.queue, letter.json()) == (dead, {})
+    client.retry_job(queue, "a", payload={"to": "ann"}, if_revision=letter.revision)
+    assert client.wait(queue, "b").result() == "bo"
+    assert client.get_job(queue, "a").result() == "ann"
+
+
 def test_handlers_by_queue_and_kind(node, client, new_queue):
     some, every = new_queue(), new_queue()
     worker = wharf.Worker(node.addr)

@@ -74,6 +74,7 @@ impl Get {
             return Ok(Exit::Ok);
         }
         let is_dead_letter = retriable && matches!(current.state(), State::Ready | State::Scheduled);
+        let died_after = current.labels.get("wharf.attempts").filter(|_| is_dead_letter).cloned();
         let (named, current) = match current.queue == *queue && current.id == *id {
             true => (current, None),
             false => match client.get_package(queue, id).await {
@@ -82,7 +83,7 @@ impl Get {
             },
         };
         let (named, current) = (rows::Package::by_id(named), current.map(rows::Package::by_id));
-        let shown = Shown { named, current, original: original.map(Original::from), stranded, is_dead_letter };
+        let shown = Shown { named, current, original: original.map(Original::from), stranded, died_after };
         output::one(self.output.output, &shown)?;
         Ok(Exit::Ok)
     }
@@ -117,8 +118,9 @@ struct Shown {
     original: Option<Original>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     stranded: bool,
+    /// Set for a waiting dead letter: the attempts that the job had when it died.
     #[serde(skip)]
-    is_dead_letter: bool,
+    died_after: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -148,8 +150,9 @@ impl Row for Shown {
                 ("queue", Some(original)) => place.push(std::mem::replace(value, original.queue.clone())),
                 ("id", Some(original)) => place.push(std::mem::replace(value, original.id.clone())),
                 ("created", Some(original)) => value.clone_from(&original.create_time),
-                ("state", _) if self.is_dead_letter => *value = format!("DEAD (its dead letter is {value})"),
+                ("state", _) if self.died_after.is_some() => *value = format!("DEAD (its dead letter is {value})"),
                 ("state", _) if self.stranded => value.push_str(" (stranded: it returns with its dependency)"),
+                ("attempts", _) => *value = self.died_after.as_ref().unwrap_or(value).clone(),
                 _ => {}
             }
         }

@@ -188,7 +188,11 @@ async function findPackage(queue, id, signal) {
     if (error instanceof ApiError && error.reason === "PACKAGE_NOT_FOUND") return error;
     throw error;
   });
-  if (!(stored instanceof ApiError) && (stored.package.queue !== queue || stored.package.id !== id) && location.hash === hash)
+  if (
+    !(stored instanceof ApiError) &&
+    (stored.package.queue !== queue || stored.package.id !== id) &&
+    location.hash === hash
+  )
     location.replace(packageHref(stored.package.queue, stored.package.id));
   if (!(stored instanceof ApiError) && stored.package.createTime)
     return { item: stored.package, job: { retriable: false, stranded: false, ...stored }, isRemoved: false };
