@@ -54,6 +54,8 @@ fn each_rule_rejects_a_violation_and_accepts_its_exceptions() {
         (strict, "a READY key=k, b SCHEDULED key=k debounced=", Some(UNIQUE_KEY)),
         (strict, "a LEASED key=k, b SCHEDULED key=k debounced=", None),
         (strict, "a LEASED key=k, b SCHEDULED key=k debounced=, b LEASED", Some(UNIQUE_KEY)),
+        (strict, "b CANCELLED group=g after=x, a READY group=g, b SCHEDULED, a LEASED", None),
+        (strict, "b CANCELLED group=g after=x, b SCHEDULED, c LEASED group=g", Some(GROUP_ORDER)),
         (strict, "a DEAD, b LEASED after=a", Some(DEPENDENCIES)),
         (strict, "b LEASED after=unseen", None),
         (strict, "b READY sequence=2, a READY sequence=1", Some(SUBMIT_ORDER)),
