@@ -134,3 +134,10 @@ test("a node without selections gets no other request", async (t) => {
   await assert.rejects(new Client({ addr }).purgeMatching({ queue: "q", kind: "a" }), /upgrade all nodes/);
   assert.deepEqual(paths, ["/wharf.v1.SelectionService/ChangePackages"]);
 });
+
+test("limits of kinds are not sent to a release that would ignore them", async (t) => {
+  const addr = await mock(t, (headers) => ({ "grpc-status": headers[":path"].includes("GroupService") ? 12 : 6 }));
+  const client = new Client({ addr });
+  t.after(() => client.close());
+  await assert.rejects(client.createQueue("q", { kindConcurrency: { export: 2 } }), { code: "UNIMPLEMENTED" });
+});

@@ -82,3 +82,33 @@ test("limits and pauses of groups are managed", async () => {
   await client.updateQueue(queue, { groups: null });
   assert.deepEqual(await client.listGroups(queue), []);
 });
+
+test("a batch that finds no free slot is given back, so that maxRun does not charge it", async (t) => {
+  const [busy, other, started, finish] = [await node.queue(), await node.queue(), gate(), gate()];
+  node.worker(t, (worker) => {
+    worker.handler(busy, () => (started.open(), finish.opened));
+    worker.batchHandler(other, { size: 2, wait: HOUR }, (packages) => packages.map(({ attempt }) => attempt));
+  });
+  const [a] = await submit(other, "a");
+  await until(async () => (await a.get()).state === "LEASED");
+  await submit(busy, "x");
+  await started.opened;
+  await until(async () => (await a.get()).state === "READY").finally(() => finish.open());
+  assert.equal(await a.result(), 1);
+});
+
+test("a batch does not wait until maxRun ends its leases", async (t) => {
+  const queue = await node.queue({ maxRun: HOUR });
+  const [a] = await submit(queue, "a");
+  node.worker(t, (worker) => worker.batchHandler(queue, { wait: HOUR }, () => {}));
+  await until(async () => (await a.get()).state === "COMPLETED");
+});
+
+test("an operator's drain runs the partial batch", async (t) => {
+  const queue = await node.queue();
+  const [a] = await submit(queue, "a");
+  node.worker(t, (worker) => worker.batchHandler(queue, { wait: HOUR }, () => {}));
+  await until(async () => (await a.get()).state === "LEASED");
+  await node.client.drainWorker((await collect(node.client.listWorkers({ queue })))[0].session);
+  await until(async () => (await a.get()).state === "COMPLETED");
+});

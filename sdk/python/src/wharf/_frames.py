@@ -25,7 +25,7 @@ POLL_SEAL = 26  # count: the index of a batch handler's session
 
 # From the connection process.
 DELIVER = 9  # fence: session index; body: a WorkResponse
-RECALL = 10  # fence: session index; count: packages to release
+RECALL = 10  # fence: session index; count: packages to release, or 0 for an operator's drain
 REVOKE = 11  # fence; body: the reason
 CHECKPOINTED = 12  # fence; body: a Status
 TICK = 13  # value: the monotonic time until which prefetched packages may be started
@@ -34,7 +34,7 @@ EXIT = 15  # body: a Status
 CUT_OFF = 17  # fence; count: 1 once the package may have been reassigned, 0 when the cluster confirms the lease
 RECORDED = 21  # fence; count: 1 if a graceful cancellation is pending; value: the request number; body: a Status
 PAUSED = 25  # fence; value: the revision of the pause, or 0 if it was refused
-SEALED = 27  # count: session index; value: 1 if its queue is sealed
+SEALED = 27  # count: session index; value: how long its packages can wait, which is 0 in a sealed queue
 
 Frame = tuple[int, int, int, float, bytes]
 """Kind, fence, count, value and body."""

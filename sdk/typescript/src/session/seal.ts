@@ -1,4 +1,4 @@
-/** A sealed queue cannot end while a partial batch is leased, so the worker asks whether to stop waiting. */
+/** Stops a partial batch from waiting if that keeps a sealed queue from ending, or if `maxRun` would end its leases. */
 
 import type { WharfError } from "../errors";
 import type { Nodes } from "../transport/nodes";
@@ -12,7 +12,7 @@ export class SealPoll {
   constructor(
     private readonly nodes: Nodes,
     private readonly queue: string,
-    private readonly sealed: () => void,
+    private readonly batch: { wait: number; flush: () => void },
   ) {}
 
   tick(waitedMs: number, now: number): void {
@@ -21,7 +21,8 @@ export class SealPoll {
     unary(this.nodes, "QueueService/GetQueue", { name: this.queue }, READ, { timeout: Infinity }).then(
       ({ queue }) => {
         this.#nextAt = now + POLL_MS;
-        if (queue?.sealed) this.sealed();
+        const maxRun = queue?.settings?.maxRun;
+        if (queue?.sealed || (maxRun && maxRun <= this.batch.wait)) this.batch.flush();
       },
       ({ code }: WharfError) => {
         if (code !== "PERMISSION_DENIED") this.#nextAt = now + POLL_MS;

@@ -102,7 +102,7 @@ export class Session {
     const fixed = maxInFlight ?? (batch && Math.min((concurrency + 1) * batch.size, MAX_CREDIT));
     this.#concurrency = Math.min(concurrency * (batch?.size ?? 1), fixed ?? MAX_CREDIT);
     this.#credit = new Credit(this.#concurrency, fixed);
-    this.#sealPoll = batch && new SealPoll(context.nodes, subscription[0]!.queue, batch.flush);
+    this.#sealPoll = batch && new SealPoll(context.nodes, subscription[0]!.queue, batch);
     this.#retry = new Retry(context.nodes);
     this.leases = new Leases(context.tickets, context.notify, context.upload);
   }
@@ -273,6 +273,7 @@ export class Session {
         this.#credit.answered(fence, now);
         this.leases.answer(fence, itemError(status), now);
       }
+    else if (recall?.count === 0) this.batch?.flush();
     else if (recall) this.leases.recall(recall.count);
     else if (revoke) for (const { fence } of revoke.held) this.leases.revoke(fence, revoke.reason);
     else if (endOfWork) this.#endOfWork(endOfWork.queue);

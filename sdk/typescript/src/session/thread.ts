@@ -102,6 +102,7 @@ class ConnectionThread implements SessionContext {
       return;
     }
     const { fence } = command;
+    if (command.type === "settle") this.#turns.slotFreed(performance.now());
     if (command.type === "settle" && command.settlement.kind === "suspend" && command.settlement.pauses) {
       void this.#pause(fence, command.settlement.snooze);
     }

@@ -17,6 +17,8 @@ export class Turns {
   /** In order of waiting. */
   readonly #waiting = new Set<Session>();
   #full = false;
+  /** When a slot was last free. */
+  #freeAt = 0;
   #turn: { session: Session; fence: number; until: number } | undefined;
 
   constructor(
@@ -29,11 +31,17 @@ export class Turns {
     return !this.#full && (this.#turn?.session ?? session) === session;
   }
 
+  slotFreed(now: number): void {
+    this.#freeAt = now;
+  }
+
   /** Looks for packages that wait although the cluster treats them as running. */
   tick(now: number): void {
-    if (this.sessions.length === 1 || this.#hasFreeSlot()) return;
+    if (this.sessions.length === 1 || this.#hasFreeSlot()) return this.slotFreed(now);
     for (const session of this.sessions) {
-      if (session.leases.longestWait(this.concurrency, now) < MAX_WAIT_MS + (session.batch?.wait ?? 0)) continue;
+      // A batch goes on filling only beside fast handlers.
+      const filling = now - this.#freeAt < MAX_WAIT_MS ? (session.batch?.wait ?? 0) : 0;
+      if (session.leases.longestWait(this.concurrency, now) < MAX_WAIT_MS + filling) continue;
       this.#waiting.add(session);
       this.#full = true;
     }

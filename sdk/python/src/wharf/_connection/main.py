@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 import os
 import signal
 import socket
@@ -150,12 +151,13 @@ class Connection:
         context = Context(self._nodes, SEAL_POLL_TIMEOUT_SECONDS)
         request = proto.GetQueueRequest(name=self._batch_queues[index])
         try:
-            sealed = run(invoke(context, request, proto.GetQueueResponse, Repeat.READ)).queue.sealed
+            queue = run(invoke(context, request, proto.GetQueueResponse, Repeat.READ)).queue
+            limit = 0 if queue.sealed else queue.settings.max_run.ToMilliseconds() / 1000 or math.inf
         except Error as error:
             if error.code == "PERMISSION_DENIED":
                 return
-            sealed = False
-        self._link.send(_frames.SEALED, count=index, value=sealed)
+            limit = math.inf
+        self._link.send(_frames.SEALED, count=index, value=limit)
 
     @staticmethod
     def _has_settlements(session: Session) -> bool:

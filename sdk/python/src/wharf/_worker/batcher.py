@@ -60,9 +60,10 @@ class Batcher:
         self._is_polling, self._poll_at = True, now + SEAL_POLL_SECONDS
         return True
 
-    def polled(self, is_sealed: bool) -> None:
+    def polled(self, limit: float) -> None:
+        """`limit` is the queue's `max_run`, which would end the leases, or 0 if the queue is sealed."""
         self._is_polling = False
-        if is_sealed:
+        if limit <= self._wait and limit != math.inf:
             self.flush()
 
     def remove(self, matches: Callable[[proto.Delivery], bool]) -> list[int]:

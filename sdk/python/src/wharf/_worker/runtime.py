@@ -297,7 +297,7 @@ class Runtime:
                 self._paused(fence, int(value))
             elif kind == _frames.SEALED:
                 with self._lock:
-                    self._batchers[count].polled(bool(value))
+                    self._batchers[count].polled(value)
             elif kind == _frames.TICK:
                 self._may_start_until, ticked = value, True
             elif kind == _frames.RECALL:
@@ -373,6 +373,8 @@ class Runtime:
         with self._lock:
             if session is not None and session < len(self._batchers):
                 released = self._batchers[session].recall(int(count))
+                if count == 0:  # An operator is draining the session.
+                    self._batchers[session].flush()
             kept: deque[tuple[int, proto.Delivery]] = deque()
             for index, message in reversed(self._prefetched):
                 if len(released) < count and session in (None, index):
