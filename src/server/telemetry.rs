@@ -155,6 +155,8 @@ pub mod metric {
     pub const QUEUE_GROUPS: &str = "queue_groups";
     pub const QUEUE_PAUSED_GROUPS: &str = "queue_paused_groups";
     pub const QUEUE_PAUSED_BY_HANDLER: &str = "queue_paused_by_handler";
+    pub const QUEUE_DEAD_LETTERS: &str = "queue_dead_letters";
+    pub const QUEUE_STRANDED: &str = "queue_stranded";
     pub const QUEUE_THROTTLED: &str = "queue_throttled";
     pub const QUEUE_RETRYING: &str = "queue_retrying";
     pub const QUEUE_SUSPENDED: &str = "queue_suspended";

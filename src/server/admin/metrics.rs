@@ -12,7 +12,7 @@ use prometheus_client::registry::Registry as Text;
 use wharf_base::types::limits::MAX_QUEUES_IN_METRICS;
 use wharf_machine::view::QueueView;
 
-use super::sample::Sample;
+use super::sample::{QueueDetails, Sample};
 use crate::raft::handle::{MICROS_BUCKETS, Metrics};
 use crate::telemetry::metric;
 
@@ -104,17 +104,21 @@ impl Encoder<'_> {
             "Scheduled packages that handlers have suspended",
             by_queue(|queue| queue.suspended),
         )?;
-        let names = shown.iter().map(|queue| queue.name.as_str());
-        let unread = names.map(|name| ([("queue", name)], sample.unread_messages.get(name).copied().unwrap_or(0)));
+        let details = |of: fn(&QueueDetails) -> u64| {
+            let names = shown.iter().map(|queue| queue.name.as_str());
+            names.map(move |name| ([("queue", name)], sample.details.get(name).map_or(0, of)))
+        };
+        let unread = details(|queue| queue.unread_messages);
         self.gauges(metric::QUEUE_UNREAD_MESSAGES, "Messages in the mailboxes of unfinished packages", unread)?;
-        let pauses = shown
-            .iter()
-            .map(|queue| queue.name.as_str())
-            .map(|name| ([("queue", name)], sample.pauses.get(name).copied().unwrap_or_default()));
-        let groups = pauses.clone().map(|(labels, pauses)| (labels, pauses.groups));
-        self.gauges(metric::QUEUE_PAUSED_GROUPS, "Groups that are paused", groups)?;
-        let whole = pauses.map(|(labels, pauses)| (labels, u64::from(pauses.resume.is_some())));
-        self.gauges(metric::QUEUE_PAUSED_BY_HANDLER, "1 while a handler has paused the queue", whole)?;
+        self.gauges(
+            metric::QUEUE_DEAD_LETTERS,
+            "Jobs that wait in dead-letter queues",
+            details(|queue| queue.dead_letters),
+        )?;
+        self.gauges(metric::QUEUE_STRANDED, "Packages whose dependency is dead", details(|queue| queue.stranded))?;
+        self.gauges(metric::QUEUE_PAUSED_GROUPS, "Groups that are paused", details(|queue| queue.pauses.groups))?;
+        let paused = details(|queue| queue.pauses.resume.is_some().into());
+        self.gauges(metric::QUEUE_PAUSED_BY_HANDLER, "1 while a handler has paused the queue", paused)?;
         self.gauges(
             metric::QUEUE_THROTTLED,
             "1 while the queue's rate limit allows no start",
@@ -492,8 +496,11 @@ mod tests {
             quotas: Vec::new(),
             parked: 0,
             missed_copies: Vec::new(),
-            pauses: Default::default(),
-            unread_messages: [("jobs".to_owned(), 9)].into(),
+            details: [(
+                "jobs".to_owned(),
+                QueueDetails { unread_messages: 9, dead_letters: 4, stranded: 2, ..Default::default() },
+            )]
+            .into(),
             batch_count: 0,
         }
     }
@@ -512,6 +519,8 @@ mod tests {
             "wharf_queue_lease_ends_total{queue=\"jobs\",cause=\"FAILED\"} 7",
             "wharf_submit_refused_total{queue=\"jobs\",rule=\"schema\"} 6",
             "wharf_queue_lease_ends_total{queue=\"jobs\",cause=\"TIMED_OUT\"} 1",
+            "wharf_queue_dead_letters{queue=\"jobs\"} 4",
+            "wharf_queue_stranded{queue=\"jobs\"} 2",
             "wharf_queue_unread_messages{queue=\"jobs\"} 9",
             "wharf_leases 3",
             "wharf_sessions 2",

@@ -30,10 +30,8 @@ pub struct Sample {
     pub parked: u64,
     /// By route, for those that have missed any.
     pub missed_copies: Vec<(String, u64)>,
-    /// By queue, for those that have any.
-    pub unread_messages: std::collections::BTreeMap<String, u64>,
     /// By queue.
-    pub pauses: std::collections::BTreeMap<String, wharf_machine::flow::Pauses>,
+    pub details: std::collections::BTreeMap<String, QueueDetails>,
     pub batch_count: usize,
     /// Successful and failed webhook calls.
     pub notified: (u64, u64),
@@ -54,6 +52,26 @@ pub struct Sample {
     pub audit_lost: u64,
     /// Responses of the HTTP API and the console, by status code.
     pub http_responses: Vec<(u16, u64)>,
+}
+
+/// The counts that a [`QueueView`] does not have.
+#[derive(Default)]
+pub struct QueueDetails {
+    pub unread_messages: u64,
+    pub dead_letters: u64,
+    pub stranded: u64,
+    pub pauses: wharf_machine::flow::Pauses,
+}
+
+impl QueueDetails {
+    fn of(machine: &wharf_machine::Machine, queue: &str) -> Self {
+        Self {
+            unread_messages: machine.unread_messages(queue),
+            dead_letters: machine.dead_letters_of(queue),
+            stranded: machine.stranded_in(queue),
+            pauses: machine.pauses(queue),
+        }
+    }
 }
 
 impl Sample {
@@ -84,12 +102,9 @@ impl Sample {
                     .map(|(name, policy)| (name.to_owned(), policy.missed))
                     .collect()
             }),
-            pauses: handle.view(|machine| {
-                queues.iter().map(|queue| (queue.name.to_string(), machine.pauses(queue.name.as_str()))).collect()
-            }),
-            unread_messages: handle.view(|machine| {
-                let counts = queues.iter().map(|queue| (&queue.name, machine.unread_messages(queue.name.as_str())));
-                counts.filter(|(_, count)| *count > 0).map(|(name, count)| (name.to_string(), count)).collect()
+            details: handle.view(|machine| {
+                let names = queues.iter().map(|queue| queue.name.as_str());
+                names.map(|name| (name.to_owned(), QueueDetails::of(machine, name))).collect()
             }),
             summary,
             queues,
