@@ -201,3 +201,29 @@ async fn a_package_with_a_signal_is_retried_under_its_own_id() {
     ctx.sh("wharf signal jobs p-1 go").await.ok();
     assert_eq!(ctx.sh("wharf retry jobs p-1 -o json").await.json()["id"], "p-1");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_returns_to_its_own_queue_from_a_chain_of_dead_letter_queues() {
+    let ctx = start(
+        r"wharf queue create last
+        wharf queue create next
+        wharf queue create dead --max-attempts 1 --dead-letter-queue last
+        wharf queue create jobs --max-attempts 1 --dead-letter-queue dead
+        seq 2 | wharf submit jobs --lines --id-prefix job
+        for queue in jobs dead; do
+            wharf queue seal $queue
+            wharf work $queue --exec 'echo failed in '$queue' >&2; exit 1'
+        done
+        wharf submit next x --id late --after jobs=job-1",
+    )
+    .await;
+    let table = ctx.sh("wharf failures list next").await;
+    assert!(table.ok().contains("STRANDED") && table.out.contains("failed in jobs"), "{}", table.out);
+    assert_eq!(ctx.sh("wharf failures list next --id late -o json").await.ok(), "[]");
+
+    assert!(ctx.sh("wharf retry --origin jobs --dead --yes").await.err.contains("last died in another queue"));
+    assert_eq!(ctx.sh("wharf count last --dead").await.ok(), "2");
+    assert_eq!(ctx.sh("wharf retry jobs job-1 -o json").await.json()["id"], "job-1");
+    ctx.sh("wharf retry jobs job-2").await.ok();
+    assert!(ctx.sh("wharf cancel jobs job-2").await.err.contains("wharf cancel jobs 'job-2#"));
+}

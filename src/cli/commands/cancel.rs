@@ -11,6 +11,7 @@ use crate::input::args::{self, Output};
 use crate::input::consent::{self, Consent};
 use crate::input::filter::FilterFlags;
 use crate::output::{self, rows};
+use crate::tools::packages;
 use crate::tools::selection::{ALSO_CANCELS, change, is_narrowed, of_queue};
 
 /// Cancel unfinished packages. A worker that is running one is asked to stop.
@@ -97,7 +98,25 @@ impl ById {
         Ok(Exit::Ok)
     }
 
+    /// A refusal such as "already DEAD" must not hide that a redriven copy will still run.
     async fn cancel(&self, client: &Client, id: &str) -> Result<Package, Error> {
+        let result = self.cancel_record(client, id).await;
+        let may_have_moved = match &result {
+            Ok(package) => !package.moved_to.is_empty(),
+            Err(error) => matches!(error.reason(), "ALREADY_FINISHED" | "PACKAGE_NOT_FOUND"),
+        };
+        if may_have_moved
+            && let Ok(Some(job)) = packages::follow(client, &self.queue, id).await
+            && !job.retriable
+            && matches!(job.current.state(), State::Scheduled | State::Ready | State::Leased)
+        {
+            let command = output::package_command("cancel", &job.current.queue, &job.current.id, &[]);
+            output::note(format_args!("the job {}/{id} continues as a copy; to cancel that: {command}", self.queue));
+        }
+        result
+    }
+
+    async fn cancel_record(&self, client: &Client, id: &str) -> Result<Package, Error> {
         if !self.graceful {
             return client.cancel_package(&self.queue, id, &self.reason, self.if_revision).await;
         }

@@ -198,7 +198,7 @@ async fn list(client: &Client, filter: PackageFilter, format: Format) -> anyhow:
         // Existing scripts take every group for a dead one.
         dead_groups(client, &filter.queue).await?
     } else {
-        match matching_groups(client, &filter).await {
+        match matching_groups(client, &filter, format).await {
             Err(error) if is_plain && is_unsupported(&error) => dead_groups(client, &filter.queue).await?,
             result => result?,
         }
@@ -230,9 +230,19 @@ async fn dead_groups(client: &Client, queue: &str) -> Result<Groups, Error> {
     Ok((failures.groups.into_iter().map(Group::from).collect(), failures.partial))
 }
 
-/// Includes the queue's dead letters.
-async fn matching_groups(client: &Client, filter: &PackageFilter) -> Result<Groups, Error> {
-    let mut found = client.group_failures(&filter.clone().into()).await?;
+/// Includes the queue's dead letters and, in a table, stranded packages.
+async fn matching_groups(client: &Client, filter: &PackageFilter, format: Format) -> Result<Groups, Error> {
+    let mut shown = filter.clone();
+    if format == Format::Table && shown.conditions.is_empty() {
+        shown.conditions = [Condition::Dead, Condition::Retrying, Condition::Stranded].map(i32::from).into();
+    }
+    let mut found = match client.group_failures(&shown.into()).await {
+        // An older server does not know the condition STRANDED.
+        Err(error) if error.code() == tonic::Code::InvalidArgument => {
+            client.group_failures(&filter.clone().into()).await
+        }
+        result => result,
+    }?;
     if let Some(letters) = dead_letters(client, filter).await {
         match client.group_failures(&letters.into()).await {
             Ok(more) => {

@@ -89,23 +89,21 @@ impl Machine {
         if matches!(new.more.expiry, Some(Expiry::ExpireWall(time)) if time <= self.state.wall.0) {
             return Some(Skipped::Expired);
         }
-        let awaited = new.more.flow.iter().flat_map(|flow| &flow.after).filter(|after| after.completed.is_none());
+        let mut awaited = new.more.flow.iter().flat_map(|flow| &flow.after).filter(|after| after.completed.is_none());
         let state_of = |after: &PackageRef| {
             Some(self.package(&after.queue, &self.resolve_dependency(after).id.text()).ok()?.state)
         };
+        let is_failure = |state: Phase| state.is_finished() && state != Phase::Completed;
         // With a dependency that can return, it is restored as stranded, unless it already is.
         let is_stranded = self.find(queue, &new.named).is_some_and(|slot| self.state.packages.at(slot).is_stranded());
-        let can_complete = |after: &PackageRef| {
-            let record = self
-                .index
-                .queue(&after.queue)
-                .and_then(|queue| self.dependency_record(queue, &self.resolve_dependency(after)));
-            record.is_some_and(|(record, _)| !record.is_removable() || record.phase == Phase::Completed)
+        let has_failed = |after: &PackageRef| {
+            let queue = self.index.queue(&after.queue).filter(|_| self.state.has(version::JOBS));
+            match queue.and_then(|queue| self.dependency_record(queue, &self.resolve_dependency(after))) {
+                Some((_, true)) => is_stranded,
+                Some((record, false)) => is_failure(record.phase),
+                None => state_of(after).is_some_and(is_failure),
+            }
         };
-        awaited
-            .filter(|after| !self.state.has(version::JOBS) || is_stranded || !can_complete(after))
-            .filter_map(state_of)
-            .any(|state| state.is_finished() && state != Phase::Completed)
-            .then_some(Skipped::DependencyFailed)
+        awaited.any(has_failed).then_some(Skipped::DependencyFailed)
     }
 }

@@ -236,7 +236,9 @@ impl Machine {
 
     fn check_dependency(&self, after: &PackageRef, plan: &Plan<'_>) -> Result<()> {
         let id = self.resolve_dependency(after);
-        if plan.has(&after.queue, &id) || self.content_hash_of(self.queue_no(&after.queue)?, &id).is_some() {
+        let is_known =
+            |queue| self.content_hash_of(queue, &id).is_some() || self.dependency_record(queue, &id).is_some();
+        if plan.has(&after.queue, &id) || is_known(self.queue_no(&after.queue)?) {
             return Ok(());
         }
         Err(Reject::PackageNotFound { queue: after.queue.clone(), id: after.id.clone() })

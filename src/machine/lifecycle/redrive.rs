@@ -75,9 +75,11 @@ impl Machine {
             || package.extra.as_ref().is_some_and(|extra| extra.is_awaited)
             || (self.state.has(version::JOBS) && self.has_dependents(package));
         let redirected = dead_letter_origin(package).as_ref() != Some(&target);
-        if let Some(id) = label(&package.body, ORIGIN_ID).filter(|_| is_addressed && !redirected)
+        let original = package.original().filter(|of| self.state.has(version::JOBS) && of.queue == target.as_str());
+        let former_id = if redirected { original.map(|of| of.id) } else { label(&package.body, ORIGIN_ID) };
+        if let Some(id) = former_id.filter(|_| is_addressed)
             && (1..=limits::MAX_ID_BYTES).contains(&id.len())
-            && self.find(number, &id.into()).is_none_or(|record| self.state.packages.at(record).moved())
+            && self.may_take_id_back(package, number, id)
         {
             id.clone_into(&mut new.id);
         }
@@ -95,6 +97,13 @@ impl Machine {
         let phase = if dead { Phase::Dead } else { Phase::Cancelled };
         self.finish_as(slot, phase, Some(format!("{target}/{id}").into()), None);
         Ok(id)
+    }
+
+    /// A later job with the same id keeps it, also while that job is in a dead-letter queue.
+    fn may_take_id_back(&self, package: &Package, queue: QueueNo, id: &str) -> bool {
+        let is_own = |record: &Slot| self.state.packages.at(*record).run_id() == package.run_id();
+        self.find(queue, &id.into()).is_none_or(|record| self.state.packages.at(record).moved())
+            && (!self.state.has(version::JOBS) || self.records_of(queue, id).first().is_none_or(is_own))
     }
 
     /// Retries a DEAD or stranded package in its own queue.

@@ -62,26 +62,30 @@ impl Machine {
         let (named, packages) = (id.into(), &self.state.packages);
         let stored = self.find(queue, &named);
         let record = stored.map(|slot| packages.at(slot));
+        let tombstone = record.is_none().then(|| self.find_tombstone(queue, &named)).flatten();
         // A later job can have used the id again.
         let has_moved = match record {
             Some(record) => record.moved(),
-            None => self.find_tombstone(queue, &named).is_none_or(|tombstone| tombstone.phase == Phase::Dead),
+            None => tombstone.is_none_or(|tombstone| tombstone.phase == Phase::Dead),
         };
         if !has_moved {
             return Vec::from_iter(stored);
         }
-        let (queue, id, mut create) = match record.and_then(|record| record.original()) {
+        let (queue, id, create) = match record.and_then(|record| record.original()) {
             Some(original) => (original.queue, original.id, Some(original.create)),
             None => (self.state.queues.at(queue).name.as_str(), id, record.map(|record| record.body.create())),
         };
-        let copies = self.index.jobs.copies(Some(queue), id).take(MAX_MOVES).filter(|slot| {
-            let copy = packages.at(*slot);
-            record.is_none_or(|record| record.create_revision < copy.create_revision)
-                && copy
-                    .original()
-                    .is_some_and(|of| (of.queue, of.id) == (queue, id) && of.create == *create.get_or_insert(of.create))
+        let copies = self.index.jobs.copies(Some(queue), id).take(MAX_MOVES).filter_map(|slot| {
+            let copy = packages.at(slot);
+            let original = copy.original().filter(|of| (of.queue, of.id) == (queue, id))?;
+            let follows = record.is_none_or(|record| record.create_revision < copy.create_revision)
+                && tombstone.is_none_or(|tombstone| tombstone.content_hash == copy.content_hash);
+            follows.then_some((original.create, slot))
         });
-        copies.chain(stored).collect()
+        let copies: Vec<_> = copies.collect();
+        // The id names the job that was submitted last, even if an earlier one has moved since.
+        let create = create.or_else(|| copies.iter().map(|(create, _)| *create).max());
+        copies.into_iter().filter(|copy| Some(copy.0) == create).map(|(_, slot)| slot).chain(stored).collect()
     }
 
     /// The latest unexpired tombstone for this id. A redrive can lead to several.

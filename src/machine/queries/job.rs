@@ -23,18 +23,27 @@ pub struct Job<'a> {
     pub dead_dependency: Option<&'a Input>,
 }
 
+/// The completion of a dead letter is not that of its job, which stays dead.
+fn is_consumed(package: &Package) -> bool {
+    package.phase == Phase::Completed && package.is_letter()
+}
+
 impl Machine {
     /// The latest record of a job among the queues that the caller may read.
     pub fn job(&self, queue: &str, id: &str, may_read: &dyn Fn(&str) -> bool) -> Result<Job<'_>> {
         let (number, packages) = (self.queue_no(queue)?, &self.state.packages);
         let removed =
             |current, original| Job { current, original, retry_in: None, is_stranded: false, dead_dependency: None };
-        let mut records = self.records_of(number, id).into_iter();
+        let own = self.find(number, &id.into());
+        let mut records = self
+            .records_of(number, id)
+            .into_iter()
+            .filter(|slot| Some(*slot) == own || !is_consumed(packages.at(*slot)));
         let Some(slot) = records.find(|slot| may_read(packages.at(*slot).body.queue().as_str())) else {
             return Ok(removed(self.package(queue, id)?, None));
         };
         let (package, named) = (packages.at(slot), &self.state.queues.at(number).name);
-        let original = package.original();
+        let original = package.original().filter(|_| !is_consumed(package));
         if let Some(copy) = self.completed_copy(package).filter(|copy| may_read(copy.queue.as_str())) {
             return Ok(removed(copy, original));
         }
@@ -52,9 +61,10 @@ impl Machine {
         })
     }
 
-    /// The tombstone of the copy, if that was completed. With any other state, the job may have moved on.
+    /// The tombstone of the redriven copy, if that was completed. With any other state, the job may have moved on.
     fn completed_copy(&self, package: &Package) -> Option<PackageView> {
-        let to = package.carried()?.moved_to.as_ref()?;
+        let letter_suffix = format!("#{}", package.fence.0);
+        let to = package.carried()?.moved_to.as_ref().filter(|to| !to.ends_with(&letter_suffix))?;
         to.match_indices('/').take(2).find_map(|(at, _)| {
             let (queue, id) = (self.index.queue(&to[..at])?, &to[at + 1..]);
             let tombstone = self.find_tombstone(queue, &id.into())?;

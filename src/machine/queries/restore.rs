@@ -97,7 +97,11 @@ impl Machine {
             slots.extend(dependents.filter(|slot| packages.at(*slot).queue != queue && elsewhere.insert(*slot)));
             visited += 1;
         }
-        slots.sort_by_key(|slot| packages.at(*slot).seq);
+        // A stranded package can be older than the record that it waits for, which must be restored first.
+        slots.sort_by_key(|slot| {
+            let package = packages.at(*slot);
+            (package.is_stranded().then_some(package.create_revision), package.seq)
+        });
         let latest_dead: BTreeMap<_, _> =
             queue_index.dead.slots().filter_map(|slot| Some((packages.at(slot).body.unique_key()?, slot))).collect();
         Ok(slots.into_iter().map(move |slot| {

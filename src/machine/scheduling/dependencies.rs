@@ -163,11 +163,15 @@ impl Machine {
             let record = number.and_then(|number| self.dependency_record(number, &named));
             if let Some((dead, true)) = record {
                 let phase = if dead.is_stranded() { Phase::Cancelled } else { Phase::Dead };
-                let id = if Some(dead.queue) == number { dead.body.id() } else { &named.id };
+                // A dead letter can have the error of a handler in a queue that the submitter may not read.
+                let (id, visible) = match Some(dead.queue) == number {
+                    true => (dead.body.id(), Some(dead)),
+                    false => (&named.id, self.locate(queue, &named.id.text()).map(|slot| self.state.packages.at(slot))),
+                };
                 outcomes.push(Cascade {
                     create_revision: dead.create_revision.0,
                     revision: own,
-                    failure: describe(&name, &id.text(), phase, cause_of(dead)),
+                    failure: describe(&name, &id.text(), phase, visible.and_then(cause_of)),
                     successor: Some(Successor { next_dependent: own, ..successor(dead) }.into()),
                     ..Cascade::default()
                 });

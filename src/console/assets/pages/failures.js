@@ -90,7 +90,9 @@ async function loadFailures(filter, signal) {
 
 /** @type {(filter: Filter, signal: AbortSignal) => Promise<Failures>} */
 async function loadGroups(filter, signal) {
-  const { groups, partial, revision } = await call("SelectionService/GroupFailures", { filter }, { signal });
+  const conditions = filter.conditions?.length ? filter.conditions : ["DEAD", "RETRYING", "STRANDED"];
+  const request = { filter: { ...filter, conditions } };
+  const { groups, partial, revision } = await call("SelectionService/GroupFailures", request, { signal });
   const rows = groups.map((each) => ({
     ...each.group,
     condition: each.filter.conditions?.[0] ?? "",

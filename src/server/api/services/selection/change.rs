@@ -103,7 +103,7 @@ impl Change<'_> {
             for Candidate { queue, id, seq, origin, verdict } in candidates {
                 let permitted = permissions
                     .entry((queue.clone(), origin))
-                    .or_insert_with_key(|(from, to)| self.check_permission(from, to));
+                    .or_insert_with_key(|(from, to)| self.check_queues(from, to));
                 match (permitted.clone(), verdict) {
                     // The state machine skips a changed package itself, together with the rest of its ordered group.
                     (Ok(()), _) if !self.validate_only => seqs.entry(queue).or_default().push(seq),
@@ -128,9 +128,15 @@ impl Change<'_> {
         self.action == Action::Cancel && self.selection.ignores_state()
     }
 
-    fn check_permission(&self, queue: &QueueName, origin: &Option<QueueName>) -> Result<(), Reject> {
+    fn check_queues(&self, queue: &QueueName, origin: &Option<QueueName>) -> Result<(), Reject> {
         let check = Check { core: self.core, call: self.call };
         check.need(permission::Action::Manage, queue.as_str())?;
+        // In a chain of dead-letter queues, a retry goes back one step, and not to the queue that the filter names.
+        let named = &self.selection.filter.origin;
+        if !named.is_empty() && origin.as_ref().is_some_and(|origin| origin.as_str() != named) {
+            let why = "it last died in another queue; retry it alone by its id, or redrive it with a destination";
+            return Err(Reject::NotRedriven { why });
+        }
         origin.iter().try_for_each(|origin| check.transfer(queue.as_str(), origin.as_str()))
     }
 

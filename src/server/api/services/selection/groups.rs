@@ -92,7 +92,8 @@ pub async fn find(
     by_origin: bool,
 ) -> Result<v1::GroupFailuresResponse, Refusal> {
     if filter.conditions.is_empty() {
-        filter.conditions = vec![Condition::Dead as i32, Condition::Retrying as i32, Condition::Stranded as i32];
+        // Clients send a group's filter back, and older ones refuse a condition that they do not know.
+        filter.conditions = vec![Condition::Dead as i32, Condition::Retrying as i32];
     }
     let (selection, revision, end) = (Selection::of(Some(filter.clone()))?, core.revision(), page_end(call));
     filter.max_revision = selection.max_revision.min(revision);

@@ -31,7 +31,7 @@ pub(super) fn why_finished(machine: &Machine, call: &Call, queue: &str, id: &str
         )
     } else if moved_to.is_some() {
         (
-            "the job has moved, and its copy was removed or is in a queue that you may not read".to_owned(),
+            "the job has moved, and its copy was removed, was consumed as a dead letter, or is in a queue that you may not read".to_owned(),
             format!("it may have run since; see: wharf history {queue}"),
         )
     } else if current == named {
