@@ -6,7 +6,7 @@ import { clearTimeout, performance, setImmediate, setInterval, setTimeout } from
 import type { Config } from "../config";
 import { clientError, createError, type ErrorFields } from "../errors";
 import { readWorkResponse, type Delivery } from "../generated/proto";
-import { MAX_TIMER_MS } from "../limits";
+import { MAX_TIMER_MS, TICK_MS } from "../limits";
 import type { Command, Level, Notice, Report, Settings, Settlement, StepRecord, ThreadData } from "../session/protocol";
 import { splitByKinds, splitBySize } from "../session/subscriptions";
 import { Tickets } from "../session/tickets";
@@ -91,6 +91,7 @@ export class Runtime implements AttemptOwner {
       this.#startHandlers();
     });
     this.#timers.push(setInterval(() => Atomics.add(this.#heartbeat, 0, 1), HEARTBEAT_MS));
+    if (batches.length > 0) this.#timers.push(setInterval(() => this.#expireBatches(), TICK_MS));
   }
 
   /** Lets the running handlers and the partial batches finish, and gives the other packages back. */
@@ -187,7 +188,10 @@ export class Runtime implements AttemptOwner {
         if (!this.#pauses.pending) this.#releaseUnstarted((message) => this.#pauses.covers(message));
         return;
       case "flush":
-        return this.#batchers[notice.batch]!.flush();
+        return this.#batchers[notice.batch]!.stopWaiting();
+      case "queue":
+        this.#batchers[notice.batch]!.queue = notice.state;
+        return;
       case "wake":
         return;
       case "checkpointed":
@@ -249,15 +253,21 @@ export class Runtime implements AttemptOwner {
   }
 
   #startBatch(batcher: Batcher): void {
-    const messages = batcher.take();
+    const { messages, since } = batcher.take();
     if (messages.length === 0) return;
-    const batch = new BatchAttempt(messages, batcher.registration, this, (again) => {
-      batcher.split(again);
+    const batch = new BatchAttempt(messages, batcher, performance.now(), this, (again) => {
+      batcher.split(again, since);
       this.#releaseUnstarted((message) => this.#pauses.covers(message));
     });
     this.#running.add(batch);
     Atomics.add(this.#runningBatches, 0, 1);
     void batch.run();
+  }
+
+  #expireBatches(): void {
+    const now = performance.now();
+    for (const attempt of this.#running) if (attempt instanceof BatchAttempt) attempt.expire(now);
+    for (const batcher of this.#batchers) for (const message of batcher.expire(now)) this.#release(message);
   }
 
   #canStart(): boolean {
