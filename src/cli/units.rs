@@ -1,5 +1,7 @@
 //! Durations and rate limits, in the forms that both input and output use.
 
+pub(crate) mod group;
+
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;

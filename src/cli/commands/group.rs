@@ -8,8 +8,8 @@ use wharf_client::{Client, Group, GroupQuery};
 
 use crate::exit::{Exit, Failure};
 use crate::input::args::{self, Output};
-use crate::input::flow::OwnLimits;
 use crate::output::{self, Row, rows};
+use crate::units::group::OwnLimits;
 
 /// List, limit and pause the groups of a queue.
 #[derive(Args, Debug)]

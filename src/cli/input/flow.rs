@@ -1,49 +1,6 @@
-//! The limits of single kinds and groups, as flags and in topology files.
+//! The limits of single kinds, as flags and in topology files.
 
-use std::collections::BTreeMap;
-
-use clap::Args;
-use serde::{Deserialize, Serialize};
-use wharf_client::{GroupLimits, KindConcurrency, LimitsByGroup};
-
-use crate::units::Rate;
-
-/// The limits of one group.
-#[derive(Args, Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct OwnLimits {
-    /// Maximum number of its leased packages, or 0 for no limit. 1 gives strict order.
-    #[arg(long, value_name = "N")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub concurrency: Option<u32>,
-    /// How often its packages can start, such as 100/s, or `none` for no limit.
-    #[arg(long, value_name = "RATE")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub rate_limit: Option<Rate>,
-    /// How many of its packages can start at once after an idle period. Repeat it whenever you set --rate-limit.
-    #[arg(long, value_name = "N", requires = "rate_limit")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub rate_burst: Option<u32>,
-}
-
-impl OwnLimits {
-    pub fn by_key(groups: LimitsByGroup) -> BTreeMap<String, Self> {
-        groups.limits.into_iter().map(|(key, limits)| (key, limits.into())).collect()
-    }
-}
-
-impl From<OwnLimits> for GroupLimits {
-    fn from(OwnLimits { concurrency, rate_limit, rate_burst }: OwnLimits) -> Self {
-        Self { concurrency, rate_limit: Rate::limit(rate_limit, rate_burst).or(rate_limit.map(|_| Default::default())) }
-    }
-}
-
-impl From<GroupLimits> for OwnLimits {
-    fn from(GroupLimits { concurrency, rate_limit }: GroupLimits) -> Self {
-        let (rate, rate_burst) = Rate::of(rate_limit.filter(|limit| limit.count > 0));
-        Self { concurrency, rate_limit: rate_limit.map(|_| rate.unwrap_or_default()), rate_burst }
-    }
-}
+use wharf_client::KindConcurrency;
 
 /// Parses `KIND=N`. The limit is 0 for `KIND=none`.
 pub fn kind_limit(text: &str) -> Result<(String, u32), &'static str> {

@@ -14,12 +14,13 @@ use wharf_client::{
 
 use crate::exit::{self, Exit, Failure};
 use crate::input::args;
-use crate::input::flow::{self, OwnLimits};
+use crate::input::flow;
 use crate::input::quota::{self, Limits};
 use crate::input::resource::supported;
 use crate::input::rule::{Rule, SecretFiles};
 use crate::input::schedule::Declared;
 use crate::output::fields;
+use crate::units::group::OwnLimits;
 use crate::units::{Rate, Span};
 
 /// A parsed topology file.

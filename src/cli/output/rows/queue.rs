@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use wharf_client::{self as client, History};
 
-use crate::input::flow::OwnLimits;
 use crate::output::{Period, Row, size_text, time};
 use crate::units::Rate;
+use crate::units::group::OwnLimits;
 
 #[derive(Serialize)]
 pub struct Queue {

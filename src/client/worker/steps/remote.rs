@@ -120,20 +120,22 @@ async fn send_batches(client: Client, mut queued: mpsc::Receiver<Queued>) {
 
 /// Returns the revision of a group's pause, and otherwise 0.
 pub(in crate::worker) async fn suspend(client: &Client, held: Held, pause: Pause) -> Result<u64, Error> {
-    let held = Some(held);
     let request = match pause {
-        Pause::Snooze(delay) => {
-            SuspendPackageRequest { held, snooze: Some(duration(delay)), wake_on_any: true, waits: Vec::new() }
-        }
-        Pause::Wait(waits) => SuspendPackageRequest { held, snooze: None, wake_on_any: true, waits },
+        Pause::Snooze(delay) => SuspendPackageRequest {
+            held: Some(held),
+            snooze: Some(duration(delay)),
+            wake_on_any: true,
+            waits: Vec::new(),
+        },
+        Pause::Wait(waits) => SuspendPackageRequest { held: Some(held), snooze: None, wake_on_any: true, waits },
         Pause::Group(length) => {
-            let Held { queue, id, fence } = held.unwrap_or_default();
+            let Held { queue, id, fence } = held;
             let request = ReleaseAndPauseRequest { queue, id, fence, duration: Some(duration(length)) };
             let paused = retry(client, || client.call(Repeat::Safe, request.clone())).await;
             return paused.map(|response| response.revision).map_err(|error| error.needing("`pause_group`"));
         }
         Pause::Continue(request) => {
-            let request = ContinuePackageRequest { held, ..*request };
+            let request = ContinuePackageRequest { held: Some(held), ..*request };
             let continued = retry(client, || client.call(Repeat::Safe, request.clone())).await;
             return continued.map(|_| 0).map_err(|error| error.needing("`continue_as`").in_step("continue_as"));
         }
