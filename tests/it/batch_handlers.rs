@@ -1,7 +1,6 @@
 //! Batch handlers and `pause_group`, in the Rust worker and in `wharf work`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
@@ -36,27 +35,6 @@ async fn only_the_poison_package_of_a_batch_dies() {
         assert_eq!(outcome(&ctx, id).await, expected);
     }
     assert!(outcome(&ctx, "step").await.starts_with("STEP_INVALID: "));
-}
-
-#[tokio::test]
-async fn only_the_package_that_hangs_reaches_max_run() {
-    let ctx = setup(&[]).await;
-    let max_run = Duration::from_secs(8).try_into().ok();
-    ctx.queue("capped", QueueSettings { max_run, max_attempts: Some(1), ..Default::default() }).await;
-    for id in ["hangs", "other"] {
-        ctx.client.submit(NewPackage::new("capped", "").with_id(id)).await.unwrap();
-    }
-    let worker = ctx.client.worker(["capped"]).build().run_batches(2, HOUR, async |jobs: Vec<Delivery>| {
-        if let Some(job) = jobs.iter().find(|job| job.id == "hangs") {
-            job.cancelled().cancelled().await;
-        }
-        Ok::<_, Failure>(())
-    });
-    let _worker = AbortOnDropHandle::new(tokio::spawn(worker));
-    for (id, state) in [("hangs", State::Dead), ("other", State::Completed)] {
-        ctx.client.wait_package("capped", id, 2 * SOON).await.unwrap();
-        assert_eq!(ctx.client.get_package("capped", id).await.unwrap().state(), state);
-    }
 }
 
 #[tokio::test]

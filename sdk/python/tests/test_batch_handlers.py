@@ -161,23 +161,6 @@ def test_a_batch_does_not_wait_until_max_run_ends_its_leases(node, client, new_q
         assert client.submit(queue).result(SOON) == 1
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("raises_first", [False, True])
-def test_only_the_package_that_hangs_reaches_max_run(node, client, new_queue, raises_first):
-    queue, worker = new_queue(max_attempts=1, max_run=8), wharf.Worker(node.addr)
-
-    @worker.batch_handler(queue, size=2, wait=HOUR)
-    def handle(packages):
-        if raises_first and len(packages) > 1:
-            raise ValueError
-        if packages[0].id == "hangs":
-            packages[0].wait_cancelled()
-
-    handles = submit(client, queue, ["hangs", "other"])
-    with worker.background():
-        assert [each.wait(SOON).state for each in handles] == ["DEAD", "COMPLETED"]
-
-
 def test_an_operators_drain_runs_the_partial_batch(node, client, queue):
     worker, handle = wharf.Worker(node.addr), client.submit(queue)
     worker.batch_handler(queue, wait=HOUR)(lambda packages: [len(packages)])

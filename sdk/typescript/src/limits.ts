@@ -30,5 +30,3 @@ export const MAX_TIMEOUT_FACTOR = 8;
 export const TICK_MS = 100;
 /** The longest delay that `setTimeout` accepts. */
 export const MAX_TIMER_MS = 2 ** 31 - 1;
-/** How often a batch handler that holds packages reads its queue's settings. */
-export const QUEUE_POLL_MS = 1_000;

@@ -104,17 +104,6 @@ test("a batch does not wait until maxRun ends its leases", async (t) => {
   await until(async () => (await a.get()).state === "COMPLETED");
 });
 
-test("only the package that hangs reaches maxRun", async (t) => {
-  const queue = await node.queue({ maxAttempts: 1, maxRun: 8_000 });
-  const [a, b] = await submit(queue, "ab");
-  node.worker(t, (worker) =>
-    worker.batchHandler(queue, { size: 2, wait: HOUR }, async ([first]) => {
-      if (first.id === "a") await once(first.signal, "abort");
-    }),
-  );
-  assert.deepEqual([(await a.wait()).state, (await b.wait()).state], ["DEAD", "COMPLETED"]);
-});
-
 test("an operator's drain runs the partial batch", async (t) => {
   const queue = await node.queue();
   const [a] = await submit(queue, "a");

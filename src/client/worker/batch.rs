@@ -1,15 +1,13 @@
 //! Collects packages for a batch handler, and decides who is charged for a batch's failure.
 //!
 //! The ledger treats a package as running from when it is added here, so its lease is extended while the batch fills.
-//! The cluster charges every lease that reaches `max_run`, so a package is released once it has waited, or shared a call,
-//! for a third of that.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 use wharf_base::proto::durations::std_duration;
@@ -19,8 +17,6 @@ use super::delivery::{Completion, Delivery, Failure, Then};
 use crate::Client;
 
 const QUEUE_POLL: Duration = Duration::from_secs(1);
-/// Bounds the batch sizes kept for released packages, which may go to other workers.
-const MAX_REMEMBERED: usize = 10_000;
 
 type Outcome = Result<Completion, Failure>;
 pub(super) type BatchResult = Result<Outcomes, Failure>;
@@ -48,16 +44,10 @@ pub(super) struct Member {
     pub delivery: v1::Delivery,
     /// Cancelled when the lease has ended.
     pub lost: CancellationToken,
-    since: Instant,
-    /// The size of the largest batch that it may join.
-    size: usize,
+    due: Instant,
 }
 
 impl Member {
-    fn key(&self) -> (String, String) {
-        self.delivery.package.as_ref().map(|package| (package.queue.clone(), package.id.clone())).unwrap_or_default()
-    }
-
     /// Whether a failure that may be another package's counts for this one.
     fn shares(&self, failure: &Failure) -> bool {
         let is_last = self.delivery.package.as_ref().is_some_and(|package| package.max_attempts == 1);
@@ -74,68 +64,24 @@ pub(super) struct Batcher {
     filling: Vec<Member>,
     /// Parts of failed batches, which run again.
     halves: VecDeque<Vec<Member>>,
-    /// The calls and their start times, by first fence.
-    running: BTreeMap<u64, (Instant, Vec<Member>)>,
-    /// The batch sizes with which released packages continue, by queue and id.
-    sizes: BTreeMap<(String, String), usize>,
-    queues: Queues,
-    poll: Option<BoxFuture<'static, Queues>>,
+    running: usize,
+    futile: Option<BoxFuture<'static, ()>>,
 }
 
 impl Batcher {
     pub fn new(handler: BatchHandler, slots: usize, size: usize, wait: Duration) -> Self {
-        let (filling, halves, running, sizes, queues) = Default::default();
-        Self { handler, slots, size, wait, filling, halves, running, sizes, queues, poll: None }
+        Self { handler, slots, size, wait, filling: Vec::new(), halves: VecDeque::new(), running: 0, futile: None }
     }
 
-    /// The number of leases that wait or run.
+    /// The number of packages that wait or run.
     pub fn held(&self) -> usize {
-        let running = self.running.values().flat_map(|(_, all)| all).filter(|member| !member.lost.is_cancelled());
-        running.count() + self.filling.len() + self.halves.iter().map(Vec::len).sum::<usize>()
+        self.running + self.filling.len() + self.halves.iter().map(Vec::len).sum::<usize>()
     }
 
     pub fn add(&mut self, delivery: v1::Delivery, lost: CancellationToken, now: Instant) {
-        let mut member = Member { delivery, lost, since: now, size: self.size };
-        let size = if member.delivery.redeliveries == 0 { None } else { self.sizes.remove(&member.key()) };
-        let Some(size) = size else { return self.filling.push(member) };
-        member.size = size;
-        match self.halves.back_mut() {
-            Some(half) if half[0].size == size && half.len() < size => half.push(member),
-            _ => self.halves.push_back(vec![member]),
-        }
-    }
-
-    /// The batches that can expire: when, their members, and the size with which those continue.
-    fn expiries(&self) -> impl Iterator<Item = (Instant, &Vec<Member>, Option<usize>)> {
-        let shared = self.running.values().filter(|(_, all)| all.len() > 1);
-        let shared = shared.map(|(started, all)| (Some(*started), all, Some(all.len().div_ceil(2))));
-        let halves = self.halves.iter().map(|half| (None, half, Some(half.len())));
-        shared.chain(halves).chain([(None, &self.filling, None)]).filter_map(|(started, members, size)| {
-            let oldest = members.iter().find(|member| !member.lost.is_cancelled())?;
-            Some((started.unwrap_or(oldest.since) + self.queues.limit?, members, size))
-        })
-    }
-
-    pub fn next_expiry(&self) -> Option<Instant> {
-        self.expiries().map(|(at, ..)| at).min()
-    }
-
-    /// Cancels the expired batches, and returns the fences to release.
-    pub fn expire(&mut self, now: Instant) -> Vec<u64> {
-        let (mut fences, mut sizes) = (Vec::new(), Vec::new());
-        for (_, members, size) in self.expiries().filter(|(at, ..)| *at <= now) {
-            tracing::warn!(packages = members.len(), "releasing a batch that has used a third of max_run");
-            for member in members.iter().filter(|member| !member.lost.is_cancelled()) {
-                sizes.extend(size.map(|size| (member.key(), size)));
-                member.lost.cancel();
-                fences.push(member.delivery.fence);
-            }
-        }
-        if self.sizes.len() + sizes.len() > MAX_REMEMBERED {
-            self.sizes.clear();
-        }
-        self.sizes.extend(sizes);
-        fences
+        // After a crash, the cluster delivers the suspects one at a time.
+        let due = if delivery.redeliveries == 0 { now + self.wait } else { now };
+        self.filling.push(Member { delivery, lost, due });
     }
 
     /// Removes packages that have not started, and returns their fences.
@@ -150,49 +96,44 @@ impl Batcher {
 
     /// When the partial batch runs.
     pub fn due(&self) -> Option<Instant> {
-        // After a crash, the cluster delivers the suspects one at a time.
-        let is_redelivered = self.filling.iter().any(|member| member.delivery.redeliveries > 0);
-        let wait = if is_redelivered || self.queues.limit.is_some_and(|limit| limit <= self.wait) {
-            Duration::ZERO
-        } else if self.queues.are_sealed {
-            // They cannot end while a partial batch is leased.
-            self.wait.min(QUEUE_POLL)
-        } else {
-            self.wait
-        };
-        Some(self.filling.first()?.since + wait)
+        self.filling.iter().map(|member| member.due).min()
     }
 
-    pub fn take(&mut self, now: Instant, is_draining: bool) -> Option<&[Member]> {
+    pub fn take(&mut self, now: Instant, is_draining: bool) -> Option<Vec<Member>> {
         let members = match self.halves.pop_front() {
             Some(half) => half,
             None if self.due()? <= now || is_draining || self.filling.len() >= self.size => {
+                self.futile = None;
                 self.filling.drain(..self.size.min(self.filling.len())).collect()
             }
             None => return None,
         };
-        Some(self.running.entry(members[0].delivery.fence).or_insert((now, members)).1.as_slice())
+        self.running += members.len();
+        Some(members)
     }
 
     /// Makes this and every later partial batch due, because an operator is draining the session.
-    pub fn stop_waiting(&mut self) {
+    pub fn stop_waiting(&mut self, now: Instant) {
         self.wait = Duration::ZERO;
+        self.filling.iter_mut().for_each(|member| member.due = now);
     }
 
-    /// Reads the queues' settings while packages are held. Cancel safe.
-    pub async fn poll_queues(&mut self, client: &Client, names: &[String]) {
-        if self.poll.is_none() && self.held() == 0 {
+    /// Makes the partial batch due when [`until_futile`] returns. Cancel safe.
+    pub async fn flush_when_futile(&mut self, client: &Client, queues: &[String]) {
+        if self.due().is_none_or(|due| due <= Instant::now()) {
             return pending().await;
         }
-        let known = self.queues;
-        self.queues = self.poll.get_or_insert_with(|| known.refresh(client.clone(), names.to_vec()).boxed()).await;
-        self.poll = None;
+        let wait = self.wait;
+        self.futile.get_or_insert_with(|| until_futile(client.clone(), queues.to_vec(), wait).boxed()).await;
+        self.futile = None;
+        let now = Instant::now();
+        self.filling.iter_mut().for_each(|member| member.due = now);
     }
 
-    /// Returns the outcomes of the leases that are still held, by fence. The packages without one run again.
-    pub fn finish(&mut self, first_fence: u64, result: BatchResult) -> Vec<(u64, Outcome)> {
-        let Some((_, mut members)) = self.running.remove(&first_fence) else { return Vec::new() };
+    /// Returns the outcomes by fence. The packages without one run again.
+    pub fn finish(&mut self, mut members: Vec<Member>, result: BatchResult) -> Vec<(u64, Outcome)> {
         let count = members.len();
+        self.running -= count;
         let outcomes = match result {
             Ok(Outcomes(None)) => vec![Ok(Completion::default()); count],
             Ok(Outcomes(Some(each))) if each.len() == count => each,
@@ -202,7 +143,6 @@ impl Batcher {
             }
             Err(failure) => {
                 let mut first: Vec<_> = members.extract_if(.., |each| count > 1 && !each.shares(&failure)).collect();
-                first.iter_mut().for_each(|member| member.size = count.div_ceil(2));
                 let second = first.split_off(first.len() / 2);
                 self.halves.extend([first, second].into_iter().filter(|half| !half.is_empty()));
                 vec![Err(failure); members.len()]
@@ -212,38 +152,31 @@ impl Batcher {
             let trace = delivery.package.and_then(|package| package.trace_context());
             (delivery.fence, outcome.map(|completion| completion.traced(trace)))
         };
-        members.into_iter().zip(outcomes).filter(|(member, _)| !member.lost.is_cancelled()).map(traced).collect()
+        members.into_iter().zip(outcomes).map(traced).collect()
     }
 }
 
-/// What the worker last read about its queues.
-#[derive(Clone, Copy, Default)]
-struct Queues {
-    are_sealed: bool,
-    /// A third of the shortest `max_run`.
-    limit: Option<Duration>,
-    read_at: Option<Instant>,
-}
-
-impl Queues {
-    async fn refresh(self, client: Client, names: Vec<String>) -> Self {
-        if let Some(read_at) = self.read_at {
-            sleep_until(read_at + QUEUE_POLL).await;
-        }
-        let mut found = Self { are_sealed: true, limit: None, read_at: Some(Instant::now()) };
-        for name in &names {
-            match client.get_queue(name).await {
-                Ok(queue) => {
-                    found.are_sealed &= queue.sealed;
-                    let max_run = queue.settings.and_then(|settings| settings.max_run);
-                    let limit = Some(std_duration(max_run) / 3).filter(|limit| !limit.is_zero());
-                    found.limit = found.limit.into_iter().chain(limit).min();
+/// Returns once all queues are sealed, because they cannot end while a partial batch is leased, or if a queue's `max_run`
+/// would end the leases during the wait.
+async fn until_futile(client: Client, queues: Vec<String>, wait: Duration) {
+    loop {
+        sleep(QUEUE_POLL).await;
+        let mut all_sealed = true;
+        for queue in &queues {
+            match client.get_queue(queue).await {
+                Ok(found) => {
+                    all_sealed &= found.sealed;
+                    let max_run = found.settings.and_then(|settings| settings.max_run);
+                    if max_run.is_some() && std_duration(max_run) <= wait {
+                        return;
+                    }
                 }
                 Err(error) if error.code() == Code::PermissionDenied => return pending().await,
-                Err(error) if error.is_not_found() => {}
-                Err(_) => return Self { read_at: found.read_at, ..self },
+                Err(error) => all_sealed &= error.is_not_found(),
             }
         }
-        found
+        if all_sealed {
+            return;
+        }
     }
 }

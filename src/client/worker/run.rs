@@ -21,7 +21,7 @@ use wharf_base::proto::v1::work_response::Response;
 use wharf_base::proto::v1::{self, Drain, Hello, Ping, SetCredit, Welcome};
 use wharf_base::types::limits;
 
-use super::batch::{BatchResult, Batcher};
+use super::batch::{BatchResult, Batcher, Member};
 use super::builder::{Options, Worker};
 use super::context::Context;
 use super::delivery::{Completion, Delivery, ExtendRequest, Failure};
@@ -56,8 +56,7 @@ pub(super) enum Handle {
 enum Finished {
     /// The fence, the result and the time that the handler took.
     Package(u64, Ended, Duration),
-    /// The fences and the result.
-    Batch(Vec<u64>, BatchResult),
+    Batch(Vec<Member>, BatchResult),
 }
 
 /// The fence, and the response to a unary call for its lease.
@@ -89,7 +88,7 @@ pub(super) struct Runner {
     drain: BoxFuture<'static, ()>,
     draining: Option<Draining>,
     next_ping: Instant,
-    /// When the partial batch stops waiting, or a batch expires.
+    /// When the partial batch stops waiting.
     batch_due: Option<Instant>,
     /// When to stop trying to attach. `None` while attached.
     give_up_at: Option<Instant>,
@@ -248,9 +247,9 @@ impl Runner {
             }
         };
         let is_polling = self.draining.is_none() && self.subscription.is_polling();
-        let polled = async {
+        let flushed = async {
             match &mut self.handle {
-                Handle::Batched(batcher) => batcher.poll_queues(&self.client, &self.options.queues).await,
+                Handle::Batched(batcher) => batcher.flush_when_futile(&self.client, &self.options.queues).await,
                 _ => futures::future::pending().await,
             }
         };
@@ -266,7 +265,7 @@ impl Runner {
             Some(Ok(ended)) = self.uploads.join_next(), if !self.uploads.is_empty() => Step::Uploaded(ended),
             Some(extend_request) = self.extend_requests.recv() => Step::ExtendRequest(extend_request),
             () = permit => Step::Wake,
-            () = polled => Step::Wake,
+            () = flushed => Step::Wake,
             () = sleep_until(wake) => Step::Wake,
         }
     }
@@ -428,7 +427,7 @@ impl Runner {
             }
             Response::Recall(recall) if recall.count == 0 => {
                 if let Handle::Batched(batcher) = &mut self.handle {
-                    batcher.stop_waiting();
+                    batcher.stop_waiting(now);
                 }
             }
             Response::Recall(recall) => self.ledger.recall(recall.count as usize),
@@ -529,7 +528,7 @@ impl Runner {
                     self.ledger.recall(prefetch.surplus(self.ledger.waiting()));
                 }
             }
-            Ok(Finished::Batch(fences, result)) => self.conclude_batch(fences, result),
+            Ok(Finished::Batch(members, result)) => self.conclude_batch(members, result),
             // Handlers catch their panics, and only the end of the worker aborts them.
             Err(error) => tracing::error!(error = %error, "a handler's task failed"),
         }

@@ -21,7 +21,7 @@ PROGRESS = 20  # fence; body: a ReportProgressRequest without the lease
 RECORDS = 22  # like RECORD; body: a RecordStepsRequest without the leases, whose records stay in one request
 CONTINUE = 23  # like SUSPEND; body: a ContinuePackageRequest without the lease
 PAUSE = 24  # like SUSPEND; body: a ReleaseAndPauseRequest without the lease. It always gets a PAUSED.
-POLL_QUEUE = 26  # count: the index of a batch handler's session
+POLL_SEAL = 26  # count: the index of a batch handler's session
 
 # From the connection process.
 DELIVER = 9  # fence: session index; body: a WorkResponse
@@ -34,7 +34,7 @@ EXIT = 15  # body: a Status
 CUT_OFF = 17  # fence; count: 1 once the package may have been reassigned, 0 when the cluster confirms the lease
 RECORDED = 21  # fence; count: 1 if a graceful cancellation is pending; value: the request number; body: a Status
 PAUSED = 25  # fence; value: the revision of the pause, or 0 if it was refused
-QUEUE = 27  # fence: session index; count: whether its queue is sealed; value: its max_run, or NaN if the read failed
+SEALED = 27  # count: session index; value: how long its packages can wait, which is 0 in a sealed queue
 
 Frame = tuple[int, int, int, float, bytes]
 """Kind, fence, count, value and body."""

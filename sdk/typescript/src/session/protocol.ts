@@ -24,11 +24,6 @@ export interface Settings {
   taskQueues: string[];
 }
 
-export interface QueueState {
-  sealed: boolean;
-  maxRun: number;
-}
-
 /** What a batch handler takes. Each has its own session. */
 export interface Batching {
   queue: string;
@@ -101,7 +96,6 @@ export type Notice =
   | { type: "paused"; fence: number; revision: number }
   /** The partial batch of this entry of `batches` must stop waiting. */
   | { type: "flush"; batch: number }
-  | { type: "queue"; batch: number; state: QueueState }
   /** The tickets are valid again. */
   | { type: "wake" }
   /** The outcome of the lease's checkpoints up to `serial`. */

@@ -14,8 +14,8 @@ import { Credit } from "./credit";
 import { held, type Lease } from "./lease";
 import { Leases, type Upload } from "./leases";
 import type { MissingQueues } from "./missing";
-import { isolate, type Level, type Notify, type Settings, type Settlement, type QueueState } from "./protocol";
-import { QueuePoll } from "./poll";
+import { isolate, type Level, type Notify, type Settings, type Settlement } from "./protocol";
+import { SealPoll } from "./seal";
 import { Spread } from "./spread";
 import { helloFields, splitByKinds, type Subscription } from "./subscriptions";
 import type { Tickets } from "./tickets";
@@ -63,7 +63,7 @@ export class Session {
   readonly #id = randomUUID();
   /** In packages. */
   readonly #concurrency: number;
-  readonly #queuePoll: QueuePoll | undefined;
+  readonly #sealPoll: SealPoll | undefined;
   readonly #credit: Credit;
   readonly #retry: Retry;
   /** The part of the subscription that the latest `Hello` named. */
@@ -95,14 +95,14 @@ export class Session {
   constructor(
     private subscription: Subscription,
     private readonly context: SessionContext,
-    readonly batch?: { size: number; wait: number; flush: () => void; polled: (state: QueueState) => void },
+    readonly batch?: { size: number; wait: number; flush: () => void },
   ) {
     const { concurrency, maxInFlight } = context.settings;
     // Each slot runs a batch, and one more batch is prefetched.
     const fixed = maxInFlight ?? (batch && Math.min((concurrency + 1) * batch.size, MAX_CREDIT));
     this.#concurrency = Math.min(concurrency * (batch?.size ?? 1), fixed ?? MAX_CREDIT);
     this.#credit = new Credit(this.#concurrency, fixed);
-    this.#queuePoll = batch && new QueuePoll(context.nodes, subscription[0]!.queue, batch.polled);
+    this.#sealPoll = batch && new SealPoll(context.nodes, subscription[0]!.queue, batch);
     this.#retry = new Retry(context.nodes);
     this.leases = new Leases(context.tickets, context.notify, context.upload);
   }
@@ -163,7 +163,7 @@ export class Session {
     if (outdated && !this.draining) return this.disconnect();
     if (this.context.nodes.hasBetter(this.#stream.connection)) return this.disconnect();
     this.leases.checkTimers(now);
-    if (this.leases.byFence.size > 0) this.#queuePoll?.tick(now);
+    this.#sealPoll?.tick(this.leases.longestWait(this.#concurrency, now), now);
     const unsettled = this.leases.unsettled();
     if (unsettled === 0) this.#progressAt = now;
     else if (now - this.#progressAt > STALL_MS) this.#credit.stalled(now - this.#progressAt);

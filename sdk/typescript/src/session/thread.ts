@@ -9,7 +9,7 @@ import { IDEMPOTENT, unary } from "../transport/unary";
 import { held, type Lease } from "./lease";
 import { MissingQueues } from "./missing";
 import { ProgressSender } from "./progress";
-import type { Command, Notice, Settings, ThreadData, QueueState } from "./protocol";
+import type { Command, Notice, Settings, ThreadData } from "./protocol";
 import { Session, type SessionContext } from "./session";
 import { StepCalls } from "./steps";
 import type { Subscription } from "./subscriptions";
@@ -52,9 +52,7 @@ class ConnectionThread implements SessionContext {
     for (const subscription of data.subscriptions) this.addSession(subscription);
     for (const [batch, { queue, kind, size, wait }] of data.batches.entries()) {
       const flush = (): void => this.notify({ type: "flush", batch });
-      const polled = (state: QueueState): void => this.notify({ type: "queue", batch, state });
-      const kinds = kind === undefined ? [] : [kind];
-      this.#sessions.push(new Session([{ queue, kinds }], this, { size, wait, flush, polled }));
+      this.#sessions.push(new Session([{ queue, kinds: kind === undefined ? [] : [kind] }], this, { size, wait, flush }));
     }
   }
 

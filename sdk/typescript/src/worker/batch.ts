@@ -10,7 +10,6 @@ import { encodePackage, type PackageOptions } from "../package";
 import { isolate, type Settlement } from "../session/protocol";
 import { producerLabels, traceBatch, type Trace } from "../tracing";
 import { ABORT_GRACE_MS, type AttemptOwner } from "./attempt";
-import type { Batcher } from "./batcher";
 import { Delivery, type DeliveryOwner } from "./delivery";
 import type { BatchRegistration } from "./handlers";
 import { completed, failed, paused, thrown } from "./settlement";
@@ -128,9 +127,8 @@ export class BatchAttempt {
   #timer: NodeJS.Timeout | undefined;
 
   constructor(
-    private readonly messages: proto.Delivery[],
-    private readonly batcher: Batcher,
-    private readonly startedAt: number,
+    messages: proto.Delivery[],
+    private readonly registration: BatchRegistration,
     private readonly owner: BatchOwner,
     private readonly runAgain: (messages: proto.Delivery[]) => void,
   ) {
@@ -140,14 +138,13 @@ export class BatchAttempt {
   }
 
   async run(): Promise<void> {
-    const { registration } = this.batcher;
-    const { timeout = Infinity } = registration;
+    const { timeout = Infinity } = this.registration;
     const late = `the handler did not finish within ${timeout} ms`;
     if (timeout <= MAX_TIMER_MS) {
       this.#timer = setTimeout(() => this.abort(deadlineError(late, false), failed("TIMEOUT", late)), timeout);
     }
     try {
-      const call = (): Promise<unknown[]> => this.#trace.run(() => callBatch(registration, this.#members));
+      const call = (): Promise<unknown[]> => this.#trace.run(() => callBatch(this.registration, this.#members));
       this.#settleEach(await new AsyncResource("WharfAttempt").runInAsyncScope(call));
     } catch (error) {
       if (error instanceof PauseGroupError) this.#settleEach(this.#members.map(() => error));
@@ -166,21 +163,11 @@ export class BatchAttempt {
     this.#held.clear();
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => {
-      this.owner.log("warn", `the batch handler of ${this.batcher.registration.queue} ignores its abort signals`);
+      this.owner.log("warn", `the batch handler of ${this.registration.queue} ignores its abort signals`);
       this.owner.vacate(this);
     }, ABORT_GRACE_MS).unref();
     this.owner.aborted();
     for (const member of this.#members) member.abort(reason);
-  }
-
-  /** Releases the packages if they have shared this call for too long. */
-  expire(now: number): void {
-    const { messages, batcher } = this;
-    if (messages.length === 1 || this.#held.size === 0 || now - this.startedAt < batcher.limit) return;
-    const late = `a batch of ${messages.length} packages from ${batcher.registration.queue} took a third of maxRun`;
-    this.owner.log("warn", `${late}; releasing it`);
-    batcher.remember(messages, Math.ceil(messages.length / 2));
-    this.abort(deadlineError(late, false), { kind: "release" });
   }
 
   revoke(fence: number, reason: string): void {

@@ -6,7 +6,7 @@ import { clearTimeout, performance, setImmediate, setInterval, setTimeout } from
 import type { Config } from "../config";
 import { clientError, createError, type ErrorFields } from "../errors";
 import { readWorkResponse, type Delivery } from "../generated/proto";
-import { MAX_TIMER_MS, TICK_MS } from "../limits";
+import { MAX_TIMER_MS } from "../limits";
 import type { Command, Level, Notice, Report, Settings, Settlement, StepRecord, ThreadData } from "../session/protocol";
 import { splitByKinds, splitBySize } from "../session/subscriptions";
 import { Tickets } from "../session/tickets";
@@ -91,7 +91,6 @@ export class Runtime implements AttemptOwner {
       this.#startHandlers();
     });
     this.#timers.push(setInterval(() => Atomics.add(this.#heartbeat, 0, 1), HEARTBEAT_MS));
-    if (batches.length > 0) this.#timers.push(setInterval(() => this.#expireBatches(), TICK_MS));
   }
 
   /** Lets the running handlers and the partial batches finish, and gives the other packages back. */
@@ -188,10 +187,7 @@ export class Runtime implements AttemptOwner {
         if (!this.#pauses.pending) this.#releaseUnstarted((message) => this.#pauses.covers(message));
         return;
       case "flush":
-        return this.#batchers[notice.batch]!.stopWaiting();
-      case "queue":
-        this.#batchers[notice.batch]!.queue = notice.state;
-        return;
+        return this.#batchers[notice.batch]!.flush();
       case "wake":
         return;
       case "checkpointed":
@@ -253,21 +249,15 @@ export class Runtime implements AttemptOwner {
   }
 
   #startBatch(batcher: Batcher): void {
-    const { messages, since } = batcher.take();
+    const messages = batcher.take();
     if (messages.length === 0) return;
-    const batch = new BatchAttempt(messages, batcher, performance.now(), this, (again) => {
-      batcher.split(again, since);
+    const batch = new BatchAttempt(messages, batcher.registration, this, (again) => {
+      batcher.split(again);
       this.#releaseUnstarted((message) => this.#pauses.covers(message));
     });
     this.#running.add(batch);
     Atomics.add(this.#runningBatches, 0, 1);
     void batch.run();
-  }
-
-  #expireBatches(): void {
-    const now = performance.now();
-    for (const attempt of this.#running) if (attempt instanceof BatchAttempt) attempt.expire(now);
-    for (const batcher of this.#batchers) for (const message of batcher.expire(now)) this.#release(message);
   }
 
   #canStart(): boolean {

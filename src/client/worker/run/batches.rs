@@ -3,18 +3,15 @@
 use tokio::time::Instant;
 
 use super::{Finished, Handle, Runner, START_WITHIN};
-use crate::worker::batch::BatchResult;
+use crate::worker::batch::{BatchResult, Member};
 use crate::worker::handler::run_handler;
 use crate::worker::steps::{Ended, Pause};
-use crate::worker::{Delivery, Event, Failure};
+use crate::worker::{Delivery, Event};
 
 impl Runner {
     /// Gives the batcher the leases that the cluster treats as running.
     pub(super) fn fill_batches(&mut self, now: Instant) {
         let Handle::Batched(batcher) = &mut self.handle else { return };
-        for fence in batcher.expire(now) {
-            self.ledger.finish(fence, Err(Failure::release()));
-        }
         batcher.remove(|member| member.lost.is_cancelled());
         for _ in batcher.held()..self.options.concurrency as usize {
             let Some((_, delivery, lost)) = self.ledger.start(now, self.options.extend) else { break };
@@ -24,7 +21,7 @@ impl Runner {
 
     pub(super) fn time_batches(&mut self, now: Instant) {
         let Handle::Batched(batcher) = &self.handle else { return };
-        self.batch_due = batcher.due().filter(|due| *due > now).into_iter().chain(batcher.next_expiry()).min();
+        self.batch_due = batcher.due().filter(|due| *due > now);
         if batcher.held() > 0 {
             // A batch starts only shortly after a response.
             self.next_ping = self.next_ping.min(now + START_WITHIN / 2);
@@ -45,25 +42,23 @@ impl Runner {
                 }
                 delivery
             });
-            let deliveries = deliveries.collect();
-            let (fences, leases): (Vec<_>, Vec<_>) =
-                members.iter().map(|member| (member.delivery.fence, member.lost.clone())).unzip();
-            let (work, grace) = ((batcher.handler)(deliveries), self.options.cancel_grace);
+            let (work, grace) = ((batcher.handler)(deliveries.collect()), self.options.cancel_grace);
             self.tasks.spawn(async move {
                 let all_lost = async {
-                    for lost in &leases {
-                        lost.cancelled().await;
+                    for member in &members {
+                        member.lost.cancelled().await;
                     }
                 };
                 let result = run_handler(work, all_lost, grace).await;
-                Finished::Batch(fences, result)
+                Finished::Batch(members, result)
             });
         }
     }
 
-    pub(super) fn conclude_batch(&mut self, fences: Vec<u64>, result: BatchResult) {
+    pub(super) fn conclude_batch(&mut self, members: Vec<Member>, result: BatchResult) {
         let Handle::Batched(batcher) = &mut self.handle else { return };
-        let outcomes = batcher.finish(fences[0], result);
+        let fences: Vec<_> = members.iter().map(|member| member.delivery.fence).collect();
+        let outcomes = batcher.finish(members, result);
         for (fence, result) in outcomes {
             self.conclude(fence, Ended { pause: Pause::of(&result), result, reporter: None });
         }

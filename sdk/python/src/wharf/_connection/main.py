@@ -32,7 +32,7 @@ FROZEN_SECONDS = 3.0
 """A gap of this length between ticks means that this process was frozen, and its leases may have ended."""
 GOODBYE_SECONDS = 2.0
 DISCOVERY_SECONDS = 0.3
-QUEUE_POLL_TIMEOUT_SECONDS = 10.0
+SEAL_POLL_TIMEOUT_SECONDS = 10.0
 
 
 def main(descriptor: int) -> None:
@@ -146,18 +146,18 @@ class Connection:
             context = Context(self._nodes, DISCOVERY_SECONDS)
             run(invoke(context, proto.GetStatusRequest(), proto.GetStatusResponse, Repeat.READ))
 
-    def _poll_queue(self, index: int) -> None:
+    def _poll_seal(self, index: int) -> None:
         """The worker asks again only after an answer, so it gets none if it lacks the permission."""
-        context = Context(self._nodes, QUEUE_POLL_TIMEOUT_SECONDS)
+        context = Context(self._nodes, SEAL_POLL_TIMEOUT_SECONDS)
         request = proto.GetQueueRequest(name=self._batch_queues[index])
         try:
             queue = run(invoke(context, request, proto.GetQueueResponse, Repeat.READ)).queue
-            is_sealed, max_run = queue.sealed, queue.settings.max_run.ToMilliseconds() / 1000 or math.inf
+            limit = 0 if queue.sealed else queue.settings.max_run.ToMilliseconds() / 1000 or math.inf
         except Error as error:
             if error.code == "PERMISSION_DENIED":
                 return
-            is_sealed, max_run = False, math.nan
-        self._link.send(_frames.QUEUE, index, is_sealed, max_run)
+            limit = math.inf
+        self._link.send(_frames.SEALED, count=index, value=limit)
 
     @staticmethod
     def _has_settlements(session: Session) -> bool:
@@ -186,8 +186,8 @@ class Connection:
                         self._step_calls.settled(session, lease)
             elif kind == _frames.GROUP:
                 (self._groups.add if count else self._groups.discard)(int(value))
-            elif kind == _frames.POLL_QUEUE:
-                threading.Thread(target=self._poll_queue, args=[count], daemon=True).start()
+            elif kind == _frames.POLL_SEAL:
+                threading.Thread(target=self._poll_seal, args=[count], daemon=True).start()
             elif kind == _frames.ALIVE:
                 self._share_slots(count, dict(json.loads(body)))
             else:

@@ -1,32 +1,16 @@
-"""Collects the packages of one batch handler, and decides who is charged for a batch's failure.
-
-The cluster charges every lease that reaches `max_run`, so a package is released once it has waited, or shared a call,
-for a third of that.
-"""
+"""Collects the packages of one batch handler, and decides who is charged for a batch's failure."""
 
 from __future__ import annotations
 
 import math
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from .. import _frames, proto
 from .attempt import Outcome, Settlement
 from .handlers import Handler
 
-QUEUE_POLL_SECONDS = 1.0
-MAX_REMEMBERED = 10_000
-"""Bounds the batch sizes kept for released packages, which may go to other workers."""
-
-
-@dataclass
-class Half:
-    """Part of a batch that failed or took too long. `since` is when its oldest package arrived."""
-
-    messages: list[proto.Delivery]
-    since: float
-    size: int
+SEAL_POLL_SECONDS = 1.0
 
 
 class Batcher:
@@ -36,87 +20,58 @@ class Batcher:
         assert handler.batching is not None
         self.session, self.handler = session, handler
         self.size, self._wait = handler.batching.size, handler.batching.wait
-        self.limit = math.inf
-        """A third of the queue's `max_run`."""
         self._filling: list[tuple[float, proto.Delivery]] = []
-        self._halves: deque[Half] = deque()
-        self._sizes: dict[str, int] = {}
-        self._poll_at = 0.0
-        self._is_sealed = self._has_redelivery = False
+        self._halves: deque[list[proto.Delivery]] = deque()
+        self._due = self._poll_at = math.inf
+        self._is_polling = False
 
     def add(self, messages: list[proto.Delivery], now: float) -> None:
-        for message in messages:
-            if not (size := message.redeliveries and self._sizes.pop(message.package.id, 0)):
-                self._filling.append((now, message))
-                self._has_redelivery |= message.redeliveries > 0
-            elif self._halves and len((last := self._halves[-1]).messages) < last.size == size:
-                last.messages.append(message)
-            else:
-                self._halves.append(Half([message], now, size))
+        if not self._filling:
+            self._poll_at = now + SEAL_POLL_SECONDS
+        # Redeliveries do not wait. After a crash, the cluster delivers the suspects one at a time.
+        added = [(now if message.redeliveries else now + self._wait, message) for message in messages]
+        self._filling += added
+        self._due = min([self._due, *(due for due, _ in added)])
 
     def due(self) -> float:
         """When the next batch can run."""
-        # Redeliveries do not wait. After a crash, the cluster delivers the suspects one at a time.
-        if self._halves or self._has_redelivery or len(self._filling) >= self.size:
-            return 0
-        if not self._filling:
-            return math.inf
-        if self.limit <= self._wait and self.limit != math.inf:
-            return 0
-        # A sealed queue cannot end while a partial batch is leased.
-        return self._filling[0][0] + min(self._wait, QUEUE_POLL_SECONDS if self._is_sealed else math.inf)
+        return 0 if self._halves or len(self._filling) >= self.size else self._due
 
     def waiting(self) -> int:
-        return len(self._filling) + sum(len(half.messages) for half in self._halves)
+        return len(self._filling) + sum(map(len, self._halves))
 
     def next_fence(self) -> int:
-        return (self._halves[0].messages[0] if self._halves else self._filling[0][1]).fence
+        return (self._halves[0][0] if self._halves else self._filling[0][1]).fence
 
-    def take(self) -> tuple[list[proto.Delivery], float]:
-        """Returns a batch, and when its oldest package arrived."""
+    def take(self) -> list[proto.Delivery]:
         if self._halves:
-            half = self._halves.popleft()
-            return half.messages, half.since
-        taken = self._filling[: self.size]
+            return self._halves.popleft()
+        messages = [message for _, message in self._filling[: self.size]]
         self._keep(self._filling[self.size :])
-        return [message for _, message in taken], taken[0][0]
+        return messages
 
-    def stop_waiting(self) -> None:
-        self._wait = 0
+    def flush(self) -> None:
+        self._keep([(0, message) for _, message in self._filling])
 
     def start_poll(self, now: float) -> bool:
-        """Whether to read the queue's settings."""
-        if is_due := now >= self._poll_at:
-            self._poll_at = math.inf
-        return is_due
+        """Whether to ask if the queue is sealed. It cannot end while the partial batch is leased."""
+        if self._is_polling or not (self._filling and self._poll_at <= now < self.due()):
+            return False
+        self._is_polling, self._poll_at = True, now + SEAL_POLL_SECONDS
+        return True
 
-    def polled(self, is_sealed: bool, max_run: float, now: float) -> None:
-        self._poll_at = now + QUEUE_POLL_SECONDS
-        if not math.isnan(max_run):
-            self._is_sealed, self.limit = is_sealed, max_run / 3
-
-    def remember(self, ids: list[str], size: int) -> None:
-        """Sets the batch size for the next delivery of these packages."""
-        if len(self._sizes) + len(ids) > MAX_REMEMBERED:
-            self._sizes.clear()
-        self._sizes.update(dict.fromkeys(ids, size))
-
-    def expire(self, now: float) -> list[int]:
-        """Removes the packages that have waited too long, and returns their fences."""
-        fences = {message.fence for since, message in self._filling if now - since >= self.limit}
-        for half in self._halves:
-            if now - half.since >= self.limit:
-                self.remember([message.package.id for message in half.messages], half.size)
-                fences.update(message.fence for message in half.messages)
-        return self.remove(lambda message: message.fence in fences) if fences else []
+    def polled(self, limit: float) -> None:
+        """`limit` is the queue's `max_run`, which would end the leases, or 0 if the queue is sealed."""
+        self._is_polling = False
+        if limit <= self._wait and limit != math.inf:
+            self.flush()
 
     def remove(self, matches: Callable[[proto.Delivery], bool]) -> list[int]:
         """Returns the fences of the removed packages."""
-        parts = [*(half.messages for half in self._halves), [message for _, message in self._filling]]
+        parts = [*self._halves, [message for _, message in self._filling]]
         if fences := {message.fence for part in parts for message in part if matches(message)}:
-            for half in self._halves:
-                half.messages = [message for message in half.messages if message.fence not in fences]
-            self._halves = deque(half for half in self._halves if half.messages)
+            halves = ([message for message in half if message.fence not in fences] for half in self._halves)
+            self._halves = deque(filter(None, halves))
             self._keep([entry for entry in self._filling if entry[1].fence not in fences])
         return sorted(fences)
 
@@ -128,7 +83,7 @@ class Batcher:
         return fences
 
     def finish(
-        self, messages: list[proto.Delivery], since: float, outcome: Outcome, held: set[int]
+        self, messages: list[proto.Delivery], outcome: Outcome, held: set[int]
     ) -> list[tuple[proto.Delivery, Settlement]]:
         """Returns the settlements of the leases that are still held. The packages without one run again."""
         if isinstance(outcome, list):
@@ -143,9 +98,8 @@ class Batcher:
                 again.append(message)
             else:
                 settled.append((message, outcome))
-        halves = again[: len(again) // 2], again[len(again) // 2 :]
-        self._halves.extend(Half(half, since, len(half)) for half in halves if half)
+        self._halves.extend(filter(None, (again[: len(again) // 2], again[len(again) // 2 :])))
         return settled
 
     def _keep(self, filling: list[tuple[float, proto.Delivery]]) -> None:
-        self._filling, self._has_redelivery = filling, any(message.redeliveries for _, message in filling)
+        self._filling, self._due = filling, min((due for due, _ in filling), default=math.inf)

@@ -49,9 +49,7 @@ class Shutdown:
 class Attempt:
     """A package or a batch that occupies one of the worker's slots. A batch has a negative number as its fence."""
 
-    __slots__ = ("arrived", "cancelled_at", "delivery", "fence", "handler", "session", "started")
-    arrived: float
-    """Only for a batch: when its oldest package arrived."""
+    __slots__ = ("cancelled_at", "delivery", "fence", "handler", "session", "started")
 
     def __init__(self, handler: Handler, delivery: BaseDelivery, session: int, fence: int, started: float) -> None:
         self.session = session
@@ -190,11 +188,9 @@ class Runtime:
             or (self._prefetched and self._prefetched[0][1].fence < batcher.next_fence())
         ):
             return None
-        messages, arrived = batcher.take()
-        batch = BatchDelivery(messages, batcher.handler.is_async)
+        batch = BatchDelivery(batcher.take(), batcher.handler.is_async)
         number = self._batch_number = self._batch_number - 1
         started = self._running[number] = Attempt(batcher.handler, batch, batcher.session, number, now)
-        started.arrived = arrived
         self._members.update({member.fence: (started, member) for member in batch.members})
         self._available.notify()
         return started
@@ -205,7 +201,7 @@ class Runtime:
         with self._lock:
             held = {message.fence for message in messages if self._members.pop(message.fence, None)}
             batcher = self._batchers[running.session]
-            for message, (kind, count, body) in batcher.finish(messages, running.arrived, outcome, held):
+            for message, (kind, count, body) in batcher.finish(messages, outcome, held):
                 frames.append(_frames.pack(kind, message.fence, count, body=body))
                 if kind == _frames.PAUSE:
                     self._pauses.request(message)
@@ -299,9 +295,9 @@ class Runtime:
                 self._delivered(fence, list(proto.WorkResponse.FromString(body).deliver.deliveries))
             elif kind == _frames.PAUSED:
                 self._paused(fence, int(value))
-            elif kind == _frames.QUEUE:
+            elif kind == _frames.SEALED:
                 with self._lock:
-                    self._batchers[fence].polled(bool(count), value, monotonic())
+                    self._batchers[count].polled(value)
             elif kind == _frames.TICK:
                 self._may_start_until, ticked = value, True
             elif kind == _frames.RECALL:
@@ -323,7 +319,7 @@ class Runtime:
         self._revoke(revoked)
         if ticked:
             self._check_attempts()
-            self._check_batches()
+            self._poll_seals()
         self._check_shutdown()
         return True
 
@@ -353,29 +349,11 @@ class Runtime:
         if fences:
             self._send(b"".join(_frames.pack(_frames.RELEASE, fence) for fence in fences))
 
-    def _check_batches(self) -> None:
-        """Keeps packages that wait or share a call from reaching `max_run`."""
-        now = monotonic()
-        for batcher in self._batchers:
-            with self._lock:
-                batches = [each for each in self._running.values() if each.session == batcher.session]
-                must_poll = (batches or batcher.waiting()) and batcher.start_poll(now)
-                expired = batcher.expire(now)
-            if must_poll:
-                self._send(_frames.pack(_frames.POLL_QUEUE, count=batcher.session))
-            self._send_releases(expired)
-            for running in batches:
-                if now - running.started >= batcher.limit:
-                    self._release_batch(running, batcher)
-
-    def _release_batch(self, running: Attempt, batcher: Batcher) -> None:
-        batch = running.delivery
-        assert isinstance(batch, BatchDelivery)
-        if (count := len(batch.members)) > 1 and self._cancel(running.fence, "timeout"):
-            log.warning("releasing a batch of %d packages from %s after a third of max_run", count, batch.queue)
-            with self._lock:
-                batcher.remember([member.id for member in batch.members], (count + 1) // 2)
-            self._settle_batch(running, (_frames.RELEASE, 0, b""))
+    def _poll_seals(self) -> None:
+        with self._lock:
+            sessions = [batcher.session for batcher in self._batchers if batcher.start_poll(monotonic())]
+        for session in sessions:
+            self._send(_frames.pack(_frames.POLL_SEAL, count=session))
 
     def _drain_batches(self) -> None:
         """Makes the batches due that the cluster treats as running, and releases the prefetched ones."""
@@ -384,7 +362,7 @@ class Runtime:
             running = Counter(batch.session for batch, _ in self._members.values())
             for each in self._batchers:
                 fences += each.recall(running[each.session] + each.waiting() - self._settings.concurrency * each.size)
-                each.stop_waiting()
+                each.flush()
             if self._aborted:
                 fences += self._remove_unstarted(lambda _: True)
         self._send_releases(fences)
@@ -396,7 +374,7 @@ class Runtime:
             if session is not None and session < len(self._batchers):
                 released = self._batchers[session].recall(int(count))
                 if count == 0:  # An operator is draining the session.
-                    self._batchers[session].stop_waiting()
+                    self._batchers[session].flush()
             kept: deque[tuple[int, proto.Delivery]] = deque()
             for index, message in reversed(self._prefetched):
                 if len(released) < count and session in (None, index):
