@@ -47,6 +47,10 @@ pub fn describe(invariant: &str) -> Option<&'static str> {
         scheduling::GROUP_TURNS => "A group keeps its turn, and a kind without a worker blocks only strict groups.",
         scheduling::SUBMIT_ORDER => "The bulk submitter keeps a group's order through full queues and reconnects.",
         scheduling::RATE_LIMIT => "Starts stay within the rate limits, and a new limit takes prefetched packages back.",
+        scheduling::KIND_LIMIT => "A kind's leases stay within its limit, and other kinds pass it.",
+        scheduling::PAUSES => {
+            "A paused group starts nothing. A handler's pause keeps the order, spends no attempt and ends by itself."
+        }
         scheduling::UNIQUE_KEY => "A held key admits only a debounced successor, and never has two leases.",
         scheduling::DEPENDENCIES => "A package runs after its dependencies complete, and is cancelled if one fails.",
         scheduling::CALLBACK => "A sealed batch creates its callback once, after its last member finishes.",
@@ -60,7 +64,9 @@ pub fn describe(invariant: &str) -> Option<&'static str> {
         scheduling::WAKE_UP => "A suspended package resumes when its waits are over, with their values.",
         scheduling::AWAITED_CHILDREN => "Cancelling a suspended package leaves none of its children unfinished.",
         scheduling::ONE_WINNER => "Once a step has acted on the winner of a race, every run has that winner.",
-        scheduling::MAILBOX => "A handler takes each acknowledged message once, in order, also across `continue_as`.",
+        scheduling::MAILBOX => {
+            "A handler takes each acknowledged message once, in order, also across `continue_as`. A keyed message to a unique key is stored once, and leaving it unread makes the package DEAD."
+        }
         scheduling::CLEAN_UP => {
             "A graceful cancellation interrupts every run at the same call, and its clean-up is recorded once."
         }
