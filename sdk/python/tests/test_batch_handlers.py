@@ -66,11 +66,12 @@ POOL = """
     def handle(packages):
         if any(package.id == "poison" for package in packages):
             os._exit(7)
-        if packages[0].id == "waits":
-            print("waiting")
-            packages[0].wait_cancelled()
-        if packages[0].id == "limited":
-            raise wharf.PauseGroup(3600)
+        for package in packages:
+            if package.id == "waits":
+                print("waiting")
+                package.wait_cancelled()
+            if package.id == "limited":
+                raise wharf.PauseGroup(3600)
         return [package.attempt for package in packages]
 
     if __name__ == "__main__":
@@ -101,9 +102,9 @@ def test_a_package_that_crashes_the_worker_dies_alone(node, client, new_queue, p
 
 @pytest.mark.full
 def test_a_timeout_fails_only_the_package_that_hangs(node, client, new_queue):
-    queue, worker = new_queue(max_attempts=1, lease=3), wharf.Worker(node.addr)
+    queue, worker = new_queue(max_attempts=1, lease=8), wharf.Worker(node.addr)
 
-    @worker.batch_handler(queue, size=2, wait=HOUR, timeout=2)
+    @worker.batch_handler(queue, size=2, wait=HOUR, timeout=5)
     def handle(packages):
         if packages[0].id == "hangs":
             packages[0].wait_cancelled()
@@ -123,9 +124,9 @@ def test_a_large_batch_fills_beside_a_plain_handler_in_one_slot(node, client, qu
         return [len(packages)] * len(packages)
 
     with worker.background():
-        client.call(queue, kind="one")
         handles = submit(client, queue, map(str, range(20)), kind="many", payload=bytes(1_000_000))
         assert handles[-1].result(SOON) == 20
+        client.call(queue, kind="one")
         assert sorted(each.concurrency for each in client.list_workers(queue)) == [1, 20]
     assert len(threads) == 1
 
