@@ -1,17 +1,14 @@
 /** Typed tasks. As in the Python SDK, the package's kind is the task's name, and its payload is a JSON object. */
 
-import { createHash } from "node:crypto";
 import { isDate, isNativeError, isRegExp } from "node:util/types";
 import type { Client } from "./client/client";
 import type { Submitted } from "./client/submitted";
 import type { SubmitOneOptions, SubmitOptions } from "./client/types";
-import { clientError, IdConflictError } from "./errors";
+import { clientError } from "./errors";
 import type { NewPackage, PackageOptions } from "./package";
 import type { ChildOptions } from "./steps/steps";
 import type { Delivery } from "./worker/delivery";
 import { Retry, type TaskRetryOptions } from "./worker/retry";
-
-const MAX_KEY_BYTES = 256;
 
 /** The type of a value after a round trip through JSON. For example, a `Date` becomes a string. */
 export type Jsonified<T> = 0 extends 1 & T
@@ -86,13 +83,13 @@ export class Task<Args extends object | void, Result = void, Received = Jsonifie
   /** Like `Client.submit`. It creates the queue if that is missing and the client has the permission. */
   async submit(client: Client, args: Args, options?: Own<SubmitOneOptions>): Promise<Submitted<TaskResult<Result>>> {
     const { queue, payload, ...fields } = this.package(args, options);
-    return orEarlierForm(fields, (form) => client.submit(queue, payload, { createQueue: true, ...form }));
+    return client.submit(queue, payload, { createQueue: true, ...fields });
   }
 
   /** Like `Client.call`, and creates the queue as `submit` does. */
   async call(client: Client, args: Args, options?: Own<SubmitOptions>): Promise<TaskResult<Result>> {
     const { queue, payload, ...fields } = this.package(args, options);
-    return orEarlierForm(fields, (form) => client.call(queue, payload, { createQueue: true, ...form }));
+    return client.call(queue, payload, { createQueue: true, ...fields });
   }
 
   /** Submits the task atomically with the completion of `parent`. The queue must exist. */
@@ -121,7 +118,7 @@ export class Task<Args extends object | void, Result = void, Received = Jsonifie
     const fields: PackageOptions = { ...this.#defaults };
     if (options?.expireTime != null) delete fields.ttl;
     for (const [key, value] of Object.entries(options ?? {})) if (value != null) Reflect.set(fields, key, value);
-    if (fields.uniqueKey && typeof fields.uniqueKey === "string") fields.uniqueKey = scope(this.name, fields.uniqueKey);
+    if (fields.uniqueKey) fields.uniquePerKind ??= true;
     const labels = { ...this.#defaults.labels, ...options?.labels };
     return { ...fields, labels, queue: this.queue, kind: this.name, payload };
   }
@@ -157,24 +154,8 @@ export function defineTask(options: TaskOptions): unknown {
   return new Task(options);
 }
 
-/** Unique keys belong to a queue, so a task puts its name in front. The Python SDK builds the same key. */
-function scope(task: string, uniqueKey: string): string {
-  const key = keyPrefix(task) + uniqueKey;
-  return Buffer.byteLength(key) > MAX_KEY_BYTES ? createHash("sha256").update(key).digest("hex") : key;
-}
-
-/** Release 0.2 stored a unique key without the prefix. Its ids are duplicates only in that form. */
-async function orEarlierForm<T>(fields: PackageOptions, send: (form: PackageOptions) => Promise<T>): Promise<T> {
-  try {
-    return await send(fields);
-  } catch (error) {
-    const prefix = keyPrefix(fields.kind ?? "");
-    if (!(error instanceof IdConflictError) || !fields.uniqueKey?.startsWith(prefix)) throw error;
-    return send({ ...fields, uniqueKey: fields.uniqueKey.slice(prefix.length) });
-  }
-}
-
-function keyPrefix(task: string): string {
+/** @internal What the cluster puts in front of a key that is `uniquePerKind`. */
+export function keyPrefix(task: string): string {
   return `${task.replace(/[%:]/g, encodeURIComponent)}:`;
 }
 

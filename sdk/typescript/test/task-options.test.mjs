@@ -49,10 +49,12 @@ test("a unique key belongs to its task, and has the same form as in Python", asy
 });
 
 test("an id that was stored with an unprefixed key can be repeated", async (t) => {
-  const [queue, options] = [await node.queue(), { id: "old", uniqueKey: "7" }];
+  const [queue, options] = [await node.queue(), { id: "old", uniqueKey: "x".repeat(256) }];
   const task = defineTask({ name: "t", queue });
   await node.client.submit(queue, { n: 1 }, { kind: "t", ...options });
   assert.equal((await task.submit(node.client, { n: 1 }, options)).duplicate, true);
+  assert.equal((await node.client.submitMany([task.package({ n: 1 }, options)]))[0].duplicate, true);
+  assert.equal((await task.submit(node.client, {}, { uniqueKey: options.uniqueKey, uniquePerKind: false })).id, "old");
   await assert.rejects(task.submit(node.client, { n: 2 }, options), IdConflictError);
   node.worker(t, (worker) => worker.task(task, ({ n }) => n));
   assert.equal(await task.call(node.client, { n: 1 }, options), 1);
@@ -67,6 +69,20 @@ test("a task's maxAttempts applies to a schedule that sets none", async (t) => {
     const { state, lastFailure } = await node.client.wait(queue, (await node.client.triggerSchedule(queue)).id);
     await node.client.deleteSchedule(queue);
     assert.deepEqual([state, lastFailure.code, fail.mock.callCount()], ["DEAD", "RangeError", maxAttempts ?? 2]);
+  }
+});
+
+test("a task's maxAttempts applies to a plain submit, and counts from its last step", async (t) => {
+  const [task, runs] = [defineTask({ name: "t", queue: await node.queue(), maxAttempts: 2, backoff: 0 }), []];
+  const fail = async (_, pkg) => {
+    runs.push(`${pkg.attempt}/${pkg.maxAttempts}`);
+    for (let step = 0; step < Math.min(pkg.attempt, 3); step++) await pkg.step(`step-${step}`, () => {});
+    throw new RangeError("broken");
+  };
+  node.worker(t, (worker) => worker.task(task, fail));
+  for (const maxAttempts of [2, undefined]) {
+    await (await node.client.submit(task.queue, {}, { kind: "t", maxAttempts })).wait();
+    assert.deepEqual(runs.splice(0), ["1/2", "2/2", "3/3", "4/4"]);
   }
 });
 

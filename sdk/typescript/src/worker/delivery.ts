@@ -63,8 +63,7 @@ export class Delivery extends PayloadReader {
   readonly checkpoint: Buffer | undefined;
   readonly createTime: Date | undefined;
   readonly lastFailure: proto.Failure | undefined;
-  readonly #runId: string;
-  readonly #recorded: readonly proto.Step[];
+  readonly #message: proto.Delivery;
   readonly #owner: DeliveryOwner;
 
   /** @internal */
@@ -89,9 +88,13 @@ export class Delivery extends PayloadReader {
     this.checkpoint = checkpoint.length > 0 ? checkpoint : undefined;
     this.createTime = pkg.createTime;
     this.lastFailure = pkg.lastFailure;
-    this.#runId = message.runId;
-    this.#recorded = message.steps;
+    this.#message = message;
     this.#owner = owner;
+  }
+
+  /** @internal */
+  get message(): proto.Delivery {
+    return this.#message;
   }
 
   /** Set if the package is the callback of a batch. */
@@ -224,8 +227,8 @@ export class Delivery extends PayloadReader {
   /** A key for outside services. It is the same on every delivery, and differs between packages and between names. */
   idempotencyKey(name: string): string {
     if (typeof name !== "string") throw new TypeError("idempotencyKey needs the name of a step");
-    const kept = this.#recorded.find((step) => step.runId && step.name === name && isStep(step));
-    const runId = kept?.runId || this.#runId || `${this.queue}/${this.id}@${this.createTime?.getTime() ?? 0}`;
+    const kept = this.#message.steps.find((step) => step.runId && step.name === name && isStep(step));
+    const runId = kept?.runId || this.#message.runId || `${this.queue}/${this.id}@${this.createTime?.getTime() ?? 0}`;
     return createHash("sha256").update(`${runId}\n${name}`).digest("hex").slice(0, 32);
   }
 

@@ -8,6 +8,7 @@ import type { Report, Settlement } from "../session/protocol";
 import { Suspended } from "../steps/errors";
 import { LocalSteps, type LocalStepOptions } from "../steps/local";
 import { toStep, type Step } from "../steps/values";
+import { keyPrefix } from "../task";
 import { decode, EMPTY } from "../wire/fields";
 import { Attempt } from "./attempt";
 import { callBatch, isError, Member } from "./batch";
@@ -115,12 +116,12 @@ function deliver(run: Run, redeliveries: number): Promise<Extract<Settlement, { 
   const { attempt: number = 1, checkpoint, signal } = run.options;
   signal?.throwIfAborted();
   const message = {
+    ...decode(proto.readDelivery, EMPTY),
     fence: 1 + redeliveries,
     attempt: number,
     checkpoint: checkpoints.at(-1) ?? toBytes(encodeContent(checkpoint).data),
     redeliveries: number - 1 + redeliveries,
     steps: [...steps.all],
-    runId: "",
   };
   return new Promise((resolve, reject) => {
     const abort = (): void => attempt.abort(signal?.reason as Error, { kind: "release" });
@@ -167,6 +168,7 @@ function toLeased(sent: proto.NewPackage, results: readonly unknown[]): proto.Pa
     ...sent,
     queue,
     id: sent.id || newId(),
+    uniqueKey: sent.uniqueKey && (sent.uniquePerKind ? keyPrefix(sent.kind) : "") + sent.uniqueKey,
     priority: sent.priority ?? PRIORITY,
     maxAttempts: sent.maxAttempts || MAX_ATTEMPTS,
     createTime: new Date(),

@@ -68,11 +68,11 @@ export class Schedules {
     for (let pause = FIRST_PAUSE_MS; ; pause = Math.min(1.5 * pause, MAX_PAUSE_MS)) {
       await sleep(pause);
       if (!active()) return;
-      await this.#reconcile(client, active);
+      await this.reconcile(client, active);
     }
   }
 
-  async #reconcile(client: Client, active: () => boolean): Promise<void> {
+  async reconcile(client: Client, active: () => boolean): Promise<void> {
     // Schedules are read before workers, and written only by connected ones, so a new one never looks abandoned.
     const stored = new Map<string, Schedule>();
     try {
@@ -127,7 +127,7 @@ export class Schedules {
     }
   }
 
-  /** An occurrence that waits in the task's former queue would make the schedule skip all later ones. */
+  /** An occurrence that waits in the task's former queue has no worker left to run it. */
   async #cancelStranded(client: Client, name: string, queue: string): Promise<void> {
     const labels = { "wharf.schedule": name };
     for await (const { id } of client.list(queue, { states: ["READY", "SCHEDULED"], labels })) {

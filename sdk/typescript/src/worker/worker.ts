@@ -5,7 +5,7 @@ import { clientError } from "../errors";
 import { MAX_CREDIT } from "../limits";
 import { canonicalName, type NewPackage } from "../package";
 import { unscope, type Task, type TaskHandler } from "../task";
-import { enforceLimit, exceedsLimit } from "../task-attempts";
+import { applyLimit, failExhausted } from "../task-attempts";
 import { tlsSource } from "../transport/credentials";
 import { Handlers, type Handler, type HandlerMiddleware, type HandlerOptions, type Registration } from "./handlers";
 import type { BatchHandler, BatchHandlerOptions } from "./handlers";
@@ -153,13 +153,11 @@ export class Worker {
     if (task.timing && !this.#schedules) {
       throw clientError(`task ${task.name} is periodic; name its application, as in new Worker({ app: "shop" })`);
     }
-    const call: Handler = (pkg) => handler(task.arguments(pkg), unscope(pkg));
+    const warn = (text: string) => this.#runtime?.log("warn", text);
     const run: Handler = (pkg) => {
-      if (!exceedsLimit(pkg, task.maxAttempts)) return call(pkg);
+      if (applyLimit(pkg, task.maxAttempts, warn)) return handler(task.arguments(pkg), unscope(pkg));
       const client = new Client({ ...this.#connection, middleware: [] });
-      return enforceLimit(client, pkg, (text) => this.#runtime?.log("warn", text))
-        .finally(() => client.close())
-        .then(() => call(pkg));
+      return failExhausted(client, pkg).finally(() => client.close());
     };
     this.#add(task.queue, { handler: run, kind: task.name, timeout, isTask: true, retry: task.retry });
     if (task.timing) this.#schedules?.declare(task.timing, task.package(undefined as Args));
