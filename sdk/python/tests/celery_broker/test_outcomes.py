@@ -79,7 +79,9 @@ def test_a_task_that_crashes_after_its_success_is_not_dead(new_app, worker, clie
 def test_an_earlier_success_of_its_id_does_not_hide_a_crash(new_app, worker, client, tasks, tmp_path, requeue):
     client.create_queue(tasks, max_attempts=1)
     app = new_app(result_backend=f"file://{tmp_path}", task_reject_on_worker_lost=requeue, timezone="Asia/Tokyo")
-    app.backend.mark_as_done("nightly", "yesterday")
+    # A backend can store local times without a zone, which then seem to be in the future.
+    earlier = {"task_id": "nightly", "status": "SUCCESS", "result": 1, "date_done": "2100-01-01T00:00:00"}
+    app.backend.set(app.backend.get_key_for_task("nightly"), app.backend.encode(earlier))
     worker(app, pool="prefork")
     app.send_task("crash", task_id="nightly")
     assert client.wait(tasks, "nightly", timeout=SOON).state == "DEAD"

@@ -6,15 +6,17 @@ failure in the pool's child process. The methods that know the outcome are there
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import itertools
+import mmap
+import os
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import timezone
 from typing import Any
 
 from celery import states
+from celery.backends.base import Backend
 from celery.backends.rpc import RPCBackend
 from celery.exceptions import Ignore, Retry, Terminated, TimeLimitExceeded, WorkerLostError
-from celery.utils.time import maybe_iso8601
 from celery.worker import state
 from celery.worker.consumer import Consumer
 from celery.worker.request import Request
@@ -23,8 +25,16 @@ from kombu.utils.encoding import safe_str
 from ._message import Message
 from ._wrap import wrap
 
+_RUN = "wharf_run"
+_SLOTS = 1 << 16
+_run_numbers = itertools.count(1)
+_last_returned = memoryview(mmap.mmap(-1, 8 * _SLOTS)).cast("Q")
+"""By process id, the number of the last run whose function returned. The pool's forked processes share this memory."""
+
 
 def install() -> None:
+    Request.__init__ = wrap(Request.__init__, _number_run)
+    Backend.mark_as_done = wrap(Backend.mark_as_done, _mark_as_done)
     Request.on_failure = wrap(Request.on_failure, _on_failure)
     Request.on_timeout = wrap(Request.on_timeout, _on_timeout)
     Request._announce_revoked = wrap(Request._announce_revoked, _announce_revoked)
@@ -84,26 +94,34 @@ def _deciding(request: Any, lost_process: bool) -> Iterator[None]:
 
 def _succeeded(request: Any) -> bool:
     """A process can die after it has stored its result. Only the client can read that of `rpc://`."""
-    if not request.ignore_result and not isinstance(backend := request.task.backend, RPCBackend):
+    if _has_returned(request) and not request.ignore_result and not isinstance(request.task.backend, RPCBackend):
         with suppress(Exception):  # There is no backend, or it is down, so the failure stands.
-            result = backend.get_task_meta(request.id, cache=False)
-            return result["status"] == states.SUCCESS and not _is_earlier(result, request)
+            return bool(request.task.backend.get_task_meta(request.id, cache=False)["status"] == states.SUCCESS)
     return False
 
 
 def _success_was_stored(original: Any, request: Any) -> Any:
-    result = original(request)
-    return False if result and isinstance(request.message, Message) and _is_earlier(result, request) else result
+    return (not isinstance(request.message, Message) or _has_returned(request)) and original(request)
 
 
-def _is_earlier(result: Mapping[str, Any], request: Any) -> bool:
-    """Whether the result is that of an earlier task with this id. This run's would have a time from the same clock."""
-    if not request.time_start:
-        return True
-    if not (done := maybe_iso8601(result.get("date_done"))):
-        return False
-    started = request.time_start if done.microsecond else int(request.time_start)  # MySQL stores whole seconds.
-    return bool(done.replace(tzinfo=done.tzinfo or timezone.utc).timestamp() < started)
+def _number_run(original: Any, request: Any, *args: Any, **kwargs: Any) -> None:
+    """Unlike a header, a property reaches the pool's process but not the task's retry."""
+    original(request, *args, **kwargs)
+    if isinstance(request.message, Message):
+        request.request_dict["properties"][_RUN] = next(_run_numbers)
+
+
+def _mark_as_done(
+    original: Any, backend: Any, task_id: Any, result: Any, request: Any = None, *args: Any, **kwargs: Any
+) -> Any:
+    if (run := (getattr(request, "properties", None) or {}).get(_RUN)) and request.id == task_id:
+        _last_returned[os.getpid() % _SLOTS] = run
+    return original(backend, task_id, result, request, *args, **kwargs)
+
+
+def _has_returned(request: Any) -> bool:
+    """If not, a stored success is that of an earlier task with the same id."""
+    return bool(_last_returned[(request.worker_pid or 0) % _SLOTS] == request.request_dict["properties"].get(_RUN))
 
 
 def _on_unknown_task(original: Any, consumer: Any, body: Any, message: Any, exc: Exception) -> Any:
