@@ -3,13 +3,14 @@
 import asyncio
 import hashlib
 from datetime import datetime, timedelta, timezone
+from unittest.mock import Mock
 
 import pytest
 
 import wharf
 from support import SOON, until
 from wharf import proto
-from wharf._tasks import drift
+from wharf._tasks import attempts, drift
 from wharf._worker.retry import Retry
 from wharf.testing import run_task
 
@@ -82,21 +83,39 @@ def test_a_task_reads_the_unique_key_that_its_caller_gave(key):
     assert run_task(task.options(unique_key=key)) == key
 
 
-def test_an_id_that_was_stored_with_an_unprefixed_key_can_be_repeated(app, client, queue):
-    client.submit(queue, {"n": 1}, kind="t", id="old", unique_key="7")
-    task = app.task(queue=queue, name="t")(lambda n: None).options(id="old", unique_key="7")
+@pytest.mark.parametrize("key", ["7", "x" * 256], ids=["short", "long"])
+def test_an_id_that_was_stored_with_an_unprefixed_key_can_be_repeated(app, client, queue, new_queue, key):
+    client.submit(queue, {"n": 1}, kind="t", id="old", unique_key=key)
+    task = app.task(queue=queue, name="t")(lambda n: None).options(id="old", unique_key=key)
     assert task.delay(1).duplicate
     assert asyncio.run(task.delay_async(1)).duplicate
+    assert client.submit_many([task.package(1)])[0].duplicate
+    parent = app.task(queue=new_queue())(lambda: wharf.current_delivery().add_child(task.package(1)))
+    with app.worker([parent.queue]).background():
+        assert parent.delay().wait(SOON).state == "COMPLETED"
     with pytest.raises(wharf.IdConflict):
         task.delay(2)
 
 
+def test_the_zones_of_a_call_do_not_make_its_id_conflict(client, queue):
+    client.submit(queue, id="old")
+    assert client.submit(queue, id="old", labels={"task.zones": '{"*":"Europe/Berlin"}'}).duplicate
+
+
+@pytest.mark.parametrize("per_kind", [False, True])
+def test_a_task_can_share_its_unique_key_with_a_plain_submit(app, client, queue, per_kind):
+    first = client.submit(queue, kind="t", unique_key="7", unique_per_kind=per_kind)
+    task = app.task(queue=queue, name="t", unique_per_kind=per_kind)(lambda: None)
+    assert task.options(unique_key="7").delay().id == first.id
+
+
+@pytest.mark.parametrize("scheduled", [False, True])
 @pytest.mark.parametrize(("own", "is_async"), [(None, False), (None, True), (5, False)])
-def test_max_attempts_applies_to_a_schedule_that_sets_none(app, client, queue, own, is_async):
+def test_max_attempts_applies_to_a_package_that_sets_none(app, client, queue, caplog, own, is_async, scheduled):
     runs = []
 
     def fail():
-        runs.append(1)
+        runs.append(wharf.current_delivery().max_attempts)
         raise KeyError("broken")
 
     async def fail_async():
@@ -105,10 +124,44 @@ def test_max_attempts_applies_to_a_schedule_that_sets_none(app, client, queue, o
     app.task(queue=queue, name="t", max_attempts=2, backoff=0)(fail_async if is_async else fail)
     client.create_schedule(queue, queue, kind="t", cron="0 0 29 2 *", max_attempts=own)
     with app.worker().background():
-        dead = client.trigger_schedule(queue).wait(SOON)
+        job = client.trigger_schedule(queue) if scheduled else client.submit(queue, kind="t", max_attempts=own)
+        dead = job.wait(SOON)
     client.delete_schedule(queue)
     assert (dead.state, dead.last_failure.code, len(runs)) == ("DEAD", "KeyError", own or 2)
     assert "broken" in dead.last_failure.message
+    assert set(runs) == {own or 2}
+    assert caplog.text.count("max_attempts of task t does not apply") == (1 if own else 0)
+
+
+def test_max_attempts_counts_from_the_last_step_of_a_plain_submit(app, client, queue):
+    runs = []
+
+    @app.task(queue=queue, max_attempts=2, backoff=0)
+    def task():
+        runs.append(attempt := wharf.current_delivery().attempt)
+        for number in range(min(attempt, 3)):
+            wharf.current_delivery().step(f"step-{number}", lambda: None)
+        raise KeyError
+
+    with app.worker().background():
+        task.delay().wait(SOON)
+        client.submit(queue, kind=task.name).wait(SOON)
+    assert runs == [1, 2, 3, 4] * 2
+
+
+def test_the_attempts_that_a_worker_cannot_limit(caplog):
+    def last_delivery(**fields):
+        message = proto.Delivery(package={"max_attempts": 5}, attempt=5, inherits_max_attempts=True, **fields)
+        return wharf.Delivery(message, None)
+
+    assert attempts.apply_limit(last_delivery(steps=[{"type": "CANCELLATION"}]), {"max_attempts": 1})
+    assert attempts.apply_limit(last_delivery(), {"max_attempts": 6})
+    assert caplog.text.count("cannot raise the queue's") == 1
+
+
+def test_an_exhausted_task_fails_although_its_last_failure_is_unreadable():
+    client = Mock(get=Mock(side_effect=wharf.PermissionDenied("needs read")))
+    assert "needs read" in str(attempts.exhausted(client, Mock()))
 
 
 def test_only_the_chosen_exceptions_are_retried(app, new_queue):

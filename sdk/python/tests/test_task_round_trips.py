@@ -134,11 +134,45 @@ def test_a_lost_zone_warns_the_caller(id, times):
         assert not wharf.App().task(remind).options(id=id).package(times).options.get("labels")
 
 
+@pytest.mark.parametrize("first", [BERLIN, PARIS, timezone(timedelta(hours=1))])
+@pytest.mark.parametrize("second", [BERLIN, timezone.utc, timezone(timedelta(hours=1))])
+def test_continue_as_warns_exactly_if_a_zone_changes(first, second, recwarn):
+    passed = datetime(2026, 1, 2, tzinfo=second)
+
+    @wharf.App().task
+    def task(at: datetime):
+        return repr(at) if at == passed else wharf.current_delivery().continue_as(task.package(passed))
+
+    call = task.package(datetime(2026, 1, 1, tzinfo=first))
+    assert run_handler(task.handle, call.payload, **call.options).continued
+    received = run_handler(task.handle, task.package(passed).payload, **call.options).result
+    warned = [each.filename for each in recwarn if each.category is wharf.ArgumentConverted]
+    assert warned == ([] if received == repr(passed) else [__file__])
+
+
+def test_a_result_that_loses_its_zone_is_reported_once(caplog):
+    @wharf.App().task
+    def book(at: datetime) -> list[Slot]:
+        return [Slot(at)]
+
+    for at, reports in [(REPEATED.astimezone(timezone.utc), 0), (REPEATED, 1), (REPEATED, 1)]:
+        assert run_task(book, at)[0].at.isoformat() == at.isoformat()
+        assert caplog.text.count("its result loses its zone") == reports
+
+
+class Session:
+    pass
+
+
 def decorated(function, call):
     return wharf.App().task(functools.wraps(function)(lambda *args, **kwargs: call(function, *args, **kwargs)))
 
 
 def annotated(session: "NotImported", day: date, notify: bool = False):  # noqa: F821
+    return repr((session, day, notify))
+
+
+def optional(session: Session | None = None, day: int = 0, notify: bool = False):
     return repr((session, day, notify))
 
 
@@ -150,7 +184,7 @@ def variadic(session, /, day, notify=False, *rest, tenant=None, **more):
     return repr((session, day, notify, rest, tenant, more))
 
 
-def trailing(day: date, notify: bool = False, *, session: User):
+def trailing(day: date, notify: bool = False, *, session: Session):
     return repr((session, day, notify))
 
 
@@ -158,7 +192,7 @@ def trailing(day: date, notify: bool = False, *, session: User):
     ("function", "call", "day"),
     [
         (annotated, lambda inner, *args, **kwargs: inner("db", *args, **kwargs), DAY),
-        (bare, lambda inner, *args, **kwargs: inner("db", *args, **kwargs), 7),
+        (optional, lambda inner, *args, **kwargs: inner("db", *args, **kwargs), 7),
         (variadic, lambda inner, *args, **kwargs: inner("db", *args, **kwargs, tenant="t"), 7),
         (trailing, lambda inner, *args, **kwargs: inner(*args, **kwargs, session="db"), DAY),
     ],
@@ -174,7 +208,8 @@ def test_a_decorator_that_supplies_an_argument(function, call, day):
 def test_a_decorator_gets_a_call_that_fits_by_name_and_any_other_as_it_was_written():
     task = decorated(lambda a, b=0: None, lambda _, *args, **kwargs: [args, kwargs])
     assert run_task(task, 1, b=2) == [[], {"a": 1, "b": 2}]
-    assert run_task(task, 1, lock=True) == [[1], {"lock": True}]
+    task = decorated(bare, lambda _, *args, **kwargs: [args, kwargs])
+    assert run_task(task, 1, notify=True) == [[1], {"notify": True}]
     task = decorated(variadic, lambda _, *args, **kwargs: [args, kwargs])
     assert run_task(task, 1, day=2, session=3) == [[1, 2], {"session": 3}]
     for args, kwargs in [([1, 2, 3, 4], {"x": 5}), ([1, 2], {"tenant": 3})]:
@@ -199,39 +234,34 @@ def test_a_decorator_that_passes_its_arguments_on_keeps_the_validation():
             task.package(*args, **kwargs)
 
 
-def test_a_decorator_that_changes_its_arguments_takes_other_calls():
-    inner = greet
-
-    def assigns(*args, **kwargs):
-        kwargs["user_id"] = 7
-        return inner(*args, **kwargs)
-
-    def updates(*args, **kwargs):
-        kwargs.update(user_id=7)
-        return inner(*args, **kwargs)
-
-    def prepends(*args, **kwargs):
-        args = (7, *args)
-        return inner(*args, **kwargs)
-
-    def chooses(*args, **kwargs):
-        return inner(*args, **kwargs) if "user_id" in kwargs else inner(7, *args, **kwargs)
-
-    for wrapper in (assigns, updates, prepends, chooses):
-        assert run_task(wharf.App().task(functools.wraps(inner)(wrapper))) == 7
-    assert run_task(wharf.App().task(functools.wraps(inner)(lambda *args: inner(*args))), 7) == 7
+def test_only_a_parameter_without_a_json_type_is_left_to_the_decorator():
+    task = decorated(annotated, lambda inner, *args, **kwargs: inner("db", *args, **kwargs))
+    for args, kwargs in [((), {}), ((7,), {}), ((DAY, True, 3), {}), ((DAY,), {"typo": 1})]:
+        with pytest.raises(wharf.BadArguments, match="annotate that as Any"):
+            task.package(*args, **kwargs)
+    assert run_handler(task.handle, {"day": DAY.isoformat()}).result == task(DAY)
+    with pytest.raises(wharf.BadArguments, match="missing argument 'day'"):
+        run_handler(task.handle, {})
 
 
-def test_a_type_error_within_a_decorated_function_does_not_repeat_it():
+def test_a_wrapper_with_its_own_parameters():
+    task = wharf.App().task(functools.wraps(greet)(lambda *args, lock=False: [greet(*args), lock]))
+    assert [run_task(task, 7), run_task(task, 7, lock=True)] == [[7, False], [7, True]]
+
+
+def test_an_ambiguous_call_runs_the_decorator_once():
     runs = []
 
-    def function(n):
-        runs.append(n)
-        function(n, n=n)
+    def call(inner, *args, **kwargs):
+        runs.append(kwargs)
+        return inner("db", *args, **kwargs)
 
-    with pytest.raises(TypeError, match="multiple values"):
-        run_task(decorated(function, lambda inner, *args, **kwargs: inner(*args, **kwargs)), 1)
-    assert runs == [1]
+    task = decorated(bare, call)
+    with pytest.raises(TypeError, match="multiple values for argument 'session'"):
+        run_task(task, 7, True)
+    assert len(runs) == 1
+    for args, kwargs in [((7,), {}), ((7,), {"notify": True}), ((), {"day": 7})]:
+        assert run_task(task, *args, **kwargs) == task(*args, **kwargs)
 
 
 def test_a_decorated_task_stores_its_arguments_by_name():

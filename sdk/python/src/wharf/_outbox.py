@@ -26,7 +26,6 @@ from ._clock import monotonic
 from ._convert import Duration, seconds
 from ._middleware import submitting
 from ._tasks.app import App
-from ._tasks.options import earlier_form
 from ._tasks.task import AppPackage
 from ._tasks.worker import short_name
 from ._transport import status
@@ -255,10 +254,7 @@ class BaseRelay(ABC):
             self._submit(claim, [row for row, _ in failed], create=False)
         else:
             for row, refusal in failed:
-                if isinstance(refusal, errors.IdConflict) and _use_earlier_form(row.package):
-                    self._submit(claim, [row], create=False)
-                else:
-                    self._refused(claim, row, refusal)
+                self._refused(claim, row, refusal)
 
     def _refused(self, claim: Claim, row: _Row, error: errors.Error) -> None:
         """Sets a row aside if the package is at fault. Otherwise its queue is blocked for a while."""
@@ -288,16 +284,6 @@ def _requests(rows: Iterable[_Row]) -> Iterator[list[_Row]]:
             yield request
             request, size = [], 0
     yield request
-
-
-def _use_earlier_form(package: proto.NewPackage) -> bool:
-    """Changes a task's package to its `earlier_form`, if it has one."""
-    earlier = earlier_form({"kind": package.kind, "unique_key": package.unique_key, "labels": dict(package.labels)})
-    if earlier is not None:
-        package.unique_key = earlier["unique_key"] or ""
-        package.labels.clear()
-        package.labels.update(earlier["labels"] or {})
-    return earlier is not None
 
 
 def _only_this_row(row: _Row, error: errors.Error) -> bool:

@@ -61,6 +61,8 @@ class PackageOptions(TypedDict, total=False):
     """Group within the queue, such as a tenant. By default its packages run one at a time, in submission order."""
     unique_key: str | None
     """While an unfinished package of the queue has this key, return that package instead of creating one."""
+    unique_per_kind: bool | None
+    """If true, the `unique_key` applies only among the packages of this kind. Default: true only for a task."""
     debounce: Duration | None
     """Replace the waiting package that has the `unique_key`, and start once none has been submitted for this long."""
     debounce_max_wait: Duration | None
@@ -137,6 +139,10 @@ class NewPackage:
         self.queue = queue
         self.payload = payload
         self.options = options
+
+    def _as_continuation(self, labels: Mapping[str, str]) -> object:
+        """Returns the payload with which a package that has these labels continues."""
+        return self.payload
 
     def _as_child(self) -> NewPackage:
         """The package that a handler's `call` submits."""

@@ -22,9 +22,9 @@ from .._transport.call import Context
 from .._transport.operation import Operation, run, run_async
 from .._worker.hooks import H, Hooks
 from .._worker.worker import Worker
-from ..errors import IdConflict, PermissionDenied, QueueExists, QueueNotFound, UsageError
+from ..errors import PermissionDenied, QueueExists, QueueNotFound, UsageError
 from ..types import NewPackage, PackageOptions, QueueSettings, Receipt
-from .options import Definition, TaskOptions, earlier_form
+from .options import Definition, TaskOptions
 from .task import AsyncTask, P, R, Task
 from .worker import AppWorker, short_name
 
@@ -186,7 +186,7 @@ class App:
         identified = NewPackage(package.queue, package.payload, **_with_id(package.options))
         with submitting(context.middleware, [identified]) as (final,):
             plain = Context(context.nodes, context.timeout)
-            yield final.queue, partial(_submit_call, plain, final)
+            yield final.queue, partial(packages.submit, plain, final.queue, final.payload, **final.options)
 
     def _create_missing(self, queue: str, error: QueueNotFound) -> None:
         """Creates the queue that a submit did not find, or raises `QueueNotFound`."""
@@ -212,15 +212,6 @@ class App:
                 client.create_queue(name, **chain[name])
         with suppress(QueueExists):
             client.create_queue(own, **chain[own])
-
-
-def _submit_call(context: Context, package: NewPackage) -> Operation[Receipt]:
-    try:
-        return (yield from packages.submit(context, package.queue, package.payload, **package.options))
-    except IdConflict:
-        if (earlier := earlier_form(package.options)) is None:
-            raise
-    return (yield from packages.submit(context, package.queue, package.payload, **earlier))
 
 
 def _with_id(options: PackageOptions) -> PackageOptions:

@@ -52,6 +52,10 @@ class Codec:
         self._iterable = get_origin(hint) is Iterable
         self._any_collection = any(part in _ABSTRACT for part in _parts(hint, {}, into_models=True))
 
+    def describes_json(self) -> bool:
+        """False without an annotation, and for a class that JSON cannot restore, such as a database session."""
+        return self._hint is not Any and (self._iterable or _is_restorable(msgspec.inspect.type_info(self._hint)))
+
     def repeatable(self, value: object) -> object:
         """Reads an `Iterable` into a list, because it may be an iterator."""
         if self._iterable and isinstance(value, Iterable) and not isinstance(value, (str, bytes)):
@@ -103,6 +107,9 @@ class PydanticCodec(Codec):
         by_name = "by_name" in inspect.signature(self._adapter.validate_json).parameters  # Since pydantic 2.11.
         options: dict[str, Any] = {"by_name": True} if by_name else {}
         self._validate = partial(self._adapter.validate_json, **options)
+
+    def describes_json(self) -> bool:
+        return True
 
     def dump_result(self, value: object) -> object:
         return self.dump_argument(value)[0]
@@ -171,6 +178,16 @@ def _parts(hint: Any, seen: dict[int, object], into_models: bool) -> Iterator[An
         yield from _parts(each, seen, into_models)
 
 
+def _is_restorable(info: msgspec.inspect.Type) -> bool:
+    if isinstance(info, msgspec.inspect.UnionType):
+        return all(map(_is_restorable, info.types))
+    return not isinstance(info, msgspec.inspect.CustomType) or is_model(info.cls) or _is_text(info.cls)
+
+
+def _is_text(cls: Any) -> bool:
+    return get_origin(cls) is None and isinstance(cls, type) and issubclass(cls, (PurePath, ZoneInfo))
+
+
 def _belongs_to_pydantic(part: object) -> bool:
     library = type(part).__module__.partition(".")[0]
     hooks = ("__get_pydantic_core_schema__", "__pydantic_validator__")
@@ -232,7 +249,7 @@ def _constant_defaults(model: Any) -> set[str]:
 def _load_other(cls: Any, value: Any) -> Any:
     if is_model(cls):
         return cls.model_validate_json(json.dumps(value))  # Strict models parse dates only from JSON text.
-    if get_origin(cls) is None and isinstance(cls, type) and issubclass(cls, (PurePath, ZoneInfo)):
+    if _is_text(cls):
         with suppress(KeyError, OSError):  # There is no such zone.
             return cls(value)
     if get_origin(cls) is Iterable and get_args(cls):

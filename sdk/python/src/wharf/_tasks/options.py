@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Mapping
 from typing import Any, Literal
 
@@ -12,9 +11,7 @@ from .._convert import Duration
 from .._worker.retry import Exceptions, Retry
 from ..errors import UsageError
 from ..types import Backoff, PackageOptions
-from . import zones
 
-MAX_KEY_BYTES = 256
 _ALTERNATIVES = {"delay": "not_before", "not_before": "delay", "ttl": "expire_time", "expire_time": "ttl"}
 
 
@@ -72,23 +69,9 @@ def override(defaults: PackageOptions, options: Mapping[str, Any]) -> PackageOpt
 
 
 def key_prefix(task: str) -> str:
+    """What the cluster puts in front of a key that is `unique_per_kind`."""
     return task.replace("%", "%25").replace(":", "%3A") + ":"
 
 
 def scope_unique_key(options: PackageOptions) -> PackageOptions:
-    """Unique keys belong to a queue, so a task puts its name in front. The TypeScript SDK builds the same key."""
-    if not (key := options.get("unique_key")) or not isinstance(key, str):
-        return options
-    if len((key := key_prefix(options.get("kind") or "") + key).encode()) > MAX_KEY_BYTES:
-        key = hashlib.sha256(key.encode()).hexdigest()
-    return {**options, "unique_key": key}
-
-
-def earlier_form(options: PackageOptions) -> PackageOptions | None:
-    """Returns a call's options as release 0.2 stored them, if they differ. Its ids are duplicates only in that form."""
-    earlier = options.copy()
-    if key := options.get("unique_key"):
-        earlier["unique_key"] = key.removeprefix(key_prefix(options.get("kind") or ""))
-    if labels := options.get("labels"):
-        earlier["labels"] = {name: value for name, value in labels.items() if name != zones.LABEL}
-    return None if earlier == options else earlier
+    return override({"unique_per_kind": True}, options) if options.get("unique_key") else options

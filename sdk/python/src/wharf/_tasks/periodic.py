@@ -22,8 +22,8 @@ from .._client import Client
 from .._transport import status
 from ..errors import BadField, Error, NotFound, PermissionDenied, RevisionMismatch, ScheduleExists, UsageError
 from ..types import NewPackage, Schedule
-from .attempts import SCHEDULE_LABEL
 
+SCHEDULE_LABEL = "wharf.schedule"
 APP_LABEL = "task.app"
 DIGEST_LABEL = "task.declaration"
 DIGESTS_PER_LABEL = 64
@@ -70,7 +70,7 @@ class Schedules:
                     self._prefixes = self._prefixes - {prefix}
         live = cache(partial(_live_digests, client))
         steps = {each.name: partial(self._put, client, live, each, stored.get(each.name)) for each in self._own}
-        for name in stored.keys() - self._declared.keys():
+        for name in sorted(stored.keys() - self._declared.keys()):
             steps[name] = partial(self._remove, client, live, stored[name])
         for name, step in steps.items():
             try:
@@ -151,7 +151,7 @@ def _live_digests(client: Client, queue: str) -> set[str]:
 
 
 def _cancel_stranded(client: Client, old: Schedule | None, queue: str) -> None:
-    """An occurrence that waits in the task's former queue would make the schedule skip all later ones."""
+    """An occurrence that waits in the task's former queue has no worker left to run it."""
     if old is None or old.queue == queue:
         return
     for each in client.list_packages(old.queue, states=["READY", "SCHEDULED"], labels={SCHEDULE_LABEL: old.name}):

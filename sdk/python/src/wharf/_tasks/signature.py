@@ -6,8 +6,8 @@ Arguments are stored by parameter name, so waiting packages survive reordered pa
 from __future__ import annotations
 
 import inspect
+import logging
 import re
-import traceback
 import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -20,10 +20,11 @@ from typing import Any, NoReturn, get_type_hints
 from ..errors import UsageError
 from . import zones
 from .codec import Codec, codec_for
-from .decorators import keeps_signature
 
 Arguments = tuple[Sequence[Any], Mapping[str, Any]]
 _PLAIN = Codec(Any)
+
+log = logging.getLogger("wharf")
 
 
 @dataclass
@@ -36,7 +37,7 @@ class Call:
 
 
 def signature_of(function: Callable[..., Any], task: str) -> Signature:
-    return (Signature if keeps_signature(function) else DecoratedSignature)(function, task)
+    return (DecoratedSignature if hasattr(function, "__wrapped__") else Signature)(function, task)
 
 
 class Signature:
@@ -47,7 +48,7 @@ class Signature:
         self._signature = inspect.signature(function)
         parameters = self._signature.parameters.values()
         self._codecs: dict[str, Codec] = {}
-        self._result = self._codec("return")
+        self._result, self._has_lost_zone = self._codec("return"), False
         named = [each for each in parameters if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
         self._rest = next((each.name for each in parameters if each.kind is each.VAR_POSITIONAL), None)
         self._required = {each.name for each in named if each.default is each.empty}
@@ -63,14 +64,17 @@ class Signature:
     def load_arguments(self, payload: dict[str, Any]) -> Arguments:
         if missing := self._required - payload.keys():
             raise TypeError(f"missing argument {min(missing)!r}")
-        return self._load_by_name(payload)
-
-    def by_position(self, error: TypeError, arguments: Arguments) -> Arguments | None:
-        """Returns another form of a call that has failed only because its arguments were passed by keyword."""
-        return None
+        if unknown := payload.keys() - self._signature.parameters.keys():
+            raise TypeError(f"unexpected argument {min(unknown)!r}")
+        return self._arrange({name: self._load(name, value) for name, value in payload.items()})
 
     def dump_result(self, value: object) -> object:
-        return None if value is None else self._result.dump_result(value)
+        plain = None if value is None else self._result.dump_result(value)
+        with suppress(ValueError, RecursionError):  # The task has run, so a value that cannot be compared is no error.
+            if not self._has_lost_zone and not zones.restores("", zones.times_in(value, plain)):
+                self._has_lost_zone = True
+                log.warning("task %s: a datetime in its result loses its zone; return UTC and a ZoneInfo", self._task)
+        return plain
 
     def load_result(self, value: object) -> Any:
         return self._result.load_result(value)
@@ -78,11 +82,6 @@ class Signature:
     def _prepare(self) -> None:
         for name in self._signature.parameters:
             self._codec(name)
-
-    def _load_by_name(self, payload: dict[str, Any]) -> Arguments:
-        if unknown := payload.keys() - self._signature.parameters.keys():
-            raise TypeError(f"unexpected argument {min(unknown)!r}")
-        return self._arrange({name: self._load(name, value) for name, value in payload.items()})
 
     def _arrange(self, values: dict[str, Any]) -> Arguments:
         if self._by_keyword:
@@ -96,8 +95,7 @@ class Signature:
         try:
             codec = self._codec(name)
             plain, conversion = codec.dump_argument(value := codec.repeatable(value))
-            if type(value) is not type(plain) or value != plain:
-                zones.collect(value, call.times, {})
+            call.times += zones.times_in(value, plain)
         except (TypeError, ValueError, RecursionError) as error:
             raise TypeError(f"argument {name!r}: {error}") from None
         if conversion:
@@ -140,17 +138,17 @@ class Signature:
 
 
 class DecoratedSignature(Signature):
-    """For a decorator that may supply, consume or replace arguments.
+    """A call may leave to the decorator any parameter that has no annotation, or one that JSON cannot restore.
 
-    A call that fits the inner function is stored and passed by name, like that of any task. Any other is repeated as it
-    was written. It has its keywords by name, and its positional arguments in a list under `*N`. N is the number of
-    parameters to skip to find the annotations that restore them.
+    Such a call is repeated as it was written. It has its keywords by name, and its positional arguments in a list under
+    `*N`, where N is the number of leading parameters that they skip. A complete call is stored like that of any task.
     """
 
     def _prepare(self) -> None:
-        """Resolves no annotation, because that of a supplied parameter need not be usable."""
         parameters = self._signature.parameters.values()
         self._positions = [each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
+        self._required = {name for name in self._required if not self._may_be_supplied(name)}
+        self._max_skip = len(list(takewhile(self._may_be_supplied, self._positions)))
         self._keywords = {
             each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)
         }
@@ -172,48 +170,44 @@ class DecoratedSignature(Signature):
             problem = error
         self._outer.bind(*args, **kwargs)
         calls = []
-        for skip in range(len(self._positions) + 1):
+        for skip in range(self._max_skip + 1):
             with suppress(TypeError, UsageError):
                 calls.append(self._dump_as_written(skip, args, kwargs))
                 if not calls[-1].conversions:
                     return calls[-1]
         if not calls:
-            raise TypeError(f"no annotation of the decorated function restores these arguments; {problem}")
+            raise TypeError(f"{problem}; if the decorator supplies a parameter, annotate that as Any")
         return calls[0]
 
     def load_arguments(self, payload: dict[str, Any]) -> Arguments:
         if key := next((name for name in payload if re.fullmatch(r"\*\d+", name)), None):
             written = [self._one(at, each, self._load) for at, each in enumerate(payload[key], int(key[1:]))]
             return written, {name: self._one(name, each, self._load) for name, each in payload.items() if name != key}
-        return self._load_by_name(payload)
+        return super().load_arguments(payload)
 
-    def by_position(self, error: TypeError, arguments: Arguments) -> Arguments | None:
-        """`f(7)` also fits `f(session, n=0)`. Only the call shows that the decorator supplies `session` itself."""
-        inner, (args, kwargs) = inspect.unwrap(self._function), arguments
-        if args or not str(error).startswith(
-            f"{getattr(inner, '__qualname__', '')}() got multiple values for argument"
-        ):
-            return None
-        code = getattr(inner, "__code__", None)
-        if any(frame.f_code is code for frame, _ in traceback.walk_tb(error.__traceback__)):
-            return None  # The function has started, and must not run twice.
-        return self._split(kwargs)
+    def _may_be_supplied(self, name: str) -> bool:
+        try:
+            return not self._codec(name).describes_json()
+        except UsageError:
+            return True
 
     def _arrange(self, values: dict[str, Any]) -> Arguments:
         """Leaves out the defaults, because the decorator may supply those parameters."""
         if self._by_keyword:
             return (), values
-        args, named = self._split(values)
+        leading = list(takewhile(values.__contains__, self._positions))
+        args: Sequence[Any] = [values[name] for name in leading]
+        named = {name: values[name] for name in values if name not in leading}
         if named.keys() - self._keywords - {self._more}:  # Some of the others can only be passed by position.
             args = super()._arrange(values)[0]
         keywords = self._keywords.difference(self._positions[: len(args)])
         return args, {name: named[name] for name in named if name in keywords} | values.get(self._more or "", {})
 
-    def _split(self, values: Mapping[str, Any]) -> Arguments:
-        leading = list(takewhile(values.__contains__, self._positions))
-        return [values[name] for name in leading], {name: values[name] for name in values if name not in leading}
-
     def _dump_as_written(self, skip: int, args: Sequence[object], kwargs: Mapping[str, object]) -> Call:
+        own = self._outer.parameters.keys() - self._keywords  # The wrapper may name more keywords.
+        passed = {name: value for name, value in kwargs.items() if name not in own}
+        if missing := self._required - self._signature.bind_partial(*[None] * skip, *args, **passed).arguments.keys():
+            raise TypeError(f"missing argument {min(missing)!r}")
         call = Call()
 
         def dump(name: str, value: object) -> Any:

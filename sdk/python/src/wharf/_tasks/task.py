@@ -9,6 +9,7 @@ import warnings
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from functools import cache, partial, update_wrapper
 from operator import attrgetter
 from pathlib import Path
@@ -43,11 +44,20 @@ class ArgumentConverted(FutureWarning):
 class AppPackage(NewPackage):
     """A package that knows its application, for the submit middleware and the cluster of an outbox row."""
 
-    __slots__ = ("app",)
+    __slots__ = ("_times", "app")
 
-    def __init__(self, app: App, queue: str, payload: object, options: PackageOptions) -> None:
+    def __init__(
+        self, app: App, queue: str, payload: object, options: PackageOptions, times: Sequence[datetime] = ()
+    ) -> None:
         super().__init__(queue, payload, **scope_unique_key(options))
-        self.app = app
+        self.app, self._times = app, times
+
+    def _as_continuation(self, labels: Mapping[str, str]) -> object:
+        if not zones.restores(labels.get(zones.LABEL, ""), self._times):
+            problem = "a datetime would change its zone, because continue_as keeps the zones of the first call"
+            message = f"task {self.options.get('kind')}: {problem}; pass UTC and a ZoneInfo"
+            warnings.warn(message, ArgumentConverted, stacklevel=3)
+        return self.payload
 
     def _as_child(self) -> NewPackage:
         with submitting(self.app._submit_middleware, [self]) as (package,):
@@ -158,13 +168,13 @@ class BaseTask(Generic[P, R]):
             warnings.warn(message, ArgumentConverted, stacklevel=3)
         try:
             if call.times and (label := zones.describe(call.times)):
-                if options.get("id"):  # Labels are content, so repeating an id of release 0.2 would be a conflict.
+                if options.get("id"):  # A 0.2 cluster compares this label too, so a repeated id could conflict.
                     raise ValueError("the call has an id")
                 options = override(options, {"labels": {zones.LABEL: label}})
         except ValueError as error:
             message = f"task {self.name}: a datetime would lose its zone, because {error}; pass UTC and a ZoneInfo"
             warnings.warn(message, ArgumentConverted, stacklevel=3)
-        return AppPackage(self.app, self.queue, call.payload, options)
+        return AppPackage(self.app, self.queue, call.payload, options, call.times)
 
     def _retry(self, _kind: str) -> Retry:
         return self._definition.retry
@@ -204,17 +214,12 @@ class Task(BaseTask[P, R]):
 
     def handle(self, delivery: Delivery) -> object:
         """The task as a `Worker` handler."""
-        if attempts.exceeds_limit(delivery, self._options):
-            attempts.enforce_limit(self.app.client, delivery)
+        if not attempts.apply_limit(delivery, self._options):
+            raise attempts.exhausted(self.app.client, delivery)
         args, kwargs = self._load_arguments(delivery)
         token = enter_task(delivery)
         try:
-            try:
-                return self._dump_result(self._function(*args, **kwargs))
-            except TypeError as error:
-                if (again := self._signature().by_position(error, (args, kwargs))) is None:
-                    raise
-            return self._dump_result(self._function(*again[0], **again[1]))
+            return self._dump_result(self._function(*args, **kwargs))
         finally:
             running.reset(token)
 
@@ -228,17 +233,12 @@ class AsyncTask(BaseTask[P, R]):
 
     async def handle(self, delivery: AsyncDelivery) -> object:
         """The task as a `Worker` handler."""
-        if attempts.exceeds_limit(delivery, self._options):
-            await asyncio.to_thread(attempts.enforce_limit, self.app.client, delivery)
+        if not attempts.apply_limit(delivery, self._options):
+            raise await asyncio.to_thread(attempts.exhausted, self.app.client, delivery)
         args, kwargs = self._load_arguments(delivery)
         token = enter_task(delivery)
         try:
-            try:
-                return self._dump_result(await self._function(*args, **kwargs))
-            except TypeError as error:
-                if (again := self._signature().by_position(error, (args, kwargs))) is None:
-                    raise
-            return self._dump_result(await self._function(*again[0], **again[1]))
+            return self._dump_result(await self._function(*args, **kwargs))
         finally:
             running.reset(token)
 

@@ -25,14 +25,12 @@ _FOLD = "fold"
 log = logging.getLogger("wharf")
 
 
-def collect(value: object, times: list[datetime], seen: dict[int, object]) -> None:
-    """Appends the datetimes within a value to `times`."""
-    if isinstance(value, datetime):
-        times.append(value)
-    elif type(value) not in SCALARS and id(value) not in seen:
-        seen[id(value)] = value
-        for part in _parts(value):
-            collect(part, times, seen)
+def times_in(value: object, plain: object) -> list[datetime]:
+    """Returns the datetimes within a value, whose JSON form is `plain`."""
+    times: list[datetime] = []
+    if type(value) is not type(plain) or value != plain:
+        _collect(value, times, {})
+    return times
 
 
 def describe(times: Sequence[datetime]) -> str:
@@ -51,10 +49,30 @@ def describe(times: Sequence[datetime]) -> str:
     return label
 
 
+def restores(label: str, times: Sequence[datetime]) -> bool:
+    """Whether these datetimes arrive with their own zones in a package that has this label."""
+    if not times:
+        return True
+    try:
+        received = restore([datetime.fromisoformat(each.isoformat()) for each in times], label or "{}")
+        return list(map(_name, received)) == list(map(_name, times))
+    except ValueError:
+        return False
+
+
 def restore(value: object, label: str) -> Any:
     if not isinstance(table := json.loads(label), dict):
         raise TypeError(f"label {LABEL} must be a JSON object")
     return _replace(value, lambda at: _place(at, table), frozenset())
+
+
+def _collect(value: object, times: list[datetime], seen: dict[int, object]) -> None:
+    if isinstance(value, datetime):
+        times.append(value)
+    elif type(value) not in SCALARS and id(value) not in seen:
+        seen[id(value)] = value
+        for part in _parts(value):
+            _collect(part, times, seen)
 
 
 def _name(at: datetime) -> str:

@@ -216,7 +216,7 @@ class BaseDelivery:
         if isinstance(payload, NewPackage):
             if (kind := payload.options.get("kind") or self.kind) != self.kind and self.kind:
                 raise UsageError(f"continue_as cannot change the kind from {self.kind!r} to {kind!r}")
-            payload = payload.payload
+            payload = payload._as_continuation(self._package.labels)
         self._steps().continue_as(payload)
 
     def idempotency_key(self, name: str) -> str:

@@ -158,6 +158,8 @@ class WharfBackend(BaseTaskBackend):
 
     def _run(self, queue: str, delivery: Delivery) -> object:
         task = self._find(queue, delivery.kind, delivery.labels) or reject_unknown(delivery)
+        if not attempts.apply_limit(delivery, definition_of(task.func).defaults):
+            raise attempts.exhausted(self.app.client, delivery)
         result = _results.ready(task, delivery.id, _results.arguments(task, delivery.payload), delivery.create_time)
         # Parsed again, because the task may change its arguments.
         kept = (
@@ -169,8 +171,6 @@ class WharfBackend(BaseTaskBackend):
         enter_task(delivery)
         task_started.send_robust(type(self), task_result=result)
         try:
-            if attempts.exceeds_limit(delivery, definition_of(task.func).defaults):
-                attempts.enforce_limit(self.app.client, delivery)
             context: list[object] = [TaskContext(task_result=result)] if task.takes_context else []
             value = _call(task, delivery, *context, *result.args, **result.kwargs)
             if delivery.suspended:
