@@ -20,9 +20,12 @@ BUILT_IN = {
     "python": [sys.executable, ADAPTERS / "python_sdk.py"],
     "python-asyncio": [sys.executable, ADAPTERS / "python_sdk.py", "asyncio"],
     "typescript": ["node", ADAPTERS / "typescript_sdk.mjs"],
+    "go": ["env", "GORACE=halt_on_error=1", ADAPTERS.parents[2] / "target/go-sdk/conformance"],
     "celery": [sys.executable, ADAPTERS / "celery_app.py", "prefork"],
     "celery-threads": [sys.executable, ADAPTERS / "celery_app.py", "threads"],
 }
+DATA_RACE = 66
+"""The exit status of Go's race detector."""
 SOON = 45
 """Seconds after which a scenario stops waiting for something that must happen."""
 
@@ -102,7 +105,7 @@ class Adapter:
         """Kills the adapter, and returns the end of its log."""
         if self._process.returncode is None:
             self.signal_all(signal.SIGKILL)
-        self._process.wait()
+        assert self._process.wait() != DATA_RACE, self.log()
         return self.log()
 
     def log(self):

@@ -1,0 +1,142 @@
+package wharf
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"wharf.example/wharf/internal/attempt"
+	"wharf.example/wharf/wharfv1"
+)
+
+// Middleware wraps each attempt. It calls next at most once, with ctx or a context derived from it. A handler's panic
+// reaches it as an error. An error that matches [ErrSuspended] is not a failure.
+type Middleware func(ctx context.Context, job *Delivery, next func(context.Context) error) error
+
+// BatchMiddleware is like [Middleware], for a batch.
+type BatchMiddleware func(ctx context.Context, jobs []*Delivery, next func(context.Context) error) error
+
+// BatchConfig says when a batch runs.
+type BatchConfig struct {
+	// Size is the number of jobs in a full batch, at most 1,000. Default: 100.
+	Size int
+	// Wait is how long a job waits for its batch to fill. Default: 1 second.
+	Wait time.Duration
+	// Concurrency is the number of batches that run at once, in addition to the worker's other handlers. Default: 1.
+	Concurrency int
+}
+
+// route has an empty kind for the handler that takes all others.
+type route struct{ queue, kind string }
+
+type handler struct {
+	route
+	batch *BatchConfig
+	call  func(context.Context, []*Delivery) error
+}
+
+// Handle registers the handler for a queue's jobs of the kind of T. If T is not [Args], it gets all kinds that have no
+// handler of their own. It panics if that handler is already registered, or the worker has started.
+//
+// Returning nil completes the job. An error fails the attempt; see also [Permanent], [RetryAfter], [Snooze] and
+// [PauseGroup]. The context ends when the job is cancelled, its lease is lost, or the worker stops waiting for it.
+// [context.Cause] says which.
+func Handle[T any](w *Worker, queue string, handle func(context.Context, *Job[T]) error) {
+	register[T](w, queue, nil, func(ctx context.Context, jobs []*Delivery) error {
+		return intercept(ctx, w.config.Middleware, jobs[0], func(ctx context.Context) error {
+			job, err := decodeJob[T](jobs[0])
+			if err != nil {
+				return err
+			}
+			return handle(ctx, job)
+		})
+	})
+}
+
+// HandleBatch is like [Handle], for a handler that takes many jobs at once and has no durable steps.
+//
+// [Delivery.Fail] fails one job. If the handler itself fails, that costs each job at most its first attempt, and never
+// its last. The others run again in halves until the one at fault is alone, so make the handler atomic or idempotent.
+func HandleBatch[T any](w *Worker, queue string, config BatchConfig, handle func(context.Context, []*Job[T]) error) {
+	config = BatchConfig{Size: cmp.Or(config.Size, 100), Wait: cmp.Or(config.Wait, time.Second), Concurrency: cmp.Or(config.Concurrency, 1)}
+	register[T](w, queue, &config, func(ctx context.Context, deliveries []*Delivery) error {
+		return intercept(ctx, w.config.BatchMiddleware, slices.Clone(deliveries), func(ctx context.Context) error {
+			var jobs []*Job[T]
+			for _, delivery := range deliveries {
+				if job, err := decodeJob[T](delivery); err != nil {
+					delivery.Fail(err)
+				} else {
+					jobs = append(jobs, job)
+				}
+			}
+			if jobs == nil {
+				return nil
+			}
+			return handle(ctx, jobs)
+		})
+	})
+}
+
+func register[T any](w *Worker, queue string, batch *BatchConfig, call func(context.Context, []*Delivery) error) {
+	h := &handler{route: route{queue: strings.TrimPrefix(queue, "default/")}, batch: batch, call: call}
+	argsType := reflect.TypeFor[T]()
+	if argsType.Kind() == reflect.Pointer {
+		argsType = argsType.Elem()
+	}
+	if args, ok := reflect.New(argsType).Interface().(Args); ok {
+		h.kind = args.Kind()
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.started {
+		panic("wharf: register handlers before Worker.Run")
+	}
+	if w.handlers[h.route] != nil {
+		panic(fmt.Sprintf("wharf: queue %q already has a handler for the kind %q", queue, h.kind))
+	}
+	w.handlers[h.route] = h
+}
+
+// decodeJob's failure is retried, because a deployment can fix it.
+func decodeJob[T any](d *Delivery) (*Job[T], error) {
+	job := &Job[T]{Delivery: d}
+	if argsType := reflect.TypeFor[T](); argsType.Kind() == reflect.Pointer {
+		job.Args, _ = reflect.New(argsType.Elem()).Interface().(T)
+	}
+	if err := (Raw{d.Package.Payload, d.Package.ContentType}).Decode(&job.Args); err != nil {
+		return nil, attempt.Failf("BAD_ARGUMENTS", "cannot decode the arguments as %v: %v", reflect.TypeFor[T](), err)
+	}
+	if defaults, ok := implements[ArgsWithOptions](job.Args); ok && d.job.Delivery.InheritsMaxAttempts {
+		return job, d.limitAttempts(defaults)
+	}
+	return job, nil
+}
+
+// limitAttempts applies a task's lower MaxAttempts to a job whose submitter, such as a schedule, has set none.
+func (d *Delivery) limitAttempts(task ArgsWithOptions) error {
+	limit := NewSubmission("", nil, task.SubmitOptions()...).pkg.GetMaxAttempts()
+	if limit > 0 {
+		d.MaxAttempts = min(d.MaxAttempts, int(limit+d.job.Delivery.ExcusedAttempts))
+	}
+	cleansUp := slices.ContainsFunc(d.job.Delivery.Steps, func(step *wharfv1.Step) bool { return step.Type == wharfv1.Step_CANCELLATION })
+	if limit == 0 || cleansUp || d.Attempt <= d.MaxAttempts {
+		return nil
+	}
+	last := d.Package.LastFailure
+	return Permanent(attempt.Failf(last.GetCode(), "task %s has used its MaxAttempts: %s", d.Kind, last.GetMessage()))
+}
+
+// intercept runs the handler inside the middleware, of which the first is outermost.
+func intercept[J any, M ~func(context.Context, J, func(context.Context) error) error](
+	ctx context.Context, middleware []M, jobs J, handle func(context.Context) error,
+) (err error) {
+	if len(middleware) > 0 {
+		return middleware[0](ctx, jobs, func(ctx context.Context) error { return intercept(ctx, middleware[1:], jobs, handle) })
+	}
+	attempt.Guard(func() error { return handle(ctx) }, func(failure error, _ bool) { err = failure })
+	return err
+}

@@ -1,0 +1,47 @@
+// Package attempt is the boundary between handlers and whatever delivers their jobs: a worker session, or a test.
+package attempt
+
+import (
+	"context"
+	"sync/atomic"
+
+	"wharf.example/wharf/wharfv1"
+)
+
+// Lease stores what a running handler reports. Its methods can be called concurrently.
+type Lease interface {
+	// Record commits step records in order, and reports whether a graceful cancellation is pending.
+	Record(ctx context.Context, records []*wharfv1.StepRecord) (cancelling bool, err error)
+	// Checkpoint commits data for the package's next attempt.
+	Checkpoint(ctx context.Context, data []byte) error
+	// Progress reports progress without waiting.
+	Progress(fraction float64, message string)
+}
+
+// Job is one delivery with its lease.
+type Job struct {
+	Delivery *wharfv1.Delivery
+	Lease    Lease
+	// Ended, if it is not nil, becomes true when the lease ends.
+	Ended *atomic.Bool
+}
+
+// Outcome says how to settle a lease. At most one request is set, and none releases the package.
+// The session fills in the queue, id and fence.
+type Outcome struct {
+	Done     *wharfv1.Completion
+	Fail     *wharfv1.Failed
+	Suspend  *wharfv1.SuspendPackageRequest
+	Continue *wharfv1.ContinuePackageRequest
+	Pause    *wharfv1.ReleaseAndPauseRequest
+	// Err is the error behind Fail.
+	Err error
+	// Shared means that the whole batch has failed, so this package may not be at fault.
+	Shared bool
+}
+
+// Handler runs one job, or one batch, and returns an outcome for each job.
+type Handler func(ctx context.Context, jobs []Job) []Outcome
+
+// Invoke runs jobs of one queue and kind with the matching handler of a *wharf.Worker. Package wharf sets it.
+var Invoke func(ctx context.Context, worker any, jobs []Job) []Outcome

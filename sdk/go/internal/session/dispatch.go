@@ -1,0 +1,129 @@
+package session
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"wharf.example/wharf/internal/attempt"
+)
+
+// call is a running handler.
+type call struct {
+	leases []*lease
+	cancel context.CancelCauseFunc
+}
+
+// orphaned reports whether all of the call's leases have ended.
+func (c *call) orphaned() bool {
+	return !slices.ContainsFunc(c.leases, func(l *lease) bool { return !l.ended.Load() })
+}
+
+// dispatch fills the free slots.
+func (s *session) dispatch() {
+	for len(s.calls) < s.Slots && !s.Pauses.pending() {
+		next := s.next()
+		if len(next) == 0 {
+			return
+		}
+		if slices.ContainsFunc(next, s.unwanted) {
+			s.prune()
+			continue
+		}
+		if !s.mayStart(next[0]) {
+			return
+		}
+		s.start(slices.Clone(next))
+		if clear(next); len(s.halves) > 0 {
+			s.halves = s.halves[1:]
+		} else {
+			s.waiting = s.waiting[len(next):]
+		}
+	}
+}
+
+// next returns the package or batch whose turn it is.
+func (s *session) next() []*lease {
+	if len(s.halves) > 0 {
+		return s.halves[0]
+	}
+	if size := max(s.BatchSize, 1); len(s.waiting) >= size {
+		return s.waiting[:size]
+	}
+	if slices.ContainsFunc(s.waiting, func(l *lease) bool { return !s.now.Before(l.startBy) || s.unwanted(l) }) {
+		return s.waiting
+	}
+	if len(s.waiting) > 0 {
+		s.alarm.Reset(s.waiting[0].startBy.Sub(s.now))
+	}
+	return nil
+}
+
+// hurry stops the packages that are here now from waiting for their batch to fill.
+func (s *session) hurry() {
+	for _, l := range s.waiting {
+		l.startBy = time.Time{}
+	}
+}
+
+func (s *session) unwanted(l *lease) bool { return l.ended.Load() || s.Pauses.covers(l.delivery) }
+
+// prune releases the unstarted packages that a pause covers, and drops those whose lease has ended.
+func (s *session) prune() {
+	drop := func(l *lease) bool {
+		unwanted := s.unwanted(l)
+		if unwanted {
+			s.settle(l, attempt.Outcome{})
+		}
+		return unwanted
+	}
+	s.waiting = slices.DeleteFunc(s.waiting, drop)
+	for i, half := range s.halves {
+		s.halves[i] = slices.DeleteFunc(half, drop)
+	}
+	s.halves = slices.DeleteFunc(s.halves, func(half []*lease) bool { return len(half) == 0 })
+}
+
+func (s *session) start(leases []*lease) {
+	ctx, cancel := context.WithCancelCause(s.ctx)
+	c, jobs := &call{leases: leases, cancel: cancel}, make([]attempt.Job, len(leases))
+	for i, l := range leases {
+		l.call, jobs[i] = c, attempt.Job{Delivery: l.delivery, Lease: l, Ended: &l.ended}
+	}
+	s.calls[c] = struct{}{}
+	go func() {
+		start := time.Now()
+		outcomes := s.Handler(ctx, jobs)
+		busy := time.Since(start)
+		for i, l := range leases {
+			if outcomes[i].Fail != nil && ctx.Err() != nil {
+				outcomes[i] = attempt.Outcome{} // The session has interrupted it, which is not the package's fault.
+			} else if outcomes[i].Done == nil && s.BatchSize == 0 {
+				l.report(ctx) // The last report stays visible.
+			}
+		}
+		cancel(nil)
+		s.post(func() { s.finish(c, outcomes, busy) })
+	}()
+}
+
+// finish settles a call's leases. If a whole batch has failed, that costs each package at most its first attempt,
+// and never its last. The others run again in halves, until the one at fault is alone.
+func (s *session) finish(c *call, outcomes []attempt.Outcome, busy time.Duration) {
+	delete(s.calls, c)
+	s.credit.record(busy, s.now)
+	var again []*lease
+	for i, l := range c.leases {
+		o := outcomes[i]
+		affordable := l.delivery.Attempt == 1 && l.delivery.Package.MaxAttempts > 1 && !o.Fail.GetPermanent()
+		if o.Shared && o.Fail != nil && len(c.leases) > 1 && !affordable && l.outcome == nil {
+			again = append(again, l)
+			s.warn("a batch has failed; running it again in halves", "queue", l.delivery.Package.Queue, "error", o.Fail.Message)
+		} else {
+			s.settle(l, o)
+		}
+	}
+	if len(again) > 0 {
+		s.halves = slices.AppendSeq(s.halves, slices.Chunk(again, (len(again)+1)/2))
+	}
+}

@@ -1,0 +1,198 @@
+// Package session implements one worker session, as docs/reference/worker-protocol.md specifies it.
+//
+// One goroutine owns the session's state. The stream's reader, the handlers and the unary calls post functions to
+// it. A delivery becomes a lease, waits for a free slot, runs in its own goroutine, and gets an outcome. After each
+// burst of events the loop sends all due requests in batches. It forgets a lease once the cluster has confirmed its
+// settlement, and keeps everything else across reconnects.
+package session
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"wharf.example/wharf/internal/attempt"
+	"wharf.example/wharf/internal/transport"
+	"wharf.example/wharf/wharfv1"
+)
+
+const (
+	// MaxCredit is the number of packages that a session can hold.
+	MaxCredit = 1000
+
+	abortWait    = 5 * time.Second // For cancelled handlers, and for the releases of their packages.
+	warnInterval = 30 * time.Second
+)
+
+// ErrStopped cancels the handlers that a stopping worker no longer waits for.
+var ErrStopped = errors.New("wharf: the worker was stopped before its jobs had finished")
+
+// Config describes a session.
+type Config struct {
+	Conn          *transport.Conn
+	Logger        *slog.Logger
+	Name          string
+	Labels        map[string]string
+	Subscriptions []*wharfv1.QueueKinds
+	Handler       attempt.Handler
+	// Slots is the number of calls of Handler that run at once.
+	Slots int
+	// BatchSize is 0 for a handler of single packages.
+	BatchSize int
+	BatchWait time.Duration
+	// MaxInFlight is 0 to follow the speed of the handlers.
+	MaxInFlight      int
+	MaxInFlightBytes int
+	StopWhenEnded    bool
+	Pauses           *Pauses
+	// Drain and Abort are closed to stop the session, with or without waiting for its handlers.
+	Drain, Abort <-chan struct{}
+}
+
+type session struct {
+	Config
+	id         string
+	ctx        context.Context // Ends with the loop.
+	events     chan func()
+	goroutines sync.WaitGroup // Apart from handlers, which may hang.
+	recorder   *recorder
+	now        time.Time
+
+	leases  map[uint64]*lease
+	waiting []*lease   // Not started, in fence order.
+	halves  [][]*lease // Parts of failed batches, which run again.
+	due     []*lease   // May need a request.
+	calls   map[*call]struct{}
+	alarm   *time.Timer // For a partial batch.
+
+	connection
+	queues queues
+	credit credit
+
+	draining  bool
+	abortedAt time.Time
+	fatal     error
+	err       error
+	warnedAt  map[string]time.Time
+}
+
+// Run returns once the session has drained or failed, and says whether its queues have ended. Handlers inherit the
+// values of ctx, but not its cancellation.
+func Run(ctx context.Context, config Config) (ended bool, err error) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	s := &session{
+		Config: config, id: rand.Text(), ctx: ctx, events: make(chan func(), MaxCredit), recorder: newRecorder(config.Conn),
+		now: time.Now(), leases: map[uint64]*lease{}, calls: map[*call]struct{}{}, alarm: time.NewTimer(0),
+		queues: newQueues(), credit: newCredit(config), warnedAt: map[string]time.Time{},
+	}
+	s.loop()
+	cancel()
+	s.goroutines.Wait()
+	if len(s.calls) > 0 {
+		return false, fmt.Errorf("%w; handlers that ignore their context and are still running: %d", s.err, len(s.calls))
+	}
+	return s.StopWhenEnded && s.queues.allEnded(s.Subscriptions), s.err
+}
+
+func (s *session) loop() {
+	ticker := time.NewTicker(transport.Tick)
+	defer ticker.Stop()
+	for !s.finished() {
+		s.connect()
+		event := func() {}
+		select {
+		case event = <-s.events:
+		case <-s.alarm.C:
+		case <-ticker.C:
+			event = s.tick
+		case <-s.Drain:
+			s.Drain, event = nil, s.drain
+		case <-s.Abort:
+			s.Abort, event = nil, func() { s.abort(ErrStopped) }
+		}
+		s.readClock()
+		event()
+		for range len(s.events) {
+			(<-s.events)()
+		}
+		s.readClock()
+		s.dispatch()
+		s.flush()
+	}
+}
+
+// post runs event in the loop, unless that has ended.
+func (s *session) post(event func()) {
+	select {
+	case s.events <- event:
+	case <-s.ctx.Done():
+	}
+}
+
+func (s *session) tick() {
+	s.checkConnection()
+	s.checkQueues()
+	s.checkCredit()
+	for _, l := range s.leases {
+		if s.attached && (l.outcome != nil || !s.now.Before(l.extendAt)) {
+			s.due = append(s.due, l)
+		}
+		l.sendProgress()
+	}
+}
+
+// drain takes no more packages. A batch handler still runs the batches that are filling.
+func (s *session) drain() {
+	if s.draining {
+		return
+	}
+	s.draining = true
+	s.releaseWaiting(len(s.waiting) - (s.Slots-len(s.calls))*s.BatchSize)
+	s.hurry()
+}
+
+// abort cancels the handlers, and releases every package that has no outcome.
+func (s *session) abort(cause error) {
+	if s.err == nil && (s.fatal != nil || len(s.calls)+len(s.leases) > 0) {
+		s.err = cause
+	}
+	s.draining, s.abortedAt, s.waiting, s.halves = true, s.now, nil, nil
+	for c := range s.calls {
+		c.cancel(cause)
+	}
+	for _, l := range s.leases {
+		s.settle(l, attempt.Outcome{})
+	}
+}
+
+func (s *session) finished() bool {
+	switch {
+	case !s.abortedAt.IsZero() && s.now.Sub(s.abortedAt) > abortWait:
+		return true
+	case !s.draining || len(s.calls) > 0 || s.stream != nil:
+		return false
+	}
+	// The cluster requeues the packages of a session that is cut off.
+	return s.fatal != nil || s.every(func(l *lease) bool { return s.cutOff && (l.outcome == nil || l.request() == release) })
+}
+
+func (s *session) every(test func(*lease) bool) bool {
+	for _, l := range s.leases {
+		if !test(l) {
+			return false
+		}
+	}
+	return true
+}
+
+// warn logs a lasting problem, but not every time.
+func (s *session) warn(message string, args ...any) {
+	if s.now.Sub(s.warnedAt[message]) >= warnInterval {
+		s.warnedAt[message] = s.now
+		s.Logger.Warn(message, args...)
+	}
+}

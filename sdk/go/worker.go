@@ -1,0 +1,145 @@
+package wharf
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"sync"
+	"time"
+
+	"go.opentelemetry.io/otel/trace"
+
+	"wharf.example/wharf/internal/fault"
+	"wharf.example/wharf/internal/session"
+)
+
+const defaultDrainTimeout = 5 * time.Minute
+
+// ErrStopped means that a stopping worker did not wait for all of its jobs. It is the [context.Cause] of their handlers.
+var ErrStopped = session.ErrStopped
+
+// WorkerConfig describes a worker. The zero value is valid.
+type WorkerConfig struct {
+	// Name and Labels are shown by `wharf worker list`. Default: the host name and the process id.
+	Name   string
+	Labels map[string]string
+	// Concurrency is the number of handlers that run at once across all queues, at most 1,000. Batch handlers have their
+	// own. Default: 1.
+	Concurrency int
+	// MaxInFlight limits the running and prefetched jobs together, apart from batches, to at most 1,000.
+	// Default: the work of 100 ms plus two round trips.
+	MaxInFlight int
+	// MaxInFlightBytes limits their size. Default: 16 MiB, and no limit for a batch.
+	MaxInFlightBytes int
+	// JobTimeout is the deadline of a handler's context. Leases are extended until the handler returns, so only the
+	// queue's max_run takes a job from one that ignores its context. Default: none.
+	JobTimeout time.Duration
+	// DrainTimeout is how long a stopping worker waits for its handlers. It then cancels them, and releases their jobs
+	// without counting an attempt. Default: 5 minutes.
+	DrainTimeout time.Duration
+	// StopWhenEnded stops the worker once all its queues are sealed and empty, or have been deleted.
+	StopWhenEnded bool
+	// Middleware wraps the handlers of single jobs. The first is outermost.
+	Middleware []Middleware
+	// BatchMiddleware wraps batch handlers. With Middleware and a batch handler, it must not be nil.
+	BatchMiddleware []BatchMiddleware
+	// Logger gets failures and changes of the connection. Default: slog.Default().
+	Logger *slog.Logger
+}
+
+// Worker runs the handlers that [Handle] and [HandleBatch] register.
+type Worker struct {
+	client           *Client
+	config           WorkerConfig
+	tracer           trace.Tracer
+	submitMiddleware []SubmitMiddleware
+
+	draining, aborted context.Context
+	drain, abort      context.CancelFunc
+	stopped           chan struct{}
+	err               error // Set before stopped is closed.
+
+	mu       sync.Mutex
+	started  bool
+	handlers map[route]*handler // Constant once it has started.
+}
+
+// NewWorker returns a worker that uses the client's connection. For package wharftest, the client can be nil.
+func NewWorker(client *Client, config WorkerConfig) *Worker {
+	host, _ := os.Hostname()
+	config.Name = cmp.Or(config.Name, fmt.Sprintf("%s-%d", host, os.Getpid()))
+	config.Concurrency = cmp.Or(config.Concurrency, 1)
+	config.DrainTimeout = cmp.Or(config.DrainTimeout, defaultDrainTimeout)
+	config.Logger = cmp.Or(config.Logger, slog.Default())
+	w := &Worker{client: client, config: config, tracer: newTracer(nil), stopped: make(chan struct{}), handlers: map[route]*handler{}}
+	if client != nil {
+		w.tracer, w.submitMiddleware = client.tracer, client.config.Middleware
+	}
+	w.draining, w.drain = context.WithCancel(context.Background())
+	w.aborted, w.abort = context.WithCancel(context.Background())
+	return w
+}
+
+// Run works until ctx ends, [Worker.Stop] is called, or an operator drains the worker. It then finishes the running
+// jobs, releases the prefetched ones, and returns nil. Handlers inherit the values of ctx, but not its cancellation.
+//
+// It waits for a cluster that is down and for missing queues. It returns an error if it cannot continue, as with a
+// revoked token, and [ErrStopped] if it had to cancel handlers. A worker runs only once.
+func (w *Worker) Run(ctx context.Context) error {
+	w.mu.Lock()
+	again := w.started
+	w.started = true
+	w.mu.Unlock()
+	if again {
+		return fault.Invalid("a worker runs only once; create another")
+	}
+	defer close(w.stopped)
+	if w.err = w.check(); w.err == nil && ctx.Err() == nil && w.draining.Err() == nil {
+		defer context.AfterFunc(ctx, w.drain)()
+		w.err = w.runSessions(trace.ContextWithSpanContext(ctx, trace.SpanContext{}))
+	}
+	return w.err
+}
+
+// Stop drains the worker, and returns what [Worker.Run] returns. If ctx ends first, it cancels the running handlers,
+// releases their jobs, and waits up to 5 more seconds. Do not call it from a handler, for which it would wait.
+func (w *Worker) Stop(ctx context.Context) error {
+	w.drain()
+	w.mu.Lock()
+	started := w.started
+	w.mu.Unlock()
+	if !started {
+		return nil
+	}
+	defer context.AfterFunc(ctx, w.abort)()
+	<-w.stopped
+	return w.err
+}
+
+func (w *Worker) runSessions(ctx context.Context) (err error) {
+	configs, results := w.sessions(), make(chan error)
+	for _, config := range configs {
+		go func() {
+			ended, err := session.Run(ctx, config)
+			if !ended || err != nil {
+				w.drain()
+			}
+			results <- err
+		}()
+	}
+	draining := w.draining.Done()
+	var timeout <-chan time.Time
+	for running := len(configs); running > 0; {
+		select {
+		case result := <-results:
+			running, err = running-1, cmp.Or(err, result)
+		case <-draining:
+			draining, timeout = nil, time.After(w.config.DrainTimeout)
+		case <-timeout:
+			w.abort()
+		}
+	}
+	return err
+}
