@@ -81,6 +81,7 @@ fn name(op: &Op) -> &'static str {
         Op::ChargeQueues(_) => "charge_queues",
         Op::RewindClock(_) => "rewind_clock",
         Op::ChangeAccess(_) => "change_access",
+        Op::ChangeProvider(_) => "change_provider",
         Op::Restore(_) => "restore",
         Op::ResolveDead(_) => "resolve_dead",
         Op::NoteBackup(_) => "note_backup",
@@ -109,7 +110,7 @@ fn name(op: &Op) -> &'static str {
 }
 
 /// The number of variants of `Command.op` in stored.proto.
-const COMMANDS: usize = 71;
+const COMMANDS: usize = 72;
 
 fn access(change: Change) -> Op {
     Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
@@ -234,6 +235,7 @@ fn samples() -> Vec<Op> {
         Op::SetCredit(SetCredit { speaker: speaker(), max_in_flight: 64 }),
         Op::OpenSession(OpenSession {
             queue_kinds: Vec::new(),
+            runs_batches: false,
             session: "w1".into(),
             worker: "alpha".into(),
             queues: vec![queue(), "news".into()],
@@ -599,6 +601,7 @@ fn isolation_samples() -> Vec<(&'static str, Op)> {
     let authority = internal::Authority {
         hides_queue: false,
         continuation: false,
+        depth: 0,
         submitter: 1 << 60,
         no_cancel: true,
         no_queue: true,
@@ -649,6 +652,26 @@ fn flow_samples() -> Vec<(&'static str, Op)> {
     ]
 }
 
+fn provider_sample() -> Op {
+    use wharf_base::proto::internal::{ChangeProvider, Provider, SigningKey, provider::Mapping};
+    let provider = Provider {
+        name: "corp".into(),
+        issuer: "https://login.example".into(),
+        audience: "wharf".into(),
+        claim: "groups".into(),
+        mappings: vec![Mapping { value: "sre".into(), principal: "admin".into() }],
+        ca: "pem".into(),
+        has_fixed_keys: true,
+        client_id: "console".into(),
+        scopes: vec!["email".into()],
+        keys: vec![SigningKey { id: "1".into(), jwk: "{}".into() }],
+        authorization_endpoint: "/auth".into(),
+        token_endpoint: "/token".into(),
+        revision: 6,
+    };
+    Op::ChangeProvider(ChangeProvider { provider: Some(Box::new(provider)), delete: true, if_revision: Some(7) })
+}
+
 /// A command as the leader logs it.
 pub fn in_rows(op: Op) -> Op {
     let framed = rows::frame(&Command { op: Some(op) }, version::ROWS).bytes;
@@ -678,6 +701,7 @@ fn stored_batches_decode_and_encode_unchanged() {
         .into_iter()
         .chain(isolation_samples())
         .chain(flow_samples())
+        .chain([("", provider_sample())])
         .map(|(suffix, op)| (format!("{}{suffix}", name(&op)), op));
     for (name, op) in first.chain(later).chain(scheduling) {
         names.insert(format!("{name}.hex"));

@@ -6,8 +6,10 @@
 //! - `random`: random operations against a reference model (`model`).
 //! - `scheduling`: the scheduling features combined at random, against their own model.
 //! - `combined`: the same with restores, full queues and an upgrade. Following `explain` unblocks every package.
+//! - `identity`: the current record and state of a job, against their own model.
 //! - `teams`: quotas against the shared budgets, and owners across snapshots.
 //! - `pipelines`: the ceiling of a quota, in every order of small pipelines and in random large ones.
+//! - `depth_first`: tasks that cannot be parked finish below the ceiling.
 //! - `alerts`: their limits, and that every event is reported.
 //! - `fairness`: equal workers get equal shares.
 //! - `starvation`: every kind and group makes progress under a load that never ends.
@@ -21,10 +23,12 @@
 mod alerts;
 mod change_tracker;
 mod combined;
+mod depth_first;
 mod fairness;
 mod fixtures;
 mod group_review;
 mod harness;
+mod identity;
 mod interpreter;
 mod limits;
 mod logs;

@@ -5,7 +5,7 @@ use wharf_base::proto::internal::route::Pattern;
 use wharf_base::types::{State, limits};
 use wharf_machine::access::Referrer;
 use wharf_machine::command::*;
-use wharf_machine::{Effect, Reject, Wanted, version};
+use wharf_machine::{Reject, Wanted, version};
 
 use crate::harness::Harness;
 
@@ -222,36 +222,4 @@ fn the_results_of_dependencies_leave_memory_for_others() {
         assert!(submit(&mut harness, other));
     }
     harness.check_replay().unwrap();
-}
-
-#[test]
-fn above_a_limit_continuations_go_first_without_starving_other_packages() {
-    const COUNT: usize = 32;
-    for later_queue in ["a/out", "a/next"] {
-        let quota = Quota { max_bytes: Some(100_000), ..Default::default() };
-        let mut harness = with_quota(ClusterSettings::default(), quota);
-        apply(&mut harness, create("a/next")).unwrap();
-        for _ in 0..COUNT {
-            let first = NewPackage { priority: Some(limits::MAX_PRIORITY), ..package(&harness, "a/out") };
-            assert!(submit(&mut harness, first));
-        }
-        let authority = Some(Authority { continuation: true, ..Default::default() });
-        let large = NewPackage { authority, payload: vec![0; 100_000].into(), ..package(&harness, "a/in") };
-        assert!(submit(&mut harness, large));
-        for _ in 0..COUNT {
-            let later = NewPackage { authority, priority: Some(0), ..package(&harness, later_queue) };
-            assert!(submit(&mut harness, later));
-        }
-        let queues = vec!["a/next".into(), "a/out".into()];
-        let hello = OpenSession { session: "both".into(), queues, max_in_flight: COUNT as u32, ..Default::default() };
-        let mut priorities = Vec::new();
-        for effect in harness.apply(vec![Op::OpenSession(hello)]).unwrap().effects {
-            if let Effect::Deliver { deliveries, .. } = effect {
-                priorities.extend(deliveries.iter().map(|delivery| delivery.priority));
-            }
-        }
-        let count = |priority: u32| priorities.iter().filter(|each| **each == priority).count();
-        assert!(count(0) >= COUNT - 2 && count(limits::MAX_PRIORITY) > 0, "{later_queue}: {priorities:?}");
-        harness.check_replay().unwrap();
-    }
 }

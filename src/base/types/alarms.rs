@@ -2,6 +2,7 @@
 
 /// The name of every alarm.
 pub const NAMES: &[&str] = &[
+    "CEILING_NEAR",
     "CEILING_REACHED",
     "CERTIFICATE_EXPIRING",
     "CLOCK_JUMP",
@@ -18,6 +19,7 @@ pub const NAMES: &[&str] = &[
     "NO_QUORUM",
     "ORPHANED_OBJECTS",
     "PAYLOAD_DAMAGED",
+    "PROVIDER_UNAVAILABLE",
     "REPLICATION_STALLED",
     "STANDBY_BEHIND",
     "STATE_DIVERGED",
@@ -53,6 +55,7 @@ pub fn remedy(name: &str) -> &'static str {
             "list them with `wharf token objects --orphaned`; delete them, or keep them with `wharf token adopt`"
         }
         "PAYLOAD_DAMAGED" => "check the node's disk; purge dead packages whose payload no member has",
+        "PROVIDER_UNAVAILABLE" => "see the cause with `wharf auth provider list`; known keys keep working",
         "REPLICATION_STALLED" => "fix the cause that the alarm names; do not stop another node meanwhile",
         "STANDBY_BEHIND" => "check that the standby is running, and that its link and disk keep up with the writes",
         "STATE_DIVERGED" => "run `wharf check`, and replace the node whose hash differs",
@@ -60,7 +63,7 @@ pub fn remedy(name: &str) -> &'static str {
         "SUBSCRIBER_MISSED" => {
             "find the route with `wharf route list`; drain its queue, or check its limits, seal and schema"
         }
-        "CEILING_REACHED" | "WORK_PARKED" => {
+        "CEILING_NEAR" | "CEILING_REACHED" | "WORK_PARKED" => {
             "drain or purge the queue that holds the space, or raise the ceiling; see `wharf quota list` and `wharf explain`"
         }
         _ => "see docs/reference/alarms.md of the node's release",

@@ -113,6 +113,8 @@ pub const MAX_CHANGES_PER_COMMAND: usize = 1000;
 pub const MAX_GRANTS_PER_BATCH: usize = 4096;
 /// Every nth lease of a queue takes its oldest package regardless of priority, to prevent starvation. Fixed.
 pub const OLDEST_EVERY: u64 = 16;
+/// Generations of continuations in a row that can go before every priority, near a ceiling. Fixed.
+pub const MAX_CONTINUATION_DEPTH: u32 = 200;
 
 /// How often reconnecting can renew a lease that is not extended in between. Fixed.
 pub const MAX_LEASE_RENEWALS: u8 = 4;
@@ -639,6 +641,24 @@ pub const CREDENTIAL_CHECK_MS: u64 = 500;
 pub const ACCESS_SYNC_MS: u64 = 1_000;
 /// Calls with unknown credentials that wait for this node to catch up. Others are rejected at once.
 pub const MAX_UNVERIFIED_CALLS: usize = 16;
+/// Identity providers in a cluster.
+pub const MAX_PROVIDERS: usize = 16;
+/// Size of an identity provider's settings, of its discovery document, and of its key set.
+pub const MAX_PROVIDER_BYTES: usize = 128 << 10;
+/// Signing keys of an identity provider.
+pub const MAX_PROVIDER_KEYS: usize = 100;
+/// Length of a JWT. With the other headers, it fits the 16 KiB that a gRPC listener accepts.
+pub const MAX_JWT_BYTES: usize = 12 << 10;
+/// Verified JWTs that a node remembers, besides those of calls in progress.
+pub const MAX_CACHED_JWTS: usize = 4_096;
+/// A JWT is accepted this long before its `nbf`, because its issuer's clock may be ahead.
+pub const JWT_CLOCK_SKEW_MS: u64 = 60_000;
+/// How often the leader fetches an identity provider's keys.
+pub const KEY_REFRESH_MS: u64 = 300_000;
+/// Minimum time between two fetches of an identity provider's keys.
+pub const KEY_FETCH_INTERVAL_MS: u64 = 2_000;
+/// Timeout for fetching an identity provider's discovery document and keys.
+pub const KEY_FETCH_TIMEOUT_MS: u64 = 5_000;
 /// Size of a request that needs no credentials: health checks and reflection.
 pub const MAX_PUBLIC_REQUEST_BYTES: usize = 1 << 10;
 /// A connection that has not finished its TLS handshake by then is closed.

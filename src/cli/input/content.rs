@@ -112,6 +112,8 @@ impl Content {
             batch: self.batch.clone().unwrap_or_default(),
             detached: false,
             continuation: false,
+            depth: 0,
+            unique_per_kind: false,
             after: self.after.iter().map(|text| package_ref(text)).collect(),
         }
     }

@@ -117,7 +117,7 @@ impl Index {
         let queue_index = self.of_queue(*self.queue_by_name.get(queue)?);
         let mut oldest: Option<Wall> = None;
         for level in
-            queue_index.all.plain.levels().iter().chain(queue_index.all.suspects.levels()).chain([&queue_index.grouped])
+            queue_index.all.plain.levels().chain(queue_index.all.suspects.levels()).chain([&queue_index.grouped])
         {
             for slot in level.slots().take(MAX_SCANNED) {
                 let package = state.packages.at(slot);

@@ -267,7 +267,8 @@ impl Machine {
             return self.insert_related(origin, queue, new);
         } else {
             let body = self.body_of(new, self.profile_of(queue, new));
-            self.insert(new.named.hash, queue, body, new.content_hash, None, self.goes_first(new));
+            let level = self.continuation_level(origin, new);
+            self.insert(new.named.hash, queue, body, new.content_hash, None, level);
         }
         Submitted::default()
     }

@@ -18,15 +18,8 @@ use crate::model::package::{Activity, Carried, Extra, Package, Settlement};
 use crate::model::run::Run;
 use crate::model::scheduling::{Input, key};
 use crate::model::{QueueNo, Slot, version};
-use crate::tables::ready::CONTINUATION_LEVEL;
 
 impl Machine {
-    /// A handler that submits continuations cannot be parked, so they must drain before they reach the ceiling.
-    #[inline(always)]
-    pub(super) fn goes_first(&self, new: &WrittenPackage<'_>) -> bool {
-        new.more.authority.is_some_and(|asked| asked.continuation) && self.is_above_limit(new.queue)
-    }
-
     #[inline(always)]
     pub(crate) fn body_of(&self, new: &WrittenPackage<'_>, profile: Arc<Profile>) -> PackageBody {
         let priority = new.more.priority.map(|priority| priority.min(limits::MAX_PRIORITY) as u8);
@@ -90,6 +83,7 @@ impl Machine {
         let holders = self.holders_of(queue, key(&flow.unique).as_ref());
         inputs.extend(holders.map(|slot| Input::predecessor(self.state.packages.at(slot))));
         let (body, extra) = self.inherit(origin, new, profile, inputs);
+        let level = self.continuation_level(origin, new);
         let next_seq = position.map(|seq| std::mem::replace(&mut self.state.next_seq, seq));
         let slot = self.insert(
             new.named.hash,
@@ -97,7 +91,7 @@ impl Machine {
             body,
             new.content_hash,
             (extra != Extra::default()).then(|| extra.into()),
-            self.goes_first(new),
+            level,
         );
         self.state.next_seq = next_seq.unwrap_or(self.state.next_seq);
         if position.is_some() && self.state.packages.at(slot).body.cached_bytes() > 0 {
@@ -129,7 +123,7 @@ impl Machine {
         {
             authority.get_or_insert_default().hides_queue = true;
         }
-        let authority = authority.map(|authority| Authority { continuation: false, ..authority });
+        let authority = authority.map(|authority| Authority { continuation: false, depth: 0, ..authority });
         authority.filter(|authority| *authority != Authority::default() && self.state.has(version::ISOLATION))
     }
 
@@ -230,7 +224,7 @@ impl Machine {
         body: PackageBody,
         content_hash: u64,
         extra: Option<triomphe::Arc<Extra>>,
-        goes_first: bool,
+        continuation_level: Option<u8>,
     ) -> Slot {
         let (revision, now) = (self.state.next_revision(), self.state.clocks());
         let target = self.state.queues.at_mut(queue);
@@ -243,7 +237,7 @@ impl Machine {
         };
         let overdue = body.expire().is_some_and(|expire| expire <= self.state.wall);
         let mut package = Package {
-            level: if goes_first { CONTINUATION_LEVEL } else { level(&target.settings, &body) },
+            level: continuation_level.unwrap_or_else(|| level(&target.settings, &body)),
             body,
             queue,
 

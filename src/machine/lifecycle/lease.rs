@@ -14,7 +14,7 @@ use crate::model::reject::{Reject, Result};
 use crate::model::settings::Settings;
 use crate::model::{QueueNo, SessionNo, Slot, version};
 use crate::tables::ids::HashedId;
-use crate::tables::ready::CONTINUATION_LEVEL;
+use crate::tables::ready::depth_of;
 
 /// The status of the lease that a settlement names.
 pub enum LeaseStatus {
@@ -65,20 +65,21 @@ impl Machine {
     pub(crate) fn delivery(&self, slot: Slot) -> Delivery {
         let package = self.state.packages.at(slot);
         let settings = &self.state.queues.at(package.queue).settings;
+        let depth = depth_of(package.level);
         Delivery {
             body: package.body.clone(),
             fence: package.fence,
             lease_ms: settings.first_lease_ms(),
             attempt: package.attempts + 1,
             max_attempts: package.body.max_attempts().unwrap_or(settings.max_attempts),
-            priority: u32::from(match package.level {
-                CONTINUATION_LEVEL => level(settings, &package.body),
-                priority => priority,
-            }),
+            priority: u32::from(if depth == 0 { package.level } else { level(settings, &package.body) }),
+            depth,
             checkpoint: package.checkpoint(),
             inputs: package.inputs(),
             redeliveries: package.extra.as_ref().map_or(0, |extra| extra.redeliveries),
             run: package.run().cloned(),
+            above_limit: self.is_above_limit(package.queue),
+            suspect: package.suspect,
         }
     }
 
@@ -282,7 +283,7 @@ impl Machine {
     /// deliveries until its next message.
     ///
     /// A streaming worker must read its stream, so even an unread delivery counts as an attempt. A delivery that never
-    /// reached a unary caller does not.
+    /// reached a unary caller does not. Any package of a batch can be the cause, so there only a suspect is charged.
     pub(crate) fn time_out(&mut self, slot: Slot) {
         let package = self.state.packages.at(slot);
         let (number, fence) = (package.session, package.fence);
@@ -290,11 +291,17 @@ impl Machine {
         // A unary worker's next call shows that it is alive.
         session.silent = !session.unary;
         let undelivered = session.unary && fence > session.received;
+        let is_in_doubt = session.runs_batches && !package.suspect;
         let worker = session.worker.clone();
         self.reclaim_prefetch(number, usize::MAX, "a lease of this worker timed out");
         let lease = self.lease_ref(slot);
         self.revoke(number, vec![lease], "the lease timed out");
         self.detach_lease(slot);
+        if is_in_doubt {
+            self.mark_suspect(slot);
+            self.requeue(slot, Cause::TimedOut);
+            return self.after_release(number);
+        }
         if undelivered {
             self.requeue(slot, Cause::Released);
             self.after_release(number);

@@ -4,26 +4,22 @@
 //! Queues are served round-robin from a stored cursor. A queue offers the oldest package of its highest priority. To
 //! prevent starvation, every [`limits::OLDEST_EVERY`]th grant ignores priorities. The session that uses the lowest
 //! share of its credit gets the package, and ties go to the least recently served. A package that is suspected of
-//! crashing workers goes only to a session that holds no other suspect.
+//! crashing workers goes only to a session that holds no other suspect. See also [`crate::scheduling::suspects`].
 //!
-//! Continuations that were submitted above a limit go before every priority, and their queues are served out of turn. A
-//! worker that runs every stage of a pipeline therefore finishes what it has begun before it begins more.
+//! Near a ceiling, continuations go first, and their queues are served out of turn. See [`super::depth`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{State as Phase, limits, mutant};
 
-use crate::index::queue::Lane;
+use crate::index::sessions::{Class, Rank};
 use crate::machine::Machine;
 use crate::machine::preload::Lookahead;
 use crate::model::effect::{Delivery, Effect};
 use crate::model::queue::SweepKind;
 use crate::model::{QueueNo, SessionNo, Slot};
 use crate::tables::ready::Head;
-
-/// 2^64 divided by the golden ratio, for Fibonacci hashing.
-const FIBONACCI: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// A candidate for the next grant.
 #[derive(Clone, Copy)]
@@ -39,11 +35,14 @@ impl Machine {
         let mut lookahead = Lookahead::default();
         let mut deliveries: BTreeMap<SessionNo, Vec<Delivery>> = BTreeMap::new();
         let mut budget = limits::MAX_GRANTS_PER_BATCH;
-        self.update_groups();
+        self.revisit_queues_behind_suspects();
+        self.update_groups(None);
         self.apply_subscription_changes();
         self.index.candidates.extend(self.state.sweeps.values().map(|sweep| sweep.queue));
-        let mut continuing: VecDeque<QueueNo> =
-            self.index.candidates.iter().copied().filter(|queue| self.can_continue(*queue)).collect();
+        if self.has_ceilings() {
+            self.update_quota_usage();
+        }
+        let mut continuing = self.continuing_queues();
         while budget > 0 {
             let out_of_turn = self.next_out_of_turn(&mut continuing);
             let cursor = self.state.cursor;
@@ -55,8 +54,20 @@ impl Machine {
                 .copied()
                 .or_else(|| self.index.candidates.first().copied());
             let Some(queue) = out_of_turn.or(turn) else { break };
-            match self.choose(queue) {
+            let choice = self.choose(queue);
+            if !self.index.behind_suspects.is_empty()
+                && choice.is_some()
+                && !self.index.of_queue(queue).all.suspects.is_empty()
+            {
+                self.revisit_queues_behind_suspects();
+            }
+            match choice {
                 Some((head, _)) if self.index.in_review.contains(&queue) && self.withdraw_if_outdated(head.slot) => {
+                    budget -= 1
+                }
+                Some((head, _))
+                    if self.index.of_queue(queue).kind_limits.is_some() && self.promise_next_start(head.slot) =>
+                {
                     budget -= 1
                 }
                 Some((Head { slot, .. }, session)) => {
@@ -68,7 +79,7 @@ impl Machine {
                     if self.index.of_queue(queue).limited && !mutant::is(Mutant::IgnoreRateLimit) {
                         self.take_tokens(slot);
                     }
-                    self.update_groups();
+                    self.update_groups(Some(slot));
                     if self.delivers {
                         deliveries.entry(session).or_default().push(self.delivery(slot));
                     }
@@ -82,6 +93,7 @@ impl Machine {
                     }
                 }
                 None => {
+                    self.note_unmatched(queue);
                     self.index.candidates.remove(&queue);
                 }
             }
@@ -90,30 +102,6 @@ impl Machine {
             let (session, epoch) = self.address(number);
             self.pending.effects.push(Effect::Deliver { session, epoch, deliveries });
         }
-    }
-
-    /// Whether a queue has continuations that go first, and a session to lease to.
-    #[inline(always)]
-    fn can_continue(&self, number: QueueNo) -> bool {
-        self.state.queues.get(number).is_some()
-            && self.index.of_queue(number).all.plain.has_continuations()
-            && self.choose(number).is_some()
-    }
-
-    /// Rotates through the queues that can continue. To prevent starvation, one grant in [`limits::OLDEST_EVERY`] is left
-    /// to the round-robin. A hash selects it, because every n-th grant could always be another worker's.
-    #[inline(always)]
-    fn next_out_of_turn(&self, continuing: &mut VecDeque<QueueNo>) -> Option<QueueNo> {
-        if continuing.is_empty() || self.state.grants.wrapping_mul(FIBONACCI) < u64::MAX / limits::OLDEST_EVERY {
-            return None;
-        }
-        while let Some(queue) = continuing.pop_front() {
-            if self.can_continue(queue) {
-                continuing.push_back(queue);
-                return Some(queue);
-            }
-        }
-        None
     }
 
     /// The queue's next package and the session to lease it to.
@@ -133,24 +121,24 @@ impl Machine {
         })
     }
 
+    /// Whether the queue has a ready package, and no pause or limit of its own holds it back.
+    #[inline(always)]
+    pub(crate) fn can_start(&self, number: QueueNo) -> bool {
+        let (queue, queue_index) = (self.state.queues.at(number), self.index.of_queue(number));
+        let is_full = (1..=queue_index.leased).contains(&queue.settings.max_in_flight.into());
+        !(queue.is_paused() || queue.deleting || queue_index.ready == 0 || queue_index.throttled || is_full)
+    }
+
     #[inline(always)]
     fn best_match(&self, number: QueueNo) -> Option<(Head, SessionNo)> {
-        let queue = self.state.queues.get(number)?;
+        let queue = self.state.queues.get(number).filter(|_| self.can_start(number))?;
         let queue_index = self.index.of_queue(number);
-        let cap = queue.settings.max_in_flight;
-        if queue.is_paused()
-            || queue.deleting
-            || queue_index.ready == 0
-            || queue_index.throttled
-            || (cap > 0 && queue_index.leased >= u64::from(cap))
-        {
-            return None;
-        }
         let oldest = (queue.grants + 1) % limits::OLDEST_EVERY == 0;
         if let [only] = queue_index.classes[..]
             && let class = &self.index.classes[only as usize]
             && class.kinds(number).is_empty()
             && queue_index.all.suspects.is_empty()
+            && !self.awaits_suspect(class)
             && queue_index.kind_limits.is_none()
         {
             // Fast path: one subscription class, no kind filter or limit, and no suspects.
@@ -159,36 +147,44 @@ impl Machine {
         self.choose_among(number, oldest)
     }
 
+    fn next_session<'a>(&self, class: &'a Class, suspect: bool) -> Option<&'a Rank> {
+        class.next(suspect).filter(|_| suspect || !self.awaits_suspect(class))
+    }
+
+    /// The next package of each ready order that these sessions take from, within the limits of the kinds.
+    pub(crate) fn heads_for<'a>(
+        &'a self,
+        number: QueueNo,
+        class: &'a Class,
+        suspect: bool,
+        oldest: bool,
+    ) -> impl Iterator<Item = Head> {
+        let (queue_index, kinds) = (self.index.of_queue(number), class.kinds(number));
+        let limits = queue_index.kind_limits.as_ref().filter(|_| kinds.is_empty());
+        let others = kinds.is_empty().then(|| limits.map_or(&queue_index.all, |limits| &limits.others));
+        let limited = limits.into_iter().flat_map(|limits| limits.kinds.keys().map(String::as_str));
+        let head_of = move |kind: &str| match queue_index.reached_limit(kind) {
+            None => queue_index.lane(queue_index.kinds.get(kind)?).of(suspect).next(oldest),
+            Some(_) => self.kept_head(number, kind, suspect),
+        };
+        let named = limited.chain(kinds.iter().map(|kind| &**kind)).filter_map(head_of);
+        others.and_then(|lane| lane.of(suspect).next(oldest)).into_iter().chain(named)
+    }
+
     /// The general case of [`Machine::choose`]. With `oldest`, priorities are ignored.
     fn choose_among(&self, number: QueueNo, oldest: bool) -> Option<(Head, SessionNo)> {
         let queue_index = self.index.of_queue(number);
         let mut best: Option<Choice> = None;
         for class in self.index.classes_of(number) {
             for suspect in [false, true] {
-                if queue_index.all.of(suspect).is_empty() || class.next(suspect).is_none() {
+                if queue_index.all.of(suspect).is_empty() || self.next_session(class, suspect).is_none() {
                     continue;
                 }
-                let mut offer = |lane: &Lane| {
-                    let Some(head) = lane.of(suspect).next(oldest) else { return };
-                    let better = best.is_none_or(|best| match oldest {
-                        true => head.seq < best.head.seq,
-                        false => head.goes_before(&best.head),
-                    });
-                    if better {
+                for head in self.heads_for(number, class, suspect, oldest) {
+                    if best.is_none_or(|best| head.goes_before(&best.head, oldest)) {
                         best = Some(Choice { head, suspect });
                     }
-                };
-                let kinds = class.kinds(number);
-                let limits = queue_index.kind_limits.as_ref().filter(|_| kinds.is_empty());
-                if kinds.is_empty() {
-                    offer(limits.map_or(&queue_index.all, |limits| &limits.others));
                 }
-                let limited = limits.into_iter().flat_map(|limits| limits.kinds.keys().map(String::as_str));
-                limited
-                    .chain(kinds.iter().map(|kind| &**kind))
-                    .filter(|kind| queue_index.reached_limit(kind).is_none())
-                    .filter_map(|kind| queue_index.kinds.get(kind))
-                    .for_each(|kind| offer(queue_index.lane(kind)));
             }
         }
         let choice = best?;
@@ -198,7 +194,7 @@ impl Machine {
         } else {
             let kind = self.state.packages.at(choice.head.slot).body.kind();
             let classes = self.index.classes_of(number).filter(|class| class.takes(number, kind));
-            classes.filter_map(|class| class.next(choice.suspect)).min()?
+            classes.filter_map(|class| self.next_session(class, choice.suspect)).min()?
         };
         Some((choice.head, rank.session))
     }

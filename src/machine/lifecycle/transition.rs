@@ -13,7 +13,7 @@ use crate::model::package::Package;
 use crate::model::settings::Settings;
 use crate::model::view::FailureView;
 use crate::model::{NONE, Slot};
-use crate::tables::ready::CONTINUATION_LEVEL;
+use crate::tables::ready::depth_of;
 
 impl Machine {
     /// Applies `change` to a package and reindexes it. `end` is how its lease ended, if it had one.
@@ -64,7 +64,7 @@ impl Machine {
         let (now, turn) = (self.state.wall, if goes_last { self.state.next_seq } else { 0 });
         self.state.next_seq += u64::from(goes_last);
         let level = match package.level {
-            CONTINUATION_LEVEL => CONTINUATION_LEVEL,
+            kept if depth_of(kept) > 0 && !package.is_suspended() => kept,
             _ => level(&self.state.queues.at(package.queue).settings, &package.body),
         };
         self.transition(slot, end, |package| {

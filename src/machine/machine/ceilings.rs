@@ -94,6 +94,13 @@ impl Machine {
 
     /// None: there is no such threshold, for example because its quota was deleted.
     pub(crate) fn gauge(&self, Bound { scope, unit, level, sender: _ }: &Bound) -> Option<Gauge> {
+        let quota = if scope.is_empty() { None } else { Some(self.quota_position(scope)?) };
+        self.gauge_at(quota, *unit, *level)
+    }
+
+    /// Takes a quota's position, or None for the cluster.
+    #[inline(always)]
+    fn gauge_at(&self, quota: Option<usize>, unit: Unit, level: Level) -> Option<Gauge> {
         let above_limit = |budget: u64| match level {
             Level::Limit => 0,
             Level::Ceiling => budget / HEADROOM_DIVISOR,
@@ -103,15 +110,14 @@ impl Machine {
             Unit::Ids => (self.index.tombstones, self.dedup_budget()),
             _ => (self.memory_needed(), self.memory_budget()),
         };
-        if scope.is_empty() {
+        let Some(at) = quota else {
             let threshold = match (unit, level) {
                 (Unit::Memory, Level::Reserve) => self.usable_memory() / 2,
                 (Unit::Memory | Unit::Ids, _) => budget.saturating_add(above_limit(budget)),
                 _ => return None,
             };
             return Some(Gauge { used: total, threshold });
-        }
-        let at = self.quota_position(scope)?;
+        };
         let (quota, usage) = (&self.state.quotas[at], self.index.quotas[at].usage);
         let share = |used: u64| {
             let left_by_others = budget.saturating_sub(total.saturating_sub(used));
@@ -192,9 +198,26 @@ impl Machine {
     }
 
     /// Whether a queue has reached a limit on bytes or memory, so that only accepted work can enter it.
-    pub(crate) fn is_above_limit(&self, queue: &str) -> bool {
-        let needs = self.needs_in(&self.quotas_of(queue), Usage::in_memory(1), Level::Limit);
-        self.has_ceilings() && needs.iter().any(|need| self.must_wait(need, 0))
+    #[inline(always)]
+    pub(crate) fn is_above_limit(&self, queue: QueueNo) -> bool {
+        let is_reached =
+            |quota, unit| self.gauge_at(quota, unit, Level::Limit).is_some_and(|at| at.used >= at.threshold);
+        let is_full = |at: &usize| is_reached(Some(*at), Unit::Bytes) || is_reached(Some(*at), Unit::Memory);
+        self.has_ceilings() && (is_reached(None, Unit::Memory) || self.quotas_at(queue).iter().any(is_full))
+    }
+
+    /// Whether `added` takes one of these quotas, or the cluster, near a ceiling on bytes or memory.
+    pub(crate) fn is_short_of_space(&self, quotas: &[usize], added: Usage) -> bool {
+        quotas.iter().copied().map(Some).chain([None]).any(|quota| {
+            self.is_near_ceiling(quota, Unit::Bytes, added.bytes)
+                || self.is_near_ceiling(quota, Unit::Memory, added.memory)
+        })
+    }
+
+    /// Whether the usage, with `added`, is nearer to the ceiling than to the limit.
+    pub(crate) fn is_near_ceiling(&self, quota: Option<usize>, unit: Unit, added: u64) -> bool {
+        let gauges = self.gauge_at(quota, unit, Level::Limit).zip(self.gauge_at(quota, unit, Level::Ceiling));
+        gauges.is_some_and(|(limit, ceiling)| limit.used + added > limit.threshold.midpoint(ceiling.threshold))
     }
 
     /// Checks a request that has no lease. The refusal is retryable.

@@ -58,6 +58,11 @@ pub struct Delivery {
     pub inputs: Inputs,
     pub redeliveries: u32,
     pub run: Option<Arc<Run>>,
+    /// Its quota or the cluster is above a limit on bytes or memory.
+    pub above_limit: bool,
+    /// 0 unless it is a continuation that was submitted near a ceiling.
+    pub depth: u32,
+    pub suspect: bool,
 }
 
 impl Delivery {

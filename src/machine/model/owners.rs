@@ -137,6 +137,7 @@ pub fn authority(
     // The state machine checks the queues of a publish.
     authority.continuation =
         package.authority.is_some_and(|asked| asked.continuation) && (queue.is_empty() || allows(Action::Work, queue));
+    authority.depth = package.authority.filter(|_| authority.continuation).map_or(0, |asked| asked.depth);
     // A queue's manager may import its dead letters, for example from an archive. A publish would put them in other teams' queues.
     authority.forged_labels = claimed_origin(&package.labels)
         .is_some_and(|origin| queue.is_empty() || !(allows(Action::Manage, origin) && allows(Action::Submit, origin)));

@@ -22,7 +22,7 @@ pub struct Package {
     pub body: PackageBody,
     pub queue: QueueNo,
     pub phase: Phase,
-    /// Its priority, determined when it last became ready, or `CONTINUATION_LEVEL`.
+    /// Its priority, determined when it last became ready, or a higher level (see `lifecycle::depth`).
     pub level: u8,
     /// It was running when a worker died.
     pub suspect: bool,

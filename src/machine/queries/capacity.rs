@@ -25,6 +25,8 @@ pub struct Shortage {
     pub threshold: u64,
     /// The threshold is reached only with the space that is reserved for returned packages.
     pub is_reserved: bool,
+    /// The threshold is not reached yet.
+    pub is_near: bool,
     pub parked: u64,
     /// The queue that uses the most of it.
     pub largest_queue: Option<QueueName>,
@@ -37,14 +39,23 @@ impl Machine {
 
     /// The ceilings that are reached although no package is parked there. They refuse requests that have no lease.
     pub fn reached_ceilings(&self) -> impl Iterator<Item = Shortage> {
-        let scopes = self.state.quotas.iter().map(|quota| &*quota.pattern).chain([""]).filter(|_| self.has_ceilings());
-        scopes
-            .flat_map(|scope| {
-                [Unit::Bytes, Unit::Memory, Unit::Ids].map(|unit| Bound::new(scope, unit, Level::Ceiling))
-            })
+        self.ceilings(&[Unit::Bytes, Unit::Memory, Unit::Ids])
             .filter(|bound| self.gauge(bound).is_some_and(|gauge| gauge.used >= gauge.threshold.max(1)))
             .filter(|bound| !self.index.parking.waiting.contains_key(bound))
             .map(|bound| self.shortage(&bound))
+    }
+
+    /// The ceilings that are not reached, but so near that continuations run depth first.
+    pub fn near_ceilings(&self) -> impl Iterator<Item = Shortage> {
+        self.ceilings(&[Unit::Bytes, Unit::Memory])
+            .filter(|bound| self.is_near_ceiling(self.quota_position(&bound.scope), bound.unit, 0))
+            .filter(|bound| self.gauge(bound).is_some_and(|gauge| gauge.used < gauge.threshold))
+            .map(|bound| Shortage { is_reserved: false, is_near: true, ..self.shortage(&bound) })
+    }
+
+    fn ceilings(&self, units: &'static [Unit]) -> impl Iterator<Item = Bound> {
+        let scopes = self.state.quotas.iter().map(|quota| &*quota.pattern).chain([""]).filter(|_| self.has_ceilings());
+        scopes.flat_map(move |scope| units.iter().map(move |unit| Bound::new(scope, *unit, Level::Ceiling)))
     }
 
     /// What a package waits for, if it is parked.
@@ -99,6 +110,7 @@ impl Machine {
             threshold: self.gauge(&named).map_or(0, |gauge| gauge.threshold),
             is_reserved: bound.unit != Unit::Queues
                 && self.gauge(bound).is_some_and(|gauge| gauge.used < gauge.threshold),
+            is_near: false,
             parked: self.index.parking.waiting.get(bound).map_or(0, |packages| packages.len() as u64),
             largest_queue: used.filter(|(used, _)| *used > 0).max().map(|(_, name)| name.clone()),
         }

@@ -34,7 +34,7 @@ use crate::model::view::{AttributeView, FailureView};
 use crate::model::{QueueNo, version};
 use crate::snapshot::owners::{load_owner, load_private_queue};
 use crate::snapshot::{FORMAT, PACKAGE, TOMBSTONE_BYTES, scheduling};
-use crate::tables::ready::CONTINUATION_LEVEL;
+use crate::tables::ready::MAX_LEVEL;
 use crate::tables::slab::{NONE, Slab, Slot};
 use crate::tables::tombstones::{Tombstone, Tombstones};
 
@@ -197,6 +197,9 @@ pub fn read_state(
             Record::Principal(principal) => {
                 Arc::make_mut(&mut state.access).principals.insert(principal.name.clone(), Arc::new(principal));
             }
+            Record::Provider(provider) => {
+                Arc::make_mut(&mut state.access).providers.insert(provider.name.clone(), Arc::new(provider));
+            }
             Record::Schedule(stored) => scheduling::load_schedule(stored, &mut state)?,
             Record::Batch(stored) => scheduling::load_batch(stored, &mut state)?,
             Record::Cascade(stored) => scheduling::load_cascade(stored, &mut state),
@@ -266,6 +269,7 @@ fn load_queue(stored: SnapshotQueue) -> Result<Queue, Broken> {
         buckets: stored.buckets.into_iter().map(scheduling::load_bucket).collect(),
         group_review: (stored.review_end > 0).then_some(stored.review_next..stored.review_end),
         pauses: stored.pauses.into_iter().map(|(key, end)| (key.into(), Ticks(end))).collect(),
+        next_starts: stored.next_starts.into_iter().map(|(group, promise)| (group.into(), promise)).collect(),
         saved_turns: stored.saved_turns.into_iter().map(|(group, turn)| (group.into(), turn)).collect(),
     })
 }
@@ -276,6 +280,7 @@ fn load_session(stored: SnapshotSession) -> Session {
         worker: stored.worker.into(),
         epoch: Epoch(stored.epoch),
         queues: stored.queues,
+        runs_batches: stored.runs_batches,
         queue_kinds: stored
             .queue_kinds
             .into_iter()
@@ -341,7 +346,7 @@ fn load_package(
         body,
         queue: stored.queue,
         phase,
-        level: stored.level.min(u32::from(CONTINUATION_LEVEL)) as u8,
+        level: stored.level.min(u32::from(MAX_LEVEL)) as u8,
         suspect: stored.suspect,
         settlement,
         seq: stored.seq,

@@ -1,12 +1,25 @@
-//! The order of ready packages: by priority, then by sequence number.
+//! The order of ready packages: by level, then by sequence number. A level is a priority, or above those, the depth of a
+//! continuation that was submitted near a ceiling.
 
-use wharf_base::types::limits::MAX_PRIORITY;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use wharf_base::types::limits::{MAX_CONTINUATION_DEPTH, MAX_PRIORITY};
 
 use super::ordered::Ordered;
 
-/// The level of a continuation that was submitted above a limit. It is higher than every priority.
-pub const CONTINUATION_LEVEL: u8 = MAX_PRIORITY as u8 + 1;
-const LEVELS: usize = CONTINUATION_LEVEL as usize + 1;
+const PRIORITIES: u8 = MAX_PRIORITY as u8 + 1;
+pub const MAX_LEVEL: u8 = level_of(MAX_CONTINUATION_DEPTH);
+
+pub const fn level_of(depth: u32) -> u8 {
+    MAX_PRIORITY as u8 + depth as u8
+}
+
+/// 0 for a priority.
+#[inline(always)]
+pub fn depth_of(level: u8) -> u32 {
+    u32::from(level).saturating_sub(MAX_PRIORITY)
+}
 
 /// A waiting package: its level, sequence and slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,37 +30,61 @@ pub struct Head {
 }
 
 impl Head {
-    /// Higher level first, then the earlier one.
-    pub fn goes_before(&self, other: &Head) -> bool {
-        (std::cmp::Reverse(self.level), self.seq) < (std::cmp::Reverse(other.level), other.seq)
+    /// Higher level first, then the earlier one. With `oldest`, priorities are ignored.
+    pub fn goes_before(&self, other: &Head, oldest: bool) -> bool {
+        let key = |head: &Head| (Reverse(if oldest { depth_of(head.level) } else { head.level.into() }), head.seq);
+        key(self) < key(other)
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Ready {
-    levels: [Ordered; LEVELS],
-    /// Bit n: level n is not empty.
+    priorities: [Ordered; PRIORITIES as usize],
+    /// The higher levels that are not empty.
+    continuations: BTreeMap<u8, Ordered>,
+    /// Bit n: priority n is not empty. The next bit: there are continuations.
     mask: u16,
 }
 
 impl Ready {
     #[inline(always)]
     pub fn insert(&mut self, head: Head) {
-        self.levels[head.level as usize].insert(head.seq, head.slot);
-        self.mask |= 1 << head.level;
+        let order = match self.priorities.get_mut(head.level as usize) {
+            Some(order) => order,
+            None => self.continuations.entry(head.level).or_default(),
+        };
+        order.insert(head.seq, head.slot);
+        self.mask |= 1 << head.level.min(PRIORITIES);
     }
 
     #[inline(always)]
     pub fn remove(&mut self, level: u8, seq: u64) {
-        let order = &mut self.levels[level as usize];
+        let Some(order) = self.priorities.get_mut(level as usize) else { return self.remove_continuation(level, seq) };
         order.remove(seq);
         if order.is_empty() {
             self.mask &= !(1 << level);
         }
     }
 
+    #[cold]
+    fn remove_continuation(&mut self, level: u8, seq: u64) {
+        let Some(order) = self.continuations.get_mut(&level) else { return };
+        order.remove(seq);
+        if order.is_empty() {
+            self.continuations.remove(&level);
+        }
+        if self.continuations.is_empty() {
+            self.mask &= !(1 << PRIORITIES);
+        }
+    }
+
+    #[inline(always)]
+    fn order(&self, level: u8) -> Option<&Ordered> {
+        self.priorities.get(level as usize).or_else(|| self.continuations.get(&level))
+    }
+
     pub fn head_of(&self, level: u8) -> Option<Head> {
-        let (seq, slot) = self.levels[level as usize].first()?;
+        let (seq, slot) = self.order(level)?.first()?;
         Some(Head { level, seq, slot })
     }
 
@@ -56,47 +93,46 @@ impl Ready {
     }
 
     pub fn has_continuations(&self) -> bool {
-        self.mask & (1 << CONTINUATION_LEVEL) != 0
+        self.mask & (1 << PRIORITIES) != 0
     }
 
     /// The non-empty levels, lowest first. There is usually one, and the others are not read.
     fn filled(&self) -> impl DoubleEndedIterator<Item = u8> {
-        (0..LEVELS as u8).filter(move |level| self.mask & (1 << *level) != 0)
+        (0..PRIORITIES).filter(move |level| self.mask & (1 << *level) != 0).chain(self.continuations.keys().copied())
     }
 
     /// The earliest package of the highest level.
     #[inline(always)]
     pub fn first(&self) -> Option<Head> {
-        if self.is_empty() {
-            return None;
+        match self.mask.checked_ilog2()? as u8 {
+            PRIORITIES => self.head_of(*self.continuations.last_key_value()?.0),
+            priority => self.head_of(priority),
         }
-        self.head_of((15 - self.mask.leading_zeros()) as u8)
     }
 
     /// Chooses between [`Self::oldest`] and [`Self::first`].
     #[inline(always)]
     pub fn next(&self, oldest: bool) -> Option<Head> {
-        if oldest { self.oldest() } else { self.first() }
+        if oldest && !self.has_continuations() { self.oldest() } else { self.first() }
     }
 
-    /// The number of packages ahead of `head`: in higher levels, and in its own.
+    /// The number of packages ahead of `head`: with higher priorities, and in its own level.
     pub fn before(&self, head: &Head) -> (u64, u64) {
-        let (level, above) = (head.level as usize, head.level as usize + 1);
-        let higher: usize = self.levels[above..].iter().map(Ordered::len).sum();
-        (higher as u64, self.levels[level].count_before(head.seq) as u64)
+        let higher: usize = self.priorities.iter().skip(head.level as usize + 1).map(Ordered::len).sum();
+        (higher as u64, self.order(head.level).map_or(0, |order| order.count_before(head.seq)) as u64)
     }
 
     /// Appends the next `count` slots to `list`, in order.
     pub fn list(&self, count: usize, list: &mut Vec<u32>) {
         let end = list.len() + count;
-        for level in self.filled().rev() {
-            self.levels[level as usize].list(end - list.len(), list);
+        for order in self.levels().rev() {
+            order.list(end - list.len(), list);
         }
     }
 
     /// The packages of each level, in submit order.
-    pub fn levels(&self) -> &[Ordered] {
-        &self.levels
+    pub fn levels(&self) -> impl DoubleEndedIterator<Item = &Ordered> {
+        self.filled().filter_map(|level| self.order(level))
     }
 
     /// The earliest package of each level.

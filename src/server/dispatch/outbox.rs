@@ -377,6 +377,9 @@ pub(super) mod tests {
             inputs: None,
             redeliveries: 0,
             run: None,
+            above_limit: false,
+            depth: 0,
+            suspect: false,
         }
     }
 

@@ -289,7 +289,9 @@ class NewPackage(_Message):
     detached: _b.bool
     after: _c.RepeatedCompositeFieldContainer[PackageRef]
     continuation: _b.bool
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., kind: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., priority: _t.Any = ..., group_key: _t.Any = ..., not_before: _t.Any = ..., delay: _t.Any = ..., expire_time: _t.Any = ..., ttl: _t.Any = ..., max_attempts: _t.Any = ..., reply_to: _t.Any = ..., forward_to: _t.Any = ..., unique_key: _t.Any = ..., debounce: _t.Any = ..., batch: _t.Any = ..., detached: _t.Any = ..., after: _t.Any = ..., continuation: _t.Any = ...) -> None: ...
+    unique_per_kind: _b.bool
+    depth: _b.int
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., kind: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., labels: _t.Any = ..., priority: _t.Any = ..., group_key: _t.Any = ..., not_before: _t.Any = ..., delay: _t.Any = ..., expire_time: _t.Any = ..., ttl: _t.Any = ..., max_attempts: _t.Any = ..., reply_to: _t.Any = ..., forward_to: _t.Any = ..., unique_key: _t.Any = ..., debounce: _t.Any = ..., batch: _t.Any = ..., detached: _t.Any = ..., after: _t.Any = ..., continuation: _t.Any = ..., unique_per_kind: _t.Any = ..., depth: _t.Any = ...) -> None: ...
 
 class SubmitRequest(_Message):
     packages: _c.RepeatedCompositeFieldContainer[NewPackage]
@@ -1498,7 +1500,8 @@ class GetJobResponse(_Message):
     retriable: _b.bool
     stranded: _b.bool
     revision: _b.int
-    def __init__(self, *, package: _t.Any = ..., original: _t.Any = ..., retriable: _t.Any = ..., stranded: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+    state: _b.int
+    def __init__(self, *, package: _t.Any = ..., original: _t.Any = ..., retriable: _t.Any = ..., stranded: _t.Any = ..., revision: _t.Any = ..., state: _t.Any = ...) -> None: ...
 
 class RetryJobRequest(_Message):
     queue: _b.str
@@ -1532,6 +1535,61 @@ class AddStandbyResponse(_Message):
     changed: _b.bool
     revision: _b.int
     def __init__(self, *, members: _t.Any = ..., changed: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class Provider(_Message):
+    name: _b.str
+    issuer: _b.str
+    audience: _b.str
+    claim: _b.str
+    mappings: _c.RepeatedCompositeFieldContainer[ClaimMapping]
+    ca: _b.str
+    jwks: _b.str
+    client_id: _b.str
+    scopes: _c.RepeatedScalarFieldContainer[_b.str]
+    key_ids: _c.RepeatedScalarFieldContainer[_b.str]
+    fetch_error: _b.str
+    def __init__(self, *, name: _t.Any = ..., issuer: _t.Any = ..., audience: _t.Any = ..., claim: _t.Any = ..., mappings: _t.Any = ..., ca: _t.Any = ..., jwks: _t.Any = ..., client_id: _t.Any = ..., scopes: _t.Any = ..., key_ids: _t.Any = ..., fetch_error: _t.Any = ...) -> None: ...
+
+class ClaimMapping(_Message):
+    value: _b.str
+    principal: _b.str
+    def __init__(self, *, value: _t.Any = ..., principal: _t.Any = ...) -> None: ...
+
+class SetProviderRequest(_Message):
+    provider: Provider
+    def __init__(self, *, provider: _t.Any = ...) -> None: ...
+
+class SetProviderResponse(_Message):
+    provider: Provider
+    revision: _b.int
+    def __init__(self, *, provider: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class DeleteProviderRequest(_Message):
+    name: _b.str
+    def __init__(self, *, name: _t.Any = ...) -> None: ...
+
+class DeleteProviderResponse(_Message):
+    deleted: _b.bool
+    revision: _b.int
+    def __init__(self, *, deleted: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ListProvidersRequest(_Message):
+    def __init__(self) -> None: ...
+
+class ListProvidersResponse(_Message):
+    providers: _c.RepeatedCompositeFieldContainer[Provider]
+    revision: _b.int
+    def __init__(self, *, providers: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class GetIdentityRequest(_Message):
+    def __init__(self) -> None: ...
+
+class GetIdentityResponse(_Message):
+    provider: _b.str
+    subject: _b.str
+    expire_time: _t.Any
+    revision: _b.int
+    def __init__(self, *, provider: _t.Any = ..., subject: _t.Any = ..., expire_time: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
 class Quota(_Message):
     pattern: _b.str
@@ -1891,7 +1949,8 @@ class Hello(_Message):
     held: _c.RepeatedCompositeFieldContainer[Held]
     max_silence: _t.Any
     subscriptions: _c.RepeatedCompositeFieldContainer[QueueKinds]
-    def __init__(self, *, worker: _t.Any = ..., session: _t.Any = ..., queues: _t.Any = ..., kinds: _t.Any = ..., labels: _t.Any = ..., max_in_flight: _t.Any = ..., max_in_flight_bytes: _t.Any = ..., concurrency: _t.Any = ..., held: _t.Any = ..., max_silence: _t.Any = ..., subscriptions: _t.Any = ...) -> None: ...
+    runs_batches: _b.bool
+    def __init__(self, *, worker: _t.Any = ..., session: _t.Any = ..., queues: _t.Any = ..., kinds: _t.Any = ..., labels: _t.Any = ..., max_in_flight: _t.Any = ..., max_in_flight_bytes: _t.Any = ..., concurrency: _t.Any = ..., held: _t.Any = ..., max_silence: _t.Any = ..., subscriptions: _t.Any = ..., runs_batches: _t.Any = ...) -> None: ...
 
 class QueueKinds(_Message):
     queue: _b.str
@@ -1998,7 +2057,12 @@ class Delivery(_Message):
     redeliveries: _b.int
     steps: _c.RepeatedCompositeFieldContainer[Step]
     run_id: _b.str
-    def __init__(self, *, package: _t.Any = ..., fence: _t.Any = ..., lease: _t.Any = ..., attempt: _t.Any = ..., checkpoint: _t.Any = ..., redeliveries: _t.Any = ..., steps: _t.Any = ..., run_id: _t.Any = ...) -> None: ...
+    above_limit: _b.bool
+    suspect: _b.bool
+    inherits_max_attempts: _b.bool
+    depth: _b.int
+    excused_attempts: _b.int
+    def __init__(self, *, package: _t.Any = ..., fence: _t.Any = ..., lease: _t.Any = ..., attempt: _t.Any = ..., checkpoint: _t.Any = ..., redeliveries: _t.Any = ..., steps: _t.Any = ..., run_id: _t.Any = ..., above_limit: _t.Any = ..., suspect: _t.Any = ..., inherits_max_attempts: _t.Any = ..., depth: _t.Any = ..., excused_attempts: _t.Any = ...) -> None: ...
 
 class Deliver(_Message):
     deliveries: _c.RepeatedCompositeFieldContainer[Delivery]

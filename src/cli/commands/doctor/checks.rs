@@ -20,7 +20,8 @@ const UNATTENDED: Duration = Duration::from_secs(60);
 const MAX_QUEUES_SHOWN: usize = 10;
 
 /// For each alarm: its check and its level.
-const ALARMS: [(&str, &str, Level); 22] = [
+const ALARMS: [(&str, &str, Level); 24] = [
+    ("CEILING_NEAR", "alarms", Level::Warning),
     ("CEILING_REACHED", "alarms", Level::Warning),
     ("CERTIFICATE_EXPIRING", "certificates", Level::Failure),
     ("CLOCK_JUMP", "clocks", Level::Warning),
@@ -37,6 +38,7 @@ const ALARMS: [(&str, &str, Level); 22] = [
     ("NO_QUORUM", "quorum", Level::Failure),
     ("ORPHANED_OBJECTS", "alarms", Level::Warning),
     ("PAYLOAD_DAMAGED", "disk", Level::Failure),
+    ("PROVIDER_UNAVAILABLE", "alarms", Level::Warning),
     ("REPLICATION_STALLED", "alarms", Level::Failure),
     ("STANDBY_BEHIND", "lag", Level::Warning),
     ("STATE_DIVERGED", "alarms", Level::Failure),

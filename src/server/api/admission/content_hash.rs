@@ -9,7 +9,10 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 /// W3C trace context. It differs between the retries of one submit, so it is not content.
 const TRACE_LABELS: [&str; 2] = wharf_base::proto::TraceContext::LABELS;
 
-/// Hashes the fields that the client set, except the queue, the id and the trace context.
+/// The time zones of a task's arguments. Older SDKs send the same call without it, so it is not content either.
+const ZONES_LABEL: &str = "task.zones";
+
+/// Hashes the fields that the client set, except the queue, the id and the labels above.
 pub fn content(package: &NewPackage) -> u64 {
     let NewPackage {
         kind,
@@ -35,7 +38,7 @@ pub fn content(package: &NewPackage) -> u64 {
     input.part(2, payload);
     input.part(3, content_type.as_bytes());
     // In key order.
-    for (key, value) in labels.iter().filter(|(key, _)| !TRACE_LABELS.contains(&key.as_str())) {
+    for (key, value) in labels.iter().filter(|(key, _)| !TRACE_LABELS.contains(&key.as_str()) && *key != ZONES_LABEL) {
         input.part(4, key.as_bytes());
         input.part(5, value.as_bytes());
     }

@@ -46,6 +46,7 @@ struct Common {
     after_fence: Vec<u8>,
     /// Fields of the `Delivery`. The others belong to its `Package`.
     after_delivery_fence: Vec<u8>,
+    after_redeliveries: Vec<u8>,
 }
 
 /// Whether two deliveries agree in every field of [`Common`].
@@ -62,8 +63,11 @@ fn is_alike(one: &Delivery, other: &Delivery) -> bool {
             inputs: _,
             redeliveries: _,
             run: _,
+            above_limit,
+            suspect,
+            depth,
         } = delivery;
-        (body.create(), *lease_ms, *attempt, *max_attempts, *priority)
+        (body.create(), *lease_ms, *attempt, *max_attempts, *priority, *above_limit, *suspect, *depth)
     };
     Arc::ptr_eq(one.body.profile(), other.body.profile()) && numbers(one) == numbers(other)
 }
@@ -97,6 +101,11 @@ impl Common {
         let (lease, to) = (duration(delivery.lease_ms), cleared(&mut self.after_delivery_fence));
         time(3, lease.seconds, lease.nanos, to);
         number(4, delivery.attempt.into(), to);
+        let to = cleared(&mut self.after_redeliveries);
+        number(9, delivery.above_limit.into(), to);
+        number(10, delivery.suspect.into(), to);
+        number(11, body.max_attempts().is_none().into(), to);
+        number(12, delivery.depth.into(), to);
     }
 
     /// Appends a delivery that has these shared fields.
@@ -109,7 +118,7 @@ impl Common {
         let package = shared.iter().map(|fields| fields.len()).sum::<usize>() + own;
         let to = all.fields();
         let rest = self.after_delivery_fence.len() + bytes_len(checkpoint) + number_len((*redeliveries).into());
-        head(1, message_len(package) + number_len(fence.0) + rest, to);
+        head(1, message_len(package) + number_len(fence.0) + rest + self.after_redeliveries.len(), to);
         head(1, package, to);
         to.extend_from_slice(&self.before_id);
         bytes(2, id, to);
@@ -127,6 +136,7 @@ impl Common {
         to.extend_from_slice(&self.after_delivery_fence);
         bytes(5, checkpoint, to);
         number(6, (*redeliveries).into(), to);
+        to.extend_from_slice(&self.after_redeliveries);
     }
 }
 
@@ -211,6 +221,9 @@ mod tests {
             priority: set % 10,
             redeliveries: set % 4 * 100,
             run: None,
+            above_limit: is(9),
+            suspect: is(10),
+            depth: set % 201,
             checkpoint: Blob::copied(&vec![1; set as usize % 7 * 50]),
             inputs: set.is_multiple_of(11).then(|| Arc::new(vec![input])),
         }
@@ -245,6 +258,9 @@ mod tests {
             Delivery { attempt: 9, ..usual.clone() },
             Delivery { max_attempts: 9, ..usual.clone() },
             Delivery { priority: 9, ..usual.clone() },
+            Delivery { above_limit: true, ..usual.clone() },
+            Delivery { depth: 9, ..usual.clone() },
+            Delivery { suspect: true, ..usual.clone() },
             Delivery { checkpoint: Blob::copied(b"9"), ..usual.clone() },
         ];
         for other in others {

@@ -212,6 +212,8 @@ pub fn public_package(package: NewPackage) -> v1::NewPackage {
         reply_to,
         forward_to,
         continuation: false,
+        depth: 0,
+        unique_per_kind: false,
         group_key: group,
         unique_key: unique,
         debounce: (debounce_ms > 0).then(|| Box::new(debounce)),
@@ -219,4 +221,14 @@ pub fn public_package(package: NewPackage) -> v1::NewPackage {
         detached,
         after: after.into_iter().map(|PackageRef { queue, id, completed: _ }| v1::PackageRef { queue, id }).collect(),
     }
+}
+
+/// The stored form of a unique key that applies to one kind. See `NewPackage.unique_per_kind`.
+pub(super) fn key_of_kind(kind: &str, key: &str) -> String {
+    let key = format!("{}:{key}", kind.replace('%', "%25").replace(':', "%3A"));
+    if key.len() <= limits::MAX_KEY_BYTES {
+        return key;
+    }
+    let hash = ring::digest::digest(&ring::digest::SHA256, key.as_bytes());
+    hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }

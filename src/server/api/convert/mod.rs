@@ -19,7 +19,7 @@ use wharf_machine::view::{FailureView, PackageView, QueueView, SessionStatus, Se
 use wharf_machine::{command as stored, effect};
 
 pub use self::flow::{has_flow, public_package, restore_inputs, restored_inputs, template};
-pub use self::resources::{alert, find_quota, principal, quota, reference, route, schedule};
+pub use self::resources::{alert, find_quota, principal, provider, quota, reference, route, schedule};
 pub use self::settings::{
     group_limits, masked_settings, new_group_limits, new_rate_limit, new_settings, rate_limit, settings,
 };
@@ -51,11 +51,13 @@ pub fn new_package(
         schedule,
         expiry,
         unique_key,
+        unique_per_kind,
         debounce,
         batch,
         detached,
         after,
         continuation,
+        depth,
     } = package;
     let queue = problems.own_queue(at, "queue", queue);
     problems.package(at, &id, &kind, &content_type, payload.len());
@@ -94,11 +96,14 @@ pub fn new_package(
         reply_to,
         forward_to,
         forward_heard: false,
-        authority: continuation.then(|| stored::Authority { continuation, ..Default::default() }),
+        authority: continuation.then(|| stored::Authority { continuation, depth, ..Default::default() }),
         flow,
         content_hash: 0,
     };
     stored.content_hash = content_hash::content(&stored);
+    if unique_per_kind && let Some(flow) = stored.flow.as_mut().filter(|flow| !flow.unique.is_empty()) {
+        flow.unique = flow::key_of_kind(&stored.kind, &flow.unique);
+    }
     if stored.id.is_empty() {
         stored.id = mint();
     }
@@ -214,8 +219,12 @@ pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
         inputs,
         redeliveries,
         run,
+        above_limit,
+        suspect,
+        depth,
     } = delivery;
     let max_attempts = steps::last_attempt(max_attempts, run.as_deref());
+    let excused_attempts = run.as_ref().map_or(0, |run| run.excused_attempts);
     let (steps, run_id) = run.map(|run| steps::for_handler(&run, &body)).unwrap_or_default();
     let mut related = v1::Package::default();
     flow::show(&body, &inputs, true, &mut related);
@@ -246,6 +255,11 @@ pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
         redeliveries,
         steps,
         run_id,
+        above_limit,
+        suspect,
+        inherits_max_attempts: body.max_attempts().is_none(),
+        depth,
+        excused_attempts,
     }
 }
 

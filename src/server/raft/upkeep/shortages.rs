@@ -8,7 +8,7 @@ use wharf_base::types::{Wall, limits};
 use wharf_machine::Machine;
 use wharf_machine::view::Shortage;
 
-pub const ALARMS: [&str; 3] = ["CEILING_REACHED", "WORK_PARKED", "SUBSCRIBER_MISSED"];
+pub const ALARMS: [&str; 4] = ["CEILING_NEAR", "CEILING_REACHED", "WORK_PARKED", "SUBSCRIBER_MISSED"];
 /// The most causes in one message.
 const MAX_SHOWN: usize = 5;
 
@@ -20,6 +20,7 @@ pub fn message(alarm: &str, machine: &Machine, now: Wall, visible: &dyn Fn(&str)
         Some(shown.take(MAX_SHOWN).map(|shortage| describe(&shortage, visible)).collect())
     };
     let (summary, details): (_, BTreeSet<_>) = match alarm {
+        "CEILING_NEAR" => ("space is short, so continuations go first", described(&mut machine.near_ceilings())?),
         "CEILING_REACHED" => ("accepted work cannot grow", described(&mut machine.reached_ceilings())?),
         "WORK_PARKED" => ("packages are parked", described(&mut machine.shortages())?),
         "SUBSCRIBER_MISSED" => {
@@ -44,6 +45,7 @@ pub fn message(alarm: &str, machine: &Machine, now: Wall, visible: &dyn Fn(&str)
 pub fn describe(shortage: &Shortage, visible: &dyn Fn(&str) -> bool) -> String {
     let Shortage { scope, unit, is_limit, threshold, largest_queue, .. } = shortage;
     let bound = if *is_limit { "limit" } else { "ceiling" };
+    let at = if shortage.is_near { "near" } else { "at" };
     let amount = match *unit {
         "bytes" => ByteSize(*threshold).to_string(),
         "memory" => format!("{} of memory", ByteSize(*threshold)),
@@ -52,11 +54,11 @@ pub fn describe(shortage: &Shortage, visible: &dyn Fn(&str) -> bool) -> String {
     };
     let what = match (*unit, &**scope) {
         ("disk", _) => "the disks are at their ceiling (DISK_FULL)".to_owned(),
-        (_, "") => format!("the cluster is at its ceiling of {amount}"),
+        (_, "") => format!("the cluster is {at} its ceiling of {amount}"),
         ("route", route) if visible(route) => format!("route `{route}` is suspended, or has no replacement"),
         ("route", _) => "a route is suspended, or has no replacement".to_owned(),
-        (_, quota) if visible(quota) => format!("quota `{quota}` is at its {bound} of {amount}"),
-        _ => format!("a quota is at its {bound} on {unit}"),
+        (_, quota) if visible(quota) => format!("quota `{quota}` is {at} its {bound} of {amount}"),
+        _ => format!("a quota is {at} its {bound} on {unit}"),
     };
     match largest_queue.as_ref().filter(|queue| visible(queue.as_str())) {
         _ if shortage.is_reserved => {

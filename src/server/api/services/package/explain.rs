@@ -70,9 +70,21 @@ impl Rpc for v1::ExplainPackageRequest {
         if let Some(reason) = reasons.iter_mut().find(|reason| reason.code() == Code::NoWorkers) {
             core.raft.view(|machine| job::note_dead_letter(machine, call, &queue, &self.id, reason));
         }
+        if state == State::Ready && core.raft.view(|machine| machine.is_overtaken(&queue, &self.id)) {
+            reasons.retain(|reason| reason.code() != Code::Next);
+            reasons.push(why_overtaken());
+        }
         reasons.extend(run.iter().flat_map(|run| remarks(&queue, &self.id, state, run)));
         reasons.extend(core.raft.view(|machine| why_undelivered(machine, call, &queue, &self.id)));
         Ok(v1::ExplainPackageResponse { state: state as i32, reasons, revision: revision.0 })
+    }
+}
+
+fn why_overtaken() -> v1::Reason {
+    v1::Reason {
+        code: Code::Behind.into(),
+        why: "its workers first get continuations that were submitted near a ceiling, whatever its priority".to_owned(),
+        remedy: "wait for them, start more workers, or raise the ceiling; see: wharf quota list".to_owned(),
     }
 }
 
@@ -256,9 +268,9 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
         Why::Suspect { workers } => (
             Code::Suspect,
             format!(
-                "the package was running when a worker died, and {}; a worker runs only one at a time, to isolate \
-                 the one that causes crashes",
-                eligible(*workers, "already holding such a package")
+                "{}: a package that was running when a worker died or a batch timed out; a worker runs only one at a \
+                 time, and a batch handler runs it alone",
+                eligible(*workers, "isolating a suspect")
             ),
             "wait for the other package to finish, or start more workers".to_owned(),
         ),
