@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use tokio::sync::watch;
 use tonic::Code;
 use wharf_base::types::limits;
 
@@ -31,6 +32,21 @@ pub(super) type Observer = Arc<dyn Fn(&Event) + Send + Sync>;
 /// See [`Builder::on_completion_retry`].
 pub(super) type RetryObserver = Box<dyn Fn(&Lease, &Error) + Send + Sync>;
 
+/// See [`Builder::credit_limit`].
+pub(super) struct CreditLimit(Option<watch::Receiver<u32>>);
+
+impl CreditLimit {
+    pub fn get(&self) -> u32 {
+        self.0.as_ref().map_or(u32::MAX, |limit| *limit.borrow())
+    }
+
+    /// Waits for the next limit. Returns `None` if it cannot change.
+    pub async fn changed(&mut self) -> Option<u32> {
+        self.0.as_mut()?.changed().await.ok()?;
+        Some(self.get())
+    }
+}
+
 /// The settings of [`Builder`].
 pub(super) struct Options {
     pub name: String,
@@ -43,8 +59,10 @@ pub(super) struct Options {
     /// `None` selects adaptive prefetch, up to [`Self::credit`].
     pub max_in_flight: Option<u32>,
     pub max_in_flight_bytes: Option<u64>,
+    pub credit_limit: CreditLimit,
     pub batch: usize,
     pub extend: bool,
+    pub runs_batches: bool,
     pub max_silence: Option<Duration>,
     pub cancel_grace: Duration,
     pub drain_timeout: Duration,
@@ -75,8 +93,10 @@ impl Worker {
             concurrency: 1,
             max_in_flight: None,
             max_in_flight_bytes: None,
+            credit_limit: CreditLimit(None),
             batch: limits::MAX_SETTLEMENTS_PER_MESSAGE,
             extend: true,
+            runs_batches: false,
             max_silence: None,
             cancel_grace: Duration::from_millis(limits::CLIENT_CANCEL_GRACE_MS),
             drain_timeout: Duration::from_millis(limits::CLIENT_DRAIN_MS),
@@ -170,6 +190,7 @@ impl Worker {
             return Err(Error::refused(Code::InvalidArgument, message));
         }
         let slots = options.concurrency;
+        options.runs_batches = true;
         options.concurrency = slots.saturating_mul(size).min(max);
         options.max_in_flight.get_or_insert(options.concurrency + size);
         options.max_in_flight_bytes.get_or_insert(limits::DEFAULT_MAX_IN_FLIGHT_BYTES * u64::from(size));
@@ -244,6 +265,13 @@ impl Builder {
     /// By default the worker prefetches what it finishes in about 100 ms plus two round trips, up to a total of 1,000.
     pub fn max_in_flight(mut self, packages: u32) -> Self {
         self.worker.options.max_in_flight = Some(packages.max(1));
+        self
+    }
+
+    /// Caps the packages that the worker holds while it runs. At 0 it releases those that have not started.
+    #[doc(hidden)]
+    pub fn credit_limit(mut self, limit: watch::Receiver<u32>) -> Self {
+        self.worker.options.credit_limit = CreditLimit(Some(limit));
         self
     }
 

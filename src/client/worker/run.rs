@@ -90,6 +90,8 @@ pub(super) struct Runner {
     next_ping: Instant,
     /// When the partial batch stops waiting.
     batch_due: Option<Instant>,
+    /// Cancelled batches occupy every slot.
+    is_stuck: bool,
     /// When to stop trying to attach. `None` while attached.
     give_up_at: Option<Instant>,
     /// When the worker last attached.
@@ -119,6 +121,7 @@ enum Step {
     Suspended(Called<u64>),
     Uploaded(Called),
     QueueBack(String),
+    CreditLimit(u32),
     ExtendRequest(ExtendRequest),
     Drain,
     /// A timer fired, or the send queue has capacity again.
@@ -157,6 +160,7 @@ impl Runner {
             draining: None,
             next_ping: now,
             batch_due: None,
+            is_stuck: false,
             give_up_at: Some(now + options.attach_timeout),
             attached_at: None,
             contact: now,
@@ -187,6 +191,10 @@ impl Runner {
                     self.attach_after(self.spread.pause());
                 }
                 Step::ExtendRequest(extend_request) => self.on_extend_request(extend_request),
+                Step::CreditLimit(limit) => {
+                    self.credit_changed = true;
+                    self.ledger.recall(self.ledger.waiting().saturating_sub(limit as usize));
+                }
                 Step::Drain => self.start_draining(now),
                 Step::Wake => {}
             }
@@ -259,6 +267,7 @@ impl Runner {
             biased;
             () = &mut self.drain, if self.draining.is_none() => Step::Drain,
             Some(queue) = self.subscription.next_back(), if is_polling => Step::QueueBack(queue),
+            Some(limit) = self.options.credit_limit.changed(), if self.draining.is_none() => Step::CreditLimit(limit),
             link_event = self.link.next() => Step::LinkEvent(link_event),
             Some(finished) = self.tasks.join_next() => Step::Finished(finished),
             Some(Ok(ended)) = self.suspensions.join_next(), if !self.suspensions.is_empty() => Step::Suspended(ended),
@@ -333,8 +342,11 @@ impl Runner {
         self.spread.session_grace = welcome.session_grace.and_then(|grace| grace.try_into().ok()).unwrap_or_default();
         up.patience = self.spread.window();
         self.link = Link::Up(up);
+        // `Hello` cannot ask for a credit of 0.
+        self.credit_changed |= self.options.credit_limit.get() == 0;
         self.attached_at = Some(now);
         self.give_up_at = None;
+        self.credit_changed |= self.is_stuck;
         self.blocked = false;
         self.next_ping = now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS);
         if let Some(draining) = &mut self.draining {
@@ -427,7 +439,7 @@ impl Runner {
             }
             Response::Recall(recall) if recall.count == 0 => {
                 if let Handle::Batched(batcher) = &mut self.handle {
-                    batcher.stop_waiting(now);
+                    batcher.flush(now);
                 }
             }
             Response::Recall(recall) => self.ledger.recall(recall.count as usize),
@@ -702,7 +714,7 @@ impl Runner {
             let _ = up.requests.try_send(self.ledger.message(Request::Ping(Ping {})));
         }
         self.blocked = false;
-        let credit = credit(&self.options, self.prefetch.as_ref());
+        let credit = if self.is_stuck { 0 } else { credit(&self.options, self.prefetch.as_ref()) };
         loop {
             let must_send_drain = self.draining.as_ref().is_some_and(|draining| !draining.drain_sent);
             if !must_send_drain && !self.credit_changed && self.next_ping > now && !self.ledger.has_messages() {
@@ -754,7 +766,7 @@ fn is_fatal(error: &Error) -> bool {
 }
 
 fn credit(options: &Options, prefetch: Option<&Prefetch>) -> u32 {
-    prefetch.map_or_else(|| options.credit(), Prefetch::credit)
+    prefetch.map_or_else(|| options.credit(), Prefetch::credit).min(options.credit_limit.get())
 }
 
 fn greeting(options: &Options, subscription: &Subscription, prefetch: Option<&Prefetch>, ledger: &Ledger) -> Greeting {
@@ -762,9 +774,10 @@ fn greeting(options: &Options, subscription: &Subscription, prefetch: Option<&Pr
         worker: options.name.clone(),
         session: options.session.clone(),
         labels: options.labels.clone(),
-        max_in_flight: credit(options, prefetch),
+        max_in_flight: credit(options, prefetch).max(1),
         max_in_flight_bytes: options.max_in_flight_bytes.unwrap_or(limits::DEFAULT_MAX_IN_FLIGHT_BYTES),
         concurrency: options.concurrency,
+        runs_batches: options.runs_batches,
         held: ledger.held(),
         max_silence: options.max_silence.map(duration),
         ..subscription.hello()

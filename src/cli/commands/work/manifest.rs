@@ -8,8 +8,9 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use wharf_base::input::{self, TextFile, de};
-use wharf_base::types::limits;
+use wharf_base::types::{Webhook, limits};
 
+use super::endpoint::Settings;
 use crate::exit::{Exit, Failure};
 use crate::input::args;
 use crate::units::Span;
@@ -32,19 +33,25 @@ pub struct Component {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Runs {
-    Exec(Exec),
+    Exec(Consumer, Exec),
+    Url(Consumer, Box<Settings>),
     Command(Service),
+}
+
+/// Which packages a worker takes, and how many at once.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Consumer {
+    pub queues: Vec<String>,
+    pub kinds: Vec<String>,
+    pub concurrency: u32,
+    pub max_in_flight: Option<u32>,
 }
 
 /// A command that runs for each package.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Exec {
-    pub queues: Vec<String>,
-    pub kinds: Vec<String>,
     /// A command line for sh.
     pub command: String,
-    pub concurrency: u32,
-    pub max_in_flight: Option<u32>,
     pub run_timeout: Option<Duration>,
     pub no_retry_exit_codes: Vec<u8>,
 }
@@ -105,6 +112,13 @@ struct RawComponent {
     max_in_flight: Option<u32>,
     run_timeout: Option<Span>,
     no_retry_exit_codes: Option<Vec<NonZeroU8>>,
+    url: Option<String>,
+    url_ca: Option<PathBuf>,
+    secret_file: Option<PathBuf>,
+    headers: Option<BTreeMap<String, String>>,
+    header_files: Option<BTreeMap<String, PathBuf>>,
+    no_retry_statuses: Option<Vec<u16>>,
+    outage_grace: Option<Span>,
     command: Option<Vec<String>>,
     #[serde(default, deserialize_with = "de::some_any_case")]
     restart: Option<Restart>,
@@ -184,7 +198,7 @@ fn parse(file: &TextFile) -> Result<Vec<Component>, input::Error> {
 }
 
 impl RawComponent {
-    fn check(self) -> Result<Component, String> {
+    fn check(mut self) -> Result<Component, String> {
         if self.instances == 0 || self.instances > limits::MONITOR_MAX_INSTANCES {
             return Err(format!("`instances` must be between 1 and {}", limits::MONITOR_MAX_INSTANCES));
         }
@@ -192,20 +206,54 @@ impl RawComponent {
             return Err(format!("`env`: `{key}` is not a valid variable name"));
         }
         let (name, instances, env) = (self.name.0.clone(), self.instances, self.env.clone());
-        let runs = match (&self.exec, &self.command) {
-            (Some(_), None) => Runs::Exec(self.exec()?),
-            (None, Some(_)) => Runs::Command(self.service()?),
-            (None, None) => {
-                return Err("set `exec` (runs for each package) or `command` (a long-running program)".into());
+        let kind = match (&self.exec, &self.url, &self.command) {
+            (Some(_), None, None) => "exec",
+            (None, Some(_), None) => "url",
+            (None, None, Some(_)) => "command",
+            (None, None, None) => {
+                return Err(
+                    "set `exec` or `url` (called for each package), or `command` (a long-running program)".into()
+                );
             }
-            (Some(_), Some(_)) => return Err("`exec` and `command` are mutually exclusive".into()),
+            _ => return Err("`exec`, `url` and `command` are mutually exclusive".into()),
+        };
+        self.check_keys(kind)?;
+        let runs = match kind {
+            "exec" => Runs::Exec(self.consumer()?, self.exec()?),
+            "url" => Runs::Url(self.consumer()?, Box::new(self.endpoint()?)),
+            _ => Runs::Command(self.service()?),
         };
         Ok(Component { name, instances, env, runs })
     }
 
-    fn exec(self) -> Result<Exec, String> {
-        only_with("command", &[("restart", self.restart.is_some()), ("max_restarts", self.max_restarts.is_some())])?;
-        let queues = match (self.queue, self.queues) {
+    /// Rejects the keys that do not apply to this kind of component.
+    fn check_keys(&self, kind: &str) -> Result<(), String> {
+        let keys: &[(&str, bool, &[&str])] = &[
+            ("queue", self.queue.is_some(), &["exec", "url"]),
+            ("queues", self.queues.is_some(), &["exec", "url"]),
+            ("kinds", self.kinds.is_some(), &["exec", "url"]),
+            ("concurrency", self.concurrency.is_some(), &["exec", "url"]),
+            ("max_in_flight", self.max_in_flight.is_some(), &["exec", "url"]),
+            ("run_timeout", self.run_timeout.is_some(), &["exec", "url"]),
+            ("no_retry_exit_codes", self.no_retry_exit_codes.is_some(), &["exec"]),
+            ("url_ca", self.url_ca.is_some(), &["url"]),
+            ("secret_file", self.secret_file.is_some(), &["url"]),
+            ("headers", self.headers.is_some(), &["url"]),
+            ("header_files", self.header_files.is_some(), &["url"]),
+            ("no_retry_statuses", self.no_retry_statuses.is_some(), &["url"]),
+            ("outage_grace", self.outage_grace.is_some(), &["url"]),
+            ("restart", self.restart.is_some(), &["command"]),
+            ("max_restarts", self.max_restarts.is_some(), &["command"]),
+            ("env", !self.env.is_empty(), &["exec", "command"]),
+        ];
+        match keys.iter().find(|(_, is_given, kinds)| *is_given && !kinds.contains(&kind)) {
+            Some((key, _, kinds)) => Err(format!("`{key}` applies only with `{}`", kinds.join("` or `"))),
+            None => Ok(()),
+        }
+    }
+
+    fn consumer(&mut self) -> Result<Consumer, String> {
+        let queues = match (self.queue.take(), self.queues.take()) {
             (Some(queue), None) => vec![queue],
             (None, Some(queues)) if !queues.is_empty() => queues,
             (Some(_), Some(_)) => return Err("`queue` and `queues` are mutually exclusive".into()),
@@ -215,41 +263,42 @@ impl RawComponent {
         if concurrency == 0 || self.max_in_flight == Some(0) {
             return Err("`concurrency` and `max_in_flight` must be at least 1".into());
         }
-        Ok(Exec {
+        Ok(Consumer {
             queues: queues.into_iter().map(|queue| queue.0).collect(),
-            kinds: self.kinds.unwrap_or_default(),
-            command: args::program(&self.exec.unwrap_or_default()).map_err(|problem| format!("`exec`: {problem}"))?,
+            kinds: self.kinds.take().unwrap_or_default(),
             concurrency,
             max_in_flight: self.max_in_flight,
+        })
+    }
+
+    fn endpoint(self) -> Result<Settings, String> {
+        let settings = Settings {
+            url: Webhook::parse(self.url.unwrap_or_default().trim()).map_err(|error| format!("`url` {error}"))?,
+            secret_file: self.secret_file,
+            headers: self.headers.into_iter().flatten().collect(),
+            header_files: self.header_files.into_iter().flatten().collect(),
+            ca: self.url_ca,
+            no_retry_statuses: self.no_retry_statuses.unwrap_or_default(),
+            outage_grace: self.outage_grace.map(|span| span.0),
+            run_timeout: self.run_timeout.map(|span| span.0),
+        };
+        settings.checked()
+    }
+
+    fn exec(self) -> Result<Exec, String> {
+        Ok(Exec {
+            command: args::program(&self.exec.unwrap_or_default()).map_err(|problem| format!("`exec`: {problem}"))?,
             run_timeout: self.run_timeout.map(|span| span.0),
             no_retry_exit_codes: self.no_retry_exit_codes.into_iter().flatten().map(NonZeroU8::get).collect(),
         })
     }
 
     fn service(self) -> Result<Service, String> {
-        let given = [
-            ("queue", self.queue.is_some()),
-            ("queues", self.queues.is_some()),
-            ("kinds", self.kinds.is_some()),
-            ("concurrency", self.concurrency.is_some()),
-            ("max_in_flight", self.max_in_flight.is_some()),
-            ("run_timeout", self.run_timeout.is_some()),
-            ("no_retry_exit_codes", self.no_retry_exit_codes.is_some()),
-        ];
-        only_with("exec", &given)?;
         let argv = self.command.unwrap_or_default();
         if argv.first().is_none_or(String::is_empty) {
             return Err("`command` must list a program and its arguments".into());
         }
         Ok(Service { argv, restart: self.restart.unwrap_or_default(), max_restarts: self.max_restarts })
-    }
-}
-
-/// Rejects keys that apply only together with the key `with`.
-fn only_with(with: &str, keys: &[(&str, bool)]) -> Result<(), String> {
-    match keys.iter().find(|(_, given)| *given) {
-        Some((key, _)) => Err(format!("`{key}` applies only with `{with}`")),
-        None => Ok(()),
     }
 }
 
@@ -294,16 +343,14 @@ mod tests {
             max_restarts = 5
         "#;
         let components = parse(text).unwrap();
+        let consumer =
+            Consumer { queues: vec!["fetch".into()], kinds: vec!["page".into()], concurrency: 4, max_in_flight: None };
         let exec = Exec {
-            queues: vec!["fetch".into()],
-            kinds: vec!["page".into()],
             command: "python3 fetcher.py".into(),
-            concurrency: 4,
-            max_in_flight: None,
             run_timeout: Some(Duration::from_secs(30)),
             no_retry_exit_codes: vec![65],
         };
-        assert_eq!((&*components[0].name, &components[0].runs), ("fetcher", &Runs::Exec(exec)));
+        assert_eq!((&*components[0].name, &components[0].runs), ("fetcher", &Runs::Exec(consumer, exec)));
         let argv = vec!["python3".into(), "proxy.py".into()];
         let service = Service { argv, restart: Restart::Always, max_restarts: Some(5) };
         assert_eq!((components[1].instances, &components[1].runs), (2, &Runs::Command(service)));
@@ -348,6 +395,11 @@ mod tests {
             ("command = [\"x\"]\nexec = \"cat\"\n", "line 2", "exclusive"),
             ("command = [\"x\"]\ninstances = 0\n", "line 2", "instances"),
             ("command = [\"x\"]\nenv = { \"A=B\" = \"c\" }\n", "line 2", "A=B"),
+            ("url = \"app\"\nqueue = \"q\"\n", "line 2", "`url` must start with http"),
+            ("url = \"http://app\"\nexec = \"cat\"\n", "line 2", "exclusive"),
+            ("url = \"http://app\"\nenv = { A = \"b\" }\n", "line 2", "only with `exec` or `command`"),
+            ("url = \"http://app\"\nqueue = \"q\"\nno_retry_statuses = [200]\n", "line 2", "300"),
+            ("exec = \"cat\"\nsecret_file = \"s\"\n", "line 2", "only with `url`"),
             ("", "line 2", "`exec`"),
             ("command = [\"x\"]\n[[worker]]\nname = \"a\"\ncommand = [\"x\"]\n", "line 5", "used on line 2"),
         ] {

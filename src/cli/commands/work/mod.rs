@@ -1,6 +1,7 @@
-//! `wharf work`: a worker that runs a shell command for each package, or a supervisor for the components in a manifest.
+//! `wharf work`: a worker that passes each package to a shell command or a URL, or a supervisor for a manifest.
 
 mod children;
+mod endpoint;
 mod environment;
 mod log_sink;
 mod manifest;
@@ -12,9 +13,10 @@ mod supervisor;
 pub mod watchdog;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -26,6 +28,7 @@ use wharf_base::types::limits;
 use wharf_client::Client;
 use wharf_client::worker::{Event, Kind, Lease, Summary};
 
+use self::endpoint::Endpoint;
 use self::log_sink::LogSink;
 use self::manifest::Manifest;
 use self::program::Program;
@@ -40,7 +43,7 @@ const NOT_RUN: [i32; 2] = [126, 127];
 /// A drain timeout of decades, so that running commands always finish.
 const FOREVER: Duration = Duration::from_secs(1 << 30);
 
-/// Run a command for each package of a queue, or supervise the programs in a manifest.
+/// Run a command or call a URL for each package of a queue, or supervise the programs in a manifest.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The command reads the payload from standard input, and its standard output is the result. Exit status
@@ -78,6 +81,11 @@ The lease is extended while the command runs, and the command is killed if the l
 worker exits with 0 when all its queues are sealed and empty. SIGTERM or Ctrl-C finishes the running
 packages and releases the rest; a second signal exits immediately.
 
+With --url, the payload is the body of a POST request, signed in the Standard Webhooks format. A 2xx
+response completes the package, with its body as the result. Status 500 or a timeout fails the
+attempt. Any other status is a refusal: the package is retried, and spends attempts only if other
+packages get through or --outage-grace has passed. Deliveries pause while connections fail.
+
 A manifest lists components in TOML:
 
   [[worker]]
@@ -85,6 +93,11 @@ A manifest lists components in TOML:
   queue = \"fetch\"                      # or queues = [..]; optionally kinds = [..]
   exec = \"python3 fetcher.py\"          # runs for each package, like --exec
   concurrency = 4                      # also: max_in_flight, run_timeout, no_retry_exit_codes
+  [[worker]]
+  name = \"web\"
+  queue = \"mail\"
+  url = \"http://localhost:8000/jobs\"   # in place of exec; also: no_retry_statuses, outage_grace
+  secret_file = \"signing.secret\"       # also: url_ca, and the tables headers and header_files
   [[worker]]
   name = \"proxy\"
   command = [\"python3\", \"proxy.py\"]    # a long-running program
@@ -99,6 +112,7 @@ Examples:
   wharf work jobs --exec 'wc -c'
   wharf work jobs --exec ./resize.sh --concurrency 8 --no-retry-exit-code 65
   wharf work --queue mail --kind welcome --exec 'sendmail -t' --run-timeout 30s
+  wharf work mail --url http://localhost:8000/jobs --secret-file signing.secret
   wharf work --manifest workers.toml --logs ./logs")]
 pub struct Work {
     /// Queues to consume.
@@ -112,15 +126,15 @@ pub struct Work {
     #[arg(long = "kind", value_name = "KIND")]
     kinds: Vec<String>,
     /// Shell command to run for each package.
-    #[arg(long, value_name = "CMD", required_unless_present = "manifest", value_parser = args::program)]
+    #[arg(long, value_name = "CMD", required_unless_present_any = ["manifest", "url"], value_parser = args::program)]
     exec: Option<String>,
-    /// Number of commands to run in parallel.
+    /// Number of commands or requests to run in parallel.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     concurrency: u32,
     /// Maximum number of packages to hold, running or prefetched [default: automatic]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     max_in_flight: Option<u32>,
-    /// Kill the command and fail the attempt after this long.
+    /// End the command or request and fail the attempt after this long [default: none; 10m with --url]
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     run_timeout: Option<Duration>,
     /// If the command exits with this status, do not retry: the package becomes DEAD at once. Can be repeated.
@@ -141,6 +155,8 @@ pub struct Work {
     /// Log each package to standard error.
     #[arg(short, long)]
     verbose: bool,
+    #[command(flatten)]
+    endpoint: endpoint::Flags,
 }
 
 impl Work {
@@ -154,15 +170,19 @@ impl Work {
             let supervisor = Supervisor { manifest: Manifest::read(file)?, logs: self.logs, verbose: self.verbose };
             return supervisor.run(client, self.grace.unwrap_or(supervisor::GRACE)).await;
         }
-        let program = Program {
-            command: self.exec.unwrap_or_default(),
-            run_timeout: self.run_timeout,
-            no_retry_exit_codes: self.no_retry_exit_codes,
-            dir: None,
-            env: Vec::new(),
-            log_sink: LogSink::Inherit,
+        let settings = self.endpoint.settings(self.run_timeout).map_err(|why| Failure::new(Exit::Usage, why))?;
+        let handler = match settings {
+            Some(settings) => Handler::Endpoint(Arc::new(Endpoint::open(settings, Path::new(""), String::new())?)),
+            None => Handler::Program(Arc::new(Program {
+                command: self.exec.unwrap_or_default(),
+                run_timeout: self.run_timeout,
+                no_retry_exit_codes: self.no_retry_exit_codes,
+                dir: None,
+                env: Vec::new(),
+                log_sink: LogSink::Inherit,
+            })),
         };
-        let worker = ExecWorker {
+        let worker = Worker {
             queues: [self.positional_queues, self.queues].concat(),
             kinds: self.kinds,
             concurrency: self.concurrency,
@@ -171,7 +191,7 @@ impl Work {
             component: None,
             drain_timeout: FOREVER,
             verbose: self.verbose,
-            program: Arc::new(program),
+            handler,
         };
         let (summary, snoozed) = worker.run(client, drain_signal()?).await?;
         output::note(summary_line(&summary, snoozed));
@@ -186,9 +206,26 @@ async fn report_if_unreachable(client: Client) {
     }
 }
 
-/// A worker whose handler is a shell command.
+/// What processes a worker's packages.
 #[derive(Clone)]
-struct ExecWorker {
+enum Handler {
+    Program(Arc<Program>),
+    Endpoint(Arc<Endpoint>),
+}
+
+impl Handler {
+    /// Runs for as long as the worker does.
+    async fn monitor(&self) -> Infallible {
+        match self {
+            Self::Program(_) => std::future::pending().await,
+            Self::Endpoint(endpoint) => endpoint.monitor().await,
+        }
+    }
+}
+
+/// The runtime that `--exec` and `--url` share.
+#[derive(Clone)]
+struct Worker {
     queues: Vec<String>,
     kinds: Vec<String>,
     concurrency: u32,
@@ -198,10 +235,10 @@ struct ExecWorker {
     component: Option<String>,
     drain_timeout: Duration,
     verbose: bool,
-    program: Arc<Program>,
+    handler: Handler,
 }
 
-impl ExecWorker {
+impl Worker {
     /// Runs until the queues are sealed and empty, a drain has finished, or the command turns out not to exist. Also
     /// returns how many of the releases were snoozes.
     async fn run(
@@ -210,7 +247,9 @@ impl ExecWorker {
         drain: impl Future<Output = ()> + Send + 'static,
     ) -> anyhow::Result<(Summary, u64)> {
         let cannot_run = |why: &str| Failure::new(Exit::Usage, format!("cannot run the worker's command: {why}"));
-        if let Some(why) = self.program.missing().await {
+        if let Handler::Program(program) = &self.handler
+            && let Some(why) = program.missing().await
+        {
             return Err(cannot_run(&why).into());
         }
         let stop = Arc::new(Stop::default());
@@ -227,6 +266,9 @@ impl ExecWorker {
             .drain_on(drain);
         if let Some(max_in_flight) = self.max_in_flight {
             worker = worker.max_in_flight(max_in_flight.max(self.concurrency));
+        }
+        if let Handler::Endpoint(endpoint) = &self.handler {
+            worker = worker.credit_limit(endpoint.credit_limit());
         }
         for kind in &self.kinds {
             worker = worker.kind(kind);
@@ -252,19 +294,25 @@ impl ExecWorker {
             }
             event => report_event(&before, event, verbose),
         });
-        let (program, shared) = (self.program.clone(), stop.clone());
+        let (handler, shared) = (self.handler.clone(), stop.clone());
         let summary = worker.run(move |delivery| {
-            let (program, stop, snoozes) = (program.clone(), shared.clone(), requested.clone());
+            let (handler, stop, snoozes) = (handler.clone(), shared.clone(), requested.clone());
             async move {
                 let fence = delivery.fence;
-                let result = program.run(delivery, &stop).await;
+                let result = match handler {
+                    Handler::Program(program) => program.run(delivery, &stop).await,
+                    Handler::Endpoint(endpoint) => endpoint.run(delivery).await,
+                };
                 if result.as_ref().is_err_and(wharf_client::Failure::is_suspension) {
                     snoozes.lock().requested.insert(fence);
                 }
                 result
             }
         });
-        let summary = summary.await?;
+        let summary = tokio::select! {
+            summary = summary => summary?,
+            never = self.handler.monitor() => match never {},
+        };
         let snoozed = snoozes.lock().accepted;
         stop.cannot_run.get().map_or(Ok((summary, snoozed)), |why| Err(cannot_run(why).into()))
     }
@@ -319,8 +367,9 @@ fn bound(argv: &[OsString]) -> Command {
     command
 }
 
-fn abandoned(summary: &Summary) -> String {
-    format!("{} commands did not finish in time", summary.abandoned)
+fn abandoned(summary: &Summary, handler: &Handler) -> String {
+    let what = if matches!(handler, Handler::Program(_)) { "commands" } else { "requests" };
+    format!("{} {what} did not finish in time", summary.abandoned)
 }
 
 fn summary_line(summary: &Summary, snoozed: u64) -> String {

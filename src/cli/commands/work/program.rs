@@ -15,7 +15,7 @@ use super::children::{self, Children};
 use super::log_sink::{LogSink, Stream};
 use super::reports::Reports;
 use super::service::status_text;
-use super::{NOT_RUN, Stop, bound, environment, watchdog};
+use super::{NOT_RUN, Stop, bound, endpoint, environment, watchdog};
 use crate::input::security;
 use crate::output;
 
@@ -117,7 +117,7 @@ impl Program {
         if let Some(dir) = &self.dir {
             command.current_dir(dir);
         }
-        for name in security::CREDENTIALS {
+        for name in security::CREDENTIALS.into_iter().chain([endpoint::SECRET_VARIABLE]) {
             command.env_remove(name);
         }
         command.envs(self.env.iter().map(|(key, value)| (key, value)));

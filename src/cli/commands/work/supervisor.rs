@@ -1,7 +1,7 @@
 //! `wharf work --manifest`: starts and supervises the components of a manifest.
 //!
-//! An `exec` component is a worker in this process. A `command` component is a child process, which is restarted when it
-//! fails. If the supervisor gives up on one component, the others keep running.
+//! An `exec` or `url` component is a worker in this process. A `command` component is a child process, which is restarted
+//! when it fails. If the supervisor gives up on one component, the others keep running.
 
 use std::fs::OpenOptions;
 use std::path::PathBuf;
@@ -14,12 +14,13 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use wharf_client::{Client, Error};
 
+use super::endpoint::Endpoint;
 use super::log_sink::LogSink;
-use super::manifest::{Component, Exec, Manifest, Restart, Runs, Service};
+use super::manifest::{Component, Consumer, Manifest, Restart, Runs, Service};
 use super::program::Program;
 use super::restarts::{Next, Restarts};
 use super::service::{Ended, Launch, status_text};
-use super::{ExecWorker, NOT_RUN, abandoned, summary_line};
+use super::{Handler, NOT_RUN, Worker, abandoned, summary_line};
 use crate::exit::{Exit, Failure};
 use crate::input::security;
 use crate::output;
@@ -61,7 +62,7 @@ struct Instance {
 
 /// An instance that is ready to start.
 enum Ready {
-    ExecWorker(Client, ExecWorker),
+    Worker(Client, Worker),
     Launch(Launch, Service),
 }
 
@@ -111,7 +112,7 @@ impl Supervisor {
             1 => component.name.clone(),
             _ => format!("{}-{number}", component.name),
         };
-        let log_sink = self.log_sink(&component.name, &name)?;
+        let log_sink = || self.log_sink(&component.name, &name);
         let mut env = vec![
             ("WHARF_ADDR".to_owned(), client.addresses().join(",")),
             ("WHARF_WORKER".to_owned(), name.clone()),
@@ -122,37 +123,44 @@ impl Supervisor {
         env.extend(settings.filter(|(name, _)| is_client || !security::CREDENTIALS.contains(&name.as_str())));
         env.extend(component.env.clone());
         let dir = self.manifest.dir.clone();
+        let worker = |consumer, handler| {
+            Ready::Worker(client.clone(), self.worker(consumer, &name, &component.name, grace, handler))
+        };
         let runs = match &component.runs {
-            Runs::Exec(exec) => {
+            Runs::Exec(consumer, exec) => {
                 let program = Program {
                     command: exec.command.clone(),
                     run_timeout: exec.run_timeout,
                     no_retry_exit_codes: exec.no_retry_exit_codes.clone(),
                     dir: Some(dir),
                     env,
-                    log_sink,
+                    log_sink: log_sink()?,
                 };
-                Ready::ExecWorker(client.clone(), self.worker(exec, &name, &component.name, grace, program))
+                worker(consumer, Handler::Program(Arc::new(program)))
+            }
+            Runs::Url(consumer, settings) => {
+                let endpoint = Endpoint::open((**settings).clone(), &dir, format!("{name}: "))?;
+                worker(consumer, Handler::Endpoint(Arc::new(endpoint)))
             }
             Runs::Command(service) => {
-                let launch = Launch { argv: service.argv.clone(), dir, env, log_sink, bound: true, grace };
+                let launch = Launch { argv: service.argv.clone(), dir, env, log_sink: log_sink()?, bound: true, grace };
                 Ready::Launch(launch, service.clone())
             }
         };
         Ok(Instance { name, runs, stop, states })
     }
 
-    fn worker(&self, exec: &Exec, name: &str, component: &str, grace: Duration, program: Program) -> ExecWorker {
-        ExecWorker {
-            queues: exec.queues.clone(),
-            kinds: exec.kinds.clone(),
-            concurrency: exec.concurrency,
-            max_in_flight: exec.max_in_flight,
+    fn worker(&self, consumer: &Consumer, name: &str, component: &str, grace: Duration, handler: Handler) -> Worker {
+        Worker {
+            queues: consumer.queues.clone(),
+            kinds: consumer.kinds.clone(),
+            concurrency: consumer.concurrency,
+            max_in_flight: consumer.max_in_flight,
             name: name.to_owned(),
             component: Some(component.to_owned()),
             drain_timeout: grace,
             verbose: self.verbose,
-            program: Arc::new(program),
+            handler,
         }
     }
 
@@ -169,19 +177,21 @@ impl Supervisor {
 impl Instance {
     async fn run(self) -> End {
         match &self.runs {
-            Ready::ExecWorker(client, worker) => self.serve(client, worker).await,
+            Ready::Worker(client, worker) => self.serve(client, worker).await,
             Ready::Launch(launch, service) => self.launch(launch, service).await,
         }
     }
 
-    /// Runs an `exec` component. Restarts it after a temporary error, and gives up after any other.
-    async fn serve(&self, client: &Client, worker: &ExecWorker) -> End {
+    /// Runs an `exec` or `url` component. Restarts it after a temporary error, and gives up after any other.
+    async fn serve(&self, client: &Client, worker: &Worker) -> End {
         let mut restarts = Restarts::new(Restart::OnFailure, None);
         loop {
             self.set_state("running", &restarts);
             let began = Instant::now();
             let error = match worker.run(client, self.stop.clone().cancelled_owned()).await {
-                Ok((summary, _)) if summary.abandoned > 0 => return self.end(false, abandoned(&summary), &restarts),
+                Ok((summary, _)) if summary.abandoned > 0 => {
+                    return self.end(false, abandoned(&summary, &worker.handler), &restarts);
+                }
                 Ok((summary, snoozed)) => return self.end(true, summary_line(&summary, snoozed), &restarts),
                 Err(error) => error,
             };
