@@ -105,10 +105,27 @@ def own_strategy():
     """Like celery-batches, its strategy does not look for revocations."""
 
 
+@app.task(name="collect", Strategy=lambda *_: lambda message, *_: note(f"collect {message.headers['id']}"))
+def collect():
+    """Like a batch that is not full, it acknowledges nothing."""
+
+
 @app.task(name="fetch")
 def fetch(number, size):
     note(f"fetch {number}")
     return [number, "x" * size]
+
+
+@app.task(name="crawl")
+def crawl(numbers, size):
+    for number in numbers:
+        (fetch.s(number, size) | store.s()).delay()
+
+
+@app.task(name="split")
+def split(number, parts, size):
+    for part in range(parts):
+        store.delay([number * parts + part, "x" * size])
 
 
 @app.task(name="transform")

@@ -71,11 +71,11 @@ def test_a_poll_loses_nothing_to_an_outage_or_a_backlog(app, monkeypatch):
     assert [app.backend.get_task_meta(each.id, backlog_limit=2)["result"] for each in results] == [0, 1, 2]
 
 
-def test_a_result_that_overtakes_a_state_is_not_lost(app, node, namespace, monkeypatch):
+def test_a_result_does_not_overtake_a_state_near_a_ceiling(app, node, namespace, monkeypatch):
     result = store(app, app.send_task("echo"), None, "STARTED")
     node.run("quota", "set", f"{namespace}/*", "--bytes", "1", "--ceiling", "1MiB")
     monkeypatch.setattr(_continuation, "in_worker", lambda: True)
-    assert store(app, result, 1).state == "SUCCESS"
+    assert store(app, result, "x" * 600_000).state == "SUCCESS"
 
 
 def test_results_survive_a_reconnect(app):

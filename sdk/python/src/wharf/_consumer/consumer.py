@@ -101,6 +101,11 @@ class Received:
                 return False
         return self._lost is None
 
+    @property
+    def _is_recalled(self) -> bool:
+        """It was prefetched before space ran short, and should be released unless it has started."""
+        return self.fence <= self._consumer._recalled_fence
+
     def _start(self) -> None:
         """From now on, the package becomes a suspect if this process dies."""
         with suppress(Unavailable):
@@ -192,7 +197,7 @@ class Consumer:
         self._lock, self._reading = threading.RLock(), threading.RLock()
         self._offered: dict[int, Received] = {}
         self._taken: dict[int, Received] = {}
-        self._latest_fence, self._may_start_until = 0, 0.0
+        self._latest_fence, self._recalled_fence, self._may_start_until = 0, 0, 0.0
         self._errors: deque[Error] = deque()
         self._generation, self._pid = 0, os.getpid()
         self._ready = self._ended = self._closing = False
@@ -254,6 +259,10 @@ class Consumer:
     def _limit(self, prefetch: int) -> None:
         """0 stops the deliveries."""
         self._request(frames.PREFETCH, count=prefetch)
+
+    def _set_slots(self, slots: int) -> None:
+        """Above a limit, the consumer then holds no more packages than this. 0 sets no maximum."""
+        self._request(frames.SLOTS, count=min(slots, MAX_CREDIT))
 
     def fileno(self) -> int:
         """A descriptor for an event loop. Before each wait for it, call `get(0)` until that returns None."""
@@ -362,6 +371,8 @@ class Consumer:
                 self._offered[delivery.fence] = Received(self, delivery)
         elif kind == _frames.TICK:
             self._may_start_until = value
+        elif kind == frames.GIVE_BACK:
+            self._recalled_fence = fence
         elif kind == frames.CONFIRMED:
             if package := self._taken.get(fence):
                 package._confirmed = bool(count)

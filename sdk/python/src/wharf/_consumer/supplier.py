@@ -2,6 +2,9 @@
 
 A leased package is first *waiting* here, and then *offered* to the application, which has at most `prefetch` offers.
 Only waiting packages are ever returned to the cluster without the application's consent.
+
+Above a limit, a consumer that has stated its slots is *throttled* to that many packages, so that the cluster decides
+what runs next.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from .._connection.main import (
 from .._connection.session import Settings
 from .._transport import status
 from .._transport.operation import Signal
+from .._worker.handlers import MAX_SUBSCRIPTION
 from ..errors import DeadlineExceeded, Error
 from . import calls, frames
 from .session import ConsumerSession
@@ -48,11 +52,15 @@ class _Inlet(Link):
         super().__init__(channel, signal, batch_seconds=0)
         self.waiting: OrderedDict[int, tuple[float, proto.Delivery]] = OrderedDict()
         self.offered: dict[int, proto.Delivery] = {}
+        self.below_limit = MAX_SUBSCRIPTION
+        """The number of deliveries since the last that was above a limit."""
 
     def send(self, kind: int, fence: int = 0, count: int = 0, value: float = 0, body: bytes = b"") -> None:
         if kind == _frames.DELIVER:
             now, deliveries = monotonic(), proto.WorkResponse.FromString(body).deliver.deliveries
             self.waiting.update((delivery.fence, (now, delivery)) for delivery in deliveries)
+            for delivery in deliveries:
+                self.below_limit = 0 if delivery.above_limit else self.below_limit + 1
             return
         if kind == _frames.REVOKE:
             self.waiting.pop(fence, None)
@@ -103,12 +111,12 @@ class Supplier:
         self._prefetch: int = values["prefetch"]
         self._may_read_ahead: bool = values["read_ahead"]
         self._session: ConsumerSession | None = None
-        self._generation = self._settled = self._read_ahead = 0
+        self._generation = self._settled = self._read_ahead = self._slots = 0
         self._ticked_at = self._checked_at = self._stepped_at = self._subscribed_at = self._fast_at = monotonic()
         self._ready_by: float | None = self._ticked_at + values["connect_timeout"]
         self._measured_at, self._may_start_until = self._ticked_at, 0.0
         self._exit_at = math.inf
-        self._retiring = self._stopped = False
+        self._retiring = self._stopped = self._throttled = False
 
     def run(self) -> None:
         try:
@@ -162,7 +170,7 @@ class Supplier:
             self._measure(now, session.leases.round_trip.seconds)
             session.tick(now)
         if tick or not self._queues or not session.limit:  # Each change of the credit is a log entry.
-            session.set_limit(min(self._prefetch + self._read_ahead, MAX_CREDIT) if self._queues else 0)
+            self._set_credit(session)
         if self._queues:
             session.subscribe(self._queues)
         self._offer(session, now)
@@ -179,6 +187,30 @@ class Supplier:
             self._retiring = True
             session.drain()
 
+    @property
+    def _max_offers(self) -> int:
+        return min(self._prefetch, self._slots) if self._throttled else self._prefetch
+
+    def _set_credit(self, session: ConsumerSession) -> None:
+        session.set_limit(min(self._max_offers + self._read_ahead, MAX_CREDIT) if self._queues else 0)
+
+    def _throttle(self, session: ConsumerSession) -> None:
+        """Queues can have different quotas, so it ends only when each has had a turn."""
+        link, was_throttled = self._link, self._throttled
+        self._throttled = link.below_limit < MAX_SUBSCRIPTION
+        if self._throttled and not was_throttled:
+            self._read_ahead = 0
+            self._set_credit(session)
+            if len(link.offered) > self._slots:
+                link.send(frames.GIVE_BACK, max(link.offered))
+        # A session that holds more than its credit gets no deliveries, so it would not learn of a limit either.
+        while link.waiting and len(link.waiting) + len(link.offered) > max(session.limit or 0, self._slots):
+            self._release(session, link.waiting.popitem()[0])
+
+    def _release(self, session: ConsumerSession, fence: int) -> None:
+        session.leases.settle(session.leases.by_fence[fence], _frames.RELEASE, 0, b"")
+        self._wake.set()
+
     def _measure(self, now: float, round_trip: float) -> None:
         """Reads ahead while the consumer is fast, or while the round trip to the cluster would limit it."""
         if (elapsed := now - self._measured_at) < (period := prefetch_seconds(round_trip)):
@@ -186,7 +218,7 @@ class Supplier:
         rate, self._measured_at, self._settled = self._settled / elapsed, now, 0
         ahead = int(rate * period)
         is_fast = ahead >= max(MIN_READ_AHEAD, 2 * self._prefetch)
-        if self._may_read_ahead and (is_fast or 2 * rate * round_trip >= self._prefetch):
+        if self._may_read_ahead and not self._throttled and (is_fast or 2 * rate * round_trip >= self._prefetch):
             self._fast_at = now
             if not ahead / 2 < self._read_ahead < ahead * 2:
                 self._read_ahead = ahead
@@ -199,19 +231,20 @@ class Supplier:
         if session.attached and session.leases.by_fence and until > self._may_start_until + TICK_SECONDS:
             self._may_start_until = until
             self._link.send(_frames.TICK, value=until)
+        if self._slots and session.attached:
+            self._throttle(session)
         while waiting:
             fence, (since, delivery) = next(iter(waiting.items()))
             wanted = delivery.package.queue in self._queues
             if wanted and not session.attached:
                 return
-            if wanted and len(offered) < self._prefetch:
+            if wanted and len(offered) < self._max_offers:
                 offered[fence] = delivery
                 self._link.send(frames.OFFER, self._generation, body=delivery.SerializeToString())
             elif wanted and now - since < MAX_WAITING_SECONDS + 4 * session.leases.round_trip.seconds:
                 return
             else:
-                session.leases.settle(session.leases.by_fence[fence], _frames.RELEASE, 0, b"")
-                self._wake.set()
+                self._release(session, fence)
             del waiting[fence]
 
     def _read_frames(self, now: float) -> None:
@@ -220,6 +253,8 @@ class Supplier:
             kind, fence, count, _, body = link.inbox.popleft()
             if kind == frames.PREFETCH:
                 self._prefetch = count
+            elif kind == frames.SLOTS:
+                self._slots, self._throttled = count, self._throttled and count > 0
             elif kind == frames.SUBSCRIBE:
                 self._generation = fence
                 self._subscribe(now, *json.loads(body))

@@ -118,6 +118,8 @@ class Channel(StdChannel):
         is_control = exchange.endswith(".pidbox")
         is_command = is_control and "ticket" not in message.headers
         package.continuation = is_control or _continuation.in_worker()
+        if package.continuation and TASK_ID in package.labels:  # States and control messages keep their order.
+            package.depth = _continuation.depth(package.kind)
         send = partial(self._send, package, exchange, routing_key, timeout)
         try:
             routed = _continuation.waiting_for_space(send)

@@ -48,6 +48,7 @@ class _Feed:
     inboxes: dict[str, Inbox] = field(default_factory=dict)
     """Of its temporary queues, if it has `no_ack`."""
     has_max_run: bool = False
+    knows_slots: bool = False
     parked: bool = False
     """Its consumer is paused until the connection is used again."""
     thread: int = field(default_factory=lambda: threading.get_ident())  # gevent replaces the function.
@@ -82,6 +83,7 @@ class _Flag:
 class Connection:
     worker_name: ClassVar[str | None] = None
     on_drained: ClassVar[Callable[[], object] | None] = None
+    slots: ClassVar[Callable[[], int] | None] = None
     slot_limit: ClassVar[Callable[[], int] | None] = None
 
     def __init__(self, client: Any, broker: Broker) -> None:
@@ -93,7 +95,7 @@ class Connection:
         self._ids = itertools.count(1)
         self._hub: Any = None
         self._pid: int | None = os.getpid()
-        self._broken = False
+        self._broken = self._keeps_prefetching = False
         self._limiting = threading.RLock()
 
     @cached_property
@@ -186,7 +188,15 @@ class Connection:
         for feed in self._feeds:
             if feed.channel is channel and not feed.no_ack and not feed.has_max_run:
                 feed.consumer.set_prefetch(channel.prefetch)
+                feed.knows_slots = False  # The pool may have been resized.
         self.update_slots()
+
+    def keep_prefetching(self) -> None:
+        """Also above a limit, because a task's own strategy may wait for a full batch."""
+        if not self._keeps_prefetching:
+            self._keeps_prefetching = True
+            for feed in self._feeds:
+                feed.consumer._set_slots(0)
 
     def update_slots(self) -> None:
         for feed in self._feeds:
@@ -299,7 +309,10 @@ class Connection:
         return received
 
     def _deliver(self, feed: _Feed, received: Received) -> None:
-        callbacks = feed.callbacks.get(received.queue)
+        if not feed.knows_slots and not feed.no_ack and Connection.slots and TASK_ID in received.labels:
+            feed.knows_slots = True  # Other consumers in a worker keep their prefetch.
+            feed.consumer._set_slots(0 if self._keeps_prefetching else Connection.slots())
+        callbacks = None if received._is_recalled else feed.callbacks.get(received.queue)
         if not callbacks or feed.no_ack:
             with translating():
                 (received.ack if callbacks else received.release)()

@@ -15,9 +15,12 @@ from celery._state import get_current_worker_task
 
 from .._clock import monotonic
 from ..errors import ResourceExhausted
+from ._message import DEPTH
 
 WARN_EVERY_SECONDS = 60
 RETRY_SECONDS = 0.5
+MAX_LOOP_DEPTH = 100
+"""Half of the depth that the cluster allows. The rest is for the tasks that a loop sends."""
 _FULL = ("QUEUE_FULL", "QUOTA_EXCEEDED", "MEMORY_BUDGET", "DEDUP_BUDGET", "DISK_FULL")
 
 log = logging.getLogger("wharf")
@@ -31,6 +34,14 @@ def in_worker() -> bool:
 def _in_task() -> bool:
     task = get_current_worker_task()
     return task is not None and not task.request.is_eager
+
+
+def depth(name: str) -> int:
+    """The `NewPackage.depth` of a task that a worker sends. Near a ceiling, the deepest task runs first."""
+    if (parent := get_current_worker_task()) is None:
+        return 1
+    above: int = (parent.request.properties or {}).get(DEPTH, 0)
+    return 0 if above >= MAX_LOOP_DEPTH and name == parent.name else above + 1
 
 
 def waiting_for_space(send: Callable[[], bool]) -> bool:

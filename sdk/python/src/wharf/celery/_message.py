@@ -26,6 +26,8 @@ CONTENT_TYPE = "application/vnd.kombu+json"
 TASK_ID = "celery.id"
 REVOKED = "celery.revoked"
 """As a package's kind, label or checkpoint, it makes the worker report the task as revoked instead of running it."""
+DEPTH = "wharf_depth"
+"""The property that passes `Delivery.depth` to the running task."""
 MAX_PRIORITY = 9
 MAX_STAMP_LABELS = 48
 _NONCE = "wharf_nonce"
@@ -123,6 +125,8 @@ class Message(kombu.Message):
         self.is_foreign = _names.is_foreign(package.queue, fields.pop("namespace", None), package.labels)
         redelivered = delivery.redeliveries > 0 or delivery.attempt > 1
         fields["delivery_info"].update(redelivered=redelivered, consumer_tag=consumer_tag)
+        if delivery.depth:
+            fields.setdefault("properties", {})[DEPTH] = delivery.depth
         super().__init__(channel=channel, delivery_tag=delivery.fence, **fields)
 
     def start(self) -> None:

@@ -11,15 +11,13 @@ import os
 import sys
 import weakref
 from collections import deque
-from contextlib import closing, suppress
+from contextlib import closing
 from contextvars import ContextVar
 from itertools import islice
 from typing import Any
 
-from celery import states
 from celery.backends.rpc import RPCBackend
 from kombu.common import oid_from
-from kombu.exceptions import KombuError
 
 from .. import proto
 from .._config import Config
@@ -107,11 +105,4 @@ def _slurp(original: Any, backend: Any, task_id: str, accept: Any, limit: int = 
         for message in reversed(messages):
             message.requeue()
         raise
-    return sorted(messages, key=_is_final)
-
-
-def _is_final(message: Any) -> bool:
-    """Celery keeps a task's last message. A result that is sent above a limit overtakes the task's earlier states."""
-    with suppress(KombuError, LookupError, TypeError):
-        return message.payload["status"] in states.READY_STATES
-    return False
+    return messages

@@ -1,4 +1,4 @@
-"""Limits a worker to the tasks that it can start at once, because `max_run` counts from a package's delivery."""
+"""Limits a worker to the tasks that it can start at once: above a limit, and because `max_run` counts from delivery."""
 
 from __future__ import annotations
 
@@ -7,9 +7,13 @@ from typing import Any
 from celery.worker import state
 
 
+def count(worker: Any) -> int:
+    return int(getattr(worker, "max_concurrency", None) or worker.pool.limit)
+
+
 def limit(worker: Any) -> int:
     """The number of leases that the worker may hold. A task keeps its slot after its lease has ended."""
-    slots = getattr(worker, "max_concurrency", None) or worker.pool.limit
+    slots = count(worker)
     requests = [request for ref in list(state.reserved_requests.data) if (request := ref())]  # Threads change the set.
     if len(requests) >= slots:
         return 0

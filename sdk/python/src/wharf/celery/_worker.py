@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import timedelta, timezone
@@ -43,8 +44,9 @@ def install(worker: Any) -> None:
     process.relay_calls()
     _continuation.worker_pid = os.getpid()
     Connection.worker_name, Connection.on_drained = worker.hostname, _stop
-    Connection.slot_limit = partial(_slots.limit, worker)
+    Connection.slots, Connection.slot_limit = partial(_slots.count, worker), partial(_slots.limit, worker)
     worker.pool_putlocks = True  # Otherwise a prefork pool gets tasks long before it starts them.
+    worker._process_task = partial(_process_task, worker._process_task, worker, deque())
     _patch()
 
 
@@ -100,6 +102,8 @@ def _update_strategies(original: Any, consumer: Any) -> None:
 
 def _unless_revoked(handler: Any, consumer: Any, task: Any, message: Any, body: Any, *args: Any, **kwargs: Any) -> Any:
     """A task's own strategy may ignore revocations. The default one discards the task and reports that."""
+    if isinstance(message, Message):
+        message.channel.connection.keep_prefetching()
     if isinstance(message, Message) and (message.is_revoked or (body or message.headers).get("id") in state.revoked):
         message.is_revoked, handler = True, strategy.default(task, consumer.app, consumer)
     return handler(message, body, *args, **kwargs)
@@ -186,11 +190,27 @@ def _apply_async(original: Any, pool: Any, target: Any, *args: Any, **options: A
     return original(pool, lambda *args, **kwargs: started and target(*args, **kwargs), *args, **options)
 
 
+def _process_task(original: Any, worker: Any, pending: deque[Any], request: Any) -> None:
+    """For a prefork pool, Celery takes the next task recursively after each dropped one, which overflows the stack."""
+    if worker.semaphore is None or not worker.pool.uses_semaphore:
+        original(request)
+        return
+    pending.append(request)
+    if len(pending) > 1:
+        return
+    try:
+        while pending:
+            original(pending[0])
+            pending.popleft()
+    finally:
+        pending.clear()
+
+
 def _give_up(request: Any) -> bool:
-    """Drops a task that may have been cancelled or be running elsewhere. If its lease has survived, it is released."""
+    """Drops a task that is recalled, or may be cancelled or running elsewhere. A surviving lease is released."""
     if not isinstance(message := request.message, Message) or not message.received or request.acknowledged:
         return False
-    if message.channel.connection.is_held(message.received):
+    if message.channel.connection.is_held(message.received) and not message.received._is_recalled:
         return False
     state.task_ready(request)
     request.reject(requeue=True)
