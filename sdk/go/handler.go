@@ -104,11 +104,11 @@ func register[T any](w *Worker, queue string, batch *BatchConfig, call func(cont
 // decodeJob's failure is retried, because a deployment can fix it.
 func decodeJob[T any](d *Delivery) (*Job[T], error) {
 	job := &Job[T]{Delivery: d}
-	if argsType := reflect.TypeFor[T](); argsType.Kind() == reflect.Pointer {
-		job.Args, _ = reflect.New(argsType.Elem()).Interface().(T)
-	}
 	if err := (Raw{d.Package.Payload, d.Package.ContentType}).Decode(&job.Args); err != nil {
 		return nil, attempt.Failf("BAD_ARGUMENTS", "cannot decode the arguments as %v: %v", reflect.TypeFor[T](), err)
+	}
+	if args := reflect.ValueOf(&job.Args).Elem(); args.Kind() == reflect.Pointer && args.IsNil() {
+		args.Set(reflect.New(args.Type().Elem()))
 	}
 	if defaults, ok := implements[ArgsWithOptions](job.Args); ok && d.job.Delivery.InheritsMaxAttempts {
 		return job, d.limitAttempts(defaults)

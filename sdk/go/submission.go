@@ -39,6 +39,9 @@ type Submission struct {
 
 // NewSubmission encodes args at once, as [Raw] describes. The call that uses the submission returns any error.
 func NewSubmission(queue string, args any, options ...SubmitOption) Submission {
+	if value := reflect.ValueOf(args); value.Kind() == reflect.Pointer && value.IsNil() {
+		return Submission{err: fault.Invalid("the arguments are a nil %T", args)}
+	}
 	content, err := encode(args)
 	if err != nil {
 		return Submission{err: fault.Invalid("cannot encode the arguments: %v", err)}

@@ -1,0 +1,41 @@
+package session
+
+import (
+	"testing"
+	"time"
+
+	"wharf.example/wharf/wharfv1"
+)
+
+func TestAfterAPauseOnlyANewOutcomeLetsAPackageStart(t *testing.T) {
+	s := &session{now: time.Now().Add(-time.Minute), leases: map[uint64]*lease{}}
+	s.stream, s.attached = &stream{requests: make(chan *wharfv1.WorkRequest, 9)}, true
+	s.add(&wharfv1.Delivery{Fence: 1, Package: &wharfv1.Package{}}, s.now)
+	l := s.leases[1]
+	l.outstanding, l.sentAt = extend, s.now
+	s.readClock()
+	extended := &wharfv1.WorkResponse{Response: &wharfv1.WorkResponse_Settled{Settled: &wharfv1.Settled{Outcomes: []*wharfv1.Outcome{{Fence: 1}}}}}
+	if s.receive(extended); s.mayStart(l) {
+		t.Fatal("a response from before the pause has confirmed the lease")
+	}
+	s.flush()
+	if s.receive(extended); !s.mayStart(l) {
+		t.Fatal("the new extension has not confirmed the lease")
+	}
+}
+
+func TestTheCreditFollowsTheHandlers(t *testing.T) {
+	c := newCredit(Config{Slots: 4})
+	for _, phase := range []struct {
+		busy            time.Duration
+		lowest, highest int
+	}{{0, MaxCredit, MaxCredit}, {10 * time.Millisecond, 22, 88}, {time.Minute, 5, 9}} {
+		for range 200 {
+			c.record(phase.busy, time.Time{})
+			c.adjust()
+		}
+		if c.value < phase.lowest || c.value > phase.highest {
+			t.Errorf("%+v: the credit is %d", phase, c.value)
+		}
+	}
+}

@@ -1,0 +1,79 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"wharf.example/wharf/internal/fault"
+	"wharf.example/wharf/wharfv1"
+)
+
+func TestOnlySafeRequestsAreRepeatedAfterAnUnknownOutcome(t *testing.T) {
+	for _, c := range []struct {
+		method   string
+		request  any
+		attempts int
+		unknown  bool
+	}{
+		{"GetQueue", &wharfv1.GetQueueRequest{}, 3, false},
+		{"Submit", &wharfv1.SubmitRequest{Packages: []*wharfv1.NewPackage{{Id: "a"}}}, 3, true},
+		{"Submit", &wharfv1.SubmitRequest{Packages: []*wharfv1.NewPackage{{Id: "a"}, {}}}, 2, true},
+		{"CancelPackage", &wharfv1.CancelPackageRequest{}, 3, true},
+		{"CancelPackage", &wharfv1.CancelPackageRequest{IfRevision: new(uint64(0))}, 2, true},
+		{"CreateQueue", &wharfv1.CreateQueueRequest{}, 2, true},
+		{"PurgePackages", &wharfv1.PurgePackagesRequest{}, 2, true},
+	} {
+		errs := []error{fault.New(codes.Unavailable, "NO_LEADER", "refused"), status.Error(codes.Unavailable, "reset"), fault.Invalid("final")}
+		attempts := 0
+		err := retry(t.Context(), effectOf(c.method, c.request), func(time.Duration) error { attempts++; return errs[attempts-1] })
+		if attempts != c.attempts || fault.From(err).OutcomeUnknown != c.unknown {
+			t.Errorf("%+v: got %v after %d attempts", c, err, attempts)
+		}
+	}
+}
+
+func TestCallersShareARequestButNotTheirFailures(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const impatient, withdrawn, invalid, callers = 0, 10, 11, 20
+		gate, sizes := make(chan struct{}), make(chan int, 2*callers)
+		coalescer := Coalescer[int, int]{Conn: &Conn{ctx: t.Context(), current: &link{}, reloadedAt: time.Now()}}
+		coalescer.Send = func(_ context.Context, _ time.Duration, items []int) ([]Result[int], error) {
+			<-gate
+			if sizes <- len(items); slices.Contains(items, invalid) {
+				return nil, fault.Invalid("invalid")
+			}
+			return []Result[int]{{Value: items[0]}}, nil
+		}
+		for i := range callers {
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			leaves := i == impatient || i == withdrawn
+			go func() {
+				value, err := coalescer.Do(ctx, i, Weight{Items: 1})
+				if errors.Is(err, context.Canceled) != leaves || fault.Is(err, fault.Client) != (i == invalid) ||
+					err == nil && value != i || err != nil && fault.From(err).OutcomeUnknown != (i == impatient) {
+					t.Errorf("caller %d got %d and %v", i, value, err)
+				}
+			}()
+			if synctest.Wait(); leaves {
+				cancel()
+			}
+		}
+		close(gate)
+		synctest.Wait()
+		largest := 0
+		for range len(sizes) {
+			largest = max(largest, <-sizes)
+		}
+		if want := callers - maxRequests - 1; largest != want {
+			t.Errorf("the shared request had %d items, want %d", largest, want)
+		}
+	})
+}

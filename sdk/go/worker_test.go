@@ -1,0 +1,214 @@
+package wharf
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"wharf.example/wharf/wharfv1"
+)
+
+func sum(_ context.Context, job *Job[add]) error { return job.SetResult(job.Args.A + job.Args.B) }
+
+func TestAFaultyHandlerFailsOnlyItsAttempt(t *testing.T) {
+	f := setup(t, Config{})
+	cases := []struct {
+		code, message string
+		handle        func(*Delivery) error
+	}{
+		{"PANIC", "worker_test.go", func(*Delivery) error { panic(strings.Repeat("long", 9999)) }},
+		{"PANIC", "Goexit", func(*Delivery) error { runtime.Goexit(); return nil }},
+		{"PANIC", "nil pointer", func(*Delivery) error { return (*os.PathError)(nil) }},
+		{"MINE", "\uFFFDé", func(*Delivery) error { return WithCode("MINE", errors.New("\xff"+strings.Repeat("é", 9999))) }},
+		{"RESULT_NOT_SERIALIZABLE", "func", func(d *Delivery) error { _ = d.SetResult(sum); return nil }},
+		{"RESULT_TOO_LARGE", "limit", func(d *Delivery) error { return d.SetResult(make([]byte, maxPayloadBytes+1)) }},
+		{"CHILD_REJECTED", "missing", func(d *Delivery) error { return d.AddChild(f.ctx, "missing", nil) }},
+		{"", "UTF-8", func(d *Delivery) error { _ = d.AddChild(f.ctx, "\xff", nil); return nil }},
+		{"TOO_MANY_CHILDREN", "1001", func(d *Delivery) (err error) {
+			for range 1001 {
+				err = d.AddChild(f.ctx, f.queue, nil)
+			}
+			return err
+		}},
+	}
+	serve(f, func(_ context.Context, job *Job[int]) error { return cases[job.Args].handle(job.Delivery) })
+	for i, c := range cases {
+		mentions(t, f.dies(f.submit(i), c.code, 1).Message, c.message)
+	}
+	f.dies(f.submit("text"), "BAD_ARGUMENTS", 1)
+}
+
+func TestKindsSelectHandlersInsideTheMiddleware(t *testing.T) {
+	f := setup(t, Config{})
+	wrap := func(name string) Middleware {
+		return func(ctx context.Context, _ *Delivery, next func(context.Context) error) error {
+			if err := next(ctx); err != nil {
+				return fmt.Errorf("%s: %w", name, err)
+			}
+			return nil
+		}
+	}
+	w := f.worker(WorkerConfig{Middleware: []Middleware{wrap("outer"), wrap("inner")}})
+	Handle(w, "default/"+f.queue, sum)
+	Handle(w, f.queue, func(_ context.Context, job *Job[*report]) error { return job.SetResult(job.Args.Day) })
+	Handle(w, f.queue, func(ctx context.Context, _ *Job[Raw]) error { panic(DeliveryFromContext(ctx).Kind) })
+	f.start(w)
+	resultIs(f, f.submit(add{1, 2}), 3)
+	resultIs(f, f.submit([]byte("null"), Kind("report")), 0)
+	mentions(t, f.dies(f.submit(nil, Kind("other")), "PANIC", 1).Message, "outer: inner: panic: other")
+}
+
+func TestCheckpointsAndProgressOutliveAnAttempt(t *testing.T) {
+	f := setup(t, Config{})
+	serve(f, func(ctx context.Context, job *Job[any]) error {
+		switch string(job.Checkpoint) {
+		case "":
+			return errors.Join(job.SaveCheckpoint(ctx, []byte("snoozed")), Snooze(0))
+		case "snoozed":
+			return errors.Join(job.SaveCheckpoint(ctx, []byte("failed")), RetryAfter(0, errBoom))
+		}
+		job.Progress(0.5, "half")
+		return Permanent(errBoom)
+	})
+	job := f.submit(nil, MaxAttempts(9))
+	f.dies(job, "", 2)
+	equal(t, f.get(job).Progress.GetMessage(), "half")
+}
+
+func TestAChildGetsTheResultOfItsDependency(t *testing.T) {
+	f := setup(t, Config{})
+	serve(f, func(ctx context.Context, job *Job[int]) error {
+		switch job.ID {
+		case "parent":
+			return errors.Join(job.AddChild(ctx, f.queue, 7, ID("first")), job.AddChild(ctx, f.queue, 0, ID("second"), After("", "first")))
+		case "second":
+			job.Fail(job.Input(0, &job.Args))
+		}
+		return job.SetResult(job.Args + 1)
+	})
+	ok(t, f.submit(0, ID("parent")).Result(f.ctx, nil))
+	resultIs(f, f.Job(f.queue, "second"), 9)
+}
+
+func TestATaskLimitsOnlyAttemptsThatComeFromTheQueue(t *testing.T) {
+	f := setup(t, Config{})
+	f.node.Run(t, "queue", "update", f.queue, "--max-attempts", "9")
+	serve(f, func(_ context.Context, job *Job[report]) error {
+		return RetryAfter(0, WithCode(fmt.Sprint(job.Attempt), errBoom))
+	})
+	f.dies(f.submit(nil, Kind("report")), "1", 2)
+	f.dies(f.submit(nil, Kind("report"), MaxAttempts(3)), "3", 3)
+}
+
+func TestJobTimeoutFailsTheAttemptWithoutACompensation(t *testing.T) {
+	f := setup(t, Config{})
+	w := f.worker(WorkerConfig{JobTimeout: 20 * time.Millisecond})
+	Handle(w, f.queue, func(ctx context.Context, _ *Job[any]) error {
+		_, _ = Step(ctx, "slow", func(ctx context.Context) (int, error) { <-ctx.Done(); return 0, ctx.Err() })
+		_, err := Step(ctx, "undo", one)
+		return err
+	})
+	f.start(w)
+	f.dies(f.submit(nil), "timeout", 1)
+}
+
+func TestStoppingWaitsForHandlersOrReleasesTheirJobs(t *testing.T) {
+	for _, way := range []string{"graceful", "context", "DrainTimeout"} {
+		t.Run(way, func(t *testing.T) {
+			f := setup(t, Config{})
+			w := f.worker(WorkerConfig{DrainTimeout: map[string]time.Duration{"DrainTimeout": 1}[way]})
+			started, cause := make(chan struct{}), make(chan error, 1)
+			Handle(w, f.queue, func(ctx context.Context, _ *Job[any]) error {
+				if close(started); way == "graceful" {
+					<-w.draining.Done()
+				} else {
+					<-ctx.Done()
+				}
+				cause <- context.Cause(ctx)
+				return ctx.Err()
+			})
+			job, ended := f.submit(nil), f.start(w)
+			<-started
+			ctx, cancel := context.WithCancel(f.ctx)
+			defer cancel()
+			want := ErrStopped
+			if way == "context" {
+				cancel()
+			} else if way == "graceful" {
+				want = nil
+			}
+			for _, err := range []error{w.Stop(ctx), ended(), <-cause} {
+				errorIs(t, err, want)
+			}
+			serve(f, func(_ context.Context, job *Job[any]) error { return job.SetResult(true) })
+			resultIs(f, job, want != nil)
+			mentions(t, w.Run(f.ctx), "only once")
+		})
+	}
+}
+
+func TestAWorkerFollowsQueuesThatAreCreatedAndDeleted(t *testing.T) {
+	f := setup(t, Config{})
+	w, later := f.worker(WorkerConfig{StopWhenEnded: true}), f.queue+"-later"
+	Handle(w, f.queue, sum)
+	Handle(w, later, func(context.Context, *Job[any]) error { return nil })
+	ended := f.start(w)
+	for range 2 {
+		resultIs(f, f.submit(add{1, 1}), 2)
+		f.create(later)
+		job, err := f.Submit(f.ctx, later, nil)
+		ok(t, err)
+		ok(t, job.Result(f.ctx, nil))
+		_, err = wharfv1.NewQueueServiceClient(f.Conn()).DeleteQueue(f.ctx, &wharfv1.DeleteQueueRequest{Name: later})
+		ok(t, err)
+	}
+	f.node.Run(t, "queue", "seal", f.queue)
+	ok(t, errors.Join(ended(), f.ctx.Err()))
+}
+
+func TestABatchIsolatesTheJobsAtFault(t *testing.T) {
+	f := setup(t, Config{})
+	good, poison, refused, malformed := f.submit(add{1, 2}), f.submit(add{1, 0}), f.submit(add{0, 1}), f.submit("text", Kind("add"))
+	w := f.worker(WorkerConfig{})
+	HandleBatch(w, f.queue, BatchConfig{Wait: 50 * time.Millisecond}, func(ctx context.Context, jobs []*Job[add]) error {
+		for _, job := range jobs {
+			if job.Fail(job.SetResult(8 / job.Args.B)); job.Args.A == 0 {
+				job.Fail(Sleep(ctx, "nap", 0))
+			}
+		}
+		return nil
+	})
+	f.start(w)
+	resultIs(f, good, 4)
+	f.dies(poison, "PANIC", 1)
+	f.dies(refused, "STEP_INVALID", 1)
+	f.dies(malformed, "BAD_ARGUMENTS", 1)
+}
+
+func TestAnInvalidWorkerDoesNotStart(t *testing.T) {
+	f := setup(t, Config{})
+	for problem, config := range map[string]WorkerConfig{
+		"Concurrency":     {Concurrency: 1001},
+		"negative":        {JobTimeout: -1},
+		"UTF-8":           {Name: "\xff"},
+		"BAD_FIELD":       {Name: strings.Repeat("a", 300)},
+		"BatchMiddleware": {Middleware: make([]Middleware, 1)},
+	} {
+		w := f.worker(config)
+		HandleBatch(w, f.queue, BatchConfig{}, func(context.Context, []*Job[add]) error { return nil })
+		mentions(t, w.Run(f.ctx), problem)
+	}
+	mentions(t, f.worker(WorkerConfig{}).Run(f.ctx), "at least one handler")
+}
+
+func TestTooManyKindsWidenTheLargestSubscription(t *testing.T) {
+	for count, want := range map[int]int{maxPairs - 2: maxPairs - 2, maxPairs - 1: 0} {
+		all := subscriptions(map[string][]string{"a": {"x", "y"}, "b": strings.Fields(strings.Repeat("kind ", count))}, nil)
+		equal(t, []int{len(all[0].Kinds), len(all[1].Kinds)}, []int{2, want})
+	}
+}
