@@ -13,11 +13,11 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("raft", &["backup"]),
     ("dispatch", &["raft"]),
     ("history", &["raft"]),
-    ("auth", &["raft"]),
+    ("notify", &["raft", "dispatch"]),
+    ("auth", &["raft", "notify"]),
     ("tls", &["raft", "auth", "config"]),
     ("cron", &["raft"]),
     ("api", &["backup", "cron", "raft", "dispatch", "history", "auth"]),
-    ("notify", &["raft", "dispatch"]),
     ("gateway", &["api", "auth", "config"]),
     ("admin", &["raft", "auth", "tls", "history", "notify", "gateway", "telemetry"]),
     (

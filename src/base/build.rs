@@ -29,6 +29,7 @@ const PUBLIC: &[&str] = &[
     "wharf/v1/capacity.proto",
     "wharf/v1/workflow.proto",
     "wharf/v1/group.proto",
+    "wharf/v1/provider.proto",
 ];
 const INTERNAL: &[&str] =
     &["wharf/internal/v1/stored.proto", "wharf/internal/v1/snapshot.proto", "wharf/internal/v1/peer.proto"];
@@ -58,6 +59,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.internal.v1.NewPackage.flow")
         .boxed(".wharf.internal.v1.DurableStep.child")
         .boxed(".wharf.internal.v1.SendMessage.start")
+        .boxed(".wharf.internal.v1.ChangeProvider.provider")
         .boxed(".wharf.internal.v1.SnapshotRare.run")
         .boxed(".wharf.internal.v1.SnapshotRare.claim")
         .boxed(".wharf.internal.v1.SnapshotRare.stranded")

@@ -148,8 +148,10 @@ pub fn new_token(random: &dyn Random) -> String {
 
 /// Checks that a token can be sent in a header. The error never quotes it.
 pub fn check_token(token: &str) -> Result<(), String> {
-    let (least, most) = (limits::TOKEN_BYTES.start(), limits::TOKEN_BYTES.end());
-    match limits::TOKEN_BYTES.contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic()) {
+    let is_jwt = token.split('.').count() == 3;
+    let most = if is_jwt { limits::MAX_JWT_BYTES } else { *limits::TOKEN_BYTES.end() };
+    let least = *limits::TOKEN_BYTES.start();
+    match (least..=most).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic()) {
         true => Ok(()),
         false => Err(format!("a token is one line of {least} to {most} printable ASCII characters without spaces")),
     }

@@ -78,9 +78,10 @@ pub fn next(error: &anyhow::Error) -> Option<String> {
             "check that --ca (WHARF_CA) is this cluster's CA, and that --addr is a name in its certificates".into(),
         ),
         _ if reason == "TLS_REQUIRED" => Some("export WHARF_CA=FILE, with the cluster's ca.crt".into()),
-        _ if matches!(reason, "UNAUTHENTICATED" | "TOKEN_EXPIRED") => {
-            Some("set WHARF_TOKEN or --token-file to a valid token from `wharf token create`".into())
-        }
+        _ if matches!(reason, "UNAUTHENTICATED" | "TOKEN_EXPIRED") => Some(
+            "set WHARF_TOKEN or --token-file to a valid token from `wharf token create` or your identity provider"
+                .into(),
+        ),
         Exit::Denied => Some("`wharf auth status` shows your permissions; `wharf token update` changes them".into()),
         Exit::Unreachable => {
             Some("start a cluster with `wharf dev`, or set --addr or WHARF_ADDR to a running one".into())

@@ -81,6 +81,7 @@ mod members;
 mod nodes;
 mod packages;
 mod probe;
+mod providers;
 mod queues;
 mod quotas;
 mod routes;
@@ -119,16 +120,17 @@ pub use watch::Watch;
 pub use wharf_base::proto::{NotCompleted, TraceContext};
 // Generated from `proto/wharf/v1`, where their fields are documented.
 pub use wharf_base::proto::v1::{
-    Alarm, Alert, Attempt, Attribute, AttributeEvent, Backoff as BackoffSettings, Batch, Cause, ClusterSettings,
-    Debounce, DeclaredQueue, Difference, Event, ExplainPackageResponse as Explanation, Failure as LastFailure,
-    FailureGroup, FailureSelector, GetAuthResponse as AuthStatus, GetCertificatePolicyResponse as CertificatePolicy,
-    GetStatusResponse as NodeStatus, Group, GroupLimits, History, HistoryEntry, HistoryGap, Input, KindConcurrency,
-    LimitsByGroup, ListFailuresResponse as Failures, ListGroupsRequest as GroupQuery, ListGroupsResponse as Groups,
-    ListHistoryRequest as HistoryQuery, ListHistoryResponse as HistoryPage, ListReferencesRequest as ReferenceQuery,
-    Member, Names, NewPackage, NodeReport, Package, PackageRef, Principal, Queue, QueueSettings, QueueStats, Quota,
-    QuotaPolicy, QuotaUsage, RateLimit, Reference, Route, RoutePolicy, Schedule, State, StateHash, Topology,
-    Worker as WorkerInfo, alert, batch::Status as BatchStatus, difference::Of as DifferenceOf,
-    reference::Type as ReferenceType, route::Pattern, schedule, worker::Status as WorkerStatus,
+    Alarm, Alert, Attempt, Attribute, AttributeEvent, Backoff as BackoffSettings, Batch, Cause, ClaimMapping,
+    ClusterSettings, Debounce, DeclaredQueue, Difference, Event, ExplainPackageResponse as Explanation,
+    Failure as LastFailure, FailureGroup, FailureSelector, GetAuthResponse as AuthStatus,
+    GetCertificatePolicyResponse as CertificatePolicy, GetStatusResponse as NodeStatus, Group, GroupLimits, History,
+    HistoryEntry, HistoryGap, Input, KindConcurrency, LimitsByGroup, ListFailuresResponse as Failures,
+    ListGroupsRequest as GroupQuery, ListGroupsResponse as Groups, ListHistoryRequest as HistoryQuery,
+    ListHistoryResponse as HistoryPage, ListReferencesRequest as ReferenceQuery, Member, Names, NewPackage, NodeReport,
+    Package, PackageRef, Principal, Provider, Queue, QueueSettings, QueueStats, Quota, QuotaPolicy, QuotaUsage,
+    RateLimit, Reference, Route, RoutePolicy, Schedule, State, StateHash, Topology, Worker as WorkerInfo, alert,
+    batch::Status as BatchStatus, difference::Of as DifferenceOf, reference::Type as ReferenceType, route::Pattern,
+    schedule, worker::Status as WorkerStatus,
 };
 pub use worker::steps::testing;
 pub use worker::{Completion, Delivery, Failure, StepValue, Worker};

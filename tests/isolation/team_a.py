@@ -59,7 +59,7 @@ MUST_SUCCEED += ("SendMessage", "ContinuePackage", "RequestCancellation", "Retry
 ON_GROUPS = ("UpdateGroup", "PauseGroup", "ResumeGroup", "ListGroups", "ReleaseAndPause")
 MUST_SUCCEED += ON_GROUPS
 MUST_FAIL = ("SetQuota", "DeleteQuota", "AdoptReferences", "GetCertificatePolicy")
-MUST_FAIL += ("UpdateQuotaPolicy", "UpdateRoutePolicy")
+MUST_FAIL += ("UpdateQuotaPolicy", "UpdateRoutePolicy", "SetProvider", "DeleteProvider", "ListProviders")
 # These get a new lease first, because most of the remembered ones have ended.
 ON_A_LEASE = ("RecordSteps", "SuspendPackage", "ReportProgress", "ContinuePackage", "ReleaseAndPause")
 # These succeed easily, so they can use B's names more often.

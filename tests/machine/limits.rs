@@ -27,6 +27,7 @@ use crate::harness::Harness;
 
 mod capacity;
 mod flow;
+mod providers;
 mod resources;
 mod scheduling;
 

@@ -174,6 +174,7 @@ impl Machine {
             Op::CreateAlert(op) => self.on_create_alert(op),
             Op::DeleteAlert(op) => self.on_delete_alert(op),
             Op::Report(op) => self.on_report(op),
+            Op::ChangeProvider(op) => self.on_change_provider(op),
             Op::ChangeAccess(op) => self.on_change_access(op).inspect(|_| self.review_owners()),
             Op::Restore(op) => self.on_restore(op),
             Op::NoteBackup(_) => {

@@ -11,6 +11,7 @@ pub mod message;
 pub mod owners;
 pub mod package;
 pub mod park;
+pub mod provider;
 pub mod queue;
 pub mod quota;
 pub mod restart;

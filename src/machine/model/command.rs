@@ -6,13 +6,13 @@ use std::sync::Arc;
 pub use wharf_base::proto::internal::command::Op;
 pub use wharf_base::proto::internal::{
     Adopt, Advance, Alert, ApplyTopology, Attribute, Authority, Batch, Cancel, ChangeAccess, ChangeBatch,
-    ChangePackages, ChangeQuota, ChangeSchedule, ChargeQueues, CheckState, CloseSession, ClusterSettings, Command,
-    Complete, CompleteRows, Completion, ContinueAs, CreateAlert, CreateQueue, CreateRoute, DeleteAlert,
-    DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed,
-    Fingerprint, FireSchedules, Flow, GroupLimits, Heard, KindConcurrency, LeaderStarted, Lease, LimitsByGroup,
+    ChangePackages, ChangeProvider, ChangeQuota, ChangeSchedule, ChargeQueues, CheckState, CloseSession,
+    ClusterSettings, Command, Complete, CompleteRows, Completion, ContinueAs, CreateAlert, CreateQueue, CreateRoute,
+    DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail,
+    Failed, Fingerprint, FireSchedules, Flow, GroupLimits, Heard, KindConcurrency, LeaderStarted, Lease, LimitsByGroup,
     MemberSettings, NamedStep, Names, NewPackage, NoteBackup, OnBehalf, OpenSession, PackageRef, Park, PauseGroup,
-    PauseQueue, Principal, Publish, Purge, QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim, RecordSteps,
-    Redrive, Release, ReleaseAndPause, Report, ReportProgress, RequestCancellation, ResolveDead, Restore,
+    PauseQueue, Principal, Provider, Publish, Purge, QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim,
+    RecordSteps, Redrive, Release, ReleaseAndPause, Report, ReportProgress, RequestCancellation, ResolveDead, Restore,
     RestoredResult, Retry, RetryJob, RewindClock, Route, Schedule, SealQueue, SendMessage, SetAttribute, SetCluster,
     SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows, Suspend, Tick, Unpark,
     UpdateGroup, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
@@ -114,4 +114,6 @@ pub enum Skipped {
     Unaffected,
     #[error("replaced by a debounced package")]
     Replaced,
+    #[error("the job has continued as a dead letter or a redriven copy")]
+    Continued,
 }

@@ -11,7 +11,7 @@ use wharf_base::types::permission::matches_queue;
 use wharf_base::types::{NodeId, QueueName, Revision, Ticks, Wall};
 
 use crate::model::alert::Alert;
-use crate::model::command::{MemberSettings, Principal, Quota};
+use crate::model::command::{MemberSettings, Principal, Provider, Quota};
 use crate::model::owners::{Owners, PrivateQueues};
 use crate::model::package::Package;
 use crate::model::queue::{Queue, Route, Sweep};
@@ -171,6 +171,7 @@ pub struct Access {
     /// None: it has never been enabled.
     pub enabled: Option<bool>,
     pub principals: BTreeMap<String, Arc<Principal>>,
+    pub providers: BTreeMap<String, Arc<Provider>>,
 }
 
 impl Access {

@@ -84,6 +84,8 @@ pub const MEMBER_SETTINGS: u32 = 7;
 pub const CEILINGS: u32 = 7;
 /// From this version on, the dependents of a dead job are kept and return with it, and there is the command `RetryJob`.
 pub const JOBS: u32 = 7;
+/// From this version on there are identity providers.
+pub const PROVIDERS: u32 = 7;
 /// From this version on, new routes are optional, webhooks take turns, and a private queue counts only against its creator's
 /// own quotas.
 pub const OWNER_PAYS: u32 = 7;
@@ -91,7 +93,7 @@ pub const OWNER_PAYS: u32 = 7;
 pub const WORKFLOWS: u32 = 7;
 /// From this version on, the schedules of periodic tasks are not pruned.
 pub(crate) const PERIODIC_TASKS: u32 = 7;
-/// From this version on, kinds and single groups can have limits, and groups can be paused.
+/// From this version on, kinds and single groups can have limits, groups can be paused, and sessions can run batches.
 pub const FLOW_CONTROL: u32 = 7;
 /// From this version on, all that a lost worker was running become suspects, even if one already was.
 pub(crate) const ALL_SUSPECTED: u32 = 7;
@@ -154,6 +156,7 @@ pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
         Some(Op::SubmitRows(_) | Op::CompleteRows(_)) => Some(ROWS),
         Some(Op::SetNodeMemory(_) | Op::RewindClock(_) | Op::CheckState(_)) => Some(BOUNDED),
         Some(Op::ChangeAccess(_)) => Some(ACCESS),
+        Some(Op::ChangeProvider(_)) => Some(PROVIDERS),
         Some(Op::Restore(_) | Op::NoteBackup(_)) => Some(BACKUP),
         Some(Op::ResolveDead(_)) => Some(RESOLVE_DEAD),
         Some(Op::ChangePackages(_)) => Some(SELECTION),

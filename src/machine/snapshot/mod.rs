@@ -225,6 +225,9 @@ impl Frozen {
         for principal in self.state.access.principals.values() {
             out.put(Record::Principal((**principal).clone()))?;
         }
+        for provider in self.state.access.providers.values() {
+            out.put(Record::Provider((**provider).clone()))?;
+        }
         scheduling::records(&self.state).chain(owners::records(&self.state)).try_for_each(|record| out.put(record))?;
         let records = out.records;
         out.put(Record::End(SnapshotEnd { records }))

@@ -42,7 +42,7 @@ use self::exposition::Format;
 use self::metrics::Registry;
 use self::sample::Sample;
 use crate::auth::audit::Record;
-use crate::auth::{Authenticator, Credential, Failure, Proof, Remote};
+use crate::auth::{Authenticator, Failure, Proof, Remote};
 use crate::gateway::Gateway;
 use crate::tls::Tls;
 use crate::{history, notify, raft};
@@ -130,7 +130,7 @@ impl Node {
     }
 
     /// Returns `None` during recovery. Callers without credentials see the node's own figures, but no queues or alerts.
-    fn sample(&self, remote: &Remote, headers: &HeaderMap) -> Result<Option<Sample>, (StatusCode, &'static str)> {
+    async fn sample(&self, remote: &Remote, headers: &HeaderMap) -> Result<Option<Sample>, (StatusCode, &'static str)> {
         let Some(Served { sources, auth, tls, gateway }) = (self.ready)() else { return Ok(None) };
         let mut sample = Sample::take(&sources, self.started.elapsed());
         sample.http_responses = gateway.map(|gateway| gateway.responses()).unwrap_or_default();
@@ -138,7 +138,12 @@ impl Node {
         let Some(auth) = auth else { return Ok(Some(sample)) };
         (sample.auth_enabled, (sample.denials, sample.audit_lost)) = (auth.is_enforced(), auth.audit.counts());
         let certificate = if let Proof::Client(certificate) = &remote.proof { Some(certificate) } else { None };
-        match auth.authenticate_now(&Credential::of(headers, certificate)) {
+        // Metrics must work without a leader, so only a new signing key is worth asking it for.
+        let verdict = match auth.authenticate_locally(headers, certificate).await {
+            Err(Failure::UnknownSigner { .. }) => auth.authenticate(headers, certificate).await,
+            verdict => verdict,
+        };
+        match verdict {
             // This node's copy of the permissions may be stale.
             _ if sources.raft.freshness() == raft::handle::Freshness::Behind => sample.retain(|_| false),
             Ok(grant) => sample.retain(|name| grant.allows(Action::Read, name)),
@@ -200,7 +205,7 @@ async fn readyz(State(node): State<Arc<Node>>) -> Response {
 }
 
 async fn metrics(State(node): State<Arc<Node>>, Extension(remote): Extension<Remote>, headers: HeaderMap) -> Response {
-    let sample = match node.sample(&remote, &headers) {
+    let sample = match node.sample(&remote, &headers).await {
         Ok(sample) => sample,
         Err(error) => return error.into_response(),
     };
@@ -211,7 +216,7 @@ async fn metrics(State(node): State<Arc<Node>>, Extension(remote): Extension<Rem
 }
 
 async fn stats(State(node): State<Arc<Node>>, Extension(remote): Extension<Remote>, headers: HeaderMap) -> Response {
-    match node.sample(&remote, &headers) {
+    match node.sample(&remote, &headers).await {
         Ok(Some(sample)) => axum::Json(sample.to_json()).into_response(),
         Ok(None) => not_ready("recovering\n"),
         Err(error) => error.into_response(),

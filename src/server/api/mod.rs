@@ -70,6 +70,7 @@ use wharf_base::proto::v1::inspect_service_server::InspectServiceServer;
 use wharf_base::proto::v1::job_service_server::JobServiceServer;
 use wharf_base::proto::v1::member_service_server::MemberServiceServer;
 use wharf_base::proto::v1::package_service_server::PackageServiceServer;
+use wharf_base::proto::v1::provider_service_server::ProviderServiceServer;
 use wharf_base::proto::v1::queue_service_server::QueueServiceServer;
 use wharf_base::proto::v1::quota_service_server::QuotaServiceServer;
 use wharf_base::proto::v1::route_service_server::RouteServiceServer;
@@ -87,7 +88,7 @@ use crate::{dispatch, raft};
 
 impl Api {
     pub fn new(raft: raft::Handle, dispatch: dispatch::Handle, history: crate::history::Handle, env: Env) -> Self {
-        let auth = Authenticator::new(raft.clone(), env.clock.clone(), LocalTokens::default(), Audit::default());
+        let auth = Authenticator::new(raft.clone(), &env, LocalTokens::default(), Audit::default());
         Self::with_auth(raft, dispatch, history, env, Arc::new(auth))
     }
 
@@ -135,6 +136,7 @@ impl Api {
             .add_service(limited!(AuthServiceServer))
             .add_service(limited!(AccessServiceServer))
             .add_service(limited!(QuotaServiceServer))
+            .add_service(limited!(ProviderServiceServer))
             .add_service(limited!(SelectionServiceServer))
             .add_service(limited!(StepServiceServer))
             .add_service(limited!(BackupServiceServer));

@@ -26,6 +26,11 @@ use wharf_base::types::{NodeId, limits};
 pub struct Record<'a> {
     /// Empty: the caller is not authenticated, or the node acted by itself.
     pub principal: &'a str,
+    /// The identity provider and the `sub` of the caller's JWT.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provider: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subject: Option<&'a str>,
     pub source: Option<SocketAddr>,
     pub method: &'a str,
     /// What was changed, or why the call was denied.

@@ -49,12 +49,18 @@ pub enum Credential {
 impl Credential {
     /// A token takes precedence. An `authorization` header of another scheme counts as an unknown token.
     pub fn of(headers: &HeaderMap, certificate: Option<&Certificate>) -> Self {
-        let Some(header) = headers.get(AUTHORIZATION).map(|header| header.as_bytes()) else {
-            return certificate.cloned().map_or(Self::None, Self::Certificate);
-        };
-        let bearer = header.split_at_checked(7).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"bearer "));
-        Self::Token(hash(bearer.map_or(&[][..], |(_, token)| token.trim_ascii())))
+        match bearer(headers) {
+            Some(token) => Self::Token(hash(token)),
+            None => certificate.cloned().map_or(Self::None, Self::Certificate),
+        }
     }
+}
+
+/// The token in the `authorization` header, which is empty if that has another scheme.
+pub(super) fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
+    let header = headers.get(AUTHORIZATION)?.as_bytes();
+    let bearer = header.split_at_checked(7).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"bearer "));
+    Some(bearer.map_or(&[][..], |(_, token)| token.trim_ascii()))
 }
 
 /// Tokens from this node's configuration.

@@ -11,6 +11,7 @@ use wharf_machine::access::{Access, PrivateQueues};
 use wharf_machine::command::Principal;
 
 use super::credential::{CertificatePolicy, Credential, LocalTokens};
+use super::oidc::{Identity, Jwt};
 
 /// The principal of `auth.recovery_token_file`. No other can have this name.
 const RECOVERY: &str = "(recovery)";
@@ -25,6 +26,16 @@ pub enum Failure {
     UnknownCertificate(String),
     /// With the principal's name.
     Expired(String),
+    /// With the check that failed.
+    InvalidJwt(String),
+    ExpiredJwt,
+    /// No known key of this issuer verifies the JWT.
+    UnknownSigner {
+        issuer: String,
+        key_id: Option<String>,
+    },
+    /// The JWT may be signed with a new key, which cannot be fetched now.
+    ProviderUnavailable,
     /// The grant has ended, but the caller may get another.
     Changed,
     /// This node may not know the current permissions, and cannot ask the leader.
@@ -38,6 +49,7 @@ pub struct Grant {
     permissions: Permissions,
     is_admin: bool,
     is_enforced: bool,
+    identity: Option<Identity>,
     pub(super) private_queues: Option<watch::Receiver<Arc<PrivateQueues>>>,
     end_reason: OnceLock<Failure>,
     ended: CancellationToken,
@@ -52,6 +64,7 @@ impl Grant {
             permissions,
             is_admin,
             is_enforced,
+            identity: None,
             private_queues: None,
             end_reason: OnceLock::new(),
             ended: CancellationToken::new(),
@@ -70,6 +83,11 @@ impl Grant {
     /// The name as sessions store it: empty for anonymous callers.
     pub fn owner(&self) -> &str {
         if self.name == ANONYMOUS { "" } else { &self.name }
+    }
+
+    /// Who the caller is, if it has presented a JWT.
+    pub(crate) fn identity(&self) -> Option<&Identity> {
+        self.identity.as_ref()
     }
 
     pub fn permissions(&self) -> &Permissions {
@@ -101,7 +119,11 @@ impl Grant {
     /// A grant for one call that shows no payloads, results or attributes.
     pub fn metadata_only(&self) -> Self {
         let private_queues = self.private_queues.clone().filter(|_| !self.is_admin);
-        Self { private_queues, ..Self::new(&self.name, self.permissions.metadata_only(), true) }
+        Self {
+            private_queues,
+            identity: self.identity.clone(),
+            ..Self::new(&self.name, self.permissions.metadata_only(), true)
+        }
     }
 
     /// Fails once the grant has ended.
@@ -121,6 +143,7 @@ impl Grant {
 
     pub(super) fn is_equivalent(&self, other: &Self) -> bool {
         (&self.name, &self.permissions, self.is_enforced) == (&other.name, &other.permissions, other.is_enforced)
+            && self.identity().map(|own| &own.provider) == other.identity().map(|other| &other.provider)
     }
 
     /// Whether its principal is still valid, with another token or a renewed certificate.
@@ -134,12 +157,13 @@ fn expiry(expire: u64) -> Wall {
     if expire == 0 { NEVER } else { Wall(expire) }
 }
 
-/// Returns the grant for a credential, and when it expires.
+/// Returns the grant for a credential, and when it expires. `jwt` is the parsed token, if it is not one of Wharf's own.
 pub(super) fn resolve(
     access: &Access,
     local: &LocalTokens,
     certificates: Option<&CertificatePolicy>,
     credential: &Credential,
+    jwt: Option<&Arc<Jwt>>,
     now: Wall,
 ) -> Result<(Grant, Wall), Failure> {
     let is_enforced = local.is_enforced(access);
@@ -161,7 +185,12 @@ pub(super) fn resolve(
                     .find(|(stored, _)| stored[..] == hash[..])
                     .map(|(_, expire)| (of(principal), expiry(expire)))
             });
-            by_hash.ok_or(Failure::Unknown)
+            by_hash.ok_or(Failure::Unknown).or_else(|unknown| {
+                let jwt = jwt.ok_or(unknown)?;
+                let (provider, principal) = jwt.identify(access, now)?;
+                let identity = Some(Identity { provider: provider.name.clone(), jwt: jwt.clone() });
+                Ok((Grant { identity, ..of(principal) }, expiry(principal.expire).min(jwt.expires)))
+            })
         }
         Credential::Certificate(certificate) => {
             let principal = access.principals.get(&certificate.common_name).filter(|found| {

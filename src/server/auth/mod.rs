@@ -1,23 +1,26 @@
 //! Authentication: turns a caller's credential into a [`Grant`], and ends the grant when the credential stops being valid.
 //! What each RPC requires of a grant is decided in `api/request/rules.rs`.
 //!
-//! Invariants: a token is hashed as soon as it is read, and is never logged. A credential is rejected as unknown only by a
+//! Invariants: a token is remembered only by its hash, and is never logged. A credential is rejected as unknown only by a
 //! node that has caught up with the leader. Nothing that fails here is proposed to Raft.
 
 pub mod audit;
 mod credential;
 mod grant;
+pub(crate) mod oidc;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use http::HeaderMap;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
-use wharf_base::env::Clock;
+use wharf_base::env::{Clock, Env};
 use wharf_base::proto::internal::AppliedRevision;
 use wharf_base::proto::internal::change_access::{Change, Enable};
 use wharf_base::proto::internal::listening_client::ListeningClient;
@@ -31,10 +34,15 @@ use self::audit::Audit;
 pub use self::credential::{Certificate, CertificatePolicy, Credential, LocalTokens, Proof, Remote, TokenHash, hash};
 use self::grant::resolve;
 pub use self::grant::{Failure, Grant};
+use self::oidc::{Jwt, Refresher};
 use crate::raft;
 use crate::raft::handle::Lane;
 
 const SYNC: Duration = Duration::from_millis(limits::ACCESS_SYNC_MS);
+/// Threads that check the signatures of new JWTs.
+const VERIFYING_THREADS: usize = 2;
+
+type Verdict = Result<Arc<Grant>, Failure>;
 
 /// Resolves credentials to grants, caches the grants, and ends those that become invalid.
 pub struct Authenticator {
@@ -42,6 +50,8 @@ pub struct Authenticator {
     clock: Arc<dyn Clock>,
     grants: Mutex<Grants>,
     unverified: Semaphore,
+    verifying: Arc<Semaphore>,
+    pub(crate) keys: Refresher,
     pub audit: Audit,
     /// Whether this node's peer port requires mutual TLS.
     pub peers_authenticated: bool,
@@ -66,7 +76,8 @@ impl Grants {
             if !all && now < *until {
                 return true;
             }
-            let why = match resolve(&access, &self.local, self.certificates.as_ref(), credential, now) {
+            let jwt = grant.identity().map(|identity| &identity.jwt);
+            let why = match resolve(&access, &self.local, self.certificates.as_ref(), credential, jwt, now) {
                 Ok((current, later)) if current.is_equivalent(grant) => {
                     *until = later;
                     return Arc::strong_count(grant) > 1;
@@ -79,14 +90,24 @@ impl Grants {
             false
         });
     }
+
+    /// Caches a grant, unless the credential has one. A full cache forgets the grants that no call uses.
+    fn remember(&mut self, credential: Credential, grant: Grant, until: Wall) -> Arc<Grant> {
+        if self.by_credential.len() >= limits::MAX_CACHED_JWTS {
+            self.by_credential.retain(|_, (grant, _)| Arc::strong_count(grant) > 1);
+        }
+        self.by_credential.entry(credential).or_insert((Arc::new(grant), until)).0.clone()
+    }
 }
 
 impl Authenticator {
-    pub fn new(raft: raft::Handle, clock: Arc<dyn Clock>, local: LocalTokens, audit: Audit) -> Self {
+    pub fn new(raft: raft::Handle, env: &Env, local: LocalTokens, audit: Audit) -> Self {
         let grants =
             Mutex::new(Grants { access: raft.access(), local, certificates: None, by_credential: BTreeMap::new() });
         let unverified = Semaphore::new(limits::MAX_UNVERIFIED_CALLS);
-        Self { raft, clock, grants, unverified, audit, peers_authenticated: false }
+        let (verifying, keys) =
+            (Arc::new(Semaphore::new(VERIFYING_THREADS)), Refresher::new(raft.clone(), env.clone()));
+        Self { raft, clock: env.clock.clone(), grants, unverified, verifying, keys, audit, peers_authenticated: false }
     }
 
     /// The tokens from this node's files.
@@ -126,8 +147,7 @@ impl Authenticator {
         grants.local.is_enforced(&grants.access.borrow())
     }
 
-    /// Authenticates against this node's applied state, without contacting the leader.
-    pub fn authenticate_now(&self, credential: &Credential) -> Result<Arc<Grant>, Failure> {
+    fn grant(&self, credential: &Credential, jwt: Option<&Arc<Jwt>>) -> Verdict {
         let (mut grants, now) = (self.grants.lock(), self.clock.wall());
         let is_due = grants.by_credential.get(credential).is_some_and(|(_, until)| now >= *until);
         if is_due || grants.access.has_changed().unwrap_or(false) {
@@ -137,39 +157,84 @@ impl Authenticator {
             return Ok(grant.clone());
         }
         let (mut grant, until) =
-            resolve(&grants.access.borrow(), &grants.local, grants.certificates.as_ref(), credential, now)?;
+            resolve(&grants.access.borrow(), &grants.local, grants.certificates.as_ref(), credential, jwt, now)?;
         grant.private_queues = Some(self.raft.private_queues());
         // Anyone can invent credentials, so those that count as anonymous share one entry.
         let key = if grant.owner().is_empty() { Credential::None } else { credential.clone() };
-        Ok(grants.by_credential.entry(key).or_insert((Arc::new(grant), until)).0.clone())
+        Ok(grants.remember(key, grant, until))
     }
 
-    /// Authenticates, after catching up with the leader if the credential is unknown.
-    pub async fn authenticate(&self, credential: &Credential) -> Result<Arc<Grant>, Failure> {
-        let first = self.authenticate_now(credential);
-        let standing = self.raft.standing().borrow().clone();
-        if !matches!(first, Err(Failure::Unknown | Failure::UnknownCertificate(_))) || standing.leading.is_some() {
-            return first;
+    /// Authenticates against this node's applied state, without contacting the leader.
+    pub async fn authenticate_locally(&self, headers: &HeaderMap, certificate: Option<&Certificate>) -> Verdict {
+        let credential = Credential::of(headers, certificate);
+        let known = self.grant(&credential, None);
+        // While authentication is disabled, an unknown token counts as anonymous.
+        let is_unknown = known.as_ref().map_or_else(|why| *why == Failure::Unknown, |grant| grant.owner().is_empty());
+        let token = is_unknown.then(|| credential::bearer(headers)).flatten();
+        let Some(token) = token.filter(|token| Jwt::is_shaped_like_one(token)) else { return known };
+        if known.is_ok() && self.access().providers.is_empty() {
+            return known;
         }
+        match Box::pin(self.parse(token)).await {
+            Ok(jwt) => self.grant(&credential, Some(&Arc::new(jwt))),
+            Err(failure) => known.or(Err(failure)),
+        }
+    }
+
+    async fn parse(&self, token: &[u8]) -> Result<Jwt, Failure> {
+        let permit = self.verifying.clone().acquire_owned().await;
+        let (token, access) = (token.to_vec(), self.access());
+        let parsing = spawn_blocking(move || {
+            let _permit = permit;
+            Jwt::parse(&token, &access)
+        });
+        parsing.await.map_err(|_| Failure::Unverified)?.map_err(Failure::InvalidJwt)
+    }
+
+    /// The principals and providers that this node has applied.
+    pub(crate) fn access(&self) -> Arc<Access> {
+        self.raft.access().borrow().clone()
+    }
+
+    /// Authenticates, after catching up with the leader or the identity provider if the credential is unknown.
+    pub async fn authenticate(&self, headers: &HeaderMap, certificate: Option<&Certificate>) -> Verdict {
+        let mut verdict = self.authenticate_locally(headers, certificate).await;
+        // The slow paths are boxed, because this future is part of every call.
+        if matches!(verdict, Err(Failure::Unknown | Failure::UnknownCertificate(_) | Failure::InvalidJwt(_)))
+            && self.raft.standing().borrow().leading.is_none()
+        {
+            verdict = Box::pin(self.after_catching_up(headers, certificate)).await;
+        }
+        match verdict {
+            Err(Failure::UnknownSigner { issuer, .. }) => Box::pin(self.after_fetching_keys(headers, &issuer)).await,
+            verdict => verdict,
+        }
+    }
+
+    async fn after_catching_up(&self, headers: &HeaderMap, certificate: Option<&Certificate>) -> Verdict {
         let Ok(_permit) = self.unverified.try_acquire() else { return Err(Failure::Unverified) };
-        let leader = standing.leader.and_then(|leader| self.raft.peer_channel(leader.node));
-        // Boxed, because this future is part of every call, and the RPC is large and rare.
-        let revision =
-            Box::pin(self.applied_at(leader.ok_or(Failure::Unverified)?, 0)).await.ok_or(Failure::Unverified)?;
-        let is_current = self.applied(revision).await >= revision;
-        self.authenticate_now(credential).map_err(|failure| if is_current { failure } else { Failure::Unverified })
+        let leader = self.raft.standing().borrow().leader.clone();
+        let leader = leader.and_then(|leader| self.raft.peer_channel(leader.node)).ok_or(Failure::Unverified)?;
+        let revision = self.applied_at(leader, 0).await.ok_or(Failure::Unverified)?;
+        let is_current = applied(&self.raft, revision).await >= revision;
+        let verdict = self.authenticate_locally(headers, certificate).await;
+        verdict.map_err(|failure| if is_current { failure } else { Failure::Unverified })
     }
 
-    /// Waits briefly until this node has applied a revision. Returns the latest that it has applied.
-    pub async fn applied(&self, revision: u64) -> u64 {
-        let until = Instant::now() + SYNC;
-        loop {
-            let latest = self.raft.view(|machine| machine.revision().0);
-            if latest >= revision || Instant::now() >= until {
-                return latest;
+    async fn after_fetching_keys(&self, headers: &HeaderMap, issuer: &str) -> Verdict {
+        let (mut access, mut refresh) = (self.raft.access(), std::pin::pin!(self.keys.refresh(issuer)));
+        let refreshed = loop {
+            // A fetch that is already running may bring the key.
+            if let Ok(grant) = self.authenticate_locally(headers, None).await {
+                return Ok(grant);
             }
-            sleep(Duration::from_millis(5)).await;
-        }
+            tokio::select! {
+                biased;
+                refreshed = &mut refresh => break refreshed,
+                Ok(()) = access.changed() => {}
+            }
+        };
+        self.authenticate_locally(headers, None).await.map_err(|failure| refreshed.err().unwrap_or(failure))
     }
 
     /// Waits briefly until every reachable node has applied a revision.
@@ -190,6 +255,7 @@ impl Authenticator {
         loop {
             self.enable_from_file().await;
             self.report_orphans();
+            self.keys.reconcile();
             if let Ok(Err(_)) = timeout(Duration::from_millis(limits::CREDENTIAL_CHECK_MS), access.changed()).await {
                 return std::future::pending().await;
             }
@@ -237,5 +303,34 @@ impl Authenticator {
                 ..Default::default()
             });
         }
+    }
+}
+
+/// Waits briefly until this node has applied a revision. Returns the latest that it has applied.
+pub(crate) async fn applied(raft: &raft::Handle, revision: u64) -> u64 {
+    let until = Instant::now() + SYNC;
+    loop {
+        let latest = raft.view(|machine| machine.revision().0);
+        if latest >= revision || Instant::now() >= until {
+            return latest;
+        }
+        sleep(Duration::from_millis(5)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_cache_keeps_only_the_grants_in_use() {
+        let (access, local) = (watch::channel(Arc::default()).1, LocalTokens::default());
+        let mut grants = Grants { access, local, certificates: None, by_credential: BTreeMap::new() };
+        let mut remember =
+            |n: usize| grants.remember(Credential::Token(hash(&n.to_le_bytes())), Grant::unrestricted(), Wall(1));
+        let in_use = remember(0);
+        (1..=limits::MAX_CACHED_JWTS).for_each(|n| drop(remember(n)));
+        assert!(Arc::ptr_eq(&in_use, &remember(0)));
+        assert_eq!(grants.by_credential.len(), 2);
     }
 }

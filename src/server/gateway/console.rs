@@ -1,17 +1,23 @@
-//! Serves the web console's files, which are embedded from `src/console`.
+//! Serves the web console's files, which are embedded from `src/console`, and its sign-in settings.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
-use axum::extract::Request;
+use axum::Json;
+use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use http::header;
 use include_dir::{Dir, include_dir};
+use serde_json::{Value, json};
+use wharf_base::types::Webhook as Url;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::error::Error;
+use crate::auth::Authenticator;
+use crate::auth::oidc::discovery::offers_sign_in;
 
 static FILES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../console");
 
+const OWN_ORIGIN: &str = "connect-src 'self'";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
@@ -26,9 +32,35 @@ static VERSIONED: LazyLock<String> = LazyLock::new(|| {
     format!("assets/{:016x}/", hash.digest())
 });
 
-pub async fn page() -> Result<Response, Error> {
+pub async fn page(State(auth): State<Arc<Authenticator>>) -> Result<Response, Error> {
     let page = FILES.get_file("index.html").and_then(|file| file.contents_utf8()).ok_or_else(Error::no_route)?;
-    Ok(respond("text/html; charset=utf-8", "no-cache", page.replace("\"assets/", &format!("\"{}", *VERSIONED))))
+    let page = respond("text/html; charset=utf-8", "no-cache", page.replace("\"assets/", &format!("\"{}", *VERSIONED)));
+    // The browser exchanges its authorization code at the provider.
+    let mut sources = OWN_ORIGIN.to_owned();
+    for provider in auth.access().providers.values().filter(|provider| offers_sign_in(provider)) {
+        if let Ok(url) = Url::parse(&provider.token_endpoint) {
+            sources += &format!(" {}://{}", if url.is_secure() { "https" } else { "http" }, url.host());
+        }
+    }
+    Ok(([(header::CONTENT_SECURITY_POLICY, POLICY.replace(OWN_ORIGIN, &sources))], page).into_response())
+}
+
+/// `GET /v1/sign-in`: what the console needs for the authorization code flow. It needs no credentials.
+pub async fn sign_in(State(auth): State<Arc<Authenticator>>) -> Json<Value> {
+    let access = auth.access();
+    let providers = access.providers.values().filter(|provider| offers_sign_in(provider)).map(|provider| {
+        let extra = provider.scopes.iter().map(String::as_str).filter(|scope| *scope != "openid");
+        let scopes: Vec<_> = ["openid"].into_iter().chain(extra).collect();
+        json!({
+            "name": provider.name,
+            "issuer": provider.issuer,
+            "clientId": provider.client_id,
+            "scopes": scopes,
+            "authorizationEndpoint": provider.authorization_endpoint,
+            "tokenEndpoint": provider.token_endpoint,
+        })
+    });
+    Json(json!({ "providers": providers.collect::<Vec<_>>() }))
 }
 
 pub async fn asset(request: Request) -> Result<Response, Error> {

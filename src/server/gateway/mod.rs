@@ -62,7 +62,8 @@ impl Gateway {
     ) -> Self {
         let bridge = Bridge { routes, calls: Arc::new(Semaphore::new(connections.div_ceil(2))) };
         let router = Router::new()
-            .route("/", get(console::page))
+            .route("/", get(console::page).with_state(auth.clone()))
+            .route("/v1/sign-in", get(console::sign_in).with_state(auth.clone()))
             .route("/assets/{*file}", get(console::asset))
             .route("/openapi.json", get(openapi::document))
             .route("/v1/watch", get(events::watch))

@@ -310,7 +310,7 @@ impl Node {
         let notified = notify::Counts::default();
         let notifier = Notifier::new(started.handle.clone(), dispatcher.clone(), env.clone(), notified.clone());
         let notifier = tokio::spawn(notifier.allowing(config.webhooks.allow.clone()).run(leaving.clone()));
-        let mut auth = Authenticator::new(started.handle.clone(), env.clock.clone(), tokens, audit);
+        let mut auth = Authenticator::new(started.handle.clone(), &env, tokens, audit);
         auth.peers_authenticated = tls.as_ref().is_some_and(|tls| tls.is_required());
         let secrets = Secrets { tls: tls.clone(), auth: Arc::new(auth), clock: env.clock.clone() };
         secrets.set_certificate_policy(config);

@@ -11,6 +11,7 @@
 //! - Unless an alert has a webhook or watches alarms, nothing is proposed and no connection is made.
 
 mod alarms;
+mod get;
 mod post;
 mod targets;
 mod tls;
@@ -32,6 +33,8 @@ use wharf_machine::alerts::{ALERT, NOTIFIER, WEBHOOKS};
 use wharf_machine::command::{CloseSession, Command, Complete, Completion, Fail, Failed, Heard, Op, OpenSession};
 use wharf_machine::effect::Delivery;
 
+pub(crate) use self::get::get;
+pub(crate) use self::tls::Trust;
 use crate::dispatch::{Message, Stream, Taken};
 use crate::raft::handle::{Lane, ProposeError};
 use crate::{dispatch, raft};

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::response::Parts;
-use http::{HeaderName, Request, header};
+use http::{HeaderName, Method, Request, Response, header};
 use http_body_util::Full;
+use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use ring::hmac;
@@ -104,13 +105,18 @@ async fn connect(env: &Env, addr: &str, targets: Targets<'_>) -> Result<BoxStrea
     Err(last)
 }
 
-async fn exchange(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) -> Result<Parts, Failure> {
-    let addr = hook.addr();
-    let mut request = Request::post(hook.target())
+pub fn request_to(method: Method, hook: &Webhook) -> http::request::Builder {
+    Request::builder()
+        .method(method)
+        .uri(hook.target())
         .header(header::HOST, hook.host())
         .header(header::USER_AGENT, concat!("wharf/", env!("CARGO_PKG_VERSION")))
-        .header(header::CONTENT_TYPE, "application/json")
         .header(header::CONNECTION, "close")
+}
+
+async fn exchange(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) -> Result<Parts, Failure> {
+    let mut request = request_to(Method::POST, hook)
+        .header(header::CONTENT_TYPE, "application/json")
         .header("wharf-firing", firing.id)
         .header("wharf-attempt", firing.attempt)
         .body(Full::new(firing.payload.clone()))?;
@@ -120,7 +126,20 @@ async fn exchange(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) 
         let name = HeaderName::try_from(name).map_err(http::Error::from)?;
         request.headers_mut().insert(name, value.try_into().map_err(http::Error::from)?);
     }
-    let mut stream = connect(env, &addr, firing.targets).await?;
+    send(env, trust, hook, firing.targets, request, |response| std::future::ready(response.into_parts().0)).await
+}
+
+/// Sends a request on a new connection, which stays open until `read` has finished with the response.
+pub async fn send<F: Future>(
+    env: &Env,
+    trust: &Trust,
+    hook: &Webhook,
+    targets: Targets<'_>,
+    request: Request<Full<Bytes>>,
+    read: impl FnOnce(Response<Incoming>) -> F,
+) -> Result<F::Output, Failure> {
+    let addr = hook.addr();
+    let mut stream = connect(env, &addr, targets).await?;
     if hook.is_secure() {
         let secure = trust.secure(hook.name(), stream).await;
         stream = secure.map_err(|error| Failure::Tls { addr: addr.clone(), error })?;
@@ -130,6 +149,10 @@ async fn exchange(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) 
     builder.max_buf_size(limits::NOTIFY_HEAD_BYTES);
     let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(request_failed)?;
     let response = sender.send_request(request);
+    let response = async {
+        let response = response.await?;
+        Ok(read(response).await)
+    };
     tokio::pin!(response, connection);
     // The connection must be polled to make progress, and can end before the response has been taken.
     let response = tokio::select! {
@@ -137,7 +160,7 @@ async fn exchange(env: &Env, trust: &Trust, hook: &Webhook, firing: Firing<'_>) 
         response = &mut response => response,
         _ = &mut connection => response.await,
     };
-    Ok(response.map_err(request_failed)?.into_parts().0)
+    response.map_err(request_failed)
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{self, CertificateError, ClientConfig, RootCertStore};
 use wharf_base::env::BoxStream;
 use wharf_base::types::limits;
@@ -37,17 +38,34 @@ pub enum Error {
 /// The trusted CAs: those of the system, or of `SSL_CERT_FILE` and `SSL_CERT_DIR`. They are loaded on first use and reloaded
 /// periodically, so that a new CA takes effect without a restart.
 #[derive(Default)]
-pub struct Trust(Mutex<Option<(Instant, TlsConnector)>>);
+pub struct Trust {
+    system: Mutex<Option<(Instant, TlsConnector)>>,
+    /// Replaces the system's CAs.
+    private: Option<TlsConnector>,
+}
 
 impl Trust {
+    /// Trusts only these PEM certificates.
+    pub fn only(pem: &str) -> Result<Self, &'static str> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok));
+        if roots.is_empty() {
+            return Err("the CA bundle contains no valid PEM certificate");
+        }
+        Ok(Self { private: Some(connector_for(roots)), ..Self::default() })
+    }
+
     /// Performs the TLS handshake, and verifies the certificate for this host name or IP address.
     pub async fn secure(&self, name: &str, stream: BoxStream) -> Result<BoxStream, Error> {
         handshake(&self.connector().await?, name, stream).await
     }
 
     async fn connector(&self) -> Result<TlsConnector, Error> {
+        if let Some(connector) = &self.private {
+            return Ok(connector.clone());
+        }
         // Concurrent callers wait for the lock, and reuse the result.
-        let mut cached = self.0.lock().await;
+        let mut cached = self.system.lock().await;
         if let Some((read, connector)) = &*cached
             && read.elapsed() < RELOAD_INTERVAL
         {

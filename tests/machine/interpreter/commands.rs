@@ -4,17 +4,23 @@ use bytes::Bytes;
 use wharf_base::proto::internal::park::Item;
 use wharf_base::proto::internal::report::{Event, NodeAlarm, SubmitsRefused};
 use wharf_machine::command::{
-    Adopt, Advance, ApplyTopology, Attribute, Cancel, ChangeAccess, ChangeQuota, ChargeQueues, CheckState,
-    CloseSession, Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert, DeleteAttribute,
-    DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed, Fingerprint, Heard,
-    LeaderStarted, Lease, MemberSettings, NewPackage, NoteBackup, OnBehalf, Op, OpenSession, Park, PauseQueue, Publish,
-    Purge, Quota, RaiseVersion, Reclaim, Redrive, Release, Report, ResolveDead, Restore, Retry, RewindClock, SealQueue,
-    SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Speaker, Submit, Tick, Unpark, UpdateQueue,
-    UpdateQuotaPolicy, UpdateRoutePolicy,
+    Adopt, Advance, ApplyTopology, Attribute, Cancel, ChangeAccess, ChangeProvider, ChangeQuota, ChargeQueues,
+    CheckState, CloseSession, Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert,
+    DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed,
+    Fingerprint, Heard, LeaderStarted, Lease, MemberSettings, NewPackage, NoteBackup, OnBehalf, Op, OpenSession, Park,
+    PauseQueue, Provider, Publish, Purge, Quota, RaiseVersion, Reclaim, Redrive, Release, Report, ResolveDead, Restore,
+    Retry, RewindClock, SealQueue, SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Speaker,
+    Submit, Tick, Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
 };
 
 use super::{Pending, Result, Runner};
 use crate::parse::{self, Args};
+
+fn provider(args: &mut Args) -> Result<ChangeProvider> {
+    let (name, audience) = (args.word("provider")?, args.text("audience").unwrap_or_default());
+    let provider = Some(Box::new(Provider { name, audience, ..Provider::default() }));
+    Ok(ChangeProvider { provider, delete: args.flag("delete")?, if_revision: args.number("if_revision")? })
+}
 
 fn access(args: &mut Args) -> Result<ChangeAccess> {
     use wharf_base::proto::internal::change_access::{Change, Create, Disable, Enable, Permit, Revoke, Rotate};
@@ -232,6 +238,7 @@ impl Runner {
             "rewind" => Op::RewindClock(RewindClock {}),
             "check_state" => Op::CheckState(CheckState {}),
             "access" => Op::ChangeAccess(access(args)?),
+            "provider" => Op::ChangeProvider(provider(args)?),
             "adopt" => Op::Adopt(Adopt { from: args.word("owner")?, to: "admin".into() }),
             "ceiling" => Op::UpdateQuotaPolicy(UpdateQuotaPolicy {
                 pattern: args.word("pattern")?,
@@ -425,6 +432,7 @@ impl Runner {
         let queues = args.rest();
         let op = OpenSession {
             queue_kinds: Vec::new(),
+            runs_batches: args.flag("batches")?,
             worker: args.text("worker").unwrap_or_else(|| session.clone()),
             queues: if queues.is_empty() { vec![self.queue.clone()] } else { queues },
             kinds: list(args.text("kinds")),

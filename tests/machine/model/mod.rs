@@ -378,6 +378,7 @@ impl Model {
             | Op::Restore(_)
             | Op::NoteBackup(_)
             | Op::ChangeAccess(_)
+            | Op::ChangeProvider(_)
             | Op::RewindClock(_)
             | Op::UpdateQueue(_)
             | Op::DeleteQueue(_)

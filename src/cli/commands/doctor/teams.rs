@@ -32,6 +32,7 @@ pub async fn all(client: &Client, target: &Target, addrs: &[String], within: Dur
             format!("delete it, or keep it with `wharf token adopt {}`", found.owner),
         )
     }));
+    findings.extend(providers(&client).await.unwrap_or_default());
     for quota in client.list_quotas().await.unwrap_or_default() {
         if let Some(usage) = quota.usage.filter(|usage| !usage.exhausted.is_empty()) {
             let message = format!("quota {} refuses submits, because it is out of {}", quota.pattern, usage.exhausted);
@@ -48,6 +49,22 @@ pub async fn all(client: &Client, target: &Target, addrs: &[String], within: Dur
         }
     }
     findings
+}
+
+/// Finds mappings to deleted principals. An alarm reports a provider that is down.
+async fn providers(client: &Client) -> Option<Vec<Finding>> {
+    let providers = client.list_providers().await.ok().filter(|providers| !providers.is_empty())?;
+    let principals = client.list_tokens().await.ok()?;
+    let findings = providers.iter().filter_map(|provider| {
+        let mut names = provider.mappings.iter().map(|mapping| &mapping.principal);
+        let missing = names.find(|name| principals.iter().all(|principal| principal.name != **name))?;
+        Some(warning(
+            "providers",
+            format!("identity provider {} maps to the deleted principal {missing}", provider.name),
+            "create the principal again, or remove the mapping with `wharf auth provider set`".to_owned(),
+        ))
+    });
+    Some(findings.collect())
 }
 
 fn certificates(addr: &str, policy: &CertificatePolicy) -> Option<Finding> {

@@ -9,7 +9,7 @@ use wharf_base::proto::v1::schedule::{Overlap, When};
 use wharf_base::types::{Wall, Webhook};
 use wharf_machine::Machine;
 use wharf_machine::access::Reference;
-use wharf_machine::command::{Alert, Principal, Quota, Route, Schedule};
+use wharf_machine::command::{Alert, Principal, Provider, Quota, Route, Schedule};
 use wharf_machine::view::QuotaView;
 
 use super::{duration, public_package, timestamp};
@@ -131,5 +131,40 @@ pub fn reference(machine: &Machine, found: Reference<'_>, now: Wall) -> v1::Refe
         owner: found.owner.map(|owner| owner.principal.to_string()).unwrap_or_default(),
         suspended: found.owner.is_some_and(|owner| owner.suspended),
         owner_expired: found.owner.is_some_and(|owner| machine.has_expired(owner, now)),
+    }
+}
+
+pub fn provider(stored: &Provider) -> v1::Provider {
+    let Provider {
+        name,
+        issuer,
+        audience,
+        claim,
+        mappings,
+        ca,
+        has_fixed_keys,
+        client_id,
+        scopes,
+        keys,
+        authorization_endpoint: _,
+        token_endpoint: _,
+        revision: _,
+    } = stored.clone();
+    let mappings =
+        mappings.into_iter().map(|to| v1::ClaimMapping { value: to.value, principal: to.principal }).collect();
+    let (key_ids, keys): (_, Vec<_>) = keys.into_iter().map(|key| (key.id, key.jwk)).unzip();
+    let jwks = if has_fixed_keys { format!(r#"{{"keys":[{}]}}"#, keys.join(",")) } else { String::new() };
+    v1::Provider {
+        name,
+        issuer,
+        audience,
+        claim,
+        mappings,
+        ca,
+        jwks,
+        client_id,
+        scopes,
+        key_ids,
+        fetch_error: String::new(),
     }
 }

@@ -365,6 +365,21 @@ fn of_authentication(failure: &auth::Failure) -> Parts {
             "TOKEN_EXPIRED",
             format!("this credential of `{name}` has expired. Use a newer one, or run `wharf token rotate`"),
         ),
+        auth::Failure::InvalidJwt(why) => unauthenticated(&format!("the JWT is rejected: {why}")),
+        auth::Failure::UnknownSigner { issuer, key_id } => unauthenticated(&format!(
+            "the JWT is rejected: no key of {} verifies its signature (key id: {})",
+            wharf_base::input::quote(issuer),
+            key_id.as_deref().map_or_else(|| "none".to_owned(), wharf_base::input::quote),
+        )),
+        auth::Failure::ExpiredJwt => {
+            Parts::new(Code::Unauthenticated, "TOKEN_EXPIRED", "the JWT has expired. Get a new one from its issuer")
+        }
+        auth::Failure::ProviderUnavailable => Parts::new(
+            Code::Unavailable,
+            "PROVIDER_UNAVAILABLE",
+            "no known key verifies the JWT's signature, and the identity provider's keys cannot be fetched now. Retry",
+        )
+        .retry_ms(FAILOVER_RETRY_MS),
         auth::Failure::Changed => Parts::new(
             Code::Unavailable,
             "CREDENTIALS_CHANGED",

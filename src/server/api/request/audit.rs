@@ -31,6 +31,7 @@ pub enum Kind {
     Quota,
     QuotaPolicy,
     Principal,
+    Provider,
     Cluster,
     /// The owner of a reference, and whether it is suspended.
     Ownership(Referrer),
@@ -102,6 +103,7 @@ impl Kind {
             Self::Quota => ("quota", "Quota"),
             Self::QuotaPolicy => ("quota", "QuotaPolicy"),
             Self::Principal => ("principal", "Principal"),
+            Self::Provider => ("provider", "Provider"),
             Self::Cluster => ("cluster", "ClusterSettings"),
             Self::Ownership(_) => ("ownership", "Reference"),
         }
@@ -145,6 +147,7 @@ impl Kind {
                 (v1::QuotaPolicy { ceiling_bytes, submit_rate, ..Default::default() }.encode_to_vec(), 0)
             }
             Self::Principal => (convert::principal(machine.access().principals.get(name)?).encode_to_vec(), 0),
+            Self::Provider => (convert::provider(machine.access().providers.get(name)?).encode_to_vec(), 0),
             Self::Cluster => (convert::cluster(&machine.cluster_settings()).encode_to_vec(), 0),
             Self::Ownership(referrer) => {
                 (convert::reference(machine, machine.reference(referrer, name)?, machine.wall()).encode_to_vec(), 0)

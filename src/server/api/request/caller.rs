@@ -21,7 +21,7 @@ use wharf_base::types::Wall;
 use super::{Api, Mode};
 use crate::api::errors::{self, Refusal};
 use crate::auth::audit::Record;
-use crate::auth::{Certificate, Credential, Failure, Grant, Proof, Remote};
+use crate::auth::{Certificate, Failure, Grant, Proof, Remote};
 
 /// `EXPIRES NAME` of the caller's certificate.
 const CERTIFICATE: &str = "wharf-certificate";
@@ -50,7 +50,18 @@ impl Caller {
     /// An audit record of this call.
     pub fn record<'a>(&'a self, target: &'a str, outcome: &'a str) -> Record<'a> {
         let (principal, source) = (self.grant.name(), self.source);
-        Record { principal, source, method: method(&self.uri), target, outcome, revision: None, changes: &[] }
+        let (provider, subject) = self.grant.identity().map(|who| (&*who.provider, &*who.jwt.subject)).unzip();
+        Record {
+            principal,
+            provider,
+            subject,
+            source,
+            method: method(&self.uri),
+            target,
+            outcome,
+            revision: None,
+            changes: &[],
+        }
     }
 
     /// The metadata of a forwarded call.
@@ -92,8 +103,7 @@ async fn authenticate(State(api): State<Api>, mut request: Request, next: Next) 
     let (abandoned, uri) = (claimed(ABANDONED).is_some(), request.uri().clone());
     let mut authorization = headers.get(AUTHORIZATION).cloned();
     authorization.iter_mut().for_each(|token| token.set_sensitive(true));
-    let credential = Credential::of(headers, certificate.as_ref());
-    match api.core.auth.authenticate(&credential).await {
+    match api.core.auth.authenticate(headers, certificate.as_ref()).await {
         Ok(grant) => {
             request.extensions_mut().insert(Arc::new(Caller {
                 grant,

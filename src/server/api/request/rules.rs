@@ -258,6 +258,12 @@ rules! { r, c, m;
     AdoptReferencesRequest: c.admin(), audit r.owner.clone() => audit::principal(m, &r.owner);
     GetCertificatePolicyRequest: c.admin();
 
+    SetProviderRequest: c.admin(), audit r.provider.as_ref().map(|provider| provider.name.clone())
+        => r.provider.iter().map(|provider| (Kind::Provider, provider.name.clone())).collect();
+    DeleteProviderRequest: c.admin(), audit r.name.clone() => vec![(Kind::Provider, r.name.clone())];
+    ListProvidersRequest: c.admin();
+    GetIdentityRequest: Ok(());
+
     GetAuthRequest: Ok(());
     EnableAuthRequest: c.admin(), audit String::new() => named(Kind::Principal, "admin");
     DisableAuthRequest: c.admin(), audit String::new();

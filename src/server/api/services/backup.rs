@@ -53,7 +53,7 @@ impl Api {
         let turn = core.backing_up.clone().try_acquire_owned().map_err(|_| Refusal::BackupUnderWay)?;
         // Any linearizable read gives a revision that includes every confirmed change. Every release has this one.
         let confirmed = self.route(call, v1::ListQueuesRequest { page_size: 1, ..Default::default() }).await?.revision;
-        if core.auth.applied(confirmed).await < confirmed {
+        if crate::auth::applied(&core.raft, confirmed).await < confirmed {
             return Err(Refusal::from(ProposeError::NotLeader { leader: None }).into());
         }
         let (state, revision, machine_version, total) = core.raft.view(|machine| {

@@ -15,6 +15,7 @@ pub mod inspect;
 mod job;
 mod listening;
 pub mod package;
+mod provider;
 pub mod queue;
 pub mod quota;
 mod resource;

@@ -11,6 +11,7 @@ mod inspect;
 mod isolation;
 mod lists;
 mod muted;
+mod providers;
 mod pubsub;
 mod rules;
 mod selection;

@@ -1,5 +1,7 @@
 //! `wharf auth`: enables and disables authentication, and shows who the caller is.
 
+mod provider;
+
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
 use wharf_base::types::permission::ANONYMOUS;
@@ -7,6 +9,7 @@ use wharf_client::{AuthStatus, Client};
 
 use crate::exit::{self, Exit, Failure};
 use crate::input::args::{self, Output};
+use crate::input::resource::supported;
 use crate::output::{self, Row};
 use crate::tools::owners;
 
@@ -34,6 +37,9 @@ Example:
     #[command(alias = "whoami")]
     Status(Output),
     Anonymous(Anonymous),
+    /// Manage OpenID Connect providers, whose JWTs work as tokens.
+    #[command(subcommand)]
+    Provider(provider::Commands),
 }
 
 /// Replace the permissions of callers without credentials.
@@ -58,6 +64,16 @@ struct Status {
     principal: String,
     allow: Vec<String>,
     peers_authenticated: bool,
+    #[serde(flatten)]
+    identity: Option<Identity>,
+}
+
+/// Whom the caller's JWT identifies.
+#[derive(Serialize)]
+struct Identity {
+    provider: String,
+    subject: String,
+    expire_time: Option<String>,
 }
 
 impl Row for Status {
@@ -66,7 +82,11 @@ impl Row for Status {
     fn cells(&self) -> Vec<String> {
         let enabled = if self.enabled { "enabled" } else { "disabled" };
         let peers = if self.peers_authenticated { "mutual TLS" } else { "not authenticated" };
-        vec![enabled.into(), self.principal.clone(), self.allow.join(" "), peers.into()]
+        let principal = match &self.identity {
+            Some(Identity { provider, subject, .. }) => format!("{} ({subject} at {provider})", self.principal),
+            None => self.principal.clone(),
+        };
+        vec![enabled.into(), principal, self.allow.join(" "), peers.into()]
     }
 }
 
@@ -81,8 +101,14 @@ impl AuthCommand {
             Commands::Status(Output { output: format }) => {
                 let AuthStatus { enabled, principal, allow, peers_authenticated, revision: _ } =
                     client.auth_status().await?;
-                output::one(format, &Status { enabled, principal, allow, peers_authenticated })?;
+                let identity = supported(client.identity().await)?.map(|found| Identity {
+                    provider: found.provider,
+                    subject: found.subject,
+                    expire_time: found.expire_time.and_then(output::time),
+                });
+                output::one(format, &Status { enabled, principal, allow, peers_authenticated, identity })?;
             }
+            Commands::Provider(command) => command.run(client).await?,
             Commands::Anonymous(command) => {
                 let allow = client.set_permissions(ANONYMOUS, command.allow).await?.allow;
                 owners::note_effects(client, "anonymous").await;

@@ -1,0 +1,126 @@
+//! Parses a JWT, and decides which principal it acts as.
+
+use std::sync::Arc;
+
+use jsonwebtoken::AlgorithmFamily;
+use serde_json::Value;
+use wharf_base::input::quote;
+use wharf_base::proto::internal::SigningKey;
+use wharf_base::types::Wall;
+use wharf_base::types::limits::{JWT_CLOCK_SKEW_MS, MAX_JWT_BYTES};
+use wharf_machine::access::Access;
+use wharf_machine::command::{Principal, Provider};
+
+use super::signature::is_signed_by;
+use crate::auth::Failure;
+
+/// The start of the year 9999. Later times cannot be shown as timestamps.
+const LATEST: Wall = Wall(253_370_764_800_000);
+
+/// What a token claims, and who has signed it. Nothing in it is trusted until [`Jwt::identify`] succeeds.
+#[derive(Debug)]
+pub struct Jwt {
+    pub subject: String,
+    pub expires: Wall,
+    not_before: Wall,
+    issuer: String,
+    claims: Value,
+    key_id: Option<String>,
+    /// The keys that verify its signature, among those that its issuer had when it was parsed.
+    signers: Vec<SigningKey>,
+}
+
+/// An accepted token, and the name of the provider that accepted it.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    pub provider: String,
+    pub jwt: Arc<Jwt>,
+}
+
+/// Whether a claim is this string, or a list that includes it.
+fn includes(claim: &Value, value: &str) -> bool {
+    !value.is_empty() && (claim == value || claim.as_array().is_some_and(|list| list.iter().any(|item| item == value)))
+}
+
+impl Jwt {
+    pub fn is_shaped_like_one(token: &[u8]) -> bool {
+        token.split(|byte| *byte == b'.').count() == 3
+    }
+
+    /// Parses a token and checks its signature, which is too slow for an async thread.
+    pub fn parse(token: &[u8], access: &Access) -> Result<Self, String> {
+        if token.len() > MAX_JWT_BYTES {
+            return Err(format!("its size of {} bytes exceeds the limit of {MAX_JWT_BYTES}", token.len()));
+        }
+        let claims: Value =
+            jsonwebtoken::dangerous::insecure_decode_claims(token).map_err(|_| "its claims are malformed")?;
+        let header =
+            jsonwebtoken::decode_header(token).ok().filter(|header| header.alg.family() != AlgorithmFamily::Hmac);
+        let key_id = header.ok_or("its header is malformed, or names no supported asymmetric algorithm")?.kid;
+        let invalid = |name: &str| format!("its claim `{name}` is missing or invalid");
+        let text = |name: &str| {
+            claims[name].as_str().filter(|text| !text.is_empty()).map(str::to_owned).ok_or_else(|| invalid(name))
+        };
+        let time = |name: &str| {
+            claims[name].as_f64().map(|seconds| Wall((seconds * 1e3) as u64).min(LATEST)).ok_or_else(|| invalid(name))
+        };
+        let (issuer, subject, expires) = (text("iss")?, text("sub")?, time("exp")?);
+        let not_before = if claims["nbf"].is_null() { Wall(0) } else { time("nbf")? };
+        let providers = access.providers.values().filter(|provider| provider.issuer == issuer);
+        let is_signer = |key: &&SigningKey| {
+            (key.id.is_empty() || key_id.as_ref().is_none_or(|id| *id == key.id)) && is_signed_by(token, key)
+        };
+        let signers = providers.filter_map(|provider| provider.keys.iter().find(is_signer)).cloned().collect();
+        Ok(Self { subject, expires, not_before, issuer, claims, key_id, signers })
+    }
+
+    /// Returns the first provider that accepts the token now, and the principal that it maps to.
+    pub fn identify<'a>(&self, access: &'a Access, now: Wall) -> Result<(&'a Provider, &'a Principal), Failure> {
+        let reject = |why| Err(Failure::InvalidJwt(why));
+        let mut providers: Vec<_> =
+            access.providers.values().filter(|provider| provider.issuer == self.issuer).collect();
+        if providers.is_empty() {
+            return reject(format!("no provider has its issuer {}", quote(&self.issuer)));
+        }
+        let audience = &self.claims["aud"];
+        providers.retain(|provider| includes(audience, &provider.audience) || includes(audience, &provider.client_id));
+        if providers.is_empty() {
+            return reject(format!("its audience {} is not the provider's", quote(&audience.to_string())));
+        }
+        if now >= self.expires {
+            return Err(Failure::ExpiredJwt);
+        }
+        if now.0.saturating_add(JWT_CLOCK_SKEW_MS) < self.not_before.0 {
+            return reject("it is not valid yet (`nbf`), or a clock is wrong".to_owned());
+        }
+        // If the provider that maps it lacks its key, the keys are fetched, whatever the issuer's other providers have.
+        if providers.iter().any(|provider| self.mapped_by(provider).is_some()) {
+            providers.retain(|provider| self.mapped_by(provider).is_some());
+        }
+        providers.retain(|provider| self.signers.iter().any(|key| provider.keys.contains(key)));
+        let Some(&provider) = providers.first() else {
+            return Err(Failure::UnknownSigner { issuer: self.issuer.clone(), key_id: self.key_id.clone() });
+        };
+        let subject = quote(&self.subject);
+        let Some(name) = self.mapped_by(provider) else {
+            let (name, claim) = (&provider.name, quote(&provider.claim));
+            return reject(match self.claim(&provider.claim) {
+                Some(_) => format!("no mapping of provider `{name}` matches the claim {claim} of {subject}"),
+                None => format!("no mapping of provider `{name}` matches, because {subject} has no claim {claim}"),
+            });
+        };
+        match access.principals.get(name) {
+            Some(principal) => Ok((provider, principal)),
+            None => reject(format!("{subject} maps to the principal `{name}`, which has been deleted")),
+        }
+    }
+
+    fn claim(&self, name: &str) -> Option<&Value> {
+        if name.starts_with('/') { self.claims.pointer(name) } else { self.claims.get(name) }
+    }
+
+    fn mapped_by<'a>(&self, provider: &'a Provider) -> Option<&'a str> {
+        let claim = self.claim(&provider.claim)?;
+        provider.mappings.iter().find(|mapping| includes(claim, &mapping.value)).map(|mapping| &*mapping.principal)
+    }
+}
