@@ -4,7 +4,7 @@ use bytes::Bytes;
 use wharf_base::proto::v1::{GetJobRequest, GetJobResponse, JobIdentity, RetryJobRequest};
 
 use super::call::Repeat;
-use super::{Client, Error, Package};
+use super::{Client, Error, Package, State};
 
 /// A submitted package, or the dead letter or redriven copy that now stands for it.
 #[derive(Clone, Debug, PartialEq)]
@@ -12,6 +12,8 @@ use super::{Client, Error, Package};
 pub struct Job {
     /// The latest record that the caller may read, with its payload.
     pub current: Package,
+    /// DEAD if `current` is a dead letter, and otherwise the state of `current`.
+    pub state: State,
     /// Where and when the job was submitted, if `current` is a copy.
     pub original: Option<JobIdentity>,
     /// Whether [`Client::retry_job`] applies to it.
@@ -30,9 +32,10 @@ impl Client {
     /// ```
     pub async fn get_job(&self, queue: &str, id: &str) -> Result<Job, Error> {
         let request = GetJobRequest { queue: queue.to_owned(), id: id.to_owned(), stale_ok: false, with_payload: true };
-        let GetJobResponse { package, original, retriable, stranded, revision: _ } =
+        let GetJobResponse { package, state, original, retriable, stranded, revision: _ } =
             self.call(Repeat::Safe, request).await.map_err(|error| error.needing("following a job"))?;
-        Ok(Job { current: package.unwrap_or_default(), original, retriable, stranded })
+        let state = State::try_from(state).unwrap_or_default();
+        Ok(Job { current: package.unwrap_or_default(), state, original, retriable, stranded })
     }
 
     /// Runs a dead job again, also from a dead-letter queue, and returns the record that will run. `payload` replaces its

@@ -221,9 +221,57 @@ async fn a_job_returns_to_its_own_queue_from_a_chain_of_dead_letter_queues() {
     assert!(table.ok().contains("STRANDED") && table.out.contains("failed in jobs"), "{}", table.out);
     assert_eq!(ctx.sh("wharf failures list next --id late -o json").await.ok(), "[]");
 
-    assert!(ctx.sh("wharf retry --origin jobs --dead --yes").await.err.contains("last died in another queue"));
-    assert_eq!(ctx.sh("wharf count last --dead").await.ok(), "2");
+    assert_eq!(ctx.sh("wharf count --origin jobs --dead; wharf count --origin dead --dead").await.ok(), "2\n0");
     assert_eq!(ctx.sh("wharf retry jobs job-1 -o json").await.json()["id"], "job-1");
-    ctx.sh("wharf retry jobs job-2").await.ok();
-    assert!(ctx.sh("wharf cancel jobs job-2").await.err.contains("wharf cancel jobs 'job-2#"));
+    ctx.sh("wharf queue redrive last").await.ok();
+    assert_eq!(ctx.sh("wharf count jobs --state ready").await.ok(), "2");
+}
+
+/// The jobs `job-1` to `job-4` are dead letters. Their ids are remembered or not, depending on `retention`.
+async fn dead_letters(retention: &str) -> TestContext {
+    start(&format!(
+        "wharf queue create dead
+        wharf queue create jobs --max-attempts 1 --dead-letter-queue dead {retention}
+        seq 4 | wharf submit jobs --lines --id-prefix job
+        wharf queue seal jobs; wharf work jobs --exec 'exit 1'"
+    ))
+    .await
+}
+
+const RETENTIONS: [&str; 2] = ["", "--keep-finished-count 0 --dedup-window 0s"];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wait_cancel_and_retry_now_address_the_job() {
+    for retention in RETENTIONS {
+        let ctx = dead_letters(retention).await;
+        assert_eq!(ctx.sh("wharf wait jobs job-1").await.exit(), 1);
+        assert!(ctx.sh("wharf cancel jobs job-1").await.err.contains("the job is DEAD"));
+        ctx.sh("wharf queue create other; wharf queue redrive dead --to other").await.ok();
+        assert_eq!(ctx.sh("wharf wait jobs job-1 --within 1s").await.exit(), 75);
+        assert!(ctx.sh("wharf retry jobs job-1 --now").await.err.contains("is already READY"));
+        assert_eq!(ctx.sh("wharf cancel jobs job-2 -o json").await.json()["queue"], "other");
+        assert_eq!(ctx.sh("wharf cancel jobs --id job-3 --id job-4 --yes").await.ok(), "2");
+        assert!(ctx.sh("wharf wait jobs job-3").await.err.contains("ended as CANCELLED"));
+        ctx.sh("wharf queue seal other; wharf work other --exec cat").await.ok();
+        assert_eq!(ctx.sh("wharf wait jobs job-1 --result").await.ok(), "1");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_stays_dead_when_its_letter_is_duplicated_or_consumed() {
+    for retention in RETENTIONS {
+        let ctx = dead_letters(retention).await;
+        let script = "wharf backup create all.backup; wharf backup restore all.backup --queue dead --to spare
+            wharf queue seal dead; wharf work dead --exec cat";
+        ctx.sh(script).await.ok();
+        let job = ctx.sh("wharf get jobs job-1 -o json").await.json();
+        assert_eq!([&job["current"]["queue"], &job["current"]["state"]], ["dead", "DEAD"]);
+        assert_eq!(ctx.sh("wharf count --origin jobs --state dead").await.ok(), "4");
+        let tables = ctx.sh("wharf list dead; wharf list --all-queues; wharf explain jobs job-1").await;
+        assert!(tables.ok().contains("CONSUMED") && !tables.out.contains("COMPLETED"), "{}", tables.out);
+        for (command, exit) in [("wait", 1), ("retry", 1), ("get --result", 1), ("get --payload", 4)] {
+            assert_eq!(ctx.sh(&format!("wharf {command} jobs job-1")).await.exit(), exit, "{command}");
+        }
+        assert_eq!(ctx.sh(&format!("wharf wait dead {} --result", job["current"]["id"])).await.ok(), "1");
+    }
 }

@@ -59,6 +59,22 @@ async fn a_job_is_followed_and_corrected_only_with_permissions_on_both_queues() 
 }
 
 #[tokio::test]
+async fn a_job_returns_from_another_teams_queues_only_with_permission_and_within_its_quota() {
+    let ctx = teams().await;
+    let script = "wharf queue create b/last; wharf quota set 'a/*' --bytes 16KiB
+        wharf queue update b/q --max-attempts 1 --dead-letter-queue b/last
+        wharf queue update a/q --max-attempts 1 --dead-letter-queue b/q
+        wharf submit a/q --id p $(printf %09000d 0)
+        for queue in a/q b/q; do wharf queue seal $queue; wharf work $queue --exec 'exit 1'; done";
+    ctx.sh_as("admin", script).await.ok();
+    refused(&ctx, "b", "queue redrive b/last", "DENIED").await;
+    refused(&ctx, "b", "retry b/last --all --yes", "DENIED").await;
+    refused(&ctx, "admin", "retry a/q p --payload $(printf %018000d 0)", "QUOTA_EXCEEDED").await;
+    assert_eq!(ctx.sh_as("admin", "wharf queue redrive b/last").await.ok(), "1");
+    assert_eq!(ctx.sh_as("a", "wharf cancel a/q p -o json").await.json()["state"], "CANCELLED");
+}
+
+#[tokio::test]
 async fn a_team_cannot_access_the_resources_of_another() {
     let ctx = teams().await;
     let inbox = ctx.sh_as("b", "wharf queue create --private -o json").await.json();

@@ -98,31 +98,29 @@ impl ById {
         Ok(Exit::Ok)
     }
 
-    /// A refusal such as "already DEAD" must not hide that a redriven copy will still run.
+    /// Cancels the job's current record. A dead job has finished, so its dead letter stays.
     async fn cancel(&self, client: &Client, id: &str) -> Result<Package, Error> {
-        let result = self.cancel_record(client, id).await;
+        let result = self.cancel_record(client, &self.queue, id).await;
         let may_have_moved = match &result {
             Ok(package) => !package.moved_to.is_empty(),
-            Err(error) => matches!(error.reason(), "ALREADY_FINISHED" | "PACKAGE_NOT_FOUND"),
+            Err(error) => matches!(error.reason(), "ALREADY_FINISHED" | "PACKAGE_NOT_FOUND" | "REVISION_MISMATCH"),
         };
-        if may_have_moved
-            && let Ok(Some(job)) = packages::follow(client, &self.queue, id).await
-            && !job.retriable
-            && matches!(job.current.state(), State::Scheduled | State::Ready | State::Leased)
-        {
-            let command = output::package_command("cancel", &job.current.queue, &job.current.id, &[]);
-            output::note(format_args!("the job {}/{id} continues as a copy; to cancel that: {command}", self.queue));
+        if may_have_moved && let Some(job) = packages::moved(client, &self.queue, id).await? {
+            if job.state != State::Dead {
+                return self.cancel_record(client, &job.current.queue, &job.current.id).await;
+            }
+            output::note(format_args!("the job is DEAD, and is stored as {}/{}", job.current.queue, job.current.id));
         }
         result
     }
 
-    async fn cancel_record(&self, client: &Client, id: &str) -> Result<Package, Error> {
+    async fn cancel_record(&self, client: &Client, queue: &str, id: &str) -> Result<Package, Error> {
         if !self.graceful {
-            return client.cancel_package(&self.queue, id, &self.reason, self.if_revision).await;
+            return client.cancel_package(queue, id, &self.reason, self.if_revision).await;
         }
-        let package = client.cancel_gracefully(&self.queue, id, &self.reason, self.deadline).await?;
+        let package = client.cancel_gracefully(queue, id, &self.reason, self.deadline).await?;
         if package.state() != State::Cancelled {
-            output::note(format_args!("{}/{id} will be cancelled once its handler has cleaned up", self.queue));
+            output::note(format_args!("{queue}/{id} will be cancelled once its handler has cleaned up"));
         }
         Ok(package)
     }
@@ -131,7 +129,10 @@ impl ById {
     async fn show(&self, client: &Client) -> anyhow::Result<Exit> {
         let mut found = Vec::new();
         for id in &self.ids {
-            let package = client.get_package(&self.queue, id).await?;
+            let package = match packages::moved(client, &self.queue, id).await? {
+                Some(job) => Package { state: job.state.into(), ..job.current },
+                None => client.get_package(&self.queue, id).await?,
+            };
             match package.state() {
                 State::Scheduled | State::Ready | State::Leased => found.push(rows::Package::from(package)),
                 state => output::note(format_args!("{id} is already {}", rows::state(state))),

@@ -52,9 +52,8 @@ impl Explain {
                 && (&job.current.queue, &job.current.id) != (&self.queue, &self.id)
                 && job.current.moved_to.is_empty()
             {
-                let current = if job.retriable { State::Dead } else { job.current.state() };
-                state = rows::state(current);
-                if matches!(current, State::Scheduled | State::Ready | State::Leased) {
+                state = rows::state(job.state);
+                if matches!(job.state, State::Scheduled | State::Ready | State::Leased) {
                     reasons.extend(client.explain_package(&job.current.queue, &job.current.id).await?.reasons);
                 }
             }

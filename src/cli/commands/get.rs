@@ -7,7 +7,7 @@ use serde::Serialize;
 use wharf_base::proto::v1::JobIdentity;
 use wharf_client::{Client, State};
 
-use crate::exit::Exit;
+use crate::exit::{Exit, Failure};
 use crate::input::args::{self, Output};
 use crate::input::resource::PackageId;
 use crate::output::{self, Row, rows};
@@ -65,16 +65,24 @@ pub struct Wait {
 impl Get {
     pub async fn run(self, client: &Client) -> anyhow::Result<Exit> {
         let PackageId { queue, id } = &self.named;
-        let (current, original, retriable, stranded) = match packages::follow(client, queue, id).await? {
-            Some(job) => (job.current, job.original, job.retriable, job.stranded),
-            None => (client.get_package(queue, id).await?, None, false, false),
+        let (current, original, is_dead, retriable, stranded) = match packages::follow(client, queue, id).await? {
+            Some(job) => (job.current, job.original, job.state == State::Dead, job.retriable, job.stranded),
+            None => (client.get_package(queue, id).await?, None, false, false, false),
         };
+        if self.raw.payload && is_dead && !retriable && current.state() == State::Dead && !current.redacted {
+            let message = format!("{queue}/{id} is DEAD: its payload is no longer stored");
+            return Err(Failure::new(Exit::NotFound, message).into());
+        }
         if self.raw.payload || self.raw.result {
             output::raw(if self.raw.payload { packages::payload(&current) } else { packages::result(&current) }?)?;
             return Ok(Exit::Ok);
         }
-        let is_dead_letter = retriable && matches!(current.state(), State::Ready | State::Scheduled);
-        let died_after = current.labels.get("wharf.attempts").filter(|_| is_dead_letter).cloned();
+        let died_after = current.labels.get("wharf.attempts").filter(|_| is_dead).cloned();
+        let letter = died_after.as_ref().and_then(|_| match current.state() {
+            _ if !current.moved_to.is_empty() => Some("was moved".to_owned()),
+            State::Dead => (!retriable).then(|| "was consumed or cancelled".to_owned()),
+            state => Some(format!("is {}", rows::state(state))),
+        });
         let (named, current) = match current.queue == *queue && current.id == *id {
             true => (current, None),
             false => match client.get_package(queue, id).await {
@@ -83,7 +91,7 @@ impl Get {
             },
         };
         let (named, current) = (rows::Package::by_id(named), current.map(rows::Package::by_id));
-        let shown = Shown { named, current, original: original.map(Original::from), stranded, died_after };
+        let shown = Shown { named, current, original: original.map(Original::from), stranded, died_after, letter };
         output::one(self.output.output, &shown)?;
         Ok(Exit::Ok)
     }
@@ -118,9 +126,12 @@ struct Shown {
     original: Option<Original>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     stranded: bool,
-    /// Set for a waiting dead letter: the attempts that the job had when it died.
+    /// Set for a dead letter: the attempts that the job had when it died.
     #[serde(skip)]
     died_after: Option<String>,
+    /// What has become of the dead letter.
+    #[serde(skip)]
+    letter: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -146,11 +157,14 @@ impl Row for Shown {
     fn details(&self) -> Vec<(&'static str, String)> {
         let (mut details, mut place) = (self.current.as_ref().unwrap_or(&self.named).details(), Vec::new());
         for (name, value) in &mut details {
-            match (*name, &self.original) {
+            if let ("state", Some(letter)) = (*name, &self.letter) {
+                *value = format!("DEAD (its dead letter {letter})");
+            }
+            // The original queue has no name if the caller may not read it.
+            match (*name, self.original.as_ref().filter(|original| !original.queue.is_empty())) {
                 ("queue", Some(original)) => place.push(std::mem::replace(value, original.queue.clone())),
                 ("id", Some(original)) => place.push(std::mem::replace(value, original.id.clone())),
                 ("created", Some(original)) => value.clone_from(&original.create_time),
-                ("state", _) if self.died_after.is_some() => *value = format!("DEAD (its dead letter is {value})"),
                 ("state", _) if self.stranded => value.push_str(" (stranded: it returns with its dependency)"),
                 ("attempts", _) => *value = self.died_after.as_ref().unwrap_or(value).clone(),
                 _ => {}

@@ -332,7 +332,7 @@ impl QueueCommand {
                 if command.max == 0 && left > 0 {
                     output::note(format_args!(
                         "{at_least}{left} DEAD packages remain; one is skipped, with the rest of its ordered group, if its id or \
-                         unique key is in use at the destination, or that is far above its quota"
+                         unique key is in use at the destination, or it does not fit the quota there"
                     ));
                 }
             }

@@ -140,6 +140,14 @@ async fn change_one(client: &Client, filter: &Filter, action: Action) -> Result<
 }
 
 async fn run_now(client: &Client, queue: &str, id: &str) -> anyhow::Result<Package> {
+    match packages::moved(client, queue, id).await? {
+        Some(job) if job.state == State::Dead => retry(client, queue, id, None).await,
+        Some(job) => run_record_now(client, &job.current.queue, &job.current.id).await,
+        None => run_record_now(client, queue, id).await,
+    }
+}
+
+async fn run_record_now(client: &Client, queue: &str, id: &str) -> anyhow::Result<Package> {
     let is_changed = change_one(client, &Filter::queue(queue).ids([id]), Action::RunNow).await?;
     let package = client.get_package(queue, id).await?;
     match package.state() {
@@ -175,11 +183,8 @@ async fn retry(client: &Client, queue: &str, id: &str, if_revision: Option<u64>)
                 .next(output::package_command("explain", queue, id, &[]))
                 .into());
         }
-        // `send_back` also works during an upgrade, but only for a dead letter that came straight from this queue.
-        let Package { queue: now_in, id: now_as, labels, revision, .. } = &job.current;
-        let is_direct = labels.get("wharf.origin-queue").is_some_and(|origin| origin == queue && now_in != queue);
-        if job.retriable && !is_direct && (now_in != queue || now_as != id) {
-            return Ok(client.retry_job(queue, id, None, Some(*revision)).await?);
+        if job.current.queue != queue || job.current.id != id {
+            return retry_copy(client, queue, id, job).await;
         }
     }
     let letter = match dead_letter(client, queue, id, named.as_ref()).await {
@@ -198,6 +203,26 @@ async fn retry(client: &Client, queue: &str, id: &str, if_revision: Option<u64>)
             Err(Failure::new(Exit::Failed, message).next(format!("wharf list --origin {queue} --newest-first")).into())
         }
         None => Err(refusal.into()),
+    }
+}
+
+/// Retries a job that has moved. Unlike `retry_job`, this also works during an upgrade.
+async fn retry_copy(client: &Client, queue: &str, id: &str, job: client::Job) -> anyhow::Result<Package> {
+    let client::Job { current, state, retriable, .. } = job;
+    if !retriable {
+        let why = if state == State::Dead {
+            "has no dead letter that waits".to_owned()
+        } else {
+            format!("is {}", rows::state(state))
+        };
+        let next = output::package_command("explain", queue, id, &[]);
+        return Err(Failure::new(Exit::Failed, format!("{queue}/{id} was moved, and {why} (NOT_DEAD)"))
+            .next(next)
+            .into());
+    }
+    match current.labels.contains_key("wharf.attempts") {
+        true => send_back(client, current).await,
+        false => Ok(client.retry_package(&current.queue, &current.id, Some(current.revision)).await?),
     }
 }
 

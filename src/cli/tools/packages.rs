@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
 use wharf_client::{self as client, Client, State};
 
 use crate::exit::{self, Exit, Failure};
@@ -10,8 +11,32 @@ use crate::output::{self, Format, rows};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
-/// Waits for a package to finish, and prints its progress whenever that changes.
+/// Waits for a job to finish, and returns the record that has its outcome.
 pub async fn wait(client: &Client, queue: &str, id: &str, within: Duration) -> Result<client::Package, client::Error> {
+    let start = Instant::now();
+    let ended = wait_for_record(client, queue, id, within).await;
+    let may_have_moved =
+        ended.as_ref().map_or_else(client::Error::is_not_found, |record| record.state() != State::Completed);
+    if !may_have_moved {
+        return ended;
+    }
+    let Some(client::Job { current, state, .. }) = moved(client, queue, id).await? else { return ended };
+    match state {
+        State::Scheduled | State::Ready | State::Leased => {
+            wait_for_record(client, &current.queue, &current.id, within.saturating_sub(start.elapsed())).await
+        }
+        State::Dead if ended.as_ref().is_ok_and(|record| record.state() == State::Dead) => ended,
+        _ => Ok(client::Package { state: state.into(), payload: Default::default(), ..current }),
+    }
+}
+
+/// Waits for a package to finish, and prints its progress whenever that changes.
+async fn wait_for_record(
+    client: &Client,
+    queue: &str,
+    id: &str,
+    within: Duration,
+) -> Result<client::Package, client::Error> {
     let report = async {
         let mut shown = None;
         loop {
@@ -39,6 +64,14 @@ pub async fn follow(client: &Client, queue: &str, id: &str) -> Result<Option<cli
     match client.get_job(queue, id).await {
         Err(error) if error.code() == tonic::Code::Unimplemented => Ok(None),
         result => result.map(Some),
+    }
+}
+
+/// The job, if its current record is another than the named one.
+pub async fn moved(client: &Client, queue: &str, id: &str) -> Result<Option<client::Job>, client::Error> {
+    match follow(client, queue, id).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        job => Ok(job?.filter(|job| job.current.queue != queue || job.current.id != id)),
     }
 }
 

@@ -11,7 +11,6 @@ use crate::machine::Machine;
 use crate::model::change::LeaseEnd;
 use crate::model::claim::Level;
 use crate::model::command::{NewPackage, Reply, SendMessage, Signal, Submitted};
-use crate::model::labels::dead_letter_origin;
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::run::{DurableStep, Kind, STEP_BYTES, Status, data_bytes, message_hash};
@@ -91,8 +90,7 @@ impl Machine {
     /// this one.
     pub(crate) fn recipient(&self, slot: Slot) -> Slot {
         let (queue, latest) = (self.state.packages.at(slot).body.queue(), self.latest_copy(slot));
-        let copy = self.state.packages.at(latest);
-        if copy.body.queue() == queue || dead_letter_origin(copy).as_ref() == Some(queue) { latest } else { slot }
+        if self.state.packages.at(latest).belongs_to(queue.as_str()) { latest } else { slot }
     }
 
     pub(crate) fn on_send_message(&mut self, op: &SendMessage) -> Result<Reply> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use wharf_base::types::{State as Phase, limits};
 
 use crate::commands::expect;
+use crate::index::quotas::Usage;
 use crate::lifecycle::cancellation::CANCELLED;
 use crate::lifecycle::capacity::Size;
 use crate::machine::Machine;
@@ -64,6 +65,7 @@ impl Machine {
         if !package.is_retriable() || (stays && !package.phase.is_finished()) {
             return Err(Reject::NotDead { state: package.phase });
         }
+        self.update_quota_usage();
         op.payload.iter().try_for_each(|payload| self.check_correction(slot, to, payload.len()))?;
 
         let (before, name) = (self.package_view(slot), self.state.queues.at(to).name.clone());
@@ -99,6 +101,12 @@ impl Machine {
         let memory = self.memory_cost(len as u64, len).saturating_sub(self.memory_cost(old as u64, old));
         let added = Size { packages: 0, bytes: len.saturating_sub(old) as u64, memory };
         self.check_queue_limits(queue, added, None)?;
+        let package = self.state.packages.at(slot);
+        for at in self.quotas_at(queue) {
+            let is_counted = self.quotas_at(package.queue).contains(at);
+            let moved = if is_counted { Usage::default() } else { self.usage_by(package) };
+            self.check_quota(*at, moved.plus(Usage { tombstones: 0, ..added.into() }))?;
+        }
         self.check_needs(&self.needs_in(self.quotas_at(queue), added.into(), Level::Limit))
     }
 

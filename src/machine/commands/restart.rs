@@ -88,7 +88,14 @@ impl Machine {
 
     /// The queue and id of the copy that now stands for a package: itself, its dead letter or their redriven copy.
     pub fn current_copy(&self, queue: &str, id: &str) -> Result<(QueueName, String)> {
-        let body = &self.state.packages.at(self.recipient(self.package_slot(queue, id)?)).body;
+        let slot = match self.package_slot(queue, id) {
+            Ok(slot) => self.recipient(slot),
+            Err(reject) => {
+                let current = self.records_of(self.queue_no(queue)?, id).first().copied();
+                current.filter(|slot| self.state.packages.at(*slot).belongs_to(queue)).ok_or(reject)?
+            }
+        };
+        let body = &self.state.packages.at(slot).body;
         Ok((body.queue().clone(), body.id().to_string()))
     }
 

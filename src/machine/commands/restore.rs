@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use wharf_base::proto::internal::RestoreDetails;
 use wharf_base::proto::internal::new_package::Expiry;
-use wharf_base::types::{PackageId, State as Phase, limits};
+use wharf_base::types::{PackageId, State as Phase, Wall, limits};
 
 use crate::lifecycle::ordering::Refused;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::command::{NewPackage, PackageRef, Reply, Restore, Skipped, Submitted};
 use crate::model::entry::{WrittenPackage, written};
+use crate::model::identity::Identity;
 use crate::model::reject::Result;
 use crate::model::{QueueNo, version};
 
@@ -33,6 +34,9 @@ impl Machine {
                 return Ok(Some(
                     earlier.filter(|phase| phase.is_finished()).map_or(Skipped::Unfinished, Skipped::Finished),
                 ));
+            }
+            if self.state.has(version::JOBS) && self.has_continued(new, details) {
+                return Ok(Some(Skipped::Continued));
             }
             let mut after = new.more.flow.iter().flat_map(|flow| &flow.after);
             if details.conditional
@@ -57,10 +61,23 @@ impl Machine {
         Ok(Reply::Restored(results.collect()))
     }
 
-    /// Drops positions that are not free, and batches that have ended.
+    /// Whether another record of the package's job can still run, or has completed it.
+    fn has_continued(&self, new: &WrittenPackage<'_>, details: &RestoreDetails) -> bool {
+        let id = new.named.id.text();
+        let inherited = details.run.as_ref().and_then(|run| Identity::of_run(&run.id, run.restored_as.as_ref(), &id));
+        let job = inherited.unwrap_or(Identity { queue: new.queue, id: &id, create: Wall(details.create) });
+        let other = self.job_records(job).first().copied().filter(|slot| Some(*slot) != self.locate(new.queue, &id));
+        let other = other.map(|slot| self.state.packages.at(slot));
+        other.is_some_and(|record| !record.is_removable() || record.job_state() == Phase::Completed)
+    }
+
+    /// Drops positions that are not free, batches that have ended, and what an older member would ignore.
     fn check_details(&self, packages: &mut [NewPackage], details: &mut [RestoreDetails]) {
         let mut taken = BTreeMap::new();
         for (package, details) in packages.iter_mut().zip(details) {
+            if let Some(run) = details.run.as_mut().filter(|_| !self.state.has(version::JOBS)) {
+                run.restored_as = None;
+            }
             let Some(queue) = self.index.queue(&package.queue) else { continue };
             details.seq = details.seq.filter(|seq| {
                 let occupant = self.index.of_queue(queue).by_seq.get(*seq);

@@ -77,8 +77,11 @@ impl Machine {
         }
         let needs_it =
             package.each_input().any(|input| input.awaits == outcome.create_revision && !input.is_predecessor);
-        // The completion of a dead letter is not that of its job.
-        if (needs_it && outcome.failure.is_some()) || package.dead_dependencies().contains(&outcome.create_revision) {
+        let is_stranded_by_it = package.dead_dependencies().contains(&outcome.create_revision);
+        if is_stranded_by_it && outcome.failure.is_none() && !outcome.of_letter {
+            return self.follow_completion(slot, outcome.create_revision);
+        }
+        if is_stranded_by_it || (needs_it && outcome.failure.is_some()) {
             return self.fail_dependent(slot, outcome);
         }
         self.update_quota_usage();

@@ -92,7 +92,7 @@ impl Machine {
             self.retract_outcome(&batch, Some(Phase::Dead));
         }
         if let Some(copy) = self.find(number, &(&id).into()) {
-            self.notify_of_return(slot, copy, redirected);
+            self.notify_of_return(slot, copy);
         }
         let phase = if dead { Phase::Dead } else { Phase::Cancelled };
         self.finish_as(slot, phase, Some(format!("{target}/{id}").into()), None);
@@ -101,7 +101,7 @@ impl Machine {
 
     /// A later job with the same id keeps it, also while that job is in a dead-letter queue.
     fn may_take_id_back(&self, package: &Package, queue: QueueNo, id: &str) -> bool {
-        let is_own = |record: &Slot| self.state.packages.at(*record).run_id() == package.run_id();
+        let is_own = |record: &Slot| package.with_identity(|job| self.state.packages.at(*record).is_record_of(job));
         self.find(queue, &id.into()).is_none_or(|record| self.state.packages.at(record).moved())
             && (!self.state.has(version::JOBS) || self.records_of(queue, id).first().is_none_or(is_own))
     }
@@ -119,7 +119,7 @@ impl Machine {
     pub(super) fn revive(&mut self, slot: Slot) {
         let wall = self.state.wall;
         self.recount_in_batch(slot);
-        self.notify_of_return(slot, slot, false);
+        self.notify_of_return(slot, slot);
         if self.state.packages.at(slot).is_stranded() {
             return self.bring_back(slot);
         }

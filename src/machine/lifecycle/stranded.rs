@@ -3,6 +3,9 @@
 //! A stranded package is CANCELLED for replies, batches, groups and unique keys. But it keeps its payload, counts against limits
 //! like a DEAD one, and still receives the outcomes of its dependencies. Its inputs follow a dead job from record to record.
 //! Cascades run in order, so it sees every death and retry, and passes its own on to its dependents.
+//!
+//! Its submitter's permission was for the queue that it named. While the job runs in another, it stays stranded, and so learns
+//! neither the name of that queue nor an error or a result from there.
 
 use std::sync::Arc;
 
@@ -38,10 +41,25 @@ impl Machine {
         if !package.dead_dependencies().contains(&dead) {
             return;
         }
-        // A dead letter can also be retried in a dead-letter queue.
-        let is_back = successor.redirected
+        let is_back = successor.is_visible
             || package.each_input().any(|input| input.awaits == dead && input.queue.as_str() == successor.queue);
         self.hand_over(slot, dead, successor, is_back);
+        self.return_if_free(slot);
+    }
+
+    /// Handles the completion of a dependency in a queue that the package may not see, so that it gets no result.
+    pub(super) fn follow_completion(&mut self, slot: Slot, completed: u64) {
+        let package = self.state.packages.at_mut(slot);
+        let before = package.bytes();
+        let inputs = package.carried_mut().inputs.iter_mut().flat_map(Arc::make_mut);
+        inputs.filter(|input| input.awaits == completed).for_each(|input| (input.awaits, input.omitted) = (0, true));
+        package.extra().stranded.get_or_insert_default().dead.retain(|revision| *revision != completed);
+        self.note_resize(slot, before);
+        self.pending.work += 1;
+        self.return_if_free(slot);
+    }
+
+    fn return_if_free(&mut self, slot: Slot) {
         if self.state.packages.at(slot).is_retriable() {
             // If its unique key is held, it stays among the failures until an operator retries it.
             drop(self.retry(slot));

@@ -1,16 +1,18 @@
 //! Finds queues, sessions, packages and tombstones by name.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use wharf_base::types::{Epoch, QueueName, State as Phase, Ticks};
 
 use crate::machine::Machine;
+use crate::model::identity::Identity;
 use crate::model::reject::{Reject, Result};
-use crate::model::{QueueNo, SessionNo, Slot};
+use crate::model::{QueueNo, SessionNo, Slot, version};
 use crate::tables::ids::{HashedId, IdTarget};
 use crate::tables::tombstones::Tombstone;
 
-/// The copies of a job that a lookup examines. Part of the machine version.
+/// The copies of a job, or the dead-letter queues of a chain, that a lookup examines. Part of the machine version.
 const MAX_MOVES: usize = 32;
 
 impl Machine {
@@ -47,8 +49,11 @@ impl Machine {
         found.find(|slot| self.state.packages.at(*slot).content_hash == content_hash)
     }
 
-    /// The last stored package among this one, its dead letter and their redriven copies.
+    /// The current record of a package's job.
     pub(crate) fn latest_copy(&self, slot: Slot) -> Slot {
+        if self.state.has(version::JOBS) {
+            return self.current_record(slot);
+        }
         let next = |slot: &Slot| {
             let package = self.state.packages.at(*slot);
             let copy = self.locate_copy(package.carried()?.moved_to.as_ref()?, package.content_hash)?;
@@ -57,35 +62,48 @@ impl Machine {
         std::iter::successors(Some(slot), next).take(MAX_MOVES).last().unwrap_or(slot)
     }
 
-    /// The stored records of the job with this id, newest first, back to the one that has the id.
-    pub(crate) fn records_of(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
-        let (named, packages) = (id.into(), &self.state.packages);
-        let stored = self.find(queue, &named);
-        let record = stored.map(|slot| packages.at(slot));
-        let tombstone = record.is_none().then(|| self.find_tombstone(queue, &named)).flatten();
-        // A later job can have used the id again.
-        let has_moved = match record {
-            Some(record) => record.moved(),
-            None => tombstone.is_none_or(|tombstone| tombstone.phase == Phase::Dead),
-        };
-        if !has_moved {
-            return Vec::from_iter(stored);
+    /// The stored records of a job, newest first. The first is its current record.
+    pub(crate) fn job_records(&self, job: Identity<'_>) -> Vec<Slot> {
+        let packages = &self.state.packages;
+        let found = self.index.jobs.copies_of(job).take(MAX_MOVES).chain(self.locate(job.queue, job.id));
+        let mut records: Vec<_> = found.filter(|slot| packages.at(*slot).is_record_of(job)).collect();
+        records.sort_by_key(|slot| Reverse(packages.at(*slot).create_revision));
+        records.dedup();
+        records
+    }
+
+    /// The records of its job that are newer than this one, newest first. One that can still run has none.
+    fn later_records(&self, slot: Slot) -> Vec<Slot> {
+        let record = self.state.packages.at(slot);
+        if !record.is_removable() || !self.index.jobs.has_copies() {
+            return Vec::new();
         }
-        let (queue, id, create) = match record.and_then(|record| record.original()) {
-            Some(original) => (original.queue, original.id, Some(original.create)),
-            None => (self.state.queues.at(queue).name.as_str(), id, record.map(|record| record.body.create())),
-        };
-        let copies = self.index.jobs.copies(Some(queue), id).take(MAX_MOVES).filter_map(|slot| {
-            let copy = packages.at(slot);
-            let original = copy.original().filter(|of| (of.queue, of.id) == (queue, id))?;
-            let follows = record.is_none_or(|record| record.create_revision < copy.create_revision)
-                && tombstone.is_none_or(|tombstone| tombstone.content_hash == copy.content_hash);
-            follows.then_some((original.create, slot))
+        // Most packages have no copies, and a filter asks this for each.
+        let has_copies = |job: Identity<'_>| self.index.jobs.copies_of(job).next().is_some();
+        let mut records = record.with_identity(|job| if has_copies(job) { self.job_records(job) } else { Vec::new() });
+        records.retain(|later| self.state.packages.at(*later).create_revision > record.create_revision);
+        records
+    }
+
+    pub(crate) fn current_record(&self, slot: Slot) -> Slot {
+        self.later_records(slot).first().copied().unwrap_or(slot)
+    }
+
+    /// The stored records of the job that an id names, newest first, back to the one that has the id. Without that
+    /// one, the id names the job that was last submitted with it.
+    pub(crate) fn records_of(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
+        let (named, name) = (id.into(), self.state.queues.at(queue).name.as_str());
+        if let Some(slot) = self.find(queue, &named) {
+            return self.later_records(slot).into_iter().chain([slot]).collect();
+        }
+        let tombstone = self.find_tombstone(queue, &named);
+        let job = self.index.jobs.copies(Some(name), id).take(MAX_MOVES).find_map(|slot| {
+            let copy = self.state.packages.at(slot);
+            let follows =
+                tombstone.is_none_or(|left| left.phase == Phase::Dead && left.content_hash == copy.content_hash);
+            copy.original().filter(|job| follows && (job.queue, job.id) == (name, id))
         });
-        let copies: Vec<_> = copies.collect();
-        // The id names the job that was submitted last, even if an earlier one has moved since.
-        let create = create.or_else(|| copies.iter().map(|(create, _)| *create).max());
-        copies.into_iter().filter(|copy| Some(copy.0) == create).map(|(_, slot)| slot).chain(stored).collect()
+        job.map(|job| self.job_records(job)).unwrap_or_default()
     }
 
     /// The latest unexpired tombstone for this id. A redrive can lead to several.
@@ -126,8 +144,10 @@ impl Machine {
         (session.id.clone(), session.epoch)
     }
 
+    /// Whether the dead letters that have `source` as their origin can reach `queue`.
     pub(crate) fn dead_letters_to(&self, source: &QueueName, queue: &str) -> bool {
-        let settings = self.index.queue(source.as_str()).map(|number| &self.state.queues.at(number).settings);
-        settings.is_some_and(|settings| settings.dead_letter_queue == queue)
+        let next = |name: &&str| Some(&*self.state.queues.at(self.index.queue(name)?).settings.dead_letter_queue);
+        let depth = if self.state.has(version::JOBS) { MAX_MOVES } else { 1 };
+        std::iter::successors(Some(source.as_str()), next).skip(1).take(depth).any(|name| name == queue)
     }
 }

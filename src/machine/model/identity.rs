@@ -1,6 +1,10 @@
-//! A job's identity: where and when it was submitted. Its dead letters and redriven copies have it in their run id.
+//! What a record says about its job: where and when that was submitted, and in which state it is.
+//!
+//! Dead letters and redriven copies inherit the identity with their run. The newest record with an identity is the job's
+//! current one (`Machine::job_records`).
 
-use wharf_base::types::{Wall, limits};
+use wharf_base::proto::internal::RestoredAs;
+use wharf_base::types::{State as Phase, Wall, limits};
 
 use crate::model::package::Package;
 use crate::model::truncate;
@@ -13,11 +17,48 @@ pub struct Identity<'a> {
     pub create: Wall,
 }
 
+impl<'a> Identity<'a> {
+    /// The identity that a package with this id has inherited with its run.
+    pub(crate) fn of_run(run_id: &'a str, restored_as: Option<&'a RestoredAs>, copy_id: &str) -> Option<Self> {
+        match restored_as {
+            Some(RestoredAs { queue, id, create }) => Some(Self { queue, id, create: Wall(*create) }),
+            None => parse(run_id, copy_id),
+        }
+    }
+}
+
 impl Package {
     /// The identity that a copy has inherited.
     #[inline(always)]
     pub(crate) fn original(&self) -> Option<Identity<'_>> {
-        parse(&self.run()?.id, &self.body.id().text())
+        let run = self.run()?;
+        Identity::of_run(&run.id, run.restored_as.as_deref(), &self.body.id().text())
+    }
+
+    /// Passes the identity of its job to `read`.
+    pub(crate) fn with_identity<T>(&self, read: impl FnOnce(Identity<'_>) -> T) -> T {
+        let (body, id) = (&self.body, self.body.id().text());
+        read(self.original().unwrap_or(Identity { queue: body.queue().as_str(), id: &id, create: body.create() }))
+    }
+
+    pub(crate) fn is_record_of(&self, job: Identity<'_>) -> bool {
+        self.with_identity(|own| own == job)
+    }
+
+    /// Whether a restore into another queue has made it the first record of a new job.
+    pub(crate) fn is_restored_duplicate(&self) -> bool {
+        let restored_as = self.run().and_then(|run| run.restored_as.as_ref());
+        restored_as.is_some_and(|job| job.queue == self.body.queue().as_str() && *job.id == *self.body.id().text())
+    }
+
+    /// Whether the death of its own job made it a dead letter. A submitter or a restore can only copy the labels of one.
+    pub(crate) fn is_letter_of_its_job(&self) -> bool {
+        self.run().is_some_and(|run| run.is_letter) && self.is_letter() && !self.is_restored_duplicate()
+    }
+
+    /// The state of the job whose current record this is. What happens to a dead letter does not happen to its job.
+    pub(crate) fn job_state(&self) -> Phase {
+        if self.is_letter_of_its_job() || self.is_dead() { Phase::Dead } else { self.phase }
     }
 }
 

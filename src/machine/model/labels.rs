@@ -51,6 +51,11 @@ impl Package {
         !self.body.labels().is_empty() && dead_letter_origin(self).is_some()
     }
 
+    /// Whether it is in this queue, or is a dead letter from there.
+    pub(crate) fn belongs_to(&self, queue: &str) -> bool {
+        self.body.queue().as_str() == queue || dead_letter_origin(self).is_some_and(|origin| origin.as_str() == queue)
+    }
+
     /// Whether a redrive applies to it.
     pub(crate) fn is_dead(&self) -> bool {
         match self.phase {
@@ -65,7 +70,7 @@ pub(crate) fn label<'a>(body: &'a PackageBody, key: &str) -> Option<&'a str> {
     body.labels().iter().find(|(known, _)| **known == *key).map(|(_, value)| &**value)
 }
 
-/// The queue in which a dead letter died. None for any other package.
+/// The queue in which a dead letter's job died. None for any other package.
 pub(crate) fn dead_letter_origin(package: &Package) -> Option<QueueName> {
     label(&package.body, ATTEMPTS).filter(|_| !package.has_forged_labels())?;
     QueueName::parse(label(&package.body, ORIGIN_QUEUE)?).ok()
@@ -185,6 +190,9 @@ pub(crate) fn dead_letter_labels(package: &Package, in_force: u32) -> Labels {
         move_label(&mut labels, key, saved);
     }
     add_origin(&mut labels, package, true);
+    if in_force >= version::JOBS && package.is_letter_of_its_job() {
+        labels.extend(labels_where(body, |key| key == ORIGIN_QUEUE || key == ORIGIN_ID));
+    }
     labels.insert(ATTEMPTS.into(), package.attempts.to_string());
     let (max_attempts, [group, unique]) =
         (body.max_attempts().map(|max| max.to_string()), original_keys(package, in_force));

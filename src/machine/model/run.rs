@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 pub use wharf_base::proto::internal::DurableStep;
 pub use wharf_base::proto::internal::durable_step::{Kind, Status};
-use wharf_base::proto::internal::{AwaitedChild, Progress, StoredRun, Suspension};
+use wharf_base::proto::internal::{AwaitedChild, Progress, RestoredAs, StoredRun, Suspension};
 use wharf_base::types::{State as Phase, Wall, limits};
 
 pub(crate) use self::mailbox::message_hash;
@@ -35,6 +35,7 @@ pub const RUN_BYTES: usize = 352;
 pub const STEP_BYTES: usize = 288;
 const CHILD_BYTES: usize = 256;
 const PROGRESS_BYTES: usize = 64;
+const RESTORED_AS_BYTES: usize = 96;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
@@ -60,6 +61,8 @@ pub struct Run {
     message_keys: Box<[[u64; 2]]>,
     /// While the handler may be compensating a failure, the number of calls that it had made before. Otherwise 0.
     calls_before_compensation: u32,
+    /// The job's identity, if that is not the one in `id`.
+    pub(crate) restored_as: Option<Box<RestoredAs>>,
 }
 
 /// What a step counts against `MAX_STEP_BYTES`.
@@ -211,6 +214,11 @@ impl Run {
         RUN_BYTES + self.steps.len() * STEP_BYTES + self.data_bytes + progress + size_of_val(&*self.message_keys)
     }
 
+    /// What the job's identity allocates.
+    pub(crate) fn identity_bytes(&self) -> usize {
+        self.id.len() + self.restored_as.as_ref().map_or(0, |job| RESTORED_AS_BYTES + job.queue.len() + job.id.len())
+    }
+
     pub(crate) fn to_stored(&self) -> StoredRun {
         let Self {
             id,
@@ -225,6 +233,7 @@ impl Run {
             excused_attempts,
             message_keys,
             calls_before_compensation,
+            restored_as,
         } = self;
         StoredRun {
             id: id.to_string(),
@@ -238,6 +247,7 @@ impl Run {
             excused_attempts: *excused_attempts,
             message_keys: message_keys.concat(),
             calls_before_compensation: *calls_before_compensation,
+            restored_as: restored_as.as_deref().cloned(),
         }
     }
 
@@ -254,6 +264,7 @@ impl Run {
             excused_attempts,
             message_keys,
             calls_before_compensation,
+            restored_as,
         }: StoredRun,
     ) -> Self {
         let data_bytes = steps.iter().map(data_bytes).sum();
@@ -272,6 +283,7 @@ impl Run {
             excused_attempts,
             message_keys: message_keys.chunks_exact(2).map(|pair| [pair[0], pair[1]]).collect(),
             calls_before_compensation,
+            restored_as: restored_as.map(Box::new),
         }
     }
 }

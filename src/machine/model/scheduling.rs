@@ -194,6 +194,8 @@ pub struct Cascade {
     pub code: Option<Arc<str>>,
     /// With `failure`, the package has died and can return. Without, it has been retried.
     pub successor: Option<Box<Successor>>,
+    /// The outcome is that of a dead letter, and not of its job.
+    pub of_letter: bool,
 }
 
 /// The failure code of a package that was cancelled because a dependency did not complete.

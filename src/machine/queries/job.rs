@@ -1,8 +1,11 @@
 //! Follows a job to its current record.
 
+use std::collections::BTreeSet;
+
 use wharf_base::types::{QueueName, State as Phase};
 
 use crate::machine::Machine;
+use crate::model::Slot;
 use crate::model::identity::Identity;
 use crate::model::labels::dead_letter_origin;
 use crate::model::package::Package;
@@ -14,6 +17,8 @@ use crate::model::view::PackageView;
 #[non_exhaustive]
 pub struct Job<'a> {
     pub current: PackageView,
+    /// DEAD if `current` is a dead letter.
+    pub state: Phase,
     /// Set if `current` is a copy.
     pub original: Option<Identity<'a>>,
     /// Where a retry would run it. None: it cannot be retried.
@@ -23,42 +28,47 @@ pub struct Job<'a> {
     pub dead_dependency: Option<&'a Input>,
 }
 
-/// The completion of a dead letter is not that of its job, which stays dead.
-fn is_consumed(package: &Package) -> bool {
-    package.phase == Phase::Completed && package.is_letter()
-}
-
 impl Machine {
     /// The latest record of a job among the queues that the caller may read.
     pub fn job(&self, queue: &str, id: &str, may_read: &dyn Fn(&str) -> bool) -> Result<Job<'_>> {
         let (number, packages) = (self.queue_no(queue)?, &self.state.packages);
-        let removed =
-            |current, original| Job { current, original, retry_in: None, is_stranded: false, dead_dependency: None };
-        let own = self.find(number, &id.into());
-        let mut records = self
-            .records_of(number, id)
-            .into_iter()
-            .filter(|slot| Some(*slot) == own || !is_consumed(packages.at(*slot)));
+        let removed = |current: PackageView, original| Job {
+            state: current.state,
+            current,
+            original,
+            retry_in: None,
+            is_stranded: false,
+            dead_dependency: None,
+        };
+        let mut records = self.records_of(number, id).into_iter();
         let Some(slot) = records.find(|slot| may_read(packages.at(*slot).body.queue().as_str())) else {
             return Ok(removed(self.package(queue, id)?, None));
         };
-        let (package, named) = (packages.at(slot), &self.state.queues.at(number).name);
-        let original = package.original().filter(|_| !is_consumed(package));
+        let package = packages.at(slot);
+        let original = package.original().filter(|_| !package.is_restored_duplicate());
         if let Some(copy) = self.completed_copy(package).filter(|copy| may_read(copy.queue.as_str())) {
             return Ok(removed(copy, original));
         }
-        let retry_in = package.is_retriable().then(|| match original {
-            Some(original) if original.queue == named.as_str() => named.clone(),
-            _ => dead_letter_origin(package).unwrap_or_else(|| package.body.queue().clone()),
-        });
-        let dead_dependency = package.each_input().find(|input| package.dead_dependencies().contains(&input.awaits));
+        let is_named = self.find(number, &id.into()) == Some(slot);
+        let origin = || dead_letter_origin(package).unwrap_or_else(|| package.body.queue().clone());
         Ok(Job {
-            current: self.package_view(slot),
+            current: if is_named { self.package_view(slot) } else { self.job_view(slot) },
+            state: package.job_state(),
             original,
-            retry_in,
+            retry_in: package.is_retriable().then(origin),
             is_stranded: package.is_stranded(),
-            dead_dependency,
+            dead_dependency: package.each_input().find(|input| package.dead_dependencies().contains(&input.awaits)),
         })
+    }
+
+    /// A record as it stands for its job, which does not share the outcome of a dead letter.
+    pub(super) fn job_view(&self, slot: Slot) -> PackageView {
+        let (mut view, state) = (self.package_view(slot), self.state.packages.at(slot).job_state());
+        if view.state.is_finished() && view.state != state {
+            view.state = state;
+            (view.result, view.result_content_type, view.result_evicted) = Default::default();
+        }
+        view
     }
 
     /// The tombstone of the redriven copy, if that was completed. With any other state, the job may have moved on.
@@ -76,6 +86,17 @@ impl Machine {
     /// The jobs of a queue that wait in dead-letter queues.
     pub fn dead_letters_of(&self, queue: &str) -> u64 {
         self.index.jobs.letters.get(queue).copied().unwrap_or(0)
+    }
+
+    /// The dead letters of these queues that are not also among their DEAD packages, so that a sum has each job once.
+    pub fn dead_letters_of_all(&self, queues: &BTreeSet<&str>) -> u64 {
+        let twice = self
+            .index
+            .jobs
+            .died_again
+            .iter()
+            .filter(|(both, _)| both.iter().all(|name| queues.contains(name.as_str())));
+        queues.iter().map(|queue| self.dead_letters_of(queue)).sum::<u64>() - twice.map(|(_, count)| count).sum::<u64>()
     }
 
     pub fn stranded_in(&self, queue: &str) -> u64 {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wharf_base::proto::internal::RestoreDetails;
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
+use wharf_base::proto::internal::{RestoreDetails, RestoredAs};
 use wharf_base::types::State as Phase;
 use wharf_base::types::stored::StoredPayload;
 
@@ -27,6 +27,20 @@ pub struct Restorable<'a> {
     pub is_superseded: bool,
     /// A later package with its unique key waits for it. Before machine version 6, only that one can be restored.
     pub has_successor: bool,
+}
+
+impl Restorable<'_> {
+    /// Prepares it for another queue or cluster, where its position and batch mean nothing. In another queue it is a new job.
+    pub fn redirect(&mut self, to: &str) {
+        let Self { package, details, .. } = self;
+        (details.seq, details.batch, details.former_batch) = (None, 0, 0);
+        let from = std::mem::replace(&mut package.queue, to.to_owned());
+        let after = package.flow.iter_mut().flat_map(|flow| &mut flow.after);
+        after.filter(|after| after.queue == from).for_each(|after| to.clone_into(&mut after.queue));
+        if let Some(run) = details.run.as_mut().filter(|_| from != to) {
+            run.restored_as = Some(RestoredAs { queue: to.to_owned(), id: package.id.clone(), create: details.create });
+        }
+    }
 }
 
 impl Package {

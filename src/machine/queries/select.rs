@@ -111,7 +111,7 @@ impl<'a> Selected<'a> {
 
     /// The identity of its job, if it is a copy.
     pub fn original(self) -> Option<Identity<'a>> {
-        self.package.original()
+        self.package.original().filter(|_| !self.package.is_restored_duplicate())
     }
 
     pub fn condition(self) -> Option<Condition> {
@@ -127,7 +127,11 @@ impl<'a> Selected<'a> {
     }
 
     pub fn view(self) -> PackageView {
-        self.machine.package_view(self.slot)
+        if self.filter.queue.is_empty() {
+            self.machine.job_view(self.slot)
+        } else {
+            self.machine.package_view(self.slot)
+        }
     }
 
     pub fn is_subject_to(self, action: Action) -> bool {
@@ -287,30 +291,26 @@ impl Machine {
                 }
                 let package = self.state.packages.at(slot);
                 let continues =
-                    !self.matches(filter, package) || take(Selected { machine: self, slot, package, filter });
+                    !self.matches(filter, slot, package) || take(Selected { machine: self, slot, package, filter });
                 budget = if continues { budget - 1 } else { 0 };
             }
             budget = budget.saturating_sub(1);
         }
     }
 
-    fn matches(&self, filter: &Filter, package: &Package) -> bool {
+    fn matches(&self, filter: &Filter, slot: Slot, package: &Package) -> bool {
         let Filter { queue, origin, ids, wanted, conditions, group, batch, schedule, created, failed } = filter;
         let body = &package.body;
-        let is_dead_job = queue.is_empty() && wanted.states != 0 && package.is_dead();
+        let selects_jobs = queue.is_empty();
+        let died_in = || dead_letter_origin(package).filter(|_| !(selects_jobs && package.is_restored_duplicate()));
         let original = || package.original().filter(|_| filter.follows_jobs());
         let had_id = || {
-            let died_as = label(body, ORIGIN_ID).filter(|_| !origin.is_empty() && package.is_letter());
+            let died_as = label(body, ORIGIN_ID).filter(|_| !origin.is_empty() && died_in().is_some());
             original().map(|original| original.id).into_iter().chain(died_as).any(|id| ids.contains(&id.into()))
         };
-        let began_there =
-            || queue.is_empty() && package.is_letter() && original().is_some_and(|original| original.queue == origin);
-        wanted.takes(package, if is_dead_job { Phase::Dead } else { package.phase })
-            && !(queue.is_empty() && package.moved())
+        wanted.takes(package, if selects_jobs && wanted.states != 0 { package.job_state() } else { package.phase })
             && (conditions.is_empty() || package.condition(conditions).is_some())
-            && (origin.is_empty()
-                || dead_letter_origin(package).as_ref().unwrap_or(body.queue()).as_str() == origin
-                || began_there())
+            && (origin.is_empty() || died_in().as_ref().unwrap_or(body.queue()).as_str() == origin)
             && (ids.is_empty() || ids.contains(body.id()) || had_id())
             && (group.is_empty() || original_keys(package, self.state.version)[0] == Some(group))
             && (batch.is_empty() || self.is_member(package, batch))
@@ -321,6 +321,7 @@ impl Machine {
             && failed
                 .as_ref()
                 .is_none_or(|times| package.last_failure().is_some_and(|failure| times.contains(&failure.time)))
+            && (!selects_jobs || (!package.moved() && self.current_record(slot) == slot))
     }
 
     /// An earlier batch with the same name does not count.

@@ -130,16 +130,22 @@ impl Machine {
         Some(self.state.packages.at(slot)).filter(|package| package.create_revision.0 == input.awaits)
     }
 
-    /// The record that stands for a dependency, and whether the job is dead or stranded. The submitter's permission is for
-    /// this queue, so a job that runs in another one is not followed.
+    /// Whether dependents follow a job to this record although they named another queue. Permissions are checked only at
+    /// submit, and only for the named queue.
+    fn is_visible_to_all(&self, record: &Package) -> bool {
+        !record.is_letter() && !self.state.access.is_enabled()
+    }
+
+    /// The record that stands for a dependency, and whether that strands a dependent.
     pub(crate) fn dependency_record(&self, queue: QueueNo, named: &HashedId) -> Option<(&Package, bool)> {
         if self.state.has(version::JOBS) {
             let current = self.state.packages.at(*self.records_of(queue, &named.id.text()).first()?);
-            let is_here = current.queue == queue;
-            if !current.is_removable() && if is_here { current.phase.is_finished() } else { current.is_letter() } {
-                return Some((current, true));
+            let is_here = current.queue == queue && (!current.is_letter() || *current.body.id() == named.id);
+            let is_visible = is_here || self.is_visible_to_all(current);
+            if !current.is_removable() {
+                return Some((current, current.phase.is_finished() || !is_visible));
             }
-            if is_here {
+            if is_visible || current.job_state() == Phase::Completed {
                 return Some((current, false));
             }
         }
@@ -181,6 +187,10 @@ impl Machine {
             if let Some(package) = package.filter(|package| !package.phase.is_finished()) {
                 return Some(Input::awaiting(package));
             }
+            if package.is_some_and(|package| Some(package.queue) != number && !self.is_visible_to_all(package)) {
+                return Some(Input { omitted: true, ..Input::new(name, &named.id.text(), 0) });
+            }
+            let name = package.map_or(name, |package| package.body.queue().clone());
             let id = &package.map_or(&named.id, |package| package.body.id()).text();
             let outcome = package.map(Cascade::of).unwrap_or_else(|| {
                 // Since the check, it may have been replaced, or evicted with a dedup window of zero.
@@ -248,18 +258,19 @@ impl Machine {
             let code = failure.filter(|_| has_code).and_then(|failure| key(&failure.code));
             let can_return = self.state.has(version::JOBS) && (package.phase == Phase::Dead || package.is_stranded());
             let successor = can_return.then(|| successor(self.state.packages.at(self.latest_copy(slot))).into());
-            self.state.cascades.push_back(Cascade { code, successor, ..Cascade::of(package) });
+            let of_letter = self.state.has(version::JOBS) && package.is_letter();
+            self.state.cascades.push_back(Cascade { code, successor, of_letter, ..Cascade::of(package) });
         }
     }
 
     /// A dead or stranded package has been retried, and is now `record`.
-    pub(crate) fn notify_of_return(&mut self, slot: Slot, record: Slot, redirected: bool) {
-        let package = self.state.packages.at(slot);
+    pub(crate) fn notify_of_return(&mut self, slot: Slot, record: Slot) {
+        let (package, record) = (self.state.packages.at(slot), self.state.packages.at(record));
         if self.state.has(version::JOBS) && self.may_have_dependents(package) {
             self.state.cascades.push_back(Cascade {
                 create_revision: package.create_revision.0,
                 revision: self.state.revision.0,
-                successor: Some(Successor { redirected, ..successor(self.state.packages.at(record)) }.into()),
+                successor: Some(Successor { is_visible: self.is_visible_to_all(record), ..successor(record) }.into()),
                 ..Cascade::default()
             });
         }

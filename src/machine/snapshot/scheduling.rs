@@ -155,7 +155,7 @@ pub fn load_batch(record: SnapshotBatch, state: &mut State) -> Result<(), Broken
 }
 
 fn store_cascade(
-    Cascade { create_revision, revision, failure, result, content_type, orphan, deadline, code, successor }: &Cascade,
+    Cascade { create_revision, revision, failure, result, content_type, orphan, deadline, code, successor, of_letter }: &Cascade,
 ) -> SnapshotCascade {
     SnapshotCascade {
         create_revision: *create_revision,
@@ -167,11 +167,23 @@ fn store_cascade(
         deadline: deadline.unwrap_or_default().0,
         code: text(code),
         successor: successor.as_deref().cloned(),
+        of_letter: *of_letter,
     }
 }
 
 pub fn load_cascade(
-    SnapshotCascade { create_revision, revision, failure, result, content_type, orphan, deadline, code, successor }: SnapshotCascade,
+    SnapshotCascade {
+        create_revision,
+        revision,
+        failure,
+        result,
+        content_type,
+        orphan,
+        deadline,
+        code,
+        successor,
+        of_letter,
+    }: SnapshotCascade,
     state: &mut State,
 ) {
     let (failure, result, content_type) = (key(&failure), Blob::copied(&result), key(&content_type));
@@ -185,6 +197,7 @@ pub fn load_cascade(
         deadline: (deadline != 0).then_some(Wall(deadline)),
         code: key(&code),
         successor: successor.map(Box::new),
+        of_letter,
     });
 }
 

@@ -1,6 +1,7 @@
 //! `wharf backup restore --queue`: submits the packages of one queue in a backup to a running cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anyhow::Context;
 use wharf_base::proto::v1::RestoredPackage;
@@ -32,6 +33,7 @@ pub async fn restore(
         Err(error) if error.is_not_found() => {
             client.create_queue(to, settings).await.with_context(|| format!("cannot create queue `{to}`"))?;
             output::note(format_args!("created queue {to} with the settings from the backup"));
+            restore_pauses(client, state, from, to).await?;
         }
         found => drop(found?),
     }
@@ -50,10 +52,7 @@ pub async fn restore(
             continue;
         }
         if !is_undo {
-            (found.details.seq, found.details.batch, found.details.former_batch) = (None, 0, 0);
-            to.clone_into(&mut found.package.queue);
-            let after = found.package.flow.iter_mut().flat_map(|flow| &mut flow.after);
-            after.filter(|after| after.queue == from).for_each(|after| to.clone_into(&mut after.queue));
+            found.redirect(to);
         }
         let mut after = found.package.flow.iter().flat_map(|flow| &flow.after);
         found.details.conditional &=
@@ -70,6 +69,18 @@ pub async fn restore(
     report.send(client, to, batch).await?;
     bar.finish_and_clear();
     report.print()
+}
+
+/// Pauses the groups before their packages arrive, for the time that each had left.
+async fn restore_pauses(client: &Client, state: &Machine, from: &str, to: &str) -> anyhow::Result<()> {
+    let (groups, _) = state.groups(from, "", true, usize::MAX).unwrap_or_default();
+    for group in groups {
+        let left = group.resume.map(|end| Duration::from_millis(end.0.saturating_sub(state.wall().0).max(1)));
+        client.pause_group(to, &group.key, left).await.with_context(|| {
+            format!("cannot pause group {:?}; repeat the command to restore without the remaining pauses", group.key)
+        })?;
+    }
+    Ok(())
 }
 
 #[derive(Default)]

@@ -263,10 +263,13 @@ impl Row for Package {
     const HEAD: &'static [&'static str] = &["QUEUE", "ID", "STATE", "PRIORITY", "ATTEMPTS", "WORKER", "LAST FAILURE"];
 
     fn cells(&self) -> Vec<String> {
+        let is_consumed = self.state == state(State::Completed)
+            && self.id.contains('#')
+            && self.labels.contains_key("wharf.attempts");
         vec![
             self.queue.clone(),
             self.id.clone(),
-            self.state.into(),
+            if is_consumed { "CONSUMED" } else { self.state }.into(),
             self.priority.to_string(),
             self.attempts.to_string(),
             self.worker.clone(),

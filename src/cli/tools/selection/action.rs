@@ -1,11 +1,11 @@
 //! Counts the selected packages, asks for confirmation, changes exactly those, and reports the outcome.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_client::selection::{Action, Condition, Counted, Filter, PackageFilter};
 use wharf_client::{Client, Error, PackageRef};
 
-use super::letters::{follow, note_dead_letters};
+use super::letters::{current_copies, note_dead_letters, origin_of};
 use crate::exit::{self, Exit, Failure, usage};
 use crate::input::consent::{self, Consent};
 use crate::output::{self, Format};
@@ -78,9 +78,9 @@ struct Plan<'a> {
     action: Action,
     /// The user's filter, with the revision of the count.
     filter: PackageFilter,
-    /// The ids and the count of the packages themselves, and of the dead letters that stand in for `moved`.
+    /// The ids and the count of the packages themselves, and of the copies that stand in for `moved`.
     parts: Vec<(BTreeSet<String>, Counted)>,
-    /// The named packages that were moved to a dead-letter queue.
+    /// The named packages that have moved.
     moved: Vec<String>,
 }
 
@@ -89,20 +89,17 @@ impl<'a> Plan<'a> {
         let takes_dead = matches!(action, Action::Retry | Action::Purge);
         let mut plan = Self { client, action, filter: filter.clone(), parts: Vec::new(), moved: Vec::new() };
         let mut own = filter.clone();
-        if takes_dead && !filter.ids.is_empty() && !filter.queue.is_empty() && filter.origin_queue.is_empty() {
-            let letters = follow(client, &filter.queue, &filter.ids).await?;
-            own.ids.retain(|id| !letters.contains_key(id));
-            if !letters.is_empty() {
-                let ids = letters.values().map(|letter| letter.id.clone()).collect();
-                plan.add(PackageFilter {
-                    queue: String::new(),
-                    origin_queue: filter.queue.clone(),
-                    ids,
-                    ..filter.clone()
-                })
-                .await?;
+        if !filter.ids.is_empty() && !filter.queue.is_empty() && filter.origin_queue.is_empty() {
+            let copies = current_copies(client, &filter.queue, &filter.ids, takes_dead).await?;
+            own.ids.retain(|id| !copies.contains_key(id));
+            let mut by_origin = BTreeMap::<String, Vec<String>>::new();
+            for copy in copies.values() {
+                by_origin.entry(origin_of(copy).clone()).or_default().push(copy.id.clone());
             }
-            plan.moved = letters.into_keys().collect();
+            for (origin_queue, ids) in by_origin {
+                plan.add(PackageFilter { queue: String::new(), origin_queue, ids, ..filter.clone() }).await?;
+            }
+            plan.moved = copies.into_keys().collect();
             // An empty list would select the whole queue.
             if own.ids.is_empty() {
                 return Ok(plan);

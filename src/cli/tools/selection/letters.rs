@@ -1,12 +1,13 @@
-//! Finds the dead letters of a queue's packages, which another queue stores.
+//! Finds the dead letters and redriven copies of a queue's packages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_client::selection::{Condition, Filter, PackageFilter};
 use wharf_client::{Client, Error, Package, State};
 
 use crate::input::consent;
 use crate::output;
+use crate::tools::packages;
 
 /// The dead-letter queue of `origin`, if the filter can match dead packages.
 async fn dead_letter_queue(client: &Client, origin: &str, filter: &PackageFilter) -> Option<String> {
@@ -53,12 +54,41 @@ pub async fn note_dead_letters(client: &Client, filter: &PackageFilter) {
     }
 }
 
+/// The current records of the jobs among these that have moved, by the given id: those that are `dead`, or the others.
+pub async fn current_copies(
+    client: &Client,
+    queue: &str,
+    ids: &[String],
+    dead: bool,
+) -> Result<BTreeMap<String, Package>, Error> {
+    let (mut search, mut copied) = (client.search_packages(&Filter::all_queues().ids(ids)), BTreeSet::new());
+    while let Some(page) = search.page().await? {
+        copied.extend(
+            page.into_iter().filter_map(|found| found.original).filter(|job| job.queue == queue).map(|job| job.id),
+        );
+    }
+    let (copied, others): (Vec<_>, Vec<_>) = ids.iter().cloned().partition(|id| copied.contains(id));
+    let mut copies = if dead && !others.is_empty() { follow(client, queue, &others).await? } else { BTreeMap::new() };
+    for id in copied {
+        let job = packages::moved(client, queue, &id).await?;
+        let job = job.filter(|job| if dead { job.retriable } else { job.state != State::Dead });
+        copies.extend(job.map(|job| (id, Package { payload: Default::default(), ..job.current })));
+    }
+    Ok(copies)
+}
+
+/// The queue under which a filter finds a copy.
+pub fn origin_of(copy: &Package) -> &String {
+    copy.labels.get("wharf.origin-queue").filter(|_| copy.labels.contains_key("wharf.attempts")).unwrap_or(&copy.queue)
+}
+
 /// Each death appends `#FENCE` to the id.
 fn is_copy_of(id: &str, original: &str) -> bool {
     id.strip_prefix(original).is_some_and(|rest| rest.is_empty() || rest.starts_with('#'))
 }
 
-/// The dead letters to which these packages were moved, by the given id. A dead letter can outlive the original.
+/// The dead letters to which these packages were moved, by the given id. It goes by their labels, for servers and
+/// letters that predate job identities.
 pub async fn follow(client: &Client, queue: &str, ids: &[String]) -> Result<BTreeMap<String, Package>, Error> {
     let filter = Filter::all_queues().origin_queue(queue).ids(ids).conditions([Condition::Dead]);
     let (mut search, mut letters) = (client.search_packages(&filter).newest_first(), Vec::new());

@@ -43,6 +43,7 @@ impl Rpc for v1::GetJobRequest {
             follow(machine, call, queue.as_str(), &self.id).map(|job| {
                 (
                     job.current,
+                    job.state as i32,
                     job.original.map(|original| identity(call, original)),
                     job.retry_in.is_some(),
                     job.is_stranded,
@@ -50,12 +51,12 @@ impl Rpc for v1::GetJobRequest {
             })
         };
         let (found, revision) = core.read(self.stale_ok, call, read).await?;
-        let (mut view, original, retriable, stranded) = found?;
+        let (mut view, state, original, retriable, stranded) = found?;
         if let Some(body) = view.body.as_mut().filter(|_| self.with_payload) {
             *body = core.raft.payloads().load_one(body.clone()).await.map_err(Refusal::Payload)?;
         }
         let package = Some(convert::package(&view, self.with_payload));
-        Ok(v1::GetJobResponse { package, original, retriable, stranded, revision: revision.0 })
+        Ok(v1::GetJobResponse { package, state, original, retriable, stranded, revision: revision.0 })
     }
 }
 

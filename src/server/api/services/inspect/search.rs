@@ -67,6 +67,8 @@ impl Rpc for v1::SearchQueuesRequest {
         let (count, mut total) = (found.len() as u64, total(&found));
         found.iter().for_each(|(view, _)| add_stats(core, view.name.as_str(), &mut total));
         total.resume_time = None;
+        let names = found.iter().map(|(view, _)| view.name.as_str()).collect();
+        total.dead_letters = core.raft.view(|machine| machine.dead_letters_of_all(&names));
         Ok(v1::SearchQueuesResponse { queues, count, total: Some(total), revision: core.revision() })
     }
 }

@@ -131,12 +131,6 @@ impl Change<'_> {
     fn check_queues(&self, queue: &QueueName, origin: &Option<QueueName>) -> Result<(), Reject> {
         let check = Check { core: self.core, call: self.call };
         check.need(permission::Action::Manage, queue.as_str())?;
-        // In a chain of dead-letter queues, a retry goes back one step, and not to the queue that the filter names.
-        let named = &self.selection.filter.origin;
-        if !named.is_empty() && origin.as_ref().is_some_and(|origin| origin.as_str() != named) {
-            let why = "it last died in another queue; retry it alone by its id, or redrive it with a destination";
-            return Err(Reject::NotRedriven { why });
-        }
         origin.iter().try_for_each(|origin| check.transfer(queue.as_str(), origin.as_str()))
     }
 

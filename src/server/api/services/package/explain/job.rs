@@ -31,7 +31,7 @@ pub(super) fn why_finished(machine: &Machine, call: &Call, queue: &str, id: &str
         )
     } else if moved_to.is_some() {
         (
-            "the job has moved, and its copy was removed, was consumed as a dead letter, or is in a queue that you may not read".to_owned(),
+            "the job has moved, and its copy was removed or is in a queue that you may not read".to_owned(),
             format!("it may have run since; see: wharf history {queue}"),
         )
     } else if current == named {
@@ -44,6 +44,12 @@ pub(super) fn why_finished(machine: &Machine, call: &Call, queue: &str, id: &str
     } else if job.retry_in.is_some() {
         let to = format!("{now_in}/{now_as}").into();
         return Some(super::in_words(queue, id, State::Dead, &super::Why::Moved { to }));
+    } else if job.state == State::Dead {
+        let fate = if state.is_finished() { "was consumed or cancelled" } else { "is leased to a worker" };
+        (
+            format!("the job failed permanently, and its dead letter {place} {fate}"),
+            format!("to inspect that: wharf get {current}"),
+        )
     } else if state.is_finished() {
         (
             format!("the job continued as {place}, which is {}", state.as_str()),
