@@ -70,3 +70,13 @@ test("the operator corrects the payload, and the dependent returns", async () =>
   const { state, payload } = await cluster.package("shipping", "ship");
   assert.deepEqual([state, payload], ["SCHEDULED", base64("the address")]);
 });
+
+test("a consumed dead letter does not look like a completed job", async () => {
+  await cluster.fail("payments", [ERROR]);
+  const [completion] = await cluster.lease("dead");
+  await cluster.change("WorkerService/CompletePackage", { completion });
+  await tab.go(`/packages?state=all&id=${ID}`);
+  await tab.column("Packages", "State", ["Dead"]);
+  await tab.go(`/queues/payments/packages/${ID}`);
+  await tab.see("Dead letter, consumed");
+});

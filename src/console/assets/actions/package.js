@@ -64,13 +64,10 @@ function retryPackage({ queue, id, revision }) {
 }
 
 /** @type {(job: Job) => Promise<import("../ui/dialog.js").Content>} */
-async function correction({ package: shown, original }) {
+async function correction({ package: shown }) {
   const { queue, id } = shown;
   const { package: item } = await call("PackageService/GetPackage", { queue, id, withPayload: true });
-  // Under its original name, the job returns to its own queue even from a chain of dead-letter queues.
-  const named = original?.queue ? { queue: original.queue, id: original.id } : undefined;
-  const followed = named && (await call("JobService/GetJob", named).catch(() => undefined));
-  const target = followed?.package.revision === item.revision ? named : undefined;
+  const origin = "wharf.attempts" in item.labels && item.labels["wharf.origin-queue"];
   const text = decodeText(decodeBytes(item.payload), false);
   // A text area would change carriage returns, and the decoder drops a byte order mark.
   const isText = text !== undefined && !text.includes("\r") && encodeText(text) === item.payload;
@@ -80,7 +77,7 @@ async function correction({ package: shown, original }) {
         "p",
         null,
         "The job runs again",
-        target && [" in ", h("code", null, target.queue)],
+        origin && [" in ", h("code", null, origin)],
         " with this payload, and the old one is discarded. Its checkpoint and completed steps remain.",
       ),
       field(
@@ -94,7 +91,7 @@ async function correction({ package: shown, original }) {
     isWide: true,
     async action(entered) {
       const payload = isText ? encodeText(entered("payload")) : entered("payload").replace(/\s/g, "");
-      await showChange(await call("JobService/RetryJob", { queue, id, ...target, payload, ifRevision: item.revision }));
+      await showChange(await call("JobService/RetryJob", { queue, id, payload, ifRevision: item.revision }));
       toast("Requeued the job with the new payload.");
     },
   };

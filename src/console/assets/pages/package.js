@@ -10,6 +10,7 @@ import { href, packageHref, param, queueHref } from "../core/router.js";
 import { can } from "../core/session.js";
 import { inputsCard } from "../ui/inputs.js";
 import { UNFINISHED } from "../ui/package-list.js";
+import { isConsumed } from "../ui/package-table.js";
 import { REDACTED, bytesCard } from "../ui/payload.js";
 import { isCall, pollSteps } from "../ui/steps.js";
 import { timeline } from "../ui/timeline.js";
@@ -208,6 +209,7 @@ async function findPackage(queue, id, signal) {
 /** @param {Found} found */
 function statusBadge({ item, job }) {
   if (job?.stranded) return ui.stateBadge("STRANDED");
+  if (isConsumed(item)) return ui.badge("Dead letter, consumed");
   if (job?.retriable && item.state !== "DEAD") return ui.badge("Dead letter", "bad");
   return ui.stateBadge(item.suspended ? "SUSPENDED" : item.state);
 }

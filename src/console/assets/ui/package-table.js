@@ -50,9 +50,14 @@ export function packageTable(rows, { withQueue = false, withLease = false, check
 /** @type {(originQueue: string | undefined) => Child} */
 export const originNote = (originQueue) => originQueue && h("div.muted", null, clipped(`from ${originQueue}`));
 
+/** @type {(item: Package) => boolean} A worker has completed this dead letter, which leaves its job dead. */
+export const isConsumed = ({ id, state, labels }) =>
+  state === "COMPLETED" && id.includes("#") && "wharf.attempts" in labels;
+
 /** @type {(row: FoundPackage, withLease: boolean) => Child} */
 function stateCell({ package: item, condition, originQueue }, withLease) {
   if (condition === "DEAD" && originQueue) return badge("Dead letter", "bad");
+  if (isConsumed(item)) return badge("Dead letter, consumed");
   if (condition === "RETRYING" || condition === "STRANDED") return stateBadge(condition);
   if (item.movedTo) return [stateBadge(item.state), h("div.muted", null, clipped(`moved to ${item.movedTo}`))];
   if (item.suspended) return stateBadge("SUSPENDED");
