@@ -30,6 +30,44 @@ def test_a_drain_runs_the_partial_batch(connect, node, producer, queue):
 
 
 @pytest.mark.full
+def test_an_operators_drain_runs_the_partial_batch_after_a_reconnect(connect, node, producer, queue, link):
+    ended = connect(node, link.addr).begin("work_batches", queue=queue, count=3)
+    producer.submit(queue, "a")
+    until(lambda: node.client.get(queue, "a").state == "LEASED", "the lease")
+    link.lose_connections()
+    producer.submit(queue, "b")
+    node.client.drain_worker(node.client.list_workers(queue)[0].session)
+    link.reset_connections()
+    ended.result(SOON)
+    assert [each.state for each in node.client.list_packages(queue)] == ["COMPLETED"] * 2
+
+
+@pytest.mark.full
+def test_a_batch_that_exceeds_max_run_charges_only_the_package_that_hangs(connect, node, producer, queue):
+    """The cancelled call keeps the only slot for longer than another lease would last."""
+    node.client.update_queue(queue, lease=4, max_run=4, max_attempts=1)
+    ids = producer.submit_many(queue, 2)
+    producer.submit(queue, "hangs", seconds=12)
+    connect(node).begin("work_batches", queue=queue, count=3)
+    assert [int(node.client.wait(queue, id, timeout=SOON).result()) for id in ids] == [1, 1]
+    assert node.client.wait(queue, "hangs", timeout=SOON).state == "DEAD"
+
+
+@pytest.mark.full
+def test_a_suspect_starts_the_partial_batch_and_then_runs_alone(connect, node, producer, queue, gate):
+    producer.submit(queue, "suspect", gate=gate)
+    producer.submit(queue, "confirms")
+    crashing = connect(node).work(queue, concurrency=2)
+    node.client.wait(queue, "confirms", timeout=SOON)
+    node.client.drain_worker(node.client.list_workers(queue)[0].session)
+    ids = producer.submit_many(queue, 2)
+    connect(node).begin("work_batches", queue=queue, count=9)
+    until(lambda: node.client.get_queue(queue).stats.leased == 3, "the partial batch")
+    crashing.close()
+    assert [int(node.client.wait(queue, id, timeout=SOON).result()) for id in [*ids, "suspect"]] == [2, 2, 1]
+
+
+@pytest.mark.full
 def test_leases_are_extended_while_a_batch_fills(connect, node, producer, queue):
     node.client.update_queue(queue, lease=5, max_attempts=1)
     producer.submit(queue, "first")

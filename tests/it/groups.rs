@@ -122,13 +122,17 @@ async fn limits_and_pauses_survive_an_export_a_declaration_and_a_backup() {
     ctx.sh("wharf group pause jobs endless && wharf group pause jobs timed --for 1h").await.ok();
     ctx.sh("wharf backup create b && wharf backup restore b --queue jobs --to copy").await.ok();
     assert_eq!(settings("copy").await, original);
+    let assert_paused = async |ctx: &_, queue: &str| {
+        let paused = groups(ctx, &format!("{queue} --paused")).await;
+        let rows: Value = paused.iter().map(|group| json!([group["key"], group["resume_time"].is_string()])).collect();
+        assert_eq!(rows, json!([["endless", false], ["timed", true]]));
+    };
+    assert_paused(&ctx, "copy").await;
     let dir = ctx.cluster.status(1).await.unwrap().disk.unwrap().path;
     ctx.cluster.kill_all().await.unwrap();
     std::fs::remove_dir_all(&dir).unwrap();
     ctx.sh(&format!("wharf backup restore b --data-dir {dir}")).await.ok();
     ctx.cluster.restart_all().await.unwrap();
     assert_eq!(settings(QUEUE).await, original);
-    let paused = groups(&ctx, "jobs --paused").await;
-    let rows: Value = paused.iter().map(|group| json!([group["key"], group["resume_time"].is_string()])).collect();
-    assert_eq!(rows, json!([["endless", false], ["timed", true]]));
+    assert_paused(&ctx, QUEUE).await;
 }

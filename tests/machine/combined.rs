@@ -289,7 +289,7 @@ impl Run {
                         names: self.pick(&[None, Some("x"), Some("y")]).map(Into::into).into_iter().collect(),
                     })
                     .into();
-                Op::OpenSession(OpenSession { queue_kinds, ..open })
+                Op::OpenSession(OpenSession { queue_kinds, runs_batches: self.rng.random(), ..open })
             }
             _ => hello(self.pick(&[None, Some("x"), Some("y")])),
         })

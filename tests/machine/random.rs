@@ -387,6 +387,7 @@ impl Run {
         let held = held.map(|(fence, key)| Lease { queue: key.0.clone(), id: key.1.clone(), fence: *fence }).collect();
         Op::OpenSession(OpenSession {
             queue_kinds: Vec::new(),
+            runs_batches: false,
             worker: session.clone(),
             session,
             queues,

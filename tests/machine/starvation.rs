@@ -1,13 +1,11 @@
 //! Every kind of every group keeps starting while all of them have a backlog, and while their limits change.
-//!
-//! Groups are ordered or have no limit. A package that needs a place in both a full unordered group and a full kind has no
-//! such guarantee: see `scripts/stories/kind_limits`.
 
 use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use wharf_machine::command::*;
+use wharf_machine::effect::Delivery;
 use wharf_machine::{Effect, version};
 
 use crate::harness::Harness;
@@ -24,9 +22,9 @@ const MAX_WAIT: usize = (KINDS.len() * BACKLOG) * (GROUPS.len() * KINDS.len() * 
 fn settings(rng: &mut StdRng) -> Option<QueueSettings> {
     let limits = KINDS.into_iter().map(|kind| (kind.into(), rng.random_range(0..3))).filter(|(_, limit)| *limit > 0);
     let kind_concurrency = Some(KindConcurrency { limits: limits.collect() });
-    let own = GroupLimits { concurrency: Some(rng.random_range(0..2)), rate_limit: None };
+    let own = GroupLimits { concurrency: Some(rng.random_range(0..4)), rate_limit: None };
     let groups = Some(LimitsByGroup { limits: [("a".into(), own)].into() });
-    let group_concurrency = Some(rng.random_range(0..2));
+    let group_concurrency = Some(rng.random_range(0..4));
     Some(QueueSettings {
         kind_concurrency,
         groups,
@@ -43,7 +41,24 @@ fn submit(id: String, group: &str, kind: &str) -> Op {
     Op::Submit(Submit { packages: vec![package], atomic: true })
 }
 
-/// Each step completes the oldest lease, and submits another package like it.
+fn deliveries(harness: &mut Harness, ops: Vec<Op>) -> impl Iterator<Item = Delivery> {
+    harness.apply(ops).unwrap_or_else(|why| panic!("{why}")).effects.into_iter().flat_map(|effect| match effect {
+        Effect::Deliver { deliveries, .. } => deliveries,
+        _ => Vec::new(),
+    })
+}
+
+/// Completes a lease, submits another package like it, and checks that no kind of any group has waited for too long.
+fn replace(done: &Delivery, step: usize, last_done: &mut BTreeMap<String, usize>) -> Vec<Op> {
+    let (group, kind) = (done.body.group().map_or("", |key| key), done.body.kind());
+    last_done.insert(format!("{group}/{kind}"), step);
+    assert!(last_done.values().all(|last| step - last <= MAX_WAIT), "at step {step}: {last_done:?}");
+    let (id, fence) = (done.body.id().to_string(), done.fence.0);
+    let completions = vec![Completion { queue: "q".into(), id, fence, ..Completion::default() }];
+    vec![Op::Complete(Complete { speaker: None, completions }), submit(step.to_string(), group, kind)]
+}
+
+/// Each step completes the oldest lease.
 fn run(seed: u64) {
     println!("WHARF_SEED={seed} cargo test -p wharf-machine starvation::");
     let (mut rng, mut harness) = (StdRng::seed_from_u64(seed), Harness::new());
@@ -59,18 +74,8 @@ fn run(seed: u64) {
         last_done.insert(format!("{group}/{kind}"), 0);
     }
     for step in 0..STEPS {
-        for effect in harness.apply(ops).unwrap_or_else(|why| panic!("{why}")).effects {
-            if let Effect::Deliver { deliveries, .. } = effect {
-                running.extend(deliveries);
-            }
-        }
-        let done = running.remove(0);
-        let (group, kind) = (done.body.group().map_or("", |key| key), done.body.kind());
-        last_done.insert(format!("{group}/{kind}"), step);
-        assert!(last_done.values().all(|last| step - last <= MAX_WAIT), "at step {step}: {last_done:?}");
-        let (id, fence) = (done.body.id().to_string(), done.fence.0);
-        let completions = vec![Completion { queue: "q".into(), id, fence, ..Completion::default() }];
-        ops = vec![Op::Complete(Complete { speaker: None, completions }), submit(step.to_string(), group, kind)];
+        running.extend(deliveries(&mut harness, ops));
+        ops = replace(&running.remove(0), step, &mut last_done);
         if rng.random_bool(0.01) {
             ops.push(Op::UpdateQueue(UpdateQueue {
                 name: "q".into(),
@@ -78,6 +83,51 @@ fn run(seed: u64) {
                 if_revision: None,
             }));
         }
+    }
+}
+
+/// Exports without a group keep their kind full, and mail keeps each group full or throttled. Leases end in random order.
+fn run_with_both_full(seed: u64) {
+    println!("WHARF_SEED={seed} cargo test -p wharf-machine starvation::");
+    let (mut rng, mut harness) = (StdRng::seed_from_u64(seed), Harness::new());
+    let (kind_limit, group_limit) = (rng.random_range(1..3), rng.random_range(2..4));
+    let settings = QueueSettings {
+        kind_concurrency: Some(KindConcurrency { limits: [("export".into(), kind_limit)].into() }),
+        group_concurrency: Some(group_limit),
+        group_rate_limit: (seed % 2 == 1).then_some(RateLimit { count: 1, period_ms: 5, burst: 1 }),
+        groups: None,
+        ..settings(&mut rng).unwrap()
+    };
+    let mut ops = vec![
+        Op::RaiseVersion(RaiseVersion { version: version::CURRENT }),
+        Op::CreateQueue(CreateQueue { name: "q".into(), settings: Some(settings) }),
+        Op::OpenSession(OpenSession { session: "w".into(), queues: vec!["q".into()], ..Default::default() }),
+    ];
+    let (mut last_done, mut running) = (BTreeMap::new(), Vec::new());
+    for (group, kind, count) in
+        [("", "export", 4), ("a", "mail", 5), ("b", "mail", 5), ("a", "export", 1), ("b", "export", 1)]
+    {
+        ops.extend((0..count).map(|n| submit(format!("{group}{kind}{n}"), group, kind)));
+        last_done.insert(format!("{group}/{kind}"), 0);
+    }
+    for step in 0..STEPS {
+        harness.ticks += 1;
+        for entry in [std::mem::take(&mut ops), vec![Op::Tick(Tick {})]] {
+            running.extend(deliveries(&mut harness, entry));
+        }
+        assert!(running.iter().filter(|one| **one.body.kind() == *"export").count() <= kind_limit as usize);
+        assert!(["a", "b"].iter().all(|key| harness.machine.group("q", key).unwrap().leased <= group_limit.into()));
+        let done = running.remove(rng.random_range(0..running.len().min(3)));
+        ops = replace(&done, step, &mut last_done);
+    }
+    harness.check_replay_every(STEPS / 2).unwrap_or_else(|why| panic!("{why}"));
+}
+
+#[test]
+fn no_package_starves_between_a_full_kind_and_a_full_group() {
+    match number("WHARF_SEED") {
+        Some(seed) => run_with_both_full(seed),
+        None => (0..number("WHARF_SEEDS").unwrap_or(4)).for_each(run_with_both_full),
     }
 }
 

@@ -64,22 +64,21 @@ pub(super) struct Batcher {
     filling: Vec<Member>,
     /// Parts of failed batches, which run again.
     halves: VecDeque<Vec<Member>>,
-    running: usize,
     futile: Option<BoxFuture<'static, ()>>,
 }
 
 impl Batcher {
     pub fn new(handler: BatchHandler, slots: usize, size: usize, wait: Duration) -> Self {
-        Self { handler, slots, size, wait, filling: Vec::new(), halves: VecDeque::new(), running: 0, futile: None }
+        Self { handler, slots, size, wait, filling: Vec::new(), halves: VecDeque::new(), futile: None }
     }
 
-    /// The number of packages that wait or run.
-    pub fn held(&self) -> usize {
-        self.running + self.filling.len() + self.halves.iter().map(Vec::len).sum::<usize>()
+    /// The number of packages that have not started.
+    pub fn waiting(&self) -> usize {
+        self.filling.len() + self.halves.iter().map(Vec::len).sum::<usize>()
     }
 
     pub fn add(&mut self, delivery: v1::Delivery, lost: CancellationToken, now: Instant) {
-        // After a crash, the cluster delivers the suspects one at a time.
+        // A redelivery has waited before, and nothing joins a suspect.
         let due = if delivery.redeliveries == 0 { now + self.wait } else { now };
         self.filling.push(Member { delivery, lost, due });
     }
@@ -100,21 +99,17 @@ impl Batcher {
     }
 
     pub fn take(&mut self, now: Instant, is_draining: bool) -> Option<Vec<Member>> {
-        let members = match self.halves.pop_front() {
-            Some(half) => half,
+        match self.halves.pop_front() {
             None if self.due()? <= now || is_draining || self.filling.len() >= self.size => {
                 self.futile = None;
-                self.filling.drain(..self.size.min(self.filling.len())).collect()
+                Some(self.filling.drain(..self.size.min(self.filling.len())).collect())
             }
-            None => return None,
-        };
-        self.running += members.len();
-        Some(members)
+            half => half,
+        }
     }
 
-    /// Makes this and every later partial batch due, because an operator is draining the session.
-    pub fn stop_waiting(&mut self, now: Instant) {
-        self.wait = Duration::ZERO;
+    /// Makes the partial batch due.
+    pub fn flush(&mut self, now: Instant) {
         self.filling.iter_mut().for_each(|member| member.due = now);
     }
 
@@ -126,14 +121,12 @@ impl Batcher {
         let wait = self.wait;
         self.futile.get_or_insert_with(|| until_futile(client.clone(), queues.to_vec(), wait).boxed()).await;
         self.futile = None;
-        let now = Instant::now();
-        self.filling.iter_mut().for_each(|member| member.due = now);
+        self.flush(Instant::now());
     }
 
     /// Returns the outcomes by fence. The packages without one run again.
     pub fn finish(&mut self, mut members: Vec<Member>, result: BatchResult) -> Vec<(u64, Outcome)> {
         let count = members.len();
-        self.running -= count;
         let outcomes = match result {
             Ok(Outcomes(None)) => vec![Ok(Completion::default()); count],
             Ok(Outcomes(Some(each))) if each.len() == count => each,

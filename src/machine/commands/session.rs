@@ -91,7 +91,7 @@ impl Machine {
         let queue_kinds = selective.map(|(queue, kinds)| (*queue, sorted(&kinds.names))).collect();
         queues.sort_unstable();
         queues.dedup();
-        let key = (queues, sorted(&op.kinds), queue_kinds);
+        let key = (queues, sorted(&op.kinds), queue_kinds, op.runs_batches && self.state.has(version::FLOW_CONTROL));
         let is_new = !self.index.session_by_id.contains_key(op.session.as_str());
         let max = u64::from(self.state.cluster.max_sessions);
         if is_new && u64::from(self.state.sessions.len()) >= max {
@@ -118,6 +118,7 @@ impl Machine {
             max_in_flight_bytes: 0,
             concurrency: 0,
             unary: false,
+            runs_batches: false,
             attached: 0,
             detached: None,
             draining: false,
@@ -313,7 +314,7 @@ fn sorted(kinds: &[String]) -> Vec<Arc<str>> {
 fn apply_hello(session: &mut Session, key: ClassKey, meta: Meta, op: &OpenSession) {
     let or = |value: u64, default: u64| if value == 0 { default } else { value };
     session.worker = op.worker.as_str().into();
-    (session.queues, session.kinds, session.queue_kinds) = key;
+    (session.queues, session.kinds, session.queue_kinds, session.runs_batches) = key;
     session.labels = op.labels.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
     session.max_in_flight = or(u64::from(op.max_in_flight), u64::from(limits::DEFAULT_MAX_IN_FLIGHT)) as u32;
     session.max_in_flight_bytes = or(op.max_in_flight_bytes, limits::DEFAULT_MAX_IN_FLIGHT_BYTES);

@@ -1,11 +1,13 @@
 //! The index of a queue's kind limits, and the memory that its limits and pauses count.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use wharf_base::proto::internal::NextStart;
+use wharf_base::proto::internal::next_start::Stage;
 use wharf_base::types::mutant::{self, Mutant};
 
-use crate::index::Index;
 use crate::index::queue::{Lane, QueueIndex};
+use crate::index::{Index, mark};
 use crate::model::package::Package;
 use crate::model::state::State;
 use crate::model::{QueueNo, overhead};
@@ -19,18 +21,27 @@ pub struct KindLimits {
     pub others: Lane,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Concurrency {
     pub leased: u32,
     pub limit: u32,
+    /// The sequence numbers of the overtaken packages that keep a slot. Those that can start come first.
+    pub kept: BTreeSet<(Stage, u64)>,
 }
 
 impl QueueIndex {
-    /// The kind's limit, if it has as many leases.
+    /// The kind's limit, if it has as many leases and kept slots.
     #[inline(always)]
     pub fn reached_limit(&self, kind: &str) -> Option<u32> {
-        let Concurrency { leased, limit } = *self.kind_limits.as_ref()?.kinds.get(kind)?;
-        (leased >= limit && !mutant::is(Mutant::IgnoreKindLimit)).then_some(limit)
+        let Concurrency { leased, limit, ref kept } = *self.kind_limits.as_ref()?.kinds.get(kind)?;
+        (leased + kept.len() as u32 >= limit && !mutant::is(Mutant::IgnoreKindLimit)).then_some(limit)
+    }
+
+    pub fn keep_kind_slot(&mut self, promise: &NextStart, present: bool) {
+        let kind = self.kind_limits.as_mut().and_then(|limits| limits.kinds.get_mut(&promise.kind));
+        if let Some(kind) = kind.filter(|_| promise.stage() != Stage::GroupThrottled) {
+            mark(&mut kind.kept, (promise.stage(), promise.seq), present);
+        }
     }
 
     /// Counts a lease that begins or ends. Returns whether its kind has a limit.
@@ -76,7 +87,9 @@ impl Index {
             queue_index.kind_limits = None;
             return;
         }
-        let kinds = wanted.iter().map(|(kind, limit)| (kind.clone(), Concurrency { leased: 0, limit: *limit }));
+        let kinds = wanted
+            .iter()
+            .map(|(kind, limit)| (kind.clone(), Concurrency { leased: 0, limit: *limit, kept: BTreeSet::new() }));
         let mut others = Lane::default();
         for (_, kind) in queue_index.kinds.iter().filter(|(name, _)| !wanted.contains_key(&***name)) {
             for suspect in [false, true] {
@@ -84,6 +97,7 @@ impl Index {
             }
         }
         queue_index.kind_limits = Some(Box::new(KindLimits { kinds: kinds.collect(), others }));
+        state.queues.at(number).next_starts.values().for_each(|promise| queue_index.keep_kind_slot(promise, true));
         let leases =
             self.by_session.iter().flat_map(|session| session.leases.slots()).map(|slot| state.packages.at(slot));
         for package in leases.filter(|package| package.queue == number).take(queue_index.leased as usize) {

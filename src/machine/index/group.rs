@@ -162,7 +162,7 @@ impl Group {
         }
     }
 
-    /// The packages that it should have in the queue's ready order, oldest first.
+    /// The packages that it can start, oldest first.
     pub fn wanted(&self, key: &str, queue: &Queue, served: &BTreeSet<Arc<str>>) -> Offers {
         let next = self.next(key, &queue.settings, served).ok();
         let is_paused = queue.pauses.contains_key(key) && !mutant::is(Mutant::IgnoreGroupPause);
@@ -171,13 +171,21 @@ impl Group {
 
     /// The packages that may start next, apart from rate limits, kind limits and pauses.
     pub fn next(&self, key: &str, settings: &Settings, served: &BTreeSet<Arc<str>>) -> Result<Offers, Blocked> {
-        let concurrency = settings.concurrency_of(key);
-        let slots = match &self.waiting {
-            Waiting::One(only) if only.phase == Phase::Ready => smallvec![only.slot],
-            Waiting::Many(members) => members.next(concurrency == 1, settings, served)?,
-            _ => return Err(Blocked::NothingReady),
-        };
-        if (1..=self.leased).contains(&concurrency) { Err(Blocked::Full) } else { Ok(slots) }
+        let slots = self.heads(key, settings, served)?;
+        if self.is_full(key, settings) { Err(Blocked::Full) } else { Ok(slots) }
+    }
+
+    pub fn is_full(&self, key: &str, settings: &Settings) -> bool {
+        (1..=self.leased).contains(&settings.concurrency_of(key))
+    }
+
+    /// Like [`Self::next`], even if the group is full.
+    pub fn heads(&self, key: &str, settings: &Settings, served: &BTreeSet<Arc<str>>) -> Result<Offers, Blocked> {
+        match &self.waiting {
+            Waiting::One(only) if only.phase == Phase::Ready => Ok(smallvec![only.slot]),
+            Waiting::Many(members) => members.next(settings.is_ordered(key), settings, served),
+            _ => Err(Blocked::NothingReady),
+        }
     }
 }
 

@@ -54,6 +54,8 @@ pub struct Index {
     pub alarms: BTreeSet<(Wall, Alarm)>,
     /// Queues that matching still has to visit, because a grant may be possible.
     pub candidates: BTreeSet<QueueNo>,
+    /// Queues that become candidates when a suspect stops waiting for a session that runs batches.
+    pub behind_suspects: BTreeSet<QueueNo>,
     /// Queues that keep more finished packages than they should.
     pub over_retention: BTreeSet<QueueNo>,
     /// Queues with a `group_review`.

@@ -50,17 +50,17 @@ pub struct Rank {
     pub session: SessionNo,
 }
 
-/// A session's `queues`, `kinds` and `queue_kinds`.
-pub type ClassKey = (Vec<QueueNo>, Vec<Arc<str>>, QueueKinds);
+/// A session's `queues`, `kinds`, `queue_kinds` and `runs_batches`.
+pub type ClassKey = (Vec<QueueNo>, Vec<Arc<str>>, QueueKinds, bool);
 
 /// Sessions with the same subscription.
 #[derive(Clone, Debug, Default)]
 pub struct Class {
     pub key: ClassKey,
     pub sessions: u32,
-    /// Sessions with credit that hold no suspect package, and so may take one.
+    /// Sessions with credit that hold no suspect package, and so may take one. If they run batches, they hold nothing.
     pub without_suspect: BTreeSet<Rank>,
-    /// Sessions with credit that hold a suspect package.
+    /// The other sessions with credit.
     pub with_suspect: BTreeSet<Rank>,
 }
 
@@ -69,6 +69,10 @@ impl Class {
     #[inline(always)]
     pub fn kinds(&self, queue: QueueNo) -> &[Arc<str>] {
         self.key.2.get(&queue).unwrap_or(&self.key.1)
+    }
+
+    pub fn runs_batches(&self) -> bool {
+        self.key.3
     }
 
     pub fn takes(&self, queue: QueueNo, kind: &str) -> bool {
@@ -157,7 +161,7 @@ impl Index {
     }
 
     pub fn join_class(&mut self, number: SessionNo, session: &Session) {
-        let key = (session.queues.clone(), session.kinds.clone(), session.queue_kinds.clone());
+        let key = (session.queues.clone(), session.kinds.clone(), session.queue_kinds.clone(), session.runs_batches);
         let class = match self.class_by_key.get(&key) {
             Some(class) => *class,
             None => {
@@ -232,6 +236,7 @@ impl Index {
         let has_credit = session.is_attached(leader_index)
             && !session.draining
             && !session.silent
+            && !(session.runs_batches && session_index.suspects > 0)
             && (used < session.max_in_flight || mutant::is(Mutant::CreditWithoutEnd))
             && !(session_index.limited && session_index.leases.len() >= session.max_running())
             && session_index.bytes < session.max_in_flight_bytes;
@@ -240,7 +245,8 @@ impl Index {
             served: session.served,
             session: number,
         });
-        let without_suspect = has_credit && session_index.suspects == 0;
+        let without_suspect =
+            has_credit && session_index.suspects == 0 && (!session.runs_batches || session_index.leases.is_empty());
         if session_index.rank == place && session_index.without_suspect == without_suspect {
             return;
         }

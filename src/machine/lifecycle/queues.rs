@@ -46,6 +46,7 @@ impl Machine {
             old_tombstones: 0,
             old_until: Ticks(0),
             buckets: Default::default(),
+            next_starts: Default::default(),
             saved_turns: Default::default(),
             group_review: None,
             pauses: Default::default(),

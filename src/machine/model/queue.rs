@@ -42,6 +42,8 @@ pub struct Queue {
     pub buckets: BTreeMap<Arc<str>, Bucket>,
     /// The turns of groups that lost their offered package without starting it, and have no other to offer yet.
     pub saved_turns: BTreeMap<Arc<str>, u64>,
+    /// By group: the overtaken package that starts next.
+    pub next_starts: BTreeMap<Arc<str>, internal::NextStart>,
     /// The sequence numbers of the packages whose groups may still follow earlier settings.
     pub group_review: Option<Range<u64>>,
     /// When the pause of each group ends. A handler's pause of the whole queue has the empty key.

@@ -33,6 +33,8 @@ pub struct Session {
     /// The session uses unary calls, and is attached only while one waits for work. All its leases are running, and
     /// continue without a stream.
     pub unary: bool,
+    /// The worker runs several packages in one call, so it holds a suspect alone.
+    pub runs_batches: bool,
     /// The log index of its last Hello.
     pub attached: u64,
     /// Its stream broke at this time.

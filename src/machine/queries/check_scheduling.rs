@@ -67,16 +67,20 @@ impl Machine {
         for (number, queue) in state.queues.iter() {
             let queue_index = self.index.of_queue(number);
             for (key, group) in &queue_index.groups {
-                let mut next = group.wanted(key, queue, &queue_index.served_kinds);
+                let (mut next, promise) = self.offers_of(number, (key, group), None);
                 next.sort_unstable();
                 let awaits_review = queue
                     .group_review
                     .as_ref()
                     .is_some_and(|rest| group.members(Phase::Ready, rest.clone()).next().is_some());
-                expect(group.offered == next || awaits_review, &|| {
-                    format!("group {key} of {}: offers the wrong package", queue.name)
-                });
+                expect(
+                    (group.offered == next && queue.next_starts.get(key) == promise.as_ref()) || awaits_review,
+                    &|| format!("group {key} of {}: offers the wrong package", queue.name),
+                );
             }
+            expect(queue.next_starts.keys().all(|key| queue_index.groups.contains_key(key)), &|| {
+                format!("{}: an empty group has a next start", queue.name)
+            });
             for key in queue.saved_turns.keys() {
                 expect(queue_index.groups.get(key).is_some_and(|group| group.offered.is_empty()), &|| {
                     format!("group {key} of {}: has a stale turn", queue.name)

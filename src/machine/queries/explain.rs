@@ -262,7 +262,11 @@ impl Machine {
                 next.iter().copied().find(|next| limited_kind(*next) == limited_kind(slot)).unwrap_or(next[0])
             };
             match group.next(key, &queue.settings, &self.index.of_queue(package.queue).served_kinds).map(ahead) {
-                Ok(next) if self.state.packages.at(next).seq >= package.seq => {}
+                Ok(next) if self.state.packages.at(next).seq >= package.seq => {
+                    let by = self.promised_in_group(package).filter(|by| by.seq < package.seq);
+                    let blocked = |id| Why::GroupBlocked { group: key.clone(), by: id, state: Phase::Ready };
+                    reasons.extend(by.map(|by| blocked(by.body.id().clone())));
+                }
                 Ok(by) | Err(Blocked::Behind(by)) => {
                     let by = self.state.packages.at(by);
                     reasons.push(Why::GroupBlocked { group: key.clone(), by: by.body.id().clone(), state: by.phase });
@@ -304,6 +308,10 @@ impl Machine {
             &mut counts.between_calls
         } else if session.silent {
             &mut counts.silent
+        } else if (session.runs_batches && session_index.suspects > 0)
+            || (!suspect && self.awaits_suspect(&self.index.classes[session_index.class as usize]))
+        {
+            &mut counts.busy_with_suspect
         } else if session_index.rank.is_none() {
             &mut counts.full
         } else if suspect && !session_index.without_suspect {

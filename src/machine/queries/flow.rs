@@ -47,6 +47,8 @@ pub struct Restrictions {
     pub group: Option<GroupView>,
     /// Its kind and that kind's limit, if it is reached.
     pub full_kind: Option<(Arc<str>, u32)>,
+    /// The id of an overtaken package that keeps a slot of `full_kind`.
+    pub kept_for: Option<String>,
 }
 
 impl Machine {
@@ -92,10 +94,14 @@ impl Machine {
             return Restrictions::default();
         };
         let kind = package.body.kind();
+        let keeper = self.slot_keeper(package.queue, kind).map(|(_, keeper)| keeper);
+        let limit = self.index.of_queue(package.queue).reached_limit(kind);
+        let limit = limit.filter(|_| keeper.is_none_or(|keeper| keeper.seq != package.seq));
         Restrictions {
+            kept_for: limit.and(keeper).map(|keeper| keeper.body.id().to_string()),
             queue_resume: self.pauses(queue).resume,
             group: package.body.group().map(|key| self.group_view(package.queue, key)),
-            full_kind: self.index.of_queue(package.queue).reached_limit(kind).map(|limit| (kind.clone(), limit)),
+            full_kind: limit.map(|limit| (kind.clone(), limit)),
         }
     }
 

@@ -1,5 +1,5 @@
 //! Groups. Only a group's next package is in the queue's ready order, so matching never sees a blocked package. An unordered group
-//! has a separate next package for each kind with a limit, so that such a kind delays no other.
+//! has a separate next package for each kind with a limit, so that such a kind delays no other. See also [`super::overtaken`].
 //!
 //! That package gets its position when the group becomes able to start it. It therefore queues behind the other groups'
 //! packages, however old it is, and groups take turns. Only a start uses up the turn: if the package is replaced,
@@ -21,18 +21,22 @@ use crate::model::{QueueNo, Slot, version};
 const REVIEW_STEP: usize = 2_000;
 
 impl Machine {
-    /// Offers the next package of every group that has changed.
+    /// Offers the next package of every group that has changed. `started` is the package whose lease was that change.
     #[inline(always)]
-    pub(crate) fn update_groups(&mut self) {
+    pub(crate) fn update_groups(&mut self, started: Option<Slot>) {
         while let Some((queue, key)) = self.index.dirty.pop_front() {
-            self.update_group(queue, &key);
+            self.update_group(queue, &key, started.map(|slot| self.state.packages.at(slot).seq));
         }
     }
 
     #[inline(never)]
-    fn update_group(&mut self, number: QueueNo, key: &Arc<str>) {
-        let queue_index = &mut self.index.by_queue[number as usize];
+    pub(super) fn update_group(&mut self, number: QueueNo, key: &Arc<str>, started: Option<u64>) {
         // The queue may have been deleted.
+        let Some(group) = self.index.of_queue(number).groups.get(key) else { return };
+        let (wanted, promise) = self.offers_of(number, (key, group), started);
+        let (promised_seq, promised_turn) = promise.as_ref().map(|promise| (promise.seq, promise.turn)).unzip();
+        self.set_next_start(number, key, promise);
+        let queue_index = &mut self.index.by_queue[number as usize];
         let Some(group) = queue_index.groups.get_mut(key) else { return };
         group.dirty = false;
         let keeps_turns = self.state.has(version::GROUP_TURNS);
@@ -46,7 +50,6 @@ impl Machine {
             }
             return;
         }
-        let wanted = group.wanted(key, queue, &queue_index.served_kinds);
         let offered = std::mem::replace(&mut group.offered, wanted.clone());
         group.offered.sort_unstable();
         let mut turns = SmallVec::<[u64; 2]>::new();
@@ -56,12 +59,13 @@ impl Machine {
             turns.push(std::mem::take(&mut package.turn));
         }
         turns.sort_unstable();
-        let mut turns = turns.into_iter().chain(saved);
+        let mut turns = turns.into_iter().chain(saved).filter(|turn| Some(*turn) != promised_turn);
         if wanted.is_empty() {
             return queue.saved_turns.extend(turns.next().filter(|_| keeps_turns).map(|turn| (key.clone(), turn)));
         }
         for slot in wanted.into_iter().filter(|slot| !offered.contains(slot)) {
-            let (package, turn) = (self.state.packages.at_mut(slot), turns.next());
+            let package = self.state.packages.at_mut(slot);
+            let turn = if Some(package.seq) == promised_seq { promised_turn } else { turns.next() };
             package.begin_turn(turn.unwrap_or(self.state.next_seq));
             self.state.next_seq += u64::from(turn.is_none());
             queue_index.enter_ready(slot, package);
@@ -138,7 +142,7 @@ impl Machine {
     pub(crate) fn withdraw_if_outdated(&mut self, slot: Slot) -> bool {
         let package = self.state.packages.at(slot);
         if let Some(key) = package.body.group().cloned() {
-            self.update_group(package.queue, &key);
+            self.update_group(package.queue, &key, None);
         }
         self.state.packages.at(slot).position().is_none()
     }
@@ -151,8 +155,9 @@ impl Machine {
                 && self.state.queues.get(number).is_some_and(|queue| queue.settings.has_unordered_groups())
             {
                 let mixed = self.index.of_queue(number).groups.iter().filter(|(_, group)| group.has_several_kinds());
-                for key in mixed.map(|(key, _)| key.clone()).collect::<BTreeSet<_>>() {
-                    self.update_group(number, &key);
+                let promising = self.state.queues.at(number).next_starts.keys();
+                for key in mixed.map(|(key, _)| key).chain(promising).cloned().collect::<BTreeSet<_>>() {
+                    self.update_group(number, &key, None);
                 }
             }
         }
@@ -164,6 +169,7 @@ impl Machine {
             let offered = group.offered.iter().map(|slot| self.state.packages.at(*slot).turn);
             offered.chain([group.unused_turn]).filter(|turn| *turn != 0)
         });
-        current.chain(self.state.queues.at(queue).saved_turns.values().copied()).collect()
+        let promised = self.state.queues.at(queue).next_starts.values().map(|promise| promise.turn);
+        current.chain(promised).chain(self.state.queues.at(queue).saved_turns.values().copied()).collect()
     }
 }

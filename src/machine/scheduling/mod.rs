@@ -5,6 +5,8 @@ pub mod batches;
 pub mod deadlock;
 pub mod dependencies;
 pub mod groups;
+pub mod overtaken;
 pub mod pauses;
 pub mod rate;
+pub mod suspects;
 pub mod unique;

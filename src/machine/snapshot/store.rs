@@ -73,6 +73,7 @@ pub(crate) fn store_queue(queue: &Queue) -> SnapshotQueue {
         review_next: queue.group_review.as_ref().map_or(0, |rest| rest.start),
         review_end: queue.group_review.as_ref().map_or(0, |rest| rest.end),
         pauses: queue.pauses.iter().map(|(key, end)| (key.to_string(), end.0)).collect(),
+        next_starts: queue.next_starts.iter().map(|(group, promise)| (group.to_string(), promise.clone())).collect(),
         saved_turns: queue.saved_turns.iter().map(|(group, turn)| (group.to_string(), *turn)).collect(),
     }
 }
@@ -83,6 +84,7 @@ pub(crate) fn store_session(session: &Session) -> SnapshotSession {
         worker: session.worker.to_string(),
         epoch: session.epoch.0,
         queues: session.queues.clone(),
+        runs_batches: session.runs_batches,
         queue_kinds: session
             .queue_kinds
             .iter()

@@ -187,11 +187,14 @@ impl Pump {
         if !self.orphans.is_empty() && feed.is_empty() {
             self.detach_orphans();
         }
-        if streams.len() > 1
+        if !streams.is_empty()
             && now.saturating_duration_since(self.last_recall).as_millis() as u64 >= limits::RECALL_EVERY_MS
         {
             self.last_recall = now;
-            self.recall(now);
+            self.flush_batches();
+            if streams.len() > 1 {
+                self.recall(now);
+            }
         }
     }
 
@@ -200,6 +203,18 @@ impl Pump {
             if !self.shared.registry.lock().serves(&session, epoch) {
                 let session = session.to_string();
                 propose_detach(&self.shared, Detach::Resumable(Speaker { session, epoch: epoch.0, received_fence: 0 }));
+            }
+        }
+    }
+
+    /// Repeated while a batch cannot fill, because deliveries may still be on their way to it.
+    fn flush_batches(&self) {
+        for session in self.shared.raft.view(|machine| machine.stalled_batches()) {
+            let registry = self.shared.registry.lock();
+            if let Some(stream) =
+                registry.serving(&session).filter(|stream| stream.outbox.lag(Instant::now()).is_zero())
+            {
+                stream.push(Message::Recall { count: 0 });
             }
         }
     }

@@ -1,6 +1,7 @@
 """The conformance adapter of the Python SDK. See ../README.md."""
 
 import sys
+import time
 
 from protocol import connect, send, serve, wait
 from python_programs import finish, handle_async, handle_blocking
@@ -54,6 +55,7 @@ def work_batches(queue, count):
 
     @worker.batch_handler(queue, size=count, wait=3600)
     def handle(packages):
+        time.sleep(sum(each.json().get("seconds", 0) for each in packages))
         if any(each.attempt <= each.json().get("failures", 0) for each in packages):
             raise RuntimeError("failed on purpose")
         failure = wharf.PermanentFailure("failed on purpose")

@@ -137,8 +137,10 @@ async fn handle(delivery: Delivery, name: String) -> Result<Completion, Failure>
 }
 
 async fn handle_batch(deliveries: Vec<Delivery>) -> Result<Vec<Result<String, Failure>>, Failure> {
+    let job_of = |delivery: &Delivery| serde_json::from_slice::<Job>(&delivery.payload).expect("a job");
+    sleep(Duration::from_secs_f64(deliveries.iter().map(|delivery| job_of(delivery).seconds).sum())).await;
     let outcome = |delivery: &Delivery| {
-        let job: Job = serde_json::from_slice(&delivery.payload).expect("a job");
+        let job = job_of(delivery);
         if delivery.attempt <= job.failures {
             return Err(Failure::new("failed on purpose"));
         }

@@ -56,7 +56,8 @@ const commands = {
     await worker.run();
   },
   async work_batches({ queue, count }) {
-    const worker = new Worker(settings).batchHandler(queue, { size: count, wait: 3_600_000 }, (packages) => {
+    const worker = new Worker(settings).batchHandler(queue, { size: count, wait: 3_600_000 }, async (packages) => {
+      await sleep(1000 * packages.reduce((sum, pkg) => sum + (pkg.json().seconds ?? 0), 0));
       if (packages.some((pkg) => pkg.attempt <= (pkg.json().failures ?? 0))) throw new Error("failed on purpose");
       return packages.map((pkg) => (pkg.json().permanent ? new PermanentError("failed on purpose") : packages.length));
     });

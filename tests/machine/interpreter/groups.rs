@@ -60,6 +60,7 @@ impl Runner {
             found.queue_resume.map(|end| format!("; queue {}", paused(Some(end)))),
             found.group.filter(|group| group.paused).map(|group| format!("; group {}", paused(group.resume))),
             found.full_kind.map(|(kind, limit)| format!("; {kind} is at its limit of {limit}")),
+            found.kept_for.map(|id| format!(", with a slot kept for {id}")),
         ];
         parts.into_iter().flatten().collect()
     }

@@ -347,6 +347,7 @@ impl Run {
             OpenSession { concurrency: self.rng.random_range(1..4), max_in_flight: CREDIT, ..self.worker() };
         hello.queues.retain(|queue| queue == "a" || self.chance(0.7));
         hello.kinds.extend(self.chance(0.2).then(|| "red".into()));
+        hello.runs_batches = self.counter.is_multiple_of(3);
         Op::OpenSession(hello)
     }
 

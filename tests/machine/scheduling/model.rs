@@ -3,6 +3,7 @@
 
 mod flow;
 mod returns;
+mod suspects;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,6 +47,10 @@ pub struct Package {
     fate: Fate,
     /// It may be a suspect.
     lost_worker: bool,
+    /// Its latest delivery was in a batch, and not as a suspect.
+    is_innocent: bool,
+    /// A newer package of its group has started, or a new limit has filled the group, while it was READY.
+    is_overtaken: bool,
 }
 
 #[derive(Default)]
@@ -119,13 +124,17 @@ impl Model {
             }
             self.end(op, reply, &unfinished);
         }
+        if ops.iter().any(|op| matches!(op, Op::UpdateQueue(_) | Op::UpdateGroup(_))) {
+            self.note_filled_groups();
+        }
         changes.for_each(|change| self.change(None, change));
         for effect in &applied.effects {
             if let Effect::SessionOpened { session, epoch, .. } = effect {
                 self.sessions.entry(session.to_string()).and_modify(|known| known.1 = epoch.0);
             }
         }
-        self.check_nothing_waits();
+        self.check_suspects(applied);
+        self.check_nothing_waits(machine);
         self.compare(machine);
         self.compare_groups(machine);
         self.compare_stranded(machine);
@@ -343,6 +352,9 @@ impl Model {
         }
         let package = &mut self.packages[at];
         (package.state, package.fence, package.gone) = (change.to, view.fence.0, view.moved_to.is_some());
+        let is_excused = package.is_innocent && from == State::Leased && matches!(op, Some(Op::Tick(_)));
+        assert!(!is_excused || view.attempts == package.attempts, "{key:?} is charged for its batch");
+        package.lost_worker |= is_excused;
         package.attempts = view.attempts;
         if from == State::Leased {
             package.due = view.due.map_or(0, |due| due.0);
@@ -393,6 +405,8 @@ impl Model {
             doomed: false,
             fate: Fate::default(),
             lost_worker: false,
+            is_innocent: false,
+            is_overtaken: false,
         };
         for (after, input) in package.flow.after.iter_mut().zip(view.inputs.iter().flat_map(|inputs| inputs.iter())) {
             if former_ids(&input.id).all(|id| id != after.id) {
@@ -578,15 +592,16 @@ impl Model {
         self.seen.extend(package.flow.after.first().map(|_| "started after its dependencies"));
         self.seen.extend(package.lost_worker.then_some("started after a lost worker"));
         self.packages[at].session = session;
+        self.note_overtaken(at);
     }
 
     /// Checks that no package waits without a reason. Timers fire only in a `Tick`.
-    fn check_nothing_waits(&mut self) {
+    fn check_nothing_waits(&mut self, machine: &Machine) {
         for package in &self.packages {
             if package.state == State::Scheduled {
                 assert!(!package.awaits.is_empty() || package.due > self.last_tick, "{:?} is overdue", package.key);
             }
-            if package.state != State::Ready {
+            if package.state != State::Ready || self.waits_for_overtaken(package, machine) {
                 continue;
             }
             if let Some(obstacle) = self.obstacle(package, self.last_tick) {
@@ -595,7 +610,11 @@ impl Model {
             }
             for (name, (hello, _)) in self.sessions.iter().filter(|(name, _)| !self.restrained.contains(*name)) {
                 let two_suspects = package.lost_worker && self.held_by(name).any(|held| held.lost_worker);
-                assert!(two_suspects || !self.can_take(hello, package), "{name} could start {:?}", package.key);
+                assert!(
+                    two_suspects || self.may_isolate(hello) || !self.can_take(hello, package),
+                    "{name} could start {:?}",
+                    package.key
+                );
             }
         }
     }

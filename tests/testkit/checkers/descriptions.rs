@@ -48,6 +48,7 @@ pub fn describe(invariant: &str) -> Option<&'static str> {
         scheduling::SUBMIT_ORDER => "The bulk submitter keeps a group's order through full queues and reconnects.",
         scheduling::RATE_LIMIT => "Starts stay within the rate limits, and a new limit takes prefetched packages back.",
         scheduling::KIND_LIMIT => "A kind's leases stay within its limit, and other kinds pass it.",
+        scheduling::INNOCENT => "A package is not charged for the batch that it ran in, and a suspect runs alone.",
         scheduling::PAUSES => {
             "A paused group starts nothing. A handler's pause keeps the order, spends no attempt and ends by itself."
         }

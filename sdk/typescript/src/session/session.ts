@@ -235,6 +235,7 @@ export class Session {
         concurrency: this.#concurrency,
         held: [...this.leases.byFence.values()].map(held),
         maxSilence: this.#linkSilence,
+        runsBatches: this.batch !== undefined,
       },
     });
   }

@@ -20,7 +20,7 @@ export class Batcher {
   }
 
   add(message: Delivery, ticket: number, now: number): void {
-    // Redeliveries do not wait. After a crash, the cluster delivers the suspects one at a time.
+    // A redelivery has waited before, and nothing joins a suspect.
     this.#filling.push({ message, ticket, due: message.redeliveries > 0 ? now : now + this.registration.wait });
   }
 

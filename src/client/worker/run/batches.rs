@@ -6,14 +6,24 @@ use super::{Finished, Handle, Runner, START_WITHIN};
 use crate::worker::batch::{BatchResult, Member};
 use crate::worker::handler::run_handler;
 use crate::worker::steps::{Ended, Pause};
-use crate::worker::{Delivery, Event};
+use crate::worker::{Delivery, Event, Failure};
 
 impl Runner {
     /// Gives the batcher the leases that the cluster treats as running.
     pub(super) fn fill_batches(&mut self, now: Instant) {
         let Handle::Batched(batcher) = &mut self.handle else { return };
         batcher.remove(|member| member.lost.is_cancelled());
-        for _ in batcher.held()..self.options.concurrency as usize {
+        // A suspect would be charged for the time that it waits behind a handler that ignores its cancellation.
+        let is_stuck = self.tasks.len() >= batcher.slots && self.signals.values().all(|signal| signal.is_cancelled());
+        self.credit_changed |= std::mem::replace(&mut self.is_stuck, is_stuck) != is_stuck;
+        if is_stuck {
+            for fence in batcher.remove(|_| true) {
+                self.ledger.finish(fence, Err(Failure::release()));
+            }
+            return self.ledger.recall(usize::MAX);
+        }
+        let running = self.signals.values().filter(|signal| !signal.is_cancelled()).count();
+        for _ in running + batcher.waiting()..self.options.concurrency as usize {
             let Some((_, delivery, lost)) = self.ledger.start(now, self.options.extend) else { break };
             batcher.add(delivery, lost, now);
         }
@@ -22,7 +32,7 @@ impl Runner {
     pub(super) fn time_batches(&mut self, now: Instant) {
         let Handle::Batched(batcher) = &self.handle else { return };
         self.batch_due = batcher.due().filter(|due| *due > now);
-        if batcher.held() > 0 {
+        if batcher.waiting() + self.signals.len() > 0 {
             // A batch starts only shortly after a response.
             self.next_ping = self.next_ping.min(now + START_WITHIN / 2);
         }

@@ -3,8 +3,9 @@
 use wharf_base::types::State;
 use wharf_machine::Machine;
 use wharf_machine::command::{GroupLimits, QueueSettings, RateLimit, ReleaseAndPause, UpdateGroup};
+use wharf_machine::explain::Why;
 
-use super::{GROUPS, Model, Queue};
+use super::{GROUPS, Model, Package, Queue};
 
 fn own(settings: &QueueSettings, group: &str) -> GroupLimits {
     settings.groups.as_ref().and_then(|groups| groups.limits.get(group).copied()).unwrap_or_default()
@@ -57,6 +58,54 @@ impl Model {
             let earlier = self.queues[&lease.queue].pauses.get(&group).copied().unwrap_or(0);
             self.pause(&lease.queue, &group, earlier.max(self.now + op.duration_ms));
         }
+    }
+
+    /// The packages in this state that share a group with this one.
+    fn peers(&self, at: usize, state: State) -> Vec<usize> {
+        let group_of = |at: usize| (&self.packages[at].key.0, &self.packages[at].flow.group);
+        (0..self.packages.len())
+            .filter(|other| self.packages[*other].state == state && group_of(*other) == group_of(at))
+            .collect()
+    }
+
+    pub(super) fn note_overtaken(&mut self, started: usize) {
+        for at in self.peers(started, State::Ready) {
+            self.packages[at].is_overtaken |= self.packages[at].order < self.packages[started].order;
+        }
+    }
+
+    pub(super) fn note_filled_groups(&mut self) {
+        for at in 0..self.packages.len() {
+            let package = &self.packages[at];
+            let limit = concurrency(&self.queues[&package.key.0].settings, &package.flow.group) as usize;
+            if package.state == State::Ready && (2..=self.peers(at, State::Leased).len()).contains(&limit) {
+                self.packages[at].is_overtaken = true;
+            }
+        }
+    }
+
+    /// Whether the machine names an overtaken package that may keep this one's slot of its kind or its group.
+    pub(super) fn waits_for_overtaken(&self, package: &Package, machine: &Machine) -> bool {
+        let (name, id) = &package.key;
+        let queue = &self.queues[name];
+        let overtaken = |id: String| {
+            Some(&self.packages[self.by_key[&(name.clone(), id)]]).filter(|other| {
+                let group = &other.flow.group;
+                other.state == State::Ready
+                    && other.is_overtaken
+                    && !group.is_empty()
+                    && concurrency(&queue.settings, group) != 1
+                    && !queue.pauses.contains_key(group)
+            })
+        };
+        let is_limited = |one: &Package| kind_limit(&queue.settings, &one.kind).is_some();
+        let in_group = |why| {
+            let Why::GroupBlocked { by, .. } = why else { return false };
+            overtaken(by.to_string())
+                .is_some_and(|by| by.order < package.order && (is_limited(by) || is_limited(package)))
+        };
+        machine.restrictions(name, id).kept_for.and_then(overtaken).is_some_and(|other| other.kind == package.kind)
+            || machine.explain(name, id).unwrap().reasons.into_iter().any(in_group)
     }
 
     /// Whether only an operator can end the group's pause.

@@ -17,6 +17,7 @@ use crate::history::{Event, History};
 pub const GROUP_ORDER: &str = "groups run in order";
 pub const GROUP_TURNS: &str = "groups do not starve";
 pub const KIND_LIMIT: &str = "kind limits hold";
+pub const INNOCENT: &str = "a batch charges only suspects";
 pub const PAUSES: &str = "pauses stop deliveries";
 pub const SUBMIT_ORDER: &str = "bulk submits keep group order";
 pub const RATE_LIMIT: &str = "rate limits hold";
@@ -45,6 +46,7 @@ pub const INVARIANTS: &[&str] = &[
     GROUP_ORDER,
     GROUP_TURNS,
     KIND_LIMIT,
+    INNOCENT,
     PAUSES,
     SUBMIT_ORDER,
     RATE_LIMIT,

@@ -3,6 +3,7 @@
 //! Most errors are ignored, because the checkers read what happened from the watches. At the end, following the advice
 //! of `explain` must finish every package, and every batch must have its callback.
 
+mod batches;
 mod flow;
 
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use futures::future::join4;
+use futures::future::join5;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout_at};
@@ -63,6 +64,7 @@ enum Feature {
     FullQueue,
     BulkSubmit,
     ChangingSettings,
+    BatchHandler,
 }
 
 struct Mixed {
@@ -81,8 +83,10 @@ pub async fn run(shared: Scheduling, mut rng: Rng) -> Result<()> {
     mixed.create().await.context("creating the queues")?;
     let mut worker = JoinSet::new();
     worker.spawn(mixed.clone().work());
+    worker.spawn(mixed.clone().work_in_batches());
     let bulk = timeout_at(mixed.shared.healed_at, mixed.submit_in_bulk());
-    let (batches, (), (), _) = join4(mixed.submit(), mixed.operate(), mixed.pause_groups(), bulk).await;
+    let (batches, (), (), (), _) =
+        join5(mixed.submit(), mixed.operate(), mixed.pause_groups(), mixed.submit_batched(), bulk).await;
     mixed.finish(&batches.context("opening and sealing batches")?).await.context("draining the queues")
 }
 
@@ -128,7 +132,7 @@ impl Mixed {
         if self.has(Feature::Schedule) {
             shared.retry(|| client.create_schedule(every_second(MIXED), false)).await?;
         }
-        Ok(())
+        self.create_batched().await
     }
 
     async fn record_settings(&self, queue: &str) -> Result<u64, Error> {
@@ -328,7 +332,7 @@ impl Mixed {
         if self.has(Feature::Schedule) {
             shared.retry(|| client.pause_schedule(MIXED, None)).await?;
         }
-        for queue in [MIXED, SIDE] {
+        for queue in [MIXED, SIDE, batches::BATCHED] {
             let blocked = self.drain(queue).await?;
             shared.recorder.record(compared(ADVICE, format!("{queue}: blocked packages"), &blocked, [""; 0]));
             if !blocked.is_empty() {

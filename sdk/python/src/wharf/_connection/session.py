@@ -92,7 +92,7 @@ class Session:
     ) -> None:
         """`shared` means that other sessions use the same slots."""
         settings = settings.for_batches(batch_size) if batch_size else settings
-        self._packages_per_slot = batch_size or 1
+        self._batch_size = batch_size
         self.leases = Leases(link)
         self.attached = False
         self.finished = False
@@ -139,7 +139,7 @@ class Session:
 
     def set_limit(self, limit: int | None) -> None:
         """Caps the credit at this many slots, and hands back the unstarted packages beyond it."""
-        limit = limit and limit * self._packages_per_slot
+        limit = limit and limit * (self._batch_size or 1)
         if limit != self.limit:
             self.limit = limit
             if self.attached:
@@ -226,6 +226,7 @@ class Session:
                 {"queue": lease.queue, "id": lease.id, "fence": lease.fence} for lease in self.leases.by_fence.values()
             ],
             max_silence={"seconds": self._link_silence},
+            runs_batches=self._batch_size > 0,
         )
         self._subscription.fill(hello)
         self._stream = Stream(self._nodes, node, _WORK, self._signal)

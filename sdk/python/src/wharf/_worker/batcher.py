@@ -28,7 +28,7 @@ class Batcher:
     def add(self, messages: list[proto.Delivery], now: float) -> None:
         if not self._filling:
             self._poll_at = now + SEAL_POLL_SECONDS
-        # Redeliveries do not wait. After a crash, the cluster delivers the suspects one at a time.
+        # A redelivery has waited before, and nothing joins a suspect.
         added = [(now if message.redeliveries else now + self._wait, message) for message in messages]
         self._filling += added
         self._due = min([self._due, *(due for due, _ in added)])

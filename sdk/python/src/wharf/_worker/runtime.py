@@ -373,7 +373,7 @@ class Runtime:
         with self._lock:
             if session is not None and session < len(self._batchers):
                 released = self._batchers[session].recall(int(count))
-                if count == 0:  # An operator is draining the session.
+                if count == 0:  # The batch cannot fill.
                     self._batchers[session].flush()
             kept: deque[tuple[int, proto.Delivery]] = deque()
             for index, message in reversed(self._prefetched):
@@ -419,7 +419,8 @@ class Runtime:
         for running in attempts:
             if (report := running.delivery._progress) is not None:
                 self._send(_frames.pack(_frames.PROGRESS, running.fence, body=report))
-            if now - running.cancelled_at > OCCUPIED_SECONDS:
+            # After a batch come its suspects, which would be charged for the time that they wait.
+            if now - running.cancelled_at > (0 if running.handler.batching else OCCUPIED_SECONDS):
                 unavailable += 1
             elif now - running.started > OCCUPIED_SECONDS:
                 long_running[running.session] += 1

@@ -82,6 +82,7 @@ fn checked(request: &v1::LeasePackagesRequest) -> Result<(OpenSession, Duration)
         concurrency: 0,
         held: Vec::new(),
         max_silence: None,
+        runs_batches: false,
         subscriptions: Vec::new(),
     };
     let hello = worker::subscription::checked(hello, At::Top, &mut problems);

@@ -24,7 +24,10 @@ pub(super) fn why_restricted(queue: &str, restrictions: &Restrictions) -> Vec<v1
         reason(Code::GroupBlocked, &why, &format!("wharf group resume {}", arguments(queue, &group.key)))
     });
     let of_kind = restrictions.full_kind.as_ref().map(|(kind, limit)| {
-        let why = format!("kind `{kind}` has reached its `kind_concurrency` limit of {limit}");
+        let kept =
+            restrictions.kept_for.as_ref().map(|id| format!(", with a slot kept for `{id}`, which its group overtook"));
+        let why =
+            format!("kind `{kind}` has reached its `kind_concurrency` limit of {limit}{}", kept.unwrap_or_default());
         let raise = format!("wharf queue update {queue} --kind-concurrency={}=N", shell_quote(kind));
         reason(Code::QueueCap, &why, &format!("wait for a lease of that kind to end, or raise the limit: {raise}"))
     });
