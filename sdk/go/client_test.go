@@ -1,14 +1,18 @@
 package wharf
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"testing"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"wharf.example/wharf/internal/testnode"
 	"wharf.example/wharf/wharfv1"
 )
 
@@ -43,6 +47,33 @@ func TestFieldsOverrideTheEnvironment(t *testing.T) {
 	t.Setenv("WHARF_TLS", "maybe")
 	_, err = NewClient(Config{})
 	mentions(t, err, "WHARF_TLS must be true or false")
+}
+
+func TestAClientCertificateAuthenticates(t *testing.T) {
+	t.Parallel()
+	directory := t.TempDir()
+	path := func(name string) string { return filepath.Join(directory, name) }
+	run := func(args ...string) {
+		command := exec.Command(cmp.Or(os.Getenv("WHARF_BIN"), "wharf"), args...)
+		command.Env = testnode.Environ()
+		if output, err := command.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, output)
+		}
+	}
+	run("tls", "init", "127.0.0.1", "--dir", path("tls"))
+	run("tls", "issue", "--client", "app", "--dir", path("tls"))
+	ok(t, os.WriteFile(path("token"), []byte(rand.Text()+rand.Text()), 0o600))
+	node := testnode.Start(t, "--tls-dir", path("tls/node-1"), "--admin-token-file", path("token"))
+	node.Run(t, "token", "create", "app", "--certificate-only", "--allow", "submit:a", "--ca", path("tls/ca.crt"), "--token-file", path("token"))
+	for want, config := range map[Reason]Config{
+		"TLS_REQUIRED":     {},
+		ErrUnauthenticated: {CAFile: path("tls/ca.crt")},
+		ErrQueueNotFound:   {CAFile: path("tls/ca.crt"), CertFile: path("tls/client-app/tls.crt"), KeyFile: path("tls/client-app/tls.key")},
+	} {
+		config.Addr = node.Addr
+		_, err := connect(t, config).Submit(t.Context(), "a", nil)
+		errorIs(t, err, want)
+	}
 }
 
 func TestGeneratedClientsReturnTheErrorsOfTheSDK(t *testing.T) {

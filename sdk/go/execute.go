@@ -36,22 +36,25 @@ func (w *Worker) execute(leaseCtx context.Context, jobs []attempt.Job) []attempt
 		ctx, cancel = context.WithTimeout(ctx, w.config.JobTimeout)
 		defer cancel()
 	}
-	var signals []string
+	var summary steps.Summary
 	var err error
 	if h.batch != nil {
 		err = h.isolate(ctx, deliveries)
 	} else {
 		run, ctx := steps.Start(leaseCtx, context.WithValue(ctx, deliveryKey{}, first), jobs[0], first.Logger)
-		signals, err = run.Close(h.isolate(ctx, deliveries))
+		summary, err = run.Close(h.isolate(ctx, deliveries))
 	}
 	outcomes := make([]attempt.Outcome, len(jobs))
 	var failure error
 	for i, delivery := range deliveries {
 		o := delivery.outcome(err, h.batch != nil)
 		if o.Continue != nil {
-			o.Continue.ReadSignals = signals
-		} else if o.Fail != nil && o.Fail.Code == "" && ctx.Err() == context.DeadlineExceeded {
-			o.Fail.Code = "timeout"
+			o.Continue.ReadSignals = summary.ReadSignals
+		} else if o.Fail != nil {
+			o.Fail.Permanent = o.Fail.Permanent || delivery.exhausted(summary.CompletedStep)
+			if ctx.Err() == context.DeadlineExceeded {
+				o.Fail.Code = cmp.Or(o.Fail.Code, "timeout")
+			}
 		}
 		outcomes[i], failure = o, cmp.Or(failure, o.Err)
 	}

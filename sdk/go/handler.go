@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"wharf.example/wharf/internal/attempt"
-	"wharf.example/wharf/wharfv1"
 )
 
 // Middleware wraps each attempt. It calls next at most once, with ctx or a context derived from it. A handler's panic
@@ -114,20 +113,6 @@ func decodeJob[T any](d *Delivery) (*Job[T], error) {
 		return job, d.limitAttempts(defaults)
 	}
 	return job, nil
-}
-
-// limitAttempts applies a task's lower MaxAttempts to a job whose submitter, such as a schedule, has set none.
-func (d *Delivery) limitAttempts(task ArgsWithOptions) error {
-	limit := NewSubmission("", nil, task.SubmitOptions()...).pkg.GetMaxAttempts()
-	if limit > 0 {
-		d.MaxAttempts = min(d.MaxAttempts, int(limit+d.job.Delivery.ExcusedAttempts))
-	}
-	cleansUp := slices.ContainsFunc(d.job.Delivery.Steps, func(step *wharfv1.Step) bool { return step.Type == wharfv1.Step_CANCELLATION })
-	if limit == 0 || cleansUp || d.Attempt <= d.MaxAttempts {
-		return nil
-	}
-	last := d.Package.LastFailure
-	return Permanent(attempt.Failf(last.GetCode(), "task %s has used its MaxAttempts: %s", d.Kind, last.GetMessage()))
 }
 
 // intercept runs the handler inside the middleware, of which the first is outermost.

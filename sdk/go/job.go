@@ -39,8 +39,9 @@ type Delivery struct {
 	// Package has the payload and the remaining properties.
 	Package *wharfv1.Package
 
-	job    attempt.Job
-	worker *Worker
+	job          attempt.Job
+	worker       *Worker
+	taskAttempts int // The limit that the worker enforces, or 0.
 
 	mu       sync.Mutex
 	result   Raw

@@ -101,7 +101,7 @@ func TestATaskLimitsOnlyAttemptsThatComeFromTheQueue(t *testing.T) {
 	serve(f, func(_ context.Context, job *Job[report]) error {
 		return RetryAfter(0, WithCode(fmt.Sprint(job.Attempt), errBoom))
 	})
-	f.dies(f.submit(nil, Kind("report")), "1", 2)
+	f.dies(f.submit(nil, Kind("report")), "1", 1)
 	f.dies(f.submit(nil, Kind("report"), MaxAttempts(3)), "3", 3)
 }
 

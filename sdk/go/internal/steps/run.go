@@ -39,9 +39,10 @@ type Run struct {
 	read     []string
 	stop     error // Once it is set, every call returns it.
 
-	handled []*outcome // Failures that become final with the next commit.
-	queued  []*wharfv1.StepRecord
-	writing bool
+	handled   []*outcome // Failures that become final with the next commit.
+	queued    []*wharfv1.StepRecord
+	writing   bool
+	completed bool // A successful outcome has got an order.
 }
 
 // Start returns a run, and the context for its handler.
@@ -51,9 +52,15 @@ func Start(leaseCtx, handlerCtx context.Context, job attempt.Job, logger func() 
 	return r, context.WithValue(handlerCtx, branchKey{}, &r.root)
 }
 
-// Close takes the handler's error, and waits for its branches and functions. It returns the signals that the handler
-// has read, and the error that decides the outcome.
-func (r *Run) Close(err error) (signals []string, _ error) {
+// Summary describes a run that has ended.
+type Summary struct {
+	ReadSignals   []string
+	CompletedStep bool
+}
+
+// Close takes the handler's error, and waits for its branches and functions. It returns the error that decides the
+// outcome.
+func (r *Run) Close(err error) (Summary, error) {
 	r.mu.Lock()
 	if r.stop == nil {
 		r.conclude(err)
@@ -69,9 +76,9 @@ func (r *Run) Close(err error) (signals []string, _ error) {
 	if err != nil && isFinal(err) {
 		err = &attempt.Failure{Err: err, Permanent: true}
 	}
-	signals = append(r.read, r.root.signals...)
+	signals := append(r.read, r.root.signals...)
 	slices.Sort(signals)
-	return slices.Compact(signals), err
+	return Summary{ReadSignals: slices.Compact(signals), CompletedStep: r.completed}, err
 }
 
 // conclude stops a run whose handler has returned by itself.
