@@ -38,6 +38,7 @@ SECTIONS = {
     "tls": Section(cluster.tls),
     "python": Section(sdks.python, runs=2),
     "typescript": Section(sdks.typescript, runs=2),
+    "go": Section(sdks.go),
     "celery": Section(sdks.celery, runs=2),
     "steps": Section(sdks.steps, runs=2),
 }

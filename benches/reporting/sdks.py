@@ -27,7 +27,14 @@ def python(runner: Runner) -> str:
 
 
 def typescript(runner: Runner) -> str:
-    command = f"benches/sdk/typescript/run --jobs {runner.scaled(20_000)} --concurrency 100"
+    return by_system(runner, f"benches/sdk/typescript/run --jobs {runner.scaled(20_000)} --concurrency 100")
+
+
+def go(runner: Runner) -> str:
+    return by_system(runner, f"benches/sdk/go/run --jobs {runner.scaled(50_000)}")
+
+
+def by_system(runner: Runner, command: str) -> str:
     systems: dict[str, list[float]] = {}
     for run in runner.script(*command.split())["runs"]:
         systems.setdefault(run["system"], []).append(run["work"])
