@@ -38,11 +38,6 @@ func (n *Node) Run(t testing.TB, args ...string) string {
 	return n.process.Run(t, args...)
 }
 
-// Stop kills the node before the test ends, to simulate an outage.
-func (n *Node) Stop() {
-	n.process.Stop()
-}
-
 // StartWorker runs the worker until the test ends, and then drains it. An error of the worker fails the test.
 func StartWorker(t testing.TB, worker *wharf.Worker) {
 	ctx, stop := context.WithCancel(context.Background())

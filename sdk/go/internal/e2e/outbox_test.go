@@ -226,8 +226,7 @@ func TestRowsStayWhileTheClusterIsDown(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for the relay's timeout")
 	}
-	f := setUp(t)
-	f.Stop()
+	f := setUp(t).intercepted(func(*wharfv1.SubmitRequest) error { return status.Error(codes.Unavailable, "down") })
 	ids := f.commit(job("q", nil))
 	_, err := f.box.Flush(t.Context(), f.db)
 	equal(t, errors.Is(err, context.DeadlineExceeded), true)
