@@ -4,7 +4,7 @@ import { storedToken } from "./core/api.js";
 import { h, onRedraw, redraw, render, visible } from "./core/dom.js";
 import { pageResources, stopPageResources } from "./core/resource.js";
 import { decode, route } from "./core/router.js";
-import { auth, can, status } from "./core/session.js";
+import { auth, can, finishProviderSignIn, providerSignIn, rejection, status } from "./core/session.js";
 import { batchPage, batchesPage } from "./pages/batches.js";
 import { failuresPage } from "./pages/failures.js";
 import { flowPage } from "./pages/flow.js";
@@ -51,8 +51,8 @@ const messagePage = (title, text) => ({ title, view: () => [pageHeader(title), h
  */
 function choosePage() {
   const { path } = route();
-  const isRejected = [auth, status].some(({ error }) => error?.status === 401);
-  if (isRejected || path === "/sign-in" || (auth.data && !storedToken() && !can("read")))
+  const isReturning = providerSignIn.isPending || providerSignIn.error;
+  if (isReturning || rejection() || path === "/sign-in" || (auth.data && !storedToken() && !can("read")))
     return ["sign-in", signInPage];
   if (!auth.data) return ["start", () => ({ title: "Console", view: () => loaded(auth, () => undefined) })];
   if (!can("read")) return ["denied", () => messagePage("No access", "Your token does not permit reading any queue.")];
@@ -86,4 +86,5 @@ onRedraw(() => {
 
 addEventListener("hashchange", redraw);
 addEventListener("keydown", onShortcut);
+if (providerSignIn.isPending) void finishProviderSignIn();
 redraw();

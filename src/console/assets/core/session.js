@@ -1,6 +1,8 @@
 // State that all pages share: who is signed in, and the status of the node that serves the console.
 
-import { call, storeToken } from "./api.js";
+import { call, messageOf, storeToken, storedToken } from "./api.js";
+import { redraw } from "./dom.js";
+import { claimsOf, finishSignIn, forgetAccount, isRedirectedBack } from "./oidc.js";
 import { allows } from "./permissions.js";
 import { Resource, SLOW, pageResources } from "./resource.js";
 
@@ -26,12 +28,47 @@ export function can(action, queue) {
 
 /**
  * Replaces this tab's token, and discards everything that was loaded with the previous one.
- * @param {string} token Empty to sign out.
+ * @param {string} token
  */
 export function useToken(token) {
   storeToken(token);
   location.reload();
 }
+
+export function signOut() {
+  if (person()) forgetAccount();
+  useToken("");
+}
+
+/** The most readable name in this tab's token, if that is a JWT. */
+export function person() {
+  const { email, preferred_username: username, sub } = claimsOf(storedToken()) ?? {};
+  return [email, username, sub].filter((name) => typeof name === "string").find(Boolean);
+}
+
+/** The return from an identity provider. It is pending until it fails or the page reloads with the new token. */
+export const providerSignIn = { isPending: isRedirectedBack(), error: "" };
+
+export async function finishProviderSignIn() {
+  try {
+    const token = await finishSignIn();
+    await call("AuthService/GetAuth", {}, { token });
+    useToken(token);
+  } catch (failure) {
+    forgetAccount();
+    Object.assign(providerSignIn, { isPending: false, error: messageOf(failure) });
+    addEventListener("hashchange", dismissProviderError, { once: true });
+    redraw();
+  }
+}
+
+export function dismissProviderError() {
+  providerSignIn.error = "";
+  redraw();
+}
+
+/** The node's refusal of this tab's token, or of a caller without one. */
+export const rejection = () => [auth.error, status.error].find((error) => error?.status === 401);
 
 /** The node's clock in milliseconds, so that ages are right even if the browser's clock is wrong. */
 export function now() {

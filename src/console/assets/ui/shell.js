@@ -4,7 +4,7 @@ import { storedToken } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { zonedClock } from "../core/format.js";
 import { href, route } from "../core/router.js";
-import { auth, quorum, status, useToken } from "../core/session.js";
+import { auth, person, quorum, signOut, status } from "../core/session.js";
 import { icon } from "./icons.js";
 import { SECTIONS, showShortcuts } from "./keyboard.js";
 import { nextTheme, theme } from "./theme.js";
@@ -92,11 +92,12 @@ function connection() {
 function account() {
   if (!auth.data?.enabled) return undefined;
   if (!storedToken()) return linkButton("Sign in", href("/sign-in"));
+  const name = person();
   return h(
     "span.account",
     null,
-    clipped(auth.data.principal),
-    button("Sign out", () => useToken("")),
+    clipped(name ? `${name} (${auth.data.principal})` : auth.data.principal),
+    button("Sign out", signOut),
   );
 }
 
