@@ -153,7 +153,7 @@ def test_a_dead_letter_is_corrected_by_its_original_id(client, new_queue, work):
     stats = client.get_queue(queue).stats
     assert (stats.dead, stats.dead_letters, stats.stranded) == (0, 1, 1)
     letter = client.get_job(queue, "a")
-    assert (letter.queue, letter.json()) == (dead, {})
+    assert (letter.queue, letter.state, letter.json()) == (dead, "DEAD", {})
     client.retry_job(queue, "a", payload={"to": "ann"}, if_revision=letter.revision)
     assert client.wait(queue, "b").result() == "bo"
     assert client.get_job(queue, "a").result() == "ann"

@@ -32,7 +32,8 @@ class InputReader {
       throw createError({ code: "PERMISSION_DENIED", reason: "REDACTED", message });
     }
     if (this.resultOmitted) {
-      const message = `the result of ${name} was omitted from the inputs, because it was too large or no longer stored`;
+      const why = "it was too large or no longer stored, or came from another queue";
+      const message = `the result of ${name} was omitted from the inputs, because ${why}`;
       throw createError({ code: "NOT_FOUND", reason: "RESULT_EVICTED", message });
     }
     return this.result;

@@ -97,7 +97,7 @@ test("a dead letter is corrected by its original id", async (t) => {
   node.worker(t, (worker) => worker.handler(queue, (pkg) => assert.equal(pkg.payload.length, 0)));
   await (await client.submit(queue, "wrong", { id: "a" })).wait();
   const letter = await client.getJob(queue, "a");
-  assert.equal(letter.queue, dead);
+  assert.deepEqual([letter.queue, letter.state], [dead, "DEAD"]);
   const { id } = await client.retryJob(queue, "a", { payload: "", ifRevision: letter.revision });
   await client.wait(queue, id);
   assert.equal((await client.getJob(queue, "a")).state, "COMPLETED");

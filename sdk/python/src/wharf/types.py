@@ -259,7 +259,9 @@ class Input:
         if not self.completed:
             raise errors.InputUnavailable(f"{subject} has not been completed")
         if self.result_omitted:
-            raise errors.InputUnavailable(f"the result of {subject} was no longer stored, or exceeded a size limit")
+            raise errors.InputUnavailable(
+                f"the result of {subject} was no longer stored, exceeded a size limit, or came from another queue"
+            )
         return self.result_bytes
 
 

@@ -131,10 +131,14 @@ export class Client {
     return toPackage((await this.#call("PackageService/GetPackage", request, READ)).package);
   }
 
-  /** Like `get`, but follows the package to its dead letter and back, and returns the current record. */
+  /**
+   * Like `get`, but follows the package to its dead letter and back, and returns the current record. Its `state` is the
+   * job's, so a dead letter is DEAD.
+   */
   async getJob(queue: string, id: string, options?: Options<proto.GetJobRequestInit, "queue" | "id">): Promise<Package> {
     const request = { withPayload: true, ...options, queue, id };
-    return toPackage((await this.#call("JobService/GetJob", request, READ)).package);
+    const job = await this.#call("JobService/GetJob", request, READ);
+    return Object.assign(toPackage(job.package), { state: job.state });
   }
 
   /** Returns the reasons why a package is not running, such as `GROUP_BLOCKED`, `RATE_LIMITED` or `DEPENDENCY`. */

@@ -36,6 +36,6 @@ export function inputsCard({ inputs, state }, withResults, whyEmpty) {
  * @param {string} whyEmpty
  */
 function resultCell({ id, result, resultContentType, resultOmitted }, whyEmpty) {
-  if (!result) return muted(resultOmitted ? "Omitted: no longer stored, or too large" : whyEmpty);
+  if (!result) return muted(resultOmitted ? "Omitted: no longer stored, too large, or from another queue" : whyEmpty);
   return excerpt("Result", id, result, resultContentType);
 }

@@ -147,10 +147,15 @@ def get(context: Context, queue: str, id: str, *, with_payload: bool = True) -> 
 
 
 def get_job(context: Context, queue: str, id: str, *, with_payload: bool = True) -> Operation[Package]:
-    """Like `get`, but follows the package to its dead letter and back, and returns the current record."""
+    """Like `get`, but follows the package to its dead letter and back, and returns the current record.
+
+    Its `state` is the job's, so a dead letter is DEAD.
+    """
     request = proto.GetJobRequest(queue=queue, id=id, with_payload=with_payload)
     with status.requiring("get_job"):
-        return to_package((yield from invoke(context, request, proto.GetJobResponse, Repeat.READ)).package)
+        job = yield from invoke(context, request, proto.GetJobResponse, Repeat.READ)
+    job.package.state = job.state
+    return to_package(job.package)
 
 
 def list_packages(
