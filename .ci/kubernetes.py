@@ -2,6 +2,7 @@
 """Tests deploy/kubernetes and its guide on a real control plane, with the pods as local processes.
 
 Usage: kubernetes.py BINARY, as root. It installs etcd and Kubernetes from conda-forge with micromamba.
+With --service-accounts after BINARY, it tests only those tokens, and needs no root.
 WHARF_KUBERNETES selects another Kubernetes release, such as 1.33.
 """
 
@@ -18,6 +19,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import blocks
+from kubernetes_accounts import service_accounts
 from kubernetes_control import CORE, NAMESPACE, PROGRAMS, TOOLS, ControlPlane, Object, install
 from kubernetes_pods import DNS_LAG_SECONDS, Cluster, Pod, build_image
 from support import REPOSITORY, Command, background, eventually, run
@@ -33,20 +35,24 @@ UNAUTHORIZED = 77
 
 
 def main() -> int:
-    if os.geteuid() != 0:
+    only_accounts = sys.argv[2:] == ["--service-accounts"]
+    if os.geteuid() != 0 and not only_accounts:
         print("SKIPPED: the pods need root, for network namespaces", file=sys.stderr)
         return 1 if os.environ.get("WHARF_CI") else 0
     install()
     with tempfile.TemporaryDirectory(prefix="wharf-kubernetes-") as directory, ExitStack() as stack:
         files = Path(directory)
+        api = ControlPlane(stack, files / "control")
+        api.kubectl(f"create namespace {NAMESPACE}")
+        service_accounts(api, Path(sys.argv[1]).resolve(), files / "accounts")
+        if only_accounts:
+            return 0
         image = build_image(Path(sys.argv[1]), files / "image")
         source = shutil.copytree(
             REPOSITORY / "deploy/kubernetes", files / "source", ignore=shutil.ignore_patterns("secrets")
         )
         run(blocks.typed(guide("tls init")), {"PATH": f"{image}/usr/local/bin:{os.environ['PATH']}"}, source)
         validate(render(source), files / "rendered.yaml")
-        api = ControlPlane(stack, files / "control")
-        api.kubectl(f"create namespace {NAMESPACE}")
         api.kubectl(f"label namespace {NAMESPACE} pod-security.kubernetes.io/enforce=restricted")
         upgrade_manifests(api, source, files / "previous")
         cluster = Cluster(stack, files, image, api)

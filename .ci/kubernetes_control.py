@@ -46,14 +46,17 @@ class ControlPlane:
         # Nothing else is inherited, so kubectl cannot reach the developer's own cluster.
         self.env = {"PATH": f"{PROGRAMS}:{os.environ['PATH']}", "HOME": str(files), "KUBECONFIG": f"{files}/config"}
         key, certificate = files / "key", files / "certificate"
-        request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
-        run([*request.split(), "-keyout", key, "-out", certificate])
+        self.ca = files / "ca"
+        request = "openssl req -x509 -newkey rsa:2048 -nodes"
+        run(f"{request} -subj /CN=ca -addext keyUsage=keyCertSign -keyout ca.key -out ca".split(), cwd=files)
+        server = "-subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+        run(f"{request} {server} -CA ca -CAkey ca.key -keyout {key} -out {certificate}".split(), cwd=files)
         (files / "tokens").write_text(f"{self.token},test,1,system:masters\n")
-        self.kubectl(f"config set-cluster test --server={self.url} --certificate-authority={certificate}")
+        self.kubectl(f"config set-cluster test --server={self.url} --certificate-authority={self.ca}")
         self.kubectl(f"config set-credentials test --token={self.token}")
         self.kubectl(f"config set-context test --cluster=test --user=test --namespace={NAMESPACE}")
         self.kubectl("config use-context test")
-        https = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=certificate))
+        https = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=self.ca))
         self.opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), https)
 
         start(
@@ -80,7 +83,9 @@ class ControlPlane:
                 "token-auth-file": files / "tokens",
                 "service-account-key-file": key,
                 "service-account-signing-key-file": key,
-                "service-account-issuer": "test",
+                "service-account-issuer": self.url,
+                "service-account-jwks-uri": f"{self.url}/openid/v1/jwks",
+                "authorization-mode": "RBAC",
             },
         )
         eventually(lambda: not self.request("/api/v1/namespaces/default"))

@@ -14,6 +14,8 @@ let layoutChecks = 0;
 export class Tab {
   /** Uncaught exceptions, CSP violations, script dialogs, and requests that leave the console's path. */
   problems = [];
+  /** The origins of identity providers, which the tab may also call. */
+  otherSites = [];
 
   /** Opens a tab for the console at `url`: a node's own, or a proxy's with `proxied`. */
   static async open(browser, url, { proxied = FROM_DISK, ...options } = {}) {
@@ -22,16 +24,19 @@ export class Tab {
     tab.url = proxied ? await startProxy(url) : url;
     const page = (tab.page = await browser.newPage({ viewport: { width: 1366, height: 900 }, ...options }));
     page.setDefaultTimeout(TIMEOUT_MS);
+    const isOtherSite = (url) => tab.otherSites.some((site) => url.startsWith(`${site}/`));
     page.on("pageerror", (error) => tab.problems.push(error.stack));
     page.on("dialog", (dialog) => tab.problems.push(`script dialog: ${dialog.message()}`) && dialog.dismiss());
     page.on("console", (message) => {
       // The browser also logs every error status of the API, and some are expected.
+      const { url } = message.location();
       const isCall =
-        message.text().startsWith("Failed to load resource") && message.location().url.includes("wharf.v1.");
-      if (message.type() === "error" && !isCall) tab.problems.push(`${message.text()} ${message.location().url}`);
+        message.text().startsWith("Failed to load resource") && (url.includes("wharf.v1.") || isOtherSite(url));
+      if (message.type() === "error" && !isCall) tab.problems.push(`${message.text()} ${url}`);
     });
     page.on("request", (request) => {
-      if (/^https?:/.test(request.url()) && !request.url().startsWith(tab.url)) tab.problems.push(request.url());
+      const url = request.url();
+      if (/^https?:/.test(url) && !url.startsWith(tab.url) && !isOtherSite(url)) tab.problems.push(url);
     });
     return tab;
   }

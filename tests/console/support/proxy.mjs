@@ -16,7 +16,8 @@ export const FROM_DISK = process.env.CONSOLE_FROM_DISK === "1";
 
 /** With `credentials`, the proxy requires basic authentication. */
 export async function startProxy(target, credentials) {
-  const policy = (await fetch(target)).headers.get("content-security-policy");
+  const readPolicy = async () => (await fetch(target)).headers.get("content-security-policy");
+  let policy = await readPolicy();
   const server = createServer(async (incoming, outgoing) => {
     if (
       credentials &&
@@ -27,12 +28,14 @@ export async function startProxy(target, credentials) {
       return outgoing.writeHead(401, { "WWW-Authenticate": 'Basic realm="proxy"' }).end("Authorization Required");
     if (!incoming.url.startsWith(`${PREFIX}/`)) return outgoing.writeHead(404).end();
     const path = incoming.url.slice(PREFIX.length);
-    const file =
-      path === "/" ? "index.html" : /^\/(assets\/[\w/-]+\.\w+)$/.exec(path)?.[1].replace(VERSIONED, "assets/");
+    const isPage = path.split("?")[0] === "/";
+    const file = isPage ? "index.html" : /^\/(assets\/[\w/-]+\.\w+)$/.exec(path)?.[1].replace(VERSIONED, "assets/");
     if (FROM_DISK && file) {
+      // The policy lists the identity providers, which can change.
+      if (isPage) policy = await readPolicy().catch(() => policy);
       outgoing.writeHead(200, { "Content-Type": TYPES[extname(file)], "Content-Security-Policy": policy });
       const text = await readFile(new URL(file, SOURCES), "utf8");
-      return outgoing.end(path === "/" ? text.replaceAll('"assets/', `"${VERSIONED}`) : text);
+      return outgoing.end(isPage ? text.replaceAll('"assets/', `"${VERSIONED}`) : text);
     }
     const upstream = request(
       target,
