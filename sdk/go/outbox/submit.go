@@ -28,15 +28,16 @@ var (
 )
 
 // submitAll submits the rows in order, one request at a time. An error is an outage, for which no row is at fault.
+// On a slow link it leaves rows to the next batch, so that this one commits within lockTimeout.
 func (r *relay) submitAll(ctx context.Context, rows []*row) error {
 	var request []*row
-	size := 0
+	size, start := 0, time.Now()
 	for _, row := range rows {
 		if !r.decode(row) {
 			continue
 		}
 		if size += len(row.data); len(request) > 0 && (size > requestBytes || request[len(request)-1].endsRequest()) {
-			if err := r.submit(ctx, request); err != nil {
+			if err := r.submit(ctx, request); err != nil || time.Since(start) > submitTimeout {
 				return err
 			}
 			request, size = nil, len(row.data)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/grpc/codes"
@@ -231,4 +232,40 @@ func TestRowsStayWhileTheClusterIsDown(t *testing.T) {
 	_, err := f.box.Flush(t.Context(), f.db)
 	equal(t, errors.Is(err, context.DeadlineExceeded), true)
 	equal(t, f.rows("error IS NULL"), ids)
+}
+
+func TestAFrozenRelayLosesItsLocks(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for the locks to time out")
+	}
+	f := setUp(t)
+	ids := f.commit(job("q", nil), job("not a name", nil), job("not a name", nil))
+	// It logs each rejection before it commits, and freezes because nothing reads the second line.
+	frozen, ended := f, make(chan error)
+	frozen.log = make(logLines)
+	frozen = frozen.as(wharf.Config{Addr: f.Addr}, "")
+	go func() {
+		_, err := frozen.box.Flush(t.Context(), f.db)
+		ended <- err
+	}()
+	frozen.awaitLog("was rejected")
+	equal(t, f.flush(), 1)
+	frozen.awaitLog("was rejected")
+	if err := <-ended; err == nil || errors.Is(err, context.DeadlineExceeded) {
+		t.Fatalf("PostgreSQL did not end the transaction: %v", err)
+	}
+	equal(t, f.submitted("q"), ids[:1])
+	equal(t, f.rows(anyRow), ids[1:])
+}
+
+func TestARelayOnASlowLinkCommitsBeforeItLosesItsLocks(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes longer than the locks last")
+	}
+	const latency = 2 * time.Second
+	f := setUp(t).intercepted(func(*wharfv1.SubmitRequest) error { time.Sleep(latency); return nil })
+	ids := f.commit(slices.Repeat([]enqueuer{job("q", make([]byte, 140_000))}, 16)...)
+	sent, err := f.box.Flush(t.Context(), f.db)
+	equal(t, []any{sent, err}, []any{len(ids), nil})
+	equal(t, f.submitted("q"), ids)
 }
