@@ -127,3 +127,10 @@ func TestAWatchEndsWithItsLoop(t *testing.T) {
 	}
 	t.Fatal("the watch has ended by itself")
 }
+
+func TestAMethodThatTheServerLacksIsNamed(t *testing.T) {
+	f := setup(t, Config{})
+	err := f.Conn().Invoke(f.ctx, "/wharf.v1.QueueService/Newer", &wharfv1.GetQueueRequest{}, &wharfv1.GetQueueResponse{})
+	equal(t, status.Code(err), codes.Unimplemented)
+	mentions(t, err, "QueueService/Newer")
+}

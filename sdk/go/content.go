@@ -3,6 +3,7 @@ package wharf
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"reflect"
 	"strings"
@@ -55,7 +56,9 @@ func hasOnlyHiddenFields(value any) bool {
 
 // Decode stores the content in the value that out points to. Content of any type is parsed as JSON if out needs that.
 // Empty content leaves such a value unchanged.
-func (r Raw) Decode(out any) error {
+func (r Raw) Decode(out any) error { return r.decode(out, json.Unmarshal) }
+
+func (r Raw) decode(out any, unmarshal func([]byte, any) error) error {
 	mediaType, _, _ := strings.Cut(strings.ToLower(r.ContentType), ";")
 	mediaType = strings.TrimSpace(mediaType)
 	isJSON, isText := strings.HasSuffix(mediaType, "/json") || strings.HasSuffix(mediaType, "+json"), strings.HasPrefix(mediaType, "text/")
@@ -85,11 +88,24 @@ func (r Raw) Decode(out any) error {
 	if len(r.Data) == 0 {
 		return nil
 	}
-	err := json.Unmarshal(r.Data, out)
+	err := unmarshal(r.Data, out)
 	if err != nil && isText { // A named string type, or one such as time.Time, takes plain text too.
 		if quoted, _ := json.Marshal(string(r.Data)); json.Unmarshal(quoted, out) == nil {
 			return nil
 		}
 	}
 	return err
+}
+
+// unmarshalStrict is like json.Unmarshal, but rejects a key for which out has no field.
+func unmarshalStrict(data []byte, out any) error {
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(out); err != nil {
+		return err
+	}
+	if len(bytes.TrimSpace(data[decoder.InputOffset():])) > 0 {
+		return errors.New("more data follows the JSON value")
+	}
+	return nil
 }

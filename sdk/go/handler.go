@@ -3,6 +3,7 @@ package wharf
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"reflect"
 	"slices"
@@ -45,9 +46,10 @@ type handler struct {
 // [PauseGroup]. The context ends when the job is cancelled, its lease is lost, or the worker stops waiting for it.
 // [context.Cause] says which.
 func Handle[T any](w *Worker, queue string, handle func(context.Context, *Job[T]) error) {
-	register[T](w, queue, nil, func(ctx context.Context, jobs []*Delivery) error {
+	kind := kindOf[T]()
+	w.register(queue, kind, nil, func(ctx context.Context, jobs []*Delivery) error {
 		return intercept(ctx, w.config.Middleware, jobs[0], func(ctx context.Context) error {
-			job, err := decodeJob[T](jobs[0])
+			job, err := decodeJob[T](jobs[0], kind != "")
 			if err != nil {
 				return err
 			}
@@ -62,11 +64,12 @@ func Handle[T any](w *Worker, queue string, handle func(context.Context, *Job[T]
 // its last. The others run again in halves until the one at fault is alone, so make the handler atomic or idempotent.
 func HandleBatch[T any](w *Worker, queue string, config BatchConfig, handle func(context.Context, []*Job[T]) error) {
 	config = BatchConfig{Size: cmp.Or(config.Size, 100), Wait: cmp.Or(config.Wait, time.Second), Concurrency: cmp.Or(config.Concurrency, 1)}
-	register[T](w, queue, &config, func(ctx context.Context, deliveries []*Delivery) error {
+	kind := kindOf[T]()
+	w.register(queue, kind, &config, func(ctx context.Context, deliveries []*Delivery) error {
 		return intercept(ctx, w.config.BatchMiddleware, slices.Clone(deliveries), func(ctx context.Context) error {
 			var jobs []*Job[T]
 			for _, delivery := range deliveries {
-				if job, err := decodeJob[T](delivery); err != nil {
+				if job, err := decodeJob[T](delivery, kind != ""); err != nil {
 					delivery.Fail(err)
 				} else {
 					jobs = append(jobs, job)
@@ -80,15 +83,19 @@ func HandleBatch[T any](w *Worker, queue string, config BatchConfig, handle func
 	})
 }
 
-func register[T any](w *Worker, queue string, batch *BatchConfig, call func(context.Context, []*Delivery) error) {
-	h := &handler{route: route{queue: strings.TrimPrefix(queue, "default/")}, batch: batch, call: call}
+func kindOf[T any]() string {
 	argsType := reflect.TypeFor[T]()
 	if argsType.Kind() == reflect.Pointer {
 		argsType = argsType.Elem()
 	}
 	if args, ok := reflect.New(argsType).Interface().(Args); ok {
-		h.kind = args.Kind()
+		return args.Kind()
 	}
+	return ""
+}
+
+func (w *Worker) register(queue, kind string, batch *BatchConfig, call func(context.Context, []*Delivery) error) {
+	h := &handler{route: route{strings.TrimPrefix(queue, "default/"), kind}, batch: batch, call: call}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.started {
@@ -101,9 +108,12 @@ func register[T any](w *Worker, queue string, batch *BatchConfig, call func(cont
 }
 
 // decodeJob's failure is retried, because a deployment can fix it.
-func decodeJob[T any](d *Delivery) (*Job[T], error) {
-	job := &Job[T]{Delivery: d}
-	if err := (Raw{d.Package.Payload, d.Package.ContentType}).Decode(&job.Args); err != nil {
+func decodeJob[T any](d *Delivery, isTask bool) (*Job[T], error) {
+	job, unmarshal := &Job[T]{Delivery: d}, json.Unmarshal
+	if isTask {
+		unmarshal = unmarshalStrict
+	}
+	if err := (Raw{d.Package.Payload, d.Package.ContentType}).decode(&job.Args, unmarshal); err != nil {
 		return nil, attempt.Failf("BAD_ARGUMENTS", "cannot decode the arguments as %v: %v", reflect.TypeFor[T](), err)
 	}
 	if args := reflect.ValueOf(&job.Args).Elem(); args.Kind() == reflect.Pointer && args.IsNil() {

@@ -46,7 +46,8 @@ func (w *Worker) sessions() (configs []session.Config) {
 	c := w.config
 	base := session.Config{
 		Conn: w.client.conn, Logger: c.Logger, Name: c.Name, Labels: c.Labels, Handler: w.execute, Pauses: &session.Pauses{},
-		MaxInFlightBytes: c.MaxInFlightBytes, StopWhenEnded: c.StopWhenEnded, Drain: w.draining.Done(), Abort: w.aborted.Done(),
+		Timeout: c.JobTimeout, MaxInFlightBytes: c.MaxInFlightBytes, StopWhenEnded: c.StopWhenEnded,
+		Drain: w.draining.Done(), Abort: w.aborted.Done(),
 	}
 	kinds, batched := map[string][]string{}, map[string]bool{}
 	for _, h := range w.handlers {

@@ -3,8 +3,11 @@ package wharf
 import (
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
+	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
@@ -13,10 +16,15 @@ import (
 	"wharf.example/wharf/wharfv1"
 )
 
-const maxPayloadBytes = 8 << 20
+const (
+	maxPayloadBytes = 8 << 20
+	maxKeyBytes     = 256
+)
+
+var kindEscaper = strings.NewReplacer("%", "%25", ":", "%3A")
 
 // Args are the arguments of a task. They are sent as a JSON object, so a Python or TypeScript task with the same name
-// and parameters can be the caller or the handler.
+// and parameters can be the caller or the handler. A key without a field fails the attempt with BAD_ARGUMENTS.
 type Args interface {
 	// Kind is the task's name. It must not depend on the receiver's fields.
 	Kind() string
@@ -32,9 +40,8 @@ type SubmitMiddleware func(ctx context.Context, job *wharfv1.NewPackage) error
 
 // Submission is a job that has not been sent. It can be used several times.
 type Submission struct {
-	pkg      *wharfv1.NewPackage
-	err      error
-	verbatim bool
+	pkg *wharfv1.NewPackage
+	err error
 }
 
 // NewSubmission encodes args at once, as [Raw] describes. The call that uses the submission returns any error.
@@ -58,13 +65,7 @@ func NewSubmission(queue string, args any, options ...SubmitOption) Submission {
 			return Submission{err: err}
 		}
 	}
-	p.UniquePerKind = p.UniquePerKind && p.UniqueKey != ""
 	return Submission{pkg: p}
-}
-
-// SubmissionFromProto wraps an encoded job. It gets an id if it has none, but no middleware or trace context.
-func SubmissionFromProto(job *wharfv1.NewPackage) Submission {
-	return Submission{pkg: job, verbatim: true}
 }
 
 // Encode returns the job for an outbox or a generated client, with the trace context of ctx. It has a random id unless
@@ -85,8 +86,6 @@ func (s Submission) finish(ctx context.Context, middleware []SubmitMiddleware) (
 		return nil, s.err
 	case s.pkg == nil:
 		return nil, fault.Invalid("the submission is empty; create it with NewSubmission")
-	case s.verbatim:
-		return s.pkg, checkPackage(s.pkg)
 	case s.pkg.Labels == nil:
 		s.pkg.Labels = map[string]string{}
 	}
@@ -96,7 +95,19 @@ func (s Submission) finish(ctx context.Context, middleware []SubmitMiddleware) (
 			return nil, err
 		}
 	}
+	scopeUniqueKey(s.pkg)
 	return s.pkg, checkPackage(s.pkg)
+}
+
+// scopeUniqueKey replaces UniquePerKind with the key that the server would store. An older server ignores that flag, and
+// would drop a job as the duplicate of another task.
+func scopeUniqueKey(p *wharfv1.NewPackage) {
+	if p.UniquePerKind && p.UniqueKey != "" {
+		if p.UniqueKey = kindEscaper.Replace(p.Kind) + ":" + p.UniqueKey; len(p.UniqueKey) > maxKeyBytes {
+			p.UniqueKey = fmt.Sprintf("%x", sha256.Sum256([]byte(p.UniqueKey)))
+		}
+	}
+	p.UniquePerKind = false
 }
 
 // withID chooses a missing id before the first attempt, so that a retry cannot create a second job.

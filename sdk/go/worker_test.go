@@ -212,3 +212,56 @@ func TestTooManyKindsWidenTheLargestSubscription(t *testing.T) {
 		equal(t, []int{len(all[0].Kinds), len(all[1].Kinds)}, []int{2, want})
 	}
 }
+
+func TestATaskRejectsArgumentsThatItWouldLose(t *testing.T) {
+	f := setup(t, Config{})
+	w := f.worker(WorkerConfig{})
+	Handle(w, f.queue, sum)
+	Handle(w, f.queue, func(context.Context, *Job[*report]) error { return nil })
+	Handle(w, f.queue, func(_ context.Context, job *Job[struct{ A int }]) error { return job.SetResult(job.Args.A) })
+	f.start(w)
+	for _, kind := range []string{"add", "report"} {
+		mentions(t, f.dies(f.submit(map[string]int{"user_id": 7}, Kind(kind)), "BAD_ARGUMENTS", 1).Message, `unknown field "user_id"`)
+	}
+	f.dies(f.submit(`{"a": 1} {"b": 2}`, Kind("add")), "BAD_ARGUMENTS", 1)
+	resultIs(f, f.submit("{\"a\": 1}\n", Kind("add")), 1)
+	resultIs(f, f.submit(add{1, 2}, Kind("event")), 1)
+}
+
+func TestAHandlerThatIgnoresJobTimeoutLosesItsJobAndItsSlot(t *testing.T) {
+	f := setup(t, Config{})
+	single, first, second := f.submit(nil, Kind("report")), f.submit(add{}), f.submit(add{A: 1})
+	w := f.worker(WorkerConfig{JobTimeout: time.Millisecond})
+	hangUnless := func(returns bool) error {
+		if !returns {
+			<-t.Context().Done()
+		}
+		return nil
+	}
+	Handle(w, f.queue, func(_ context.Context, job *Job[report]) error { return hangUnless(job.ID != single.ID) })
+	HandleBatch(w, f.queue, BatchConfig{Size: 2, Wait: time.Hour}, func(_ context.Context, jobs []*Job[add]) error { return hangUnless(len(jobs) == 1) })
+	f.start(w)
+	mentions(t, f.dies(single, "timeout", 1).Message, "ignores its context")
+	for _, job := range []*JobHandle{first, second, f.submit(nil, Kind("report"))} {
+		ok(t, job.Result(f.ctx, nil))
+	}
+	ok(t, w.Stop(f.ctx))
+}
+
+func TestACancelledHalfThatHangsDoesNotHoldTheOtherHalf(t *testing.T) {
+	f := setup(t, Config{})
+	first, second, hangs := f.submit(add{}), f.submit(add{1, 2}), make(chan struct{})
+	w := f.worker(WorkerConfig{})
+	HandleBatch(w, f.queue, BatchConfig{Size: 2, Wait: time.Hour}, func(_ context.Context, jobs []*Job[add]) error {
+		if len(jobs) == 1 {
+			close(hangs)
+			<-t.Context().Done()
+		}
+		return errBoom
+	})
+	f.start(w)
+	<-hangs
+	ok(t, first.Cancel(f.ctx, "it hangs"))
+	serve(f, sum)
+	resultIs(f, second, 3)
+}

@@ -2,6 +2,7 @@ package session
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	"wharf.example/wharf/wharfv1"
@@ -98,6 +99,8 @@ func (s *session) setCredit() {
 	value := s.credit.value
 	if s.credit.withheld = false; s.credit.blocked {
 		value = 0
+		s.warn("taking no jobs until a cancelled handler returns")
+		s.waiting, s.halves = append(slices.Concat(s.halves...), s.waiting...), nil
 	}
 	if !s.draining {
 		s.send(&wharfv1.WorkRequest{Request: &wharfv1.WorkRequest_SetCredit{SetCredit: &wharfv1.SetCredit{MaxInFlight: uint32(value)}}})

@@ -10,8 +10,9 @@ import (
 
 // call is a running handler.
 type call struct {
-	leases []*lease
-	cancel context.CancelCauseFunc
+	leases    []*lease
+	cancel    context.CancelCauseFunc
+	startedAt time.Time
 }
 
 // orphaned reports whether all of the call's leases have ended.
@@ -86,7 +87,7 @@ func (s *session) prune() {
 
 func (s *session) start(leases []*lease) {
 	ctx, cancel := context.WithCancelCause(s.ctx)
-	c, jobs := &call{leases: leases, cancel: cancel}, make([]attempt.Job, len(leases))
+	c, jobs := &call{leases: leases, cancel: cancel, startedAt: s.now}, make([]attempt.Job, len(leases))
 	for i, l := range leases {
 		l.call, jobs[i] = c, attempt.Job{Delivery: l.delivery, Lease: l, Ended: &l.ended}
 	}
@@ -107,9 +108,28 @@ func (s *session) start(leases []*lease) {
 	}()
 }
 
+// checkCalls abandons the handlers that ignore their timeout. Their goroutines cannot be stopped.
+func (s *session) checkCalls() {
+	for c := range s.calls {
+		if busy := s.now.Sub(c.startedAt); s.Timeout > 0 && busy-abortWait > s.Timeout {
+			err := attempt.Failf("timeout", "the handler ignores its context, and is still running after the JobTimeout of %v", s.Timeout)
+			outcomes := make([]attempt.Outcome, len(c.leases))
+			for i := range outcomes {
+				outcomes[i] = attempt.OutcomeOf(err)
+				outcomes[i].Shared = true
+			}
+			c.cancel(err)
+			s.finish(c, outcomes, busy)
+		}
+	}
+}
+
 // finish settles a call's leases. If a whole batch has failed, that costs each package at most its first attempt,
 // and never its last. The others run again in halves, until the one at fault is alone.
 func (s *session) finish(c *call, outcomes []attempt.Outcome, busy time.Duration) {
+	if _, running := s.calls[c]; !running {
+		return // It was abandoned.
+	}
 	delete(s.calls, c)
 	s.credit.record(busy, s.now)
 	var again []*lease

@@ -39,6 +39,8 @@ type Config struct {
 	Labels        map[string]string
 	Subscriptions []*wharfv1.QueueKinds
 	Handler       attempt.Handler
+	// Timeout is the deadline that Handler applies to itself, or 0.
+	Timeout time.Duration
 	// Slots is the number of calls of Handler that run at once.
 	Slots int
 	// BatchSize is 0 for a handler of single packages.
@@ -136,6 +138,7 @@ func (s *session) post(event func()) {
 func (s *session) tick() {
 	s.checkConnection()
 	s.checkQueues()
+	s.checkCalls()
 	s.checkCredit()
 	for _, l := range s.leases {
 		if s.attached && (l.outcome != nil || !s.now.Before(l.extendAt)) {

@@ -1,13 +1,18 @@
 package steps
 
 import (
+	"slices"
+	"sync"
+
+	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"wharf.example/wharf/internal/attempt"
+	"wharf.example/wharf/internal/fault"
 	"wharf.example/wharf/wharfv1"
 )
 
-// Records are queued until something depends on them. All functions in this file need Run.mu.
+// Records are queued until something depends on them. Apart from send, the functions in this file need Run.mu.
 
 func observation(name string, what *wharfv1.Observation) *wharfv1.StepRecord {
 	return &wharfv1.StepRecord{Name: name, Observation: what}
@@ -53,10 +58,10 @@ func (r *Run) write() {
 	if r.writing || len(r.queued) == 0 {
 		return
 	}
-	records := r.queued
+	records, concurrent := r.queued, len(r.branches) > 0
 	r.queued, r.writing = nil, true
 	r.goroutines.Go(func() {
-		cancelling, err := r.job.Lease.Record(r.leaseCtx, records)
+		cancelling, err := r.send(records, concurrent)
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		if err != nil {
@@ -67,4 +72,25 @@ func (r *Run) write() {
 		}
 		r.advance()
 	})
+}
+
+var versionWarning sync.Once
+
+// send commits records. A cluster below machine version 7 refuses observations, without which it can run all but races
+// and messages.
+func (r *Run) send(records []*wharfv1.StepRecord, concurrent bool) (cancelling bool, err error) {
+	cancelling, err = r.job.Lease.Record(r.leaseCtx, records)
+	if !fault.HasCode(err, codes.InvalidArgument) && !fault.Is(err, fault.VersionTooLow) {
+		return cancelling, err
+	}
+	required := slices.DeleteFunc(slices.Clone(records), func(record *wharfv1.StepRecord) bool {
+		return record.Observation != nil && record.Observation.GetMessage() == ""
+	})
+	if len(required) == len(records) {
+		return false, err
+	}
+	if concurrent {
+		versionWarning.Do(func() { r.logger().Warn("races between steps need machine version 7; upgrade the cluster") })
+	}
+	return r.job.Lease.Record(r.leaseCtx, required)
 }

@@ -197,6 +197,8 @@ func (s *Stream) explain(err error) *fault.Error {
 		e = fault.New(codes.InvalidArgument, fault.TooLarge, "%s: a proxy returned HTTP 413; raise its limit on the size of a request", s.link.addr)
 	case strings.Contains(e.Message, "error while marshaling"):
 		e = fault.Invalid("%s", e.Message)
+	case e.Code == codes.Unimplemented && e.Message == "":
+		e.Message = s.link.addr + " does not support " + s.call.Method + "; upgrade the cluster"
 	default:
 		e.Message = s.link.addr + ": " + e.Message
 		if fault.HasCode(e, codes.Internal, codes.Canceled, codes.Unknown) { // A proxy or the node has reset the stream.
