@@ -164,8 +164,9 @@ class Session:
     pass
 
 
-def decorated(function, call):
-    return wharf.App().task(functools.wraps(function)(lambda *args, **kwargs: call(function, *args, **kwargs)))
+def decorated(function, call, **options):
+    wrapper = functools.wraps(function)(lambda *args, **kwargs: call(function, *args, **kwargs))
+    return wharf.App().task(**options)(wrapper)
 
 
 def annotated(session: "NotImported", day: date, notify: bool = False):  # noqa: F821
@@ -184,21 +185,27 @@ def variadic(session, /, day, notify=False, *rest, tenant=None, **more):
     return repr((session, day, notify, rest, tenant, more))
 
 
+def typed(session: str, day: date, notify: bool = False):
+    return repr((session, day, notify))
+
+
 def trailing(day: date, notify: bool = False, *, session: Session):
     return repr((session, day, notify))
 
 
 @pytest.mark.parametrize(
-    ("function", "call", "day"),
+    ("function", "call", "day", "names"),
     [
-        (annotated, lambda inner, *args, **kwargs: inner("db", *args, **kwargs), DAY),
-        (optional, lambda inner, *args, **kwargs: inner("db", *args, **kwargs), 7),
-        (variadic, lambda inner, *args, **kwargs: inner("db", *args, **kwargs, tenant="t"), 7),
-        (trailing, lambda inner, *args, **kwargs: inner(*args, **kwargs, session="db"), DAY),
+        (annotated, lambda inner, *args, **kwargs: inner("db", *args, **kwargs), DAY, ()),
+        (optional, lambda inner, *args, **kwargs: inner("db", *args, **kwargs), 7, ()),
+        (bare, lambda inner, *args, **kwargs: inner("db", *args, **kwargs), 7, ["session"]),
+        (typed, lambda inner, *args, **kwargs: inner("db", *args, **kwargs), DAY, "session"),
+        (variadic, lambda inner, *args, **kwargs: inner("db", *args, **kwargs, tenant="t"), 7, ["session"]),
+        (trailing, lambda inner, *args, **kwargs: inner(*args, **kwargs, session="db"), DAY, ()),
     ],
 )
-def test_a_decorator_that_supplies_an_argument(function, call, day):
-    task = decorated(function, call)
+def test_a_decorator_that_supplies_an_argument(function, call, day, names):
+    task = decorated(function, call, decorator_args=names)
     for args, kwargs in [((day,), {}), ((day, True), {}), ((day,), {"notify": True}), ((), {"day": day})]:
         assert run_task(task, *args, **kwargs) == task(*args, **kwargs)
     with pytest.raises(wharf.BadArguments):
@@ -208,7 +215,7 @@ def test_a_decorator_that_supplies_an_argument(function, call, day):
 def test_a_decorator_gets_a_call_that_fits_by_name_and_any_other_as_it_was_written():
     task = decorated(lambda a, b=0: None, lambda _, *args, **kwargs: [args, kwargs])
     assert run_task(task, 1, b=2) == [[], {"a": 1, "b": 2}]
-    task = decorated(bare, lambda _, *args, **kwargs: [args, kwargs])
+    task = decorated(optional, lambda _, *args, **kwargs: [args, kwargs])
     assert run_task(task, 1, notify=True) == [[1], {"notify": True}]
     task = decorated(variadic, lambda _, *args, **kwargs: [args, kwargs])
     assert run_task(task, 1, day=2, session=3) == [[1, 2], {"session": 3}]
@@ -234,10 +241,31 @@ def test_a_decorator_that_passes_its_arguments_on_keeps_the_validation():
             task.package(*args, **kwargs)
 
 
-def test_only_a_parameter_without_a_json_type_is_left_to_the_decorator():
-    task = decorated(annotated, lambda inner, *args, **kwargs: inner("db", *args, **kwargs))
-    for args, kwargs in [((), {}), ((7,), {}), ((DAY, True, 3), {}), ((DAY,), {"typo": 1})]:
-        with pytest.raises(wharf.BadArguments, match="annotate that as Any"):
+def test_a_decorator_keeps_a_parameter_without_an_annotation_required():
+    task = decorated(bare, lambda inner, *args, **kwargs: inner(*args, **kwargs))
+    with pytest.raises(wharf.BadArguments, match=r"'day'.*decorator_args"):
+        task.package(1)
+
+
+def test_a_decorator_that_consumes_keywords():
+    def call(inner, *args, **kwargs):
+        return [kwargs.pop("lock", None), len(args), inner(kwargs.pop("session", "db"), *args, **kwargs)]
+
+    task = decorated(typed, call, decorator_args=["session", "lock"])
+    for kwargs in [{}, {"lock": 5}, {"session": "other", "notify": True}]:
+        assert run_task(task, DAY, **kwargs) == task(DAY, **kwargs)
+    assert run_handler(task.handle, {"day": DAY.isoformat(), "lock": 5}).result == task(day=DAY, lock=5)
+    with pytest.raises(wharf.BadArguments, match="argument 'session'"):
+        task.package(DAY, session=5)
+    with pytest.raises(wharf.UsageError, match="needs a decorator"):
+        wharf.App().task(decorator_args=["session"])(typed).package(DAY)
+
+
+@pytest.mark.parametrize(("function", "names"), [(annotated, ()), (typed, ["session"])])
+def test_the_parameters_that_a_decorator_does_not_supply_are_validated(function, names):
+    task = decorated(function, lambda inner, *args, **kwargs: inner("db", *args, **kwargs), decorator_args=names)
+    for args, kwargs in [((), {}), ((7,), {}), ((DAY, True, 3), {}), ((DAY,), {"typo": 1}), ((DAY,), {"args": 1})]:
+        with pytest.raises(wharf.BadArguments, match="decorator_args"):
             task.package(*args, **kwargs)
     assert run_handler(task.handle, {"day": DAY.isoformat()}).result == task(DAY)
     with pytest.raises(wharf.BadArguments, match="missing argument 'day'"):
@@ -260,8 +288,6 @@ def test_an_ambiguous_call_runs_the_decorator_once():
     with pytest.raises(TypeError, match="multiple values for argument 'session'"):
         run_task(task, 7, True)
     assert len(runs) == 1
-    for args, kwargs in [((7,), {}), ((7,), {"notify": True}), ((), {"day": 7})]:
-        assert run_task(task, *args, **kwargs) == task(*args, **kwargs)
 
 
 def test_a_decorated_task_stores_its_arguments_by_name():

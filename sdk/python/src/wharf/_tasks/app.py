@@ -112,6 +112,7 @@ class App:
         queue: str = "default",
         name: str | None = None,
         timeout: Duration | None = None,
+        decorator_args: str | Sequence[str] = (),
         **options: Unpack[TaskOptions],
     ) -> _Decorator: ...
 
@@ -123,6 +124,7 @@ class App:
         queue: str = "default",
         name: str | None = None,
         timeout: Duration | None = None,
+        decorator_args: str | Sequence[str] = (),
         **options: Unpack[TaskOptions],
     ) -> Any:
         """Registers the decorated function as a task.
@@ -131,15 +133,17 @@ class App:
             queue: Name of the queue.
             name: The kind of the task's packages. Default: `module.function`.
             timeout: Time limit of an attempt. See `Worker.handler`.
+            decorator_args: Parameters that a decorator below this one supplies, and keywords that it consumes.
             options: Defaults for every call, such as `max_attempts`, and the other `TaskOptions`, such as `cron`.
         """
         definition = Definition(options)
+        keywords = (decorator_args,) if isinstance(decorator_args, str) else tuple(decorator_args)
 
         def register(function: Callable[..., Any]) -> object:
             if not callable(function):
                 raise UsageError('name the queue by keyword, as in @app.task(queue="mail")')
             cls = AsyncTask if inspect.iscoroutinefunction(function) else Task
-            task: Any = cls(self, function, short_name(queue), name, timeout, definition)
+            task: Any = cls(self, function, short_name(queue), name, timeout, definition, keywords)
             # A module that is imported again, or also run as a script, registers the same definition twice.
             if (other := self.tasks.get(task.name)) and _origin(other._function) != _origin(function):
                 raise UsageError(f"there is already a task named {task.name}; give one of them another `name`")

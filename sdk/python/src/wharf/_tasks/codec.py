@@ -52,9 +52,9 @@ class Codec:
         self._iterable = get_origin(hint) is Iterable
         self._any_collection = any(part in _ABSTRACT for part in _parts(hint, {}, into_models=True))
 
-    def describes_json(self) -> bool:
-        """False without an annotation, and for a class that JSON cannot restore, such as a database session."""
-        return self._hint is not Any and (self._iterable or _is_restorable(msgspec.inspect.type_info(self._hint)))
+    def is_restorable(self) -> bool:
+        """False for a class that JSON cannot restore, such as a database session."""
+        return self._iterable or _is_restorable(msgspec.inspect.type_info(self._hint))
 
     def repeatable(self, value: object) -> object:
         """Reads an `Iterable` into a list, because it may be an iterator."""
@@ -108,7 +108,7 @@ class PydanticCodec(Codec):
         options: dict[str, Any] = {"by_name": True} if by_name else {}
         self._validate = partial(self._adapter.validate_json, **options)
 
-    def describes_json(self) -> bool:
+    def is_restorable(self) -> bool:
         return True
 
     def dump_result(self, value: object) -> object:

@@ -36,16 +36,20 @@ class Call:
     times: list[datetime] = field(default_factory=list)
 
 
-def signature_of(function: Callable[..., Any], task: str) -> Signature:
-    return (DecoratedSignature if hasattr(function, "__wrapped__") else Signature)(function, task)
+def signature_of(function: Callable[..., Any], task: str, decorator_args: Sequence[str]) -> Signature:
+    if hasattr(function, "__wrapped__"):
+        return DecoratedSignature(function, task, decorator_args)
+    if decorator_args:
+        raise UsageError(f"task {task}: decorator_args needs a decorator below @app.task that uses functools.wraps")
+    return Signature(function, task)
 
 
 class Signature:
     """The methods raise TypeError or ValueError for values that do not fit."""
 
-    def __init__(self, function: Callable[..., Any], task: str) -> None:
-        self._function, self._task = function, task
-        self._signature = inspect.signature(function)
+    def __init__(self, function: Callable[..., Any], task: str, decorator_args: Sequence[str] = ()) -> None:
+        self._function, self._task, self._decorator_args = function, task, decorator_args
+        self._signature = _with_optional_keywords(inspect.signature(function), decorator_args)
         parameters = self._signature.parameters.values()
         self._codecs: dict[str, Codec] = {}
         self._result, self._has_lost_zone = self._codec("return"), False
@@ -138,10 +142,11 @@ class Signature:
 
 
 class DecoratedSignature(Signature):
-    """A call may leave to the decorator any parameter that has no annotation, or one that JSON cannot restore.
+    """A call may leave to the decorator the `decorator_args`, and any parameter of a class that JSON cannot restore.
 
     Such a call is repeated as it was written. It has its keywords by name, and its positional arguments in a list under
-    `*N`, where N is the number of leading parameters that they skip. A complete call is stored like that of any task.
+    `*N`, where N is the number of leading parameters that they skip. Without `decorator_args`, a complete call is
+    stored like that of any task.
     """
 
     def _prepare(self) -> None:
@@ -149,9 +154,7 @@ class DecoratedSignature(Signature):
         self._positions = [each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
         self._required = {name for name in self._required if not self._may_be_supplied(name)}
         self._max_skip = len(list(takewhile(self._may_be_supplied, self._positions)))
-        self._keywords = {
-            each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)
-        }
+        self._keywords = _keywords(self._signature)
         self._more = next((each.name for each in parameters if each.kind is each.VAR_KEYWORD), None)
         try:
             self._outer = inspect.signature(self._function, follow_wrapped=False)
@@ -161,22 +164,27 @@ class DecoratedSignature(Signature):
     def dump_arguments(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Call:
         # A failed try must not leave an exhausted iterator for the next one.
         args, kwargs = [_repeatable(each) for each in args], {name: _repeatable(each) for name, each in kwargs.items()}
-        try:
-            call = super().dump_arguments(args, kwargs)
-            passed, named = self._arrange(call.payload)
-            self._outer.bind(*passed, **named)
-            return call
-        except (TypeError, UsageError) as error:
-            problem = error
+        problems = []
+        if not self._decorator_args:
+            try:
+                call = super().dump_arguments(args, kwargs)
+                passed, named = self._arrange(call.payload)
+                self._outer.bind(*passed, **named)
+                return call
+            except (TypeError, UsageError) as error:
+                problems.append(error)
         self._outer.bind(*args, **kwargs)
         calls = []
         for skip in range(self._max_skip + 1):
-            with suppress(TypeError, UsageError):
+            try:
                 calls.append(self._dump_as_written(skip, args, kwargs))
                 if not calls[-1].conversions:
                     return calls[-1]
+            except (TypeError, UsageError) as error:
+                problems.append(error)
         if not calls:
-            raise TypeError(f"{problem}; if the decorator supplies a parameter, annotate that as Any")
+            remedy = "if a decorator supplies or consumes an argument, name it in @app.task(decorator_args=[...])"
+            raise TypeError(f"{problems[-1 if self._max_skip else 0]}; {remedy}")
         return calls[0]
 
     def load_arguments(self, payload: dict[str, Any]) -> Arguments:
@@ -187,7 +195,7 @@ class DecoratedSignature(Signature):
 
     def _may_be_supplied(self, name: str) -> bool:
         try:
-            return not self._codec(name).describes_json()
+            return not self._codec(name).is_restorable()
         except UsageError:
             return True
 
@@ -204,7 +212,7 @@ class DecoratedSignature(Signature):
         return args, {name: named[name] for name in named if name in keywords} | values.get(self._more or "", {})
 
     def _dump_as_written(self, skip: int, args: Sequence[object], kwargs: Mapping[str, object]) -> Call:
-        own = self._outer.parameters.keys() - self._keywords  # The wrapper may name more keywords.
+        own = _keywords(self._outer) - self._keywords  # The wrapper may name more keywords.
         passed = {name: value for name, value in kwargs.items() if name not in own}
         if missing := self._required - self._signature.bind_partial(*[None] * skip, *args, **passed).arguments.keys():
             raise TypeError(f"missing argument {min(missing)!r}")
@@ -226,6 +234,17 @@ class DecoratedSignature(Signature):
         if key < len(self._positions):
             return convert(self._positions[key], value)
         return convert(self._rest or "*", [value])[0]
+
+
+def _keywords(signature: inspect.Signature) -> set[str]:
+    parameters = signature.parameters.values()
+    return {each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)}
+
+
+def _with_optional_keywords(signature: inspect.Signature, names: Sequence[str]) -> inspect.Signature:
+    """They replace the parameters that have these names."""
+    added = {name: inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None) for name in names}
+    return signature.replace(parameters=sorted({**signature.parameters, **added}.values(), key=lambda each: each.kind))
 
 
 def _repeatable(value: object) -> object:

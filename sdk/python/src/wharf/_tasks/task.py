@@ -101,6 +101,7 @@ class BaseTask(Generic[P, R]):
         name: str | None,
         timeout: Duration | None,
         definition: Definition,
+        decorator_args: Sequence[str],
     ) -> None:
         self._function = function
         update_wrapper(self, function, updated=())  # type: ignore[arg-type]
@@ -109,7 +110,7 @@ class BaseTask(Generic[P, R]):
         self._definition = definition
         self._options: PackageOptions = {**definition.defaults, "kind": self.name}
         # Resolved on first use, because annotations can name classes that are defined after the task.
-        self._signature = cache(partial(_resolve, function, self.name))
+        self._signature = cache(partial(_resolve, function, self.name, decorator_args))
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name} on {self.queue}>"
@@ -249,10 +250,10 @@ def _import_task(app_module: str, attribute: str, module: str, name: str) -> obj
     return app.tasks[name]
 
 
-def _resolve(function: Callable[..., Any], name: str) -> Signature:
+def _resolve(function: Callable[..., Any], name: str, decorator_args: Sequence[str]) -> Signature:
     from .signature import signature_of  # Programs without tasks do not load msgspec.
 
-    return signature_of(function, name)
+    return signature_of(function, name, decorator_args)
 
 
 def module_name(module: str) -> str:
