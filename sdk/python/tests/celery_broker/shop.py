@@ -60,6 +60,12 @@ def requeue_once(self):
     return "redelivered"
 
 
+@app.task(name="requeue")
+def requeue():
+    time.sleep(0.02)
+    raise Reject(requeue=True)
+
+
 @app.task(name="gated")
 def gated(gate, value):
     note(f"start {value}")

@@ -102,6 +102,15 @@ def test_a_batch_fills_above_a_limit(app, worker, node, namespace):
         running.expect(f"<collect {task.id}>")
 
 
+@full
+def test_a_task_that_requeues_itself_does_not_starve_its_queue_above_a_limit(app, worker, node, namespace):
+    app.send_task("requeue", ignore_result=True)
+    for number in range(8):
+        app.send_task("echo", [number], ignore_result=True)
+    node.run("quota", "set", f"{namespace}/*", "--bytes", "1", "--ceiling", "1MiB")
+    worker(app).expect("<echo 7>")
+
+
 def test_a_long_loop_leaves_depth_for_the_tasks_that_it_sends(monkeypatch):
     request = SimpleNamespace(properties={_message.DEPTH: 99})
     monkeypatch.setattr(_continuation, "get_current_worker_task", lambda: SimpleNamespace(name="page", request=request))

@@ -62,6 +62,8 @@ class Received:
         self._lost: str | None = None
         self._cut_off = False
         self._confirmed: bool | None = None
+        self._is_recalled = False
+        """It was prefetched before space ran short, and should be released unless it has started."""
 
     def __repr__(self) -> str:
         return f"<Received {self.queue}/{self.id}, attempt {self.attempt}>"
@@ -100,11 +102,6 @@ class Received:
             elif self.fence not in consumer._taken or (self._confirmed is False and silence > FAILOVER_SECONDS):
                 return False
         return self._lost is None
-
-    @property
-    def _is_recalled(self) -> bool:
-        """It was prefetched before space ran short, and should be released unless it has started."""
-        return self.fence <= self._consumer._recalled_fence
 
     def _start(self) -> None:
         """From now on, the package becomes a suspect if this process dies."""
@@ -197,7 +194,7 @@ class Consumer:
         self._lock, self._reading = threading.RLock(), threading.RLock()
         self._offered: dict[int, Received] = {}
         self._taken: dict[int, Received] = {}
-        self._latest_fence, self._recalled_fence, self._may_start_until = 0, 0, 0.0
+        self._latest_fence, self._may_start_until = 0, 0.0
         self._errors: deque[Error] = deque()
         self._generation, self._pid = 0, os.getpid()
         self._ready = self._ended = self._closing = False
@@ -372,7 +369,8 @@ class Consumer:
         elif kind == _frames.TICK:
             self._may_start_until = value
         elif kind == frames.GIVE_BACK:
-            self._recalled_fence = fence
+            for held in (*self._offered.values(), *self._taken.values()):
+                held._is_recalled = True
         elif kind == frames.CONFIRMED:
             if package := self._taken.get(fence):
                 package._confirmed = bool(count)

@@ -26,4 +26,4 @@ MISSING = 112  # body: the Status for a queue that does not exist
 RESPONSE = 113  # body: the response
 ERROR = 114  # count: 1 if the outcome is unknown; body: a Status
 CONFIRMED = 115  # fence; count: 1 if the cluster has just extended the lease
-GIVE_BACK = 116  # fence: the packages up to it should be released, unless they have started
+GIVE_BACK = 116  # the packages offered so far should be released, unless they have started

@@ -116,7 +116,12 @@ class Supplier:
         self._ready_by: float | None = self._ticked_at + values["connect_timeout"]
         self._measured_at, self._may_start_until = self._ticked_at, 0.0
         self._exit_at = math.inf
-        self._retiring = self._stopped = self._throttled = False
+        self._retiring = self._stopped = self._throttled = self._is_shrinking = False
+        self._surplus = 0.0
+        """Credit that is left of a larger read-ahead. Each release removes one, and so does every second settlement.
+
+        Removing it at once would stop the deliveries, which are how a consumer learns of a limit.
+        """
 
     def run(self) -> None:
         try:
@@ -167,7 +172,7 @@ class Supplier:
         tick = now - self._ticked_at >= TICK_SECONDS
         if tick:
             self._ticked_at = now
-            self._measure(now, session.leases.round_trip.seconds)
+            self._measure(session, now)
             session.tick(now)
         if tick or not self._queues or not session.limit:  # Each change of the credit is a log entry.
             self._set_credit(session)
@@ -177,6 +182,8 @@ class Supplier:
         supplied = self._read_ahead and len(self._link.waiting) > self._read_ahead // 2
         if not supplied or now - self._stepped_at >= BATCH_SECONDS:
             self._stepped_at, attached = now, session.attached
+            if self._is_shrinking:
+                self._set_credit(session)
             session.step(now)
             self._offer(session, now)
             if session.attached != attached:
@@ -192,27 +199,33 @@ class Supplier:
         return min(self._prefetch, self._slots) if self._throttled else self._prefetch
 
     def _set_credit(self, session: ConsumerSession) -> None:
-        session.set_limit(min(self._max_offers + self._read_ahead, MAX_CREDIT) if self._queues else 0)
+        self._is_shrinking = self._surplus > 0
+        credit = self._max_offers + self._read_ahead + math.ceil(self._surplus)
+        session.set_limit(min(credit, MAX_CREDIT) if self._queues else 0)
+
+    def _shrink(self, credit: float) -> None:
+        self._surplus = max(0, self._surplus - credit)
 
     def _throttle(self, session: ConsumerSession) -> None:
         """Queues can have different quotas, so it ends only when each has had a turn."""
         link, was_throttled = self._link, self._throttled
         self._throttled = link.below_limit < MAX_SUBSCRIPTION
         if self._throttled and not was_throttled:
-            self._read_ahead = 0
+            self._surplus = self._read_ahead = 0
             self._set_credit(session)
             if len(link.offered) > self._slots:
-                link.send(frames.GIVE_BACK, max(link.offered))
-        # A session that holds more than its credit gets no deliveries, so it would not learn of a limit either.
-        while link.waiting and len(link.waiting) + len(link.offered) > max(session.limit or 0, self._slots):
+                link.send(frames.GIVE_BACK)
+        while self._throttled and link.waiting and len(link.waiting) + len(link.offered) > self._slots:
             self._release(session, link.waiting.popitem()[0])
 
     def _release(self, session: ConsumerSession, fence: int) -> None:
         session.leases.settle(session.leases.by_fence[fence], _frames.RELEASE, 0, b"")
+        self._shrink(1)
         self._wake.set()
 
-    def _measure(self, now: float, round_trip: float) -> None:
+    def _measure(self, session: ConsumerSession, now: float) -> None:
         """Reads ahead while the consumer is fast, or while the round trip to the cluster would limit it."""
+        round_trip, before = session.leases.round_trip.seconds, self._read_ahead
         if (elapsed := now - self._measured_at) < (period := prefetch_seconds(round_trip)):
             return
         rate, self._measured_at, self._settled = self._settled / elapsed, now, 0
@@ -224,6 +237,11 @@ class Supplier:
                 self._read_ahead = ahead
         elif now - self._fast_at > MAX_WAITING_SECONDS / 2:
             self._read_ahead = 0
+        is_idle = not rate and len(session.leases.by_fence) <= len(self._link.offered)
+        if self._slots and not is_idle:
+            self._surplus = max(0, min(before + self._surplus, MAX_CREDIT - self._prefetch) - self._read_ahead)
+        else:
+            self._surplus = 0
 
     def _offer(self, session: ConsumerSession, now: float) -> None:
         waiting, offered = self._link.waiting, self._link.offered
@@ -270,6 +288,7 @@ class Supplier:
                 del link.offered[fence]
                 leases.settle(leases.by_fence[fence], kind, 0, body)
                 self._settled += kind != _frames.RELEASE
+                self._shrink(0.5)
 
     def _subscribe(self, now: float, queues: list[str], taken: list[int]) -> None:
         self._queues, self._subscribed_at = queues, now

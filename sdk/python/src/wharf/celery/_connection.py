@@ -192,7 +192,7 @@ class Connection:
         self.update_slots()
 
     def keep_prefetching(self) -> None:
-        """Also above a limit, because a task's own strategy may wait for a full batch."""
+        """Also above a limit: a task that fills a batch or requeues itself may wait for the tasks behind it."""
         if not self._keeps_prefetching:
             self._keeps_prefetching = True
             for feed in self._feeds:

@@ -16,7 +16,7 @@ from typing import Any
 from celery import states
 from celery.backends.base import Backend
 from celery.backends.rpc import RPCBackend
-from celery.exceptions import Ignore, Retry, Terminated, TimeLimitExceeded, WorkerLostError
+from celery.exceptions import Ignore, Reject, Retry, Terminated, TimeLimitExceeded, WorkerLostError
 from celery.worker import state
 from celery.worker.consumer import Consumer
 from celery.worker.request import Request
@@ -49,6 +49,8 @@ def _on_failure(original: Any, request: Any, exc_info: Any, *args: Any, **kwargs
         error = error.exc
     if not _is_unsettled(request) or isinstance(error, Retry | Ignore | Terminated):
         return original(request, exc_info, *args, **kwargs)
+    if isinstance(error, Reject) and error.requeue and request.message.is_above_limit:
+        request.message.channel.connection.keep_prefetching()
     _record(request.message, type(error).__name__, safe_str(error), exc_info.traceback or "")
     with _deciding(request, lost_process=isinstance(error, WorkerLostError | TimeLimitExceeded | SystemExit)):
         return original(request, exc_info, *args, **kwargs)
