@@ -15,11 +15,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import unquote, unquote_plus
 
 import pytest
+from standardwebhooks import Webhook
 
 from support import ROOT, SOON, Program, until
 from wharf import State
 
-Webhook = pytest.importorskip("standardwebhooks").Webhook
 SECRET, NEW_SECRET = ("whsec_" + base64.b64encode(bytes(range(n, n + 32))).decode() for n in (100, 220))
 Request = namedtuple("Request", "path headers body connection")
 
@@ -140,40 +140,40 @@ def test_failures_are_recorded_without_secrets(client, new_queue, app, work, tmp
     assert [secret for secret in ["headertoken", "querytoken", SECRET[6:], *signatures] if secret in shown] == []
 
 
-@pytest.mark.parametrize("status", [307, 400, 401, 404, 429, 502, None])
-def test_a_backlog_survives_an_endpoint_that_refuses_everything(client, new_queue, app, work, status):
-    queue = new_queue(max_attempts=1)
-    app.listen(lambda request: status and reply(status, b"", f"location: {app.url}/elsewhere"))
-    handles = [client.submit(queue, "x") for _ in range(10)]
-    work(queue, "--url", app.url, "--concurrency", "2").expect("pausing deliveries", count=2)
-    app.respond = lambda request: reply(200)
-    assert {handle.wait(SOON).state for handle in handles} == {State.COMPLETED}
-    assert {request.path for request in app.requests} == {"/"}
-
-
-def test_refused_packages_die_while_others_complete(client, new_queue, app, work):
+def test_other_statuses_and_dropped_connections_spend_attempts(client, new_queue, app, work):
     queue = new_queue(max_attempts=2, backoff={"initial": 0.001})
+    app.listen(lambda request: reply(int(request.body), b"", f"location: {app.url}/moved") if request.body else None)
+    work(queue, "--url", app.url)
+    for status in ("307", "400", "401", "404", "422", "500", "502", "504", ""):
+        app.requests.clear()
+        package = client.submit(queue, status).wait(SOON)
+        assert (package.state, package.last_failure.code) == (State.DEAD, f"http:{status}" if status else "connection")
+        assert [(one.path, one.headers["wharf-attempt"]) for one in app.requests] == [("/", "1"), ("/", "2")]
+
+
+@pytest.mark.parametrize("status", [429, 503])
+def test_a_deferred_package_spends_no_attempt_while_others_complete(client, new_queue, app, work, status):
+    queue = new_queue(max_attempts=1)
     app.listen(lambda request: reply(int(request.body)))
-    for _ in range(4):
-        client.submit(queue, "503")
-    work(queue, "--url", app.url, "--concurrency", "2")
-
-    def all_died():
-        assert client.submit(queue, "200").wait(SOON).state == State.COMPLETED
-        return client.get_queue(queue).stats.dead == 4
-
-    until(all_died)
-
-
-def test_a_lone_refused_package_dies_after_the_grace_period(client, queue, app, work):
-    app.listen(lambda request: reply(404))
-    handle = client.submit(queue, max_attempts=1)
-    work(queue, "--url", app.url, "--outage-grace", "1ms")
-    assert handle.wait(SOON).last_failure.code == "http:404"
-    assert len(app.requests) == 2
+    deferred = client.submit(queue, str(status))
+    worker = work(queue, "--url", app.url)
+    worker.expect(f"HTTP {status}; retrying in 1s, no attempt counted")
+    assert client.submit(queue, "200").wait(SOON).state == State.COMPLETED
+    worker.expect("no attempt counted", count=2)
+    app.respond = lambda request: reply(200)
+    assert deferred.wait(SOON).state == State.COMPLETED
+    assert worker.output.count("retrying in 1s,") == 1
+    assert len({request.headers["webhook-id"] for request in app.requests}) == 2
 
 
-@pytest.mark.parametrize(("status", "value"), [(429, "3600"), (500, "Thu, 01 Jan 2099 00:00:00 GMT")])
+def test_a_no_retry_status_takes_precedence(client, queue, app, work):
+    app.listen(lambda request: reply(503, b"", "retry-after: 3600"))
+    work(queue, "--url", app.url, "--no-retry-status", "503")
+    package = client.submit(queue).wait(SOON)
+    assert (package.state, package.last_failure.code, len(app.requests)) == (State.DEAD, "http:503", 1)
+
+
+@pytest.mark.parametrize(("status", "value"), [(429, "3600"), (502, "Thu, 01 Jan 2099 00:00:00 GMT")])
 def test_retry_after_delays_its_package(client, queue, app, work, status, value):
     app.listen(lambda request: reply(int(request.body), b"", f"retry-after: {value}"))
     delayed, other = client.submit(queue, str(status)), client.submit(queue, "200")
@@ -181,18 +181,27 @@ def test_retry_after_delays_its_package(client, queue, app, work, status, value)
     assert other.wait(SOON).state == State.COMPLETED
     until(lambda: delayed.get().state == State.SCHEDULED)
     package = delayed.get()
+    assert (package.last_failure is None) == (status == 429)
     assert timedelta(minutes=59) < package.not_before - package.create_time < timedelta(hours=25)
 
 
 def test_nothing_is_held_or_spent_while_connections_fail(client, new_queue, app, work):
     queue = new_queue(max_attempts=1)
     handles = [client.submit(queue, "x") for _ in range(10)]
-    worker = work(queue, "--url", app.url, "--concurrency", "4", "--outage-grace", "0")
+    worker = work(queue, "--url", app.url, "--concurrency", "4")
     worker.expect("cannot connect to", count=2)
     until(lambda: [(one.max_in_flight, one.leased) for one in client.list_workers(queue)] == [(0, 0)])
     app.listen()
     assert {handle.wait(SOON).state for handle in handles} == {State.COMPLETED}
     worker.expect("is available again")
+
+
+def test_every_slot_is_used_after_a_pause(client, queue, app, work):
+    work(queue, "--url", app.url, "--concurrency", "3").expect("pausing deliveries")
+    for _ in range(3):
+        client.submit(queue)
+    app.listen(lambda request: b"")
+    until(lambda: len(app.requests) == 3)
 
 
 @pytest.mark.parametrize("how", ["signal", "drain", "seal"])
@@ -211,7 +220,7 @@ def test_a_paused_worker_stops(client, queue, app, work, how):
 def test_a_connection_that_the_server_closes_costs_no_attempt(client, new_queue, app, work):
     queue = new_queue(max_attempts=1)
     app.listen(lambda new: None if any(old.connection is new.connection for old in app.requests[:-1]) else reply(200))
-    work(queue, "--url", app.url, "--outage-grace", "0")
+    work(queue, "--url", app.url)
 
     def was_reused():
         assert client.submit(queue).wait(SOON).state == State.COMPLETED
@@ -220,6 +229,33 @@ def test_a_connection_that_the_server_closes_costs_no_attempt(client, new_queue,
     until(was_reused)
     app.requests[-1].connection.shutdown(socket.SHUT_RDWR)
     assert client.submit(queue).wait(SOON).state == State.COMPLETED
+
+
+def test_an_invalid_response_is_not_taken_for_an_idle_connection(client, queue, app, work):
+    app.listen(lambda request: request.body)
+    work(queue, "--url", app.url)
+    assert client.submit(queue, reply(200)).wait(SOON).state == State.COMPLETED
+    assert client.submit(queue, b"not HTTP\r\n", max_attempts=1).wait(SOON).state == State.DEAD
+    assert len(app.requests) == 2
+
+
+def test_a_response_counts_although_the_request_was_not_read(client, new_queue, app, work):
+    class Rejecting(Handler):
+        def do_POST(self):
+            self.send_error(413)
+
+    app.RequestHandlerClass = Rejecting
+    app.listen()
+    queue = new_queue(max_payload=8 << 20, max_attempts=5, backoff={"initial": 0.001})
+    worker = work(queue, "--url", app.url)
+    assert client.submit(queue, bytes(6 << 20)).wait(SOON).state == State.DEAD
+    assert worker.output.count("HTTP 413") == 5
+
+
+def test_an_empty_result_has_no_content_type(client, queue, app, work):
+    app.listen(lambda request: reply(200, b"", "content-type: application/json"))
+    work(queue, "--url", app.url)
+    assert not client.submit(queue).wait(SOON).result()
 
 
 def test_the_timeout_includes_the_response_body(client, queue, app, work):

@@ -118,7 +118,6 @@ struct RawComponent {
     headers: Option<BTreeMap<String, String>>,
     header_files: Option<BTreeMap<String, PathBuf>>,
     no_retry_statuses: Option<Vec<u16>>,
-    outage_grace: Option<Span>,
     command: Option<Vec<String>>,
     #[serde(default, deserialize_with = "de::some_any_case")]
     restart: Option<Restart>,
@@ -241,7 +240,6 @@ impl RawComponent {
             ("headers", self.headers.is_some(), &["url"]),
             ("header_files", self.header_files.is_some(), &["url"]),
             ("no_retry_statuses", self.no_retry_statuses.is_some(), &["url"]),
-            ("outage_grace", self.outage_grace.is_some(), &["url"]),
             ("restart", self.restart.is_some(), &["command"]),
             ("max_restarts", self.max_restarts.is_some(), &["command"]),
             ("env", !self.env.is_empty(), &["exec", "command"]),
@@ -279,7 +277,6 @@ impl RawComponent {
             header_files: self.header_files.into_iter().flatten().collect(),
             ca: self.url_ca,
             no_retry_statuses: self.no_retry_statuses.unwrap_or_default(),
-            outage_grace: self.outage_grace.map(|span| span.0),
             run_timeout: self.run_timeout.map(|span| span.0),
         };
         settings.checked()

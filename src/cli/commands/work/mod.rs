@@ -82,9 +82,9 @@ worker exits with 0 when all its queues are sealed and empty. SIGTERM or Ctrl-C 
 packages and releases the rest; a second signal exits immediately.
 
 With --url, the payload is the body of a POST request, signed in the Standard Webhooks format. A 2xx
-response completes the package, with its body as the result. Status 500 or a timeout fails the
-attempt. Any other status is a refusal: the package is retried, and spends attempts only if other
-packages get through or --outage-grace has passed. Deliveries pause while connections fail.
+response completes the package, with its body as the result. Status 429 or 503 snoozes it without
+counting an attempt. Any other status, a timeout or a dropped connection fails the attempt.
+Retry-After sets the delay. While the worker cannot connect, it pauses and counts no attempts.
 
 A manifest lists components in TOML:
 
@@ -96,7 +96,7 @@ A manifest lists components in TOML:
   [[worker]]
   name = \"web\"
   queue = \"mail\"
-  url = \"http://localhost:8000/jobs\"   # in place of exec; also: no_retry_statuses, outage_grace
+  url = \"http://localhost:8000/jobs\"   # in place of exec; also: no_retry_statuses
   secret_file = \"signing.secret\"       # also: url_ca, and the tables headers and header_files
   [[worker]]
   name = \"proxy\"

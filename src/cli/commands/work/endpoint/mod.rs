@@ -1,10 +1,10 @@
 //! `wharf work --url`: posts a package to a web application, and turns the response into a completion or a failure.
 //!
-//! `request` describes the package, `credentials` signs it, and `transport` sends it. A response that can come from a
-//! proxy or a wrong setting is a *refusal*. `breaker` decides whether it costs an attempt, and pauses deliveries.
+//! `request` describes the package, `credentials` signs it, and `transport` sends it. The outcome depends only on the
+//! response. While connections fail, the worker's credit is 0, so that other workers can take the packages.
 
-mod breaker;
 mod credentials;
+mod early_response;
 mod request;
 mod settings;
 mod transport;
@@ -14,14 +14,12 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use http::{HeaderValue, StatusCode, header};
-use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use wharf_base::env::Env;
 use wharf_base::types::{Wall, limits};
 use wharf_client::{Completion, Delivery, Failure};
 
-use self::breaker::{Breaker, Pause};
 pub use self::credentials::SECRET_VARIABLE;
 use self::credentials::Source;
 pub use self::settings::{Flags, Settings};
@@ -30,8 +28,13 @@ use crate::exit::{self, Exit};
 use crate::output;
 
 const DEFAULT_RUN_TIMEOUT: Duration = Duration::from_secs(600);
-const DEFAULT_OUTAGE_GRACE: Duration = Duration::from_secs(3_600);
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(86_400);
+const MIN_SNOOZE: Duration = Duration::from_secs(1);
+const MAX_SNOOZE: Duration = Duration::from_secs(300);
+const MIN_PAUSE: Duration = Duration::from_millis(250);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
+const PAUSED: u32 = 0;
+const UNLIMITED: u32 = u32::MAX;
 /// The cluster rejects a result with a longer content type.
 const MAX_CONTENT_TYPE_BYTES: usize = limits::MAX_IDENTIFIER_BYTES;
 
@@ -40,9 +43,8 @@ pub struct Endpoint {
     settings: Settings,
     credentials: Source,
     transport: Transport,
-    breaker: Mutex<Breaker>,
-    /// Wakes [`Self::monitor`].
-    paused: Notify,
+    /// [`PAUSED`] or [`UNLIMITED`].
+    credit_limit: watch::Sender<u32>,
     env: Env,
     /// The start of each log line.
     prefix: String,
@@ -50,10 +52,10 @@ pub struct Endpoint {
 
 /// How a request ended.
 enum Outcome {
-    /// The application ran the package.
-    Ran(Result<Completion, Failure>),
-    /// With the response's `Retry-After`.
-    Refused(Failure, Option<Duration>),
+    Completed(Completion),
+    Failed(Failure),
+    /// The endpoint asked for the package later, with this `Retry-After`.
+    Deferred(String, Option<Duration>),
     NotSent(String),
 }
 
@@ -66,8 +68,7 @@ impl Endpoint {
         Ok(Self {
             transport: Transport::new(env.clone(), &settings.url, ca.as_deref()).map_err(invalid)?,
             credentials: Source::open(&settings, dir).map_err(invalid)?,
-            breaker: Mutex::new(Breaker::new(settings.outage_grace.unwrap_or(DEFAULT_OUTAGE_GRACE))),
-            paused: Notify::new(),
+            credit_limit: watch::Sender::new(UNLIMITED),
             settings,
             env,
             prefix,
@@ -76,66 +77,61 @@ impl Endpoint {
 
     /// How many packages the worker may hold.
     pub fn credit_limit(&self) -> watch::Receiver<u32> {
-        self.breaker.lock().credit_limit()
+        self.credit_limit.subscribe()
     }
 
     pub async fn run(&self, delivery: Delivery) -> Result<Completion, Failure> {
-        let Some(sent) = self.breaker.lock().admit() else { return Err(Failure::release()) };
+        if *self.credit_limit.borrow() == PAUSED {
+            return Err(Failure::release());
+        }
         // It includes the queue, so that a dead letter is a different message from its original.
         let id = format!("msg_{}", delivery.idempotency_key(&delivery.queue));
         // Dropping the future closes the connection.
         let outcome = delivery.cancelled().run_until_cancelled(self.post(&delivery, &id)).await;
-        let result = match outcome.ok_or_else(Failure::release)? {
-            Outcome::Ran(result) => {
-                if self.breaker.lock().ran() {
-                    self.note(format_args!("{} is available again", self.settings.url.addr()));
-                }
-                result
-            }
-            Outcome::Refused(failure, retry_after) => {
-                let is_repeat = delivery.redeliveries > 0;
-                let snooze = self.breaker.lock().refused(&sent, id, is_repeat, retry_after, Instant::now());
-                self.paused.notify_one();
-                if let Some(delay) = snooze {
-                    let (lease, wait) = (delivery.lease_name(), output::duration_text(delay));
-                    self.note(format_args!("{lease}: {}; retrying in {wait}, no attempt counted", cause(&failure)));
-                    return Err(Failure::snooze(delay));
-                }
+        match outcome.ok_or_else(Failure::release)? {
+            Outcome::Completed(completion) => Ok(completion),
+            Outcome::Failed(failure) => {
+                let (lease, attempt) = (delivery.lease_name(), delivery.attempt);
+                self.note(format_args!("{lease}: attempt {attempt} failed: {}", cause(&failure)));
                 Err(failure)
             }
-            Outcome::NotSent(why) => {
-                self.breaker.lock().unreachable(why, Instant::now());
-                self.paused.notify_one();
-                return Err(Failure::release());
+            Outcome::Deferred(why, retry_after) => {
+                let delay = retry_after.unwrap_or_else(|| backoff(delivery.redeliveries));
+                let (lease, wait) = (delivery.lease_name(), output::duration_text(delay));
+                self.note(format_args!("{lease}: {why}; retrying in {wait}, no attempt counted"));
+                Err(Failure::snooze(delay))
             }
-        };
-        result.inspect_err(|failure| {
-            self.note(format_args!(
-                "{}: attempt {} failed: {}",
-                delivery.lease_name(),
-                delivery.attempt,
-                cause(failure)
-            ))
-        })
+            Outcome::NotSent(why) => {
+                self.pause(&why);
+                Err(Failure::release())
+            }
+        }
     }
 
-    /// Tests the connection at the start and after each pause, and resumes deliveries if it works.
+    /// Tests the connection at the start and during each pause, and resumes deliveries once it works.
     pub async fn monitor(&self) -> Infallible {
         if let Err(why) = self.transport.probe().await {
-            self.breaker.lock().unreachable(why, Instant::now());
+            self.pause(&why);
         }
+        let mut limit = self.credit_limit();
         loop {
-            let pause = self.breaker.lock().pause();
-            let Some(Pause { why, length }) = pause else {
-                self.paused.notified().await;
-                continue;
-            };
-            self.note(format_args!("{why}; pausing deliveries for {}", output::duration_text(length)));
-            sleep(length).await;
-            match self.transport.probe().await {
-                Ok(()) => self.breaker.lock().try_one(),
-                Err(why) => self.breaker.lock().unreachable(why, Instant::now()),
+            // This cannot fail, because `self` holds the sender.
+            let _ = limit.wait_for(|limit| *limit == PAUSED).await;
+            let since = Instant::now();
+            sleep(MIN_PAUSE).await;
+            while let Err(why) = self.transport.probe().await {
+                let wait = (Duration::from_secs(since.elapsed().as_secs()) / 4).clamp(MIN_PAUSE, MAX_PAUSE);
+                self.note(format_args!("{why}; retrying in {}", output::duration_text(wait)));
+                sleep(wait).await;
             }
+            self.note(format_args!("{} is available again", self.settings.url.addr()));
+            self.credit_limit.send_replace(UNLIMITED);
+        }
+    }
+
+    fn pause(&self, why: &str) {
+        if self.credit_limit.send_replace(PAUSED) != PAUSED {
+            self.note(format_args!("{why}; pausing deliveries"));
         }
     }
 
@@ -151,8 +147,7 @@ impl Endpoint {
         match response {
             Ok(response) => self.interpret(response, |text| credentials.redact(text, signature.as_deref())),
             Err(Error::Connect(why)) => Outcome::NotSent(why),
-            Err(error @ Error::NoResponse(_)) => Outcome::Refused(error.failure(), None),
-            Err(error) => Outcome::Ran(Err(error.failure())),
+            Err(error) => Outcome::Failed(error.failure()),
         }
     }
 
@@ -162,25 +157,28 @@ impl Endpoint {
         let status = head.status.as_u16();
         if head.status.is_success() {
             let content_type = text(header::CONTENT_TYPE).filter(|text| text.len() <= MAX_CONTENT_TYPE_BYTES);
-            let complete = |body| Completion::new(body).with_content_type(content_type.unwrap_or_default());
-            return Outcome::Ran(body.map(complete).map_err(Error::failure));
+            return match body {
+                // Frameworks also label an empty body as JSON, which no client could decode.
+                Ok(body) if body.is_empty() => Outcome::Completed(Completion::new(body)),
+                Ok(body) => {
+                    Outcome::Completed(Completion::new(body).with_content_type(content_type.unwrap_or_default()))
+                }
+                Err(error) => Outcome::Failed(error.failure()),
+            };
         }
         let hint = if head.status.is_redirection() { " (redirects are not followed)" } else { "" };
-        let body = redact(String::from_utf8_lossy(&body.unwrap_or_default()).trim());
-        let message = format!("{} returned HTTP {status}{hint}\n{body}", self.settings.url.addr());
-        let (message, code) = (message.trim_end(), format!("http:{status}"));
-        if self.settings.no_retry_statuses.contains(&status) {
-            return Outcome::Ran(Err(Failure::permanent(message).with_code(code)));
-        }
+        let why = format!("{} returned HTTP {status}{hint}", self.settings.url.addr());
+        let message = format!("{why}\n{}", redact(String::from_utf8_lossy(&body.unwrap_or_default()).trim()));
         let delay = text(header::RETRY_AFTER).and_then(|value| retry_after(value, self.env.clock.wall()));
-        let mut failure = Failure::new(message).with_code(code);
-        if let Some(delay) = delay {
-            failure = failure.with_retry_delay(delay);
-        }
-        match head.status {
-            StatusCode::INTERNAL_SERVER_ERROR => Outcome::Ran(Err(failure)),
-            _ => Outcome::Refused(failure, delay),
-        }
+        let failure = match (head.status, delay) {
+            _ if self.settings.no_retry_statuses.contains(&status) => Failure::permanent(message.trim_end()),
+            (StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE, _) => {
+                return Outcome::Deferred(why, delay);
+            }
+            (_, Some(delay)) => Failure::new(message.trim_end()).with_retry_delay(delay),
+            (_, None) => Failure::new(message.trim_end()),
+        };
+        Outcome::Failed(failure.with_code(format!("http:{status}")))
     }
 
     fn note(&self, text: std::fmt::Arguments<'_>) {
@@ -191,6 +189,11 @@ impl Endpoint {
 /// A failure's message without the response body, which can quote the payload.
 fn cause(failure: &Failure) -> &str {
     failure.message().lines().next().unwrap_or_default()
+}
+
+/// The length of a snooze without `Retry-After`.
+fn backoff(redeliveries: u32) -> Duration {
+    MIN_SNOOZE.saturating_mul(2_u32.saturating_pow(redeliveries)).min(MAX_SNOOZE)
 }
 
 /// Parses a number of seconds or an HTTP date. A time that is not in the future leaves the usual backoff in place.
@@ -207,6 +210,11 @@ fn retry_after(value: &str, now: Wall) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_backoff_doubles_up_to_its_limit() {
+        assert_eq!([0, 1, 8, 9, u32::MAX].map(|redeliveries| backoff(redeliveries).as_secs()), [1, 2, 256, 300, 300]);
+    }
 
     #[test]
     fn retry_after_is_a_number_or_a_date() {

@@ -35,15 +35,12 @@ pub struct Flags {
     /// If the response has this status, do not retry: the package becomes DEAD at once. Can be repeated.
     #[arg(long = "no-retry-status", value_name = "STATUS", value_delimiter = ',', help_heading = HEADING)]
     no_retry_statuses: Vec<u16>,
-    /// How long the endpoint can refuse every package before that costs attempts [default: 1h]
-    #[arg(long, value_name = "DURATION", value_parser = args::duration, help_heading = HEADING)]
-    outage_grace: Option<Duration>,
 }
 
 impl Flags {
     /// Returns `None` without `--url`.
     pub fn settings(self, run_timeout: Option<Duration>) -> Result<Option<Settings>, String> {
-        let Self { url, secret_file, headers, header_files, url_ca, no_retry_statuses, outage_grace } = self;
+        let Self { url, secret_file, headers, header_files, url_ca, no_retry_statuses } = self;
         let Some(url) = url else { return Ok(None) };
         let split = |header: &String| header.split_once(':').map(|(name, value)| (name.to_owned(), value.to_owned()));
         let settings = Settings {
@@ -53,7 +50,6 @@ impl Flags {
             header_files: header_files.into_iter().map(|(name, file)| (name, file.into())).collect(),
             ca: url_ca,
             no_retry_statuses,
-            outage_grace,
             run_timeout,
         };
         settings.checked().map(Some)
@@ -69,7 +65,6 @@ pub struct Settings {
     pub header_files: Vec<(String, PathBuf)>,
     pub ca: Option<PathBuf>,
     pub no_retry_statuses: Vec<u16>,
-    pub outage_grace: Option<Duration>,
     pub run_timeout: Option<Duration>,
 }
 

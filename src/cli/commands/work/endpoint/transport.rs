@@ -20,6 +20,7 @@ use wharf_base::tls;
 use wharf_base::types::{Webhook, limits};
 use wharf_client::Failure;
 
+use super::early_response;
 use crate::output;
 
 /// For the name lookup and the TCP and TLS handshakes together.
@@ -38,8 +39,10 @@ pub enum Error {
     /// Nothing was sent.
     #[error("{0}")]
     Connect(String),
-    #[error("the endpoint sent no valid response: {0:#}")]
+    #[error("the connection ended without a response: {0:#}")]
     NoResponse(anyhow::Error),
+    #[error("the response is invalid: {0}")]
+    Invalid(String),
     #[error("the response is incomplete: {0}")]
     Incomplete(String),
     #[error("the response exceeds the result limit of {}", output::size_text(MAX_BODY_BYTES))]
@@ -48,10 +51,16 @@ pub enum Error {
     Timeout(Duration),
 }
 
+impl From<hyper::Error> for Error {
+    fn from(error: hyper::Error) -> Self {
+        if error.is_parse() { Self::Invalid(error.to_string()) } else { Self::NoResponse(error.into()) }
+    }
+}
+
 impl Error {
     pub fn failure(self) -> Failure {
         Failure::new(self.to_string()).with_code(match self {
-            Self::Connect(_) | Self::NoResponse(_) | Self::Incomplete(_) => "connection",
+            Self::Connect(_) | Self::NoResponse(_) | Self::Invalid(_) | Self::Incomplete(_) => "connection",
             Self::TooLarge => "RESULT_TOO_LARGE",
             Self::Timeout(_) => "timeout",
         })
@@ -112,9 +121,8 @@ impl Transport {
         within: Duration,
     ) -> Result<Response, Error> {
         let exchange = async move {
-            let no_response = |error: hyper::Error| Error::NoResponse(error.into());
-            connection.sender.ready().await.map_err(no_response)?;
-            let response = connection.sender.send_request(request.map(Full::new)).await.map_err(no_response)?;
+            connection.sender.ready().await?;
+            let response = connection.sender.send_request(request.map(Full::new)).await?;
             let (head, body) = response.into_parts();
             let body = match Limited::new(body, MAX_BODY_BYTES as usize).collect().await {
                 Ok(body) => Ok(body.to_bytes()),
@@ -139,6 +147,7 @@ impl Transport {
 
     async fn handshake(&self) -> io::Result<Connection> {
         let mut stream = self.env.net.connect(&self.addr).await?;
+        stream = Box::pin(early_response::keep_reading(stream));
         if let Some(connector) = &self.tls {
             stream = Box::pin(connector.connect(tls::server_name(&self.addr)?, stream).await?);
         }
