@@ -275,3 +275,37 @@ async fn a_job_stays_dead_when_its_letter_is_duplicated_or_consumed() {
         assert_eq!(ctx.sh(&format!("wharf wait dead {} --result", job["current"]["id"])).await.ok(), "1");
     }
 }
+
+/// The job `jobs/job` died after `early.backup`, and was completed in `other` after `late.backup`. That copy has been removed.
+async fn recovered_job(flags_of_other: &str) -> TestContext {
+    start(&format!(
+        "wharf queue create dead; wharf queue create other --keep-finished-count 0 {flags_of_other}
+        wharf queue create jobs --max-attempts 1 --dead-letter-queue dead --keep-finished-count 0
+        wharf submit jobs --id job x; wharf backup create early.backup
+        wharf queue seal jobs; wharf work jobs --exec 'exit 1'; wharf queue unseal jobs
+        wharf backup create late.backup; wharf queue redrive dead --to other
+        wharf queue seal other; wharf work other --exec cat"
+    ))
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_remembered_copy_completes_its_job_for_dependents_and_restores() {
+    let ctx = recovered_job("").await;
+    ctx.sh("wharf submit jobs --id next --after job x").await.ok();
+    let next = ctx.sh("wharf get jobs next -o json").await.json();
+    assert!(next["state"] == "READY" && next["inputs"][0]["result_omitted"] == true, "{next}");
+    for source in ["early.backup --queue jobs", "late.backup --queue dead"] {
+        let restore = ctx.sh(&format!("wharf backup restore {source} 2>&1")).await;
+        assert!(restore.ok().contains("0 restored, 1 skipped"), "{}", restore.out);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_whose_copy_is_forgotten_may_have_run() {
+    let ctx = recovered_job("--dedup-window 0s").await;
+    for command in ["get", "wait", "explain"] {
+        let ran = ctx.sh(&format!("wharf {command} jobs job 2>&1")).await;
+        assert!(ran.out.contains("may have run since"), "{command}: {}", ran.out);
+    }
+}

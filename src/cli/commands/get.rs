@@ -69,6 +69,7 @@ impl Get {
             Some(job) => (job.current, job.original, job.state == State::Dead, job.retriable, job.stranded),
             None => (client.get_package(queue, id).await?, None, false, false, false),
         };
+        packages::note_unknown_outcome(&current);
         if self.raw.payload && is_dead && !retriable && current.state() == State::Dead && !current.redacted {
             let message = format!("{queue}/{id} is DEAD: its payload is no longer stored");
             return Err(Failure::new(Exit::NotFound, message).into());

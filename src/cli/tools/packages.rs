@@ -20,13 +20,24 @@ pub async fn wait(client: &Client, queue: &str, id: &str, within: Duration) -> R
     if !may_have_moved {
         return ended;
     }
-    let Some(client::Job { current, state, .. }) = moved(client, queue, id).await? else { return ended };
+    let job = moved(client, queue, id).await?;
+    job.as_ref().map(|job| &job.current).or(ended.as_ref().ok()).into_iter().for_each(note_unknown_outcome);
+    let Some(client::Job { current, state, .. }) = job else { return ended };
     match state {
         State::Scheduled | State::Ready | State::Leased => {
             wait_for_record(client, &current.queue, &current.id, within.saturating_sub(start.elapsed())).await
         }
         State::Dead if ended.as_ref().is_ok_and(|record| record.state() == State::Dead) => ended,
         _ => Ok(client::Package { state: state.into(), payload: Default::default(), ..current }),
+    }
+}
+
+/// Warns if the last record that could be found of a job may not have its outcome.
+pub fn note_unknown_outcome(last: &client::Package) {
+    if !last.moved_to.is_empty() {
+        output::note(format_args!("the job moved to {}, and may have run since; see `wharf history`", last.moved_to));
+    } else if last.state() == State::Dead && last.revision == 0 {
+        output::note("the package was removed, and a copy may have run since; see `wharf history`");
     }
 }
 

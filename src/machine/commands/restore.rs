@@ -66,9 +66,10 @@ impl Machine {
         let id = new.named.id.text();
         let inherited = details.run.as_ref().and_then(|run| Identity::of_run(&run.id, run.restored_as.as_ref(), &id));
         let job = inherited.unwrap_or(Identity { queue: new.queue, id: &id, create: Wall(details.create) });
-        let other = self.job_records(job).first().copied().filter(|slot| Some(*slot) != self.locate(new.queue, &id));
-        let other = other.map(|slot| self.state.packages.at(slot));
-        other.is_some_and(|record| !record.is_removable() || record.job_state() == Phase::Completed)
+        self.job_records(job).first().is_some_and(|slot| {
+            let record = self.state.packages.at(*slot);
+            self.is_job_completed(record) || (!record.is_removable() && Some(*slot) != self.locate(new.queue, &id))
+        })
     }
 
     /// Drops positions that are not free, batches that have ended, and what an older member would ignore.
@@ -117,7 +118,7 @@ impl Machine {
             let queue = self.index.queue(&after.queue).filter(|_| self.state.has(version::JOBS));
             match queue.and_then(|queue| self.dependency_record(queue, &self.resolve_dependency(after))) {
                 Some((_, true)) => is_stranded,
-                Some((record, false)) => is_failure(record.phase),
+                Some((record, false)) => is_failure(record.phase) && !self.is_job_completed(record),
                 None => state_of(after).is_some_and(is_failure),
             }
         };

@@ -71,6 +71,11 @@ impl Machine {
         view
     }
 
+    /// Whether the job with this newest stored record was completed, possibly as a copy that has been removed.
+    pub(crate) fn is_job_completed(&self, record: &Package) -> bool {
+        record.job_state() == Phase::Completed || self.completed_copy(record).is_some()
+    }
+
     /// The tombstone of the redriven copy, if that was completed. With any other state, the job may have moved on.
     fn completed_copy(&self, package: &Package) -> Option<PackageView> {
         let letter_suffix = format!("#{}", package.fence.0);

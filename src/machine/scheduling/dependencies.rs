@@ -145,7 +145,7 @@ impl Machine {
             if !current.is_removable() {
                 return Some((current, current.phase.is_finished() || !is_visible));
             }
-            if is_visible || current.job_state() == Phase::Completed {
+            if is_visible || self.is_job_completed(current) {
                 return Some((current, false));
             }
         }
@@ -187,7 +187,9 @@ impl Machine {
             if let Some(package) = package.filter(|package| !package.phase.is_finished()) {
                 return Some(Input::awaiting(package));
             }
-            if package.is_some_and(|package| Some(package.queue) != number && !self.is_visible_to_all(package)) {
+            let is_hidden = |record: &Package| Some(record.queue) != number && !self.is_visible_to_all(record);
+            let is_removed = |record: &Package| record.moved() && self.is_job_completed(record);
+            if self.state.has(version::JOBS) && package.is_some_and(|record| is_hidden(record) || is_removed(record)) {
                 return Some(Input { omitted: true, ..Input::new(name, &named.id.text(), 0) });
             }
             let name = package.map_or(name, |package| package.body.queue().clone());

@@ -293,7 +293,8 @@ impl<'a> Check<'a> {
         let sources = self.core.raft.view(|machine| machine.dead_letter_sources(canonical(from)));
         unnamed(
             sources.iter().try_for_each(|source| self.transfer(from, source.as_str())),
-            "the permissions to redrive to every queue that uses this dead-letter queue",
+            "the permissions to redrive to every queue that uses this dead-letter queue, directly or in a chain \
+             (`wharf retry --origin QUEUE --dead` needs them only for that queue)",
         )
     }
 

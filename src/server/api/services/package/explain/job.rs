@@ -32,7 +32,7 @@ pub(super) fn why_finished(machine: &Machine, call: &Call, queue: &str, id: &str
     } else if moved_to.is_some() {
         (
             "the job has moved, and its copy was removed or is in a queue that you may not read".to_owned(),
-            format!("it may have run since; see: wharf history {queue}"),
+            format!("it may have run since; see the history of the queue that it moved to, and: wharf history {queue}"),
         )
     } else if current == named {
         return None;
