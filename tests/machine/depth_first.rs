@@ -227,3 +227,19 @@ fn an_endless_loop_does_not_starve_the_backlog_of_a_lowered_quota_or_another_tea
     assert_eq!(kinds(&cluster.take(0, 3)), ["backlog", "other team", "loop"]);
     cluster.harness.check_replay_every(200).unwrap();
 }
+
+#[test]
+fn a_continuation_that_is_always_released_does_not_starve_another_team() {
+    let mut cluster = Cluster::new(4 * LIMIT);
+    cluster.submit(task("b/0", "other team", 0, 0));
+    cluster.submit(task("a/0", "requeued", MAX_CONTINUATION_DEPTH - 2, 3 * LIMIT));
+    for slot in 0..3 {
+        let Delivery { body, fence, depth, .. } = cluster.take(slot, 1).remove(0);
+        assert_eq!(depth, MAX_CONTINUATION_DEPTH - 2);
+        let leases = vec![Lease { queue: body.queue().to_string(), id: body.id().to_string(), fence: fence.0 }];
+        cluster.apply(Op::Release(Release { speaker: None, leases }));
+    }
+    let taken = cluster.take(3, 2);
+    assert!(kinds(&taken).contains(&"other team") && taken.iter().all(|delivery| delivery.depth == 0));
+    cluster.harness.check_replay().unwrap();
+}

@@ -14,10 +14,20 @@ use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::QueueNo;
 use crate::model::entry::WrittenPackage;
+use crate::model::package::Package;
 use crate::tables::ready::{Head, depth_of, level_of};
 
 /// The level and position of a queue's next continuation. The greatest goes first.
 type Offer = (u8, Reverse<u64>, QueueNo);
+
+impl Package {
+    /// Whether a continuation still goes first when it becomes READY again. A handler can release it without limit, which is
+    /// an endless loop too, so each redelivery counts as a generation.
+    pub(super) fn keeps_depth(&self) -> bool {
+        let redeliveries = self.extra.as_ref().map_or(0, |extra| extra.redeliveries);
+        !self.is_suspended() && redeliveries < limits::MAX_CONTINUATION_DEPTH - depth_of(self.level)
+    }
+}
 
 impl Machine {
     /// The level of a new package, if it goes before every priority.

@@ -64,7 +64,7 @@ impl Machine {
         let (now, turn) = (self.state.wall, if goes_last { self.state.next_seq } else { 0 });
         self.state.next_seq += u64::from(goes_last);
         let level = match package.level {
-            kept if depth_of(kept) > 0 && !package.is_suspended() => kept,
+            kept if depth_of(kept) > 0 && package.keeps_depth() => kept,
             _ => level(&self.state.queues.at(package.queue).settings, &package.body),
         };
         self.transition(slot, end, |package| {
