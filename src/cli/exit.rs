@@ -77,6 +77,9 @@ pub fn next(error: &anyhow::Error) -> Option<String> {
         _ if reason == TLS_FAILED => Some(
             "check that --ca (WHARF_CA) is this cluster's CA, and that --addr is a name in its certificates".into(),
         ),
+        _ if cause.is_some_and(|cause| cause.to_string().contains("HTTP status code 431")) => {
+            Some("the token is too large; have your identity provider put fewer groups or claims in it".into())
+        }
         _ if reason == "TLS_REQUIRED" => Some("export WHARF_CA=FILE, with the cluster's ca.crt".into()),
         _ if matches!(reason, "UNAUTHENTICATED" | "TOKEN_EXPIRED") => Some(
             "set WHARF_TOKEN or --token-file to a valid token from `wharf token create` or your identity provider"

@@ -75,6 +75,7 @@ test("a key from the outage works once the provider is back", async () => {
   const token = await corp.issue("bob");
   await assertOnEveryNode(token, "PROVIDER_UNAVAILABLE");
   corp.isDown = false;
+  await until(async () => (await submit(urls[0], token)) !== "PROVIDER_UNAVAILABLE");
   await assertOnEveryNode(token, "OK");
   await until(async () => !(await doctorReportsOutage()));
 });

@@ -212,6 +212,17 @@ mod tests {
     }
 
     #[test]
+    fn the_issuer_and_the_cluster_have_separate_cas() {
+        let set = "auth provider set corp --issuer i --audience a --map v=p --ca issuer.crt";
+        for line in [format!("wharf --ca cluster.crt {set}"), format!("wharf {set} --cluster-ca cluster.crt")] {
+            let root = super::command().try_get_matches_from(line.split(' ')).unwrap();
+            let inner = set.split(' ').take(3).fold(&root, |outer, name| outer.subcommand_matches(name).unwrap());
+            assert_eq!(root.get_one::<std::path::PathBuf>("ca"), Some(&"cluster.crt".into()));
+            assert_eq!(inner.get_one::<std::path::PathBuf>("issuer_ca"), Some(&"issuer.crt".into()));
+        }
+    }
+
+    #[test]
     fn enum_values_ignore_case() {
         for line in [
             "queue create jobs --history FAILURES -o JSON",

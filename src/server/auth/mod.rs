@@ -282,7 +282,7 @@ impl Authenticator {
     }
 
     /// On the leader of a cluster that has never had authentication, stores the token of `auth.admin_token_file`.
-    async fn enable_from_file(&self) {
+    pub(crate) async fn enable_from_file(&self) {
         let Some(hash) = self.grants.lock().local.admin else { return };
         let is_due = |machine: &wharf_machine::Machine| {
             machine.access().enabled.is_none() && machine.version() >= version::ACCESS

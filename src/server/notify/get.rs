@@ -26,7 +26,7 @@ pub async fn get(env: &Env, trust: &Trust, url: &Webhook, max_bytes: usize) -> R
     };
     send(env, trust, url, Targets::default(), request, read).await.map_err(|failure| match failure {
         Failure::Tls { addr, error: tls::Error::Untrusted } => {
-            format!("the certificate of {addr} is not trusted; name its CA with --issuer-ca")
+            format!("the certificate of {addr} is not trusted; name its CA with --ca")
         }
         failure => failure.to_string(),
     })?

@@ -43,8 +43,12 @@ pub struct Set {
     #[arg(long, required = true, value_name = "VALUE=PRINCIPAL", value_parser = mapping)]
     map: Vec<ClaimMapping>,
     /// Verify the issuer's TLS certificate with the CAs in this PEM file, instead of the system's.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "ca", alias = "issuer-ca", value_name = "FILE")]
     issuer_ca: Option<PathBuf>,
+    // Sharing the global flag's id replaces that flag here, and clap passes the value up to it.
+    /// Connect to the cluster with TLS, and trust the CAs in this PEM file. Other commands call this --ca.
+    #[arg(id = "ca", long = "cluster-ca", env = "WHARF_CA", value_name = "FILE")]
+    _cluster_ca: Option<PathBuf>,
     /// Store the keys in this JSON Web Key Set, and never contact the issuer.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["issuer_ca", "client_id"])]
     jwks_file: Option<PathBuf>,
@@ -152,14 +156,15 @@ impl Commands {
 
 impl Set {
     async fn run(self, client: &Client) -> anyhow::Result<()> {
-        let Self { name, issuer, audience, claim, map, issuer_ca, jwks_file, client_id, scope, output } = self;
+        let Self { name, issuer, audience, claim, map, issuer_ca, jwks_file, client_id, scope, output, _cluster_ca: _ } =
+            self;
         let provider = Provider {
             name,
             issuer,
             audience,
             claim,
             mappings: map,
-            ca: read("--issuer-ca", issuer_ca)?,
+            ca: read("--ca", issuer_ca)?,
             jwks: read("--jwks-file", jwks_file)?,
             client_id: client_id.unwrap_or_default(),
             scopes: scope,

@@ -51,11 +51,18 @@ pub async fn all(client: &Client, target: &Target, addrs: &[String], within: Dur
     findings
 }
 
-/// Finds mappings to deleted principals. An alarm reports a provider that is down.
+/// Finds providers that are down, and mappings to deleted principals.
 async fn providers(client: &Client) -> Option<Vec<Finding>> {
     let providers = client.list_providers().await.ok().filter(|providers| !providers.is_empty())?;
     let principals = client.list_tokens().await.ok()?;
-    let findings = providers.iter().filter_map(|provider| {
+    let outages = providers.iter().filter(|provider| !provider.fetch_error.is_empty()).map(|provider| {
+        warning(
+            "providers",
+            format!("identity provider {} is unavailable: {}", provider.name, provider.fetch_error),
+            "make sure that every node can reach it; known keys keep working".to_owned(),
+        )
+    });
+    let deleted = providers.iter().filter_map(|provider| {
         let mut names = provider.mappings.iter().map(|mapping| &mapping.principal);
         let missing = names.find(|name| principals.iter().all(|principal| principal.name != **name))?;
         Some(warning(
@@ -64,7 +71,7 @@ async fn providers(client: &Client) -> Option<Vec<Finding>> {
             "create the principal again, or remove the mapping with `wharf auth provider set`".to_owned(),
         ))
     });
-    Some(findings.collect())
+    Some(outages.chain(deleted).collect())
 }
 
 fn certificates(addr: &str, policy: &CertificatePolicy) -> Option<Finding> {

@@ -1,5 +1,6 @@
 //! `ProviderService`: sets, deletes and lists identity providers.
 
+use futures::future::join_all;
 use prost::Message;
 use wharf_base::input::quote;
 use wharf_base::proto::internal::provider::Mapping;
@@ -89,13 +90,18 @@ fn validated(provider: v1::Provider) -> Result<Provider, Refusal> {
     })
 }
 
+/// Contacts the issuer, and leaves the call time to report a failure.
+async fn discover(core: &Core, call: &Call, provider: &Provider) -> Result<Provider, String> {
+    discovery::discover(&core.env, provider, discovery::TIMEOUT.min(call.left() / 2)).await
+}
+
 /// Adds what the issuer publishes. If that fails, it keeps what is known and also returns the error, so that a mapping can be
 /// removed during an outage.
 async fn with_keys(core: &Core, call: &Call, new: Provider) -> Result<(Provider, Option<String>), Refusal> {
     if new.has_fixed_keys {
         return Ok((new, None));
     }
-    let error = match discovery::discover(&core.env, &new, discovery::TIMEOUT.min(call.left() / 2)).await {
+    let error = match discover(core, call, &new).await {
         Ok(discovered) => return Ok((discovered, None)),
         Err(error) => error,
     };
@@ -123,9 +129,21 @@ fn with_status(core: &Core, provider: &Provider) -> v1::Provider {
     }
 }
 
+/// Also finds an outage that began after the last refresh. This raises no alarm, because the caller chooses the timeout.
+async fn with_current_status(core: &Core, call: &Call, provider: &Provider) -> v1::Provider {
+    let mut status = with_status(core, provider);
+    if !provider.has_fixed_keys && status.fetch_error.is_empty() {
+        status.fetch_error = discover(core, call, provider).await.err().unwrap_or_default();
+    }
+    status
+}
+
 impl Rpc for v1::SetProviderRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let provider = validated(self.provider.clone().unwrap_or_default())?;
+        // A new cluster accepts its admin token before it has stored the principal `admin`.
+        core.require_version(version::PROVIDERS)?;
+        core.auth.enable_from_file().await;
         let (access, _) = core.read(false, call, |machine| machine.access().clone()).await?;
         if let Some(mapping) = provider.mappings.iter().find(|to| !access.principals.contains_key(&to.principal)) {
             return Err(Reject::PrincipalNotFound { principal: mapping.principal.clone() }.into());
@@ -157,8 +175,8 @@ impl Rpc for v1::ListProvidersRequest {
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let (access, revision) = core.read(false, call, |machine| machine.access().clone()).await?;
-        let providers = access.providers.values().map(|provider| with_status(core, provider)).collect();
-        Ok(v1::ListProvidersResponse { providers, revision: revision.0 })
+        let checks: Vec<_> = access.providers.values().map(|stored| with_current_status(core, call, stored)).collect();
+        Ok(v1::ListProvidersResponse { providers: join_all(checks).await, revision: revision.0 })
     }
 }
 

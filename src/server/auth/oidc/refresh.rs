@@ -73,14 +73,16 @@ impl Refresher {
         self.node.raft.set_alarm("PROVIDER_UNAVAILABLE", message);
     }
 
-    /// Waits until this node has keys of the issuer that were fetched after this call began.
+    /// Waits until this node has keys of the issuer that were fetched after this call began. During an outage, it requests
+    /// a fetch and fails at once, because a client that times out would blame the node.
     pub async fn refresh(&self, issuer: &str) -> Result<(), Failure> {
         let asked = Instant::now();
         self.reconcile();
         let task = self.by_issuer.lock().get(issuer).map(|task| (task.wanted.clone(), task.latest.clone()));
         let Some((wanted, mut latest)) = task else { return Ok(()) };
         wanted.notify_one();
-        let done = latest.wait_for(|latest| latest.as_ref().is_some_and(|refresh| refresh.began >= asked)).await;
+        let applies = |last: &Refresh| last.began >= asked || (last.result.is_err() && self.node.is_failing(issuer));
+        let done = latest.wait_for(|latest| latest.as_ref().is_some_and(applies)).await;
         // The task ends when the issuer's last provider is deleted.
         done.ok().and_then(|done| Some(done.as_ref()?.result.clone())).unwrap_or(Ok(()))
     }
@@ -113,6 +115,11 @@ impl Node {
         self.raft.access().borrow().providers.values().filter(is_fetched).cloned().collect()
     }
 
+    /// Whether the last fetch failed. Only the leader knows.
+    fn is_failing(&self, issuer: &str) -> bool {
+        self.providers(issuer).iter().any(|provider| self.errors.lock().contains_key(&provider.name))
+    }
+
     async fn run(self: Arc<Self>, issuer: String, wanted: Arc<Notify>, results: watch::Sender<Option<Refresh>>) {
         // When the last fetch of this node's leadership began.
         let mut fetched: Option<Wall> = None;
@@ -128,8 +135,7 @@ impl Node {
                 continue;
             }
             let (providers, now) = (self.providers(&issuer), self.env.clock.wall());
-            let is_failing = providers.iter().any(|provider| self.errors.lock().contains_key(&provider.name));
-            if is_wanted || fetched.is_none_or(|at| now.0.abs_diff(at.0) >= period_ms(is_failing)) {
+            if is_wanted || fetched.is_none_or(|at| now.0.abs_diff(at.0) >= period_ms(self.is_failing(&issuer))) {
                 fetched = Some(now);
                 let updates: Vec<_> = providers.iter().map(|provider| self.update(provider)).collect();
                 publish(join_all(updates).await.into_iter().collect());

@@ -4,6 +4,7 @@ mod issuer;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures::FutureExt;
 use futures::future::join_all;
 use serde_json::json;
 use tonic::Code;
@@ -13,7 +14,7 @@ use wharf_base::types::Wall;
 use self::issuer::{Issuer, Key, unsigned};
 use super::access::{ADMIN, Secured, authorized, call};
 use super::*;
-use crate::auth::{Authenticator, Failure};
+use crate::auth::{Authenticator, Failure, LocalTokens, hash};
 
 fn corp(issuer: &Issuer) -> v1::Provider {
     let mappings = [("sre", "admin"), ("dev", "app")]
@@ -147,13 +148,18 @@ async fn known_keys_work_during_an_outage() {
         status.alarms.iter().any(|alarm| alarm.name == "PROVIDER_UNAVAILABLE")
     };
     issuer.publish(503, "");
+    let listed = cluster.call(ADMIN, v1::ListProvidersRequest {}).await.unwrap().providers;
+    assert!(listed[0].fetch_error.contains("HTTP 503"), "{listed:?}");
     refused(whoami(&cluster, &issuer.token(2)).await, Code::Unavailable, "PROVIDER_UNAVAILABLE");
     eventually("the alarm", &has_alarm).await;
+    let without_waiting = tokio::task::unconstrained(cluster.leader().api.core.auth.keys.refresh(&issuer.url));
+    assert_eq!(without_waiting.now_or_never(), Some(Err(Failure::ProviderUnavailable)));
     assert_eq!(whoami(&cluster, &issuer.token(1)).await.unwrap(), "app");
     let changed = set(&cluster, v1::Provider { claim: "roles".into(), ..corp(&issuer) }).await.unwrap();
     assert!(changed.key_ids == ["1"] && changed.fetch_error.contains("HTTP 503"), "{changed:?}");
     issuer.publish(200, Key(2).set());
-    assert_eq!(whoami(&cluster, &Key(2).sign(issuer.claims(json!({"roles": "dev"})))).await.unwrap(), "app");
+    let token = Key(2).sign(issuer.claims(json!({"roles": "dev"})));
+    eventually("the new key", async || whoami(&cluster, &token).await.is_ok_and(|name| name == "app")).await;
     eventually("the end of the alarm", async || !has_alarm().await).await;
 }
 
@@ -220,6 +226,17 @@ async fn a_stream_ends_when_its_token_stops_being_valid() {
     cluster.call(ADMIN, v1::RevokeTokenRequest { name: "app".into() }).await.unwrap();
     assert_eq!(worker.refused().await.code(), Code::Unauthenticated);
     assert_rejected(&cluster, &token, "has been deleted").await;
+}
+
+#[tokio::test]
+async fn the_first_call_to_a_new_cluster_can_map_to_admin() {
+    let (nodes, issuer) = (nodes_of_version(1, 1, wharf_machine::version::CURRENT).await, Issuer::start("http").await);
+    let is_current = async || nodes[0].raft.view(wharf_machine::Machine::version) == wharf_machine::version::CURRENT;
+    eventually("the current machine version", is_current).await;
+    let mut provider = corp(&issuer);
+    provider.mappings.retain(|mapping| mapping.principal == "admin");
+    nodes[0].api.core.auth.set_local_tokens(LocalTokens { admin: Some(hash(ADMIN.as_bytes())), recovery: None });
+    call(&nodes[0], ADMIN, v1::SetProviderRequest { provider: Some(provider) }).await.unwrap();
 }
 
 struct ManualClock(AtomicU64);
