@@ -233,10 +233,11 @@ impl Index {
         let session_index = &mut self.by_session[number as usize];
         // Withheld credit counts as used, or reclaimed packages would return to the same session.
         let used = (session_index.leases.len() as u32).saturating_add(session.withheld);
+        let runs_suspect_alone = session.runs_batches && session_index.suspects > 0;
         let has_credit = session.is_attached(leader_index)
             && !session.draining
             && !session.silent
-            && !(session.runs_batches && session_index.suspects > 0)
+            && !runs_suspect_alone
             && (used < session.max_in_flight || mutant::is(Mutant::CreditWithoutEnd))
             && !(session_index.limited && session_index.leases.len() >= session.max_running())
             && session_index.bytes < session.max_in_flight_bytes;

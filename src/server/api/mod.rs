@@ -56,6 +56,7 @@ use tonic::transport::Server;
 use wharf_base::env::Env;
 use wharf_base::proto::direct::Direct;
 use wharf_base::proto::internal::listening_server::ListeningServer;
+use wharf_base::proto::internal::provider_keys_server::ProviderKeysServer;
 use wharf_base::proto::v1::access_service_server::AccessServiceServer;
 use wharf_base::proto::v1::alert_service_server::AlertServiceServer;
 use wharf_base::proto::v1::attribute_service_server::AttributeServiceServer;
@@ -144,7 +145,9 @@ impl Api {
         let checked = |routes| request::cluster_id::checked(routes, self.core.raft.clone());
         match mode {
             Mode::Client => health::mount(checked(routes), &self.core.health),
-            Mode::Peer => checked(routes.add_service(limited!(ListeningServer))),
+            Mode::Peer => {
+                checked(routes.add_service(limited!(ListeningServer)).add_service(limited!(ProviderKeysServer)))
+            }
         }
     }
 

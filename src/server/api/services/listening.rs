@@ -11,16 +11,12 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 use wharf_base::proto::internal::listening_client::ListeningClient;
 use wharf_base::proto::internal::listening_server::Listening;
-use wharf_base::proto::internal::{
-    AppliedRevision, FetchKeysRequest, FetchKeysResponse, HeardRequest, HeardResponse, Spoken,
-};
+use wharf_base::proto::internal::{AppliedRevision, HeardRequest, HeardResponse, Spoken};
 use wharf_base::types::limits;
 use wharf_machine::command::{NewPackage, Publish};
 use wharf_machine::{result_of, under};
 
-use crate::api::request::freshness::unverified;
 use crate::api::request::{Api, Core};
-use crate::auth::{self, Failure};
 
 impl Core {
     /// Whether any node has a listener for this publish.
@@ -86,21 +82,7 @@ impl Listening for Api {
         Ok(Response::new(HeardResponse { heard }))
     }
 
-    async fn fetch_keys(&self, request: Request<FetchKeysRequest>) -> Result<Response<FetchKeysResponse>, Status> {
-        if self.core.raft.standing().borrow().leading.is_none() {
-            return Err(unverified());
-        }
-        let revision = match self.core.auth.keys.refresh(&request.get_ref().issuer).await {
-            Ok(()) => Some(self.core.revision()),
-            Err(Failure::ProviderUnavailable) => None,
-            Err(_) => return Err(unverified()),
-        };
-        Ok(Response::new(FetchKeysResponse { revision }))
-    }
-
     async fn applied(&self, request: Request<AppliedRevision>) -> Result<Response<AppliedRevision>, Status> {
-        Ok(Response::new(AppliedRevision {
-            revision: auth::applied(&self.core.raft, request.get_ref().revision).await,
-        }))
+        Ok(Response::new(AppliedRevision { revision: self.core.auth.applied(request.get_ref().revision).await }))
     }
 }

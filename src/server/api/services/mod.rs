@@ -16,6 +16,7 @@ mod job;
 mod listening;
 pub mod package;
 mod provider;
+mod provider_keys;
 pub mod queue;
 pub mod quota;
 mod resource;

@@ -13,7 +13,7 @@ use tokio::time::{Duration, Instant, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use wharf_base::env::Env;
 use wharf_base::proto::internal::FetchKeysRequest;
-use wharf_base::proto::internal::listening_client::ListeningClient;
+use wharf_base::proto::internal::provider_keys_client::ProviderKeysClient;
 use wharf_base::types::{Wall, limits};
 use wharf_machine::command::{ChangeProvider, Command, Op, Provider};
 
@@ -168,7 +168,7 @@ impl Node {
         // The leader may have to finish one fetch before it starts ours.
         let limit = 2 * TIMEOUT + self.raft.peer_timeout(limits::ACCESS_SYNC_MS);
         let request = FetchKeysRequest { issuer: issuer.to_owned() };
-        let response = timeout(limit, ListeningClient::new(channel).fetch_keys(request)).await;
+        let response = timeout(limit, ProviderKeysClient::new(channel).fetch_keys(request)).await;
         let response = response.ok().and_then(Result::ok).ok_or(Failure::Unverified)?;
         let revision = response.into_inner().revision.ok_or(Failure::ProviderUnavailable)?;
         if applied(&self.raft, revision).await >= revision { Ok(()) } else { Err(Failure::Unverified) }
