@@ -56,7 +56,7 @@ def service_accounts(api: ControlPlane, binary: Path, files: Path) -> None:
         node.wharf("auth provider delete kubernetes")
 
         node.refuses(f"{provider} --audience wharf", "certificate")
-        provider += f" --issuer-ca {api.ca}"
+        provider += f" --ca {api.ca}"
         node.refuses(f"{provider} --audience wharf", "403")
         role = "--clusterrole=system:service-account-issuer-discovery --group=system:unauthenticated"
         api.kubectl(f"create clusterrolebinding issuer-discovery {role}")
