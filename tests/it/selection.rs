@@ -280,7 +280,7 @@ async fn a_job_stays_dead_when_its_letter_is_duplicated_or_consumed() {
 async fn recovered_job(flags_of_other: &str) -> TestContext {
     start(&format!(
         "wharf queue create dead; wharf queue create other --keep-finished-count 0 {flags_of_other}
-        wharf queue create jobs --max-attempts 1 --dead-letter-queue dead --keep-finished-count 0
+        wharf queue create jobs --max-attempts 1 --dead-letter-queue dead --keep-finished-count 0 --dedup-window 1h
         wharf submit jobs --id job x; wharf backup create early.backup
         wharf queue seal jobs; wharf work jobs --exec 'exit 1'; wharf queue unseal jobs
         wharf backup create late.backup; wharf queue redrive dead --to other
@@ -291,7 +291,7 @@ async fn recovered_job(flags_of_other: &str) -> TestContext {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_remembered_copy_completes_its_job_for_dependents_and_restores() {
-    let ctx = recovered_job("").await;
+    let ctx = recovered_job("--dedup-window 1h").await;
     ctx.sh("wharf submit jobs --id next --after job x").await.ok();
     let next = ctx.sh("wharf get jobs next -o json").await.json();
     assert!(next["state"] == "READY" && next["inputs"][0]["result_omitted"] == true, "{next}");

@@ -17,6 +17,7 @@ use wharf_machine::command::{NewPackage, Publish};
 use wharf_machine::{result_of, under};
 
 use crate::api::request::{Api, Core};
+use crate::auth;
 
 impl Core {
     /// Whether any node has a listener for this publish.
@@ -83,6 +84,7 @@ impl Listening for Api {
     }
 
     async fn applied(&self, request: Request<AppliedRevision>) -> Result<Response<AppliedRevision>, Status> {
-        Ok(Response::new(AppliedRevision { revision: self.core.auth.applied(request.get_ref().revision).await }))
+        let revision = auth::applied(&self.core.raft, request.get_ref().revision).await;
+        Ok(Response::new(AppliedRevision { revision }))
     }
 }
