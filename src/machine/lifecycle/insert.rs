@@ -185,7 +185,7 @@ impl Machine {
                 is_awaited,
                 former_batch,
                 from_schedule,
-                authority,
+                authority: authority.map(Into::into),
                 ..Extra::default()
             },
         )

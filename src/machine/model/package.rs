@@ -127,12 +127,46 @@ pub struct Extra {
     /// A schedule created it, so its `wharf.schedule` label can be trusted.
     pub from_schedule: bool,
     /// Dead letters and redriven copies inherit it.
-    pub authority: Option<Authority>,
+    pub(crate) authority: Option<KeptAuthority>,
     /// When the current lease started to count against `max_run`, if it has.
     pub leased: Option<LeaseStart>,
     pub finish: Wall,
     /// The last holder's name, kept once it is finished.
     pub worker: Option<Arc<str>>,
+}
+
+/// An [`Authority`] without the fields that only admission uses, which keeps [`Extra`] within the size that it is charged.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct KeptAuthority {
+    submitter: u64,
+    no_cancel: bool,
+    no_queue: bool,
+    no_subject: bool,
+    forged_labels: bool,
+    hides_queue: bool,
+}
+
+impl From<Authority> for KeptAuthority {
+    fn from(authority: Authority) -> Self {
+        let Authority {
+            submitter,
+            no_cancel,
+            no_queue,
+            no_subject,
+            forged_labels,
+            hides_queue,
+            continuation: _,
+            depth: _,
+        } = authority;
+        Self { submitter, no_cancel, no_queue, no_subject, forged_labels, hides_queue }
+    }
+}
+
+impl From<KeptAuthority> for Authority {
+    fn from(kept: KeptAuthority) -> Self {
+        let KeptAuthority { submitter, no_cancel, no_queue, no_subject, forged_labels, hides_queue } = kept;
+        Self { submitter, no_cancel, no_queue, no_subject, forged_labels, hides_queue, continuation: false, depth: 0 }
+    }
 }
 
 /// A time whose `Option` takes eight bytes, which keeps [`Extra`] within the size that it is charged.
@@ -205,7 +239,7 @@ impl Package {
 
     #[inline(always)]
     pub fn authority(&self) -> Option<Authority> {
-        self.extra.as_ref()?.authority
+        self.extra.as_ref()?.authority.map(Authority::from)
     }
 
     /// See [`Extra::losses`].

@@ -423,7 +423,7 @@ fn load_extra(
 
         former_batch: stored.former_batch,
         from_schedule: stored.from_schedule,
-        authority: stored.authority,
+        authority: stored.authority.map(Into::into),
         run: stored.run.map(|run| Run::from_stored(*run).into()),
         redeliveries: stored.redeliveries,
         is_awaited: stored.is_awaited,

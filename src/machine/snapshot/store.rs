@@ -197,7 +197,7 @@ fn store_extra(extra: &Extra, finish_seq: u64, turn: u64) -> SnapshotRare {
         turn,
         former_batch: extra.former_batch,
         from_schedule: extra.from_schedule,
-        authority: extra.authority,
+        authority: extra.authority.map(Into::into),
         run: extra.run.as_ref().map(|run| run.to_stored().into()),
         claim: extra.claim.as_ref().map(|claim| claim.to_stored().into()),
         redeliveries: extra.redeliveries,
