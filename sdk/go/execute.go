@@ -65,6 +65,9 @@ func (w *Worker) execute(leaseCtx context.Context, jobs []attempt.Job) []attempt
 // isolate calls the handler in its own goroutine, because nothing can stop runtime.Goexit.
 func (h *handler) isolate(ctx context.Context, jobs []*Delivery) error {
 	done := make(chan error, 1)
-	go attempt.Guard(func() error { return h.call(ctx, jobs) }, func(err error, _ bool) { done <- err })
+	go func() {
+		attempt.GrowStack()
+		attempt.Guard(func() error { return h.call(ctx, jobs) }, func(err error, _ bool) { done <- err })
+	}()
 	return <-done
 }

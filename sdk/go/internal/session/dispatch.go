@@ -93,6 +93,7 @@ func (s *session) start(leases []*lease) {
 	}
 	s.calls[c] = struct{}{}
 	go func() {
+		attempt.GrowStack()
 		start := time.Now()
 		outcomes := s.Handler(ctx, jobs)
 		busy := time.Since(start)
