@@ -1,5 +1,6 @@
 """The example applications. Each checks its own results, and exits with status 1 if one is wrong."""
 
+import re
 import runpy
 import sys
 
@@ -22,7 +23,8 @@ def run_example(program):
 
 
 def test_a_frozen_worker_cannot_credit_twice(run_example):
-    before_write, after_write = run_example("exactly_once").strip().split("\n\n")
+    # A log message that interrupts a printed line also leaves an empty line.
+    before_write, after_write = re.split(r"(?<=balance: 500)\n\n", run_example("exactly_once").strip())
     assert "the database rejected the write" in before_write
     assert "already credited" in after_write
     for output in (before_write, after_write):
