@@ -284,7 +284,9 @@ impl Workflows {
             self.expect(MAILBOX, id, "a repeat after its end is a duplicate", sent.duplicate && !sent.started, true);
         }
         if package.kind != SAGA {
-            self.expect(WAKE_UP, id, "final state", package.state(), State::Completed);
+            // A job that retention has removed has its id and state, but no kind.
+            let expected = if id.starts_with(SAGA) { State::Cancelled } else { State::Completed };
+            self.expect(WAKE_UP, id, "final state", package.state(), expected);
             return Ok(());
         }
         self.expect(CLEAN_UP, id, "final state", package.state(), State::Cancelled);
