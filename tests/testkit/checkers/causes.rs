@@ -44,6 +44,9 @@ struct Lease {
     begun: bool,
     /// Reclaimed before its handler started.
     reclaimed: bool,
+    completion_refused: bool,
+    /// A watch reported that it ended in the state SCHEDULED.
+    scheduled: bool,
 }
 
 /// Why a lease ended. More than one may apply.
@@ -93,6 +96,12 @@ impl<'a> Causes<'a> {
                     }),
                     _ => lease(key, *fence, |lease| lease.failed = true),
                 },
+                Event::Settled { key, fence, settlement: Settlement::Done, verdict: Verdict::Refused, .. } => {
+                    lease(key, *fence, |lease| lease.completion_refused = true);
+                }
+                Event::Watched { key, from, state, fence, .. } if from == "LEASED" && state == "SCHEDULED" => {
+                    lease(key, *fence, |lease| lease.scheduled = true);
+                }
                 Event::Fault { target, fault } => {
                     causes.faults.entry(target).or_default().push((record.at_us, *fault));
                 }
@@ -136,7 +145,9 @@ impl<'a> Causes<'a> {
             }
         };
         add(Cause::Failed, lease.failed);
-        add(Cause::Released, lease.released);
+        // An expired lease looks the same, but costs an attempt, which the `attempts` checker then reports.
+        let is_parked = lease.completion_refused && lease.scheduled;
+        add(Cause::Released, lease.released || is_parked);
         add(Cause::Reclaimed, lease.reclaimed || self.has_unacknowledged_settlement(worker, fence, until_us));
         let runs_out_us = self.extended.get(&(key, fence)).copied().unwrap_or_default().max(delivery.runs_out_us);
         add(Cause::Expired, (1..=until_us).contains(&runs_out_us));

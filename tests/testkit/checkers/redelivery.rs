@@ -1,6 +1,6 @@
 //! Checks that every redelivery has a cause: the previous worker failed or released the package, let its lease expire, left, or
-//! was killed, frozen or cut off. A leader change is no cause, because workers keep their leases when they reattach. Each fence
-//! is delivered once and started once.
+//! was killed, frozen or cut off, or the cluster parked the package. A leader change is no cause, because workers keep their
+//! leases when they reattach. Each fence is delivered once and started once.
 
 use std::collections::BTreeMap;
 
@@ -57,6 +57,8 @@ pub(super) const BAD: &[&str] = &[
     "w deliver 1 #5 attempt=1\nw begin 1 #5\nw lost 1 #5\nv deliver 1 #9 attempt=1 session=t",
     // The worker's earlier settlement was acknowledged.
     "w end 1 #4 done\nw settled 1 #4 done accepted\nw deliver 2 #5 attempt=1\nw begin 2 #5\nv deliver 2 #9 attempt=1 session=t",
+    // The completion was refused, but the package was not parked.
+    "w deliver 1 #5 attempt=1\nw settled 1 #5 done refused\nv deliver 1 #9 attempt=1 session=t",
     // Before the lease could expire.
     "w deliver 1 #5 attempt=1 until=9\nv deliver 1 #9 attempt=2 session=t",
     "w deliver 1 #5 attempt=1 until=2\nw extended 1 #5 accepted until=9\nv deliver 1 #9 attempt=2 session=t",
@@ -85,6 +87,7 @@ mod tests {
             "w end 1 #5 fail",
             "w settled 1 #5 fail accepted",
             "w settled 1 #5 release accepted",
+            "w settled 1 #5 done refused\nx watched 1 LEASED SCHEDULED #5 rev=6",
             "w lost 1 #5",
             "w exit",
             "t fault w killed",
