@@ -17,10 +17,7 @@ import (
 	"wharf.example/wharf/wharfv1"
 )
 
-const (
-	requestBytes  = 256 << 10 // Below the default limits of proxies.
-	submitTimeout = 10 * time.Second
-)
+const requestBytes = 256 << 10 // Below the default limits of proxies.
 
 var (
 	rejections = []codes.Code{codes.InvalidArgument, codes.AlreadyExists, codes.NotFound, codes.FailedPrecondition}
@@ -28,16 +25,13 @@ var (
 )
 
 // submitAll submits the rows in order, one request at a time. An error is an outage, for which no row is at fault.
-// On a slow link it leaves rows to the next batch, so that this one commits within lockTimeout.
+// On a slow link it leaves rows to the next batch, so that the confirmed ones are deleted soon.
 func (r *relay) submitAll(ctx context.Context, rows []*row) error {
 	var request []*row
 	size, start := 0, time.Now()
 	for _, row := range rows {
-		if !r.decode(row) {
-			continue
-		}
 		if size += len(row.data); len(request) > 0 && (size > requestBytes || request[len(request)-1].endsRequest()) {
-			if err := r.submit(ctx, request); err != nil || time.Since(start) > submitTimeout {
+			if err := r.submit(ctx, request); err != nil || time.Since(start) > renewInterval {
 				return err
 			}
 			request, size = nil, len(row.data)
@@ -75,9 +69,7 @@ func (r *relay) submit(ctx context.Context, rows []*row) error {
 	for _, row := range rows {
 		request.Packages = append(request.Packages, &row.job)
 	}
-	call, cancel := context.WithTimeout(ctx, submitTimeout)
-	defer cancel()
-	response, err := wharfv1.NewPackageServiceClient(r.client.Conn()).Submit(call, &request)
+	response, err := wharfv1.NewPackageServiceClient(r.client.Conn()).Submit(ctx, &request)
 	if err != nil {
 		refusal := fault.From(err)
 		if refusal.Code != codes.PermissionDenied && !slices.Contains(rejections, refusal.Code) {

@@ -1,11 +1,12 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
-	"strconv"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,18 +17,22 @@ const (
 	batchRows  = 100
 	batchBytes = 4 << 20
 	// Releases the locks of a frozen or disconnected relay, within the default dedup_window.
-	lockTimeout = 30 * time.Second
+	lockTimeout   = 30 * time.Second
+	renewInterval = lockTimeout / 3
 )
 
-// Relays wait for each other's locks instead of skipping them. The first row is read whatever its size.
-const claimQuery = `
-	WITH oldest AS (SELECT id, queue, package FROM wharf_outbox WHERE %s ORDER BY id LIMIT %d FOR UPDATE),
+// Not every driver can encode an array.
+const hasID = "id = ANY (string_to_array($1, ',')::bigint[])"
+
+// The first row is read whatever its size.
+const readQuery = `
+	WITH oldest AS (SELECT id, queue, package FROM wharf_outbox WHERE %s ORDER BY id LIMIT %d),
 	sized AS (SELECT *, sum(length(package)) OVER w AS total, row_number() OVER w AS n FROM oldest WINDOW w AS (ORDER BY id))
 	SELECT id, queue, package FROM sized WHERE total <= %d OR n = 1 ORDER BY id`
 
 // A row is locked for one batch. It stays as it is unless it is sent or rejected.
 type row struct {
-	id        int64
+	id        string
 	queue     string
 	data      []byte
 	job       wharfv1.NewPackage
@@ -42,24 +47,42 @@ func (r *relay) batch(ctx context.Context) (sent int, more bool, err error) {
 		return 0, false, err
 	}
 	defer conn.Close()
-	// Long enough to wait for another relay's locks, and then to hold them.
-	detached, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*lockTimeout)
-	defer cancel()
+	// It has no deadline, so that the client limits each submit by its size.
+	detached, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer cancel(nil)
+	silence := time.AfterFunc(2*lockTimeout, func() { cancel(fmt.Errorf("the database does not respond: %w", context.DeadlineExceeded)) })
+	defer silence.Stop()
 	tx, err := conn.BeginTx(detached, &sql.TxOptions{Isolation: sql.LevelReadCommitted})
 	if err != nil {
-		return 0, false, err
+		return 0, false, cmp.Or(context.Cause(detached), err)
 	}
 	defer tx.Rollback()
-	rows, err := r.claim(ctx, tx)
+	silence.Stop() // Another relay can hold its locks for as long as it uploads.
+	rows, err := r.read(ctx, tx)
 	if err != nil || len(rows) == 0 {
 		return 0, false, err
 	}
-	outage := r.submitAll(detached, rows)
-	sent, err = r.settle(detached, tx, rows) // The rows that were confirmed before an outage must still be deleted.
-	return sent, true, errors.Join(outage, err)
+	if rows, err = lock(ctx, tx, rows); err != nil || len(rows) == 0 {
+		return 0, true, err
+	}
+	jobs, submitted := slices.DeleteFunc(slices.Clone(rows), func(row *row) bool { return !r.decode(row) }), make(chan error)
+	go func() { submitted <- r.submitAll(detached, jobs) }()
+	for {
+		silence.Reset(2 * lockTimeout)
+		select {
+		case <-time.After(renewInterval):
+			if _, err := tx.ExecContext(detached, "SELECT 1"); err != nil { // Any statement restarts lockTimeout.
+				cancel(err)
+			}
+		case outage := <-submitted:
+			sent, err = r.settle(detached, tx, rows) // The rows that were confirmed before an outage must still be deleted.
+			return sent, true, cmp.Or(context.Cause(detached), errors.Join(outage, err))
+		}
+	}
 }
 
-func (r *relay) claim(ctx context.Context, tx *sql.Tx) ([]*row, error) {
+// read returns the oldest rows. It locks none, because lockTimeout does not apply while PostgreSQL waits to send a result.
+func (r *relay) read(ctx context.Context, tx *sql.Tx) ([]*row, error) {
 	limit := fmt.Sprintf("SET LOCAL idle_in_transaction_session_timeout = %d", lockTimeout.Milliseconds())
 	if _, err := tx.ExecContext(ctx, limit); err != nil {
 		return nil, err
@@ -73,7 +96,7 @@ func (r *relay) claim(ctx context.Context, tx *sql.Tx) ([]*row, error) {
 		args = append(args, []byte(mark))
 		conditions = append(conditions, fmt.Sprintf("substr(package, 1, length($%d::bytea)) <> $%[1]d", len(args)))
 	}
-	found, err := tx.QueryContext(ctx, fmt.Sprintf(claimQuery, strings.Join(conditions, " AND "), batchRows, batchBytes), args...)
+	found, err := tx.QueryContext(ctx, fmt.Sprintf(readQuery, strings.Join(conditions, " AND "), batchRows, batchBytes), args...)
 	if err != nil {
 		return nil, err
 	}
@@ -89,12 +112,26 @@ func (r *relay) claim(ctx context.Context, tx *sql.Tx) ([]*row, error) {
 	return rows, found.Err()
 }
 
+// lock waits for other relays instead of skipping their rows, and returns the rows that those have not settled.
+func lock(ctx context.Context, tx *sql.Tx, rows []*row) ([]*row, error) {
+	var ids []string
+	for _, row := range rows {
+		ids = append(ids, row.id)
+	}
+	const query = `WITH locked AS (SELECT id FROM wharf_outbox WHERE error IS NULL AND ` + hasID + ` ORDER BY id FOR UPDATE)
+		SELECT coalesce(string_agg(id::text, ','), '') FROM locked`
+	var locked string
+	err := tx.QueryRowContext(ctx, query, strings.Join(ids, ",")).Scan(&locked)
+	ids = strings.Split(locked, ",")
+	return slices.DeleteFunc(rows, func(row *row) bool { return !slices.Contains(ids, row.id) }), err
+}
+
 // settle stores the outcomes and commits. It returns the number of rows sent.
 func (r *relay) settle(ctx context.Context, tx *sql.Tx, rows []*row) (int, error) {
 	var sent []string
 	for _, row := range rows {
 		if row.sent {
-			sent = append(sent, strconv.FormatInt(row.id, 10))
+			sent = append(sent, row.id)
 		} else if row.rejection != nil {
 			reason := strings.ToValidUTF8(strings.ReplaceAll(row.rejection.Error(), "\x00", ""), "")
 			r.log.Error("a row of wharf_outbox was rejected; set its error to NULL to retry it", "row", row.id, "error", reason)
@@ -103,9 +140,7 @@ func (r *relay) settle(ctx context.Context, tx *sql.Tx, rows []*row) (int, error
 			}
 		}
 	}
-	// Not every driver can encode an array.
-	const remove = "DELETE FROM wharf_outbox WHERE id = ANY (string_to_array($1, ',')::bigint[])"
-	if _, err := tx.ExecContext(ctx, remove, strings.Join(sent, ",")); err != nil {
+	if _, err := tx.ExecContext(ctx, "DELETE FROM wharf_outbox WHERE "+hasID, strings.Join(sent, ",")); err != nil {
 		return 0, err
 	}
 	return len(sent), tx.Commit()

@@ -25,6 +25,8 @@ type fixture struct {
 	url string
 	box *outbox.Outbox
 	log logLines
+
+	timeout time.Duration // Of the clients that are created from now on.
 }
 
 type logLines chan string
@@ -43,7 +45,7 @@ func setUp(t *testing.T) fixture {
 
 // as returns the fixture for another application that uses the same table.
 func (f fixture) as(config wharf.Config, name string) fixture {
-	config.IgnoreEnvironment = true
+	config.IgnoreEnvironment, config.Timeout = true, f.timeout
 	client := must(wharf.NewClient(config))
 	f.t.Cleanup(func() { client.Close() })
 	f.box = outbox.New(client, outbox.Config{Name: name, Logger: slog.New(slog.NewTextHandler(f.log, nil))})
@@ -126,4 +128,20 @@ func (f fixture) intercepted(before func(*wharfv1.SubmitRequest) error) fixture 
 	go server.Serve(listener)
 	f.t.Cleanup(server.Stop)
 	return f.as(wharf.Config{Addr: listener.Addr().String()}, "")
+}
+
+// A freezingConn calls freeze before each read, once it has read its limit of bytes.
+type freezingConn struct {
+	net.Conn
+	limit  int
+	freeze func()
+}
+
+func (c *freezingConn) Read(buffer []byte) (int, error) {
+	if c.limit <= 0 {
+		c.freeze()
+	}
+	n, err := c.Conn.Read(buffer)
+	c.limit -= n
+	return n, err
 }

@@ -3,6 +3,7 @@ package e2e
 import (
 	"context"
 	"errors"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -224,10 +226,9 @@ func TestASecondRelayWaitsForTheFirst(t *testing.T) {
 }
 
 func TestRowsStayWhileTheClusterIsDown(t *testing.T) {
-	if testing.Short() {
-		t.Skip("waits for the relay's timeout")
-	}
-	f := setUp(t).intercepted(func(*wharfv1.SubmitRequest) error { return status.Error(codes.Unavailable, "down") })
+	f := setUp(t)
+	f.timeout = time.Second
+	f = f.intercepted(func(*wharfv1.SubmitRequest) error { return status.Error(codes.Unavailable, "down") })
 	ids := f.commit(job("q", nil))
 	_, err := f.box.Flush(t.Context(), f.db)
 	equal(t, errors.Is(err, context.DeadlineExceeded), true)
@@ -268,4 +269,49 @@ func TestARelayOnASlowLinkCommitsBeforeItLosesItsLocks(t *testing.T) {
 	sent, err := f.box.Flush(t.Context(), f.db)
 	equal(t, []any{sent, err}, []any{len(ids), nil})
 	equal(t, f.submitted("q"), ids)
+}
+
+func TestOneUploadCanTakeLongerThanTheLockTimeout(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes longer than the locks last")
+	}
+	const upload = 32 * time.Second // At 1 Mbit/s.
+	f := setUp(t)
+	f.timeout = 5 * time.Minute
+	f = f.intercepted(func(*wharfv1.SubmitRequest) error { time.Sleep(upload); return nil })
+	f.Run(t, "queue", "update", "q", "--max-payload=4000000")
+	ids := f.commit(job("q", make([]byte, 4_000_000)))
+	sent, err := f.box.Flush(t.Context(), f.db)
+	equal(t, []any{sent, err}, []any{1, nil})
+	equal(t, f.submitted("q"), ids)
+	equal(t, f.rows(anyRow), nil)
+}
+
+func TestARelayThatFreezesWhileReadingLocksAndRepeatsNothing(t *testing.T) {
+	f := setUp(t)
+	ids := f.commit(slices.Repeat([]enqueuer{job("q", make([]byte, 200_000))}, 10)...) // More than a socket buffers.
+	f.commit(job("not a name", nil))
+	frozen, ended := make(chan struct{}), make(chan []any, 1)
+	resumed, resume := context.WithCancel(t.Context())
+	defer resume()
+	config := must(pgx.ParseConfig(f.url))
+	config.DialFunc = func(_ context.Context, network, addr string) (net.Conn, error) {
+		conn, err := net.Dial(network, addr)
+		return &freezingConn{conn, 100_000, sync.OnceFunc(func() { close(frozen); <-resumed.Done() })}, err
+	}
+	go func() {
+		db := stdlib.OpenDB(*config)
+		defer db.Close()
+		sent, err := f.box.Flush(t.Context(), db)
+		ended <- []any{sent, err}
+	}()
+	<-frozen
+	_, err := f.db.Exec("SELECT FROM wharf_outbox FOR UPDATE NOWAIT")
+	equal(t, err, nil)
+	equal(t, f.flush(), len(ids))
+	later := f.commit(job("q", nil))
+	resume()
+	equal(t, <-ended, []any{1, nil})
+	equal(t, f.submitted("q"), append(ids, later...))
+	equal(t, len(f.log), 1)
 }
