@@ -55,6 +55,13 @@ func (add) Kind() string { return "add" }
 
 var errBoom = errors.New("boom")
 
+type logLines chan string
+
+func (lines logLines) Write(line []byte) (int, error) {
+	lines <- string(line)
+	return len(line), nil
+}
+
 // fixture is a client with its own queue, which gives a job one attempt.
 type fixture struct {
 	*Client

@@ -33,8 +33,8 @@ type WorkerConfig struct {
 	MaxInFlight int
 	// MaxInFlightBytes limits their size. Default: 16 MiB, and no limit for a batch.
 	MaxInFlightBytes int
-	// JobTimeout is the deadline of a handler's context. If the handler has not returned 5 seconds later, its attempt
-	// fails, and it no longer counts against Concurrency. Default: none.
+	// JobTimeout is the deadline of a handler's context. The attempt ends when the handler returns, or at the queue's
+	// max_run. A handler that ignores the deadline is logged, and still counts against Concurrency. Default: none.
 	JobTimeout time.Duration
 	// DrainTimeout is how long a stopping worker waits for its handlers. It then cancels them, and releases their jobs
 	// without counting an attempt. Default: 5 minutes.

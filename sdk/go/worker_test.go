@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"runtime"
 	"strings"
@@ -228,24 +229,43 @@ func TestATaskRejectsArgumentsThatItWouldLose(t *testing.T) {
 	resultIs(f, f.submit(add{1, 2}, Kind("event")), 1)
 }
 
-func TestAHandlerThatIgnoresJobTimeoutLosesItsJobAndItsSlot(t *testing.T) {
+func TestAHandlerThatIgnoresJobTimeoutIsLoggedAndKeepsItsJob(t *testing.T) {
 	f := setup(t, Config{})
-	single, first, second := f.submit(nil, Kind("report")), f.submit(add{}), f.submit(add{A: 1})
-	w := f.worker(WorkerConfig{JobTimeout: time.Millisecond})
-	hangUnless := func(returns bool) error {
-		if !returns {
-			<-t.Context().Done()
-		}
-		return nil
+	single, batched, warnings := f.submit(nil, Kind("report")), f.submit(add{}), make(logLines, 100)
+	logger := slog.New(slog.NewTextHandler(warnings, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	w := NewWorker(f.Client, WorkerConfig{JobTimeout: time.Millisecond, Logger: logger})
+	resumed, resume := context.WithCancel(f.ctx)
+	defer resume()
+	hang := func(ctx context.Context, job *Delivery) error {
+		<-ctx.Done()
+		<-resumed.Done()
+		return job.SetResult(job.Attempt)
 	}
-	Handle(w, f.queue, func(_ context.Context, job *Job[report]) error { return hangUnless(job.ID != single.ID) })
-	HandleBatch(w, f.queue, BatchConfig{Size: 2, Wait: time.Hour}, func(_ context.Context, jobs []*Job[add]) error { return hangUnless(len(jobs) == 1) })
+	Handle(w, f.queue, func(ctx context.Context, job *Job[report]) error { return hang(ctx, job.Delivery) })
+	HandleBatch(w, f.queue, BatchConfig{Size: 1}, func(ctx context.Context, jobs []*Job[add]) error { return hang(ctx, jobs[0].Delivery) })
 	f.start(w)
-	mentions(t, f.dies(single, "timeout", 1).Message, "ignores its context")
-	for _, job := range []*JobHandle{first, second, f.submit(nil, Kind("report"))} {
-		ok(t, job.Result(f.ctx, nil))
+	for log := ""; !strings.Contains(log, single.ID) || !strings.Contains(log, batched.ID); {
+		select {
+		case line := <-warnings:
+			if strings.Contains(line, "JobTimeout") {
+				log += line
+			}
+		case <-f.ctx.Done():
+			t.Fatalf("a job is missing in the log: %s", log)
+		}
 	}
-	ok(t, w.Stop(f.ctx))
+	resume()
+	resultIs(f, single, 1)
+	resultIs(f, batched, 1)
+}
+
+func TestMaxRunEndsTheAttemptOfAHandlerThatIgnoresJobTimeout(t *testing.T) {
+	f := setup(t, Config{})
+	f.node.Run(t, "queue", "update", f.queue, "--lease=1s", "--max-run=1s")
+	w := f.worker(WorkerConfig{JobTimeout: time.Millisecond})
+	Handle(w, f.queue, func(context.Context, *Job[any]) error { <-t.Context().Done(); return nil })
+	f.start(w)
+	equal(t, f.dies(f.submit(nil), "", 1).Cause, wharfv1.Cause_TIMED_OUT)
 }
 
 func TestACancelledHalfThatHangsDoesNotHoldTheOtherHalf(t *testing.T) {

@@ -13,6 +13,7 @@ type call struct {
 	leases    []*lease
 	cancel    context.CancelCauseFunc
 	startedAt time.Time
+	warnedAt  time.Time
 }
 
 // orphaned reports whether all of the call's leases have ended.
@@ -109,18 +110,14 @@ func (s *session) start(leases []*lease) {
 	}()
 }
 
-// checkCalls abandons the handlers that ignore their timeout. Their goroutines cannot be stopped.
+// checkCalls logs the handlers that have outlasted their timeout. They keep their leases, so that no retry overlaps them.
 func (s *session) checkCalls() {
 	for c := range s.calls {
-		if busy := s.now.Sub(c.startedAt); s.Timeout > 0 && busy-abortWait > s.Timeout {
-			err := attempt.Failf("timeout", "the handler ignores its context, and is still running after the JobTimeout of %v", s.Timeout)
-			outcomes := make([]attempt.Outcome, len(c.leases))
-			for i := range outcomes {
-				outcomes[i] = attempt.OutcomeOf(err)
-				outcomes[i].Shared = true
-			}
-			c.cancel(err)
-			s.finish(c, outcomes, busy)
+		if busy := s.now.Sub(c.startedAt); s.Timeout > 0 && busy > s.Timeout && s.now.Sub(c.warnedAt) >= warnInterval {
+			c.warnedAt = s.now
+			p := c.leases[0].delivery.Package
+			s.Logger.Warn("a handler is still running after its JobTimeout; it must return when its context ends",
+				"queue", p.Queue, "id", p.Id, "kind", p.Kind, "running", busy)
 		}
 	}
 }
@@ -128,9 +125,6 @@ func (s *session) checkCalls() {
 // finish settles a call's leases. If a whole batch has failed, that costs each package at most its first attempt,
 // and never its last. The others run again in halves, until the one at fault is alone.
 func (s *session) finish(c *call, outcomes []attempt.Outcome, busy time.Duration) {
-	if _, running := s.calls[c]; !running {
-		return // It was abandoned.
-	}
 	delete(s.calls, c)
 	s.credit.record(busy, s.now)
 	var again []*lease
