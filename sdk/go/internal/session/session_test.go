@@ -1,9 +1,11 @@
 package session
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
+	"wharf.example/wharf/internal/transport"
 	"wharf.example/wharf/wharfv1"
 )
 
@@ -37,5 +39,29 @@ func TestTheCreditFollowsTheHandlers(t *testing.T) {
 		if c.value < phase.lowest || c.value > phase.highest {
 			t.Errorf("%+v: the credit is %d", phase, c.value)
 		}
+	}
+}
+
+func TestQueuedCompletionsMergeInOrderAndWithinTheLimits(t *testing.T) {
+	half, children := make([]byte, transport.BatchBytes/2), make([]*wharfv1.NewPackage, transport.MaxItems-1)
+	var requests []*wharfv1.WorkRequest
+	for i, completion := range []*wharfv1.Completion{{}, {}, nil, nil, {Result: half}, {Result: half}, {Children: children}, {}, {}} {
+		request := &wharfv1.WorkRequest{ReceivedFence: uint64(i), Request: &wharfv1.WorkRequest_Ping{}}
+		if completion != nil {
+			completion.Fence = uint64(i)
+			request.Request = &wharfv1.WorkRequest_Done{Done: &wharfv1.Done{Completions: []*wharfv1.Completion{completion}}}
+		}
+		requests = append(requests, request)
+	}
+	got := ""
+	for _, request := range mergeDone(requests) {
+		var fences []uint64
+		for _, completion := range request.GetDone().GetCompletions() {
+			fences = append(fences, completion.Fence)
+		}
+		got += fmt.Sprintf("%d%v ", request.ReceivedFence, fences)
+	}
+	if want := "1[0 1] 2[] 3[] 4[4] 6[5 6] 8[7 8] "; got != want {
+		t.Fatalf("got %s, want %s", got, want)
 	}
 }

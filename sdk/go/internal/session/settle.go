@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
-	"google.golang.org/protobuf/proto"
 
 	"wharf.example/wharf/internal/attempt"
 	"wharf.example/wharf/internal/fault"
@@ -102,8 +101,8 @@ func (s *session) nextRequest(l *lease) (request, transport.Weight) {
 			return l.request(), weight
 		}
 		// A large completion would hold up extensions, and a proxy can report only for a unary call that it is too large.
-		if size := proto.Size(o.Done); size <= transport.BatchBytes && l.breaks < 2 {
-			return done, transport.Weight{Items: max(1, len(o.Done.Children)), Bytes: size}
+		if weight := weigh(o.Done); weight.Bytes <= transport.BatchBytes && l.breaks < 2 {
+			return done, weight
 		}
 		s.upload(l)
 	}

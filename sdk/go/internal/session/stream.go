@@ -81,16 +81,7 @@ func (s *session) serve(ctx context.Context, st *stream, call transport.Call) er
 	if err != nil {
 		return err
 	}
-	s.goroutines.Go(func() {
-		for {
-			select {
-			case request := <-st.requests:
-				_ = opened.SendMsg(request) // RecvMsg reports the error.
-			case <-ctx.Done():
-				return
-			}
-		}
-	})
+	s.goroutines.Go(func() { write(ctx, opened, st.requests) })
 	for {
 		response := &wharfv1.WorkResponse{}
 		if err := opened.RecvMsg(response); err != nil {
