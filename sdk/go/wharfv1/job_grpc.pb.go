@@ -38,7 +38,7 @@ type JobServiceClient interface {
 	// Errors: NOT_FOUND `QUEUE_NOT_FOUND`, `PACKAGE_NOT_FOUND`.
 	GetJob(ctx context.Context, in *GetJobRequest, opts ...grpc.CallOption) (*GetJobResponse, error)
 	// Runs a dead job again, optionally with a corrected payload. A dead letter returns to its origin queue, and any other package
-	// stays in its queue.
+	// stays in its queue. In a chain of dead-letter queues, it returns to `queue` if that comes before its origin.
 	//
 	// Requires `manage`, and with a payload `read-payload`, on the queue of the current record and on the one where it will run.
 	//
@@ -88,7 +88,7 @@ type JobServiceServer interface {
 	// Errors: NOT_FOUND `QUEUE_NOT_FOUND`, `PACKAGE_NOT_FOUND`.
 	GetJob(context.Context, *GetJobRequest) (*GetJobResponse, error)
 	// Runs a dead job again, optionally with a corrected payload. A dead letter returns to its origin queue, and any other package
-	// stays in its queue.
+	// stays in its queue. In a chain of dead-letter queues, it returns to `queue` if that comes before its origin.
 	//
 	// Requires `manage`, and with a payload `read-payload`, on the queue of the current record and on the one where it will run.
 	//

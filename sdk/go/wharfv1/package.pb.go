@@ -1448,9 +1448,9 @@ type NewPackage struct {
 	// `max_packages` and `max_bytes`, and is accepted up to the ceilings of its quotas and of the cluster. It has no
 	// effect without the permission `work` on the queue, and none on deduplication.
 	Continuation bool `protobuf:"varint,21,opt,name=continuation,proto3" json:"continuation,omitempty"`
-	// Makes `unique_key` apply only among the packages of this `kind`. The key is stored as `KIND:KEY`, with `%` and `:` in
-	// the kind percent-encoded, or as the hexadecimal SHA-256 hash of that if it exceeds 256 bytes. A repeated id is a
-	// duplicate with or without this field.
+	// Makes `unique_key` apply only among the packages of this `kind`, whether or not they set this field. A `debounce`
+	// replaces only a package with the same setting, and waits for any other. A repeated id is a duplicate with or without
+	// this field. It has no effect before machine version 7.
 	UniquePerKind bool `protobuf:"varint,22,opt,name=unique_per_kind,json=uniquePerKind,proto3" json:"unique_per_kind,omitempty"`
 	// For a `continuation`: the `Delivery.depth` of the running job, plus 1. If usage is nearer to a ceiling than to its limit,
 	// the package is delivered before every priority and before a worker's other queues, deepest first. With 0, or above 200,

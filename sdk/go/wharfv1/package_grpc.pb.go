@@ -100,7 +100,7 @@ type PackageServiceClient interface {
 	// Errors: NOT_FOUND `QUEUE_NOT_FOUND`.
 	ListPackages(ctx context.Context, in *ListPackagesRequest, opts ...grpc.CallOption) (*ListPackagesResponse, error)
 	// Waits until a package is finished and returns it. Only the call's deadline limits the wait. The package is not
-	// affected when the call ends.
+	// affected when the call ends. If the package has died and was redriven before the call, this waits for the copy.
 	//
 	// Errors: NOT_FOUND `QUEUE_NOT_FOUND` or `PACKAGE_NOT_FOUND`; RESOURCE_EXHAUSTED `TOO_MANY_WAITERS` (100,000 waiting
 	// calls per node).
@@ -115,7 +115,8 @@ type PackageServiceClient interface {
 	// `WaitPackage`.
 	CallPackage(ctx context.Context, in *CallPackageRequest, opts ...grpc.CallOption) (*CallPackageResponse, error)
 	// Cancels an unfinished package. If a worker holds the package, its lease ends and its stream receives `Revoke`.
-	// Idempotent without `if_revision`: cancelling a CANCELLED package succeeds.
+	// Idempotent without `if_revision`: cancelling a CANCELLED package succeeds. If the package has died and was
+	// redriven, a call without `if_revision` cancels the copy, which needs `manage` on the copy's queue too.
 	//
 	// Errors: NOT_FOUND `QUEUE_NOT_FOUND` or `PACKAGE_NOT_FOUND`; FAILED_PRECONDITION `ALREADY_FINISHED`; ABORTED
 	// `REVISION_MISMATCH`.
@@ -363,7 +364,7 @@ type PackageServiceServer interface {
 	// Errors: NOT_FOUND `QUEUE_NOT_FOUND`.
 	ListPackages(context.Context, *ListPackagesRequest) (*ListPackagesResponse, error)
 	// Waits until a package is finished and returns it. Only the call's deadline limits the wait. The package is not
-	// affected when the call ends.
+	// affected when the call ends. If the package has died and was redriven before the call, this waits for the copy.
 	//
 	// Errors: NOT_FOUND `QUEUE_NOT_FOUND` or `PACKAGE_NOT_FOUND`; RESOURCE_EXHAUSTED `TOO_MANY_WAITERS` (100,000 waiting
 	// calls per node).
@@ -378,7 +379,8 @@ type PackageServiceServer interface {
 	// `WaitPackage`.
 	CallPackage(context.Context, *CallPackageRequest) (*CallPackageResponse, error)
 	// Cancels an unfinished package. If a worker holds the package, its lease ends and its stream receives `Revoke`.
-	// Idempotent without `if_revision`: cancelling a CANCELLED package succeeds.
+	// Idempotent without `if_revision`: cancelling a CANCELLED package succeeds. If the package has died and was
+	// redriven, a call without `if_revision` cancels the copy, which needs `manage` on the copy's queue too.
 	//
 	// Errors: NOT_FOUND `QUEUE_NOT_FOUND` or `PACKAGE_NOT_FOUND`; FAILED_PRECONDITION `ALREADY_FINISHED`; ABORTED
 	// `REVISION_MISMATCH`.

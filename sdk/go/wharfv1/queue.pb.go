@@ -231,8 +231,7 @@ type QueueSettings struct {
 	// must not form a cycle. Default: none, so DEAD packages stay in this queue.
 	//
 	// A dead letter is a READY package with the id `id#fence` and the additional labels `wharf.origin-queue`,
-	// `wharf.origin-id`, `wharf.attempts`, `wharf.cause` and `wharf.error`. It keeps the first two if it moves on to another
-	// dead-letter queue.
+	// `wharf.origin-id`, `wharf.attempts`, `wharf.cause` and `wharf.error`.
 	DeadLetterQueue string `protobuf:"bytes,5,opt,name=dead_letter_queue,json=deadLetterQueue,proto3" json:"dead_letter_queue,omitempty"`
 	// Maximum number of SCHEDULED, READY, LEASED and DEAD packages, not counting those moved to another queue. Further
 	// submits fail with RESOURCE_EXHAUSTED `QUEUE_FULL`. Default: no limit.

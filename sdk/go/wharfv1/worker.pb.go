@@ -732,7 +732,10 @@ type Failed struct {
 	// If true, the package becomes DEAD without further attempts.
 	Permanent bool `protobuf:"varint,6,opt,name=permanent,proto3" json:"permanent,omitempty"`
 	// Delay before the next attempt. Zero retries immediately. Default: the queue's `backoff`.
-	RetryDelay    *durationpb.Duration `protobuf:"bytes,7,opt,name=retry_delay,json=retryDelay,proto3" json:"retry_delay,omitempty"`
+	RetryDelay *durationpb.Duration `protobuf:"bytes,7,opt,name=retry_delay,json=retryDelay,proto3" json:"retry_delay,omitempty"`
+	// The handler's limit on attempts, or 0. A package that has no `max_attempts` of its own takes this one, before the
+	// attempt is counted. It has no effect before machine version 7.
+	MaxAttempts   uint32 `protobuf:"varint,8,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -814,6 +817,13 @@ func (x *Failed) GetRetryDelay() *durationpb.Duration {
 		return x.RetryDelay
 	}
 	return nil
+}
+
+func (x *Failed) GetMaxAttempts() uint32 {
+	if x != nil {
+		return x.MaxAttempts
+	}
+	return 0
 }
 
 // Reports failed attempts.
@@ -2716,7 +2726,7 @@ const file_wharf_v1_worker_proto_rawDesc = "" +
 	"\x13result_content_type\x18\x05 \x01(\tR\x11resultContentType\x120\n" +
 	"\bchildren\x18\x06 \x03(\v2\x14.wharf.v1.NewPackageR\bchildren\">\n" +
 	"\x04Done\x126\n" +
-	"\vcompletions\x18\x01 \x03(\v2\x14.wharf.v1.CompletionR\vcompletions\"\xcc\x01\n" +
+	"\vcompletions\x18\x01 \x03(\v2\x14.wharf.v1.CompletionR\vcompletions\"\xef\x01\n" +
 	"\x06Failed\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
@@ -2725,7 +2735,8 @@ const file_wharf_v1_worker_proto_rawDesc = "" +
 	"\x04code\x18\x05 \x01(\tR\x04code\x12\x1c\n" +
 	"\tpermanent\x18\x06 \x01(\bR\tpermanent\x12:\n" +
 	"\vretry_delay\x18\a \x01(\v2\x19.google.protobuf.DurationR\n" +
-	"retryDelay\"0\n" +
+	"retryDelay\x12!\n" +
+	"\fmax_attempts\x18\b \x01(\rR\vmaxAttempts\"0\n" +
 	"\x04Fail\x12(\n" +
 	"\x06failed\x18\x01 \x03(\v2\x10.wharf.v1.FailedR\x06failed\"\x92\x01\n" +
 	"\tExtension\x12\x14\n" +
