@@ -4,7 +4,6 @@ import base64
 import json
 import os
 import re
-import socket
 import ssl
 import subprocess
 import threading
@@ -36,12 +35,12 @@ class Handler(BaseHTTPRequestHandler):
         request = Request(self.path, dict(self.headers), body, self.connection)
         self.server.requests.append(request)
         response = self.server.respond(request)
-        self.close_connection = response is None
+        self.close_connection = response != b""
         self.wfile.write(response or b"")
 
 
 class App(ThreadingHTTPServer):
-    """Refuses connections until `listen`, whose function returns the raw response, or None to disconnect."""
+    """Refuses connections until `listen`, whose function returns the raw response: b"" waits, None disconnects."""
 
     def __init__(self, stack):
         super().__init__(("127.0.0.1", 0), Handler, bind_and_activate=False)
@@ -119,21 +118,16 @@ def test_failures_are_recorded_without_secrets(client, new_queue, app, work, tmp
     (tmp_path / "token").write_text("Bearer headertoken\n")
 
     def respond(request):
-        if request.body == b"large":
-            return reply(200, bytes((8 << 20) + 1))
-        if request.body == b"cut":
-            request.connection.sendall(reply(200, b"whole")[:-1])
-            return None
         page = json.dumps(["no such user", request.path, request.headers, SECRET])
         return reply(int(request.body), page.encode())
 
     app.listen(respond)
-    handles = [client.submit(queue, body) for body in ("500", "422", "large", "cut")]
+    handles = [client.submit(queue, body) for body in ("500", "422")]
     flags = ["--no-retry-status", "410,422", "--header-file", f"Authorization={tmp_path}/token"]
     worker = work(queue, "--url", f"{app.url}/?key=querytoken", *flags)
     dead = [handle.wait(SOON) for handle in handles]
     outcomes = [(package.attempts, package.last_failure.code) for package in dead]
-    assert outcomes == [(2, "http:500"), (1, "http:422"), (2, "RESULT_TOO_LARGE"), (2, "connection")]
+    assert outcomes == [(2, "http:500"), (1, "http:422")]
     shown = worker.output + "".join(package.last_failure.message for package in dead)
     assert "no such user" in shown and "HTTP 500" in worker.output
     signatures = [request.headers["webhook-signature"][3:] for request in app.requests]
@@ -217,26 +211,42 @@ def test_a_paused_worker_stops(client, queue, app, work, how):
     assert worker.wait() == 0
 
 
-def test_a_connection_that_the_server_closes_costs_no_attempt(client, new_queue, app, work):
-    queue = new_queue(max_attempts=1)
-    app.listen(lambda new: None if any(old.connection is new.connection for old in app.requests[:-1]) else reply(200))
-    work(queue, "--url", app.url)
+def test_work_is_not_repeated_for_an_unusable_result(client, new_queue, app, work):
+    queue = new_queue(max_result=4, max_attempts=2, backoff={"initial": 0.001})
+    cases = [
+        (reply(200, b"12345"), "RESULT_TOO_LARGE"),
+        (reply(200, bytes((8 << 20) + 1)), "RESULT_TOO_LARGE"),
+        (reply(200, b"1234")[:-1], "RESULT_INCOMPLETE"),
+        (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n", "RESULT_INCOMPLETE"),
+    ]
+    app.listen(lambda request: cases[int(request.body)][0])
+    worker = work(queue, "--url", app.url)
+    for index, (_, code) in enumerate(cases):
+        package = client.submit(queue, str(index)).wait(SOON)
+        assert (package.state, package.last_failure.code, len(app.requests)) == (State.DEAD, code, index + 1)
+        worker.expect("not retrying", count=index + 1)
 
-    def was_reused():
-        assert client.submit(queue).wait(SOON).state == State.COMPLETED
-        return len({request.connection for request in app.requests}) < len(app.requests)
 
-    until(was_reused)
-    app.requests[-1].connection.shutdown(socket.SHUT_RDWR)
-    assert client.submit(queue).wait(SOON).state == State.COMPLETED
+def test_a_command_with_too_much_output_is_retried_and_logged(client, new_queue, work):
+    queue = new_queue(max_result=4, max_attempts=2, backoff={"initial": 0.001})
+    worker = work(queue, "--exec", "cat")
+    package = client.submit(queue, "12345").wait(SOON)
+    assert (package.attempts, package.last_failure.code) == (2, "RESULT_TOO_LARGE")
+    worker.expect("max_result is 4", count=2)
 
 
-def test_an_invalid_response_is_not_taken_for_an_idle_connection(client, queue, app, work):
-    app.listen(lambda request: request.body)
+@pytest.mark.parametrize(("response", "why"), [(b"", "without a response"), (b"not HTTP\r\n", "is invalid")])
+def test_a_request_is_sent_once_on_its_own_connection(client, queue, app, work, response, why):
+    def keep_alive(request):
+        request.connection.sendall(request.body)
+        return b"" if request.body else None
+
+    app.listen(keep_alive)
     work(queue, "--url", app.url)
     assert client.submit(queue, reply(200)).wait(SOON).state == State.COMPLETED
-    assert client.submit(queue, b"not HTTP\r\n", max_attempts=1).wait(SOON).state == State.DEAD
-    assert len(app.requests) == 2
+    assert why in client.submit(queue, response, max_attempts=1).wait(SOON).last_failure.message
+    first, second = app.requests
+    assert first.connection is not second.connection and first.headers["connection"] == "close"
 
 
 def test_a_response_counts_although_the_request_was_not_read(client, new_queue, app, work):
@@ -258,10 +268,18 @@ def test_an_empty_result_has_no_content_type(client, queue, app, work):
     assert not client.submit(queue).wait(SOON).result()
 
 
-def test_the_timeout_includes_the_response_body(client, queue, app, work):
-    app.listen(lambda request: reply(200, b"whole")[:-1])
+def test_the_timeout_includes_the_response_body(client, new_queue, app, work):
+    def stall(request):
+        request.connection.sendall(request.body)
+        return b""
+
+    # On a busy machine, an attempt can time out before the status arrives.
+    queue = new_queue(max_attempts=100, backoff={"initial": 0.001})
+    app.listen(stall)
     work(queue, "--url", app.url, "--run-timeout", "200ms")
-    assert client.submit(queue, max_attempts=1).wait(SOON).last_failure.code == "timeout"
+    assert client.submit(queue, b"", max_attempts=1).wait(SOON).last_failure.code == "timeout"
+    failure = client.submit(queue, reply(200, b"whole")[:-1]).wait(SOON).last_failure
+    assert failure.code == "RESULT_INCOMPLETE" and "within 200ms" in failure.message
 
 
 def test_cancelling_closes_the_connection(client, queue, app, work):

@@ -32,6 +32,9 @@ pub(super) type Observer = Arc<dyn Fn(&Event) + Send + Sync>;
 /// See [`Builder::on_completion_retry`].
 pub(super) type RetryObserver = Box<dyn Fn(&Lease, &Error) + Send + Sync>;
 
+/// See [`Builder::on_completion_rejected`].
+pub(super) type RejectionHandler = Arc<dyn Fn(&Lease, &Error) -> Failure + Send + Sync>;
+
 /// See [`Builder::credit_limit`].
 pub(super) struct CreditLimit(Option<watch::Receiver<u32>>);
 
@@ -69,6 +72,7 @@ pub(super) struct Options {
     pub attach_timeout: Duration,
     pub on_event: Option<Observer>,
     pub on_completion_retry: Option<RetryObserver>,
+    pub on_completion_rejected: Option<RejectionHandler>,
     /// See [`Worker::completed`].
     pub completed: Arc<AtomicU64>,
 }
@@ -103,6 +107,7 @@ impl Worker {
             attach_timeout: Duration::from_millis(limits::CLIENT_ATTACH_MS),
             on_event: None,
             on_completion_retry: None,
+            on_completion_rejected: None,
             completed: Arc::default(),
         };
         Builder { worker: Worker { client, options, drain: futures::future::pending().boxed() } }
@@ -339,6 +344,14 @@ impl Builder {
     /// it, at most once every 30 seconds. It runs in the worker's loop and must not block. Default: log a `tracing` warning.
     pub fn on_completion_retry(mut self, observer: impl Fn(&Lease, &Error) + Send + Sync + 'static) -> Self {
         self.worker.options.on_completion_retry = Some(Box::new(observer));
+        self
+    }
+
+    /// Chooses the failure that replaces a completion which the cluster rejects, such as one above the queue's `max_result`.
+    /// Return [`Failure::permanent`] if the work must not be repeated. It runs in the worker's loop and must not block.
+    /// Default: a failure that is retried.
+    pub fn on_completion_rejected(mut self, fail: impl Fn(&Lease, &Error) -> Failure + Send + Sync + 'static) -> Self {
+        self.worker.options.on_completion_rejected = Some(Arc::new(fail));
         self
     }
 

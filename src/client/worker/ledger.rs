@@ -19,6 +19,7 @@ use wharf_base::proto::v1::{self, Delivery, Extend, Extension, Held, Outcome, Se
 use wharf_base::proto::write::{self, Written};
 use wharf_base::types::limits;
 
+use super::builder::RejectionHandler;
 use super::delivery::{Completion, Failure};
 use super::event::{Kind, Name};
 use super::pauses::Scope;
@@ -53,6 +54,7 @@ pub(super) struct Ledger {
     /// See [`Self::take_warning`].
     warning: Option<(Name, Error)>,
     warned_at: Option<Instant>,
+    on_rejected: Option<RejectionHandler>,
 }
 
 struct Entry {
@@ -108,8 +110,8 @@ pub(super) enum Change {
 }
 
 impl Ledger {
-    pub fn new(concurrency: usize) -> Self {
-        Self { concurrency, ..Self::default() }
+    pub fn new(concurrency: usize, on_rejected: Option<RejectionHandler>) -> Self {
+        Self { concurrency, on_rejected, ..Self::default() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -442,8 +444,11 @@ impl Ledger {
                 return None;
             }
             (Some(Refusal::FailInstead), Kind::Done) => {
-                let why = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
-                *ended = Err(Failure::new(format!("the completion was rejected: {why}")));
+                let error = result.err()?;
+                *ended = Err(settle::truncated(match &self.on_rejected {
+                    Some(fail) => fail(&entry.name.to_lease(), &error),
+                    None => Failure::new(format!("the completion was rejected: {error}")),
+                }));
                 *sent = false;
                 self.unsent.insert(fence);
                 return None;

@@ -40,6 +40,8 @@ use crate::tools::worker::{drain_signal, report_event, report_retry};
 
 /// The exit statuses of a shell for a program that is not executable, and for one that is not found.
 const NOT_RUN: [i32; 2] = [126, 127];
+/// The failure code for a result above the limit of its queue, or of any queue.
+const RESULT_TOO_LARGE: &str = "RESULT_TOO_LARGE";
 /// A drain timeout of decades, so that running commands always finish.
 const FOREVER: Duration = Duration::from_secs(1 << 30);
 
@@ -71,7 +73,8 @@ Child packages are submitted atomically with the completion. Write one JSON obje
   echo '{\"queue\": \"pages\", \"payload\": \"one\"}' >> \"$WHARF_CHILDREN\"
 The keys match the flags of `wharf submit`: queue, id, kind, payload or payload_base64, content_type,
 labels, priority, delay, not_before, ttl, max_attempts, reply_to, forward_to, group, unique_key,
-debounce, debounce_max_wait, batch, after. With `detached`, a child does not join its parent's batch.
+unique_per_kind, debounce, debounce_max_wait, batch, after. With `detached`, a child does not join its
+parent's batch.
 
 To report progress, or to run again later without counting an attempt:
   echo '40% resizing' > \"$WHARF_PROGRESS\"
@@ -85,6 +88,7 @@ With --url, the payload is the body of a POST request, signed in the Standard We
 response completes the package, with its body as the result. Status 429 or 503 snoozes it without
 counting an attempt. Any other status, a timeout or a dropped connection fails the attempt.
 Retry-After sets the delay. While the worker cannot connect, it pauses and counts no attempts.
+If the body of a 2xx response is too large or incomplete, the package becomes DEAD without a retry.
 
 A manifest lists components in TOML:
 
@@ -221,6 +225,18 @@ impl Handler {
             Self::Endpoint(endpoint) => endpoint.monitor().await,
         }
     }
+
+    /// Logs a completion that the cluster rejected, and returns the failure that replaces it.
+    fn rejected(&self, prefix: &str, lease: &Lease, error: &wharf_client::Error) -> wharf_client::Failure {
+        let why = format!("the completion was rejected: {error}");
+        let failure = match self {
+            Self::Program(_) => wharf_client::Failure::new(why),
+            Self::Endpoint(_) => endpoint::unusable_result(why),
+        };
+        output::note(format_args!("{prefix}{lease}: {}", failure.message()));
+        let is_too_large = error.violations().iter().any(|(_, problem)| problem.contains("the queue's max_result"));
+        failure.with_code(if is_too_large { RESULT_TOO_LARGE } else { "COMPLETION_REJECTED" })
+    }
 }
 
 /// The runtime that `--exec` and `--url` share.
@@ -280,6 +296,8 @@ impl Worker {
         }
         let name = before.clone();
         worker = worker.on_completion_retry(move |lease, error| report_retry(&name, lease, error));
+        let (name, handler) = (before.clone(), self.handler.clone());
+        worker = worker.on_completion_rejected(move |lease, error| handler.rejected(&name, lease, error));
         let (verbose, queues) = (self.verbose, self.queues.join(", "));
         let snoozes = Arc::new(Mutex::new(Snoozes::default()));
         let (requested, settled) = (snoozes.clone(), snoozes.clone());

@@ -15,7 +15,7 @@ use super::children::{self, Children};
 use super::log_sink::{LogSink, Stream};
 use super::reports::Reports;
 use super::service::status_text;
-use super::{NOT_RUN, Stop, bound, endpoint, environment, watchdog};
+use super::{NOT_RUN, RESULT_TOO_LARGE, Stop, bound, endpoint, environment, watchdog};
 use crate::input::security;
 use crate::output;
 
@@ -168,7 +168,7 @@ impl Finished {
     fn into_outcome(self, no_retry_exit_codes: &[u8]) -> Result<Completion, Failure> {
         if self.output.len() as u64 > MAX_OUTPUT {
             let cause = format!("the output exceeds the result limit of {}", output::size_text(MAX_OUTPUT));
-            return Err(Failure::new(message(&cause, &self.stderr_tail)));
+            return Err(Failure::new(message(&cause, &self.stderr_tail)).with_code(RESULT_TOO_LARGE));
         }
         if self.status.success() {
             return Ok(Completion::new(self.output));

@@ -2,11 +2,13 @@
 //!
 //! `request` describes the package, `credentials` signs it, and `transport` sends it. The outcome depends only on the
 //! response. While connections fail, the worker's credit is 0, so that other workers can take the packages.
+//!
+//! A 2xx status means that the work is done, so any failure after it is permanent.
 
 mod credentials;
-mod early_response;
 mod request;
 mod settings;
+mod socket;
 mod transport;
 
 use std::convert::Infallible;
@@ -24,6 +26,7 @@ pub use self::credentials::SECRET_VARIABLE;
 use self::credentials::Source;
 pub use self::settings::{Flags, Settings};
 use self::transport::{Error, Response, Transport};
+use super::RESULT_TOO_LARGE;
 use crate::exit::{self, Exit};
 use crate::output;
 
@@ -147,7 +150,10 @@ impl Endpoint {
         match response {
             Ok(response) => self.interpret(response, |text| credentials.redact(text, signature.as_deref())),
             Err(Error::Connect(why)) => Outcome::NotSent(why),
-            Err(error) => Outcome::Failed(error.failure()),
+            Err(error) => {
+                let code = if matches!(error, Error::Timeout(_)) { "timeout" } else { "connection" };
+                Outcome::Failed(Failure::new(error.to_string()).with_code(code))
+            }
         }
     }
 
@@ -163,7 +169,8 @@ impl Endpoint {
                 Ok(body) => {
                     Outcome::Completed(Completion::new(body).with_content_type(content_type.unwrap_or_default()))
                 }
-                Err(error) => Outcome::Failed(error.failure()),
+                Err(error @ Error::TooLarge) => Outcome::Failed(unusable_result(error).with_code(RESULT_TOO_LARGE)),
+                Err(error) => Outcome::Failed(unusable_result(error).with_code("RESULT_INCOMPLETE")),
             };
         }
         let hint = if head.status.is_redirection() { " (redirects are not followed)" } else { "" };
@@ -184,6 +191,11 @@ impl Endpoint {
     fn note(&self, text: std::fmt::Arguments<'_>) {
         output::note(format_args!("{}{text}", self.prefix));
     }
+}
+
+/// The failure of a package whose work is done, but whose result cannot be stored.
+pub fn unusable_result(why: impl std::fmt::Display) -> Failure {
+    Failure::permanent(format!("{why}; not retrying, because the application reported success"))
 }
 
 /// A failure's message without the response body, which can quote the payload.

@@ -9,7 +9,7 @@ use wharf_client::{Delivery, Package, TraceContext};
 /// All but the unreserved characters of a URL, so that both URL decoders and form decoders restore the text.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const TRACE_HEADERS: [&str; 2] = ["traceparent", "tracestate"];
-const FRAMING_HEADERS: [&str; 4] = ["content-length", "transfer-encoding", "accept-encoding", "upgrade"];
+const FRAMING_HEADERS: [&str; 5] = ["connection", "content-length", "transfer-encoding", "accept-encoding", "upgrade"];
 
 /// Validates a header that the user adds. Errors do not quote what could be a secret.
 pub fn extra_header(name: &str, value: &str) -> Result<(HeaderName, HeaderValue), String> {
@@ -27,6 +27,7 @@ pub fn extra_header(name: &str, value: &str) -> Result<(HeaderName, HeaderValue)
 pub fn build(url: &Webhook, extra: &HeaderMap, delivery: &Delivery) -> Request<Bytes> {
     let mut request = Request::post(url.target())
         .header(header::HOST, url.host())
+        .header(header::CONNECTION, "close")
         .header(header::USER_AGENT, concat!("wharf/", env!("CARGO_PKG_VERSION")))
         .header(header::CONTENT_TYPE, "application/octet-stream")
         // Some servers require it even for an empty body.

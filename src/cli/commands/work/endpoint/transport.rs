@@ -1,5 +1,9 @@
-//! Sends HTTP/1.1 requests to one host over reused connections. It uses no proxy and follows no redirect.
+//! Sends HTTP/1.1 requests to one host. It uses no proxy and follows no redirect.
+//!
+//! Each request has its own connection, and is sent once. On a reused connection, a server that closes it for being idle looks
+//! the same as one that crashes during the work.
 
+use std::future::pending;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,23 +14,23 @@ use http::Request;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
-use tokio_util::task::AbortOnDropHandle;
-use wharf_base::env::Env;
+use tokio_util::either::Either;
+use wharf_base::env::{BoxStream, Env};
 use wharf_base::tls;
 use wharf_base::types::{Webhook, limits};
-use wharf_client::Failure;
 
-use super::early_response;
+use super::socket;
 use crate::output;
 
 /// For the name lookup and the TCP and TLS handshakes together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// An older connection is not reused. Firewalls forget idle ones, and the host's address can change.
-const MAX_CONNECTION_AGE: Duration = Duration::from_secs(30);
+/// How long the server has to close the connection after its response.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 const MAX_HEAD_BYTES: usize = 64 << 10;
 const MAX_BODY_BYTES: u64 = limits::MAX_PAYLOAD_CEILING_BYTES;
 
@@ -39,7 +43,9 @@ pub enum Error {
     /// Nothing was sent.
     #[error("{0}")]
     Connect(String),
-    #[error("the connection ended without a response: {0:#}")]
+    #[error(
+        "the connection ended without a response ({0:#}); the application may have crashed, or be down behind a port forwarder"
+    )]
     NoResponse(anyhow::Error),
     #[error("the response is invalid: {0}")]
     Invalid(String),
@@ -57,35 +63,18 @@ impl From<hyper::Error> for Error {
     }
 }
 
-impl Error {
-    pub fn failure(self) -> Failure {
-        Failure::new(self.to_string()).with_code(match self {
-            Self::Connect(_) | Self::NoResponse(_) | Self::Invalid(_) | Self::Incomplete(_) => "connection",
-            Self::TooLarge => "RESULT_TOO_LARGE",
-            Self::Timeout(_) => "timeout",
-        })
-    }
-}
-
 pub struct Transport {
     env: Env,
     addr: String,
     tls: Option<TlsConnector>,
-    /// At most one for each concurrent request.
-    idle: Mutex<Vec<Connection>>,
 }
 
-/// Dropping it closes the socket.
-struct Connection {
-    sender: http1::SendRequest<Full<Bytes>>,
-    opened: Instant,
-    _driver: AbortOnDropHandle<hyper::Result<()>>,
-}
+type Connection = Either<BoxStream, TlsStream<BoxStream>>;
 
 impl Transport {
     pub fn new(env: Env, url: &Webhook, ca: Option<&Path>) -> Result<Self, String> {
         let tls = url.is_secure().then(|| connector(ca)).transpose()?;
-        Ok(Self { env, addr: url.addr(), tls, idle: Mutex::default() })
+        Ok(Self { env, addr: url.addr(), tls })
     }
 
     /// Opens a connection and closes it.
@@ -93,49 +82,12 @@ impl Transport {
         self.connect().await.map(drop)
     }
 
-    /// Sends a request. If a reused connection ends without a response, it sends the request again on a new one, because
-    /// a server can close an idle connection at any moment.
-    pub async fn send(&self, mut request: impl FnMut() -> Request<Bytes>, within: Duration) -> Result<Response, Error> {
-        let mut first_error = None;
-        if let Some(connection) = self.take_idle() {
-            match self.exchange(connection, request(), within).await {
-                Err(error @ Error::NoResponse(_)) => first_error = Some(error),
-                result => return result,
-            }
-        }
-        // The first request may have crashed the server, so it does not count as unsent.
-        let connection = self.connect().await.map_err(|why| first_error.unwrap_or(Error::Connect(why)))?;
-        self.exchange(connection, request(), within).await
-    }
-
-    fn take_idle(&self) -> Option<Connection> {
-        let mut idle = self.idle.lock();
-        idle.retain(|connection| !connection.sender.is_closed() && connection.opened.elapsed() < MAX_CONNECTION_AGE);
-        idle.pop()
-    }
-
-    async fn exchange(
-        &self,
-        mut connection: Connection,
-        request: Request<Bytes>,
-        within: Duration,
-    ) -> Result<Response, Error> {
-        let exchange = async move {
-            connection.sender.ready().await?;
-            let response = connection.sender.send_request(request.map(Full::new)).await?;
-            let (head, body) = response.into_parts();
-            let body = match Limited::new(body, MAX_BODY_BYTES as usize).collect().await {
-                Ok(body) => Ok(body.to_bytes()),
-                Err(error) if error.is::<LengthLimitError>() => Err(Error::TooLarge),
-                Err(error) => Err(Error::Incomplete(error.to_string())),
-            };
-            // After an error status, the server may not have read the request, and another backend may do better.
-            if body.is_ok() && head.status.is_success() {
-                self.idle.lock().push(connection);
-            }
-            Ok(Response::from_parts(head, body))
-        };
-        timeout(within, exchange).await.unwrap_or(Err(Error::Timeout(within)))
+    /// Connects, and then builds and sends the request.
+    pub async fn send(&self, request: impl FnOnce() -> Request<Bytes>, within: Duration) -> Result<Response, Error> {
+        let mut connection = self.connect().await.map_err(Error::Connect)?;
+        let response = exchange(&mut connection, request(), within).await?;
+        close(connection).await;
+        Ok(response)
     }
 
     async fn connect(&self) -> Result<Connection, String> {
@@ -146,16 +98,54 @@ impl Transport {
     }
 
     async fn handshake(&self) -> io::Result<Connection> {
-        let mut stream = self.env.net.connect(&self.addr).await?;
-        stream = Box::pin(early_response::keep_reading(stream));
-        if let Some(connector) = &self.tls {
-            stream = Box::pin(connector.connect(tls::server_name(&self.addr)?, stream).await?);
-        }
-        let mut builder = http1::Builder::new();
-        builder.max_buf_size(MAX_HEAD_BYTES);
-        let (sender, driver) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        Ok(Connection { sender, opened: Instant::now(), _driver: AbortOnDropHandle::new(tokio::spawn(driver)) })
+        let stream: BoxStream = Box::pin(socket::wrap(self.env.net.connect(&self.addr).await?));
+        Ok(match &self.tls {
+            None => Either::Left(stream),
+            Some(connector) => Either::Right(connector.connect(tls::server_name(&self.addr)?, stream).await?),
+        })
     }
+}
+
+async fn exchange(connection: &mut Connection, request: Request<Bytes>, within: Duration) -> Result<Response, Error> {
+    let started = Instant::now();
+    let mut builder = http1::Builder::new();
+    builder.max_buf_size(MAX_HEAD_BYTES);
+    let (mut sender, driver) = builder.handshake(TokioIo::new(connection)).await?;
+    let response = sender.send_request(request.map(Full::new));
+    let read = async {
+        let (head, body) = timeout(within, response).await.map_err(|_| Error::Timeout(within))??.into_parts();
+        let body = Limited::new(body, MAX_BODY_BYTES as usize).collect();
+        let body = match timeout(within.saturating_sub(started.elapsed()), body).await {
+            Ok(Ok(body)) => Ok(body.to_bytes()),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Error::TooLarge),
+            Ok(Err(error)) => Err(Error::Incomplete(error.source().unwrap_or(&*error).to_string())),
+            Err(_) => Err(Error::Timeout(within)),
+        };
+        Ok(Response::from_parts(head, body))
+    };
+    let drive = async {
+        // Its errors also reach the response or the body.
+        let _ = driver.await;
+        pending().await
+    };
+    tokio::select! {
+        response = read => response,
+        never = drive => never,
+    }
+}
+
+/// Lets the server close first. The side that does keeps the connection in TIME_WAIT, which would use up the worker's ports.
+async fn close(mut connection: Connection) {
+    let closed = async move {
+        // This ends only TLS. Some servers wait for that.
+        connection.shutdown().await?;
+        let socket = match connection {
+            Either::Left(socket) => socket,
+            Either::Right(secured) => secured.into_inner().0,
+        };
+        tokio::io::copy(&mut socket.take(MAX_HEAD_BYTES as u64), &mut tokio::io::sink()).await
+    };
+    let _ = timeout(CLOSE_TIMEOUT, closed).await;
 }
 
 fn connector(ca: Option<&Path>) -> Result<TlsConnector, String> {
@@ -170,4 +160,21 @@ fn connector(ca: Option<&Path>) -> Result<TlsConnector, String> {
     let builder = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
     let config = builder.map_err(|error| error.to_string())?.with_root_certificates(roots).with_no_client_auth();
     Ok(Arc::new(config).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_server_can_close_first_but_need_not() {
+        let (client, mut server) = tokio::io::duplex(64);
+        let mut closing = Box::pin(close(Either::Left(Box::pin(socket::wrap(client)))));
+        assert!(closing.as_mut().now_or_never().is_none());
+        assert!(server.read(&mut [0]).now_or_never().is_none(), "the worker closed first");
+        closing.await;
+        assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
+    }
 }

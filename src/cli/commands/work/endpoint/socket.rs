@@ -1,5 +1,7 @@
-//! A server can respond and close the connection before it has read a large request, as with 413 or 429. hyper would report
-//! the failed write and lose that response.
+//! Leaves it to the server to end a connection.
+//!
+//! A server can respond and close before it has read a large request, as with 413 or 429. hyper would report the failed write
+//! and lose that response. hyper would also shut down the socket as soon as it has a response, often before the server does.
 
 use std::io;
 use std::pin::Pin;
@@ -8,7 +10,8 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Discards what is written after the peer has closed. Reads return its response, if any, and then the end of the stream.
-pub fn keep_reading(stream: impl AsyncRead + AsyncWrite) -> impl AsyncRead + AsyncWrite {
+/// Only dropping the stream closes it.
+pub fn wrap(stream: impl AsyncRead + AsyncWrite) -> impl AsyncRead + AsyncWrite {
     let (reader, writer) = tokio::io::split(stream);
     tokio::io::join(reader, Writer(writer))
 }
@@ -29,7 +32,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for Writer<W> {
         Pin::new(&mut self.0).poll_flush(context)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_flush(context)
     }
 }
