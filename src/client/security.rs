@@ -1,11 +1,14 @@
 //! TLS and credentials for a client's connections.
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures::TryFutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::Instant;
@@ -13,14 +16,16 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use tonic::body::Body;
 use tonic::codegen::http::header::AUTHORIZATION;
-use tonic::codegen::http::{HeaderValue, Request};
-use tonic::{Code, transport};
+use tonic::codegen::http::{HeaderValue, Request, Response};
+use tonic::{Code, Status, transport};
+use tonic_types::{ErrorDetails, StatusExt};
 use tower::Service;
 use wharf_base::env::BoxStream;
 use wharf_base::tls;
 use wharf_base::types::limits;
 
 use super::Error;
+use super::error::reason;
 
 /// How a client secures its connections and identifies itself. The default is plaintext without credentials.
 ///
@@ -236,6 +241,24 @@ impl Credentials {
         self.certificate.0.lock().1 = None;
     }
 
+    fn token(&self) -> Option<HeaderValue> {
+        self.authorization.get(self.security.token_file.is_some(), || self.security.authorization())
+    }
+
+    /// Makes the rejection of a token retryable if its file has another one by now.
+    fn retry_if_renewed(&self, sent: Option<HeaderValue>, response: Response<Body>) -> Response<Body> {
+        let code = response.headers().get("grpc-status").map(|code| Code::from_bytes(code.as_bytes()));
+        if code != Some(Code::Unauthenticated) {
+            return response;
+        }
+        self.expire_token();
+        if self.token() == sent {
+            return response;
+        }
+        let details = ErrorDetails::with_error_info(reason::CREDENTIALS_CHANGED, "wharf", HashMap::new());
+        Status::with_error_details(Code::Unavailable, "the token was replaced during the call", details).into_http()
+    }
+
     /// Returns true once after the client certificate and its key have been replaced by a usable pair.
     pub fn take_renewal(&self) -> bool {
         if self.security.cert.is_none() {
@@ -277,17 +300,17 @@ pub(super) struct Channel {
 impl Service<Request<Body>> for Channel {
     type Response = <transport::Channel as Service<Request<Body>>>::Response;
     type Error = transport::Error;
-    type Future = transport::channel::ResponseFuture;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.plain.poll_ready(cx)
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let Credentials { security, authorization, .. } = &*self.credentials;
-        if let Some(header) = authorization.get(security.token_file.is_some(), || security.authorization()) {
-            request.headers_mut().insert(AUTHORIZATION, header);
+        let (credentials, token) = (self.credentials.clone(), self.credentials.token());
+        if let Some(header) = &token {
+            request.headers_mut().insert(AUTHORIZATION, header.clone());
         }
-        self.plain.call(request)
+        Box::pin(self.plain.call(request).map_ok(move |response| credentials.retry_if_renewed(token, response)))
     }
 }

@@ -651,7 +651,7 @@ pub const MAX_PROVIDER_KEYS: usize = 100;
 pub const MAX_JWT_BYTES: usize = 12 << 10;
 /// Verified JWTs that a node remembers, besides those of calls in progress.
 pub const MAX_CACHED_JWTS: usize = 4_096;
-/// A JWT is accepted this long before its `nbf`, because its issuer's clock may be ahead.
+/// A JWT is accepted this long before its `nbf` or `iat`, because its issuer's clock may be ahead.
 pub const JWT_CLOCK_SKEW_MS: u64 = 60_000;
 /// How often the leader fetches an identity provider's keys.
 pub const KEY_REFRESH_MS: u64 = 300_000;

@@ -148,9 +148,12 @@ impl Node {
             _ if sources.raft.freshness() == raft::handle::Freshness::Behind => sample.retain(|_| false),
             Ok(grant) => sample.retain(|name| grant.allows(Action::Read, name)),
             Err(Failure::Missing | Failure::UnknownCertificate(_)) => sample.retain(|_| false),
-            Err(_) => {
+            Err(failure) => {
+                let (provider, subject) = failure.identity().unzip();
                 let (source, target) = (Some(remote.addr), "the token is unknown or has expired");
                 auth.audit.deny(Record {
+                    provider,
+                    subject,
                     source,
                     method: "metrics",
                     target,

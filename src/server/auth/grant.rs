@@ -28,7 +28,8 @@ pub enum Failure {
     Expired(String),
     /// With the check that failed.
     InvalidJwt(String),
-    ExpiredJwt,
+    /// With the provider's name and the subject, if the signature is valid.
+    ExpiredJwt(Option<(String, String)>),
     /// No known key of this issuer verifies the JWT.
     UnknownSigner {
         issuer: String,
@@ -40,6 +41,14 @@ pub enum Failure {
     Changed,
     /// This node may not know the current permissions, and cannot ask the leader.
     Unverified,
+}
+
+impl Failure {
+    /// The provider and the verified subject of an expired JWT, for the audit log.
+    pub(crate) fn identity(&self) -> Option<(&str, &str)> {
+        let Self::ExpiredJwt(Some((provider, subject))) = self else { return None };
+        Some((provider, subject))
+    }
 }
 
 /// A caller's principal and permissions. It ends when the credential expires or is revoked, or the permissions change.

@@ -100,6 +100,10 @@ async fn handshake(connector: &TlsConnector, name: &str, stream: BoxStream) -> R
             Some(rustls::Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => Error::Untrusted,
+            // rustls shows these only by their internal names.
+            Some(rustls::Error::InvalidCertificate(error @ CertificateError::Other(_))) => {
+                Error::Failed(detail(&format!("the server's certificate {}", wharf_base::tls::fault(error))))
+            }
             // Truncate the message, which can quote the certificate.
             _ => Error::Failed(detail(&error.to_string())),
         }

@@ -25,8 +25,7 @@ fn response<B>(request: &Request<B>) -> Response {
     if request.version() != Version::HTTP_2 {
         return (StatusCode::BAD_REQUEST, "this port requires TLS; use https://\n").into_response();
     }
-    let message =
-        "this port requires TLS, but the client used plaintext. Pass --ca or set WHARF_CA, or use an https:// address";
+    let message = "this port requires TLS, but the client used plaintext. Set WHARF_CA to the cluster's CA file, or use an https:// address";
     let details = ErrorDetails::with_error_info("TLS_REQUIRED", "wharf", HashMap::new());
     Status::with_error_details(Code::Unauthenticated, message, details).into_http()
 }

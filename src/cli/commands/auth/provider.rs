@@ -43,7 +43,7 @@ pub struct Set {
     #[arg(long, required = true, value_name = "VALUE=PRINCIPAL", value_parser = mapping)]
     map: Vec<ClaimMapping>,
     /// Verify the issuer's TLS certificate with the CAs in this PEM file, instead of the system's.
-    #[arg(long = "ca", alias = "issuer-ca", value_name = "FILE")]
+    #[arg(long = "ca", value_name = "FILE")]
     issuer_ca: Option<PathBuf>,
     // Sharing the global flag's id replaces that flag here, and clap passes the value up to it.
     /// Connect to the cluster with TLS, and trust the CAs in this PEM file. Other commands call this --ca.

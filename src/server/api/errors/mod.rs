@@ -371,7 +371,7 @@ fn of_authentication(failure: &auth::Failure) -> Parts {
             wharf_base::input::quote(issuer),
             key_id.as_deref().map_or_else(|| "none".to_owned(), wharf_base::input::quote),
         )),
-        auth::Failure::ExpiredJwt => {
+        auth::Failure::ExpiredJwt(_) => {
             Parts::new(Code::Unauthenticated, "TOKEN_EXPIRED", "the JWT has expired. Get a new one from its issuer")
         }
         auth::Failure::ProviderUnavailable => Parts::new(

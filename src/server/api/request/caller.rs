@@ -119,11 +119,13 @@ async fn authenticate(State(api): State<Api>, mut request: Request, next: Next) 
             // Clients check a node's cluster id this way before they send it a token.
             let is_probe = failure == Failure::Missing && uri.path() == v1::GetStatusRequest::PATH;
             let is_denial = !is_probe && failure != Failure::Unverified;
-            let status = Status::from(Refusal::from(failure));
+            let status = Status::from(Refusal::from(failure.clone()));
             if is_denial {
                 let outcome = &errors::reason(&status).unwrap_or_default();
                 let (method, target) = (method(&uri), status.message());
-                api.core.auth.audit.deny(Record { source, method, target, outcome, ..Record::default() });
+                let (provider, subject) = failure.identity().unzip();
+                let record = Record { provider, subject, source, method, target, outcome, ..Record::default() };
+                api.core.auth.audit.deny(record);
             }
             status.into_http()
         }

@@ -23,6 +23,7 @@ pub struct Jwt {
     pub subject: String,
     pub expires: Wall,
     not_before: Wall,
+    issued: Wall,
     issuer: String,
     claims: Value,
     key_id: Option<String>,
@@ -65,13 +66,14 @@ impl Jwt {
             claims[name].as_f64().map(|seconds| Wall((seconds * 1e3) as u64).min(LATEST)).ok_or_else(|| invalid(name))
         };
         let (issuer, subject, expires) = (text("iss")?, text("sub")?, time("exp")?);
-        let not_before = if claims["nbf"].is_null() { Wall(0) } else { time("nbf")? };
+        let optional_time = |name: &str| if claims[name].is_null() { Ok(Wall(0)) } else { time(name) };
+        let (not_before, issued) = (optional_time("nbf")?, optional_time("iat")?);
         let providers = access.providers.values().filter(|provider| provider.issuer == issuer);
         let is_signer = |key: &&SigningKey| {
             (key.id.is_empty() || key_id.as_ref().is_none_or(|id| *id == key.id)) && is_signed_by(token, key)
         };
         let signers = providers.filter_map(|provider| provider.keys.iter().find(is_signer)).cloned().collect();
-        Ok(Self { subject, expires, not_before, issuer, claims, key_id, signers })
+        Ok(Self { subject, expires, not_before, issued, issuer, claims, key_id, signers })
     }
 
     /// Returns the first provider that accepts the token now, and the principal that it maps to.
@@ -88,16 +90,19 @@ impl Jwt {
             return reject(format!("its audience {} is not the provider's", quote(&audience.to_string())));
         }
         if now >= self.expires {
-            return Err(Failure::ExpiredJwt);
+            let signer = providers.iter().find(|provider| self.is_verified_by(provider));
+            return Err(Failure::ExpiredJwt(signer.map(|provider| (provider.name.clone(), self.subject.clone()))));
         }
-        if now.0.saturating_add(JWT_CLOCK_SKEW_MS) < self.not_before.0 {
-            return reject("it is not valid yet (`nbf`), or a clock is wrong".to_owned());
+        for (claim, time) in [("nbf", self.not_before), ("iat", self.issued)] {
+            if now.0.saturating_add(JWT_CLOCK_SKEW_MS) < time.0 {
+                return reject(format!("it is not valid yet (`{claim}`), or a clock is wrong"));
+            }
         }
         // If the provider that maps it lacks its key, the keys are fetched, whatever the issuer's other providers have.
         if providers.iter().any(|provider| self.mapped_by(provider).is_some()) {
             providers.retain(|provider| self.mapped_by(provider).is_some());
         }
-        providers.retain(|provider| self.signers.iter().any(|key| provider.keys.contains(key)));
+        providers.retain(|provider| self.is_verified_by(provider));
         let Some(&provider) = providers.first() else {
             return Err(Failure::UnknownSigner { issuer: self.issuer.clone(), key_id: self.key_id.clone() });
         };
@@ -113,6 +118,10 @@ impl Jwt {
             Some(principal) => Ok((provider, principal)),
             None => reject(format!("{subject} maps to the principal `{name}`, which has been deleted")),
         }
+    }
+
+    fn is_verified_by(&self, provider: &Provider) -> bool {
+        self.signers.iter().any(|key| provider.keys.contains(key))
     }
 
     fn claim(&self, name: &str) -> Option<&Value> {

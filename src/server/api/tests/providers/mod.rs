@@ -104,6 +104,8 @@ async fn a_denial_names_the_failed_check() {
         (with(json!({"exp": null})), "`exp`"),
         (with(json!({"sub": null})), "`sub`"),
         (with(json!({"nbf": "soon"})), "`nbf`"),
+        (with(json!({"iat": "today"})), "`iat`"),
+        (with(json!({"iat": 1_u64 << 33})), "not valid yet (`iat`)"),
         (with(json!({"groups": "developers"})), "no mapping"),
         (with(json!({"groups": null})), "has no claim `groups`"),
     ];
@@ -239,6 +241,18 @@ async fn the_first_call_to_a_new_cluster_can_map_to_admin() {
     call(&nodes[0], ADMIN, v1::SetProviderRequest { provider: Some(provider) }).await.unwrap();
 }
 
+#[tokio::test]
+async fn a_client_whose_cached_token_has_expired_uses_the_renewed_one() {
+    let ((cluster, issuer), file) = (setup(1).await, tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, Key(1).sign(issuer.claims(json!({"exp": 1})))).unwrap();
+    let mut security = wharf_client::Security::default();
+    security.token_file = Some(file.path().into());
+    let client = wharf_client::Client::builder(&cluster.leader().addr).security(security).build().unwrap();
+    assert_eq!(client.identity().await.unwrap_err().reason(), "TOKEN_EXPIRED");
+    std::fs::write(&file, issuer.token(1)).unwrap();
+    assert_eq!(client.identity().await.unwrap().unwrap().subject, "ada");
+}
+
 struct ManualClock(AtomicU64);
 
 impl Clock for ManualClock {
@@ -260,11 +274,16 @@ async fn grants_end_when_tokens_expire_and_keys_are_withdrawn() {
     let test = async {
         let skew = limits::JWT_CLOCK_SKEW_MS / 1_000;
         assert!(matches!(grant(json!({"nbf": skew + 1})).await, Err(Failure::InvalidJwt(_))));
+        assert!(matches!(grant(json!({"iat": skew + 1})).await, Err(Failure::InvalidJwt(_))));
+        grant(json!({"iat": skew})).await.unwrap();
         let (short, long) = (grant(json!({"exp": 5})).await.unwrap(), grant(json!({"nbf": skew})).await.unwrap());
         assert!(Arc::ptr_eq(&short, &grant(json!({"exp": 5})).await.unwrap()), "it is cached");
         clock.0.store(5_000, Ordering::SeqCst);
         assert_eq!(short.ended().await, Failure::Changed, "the client may have a renewed token");
-        assert_eq!(grant(json!({"exp": 5})).await.err(), Some(Failure::ExpiredJwt));
+        let expired = Failure::ExpiredJwt(Some(("corp".into(), "ada".into())));
+        assert_eq!(grant(json!({"exp": 5})).await.err(), Some(expired));
+        let forged = authorized((), &Key(2).sign(issuer.claims(json!({"exp": 5})))).metadata().clone().into_headers();
+        assert_eq!(auth.authenticate(&forged, None).await.err(), Some(Failure::ExpiredJwt(None)));
 
         issuer.publish(200, json!({"keys": [Key(1).jwk(), Key(2).jwk()]}).to_string());
         // The node's own authenticator fetches too, and may store the keys first.
