@@ -50,11 +50,8 @@ func (w *Worker) execute(leaseCtx context.Context, jobs []attempt.Job) []attempt
 		o := delivery.outcome(err, h.batch != nil)
 		if o.Continue != nil {
 			o.Continue.ReadSignals = summary.ReadSignals
-		} else if o.Fail != nil {
-			o.Fail.Permanent = o.Fail.Permanent || delivery.exhausted(summary.CompletedStep)
-			if ctx.Err() == context.DeadlineExceeded {
-				o.Fail.Code = cmp.Or(o.Fail.Code, "timeout")
-			}
+		} else if o.Fail != nil && ctx.Err() == context.DeadlineExceeded {
+			o.Fail.Code = cmp.Or(o.Fail.Code, "timeout")
 		}
 		outcomes[i], failure = o, cmp.Or(failure, o.Err)
 	}

@@ -39,9 +39,8 @@ type Delivery struct {
 	// Package has the payload and the remaining properties.
 	Package *wharfv1.Package
 
-	job          attempt.Job
-	worker       *Worker
-	taskAttempts int // The limit that the worker enforces, or 0.
+	job    attempt.Job
+	worker *Worker
 
 	mu       sync.Mutex
 	result   Raw

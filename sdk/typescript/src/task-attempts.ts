@@ -1,15 +1,23 @@
 /**
  * Applies a task's `maxAttempts` to a package that has none of its own, such as a plain submit or a schedule's.
  *
- * The worker checks before an attempt, because the previous one may have ended with its worker.
+ * The worker sends the limit with a failure, and the package takes it as its own. The check before an attempt is for
+ * a package whose attempts have all ended without a report, as when their workers died.
  */
 
 import type { Client } from "./client/client";
 import { PermanentError } from "./errors";
 import type { Delivery } from "./worker/delivery";
 
-/** Lowers the delivery's `maxAttempts` to the task's, and returns whether the attempt may run. */
-export function applyLimit(pkg: Delivery, limit: number | undefined, log: (text: string) => void): boolean {
+/** Replaces an inherited `maxAttempts` with the task's. Returns the limit to send with a failure. */
+export function applyLimit(pkg: Delivery, limit: number | undefined): number | undefined {
+  if (!limit || !pkg.message.inheritsMaxAttempts) return undefined;
+  Object.assign(pkg, { maxAttempts: pkg.message.excusedAttempts + limit });
+  return limit;
+}
+
+/** Also warns if the task's limit does not apply. */
+export function mayRun(pkg: Delivery, limit: number | undefined, log: (text: string) => void): boolean {
   if (!limit) return true;
   const { excusedAttempts, inheritsMaxAttempts, steps } = pkg.message;
   const last = excusedAttempts + limit;
@@ -19,10 +27,6 @@ export function applyLimit(pkg: Delivery, limit: number | undefined, log: (text:
     if (pkg.attempt === last + 1 && last < pkg.maxAttempts) warn("it has its own, or the cluster is older than 0.3");
     return true;
   }
-  if (pkg.attempt === pkg.maxAttempts && pkg.maxAttempts < last) {
-    warn("a worker cannot raise the queue's; submit the package with its own");
-  }
-  Object.assign(pkg, { maxAttempts: Math.min(pkg.maxAttempts, last) });
   // The clean-up of a graceful cancellation must run, and has its own deadline.
   return pkg.attempt <= last || steps.some(({ type }) => type === "CANCELLATION");
 }
@@ -34,5 +38,6 @@ export async function failExhausted(client: Client, pkg: Delivery): Promise<neve
     (error: Error) => ({ message: `cannot read its last failure: ${error.message}`, code: undefined }),
   );
   const { message = "", code } = failure ?? {};
-  throw new PermanentError(`task ${pkg.kind} has used its maxAttempts: ${message}`, { code });
+  const reason = `this delivery did not run, because task ${pkg.kind} has used its maxAttempts`;
+  throw new PermanentError(`${reason}; the last attempt ended with: ${message}`, { code });
 }

@@ -24,6 +24,8 @@ type Job struct {
 	Lease    Lease
 	// Ended, if it is not nil, becomes true when the lease ends.
 	Ended *atomic.Bool
+	// TaskAttempts receives a task's limit, to send with any failure. It is required if the delivery inherits the queue's.
+	TaskAttempts *atomic.Uint32
 }
 
 // Outcome says how to settle a lease. At most one request is set, and none releases the package.

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -90,7 +91,7 @@ func (s *session) start(leases []*lease) {
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	c, jobs := &call{leases: leases, cancel: cancel, startedAt: s.now}, make([]attempt.Job, len(leases))
 	for i, l := range leases {
-		l.call, jobs[i] = c, attempt.Job{Delivery: l.delivery, Lease: l, Ended: &l.ended}
+		l.call, jobs[i] = c, attempt.Job{Delivery: l.delivery, Lease: l, Ended: &l.ended, TaskAttempts: &l.attempts}
 	}
 	s.calls[c] = struct{}{}
 	go func() {
@@ -130,7 +131,7 @@ func (s *session) finish(c *call, outcomes []attempt.Outcome, busy time.Duration
 	var again []*lease
 	for i, l := range c.leases {
 		o := outcomes[i]
-		affordable := l.delivery.Attempt == 1 && l.delivery.Package.MaxAttempts > 1 && !o.Fail.GetPermanent()
+		affordable := l.delivery.Attempt == 1 && cmp.Or(l.attempts.Load(), l.delivery.Package.MaxAttempts) > 1 && !o.Fail.GetPermanent()
 		if o.Shared && o.Fail != nil && len(c.leases) > 1 && !affordable && l.outcome == nil {
 			again = append(again, l)
 			s.warn("a batch has failed; running it again in halves", "queue", l.delivery.Package.Queue, "error", o.Fail.Message)

@@ -28,7 +28,7 @@ func (r *Run) queue(order uint32, records ...*wharfv1.StepRecord) {
 // number gives an outcome the next order, and queues the records that store it.
 func (r *Run) number(o *outcome) {
 	r.lastOrder++
-	o.order, r.completed = r.lastOrder, r.completed || !o.failed()
+	o.order = r.lastOrder
 	r.queue(o.order, o.seen...)
 }
 

@@ -39,10 +39,9 @@ type Run struct {
 	read     []string
 	stop     error // Once it is set, every call returns it.
 
-	handled   []*outcome // Failures that become final with the next commit.
-	queued    []*wharfv1.StepRecord
-	writing   bool
-	completed bool // A successful outcome has got an order.
+	handled []*outcome // Failures that become final with the next commit.
+	queued  []*wharfv1.StepRecord
+	writing bool
 }
 
 // Start returns a run, and the context for its handler.
@@ -54,8 +53,7 @@ func Start(leaseCtx, handlerCtx context.Context, job attempt.Job, logger func() 
 
 // Summary describes a run that has ended.
 type Summary struct {
-	ReadSignals   []string
-	CompletedStep bool
+	ReadSignals []string
 }
 
 // Close takes the handler's error, and waits for its branches and functions. It returns the error that decides the
@@ -78,7 +76,7 @@ func (r *Run) Close(err error) (Summary, error) {
 	}
 	signals := append(r.read, r.root.signals...)
 	slices.Sort(signals)
-	return Summary{ReadSignals: slices.Compact(signals), CompletedStep: r.completed}, err
+	return Summary{ReadSignals: slices.Compact(signals)}, err
 }
 
 // conclude stops a run whose handler has returned by itself.

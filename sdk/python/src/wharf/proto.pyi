@@ -1984,7 +1984,8 @@ class Failed(_Message):
     code: _b.str
     permanent: _b.bool
     retry_delay: _t.Any
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., message: _t.Any = ..., code: _t.Any = ..., permanent: _t.Any = ..., retry_delay: _t.Any = ...) -> None: ...
+    max_attempts: _b.int
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., message: _t.Any = ..., code: _t.Any = ..., permanent: _t.Any = ..., retry_delay: _t.Any = ..., max_attempts: _t.Any = ...) -> None: ...
 
 class Fail(_Message):
     failed: _c.RepeatedCompositeFieldContainer[Failed]

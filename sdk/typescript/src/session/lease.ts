@@ -27,6 +27,8 @@ export class Lease {
   /** The call of a pause. It starts at once, and outlives the lease, because the worker waits for its revision. */
   pause: Promise<number> | undefined;
   progress: ProgressSender | undefined;
+  /** Its task's limit, if the package has none of its own. It is sent with any failure. */
+  maxAttempts: number | undefined;
   resendAt = 0;
   /** Since when the package has waited for a slot while the cluster treats it as running. */
   waitingSince: number | undefined;

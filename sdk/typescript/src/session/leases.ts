@@ -63,6 +63,7 @@ export class Leases {
     lease.settlement = settlement;
     lease.progress?.close(settlement.kind === "fail" || settlement.kind === "suspend");
     this.#due.add(lease);
+    if (settlement.kind === "fail") settlement.failure.maxAttempts = lease.maxAttempts;
   }
 
   checkpoint(lease: Lease, checkpoint: Checkpoint): void {

@@ -58,7 +58,7 @@ export interface Suspension {
 
 export type Settlement =
   | { kind: "done"; result: Content; children: Uint8Array[] | undefined }
-  | { kind: "fail"; failure: Pick<FailedInit, "message" | "code" | "permanent" | "retryDelay"> }
+  | { kind: "fail"; failure: Pick<FailedInit, "message" | "code" | "permanent" | "retryDelay" | "maxAttempts"> }
   | Suspension
   | { kind: "release" };
 
@@ -75,7 +75,7 @@ export type Level = "info" | "warn" | "error";
 /** From the application's thread. */
 export type Command =
   /** `busyMs` is how long the package occupied one of the `concurrency` slots. */
-  | { type: "settle"; fence: number; settlement: Settlement; busyMs: number }
+  | { type: "settle"; fence: number; settlement: Settlement; busyMs: number; maxAttempts?: number }
   | { type: "checkpoint"; fence: number; serial: number; data: Uint8Array }
   | { type: "record"; fence: number; serial: number; records: StepRecord[] }
   | { type: "progress"; fence: number; report: Report }

@@ -115,6 +115,7 @@ class ConnectionThread implements SessionContext {
         return (lease.progress ??= new ProgressSender(this.#uploadNodes, held(lease))).report(command.report);
       }
       this.#settlements++;
+      lease.maxAttempts = command.maxAttempts;
       return session.settle(lease, command.settlement, command.busyMs);
     }
     if (command.type === "checkpoint" || command.type === "record") {

@@ -12,6 +12,7 @@ import { CANCEL_REQUESTED, Suspended } from "../steps/errors";
 import type { StepsOwner } from "../steps/execution";
 import { inOwnFlow } from "../steps/flow";
 import { Steps } from "../steps/steps";
+import { applyLimit } from "../task-attempts";
 import { traceAttempt, type Trace } from "../tracing";
 import { Delivery, type DeliveryOwner } from "./delivery";
 import type { Handler, Registration } from "./handlers";
@@ -26,7 +27,7 @@ export interface AttemptOwner {
   readonly concurrency: number;
   /** Handles the pending notices of the connection thread, without waiting for the event loop. */
   poll(): void;
-  settle(fence: number, settlement: Settlement, busyMs: number): void;
+  settle(fence: number, settlement: Settlement, busyMs: number, maxAttempts?: number): void;
   checkpoint(fence: number, data: Uint8Array): Promise<void>;
   /** Resolves to true if the package has a pending graceful cancellation. */
   record(fence: number, records: StepRecord[]): Promise<boolean>;
@@ -56,6 +57,7 @@ export class Attempt implements DeliveryOwner, StepsOwner {
   #timer: NodeJS.Timeout | undefined;
   #progress: ProgressThrottle | undefined;
   #retry: Retry | undefined;
+  #maxAttempts: number | undefined;
   #returned = false;
   /** The handler has returned, and so have its steps. */
   #finished = false;
@@ -70,8 +72,9 @@ export class Attempt implements DeliveryOwner, StepsOwner {
     this.#trace = traceAttempt(pkg, message.attempt);
   }
 
-  start({ handler, timeout, isTask, retry }: Registration): void {
+  start({ handler, timeout, isTask, retry, maxAttempts }: Registration): void {
     this.#retry = retry;
+    this.#maxAttempts = applyLimit(this.delivery, maxAttempts);
     if (timeout !== undefined && timeout <= MAX_TIMER_MS)
       this.#timer = setTimeout(() => this.#timedOut(timeout), timeout);
     let value: unknown;
@@ -266,7 +269,7 @@ export class Attempt implements DeliveryOwner, StepsOwner {
     }
     // Synchronous code occupies every slot, because nothing else runs meanwhile.
     const busyMs = performance.now() - this.#startedAt + this.#blockedMs * (this.owner.concurrency - 1);
-    this.owner.settle(this.delivery.fence, settlement, busyMs);
+    this.owner.settle(this.delivery.fence, settlement, busyMs, this.#maxAttempts);
     if (settlement.kind === "fail" && settlement.failure.code !== CANCEL_REQUESTED) {
       this.owner.log(level, `${this.#name} failed on attempt ${this.delivery.attempt}: ${settlement.failure.message}`);
     }

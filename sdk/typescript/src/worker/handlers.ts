@@ -31,6 +31,7 @@ export interface Registration extends HandlerOptions {
   /** A task declares its result. A plain handler, such as `(pkg) => seen.add(pkg.id)`, can return one by accident. */
   isTask: boolean;
   retry?: Retry;
+  maxAttempts?: number;
 }
 
 /** Returns nothing to complete all packages, or an array with a result or an `Error` for each. */

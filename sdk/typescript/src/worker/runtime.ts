@@ -126,10 +126,10 @@ export class Runtime implements AttemptOwner {
     }
   }
 
-  settle(fence: number, settlement: Settlement, busyMs: number): void {
+  settle(fence: number, settlement: Settlement, busyMs: number, maxAttempts?: number): void {
     if (settlement.kind === "suspend" && settlement.pauses) this.#pauses.request(fence, settlement.pauses);
     // Not batched here: the next handler may block this thread for minutes.
-    this.#send({ type: "settle", fence, settlement, busyMs });
+    this.#send({ type: "settle", fence, settlement, busyMs, maxAttempts });
   }
 
   checkpoint(fence: number, data: Uint8Array): Promise<void> {

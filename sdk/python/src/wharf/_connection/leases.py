@@ -35,6 +35,7 @@ class Lease:
         "fence",
         "id",
         "interval",
+        "max_attempts",
         "outstanding",
         "queue",
         "resend_at",
@@ -52,6 +53,7 @@ class Lease:
         self.breaks = 0  # The streams that have broken while its completion awaited an outcome.
         self.checkpoints: deque[bytes] | None = None
         self.upload: Any = None  # The unary call that carries a large completion.
+        self.max_attempts = 0  # Its task's limit, if the package has none of its own.
 
     def completion(self) -> proto.Completion:
         completion = proto.Completion(queue=self.queue, id=self.id, fence=self.fence)
@@ -75,6 +77,8 @@ class Leases:
         lease.settlement, lease.children, lease.body = kind, children, body
         self.round_trip.start(lease.fence)
         self._due[lease.fence] = lease
+        if kind == FAIL:  # Concatenated messages are merged.
+            lease.body += proto.Failed(max_attempts=lease.max_attempts).SerializeToString()
 
     def checkpoint(self, lease: Lease, data: bytes) -> None:
         lease.checkpoints = lease.checkpoints or deque()

@@ -179,6 +179,8 @@ class Connection:
                         self._step_calls.record(session, lease, kind, value, body)
                     elif kind == _frames.PROGRESS:
                         self._step_calls.report(session, lease, body)
+                    elif kind == _frames.MAX_ATTEMPTS:
+                        lease.max_attempts = int(body)
                     elif kind == _frames.CHECKPOINT:
                         session.leases.checkpoint(lease, body)
                     else:

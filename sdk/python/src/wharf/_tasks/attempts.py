@@ -1,6 +1,7 @@
 """Applies a task's `max_attempts` to a package that has none of its own, such as a plain submit or a schedule's.
 
-The worker checks before an attempt, because the previous one may have ended with its worker.
+The worker sends the limit with a failure, and the package takes it as its own. The check before an attempt is for
+a package whose attempts have all ended without a report, as when their workers died.
 """
 
 from __future__ import annotations
@@ -13,25 +14,25 @@ from .._worker.delivery import BaseDelivery, PermanentFailure
 from ..errors import Error
 from ..types import PackageOptions
 
-EXHAUSTED = "the task has used its max_attempts: "
+EXHAUSTED = "this delivery did not run, because the task has used its max_attempts; the last attempt ended with: "
 """Precedes the message of the last failure."""
 
 log = logging.getLogger("wharf")
 
 
 def apply_limit(delivery: BaseDelivery, defaults: PackageOptions) -> bool:
-    """Lowers the delivery's `max_attempts` to the task's, and returns whether the attempt may run."""
+    """Sets the delivery's `max_attempts` to the task's, and returns whether the attempt may run."""
     if not (limit := defaults.get("max_attempts")):
         return True
     message = delivery._message
     last = message.excused_attempts + limit
     if not message.inherits_max_attempts:
         if delivery.attempt == last + 1 <= delivery.max_attempts:
-            _warn(delivery, "it has its own, or the cluster is older than 0.3")
+            text = "the max_attempts of task %s does not apply to package %s/%s: %s"
+            reason = "it has its own, or the cluster is older than 0.3"
+            log.warning(text, delivery.kind, delivery.queue, delivery.id, reason)
         return True
-    if delivery.attempt == delivery.max_attempts < last:
-        _warn(delivery, "a worker cannot raise the queue's; submit the package with its own")
-    delivery._package.max_attempts = min(delivery.max_attempts, last)
+    delivery._limit_attempts(limit)  # The worker has done so, unless only the handler knows the task.
     # The clean-up of a graceful cancellation must run, and has its own deadline.
     return delivery.attempt <= last or any(step.type == proto.Step.CANCELLATION for step in message.steps)
 
@@ -44,8 +45,3 @@ def exhausted(client: Client, delivery: BaseDelivery) -> PermanentFailure:
         return PermanentFailure(f"{EXHAUSTED}cannot read its last failure: {error}")
     message, code = (failure.message, failure.code) if failure else ("", "")
     return PermanentFailure(EXHAUSTED + message, code=code)
-
-
-def _warn(delivery: BaseDelivery, reason: str) -> None:
-    message = "the max_attempts of task %s does not apply to package %s/%s: %s"
-    log.warning(message, delivery.kind, delivery.queue, delivery.id, reason)

@@ -1,4 +1,4 @@
-"""A task's own backoff, and the exceptions after which it is retried."""
+"""A task's own backoff and limit of attempts, and the exceptions after which it is retried."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ class Retry:
         backoff: Backoff | Duration | None = None,
         retry_on: Exceptions | None = None,
         no_retry_on: Exceptions | None = None,
+        max_attempts: int | None = None,
     ) -> None:
+        self.max_attempts = max_attempts
         self._backoff = None if backoff is None else _backoff(backoff)
         self._retry_on = _classes("retry_on", BaseException if retry_on is None else retry_on)
         self._no_retry_on = _classes("no_retry_on", no_retry_on or ())

@@ -170,6 +170,8 @@ class Runtime:
             package, fence = message.package, message.fence
             handler = self._handlers.find(package.queue, package.kind)
             delivery = (AsyncDelivery if handler.is_async else Delivery)(message, self.store)
+            if handler.retry and message.inherits_max_attempts:  # Under the lock, so that no timeout precedes it.
+                delivery._limit_attempts(handler.retry(package.kind).max_attempts)
             started = self._running[fence] = Attempt(handler, delivery, session, fence, now)
             return started
 
@@ -239,8 +241,11 @@ class Runtime:
             self.finish(running, (_frames.RELEASE, 0, b""))
 
     def store(self, kind: int, fence: int, data: bytes) -> Reply:
-        """Sends a checkpoint or step records."""
+        """Sends a checkpoint, step records, or a task's limit of attempts, which has no answer."""
         reply = Reply()
+        if kind == _frames.MAX_ATTEMPTS:
+            self._send(_frames.pack(kind, fence, body=data))
+            return reply.resolve(False)
         with self._lock:
             if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf:
                 reply.resolve(LeaseLost("the lease has ended"))
