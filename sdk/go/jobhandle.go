@@ -26,7 +26,8 @@ type JobHandle struct {
 // Job returns the handle of an earlier submit, without contacting the cluster.
 func (c *Client) Job(queue, id string) *JobHandle { return &JobHandle{Queue: queue, ID: id, client: c} }
 
-// Get returns the job's current state, with its payload.
+// Get returns the job's current state, with its payload. After a move to a dead-letter queue, it returns the DEAD record
+// with MovedTo, whereas Wait and Cancel follow the job once it is redriven.
 func (h *JobHandle) Get(ctx context.Context) (*wharfv1.Package, error) {
 	response, err := h.client.packages.GetPackage(ctx, &wharfv1.GetPackageRequest{Queue: h.Queue, Id: h.ID, WithPayload: true})
 	return response.GetPackage(), err

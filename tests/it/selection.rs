@@ -203,7 +203,7 @@ async fn a_package_with_a_signal_is_retried_under_its_own_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_returns_to_its_own_queue_from_a_chain_of_dead_letter_queues() {
+async fn in_a_chain_a_redrive_goes_back_one_step_and_a_retry_to_the_named_queue() {
     let ctx = start(
         r"wharf queue create last
         wharf queue create next
@@ -221,10 +221,22 @@ async fn a_job_returns_to_its_own_queue_from_a_chain_of_dead_letter_queues() {
     assert!(table.ok().contains("STRANDED") && table.out.contains("failed in jobs"), "{}", table.out);
     assert_eq!(ctx.sh("wharf failures list next --id late -o json").await.ok(), "[]");
 
-    assert_eq!(ctx.sh("wharf count --origin jobs --dead; wharf count --origin dead --dead").await.ok(), "2\n0");
+    assert_eq!(ctx.sh("wharf count --origin jobs --dead; wharf count --origin dead --dead").await.ok(), "0\n2");
+    fails(ctx.sh("wharf retry jobs job-1 job-2 --yes").await, 4, "job-2, which last died in dead");
     assert_eq!(ctx.sh("wharf retry jobs job-1 -o json").await.json()["id"], "job-1");
     ctx.sh("wharf queue redrive last").await.ok();
-    assert_eq!(ctx.sh("wharf count jobs --state ready").await.ok(), "2");
+    assert_eq!(ctx.sh("wharf count jobs --state ready; wharf count dead --state ready").await.ok(), "1\n1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_redrive_needs_no_permission_on_the_earlier_queues_of_a_chain() {
+    let ctx = TestContext::with(Options { nodes: 1, secure: true, ..Options::new(binary()) }).await;
+    let chain = "wharf queue create last; wharf queue update dead --dead-letter-queue last
+        wharf queue seal dead; wharf work dead --exec 'exit 1'";
+    ctx.sh_as("admin", &format!("{DEAD_LETTERS}\n{chain}")).await.ok();
+    ctx.sh_as("admin", "wharf token create ops --allow manage:last --allow manage:dead > ops.token").await.ok();
+    ctx.sh_as("ops", "wharf queue redrive last").await.ok();
+    assert_eq!(ctx.sh_as("ops", "wharf count dead --state ready").await.ok(), "4");
 }
 
 /// The jobs `job-1` to `job-4` are dead letters. Their ids are remembered or not, depending on `retention`.

@@ -12,7 +12,7 @@ use crate::input::consent::Consent;
 use crate::input::filter::FilterFlags;
 use crate::output::{self, Format, rows};
 use crate::tools::packages;
-use crate::tools::selection::{change, follow, is_narrowed, is_unsupported, of_queue};
+use crate::tools::selection::{change, follow, is_narrowed, is_unsupported, of_queue, origin_of};
 
 /// Make dead packages READY again and reset their attempts, or end a backoff with --now.
 #[derive(Args, Debug)]
@@ -221,6 +221,8 @@ async fn retry_copy(client: &Client, queue: &str, id: &str, job: client::Job) ->
             .into());
     }
     match current.labels.contains_key("wharf.attempts") {
+        // In a chain of dead-letter queues, `send_back` would go back only one step.
+        true if origin_of(&current) != queue => Ok(client.retry_job(queue, id, None, Some(current.revision)).await?),
         true => send_back(client, current).await,
         false => Ok(client.retry_package(&current.queue, &current.id, Some(current.revision)).await?),
     }

@@ -27,5 +27,6 @@ pub mod session;
 pub mod stranded;
 pub mod subscribers;
 pub mod suspension;
+pub mod tombstones;
 pub mod transition;
 pub mod validate;

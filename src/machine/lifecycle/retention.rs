@@ -30,6 +30,7 @@ impl Machine {
         if !self.index.dependents.is_empty() && !self.state.packages.at(slot).is_removable() {
             self.notify_of_loss(slot);
         }
+        let remembered = remembered.map(|phase| self.remembered_phase(slot, phase));
         let package = self.state.packages.remove(slot);
         let number = package.queue;
         self.index.unlink(slot, &package);

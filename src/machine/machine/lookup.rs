@@ -90,7 +90,8 @@ impl Machine {
     }
 
     /// The stored records of the job that an id names, newest first, back to the one that has the id. Without that
-    /// one, the id names the job that was last submitted with it.
+    /// one, the id names the job that was last submitted with it. A tombstone ends that job unless it is DEAD, as it
+    /// is whenever the job has a newer record (see `lifecycle::tombstones`).
     pub(crate) fn records_of(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
         let (named, name) = (id.into(), self.state.queues.at(queue).name.as_str());
         if let Some(slot) = self.find(queue, &named) {
@@ -144,10 +145,14 @@ impl Machine {
         (session.id.clone(), session.epoch)
     }
 
-    /// Whether the dead letters that have `source` as their origin can reach `queue`.
-    pub(crate) fn dead_letters_to(&self, source: &QueueName, queue: &str) -> bool {
+    /// The dead-letter queue of `source`, that queue's own, and so on.
+    pub(crate) fn dead_letter_chain<'a>(&'a self, source: &'a str) -> impl Iterator<Item = &'a str> {
         let next = |name: &&str| Some(&*self.state.queues.at(self.index.queue(name)?).settings.dead_letter_queue);
-        let depth = if self.state.has(version::JOBS) { MAX_MOVES } else { 1 };
-        std::iter::successors(Some(source.as_str()), next).skip(1).take(depth).any(|name| name == queue)
+        std::iter::successors(Some(source), next).skip(1).take(MAX_MOVES)
+    }
+
+    /// Whether `queue` is the dead-letter queue of `source`.
+    pub(crate) fn dead_letters_to(&self, source: &QueueName, queue: &str) -> bool {
+        self.dead_letter_chain(source.as_str()).next() == Some(queue)
     }
 }

@@ -50,15 +50,22 @@ impl Machine {
             return Ok(removed(copy, original));
         }
         let is_named = self.find(number, &id.into()) == Some(slot);
-        let origin = || dead_letter_origin(package).unwrap_or_else(|| package.body.queue().clone());
         Ok(Job {
             current: if is_named { self.package_view(slot) } else { self.job_view(slot) },
             state: package.job_state(),
             original,
-            retry_in: package.is_retriable().then(origin),
+            retry_in: package.is_retriable().then(|| self.retry_queue(package, &self.state.queues.at(number).name)),
             is_stranded: package.is_stranded(),
             dead_dependency: package.each_input().find(|input| package.dead_dependencies().contains(&input.awaits)),
         })
+    }
+
+    /// A dead letter returns to the queue in which it last died, or to the `named` one if that is earlier in its chain.
+    fn retry_queue(&self, package: &Package, named: &QueueName) -> QueueName {
+        match dead_letter_origin(package) {
+            Some(origin) if self.dead_letter_chain(named.as_str()).any(|next| next == origin.as_str()) => named.clone(),
+            origin => origin.unwrap_or_else(|| package.body.queue().clone()),
+        }
     }
 
     /// A record as it stands for its job, which does not share the outcome of a dead letter.

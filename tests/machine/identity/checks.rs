@@ -77,7 +77,8 @@ impl Run {
         let expected = model.records.iter().rfind(|record| Some(&record.job) == job && record.name.0 != hidden);
         let expected = expected.map(|record| {
             let (((queue, id), create), payload) = (&record.job, if record.can_run() { &*record.payload } else { "" });
-            let retry_in = record.is_retriable().then(|| record.retry_in().to_owned());
+            let is_chained = name.0 == "a" && record.died_as.is_some() && record.retry_in() == "dead";
+            let retry_in = record.is_retriable().then(|| if is_chained { "a" } else { record.retry_in() }.to_owned());
             let row = expected_row(record, record.name != *name);
             (row, record.job_state(), format!("{queue}/{id}@{create}"), retry_in, payload.as_bytes().to_vec())
         });

@@ -198,11 +198,11 @@ impl Run {
     }
 }
 
-fn run(seed: u64) {
+fn run(seed: u64, version: u32) {
     println!("WHARF_SEED={seed} cargo test -p wharf-machine identity::");
     let mut rng = StdRng::seed_from_u64(seed);
     let mut run = Run { is_secured: rng.random(), rng, harness: Harness::new(), model: Model::default(), backup: None };
-    let mut setup = vec![Op::RaiseVersion(RaiseVersion { version: version::CURRENT })];
+    let mut setup = vec![Op::RaiseVersion(RaiseVersion { version })];
     for (name, next) in QUEUES.into_iter().chain([(DEPENDENTS, "")]) {
         let settings = QueueSettings {
             dead_letter_queue: Some(next.into()),
@@ -227,7 +227,13 @@ fn run(seed: u64) {
 #[test]
 fn every_reader_agrees_on_the_current_record_and_state_of_a_job() {
     match number("WHARF_SEED") {
-        Some(seed) => run(seed),
-        None => (0..number("WHARF_SEEDS").unwrap_or(30)).for_each(run),
+        Some(seed) => run(seed, version::CURRENT),
+        None => (0..number("WHARF_SEEDS").unwrap_or(30)).for_each(|seed| run(seed, version::CURRENT)),
     }
+}
+
+#[test]
+#[should_panic(expected = "`left == right` failed")]
+fn the_model_rejects_a_machine_version_without_job_identity() {
+    run(0, version::JOBS - 1);
 }

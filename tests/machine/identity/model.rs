@@ -19,7 +19,7 @@ pub struct Record {
     pub create: u64,
     pub state: State,
     pub payload: String,
-    /// For a dead letter, the record as which its job died.
+    /// For a dead letter, the record as which its job last died.
     pub died_as: Option<Name>,
     pub moved: bool,
 }
@@ -90,7 +90,7 @@ impl Model {
             name: (next, format!("{}#{fence}", name.1)),
             create: now,
             state: State::Ready,
-            died_as: record.died_as.clone().or_else(|| Some(name.clone())),
+            died_as: Some(name.clone()),
             ..record.clone()
         };
         (record.state, record.moved) = (State::Dead, !next.is_empty());

@@ -57,7 +57,7 @@ class AsyncSubmitted(Receipt):
         return await self._client.wait(self.queue, self.id, timeout=timeout)
 
     async def get(self) -> Package:
-        """Returns the package's current state."""
+        """Returns the package's current state. If that has `moved_to`, `Client.get_job` has the job's."""
         return await self._client.get(self.queue, self.id)
 
     async def cancel(self, reason: str = "", *, graceful: bool = False, deadline: Duration | None = None) -> Package:

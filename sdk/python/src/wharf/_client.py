@@ -57,7 +57,7 @@ class Submitted(Receipt):
         return self._client.wait(self.queue, self.id, timeout=timeout)
 
     def get(self) -> Package:
-        """Returns the package's current state."""
+        """Returns the package's current state. If that has `moved_to`, `Client.get_job` has the job's."""
         return self._client.get(self.queue, self.id)
 
     def cancel(self, reason: str = "", *, graceful: bool = False, deadline: Duration | None = None) -> Package:

@@ -33,6 +33,7 @@ export class Submitted<Result = unknown> {
     return this.#client.wait(this.queue, this.id, options);
   }
 
+  /** Returns the package's current state. If that has `movedTo`, `Client.getJob` has the job's. */
   get(options?: CallOptions): Promise<Package> {
     return this.#client.get(this.queue, this.id, options);
   }

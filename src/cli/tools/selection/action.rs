@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_client::selection::{Action, Condition, Counted, Filter, PackageFilter};
 use wharf_client::{Client, Error, PackageRef};
 
-use super::letters::{current_copies, note_dead_letters, origin_of};
+use super::letters::{current_copies, is_retried_in_bulk, note_dead_letters, origin_of};
 use crate::exit::{self, Exit, Failure, usage};
 use crate::input::consent::{self, Consent};
 use crate::output::{self, Format};
@@ -90,7 +90,10 @@ impl<'a> Plan<'a> {
         let mut plan = Self { client, action, filter: filter.clone(), parts: Vec::new(), moved: Vec::new() };
         let mut own = filter.clone();
         if !filter.ids.is_empty() && !filter.queue.is_empty() && filter.origin_queue.is_empty() {
-            let copies = current_copies(client, &filter.queue, &filter.ids, takes_dead).await?;
+            let mut copies = current_copies(client, &filter.queue, &filter.ids, takes_dead).await?;
+            if plan.action == Action::Retry {
+                copies.retain(|id, copy| is_retried_in_bulk(&filter.queue, id, copy));
+            }
             own.ids.retain(|id| !copies.contains_key(id));
             let mut by_origin = BTreeMap::<String, Vec<String>>::new();
             for copy in copies.values() {

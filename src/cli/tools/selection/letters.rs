@@ -82,6 +82,17 @@ pub fn origin_of(copy: &Package) -> &String {
     copy.labels.get("wharf.origin-queue").filter(|_| copy.labels.contains_key("wharf.attempts")).unwrap_or(&copy.queue)
 }
 
+/// Reports a dead letter that a filter would send to another queue than the one in which the user named its job.
+pub fn is_retried_in_bulk(queue: &str, id: &str, copy: &Package) -> bool {
+    let origin = origin_of(copy);
+    let is_included = origin == queue || *origin == copy.queue;
+    if !is_included {
+        let alone = output::package_command("retry", queue, id, &[]);
+        output::note(format_args!("not included: {id}, which last died in {origin}; retry it alone with: {alone}"));
+    }
+    is_included
+}
+
 /// Each death appends `#FENCE` to the id.
 fn is_copy_of(id: &str, original: &str) -> bool {
     id.strip_prefix(original).is_some_and(|rest| rest.is_empty() || rest.starts_with('#'))

@@ -293,7 +293,7 @@ impl<'a> Check<'a> {
         let sources = self.core.raft.view(|machine| machine.dead_letter_sources(canonical(from)));
         unnamed(
             sources.iter().try_for_each(|source| self.transfer(from, source.as_str())),
-            "the permissions to redrive to every queue that uses this dead-letter queue, directly or in a chain \
+            "the permissions to redrive to every queue that uses this dead-letter queue \
              (`wharf retry --origin QUEUE --dead` needs them only for that queue)",
         )
     }

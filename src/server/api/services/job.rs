@@ -2,8 +2,8 @@
 
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::job_service_server::JobService;
-use wharf_base::types::limits;
 use wharf_base::types::permission::Action;
+use wharf_base::types::{State, limits};
 use wharf_machine::command::{NewPackage, Op, RetryJob};
 use wharf_machine::job::{Identity, Job};
 use wharf_machine::{Machine, Reject, Reply, version};
@@ -25,6 +25,24 @@ unary_service! {
 /// Follows a job as far as the caller may read.
 pub(super) fn follow<'a>(machine: &'a Machine, call: &Call, queue: &str, id: &str) -> Result<Job<'a>, Reject> {
     machine.job(queue, id, &|queue| call.grant().allows(Action::Read, queue))
+}
+
+/// Whether a wait or a cancellation that names a job in `queue` applies to its current record. Neither passes from a
+/// job to its dead letter, or from a dead letter to its job.
+pub(super) fn is_followed(queue: &str, submitted_to: Option<&str>, is_dead: bool) -> bool {
+    !is_dead && submitted_to.is_none_or(|own| own == queue)
+}
+
+/// The queue and id of the record that a cancellation applies to. Runs on the leader.
+pub(super) fn record_to_cancel(core: &Core, call: &Call, queue: &str, id: &str) -> Result<(String, String), Refusal> {
+    let current = core.raft.view(|machine| {
+        let job = follow(machine, call, queue, id).ok().filter(|_| machine.version() >= version::JOBS)?;
+        is_followed(queue, job.original.map(|original| original.queue), job.state == State::Dead)
+            .then(|| (job.current.queue.to_string(), job.current.id.to_string()))
+    });
+    let (queue, id) = current.unwrap_or_else(|| (queue.to_owned(), id.to_owned()));
+    Check { core, call }.need(Action::Manage, &queue)?;
+    Ok((queue, id))
 }
 
 pub(super) fn identity(call: &Call, Identity { queue, id, create, .. }: Identity<'_>) -> v1::JobIdentity {

@@ -16,8 +16,10 @@ from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
 from django.utils import timezone
 
+from .._client import Client
 from .._tasks.attempts import EXHAUSTED
 from .._worker.exceptions import BadArguments
+from ..errors import Error
 from ..types import Failure, Package, State
 
 AnyTask: TypeAlias = "Task[Any, Any]"
@@ -79,12 +81,23 @@ def rejected(result: AnyResult, error: str) -> AnyResult:
     return result
 
 
-def from_package(task: AnyTask, package: Package) -> AnyResult:
+def current_record(client: Client, queue: str, id: str) -> Package:
+    """The package or its redriven copy. While the job is dead, the original has its attempts, unlike a dead letter."""
+    try:
+        if (current := client.get_job(queue, id)).state is not State.DEAD:
+            return current
+    except Error as error:
+        if error.code != "UNIMPLEMENTED":
+            raise
+    return client.get(queue, id)
+
+
+def from_package(task: AnyTask, id: str, package: Package) -> AnyResult:
     completed, failure = package.state is State.COMPLETED, package.last_failure
     stored: dict[str, Any] = {}
     with suppress(BadArguments):  # The result's error reports it.
         stored = (package.result() or {}) if completed else arguments(task, package.payload)
-    result = ready(task, package.id, stored, package.create_time)
+    result = ready(task, id, stored, package.create_time)
     update(result, status=_STATUS.get(package.state, TaskResultStatus.FAILED), finished_at=_local(package.finish_time))
     if completed and stored:
         started = datetime.fromisoformat(stored["started_at"])

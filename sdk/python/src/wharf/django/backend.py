@@ -30,7 +30,7 @@ from .._api.messages import new_id
 from .._tasks import attempts
 from .._tasks.app import App
 from .._tasks.compare import Comparison
-from .._tasks.current import enter_task
+from .._tasks.current import running
 from .._tasks.options import override
 from .._tasks.task import AppPackage, ArgumentConverted, P, R
 from .._tasks.worker import AppWorker, Framework, reject_unknown, short_name
@@ -105,12 +105,12 @@ class WharfBackend(BaseTaskBackend):
                 result = _results.ready(task, id, _results.arguments(task, waiting.payload), row.created_at)
                 return result if row.error is None else _results.rejected(result, row.error)
         try:
-            package = self.app.client.get(queue, id)
+            package = _results.current_record(self.app.client, queue, id)
         except (NotFound, InvalidArgument):
             raise TaskResultDoesNotExist(result_id) from None
         if package.result_evicted or not (task := self._find(queue, package.kind, package.labels)):
             raise TaskResultDoesNotExist(result_id)
-        return _results.from_package(task, package)
+        return _results.from_package(task, id, package)
 
     def worker(self, queues: Sequence[str] | None = None, **options: Any) -> Worker:
         """Returns a worker for these queues, by default all. `options` are those of `Worker`."""
@@ -168,7 +168,7 @@ class WharfBackend(BaseTaskBackend):
         started, worker = timezone.now(), f"{socket.gethostname()}-{os.getpid()}"
         _results.update(result, status=TaskResultStatus.RUNNING, started_at=started, last_attempted_at=started)
         result.worker_ids.extend([""] * (delivery.attempt - 1) + [worker])
-        enter_task(delivery)
+        running.set(delivery)
         task_started.send_robust(type(self), task_result=result)
         try:
             context: list[object] = [TaskContext(task_result=result)] if task.takes_context else []
