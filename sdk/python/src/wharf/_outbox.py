@@ -3,7 +3,8 @@
 The application inserts a package in its own transaction. The relay locks the oldest rows, submits them and deletes
 them. A row holds the final message with its id, so a submit that is repeated after a crash is a duplicate.
 
-Relays wait for each other's locks instead of skipping them, which keeps the packages of a group in order.
+Relays wait for each other's locks instead of skipping them, which keeps the packages of a group in order. They read
+the packages before they lock them, because a database's idle timeout does not apply while it waits to send a result.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from ._tasks.task import AppPackage
 from ._tasks.worker import short_name
 from ._transport import status
 from ._transport.node import BATCH_BYTES as REQUEST_BYTES
-from ._transport.node import MAX_MESSAGE_BYTES
+from ._transport.node import MAX_MESSAGE_BYTES, SLOW_LINK_BYTES_PER_SECOND
 from ._worker import signals
 from ._worker.runtime import Shutdown
 from .types import NewPackage
@@ -46,7 +47,7 @@ RETRY_SECONDS = 1.0
 MAX_PASS_SECONDS = 5.0
 """Under constant load, a queue that refused a package is tried again after this long."""
 LOCK_SECONDS = 30
-"""Releases the locks of a frozen or disconnected relay, within the default `dedup_window`."""
+"""Releases the locks of a frozen or disconnected relay. Like `SUBMIT_SECONDS`, it excludes the time for an upload."""
 
 _REJECTIONS = (
     errors.InvalidArgument,
@@ -87,27 +88,32 @@ def first_batch(sizes: Iterable[Sequence[int]]) -> list[int]:
 
 
 def is_mysql(vendor: str) -> bool:
-    """InnoDB's locking scans wait for uncommitted inserts, so the relay finds its rows without locks there."""
     return vendor in ("mysql", "mariadb")
 
 
 def per_statement(vendor: str, ids: list[int]) -> list[list[int]]:
-    """Splits the ids to lock or delete. For more than one, InnoDB may choose to scan the table."""
+    """Splits the ids to lock or delete. For more than one, InnoDB may scan, which waits for uncommitted inserts."""
     return [[id] for id in ids] if is_mysql(vendor) or not ids else [ids]
 
 
 @contextmanager
-def limiting_locks(vendor: str, execute: Callable[[str], object]) -> Iterator[None]:
-    """Applies `LOCK_SECONDS` to the current transaction. The application may use the connection afterwards."""
-    if vendor == "postgresql":
-        execute(f"SET LOCAL idle_in_transaction_session_timeout = '{LOCK_SECONDS}s'")
+def limiting_locks(vendor: str, execute: Callable[[str], object]) -> Iterator[Callable[[int], None]]:
+    """Applies `LOCK_SECONDS` to the transaction, and yields `Claim.renew`. The application may reuse the connection."""
+
+    def renew(limit: int) -> None:
+        if vendor == "postgresql":
+            execute(f"SET LOCAL idle_in_transaction_session_timeout = '{limit}s'")
+        elif is_mysql(vendor):
+            execute(f"SET SESSION wait_timeout = {limit}")
+
     if not is_mysql(vendor):
-        yield
+        renew(LOCK_SECONDS)
+        yield renew
         return
     execute(f"SET @wharf_wait_timeout = @@SESSION.wait_timeout, SESSION wait_timeout = {LOCK_SECONDS}")
     restore = "SET SESSION wait_timeout = @wharf_wait_timeout"
     try:
-        yield
+        yield renew
     except BaseException:
         with suppress(Exception):  # The connection may be broken, and the first error says why.
             execute(restore)
@@ -120,6 +126,10 @@ class Claim:
     """Locked rows as (id, queue, package), and what became of them."""
 
     rows: Sequence[tuple[int, str, bytes]]
+    renew: Callable[[int], None] | None = None
+    """Keeps the locks for this many seconds from now. It raises if they are lost."""
+    contended: bool = False
+    """Another relay has settled rows that this one had read, so an empty claim does not mean an empty table."""
     sent: list[int] = field(default_factory=list)
     rejected: dict[int, str] = field(default_factory=dict)
 
@@ -200,14 +210,17 @@ class BaseRelay(ABC):
         while True:
             outage = None
             with self._claim(list(self._blocked)) as claim:
+                commit_at = monotonic() + SUBMIT_SECONDS
                 try:
                     for rows in _requests(self._parse(claim)):
                         self._submit(claim, rows)
+                        if monotonic() > commit_at:
+                            break  # Deletes the confirmed rows while the cluster remembers their ids.
                 except errors.Error as error:
                     outage = error  # The rows that were confirmed before it must still be deleted.
             if outage is not None:
                 raise outage
-            if not claim.rows:
+            if not claim.rows and not claim.contended:
                 return
             yield len(claim.sent)
 
@@ -226,8 +239,12 @@ class BaseRelay(ABC):
         if not (rows := [row for row in rows if row.queue not in self._blocked]):
             return
         request = proto.SubmitRequest(packages=[row.package for row in rows])
+        upload = request.ByteSize() // SLOW_LINK_BYTES_PER_SECOND
+        timeout = SUBMIT_SECONDS + upload
+        if claim.renew:
+            claim.renew(LOCK_SECONDS + upload)
         try:
-            response = self._app.client.rpc(request, proto.SubmitResponse, idempotent=True, timeout=SUBMIT_SECONDS)
+            response = self._app.client.rpc(request, proto.SubmitResponse, idempotent=True, timeout=timeout)
         except (*_REJECTIONS, errors.PermissionDenied) as error:
             if isinstance(error, errors.UsageError) and request.ByteSize() <= MAX_MESSAGE_BYTES:
                 raise  # The relay's own settings are at fault, such as an unreadable credential file.

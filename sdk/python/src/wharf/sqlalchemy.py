@@ -86,12 +86,15 @@ class Relay(_outbox.BaseRelay):
             .order_by(columns.id)
             .limit(_outbox.BATCH_ROWS)
         )
-        locked = table.select().where(columns.error.is_(None)).order_by(columns.id).with_for_update()
-        with self._engine.begin() as connection, _outbox.limiting_locks(vendor, connection.exec_driver_sql):
-            sizes = connection.execute(oldest if _outbox.is_mysql(vendor) else oldest.with_for_update())
-            parts = _outbox.per_statement(vendor, _outbox.first_batch(sizes))
-            rows = (row for ids in parts for row in connection.execute(locked.where(columns.id.in_(ids))))
-            claim = _outbox.Claim([(row.id, row.queue, row.package) for row in rows])
+        read = sa.select(columns.id, columns.queue, columns.package).order_by(columns.id)
+        lock = sa.select(columns.id).where(columns.error.is_(None)).order_by(columns.id).with_for_update()
+        with self._engine.begin() as connection, _outbox.limiting_locks(vendor, connection.exec_driver_sql) as renew:
+            batch = _outbox.first_batch(connection.execute(oldest))
+            found = connection.execute(read.where(columns.id.in_(batch))).all() if batch else []
+            parts = _outbox.per_statement(vendor, batch)
+            locked = {id for ids in parts for id in connection.scalars(lock.where(columns.id.in_(ids)))}
+            rows = [(row.id, row.queue, row.package) for row in found if row.id in locked]
+            claim = _outbox.Claim(rows, renew, contended=len(locked) < len(batch))
             yield claim
             for ids in _outbox.per_statement(vendor, claim.sent):
                 connection.execute(table.delete().where(columns.id.in_(ids)))

@@ -2,14 +2,19 @@
 
 import asyncio
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+import psycopg
+import pymysql
 import pytest
+from django import db
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 import wharf
+from proxies import ONE_MEGABIT, Tunnel
 from support import SOON, until
-from wharf import NewPackage, proto
+from wharf import NewPackage, _outbox, proto
 from wharf._outbox import BATCH_ROWS
 from wharf.testing import Cluster
 
@@ -205,6 +210,48 @@ def test_a_relay_that_fails_before_deleting_repeats_nothing(outbox, script, whar
 
 
 @with_row_locks
+def test_a_relay_that_freezes_while_reading_locks_and_repeats_nothing(outbox, name, wharf_client, monkeypatch):
+    sent = commit(outbox, NewPackage("q", b"payload"))
+    driver = pymysql.cursors.Cursor if "mariadb" in name else psycopg.Cursor
+
+    def take_over():
+        try:
+            assert outbox.sql(f"{ROWS} FOR UPDATE SKIP LOCKED") == sent
+            assert outbox.relay().flush() == 1
+            return commit(outbox, NewPackage("q"))
+        finally:
+            db.connections.close_all()
+
+    def execute(cursor, *args, execute=driver.execute):
+        result = execute(cursor, *args)
+        if any(column[0] == "package" for column in cursor.description or ()):
+            monkeypatch.setattr(driver, "execute", execute)
+            with ThreadPoolExecutor() as other:
+                sent.extend(other.submit(take_over).result())
+        return result
+
+    monkeypatch.setattr(driver, "execute", execute)
+    assert (outbox.relay().flush(), len(sent), ids(wharf_client), outbox.sql(ROWS)) == (1, 2, sent, [])
+
+
+@pytest.mark.parametrize("name", ["django", "sqlalchemy-mariadb"])
+def test_an_upload_can_take_longer_than_the_lock_timeout(outbox, wharf_node, wharf_client):
+    size = (_outbox.LOCK_SECONDS + 1) * 2 * ONE_MEGABIT
+    wharf_client.create_queue("q", max_payload=size)
+    sent = commit(outbox, NewPackage("q", bytes(size)))
+    with Tunnel(wharf_node.addr, 2 * ONE_MEGABIT) as link:
+        assert (outbox.relay(wharf.App(link.addr)).flush(), ids(wharf_client), outbox.sql(ROWS)) == (1, sent, [])
+
+
+@pytest.mark.parametrize("name", ["sqlalchemy"])
+def test_slow_requests_are_committed_one_by_one(outbox, wharf_client, monkeypatch):
+    sent = commit(outbox, *[NewPackage("q", bytes(_outbox.REQUEST_BYTES))] * 3)
+    monkeypatch.setattr(_outbox, "monotonic", lambda: len(ids(wharf_client)) * _outbox.LOCK_SECONDS)
+    wharf_client.create_queue("q")
+    assert (list(outbox.relay()._pass()), ids(wharf_client)) == ([1, 1, 1], sent)
+
+
+@with_row_locks
 def test_two_relays_keep_the_order(outbox, start_relay, wharf_client):
     for relay in [start_relay(), start_relay()]:
         relay.expect("relaying")
@@ -260,7 +307,8 @@ def test_a_group_stays_behind_a_row_that_waits_for_its_input(outbox, wharf_clien
     assert (outbox.relay().flush(), ids(wharf_client)) == (3, ordered)
 
 
-def test_large_rows_are_read_a_few_at_a_time(outbox):
+def test_large_rows_are_read_a_few_at_a_time(outbox, monkeypatch):
+    monkeypatch.setattr(_outbox, "monotonic", lambda: 0)
     commit(outbox, *[NewPackage("q", bytes(1 << 20))] * 6)
     assert list(outbox.relay()._pass()) == [3, 3]
 

@@ -52,7 +52,7 @@ class Relay(_outbox.BaseRelay):
         oldest = table.filter(error=None).exclude(queue__in=skipped_queues).order_by("id")
         for mark in self._foreign:
             oldest = oldest.exclude(Exact(Substr("package", 1, len(mark), output_field=BinaryField()), mark))
-        locked = oldest.select_for_update()
+        lock, renew = oldest.select_for_update().values_list("id", flat=True), None
         try:
             with ExitStack() as stack:
                 # SQLite has no row locks, and a transaction would block the application while the cluster is down.
@@ -61,11 +61,13 @@ class Relay(_outbox.BaseRelay):
                     if outermost:
                         cursor = stack.enter_context(connection.cursor())
                         cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
-                        stack.enter_context(_outbox.limiting_locks(vendor, cursor.execute))
-                sizes = (oldest if _outbox.is_mysql(vendor) else locked).values_list("id", Length("package"))
-                parts = _outbox.per_statement(vendor, _outbox.first_batch(sizes[: _outbox.BATCH_ROWS]))
-                columns = locked.values_list("id", "queue", "package")
-                claim = _outbox.Claim([row for ids in parts for row in columns.filter(id__in=ids)])
+                        renew = stack.enter_context(_outbox.limiting_locks(vendor, cursor.execute))
+                batch = _outbox.first_batch(oldest.values_list("id", Length("package"))[: _outbox.BATCH_ROWS])
+                found = list(oldest.filter(id__in=batch).values_list("id", "queue", "package"))
+                locked = {id for ids in _outbox.per_statement(vendor, batch) for id in lock.filter(id__in=ids)}
+                # The snapshot of an enclosing transaction could show the same deleted rows for ever.
+                contended = outermost and len(locked) < len(batch)
+                claim = _outbox.Claim([row for row in found if row[0] in locked], renew, contended)
                 yield claim
                 for ids in _outbox.per_statement(vendor, claim.sent):
                     table.filter(id__in=ids).delete()
