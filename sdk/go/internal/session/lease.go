@@ -17,6 +17,7 @@ type lease struct {
 	session  *session
 	delivery *wharfv1.Delivery
 	ended    atomic.Bool
+	attempts atomic.Uint32                                 // See attempt.Job.TaskAttempts.
 	progress atomic.Pointer[wharfv1.ReportProgressRequest] // Not sent yet.
 
 	arrivedAt   time.Time
@@ -26,6 +27,7 @@ type lease struct {
 	outstanding request // Outcomes do not name their request, so there is at most one.
 	uploading   bool    // A unary call carries the outcome, and its response decides how the lease ends.
 	breaks      int     // Streams that have broken while its completion was outstanding.
+	sentBytes   int
 	sentAt      time.Time
 	extendAt    time.Time
 	resendAt    time.Time
@@ -85,7 +87,8 @@ func (s *session) resume(verdicts []*wharfv1.Verdict) {
 		if soon := s.now.Add(l.interval() / 2); soon.Before(l.extendAt) {
 			l.extendAt = soon
 		}
-		l.outstanding, s.due = none, append(s.due, l)
+		s.setOutstanding(l, none, 0)
+		s.due = append(s.due, l)
 	}
 	s.credit.blocked = false // The Hello has restored it.
 }
@@ -117,5 +120,6 @@ func (s *session) lose(l *lease, reason string) {
 
 func (s *session) forget(l *lease) {
 	l.ended.Store(true)
+	s.setOutstanding(l, none, 0)
 	delete(s.leases, l.delivery.Fence)
 }

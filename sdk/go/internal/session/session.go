@@ -71,6 +71,9 @@ type session struct {
 	calls   map[*call]struct{}
 	alarm   *time.Timer // For a partial batch.
 
+	outstandingBytes int  // Of the leases' outstanding requests.
+	backlogged       bool // A completion waits for those.
+
 	connection
 	queues queues
 	credit credit

@@ -1,6 +1,8 @@
 package session
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -11,7 +13,12 @@ import (
 	"wharf.example/wharf/wharfv1"
 )
 
-const resendDelay = 50 * time.Millisecond
+const (
+	resendDelay = 50 * time.Millisecond
+	// A lease cannot be extended while its completion is outstanding, so further completions wait in the session.
+	// At 100 kB/s, this takes a third of the default lease.
+	maxOutstandingBytes = 1 << 20
+)
 
 // request is a type of request for a lease.
 type request int
@@ -51,6 +58,7 @@ func (s *session) settle(l *lease, outcome attempt.Outcome) {
 	case fail:
 		outcome.Fail.Queue, outcome.Fail.Id, outcome.Fail.Fence = p.Queue, p.Id, l.delivery.Fence
 		s.Logger.Error("job failed", "queue", p.Queue, "id", p.Id, "kind", p.Kind, "attempt", l.delivery.Attempt, "error", outcome.Fail.Message)
+		outcome.Fail.MaxAttempts = l.attempts.Load()
 	case unary:
 		s.upload(l)
 	}
@@ -69,6 +77,12 @@ func (s *session) flush() {
 	if s.credit.adjust() {
 		s.setCredit()
 	}
+	if s.backlogged && s.outstandingBytes < maxOutstandingBytes {
+		s.backlogged, s.due = false, nil
+		for _, fence := range slices.Sorted(maps.Keys(s.leases)) {
+			s.due = append(s.due, s.leases[fence])
+		}
+	}
 	var batches [unary][]*lease
 	var weights [unary]transport.Weight
 	for _, l := range s.due {
@@ -80,7 +94,8 @@ func (s *session) flush() {
 			s.send(encode(kind, batches[kind]))
 			batches[kind], weights[kind] = nil, weight
 		}
-		l.outstanding, l.sentAt, batches[kind] = kind, s.now, append(batches[kind], l)
+		s.setOutstanding(l, kind, weight.Bytes)
+		l.sentAt, batches[kind] = s.now, append(batches[kind], l)
 	}
 	for kind, batch := range batches {
 		if len(batch) > 0 {
@@ -88,6 +103,11 @@ func (s *session) flush() {
 		}
 	}
 	s.due, s.credit.withheld = nil, s.credit.withheld || len(batches[release]) > 0
+}
+
+func (s *session) setOutstanding(l *lease, kind request, bytes int) {
+	s.outstandingBytes += bytes - l.sentBytes
+	l.outstanding, l.sentBytes = kind, bytes
 }
 
 func (s *session) nextRequest(l *lease) (request, transport.Weight) {
@@ -101,10 +121,13 @@ func (s *session) nextRequest(l *lease) (request, transport.Weight) {
 			return l.request(), weight
 		}
 		// A large completion would hold up extensions, and a proxy can report only for a unary call that it is too large.
-		if weight := weigh(o.Done); weight.Bytes <= transport.BatchBytes && l.breaks < 2 {
+		if weight := weigh(o.Done); weight.Bytes > transport.BatchBytes || l.breaks >= 2 {
+			s.upload(l)
+		} else if s.outstandingBytes < maxOutstandingBytes {
 			return done, weight
+		} else {
+			s.backlogged = true
 		}
-		s.upload(l)
 	}
 	if s.now.Before(l.extendAt) {
 		return none, weight
@@ -145,7 +168,8 @@ func (s *session) answer(fence uint64, err error) {
 		return
 	}
 	kind := l.outstanding
-	l.outstanding, l.extendAt = none, l.nextExtension(kind, err)
+	s.setOutstanding(l, none, 0)
+	l.extendAt = l.nextExtension(kind, err)
 	if err == nil && !l.sentAt.Before(s.doubtAt) {
 		s.doubtAt = time.Time{}
 	}
