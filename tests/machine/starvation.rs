@@ -86,8 +86,22 @@ fn run(seed: u64) {
     }
 }
 
+fn is_of_group_a(delivery: &Delivery) -> bool {
+    delivery.body.group().is_some_and(|key| **key == *"a")
+}
+
+/// Mail that is newer than `export` pauses their group until the next step. Older mail would rightly go first again.
+fn pause(harness: &Harness, export: &str, running: &mut Vec<Delivery>) -> Option<Op> {
+    let seq = |id: &str| harness.machine.package("q", id).unwrap().seq;
+    let at = running.iter().position(|one| is_of_group_a(one) && seq(&one.body.id().to_string()) > seq(export))?;
+    let Delivery { body, fence, .. } = running.remove(at);
+    let lease = Some(Lease { queue: "q".into(), id: body.id().to_string(), fence: fence.0 });
+    Some(Op::ReleaseAndPause(ReleaseAndPause { lease, duration_ms: 1 }))
+}
+
 /// Exports without a group keep their kind full, and mail keeps each group full or throttled. Leases end in random order.
-fn run_with_both_full(seed: u64) {
+/// With `pauses`, a group is paused after each export, which is when its own export can have got its turn.
+fn run_with_both_full(seed: u64, pauses: bool) {
     println!("WHARF_SEED={seed} cargo test -p wharf-machine starvation::");
     let (mut rng, mut harness) = (StdRng::seed_from_u64(seed), Harness::new());
     let (kind_limit, group_limit) = (rng.random_range(1..3), rng.random_range(2..4));
@@ -110,6 +124,7 @@ fn run_with_both_full(seed: u64) {
         ops.extend((0..count).map(|n| submit(format!("{group}{kind}{n}"), group, kind)));
         last_done.insert(format!("{group}/{kind}"), 0);
     }
+    let mut export = "aexport0".to_owned();
     for step in 0..STEPS {
         harness.ticks += 1;
         for entry in [std::mem::take(&mut ops), vec![Op::Tick(Tick {})]] {
@@ -119,22 +134,33 @@ fn run_with_both_full(seed: u64) {
         assert!(["a", "b"].iter().all(|key| harness.machine.group("q", key).unwrap().leased <= group_limit.into()));
         let done = running.remove(rng.random_range(0..running.len().min(3)));
         ops = replace(&done, step, &mut last_done);
+        if pauses && **done.body.kind() == *"export" {
+            running.extend(deliveries(&mut harness, std::mem::take(&mut ops)));
+            if is_of_group_a(&done) {
+                export = step.to_string();
+            }
+            let entry = pause(&harness, &export, &mut running).into_iter().collect();
+            running.extend(deliveries(&mut harness, entry));
+        }
     }
     harness.check_replay_every(STEPS / 2).unwrap_or_else(|why| panic!("{why}"));
 }
 
+fn seeds(count: u64) -> std::ops::Range<u64> {
+    number("WHARF_SEED").map_or(0..number("WHARF_SEEDS").unwrap_or(count), |seed| seed..seed + 1)
+}
+
 #[test]
 fn no_package_starves_between_a_full_kind_and_a_full_group() {
-    match number("WHARF_SEED") {
-        Some(seed) => run_with_both_full(seed),
-        None => (0..number("WHARF_SEEDS").unwrap_or(4)).for_each(run_with_both_full),
-    }
+    seeds(4).for_each(|seed| run_with_both_full(seed, false));
+}
+
+#[test]
+fn no_package_starves_in_a_group_that_is_paused_repeatedly() {
+    seeds(4).for_each(|seed| run_with_both_full(seed, true));
 }
 
 #[test]
 fn no_kind_or_group_starves() {
-    match number("WHARF_SEED") {
-        Some(seed) => run(seed),
-        None => (0..number("WHARF_SEEDS").unwrap_or(6)).for_each(run),
-    }
+    seeds(6).for_each(run);
 }

@@ -108,6 +108,10 @@ pub enum Blocked {
     Full,
 }
 
+pub(crate) fn is_paused_or_throttled(queue: &Queue, key: &str) -> bool {
+    (queue.pauses.contains_key(key) && !mutant::is(Mutant::IgnoreGroupPause)) || queue.is_throttled(key)
+}
+
 impl Group {
     pub fn is_empty(&self) -> bool {
         self.leased == 0 && matches!(self.waiting, Waiting::None)
@@ -165,8 +169,7 @@ impl Group {
     /// The packages that it can start, oldest first.
     pub fn wanted(&self, key: &str, queue: &Queue, served: &BTreeSet<Arc<str>>) -> Offers {
         let next = self.next(key, &queue.settings, served).ok();
-        let is_paused = queue.pauses.contains_key(key) && !mutant::is(Mutant::IgnoreGroupPause);
-        next.filter(|_| !queue.is_throttled(key) && !is_paused).unwrap_or_default()
+        next.filter(|_| !is_paused_or_throttled(queue, key)).unwrap_or_default()
     }
 
     /// The packages that may start next, apart from rate limits, kind limits and pauses.

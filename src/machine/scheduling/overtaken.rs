@@ -2,14 +2,16 @@
 //!
 //! A package that a newer one of its group has overtaken stays in the ready order, even if the group is now full or
 //! throttled. When matching reaches it there, it is promised the group's [`NextStart`], and keeps its slot of the kind
-//! until then. A group has one such package, and keeps no slot while it is paused or throttled.
+//! until then. A group has one such package, and keeps no slot while it is throttled.
+//!
+//! A paused group counts as throttled. If a pause ended the promise, repeated pauses could starve the package.
 
 use std::sync::Arc;
 
 use wharf_base::proto::internal::NextStart;
 use wharf_base::proto::internal::next_start::Stage;
 
-use crate::index::group::{Group, Offers};
+use crate::index::group::{Group, Offers, is_paused_or_throttled};
 use crate::machine::Machine;
 use crate::model::package::Package;
 use crate::model::queue::Queue;
@@ -17,7 +19,7 @@ use crate::model::{QueueNo, Slot};
 use crate::tables::ready::Head;
 
 fn stage_of(queue: &Queue, key: &str, group: &Group) -> Stage {
-    match (queue.is_throttled(key), group.is_full(key, &queue.settings)) {
+    match (is_paused_or_throttled(queue, key), group.is_full(key, &queue.settings)) {
         (true, _) => Stage::GroupThrottled,
         (false, true) => Stage::GroupFull,
         (false, false) => Stage::Offered,
@@ -34,10 +36,7 @@ impl Machine {
         started: Option<u64>,
     ) -> (Offers, Option<NextStart>) {
         let (queue, served) = (self.state.queues.at(number), &self.index.of_queue(number).served_kinds);
-        if queue.settings.kind_concurrency.is_empty()
-            || queue.settings.is_ordered(key)
-            || queue.pauses.contains_key(key)
-        {
+        if queue.settings.kind_concurrency.is_empty() || queue.settings.is_ordered(key) {
             return (group.wanted(key, queue, served), None);
         }
         let (mut offers, stage) =

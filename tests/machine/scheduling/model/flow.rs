@@ -47,6 +47,9 @@ impl Model {
         let pauses = &mut self.queues.get_mut(queue).unwrap().pauses;
         pauses.remove(group);
         pauses.extend((end > self.now).then(|| (group.to_owned(), end)));
+        for package in self.packages.iter_mut().filter(|one| one.key.0 == queue && one.flow.group == group) {
+            package.is_overtaken |= end > self.now && package.state == State::Ready;
+        }
     }
 
     pub(super) fn release_and_pause(&mut self, op: &ReleaseAndPause) {
