@@ -117,8 +117,8 @@ fn random_job(rng: &mut impl Rng, shape: u64) -> Vec<Stage> {
     }
 }
 
-/// Returns the greatest depth that was delivered.
-fn run(seed: u64) -> u32 {
+/// Returns the greatest depth that was delivered, or None if usage has reached the ceiling.
+fn run(seed: u64, sends_depth: bool) -> Option<u32> {
     let mut rng = StdRng::seed_from_u64(seed);
     let (stages, slots, acks_late) = (random_job(&mut rng, seed % 4), 1 + seed % 3, rng.random_bool(0.5));
     println!("seed {seed}: {slots} slots, acks_late {acks_late}, {stages:?}");
@@ -135,7 +135,10 @@ fn run(seed: u64) -> u32 {
     let queues: Vec<_> = (0..stages.len()).map(|at| QUEUES[if at < 3 { 0 } else { rng.random_range(0..3) }]).collect();
     let (mut tasks, mut deepest) = (BTreeMap::<u64, (Delivery, Vec<NewPackage>)>::new(), 0);
     while left > 0 {
-        assert!(cluster.used() < ceiling && cluster.harness.steps() < 20_000, "{left} tasks are left");
+        if cluster.used() >= ceiling {
+            return None;
+        }
+        assert!(cluster.harness.steps() < 20_000, "{left} tasks are left");
         let slot = rng.random_range(0..slots);
         if let Some((delivery, unsent)) = tasks.get_mut(&slot) {
             if let Some(next) = unsent.pop() {
@@ -148,7 +151,7 @@ fn run(seed: u64) -> u32 {
             left -= u64::from(&**delivery.body.kind() != "loop");
             tasks.remove(&slot);
         } else if let Some(delivery) = cluster.take(slot, 1).pop() {
-            let depth = delivery.depth + 1;
+            let depth = if sends_depth { delivery.depth + 1 } else { 0 };
             let unsent = match delivery.body.kind().parse::<usize>().map(|at| at + 1) {
                 Ok(at) if at == stages.len() => Vec::new(),
                 Ok(at) => {
@@ -165,14 +168,20 @@ fn run(seed: u64) -> u32 {
         }
     }
     cluster.harness.check_replay_every(500).unwrap();
-    deepest
+    Some(deepest)
 }
 
 #[test]
 fn jobs_that_fit_depth_first_end_below_the_ceiling() {
     for seed in 0..12 {
-        assert!(run(seed) > 0, "space was never short");
+        assert!(run(seed, true).expect("usage has reached the ceiling") > 0, "space was never short");
     }
+}
+
+#[test]
+fn the_same_jobs_reach_the_ceiling_without_depth() {
+    let ended: Vec<_> = (0..12).filter(|seed| run(*seed, false).is_some()).collect();
+    assert!(ended.is_empty(), "the seeds {ended:?} prove nothing about depth");
 }
 
 #[test]
