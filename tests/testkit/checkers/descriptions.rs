@@ -77,6 +77,7 @@ pub fn describe(invariant: &str) -> Option<&'static str> {
         scheduling::SUBMIT_RATE => "A quota accepts at most its rate, plus one burst for each leader.",
         scheduling::SELECTION => "An action at the revision of a count changes exactly the counted packages.",
         scheduling::QUEUE_KINDS => "A session receives from each queue exactly the kinds that it named for it.",
+        scheduling::DEPTH_FIRST => "No continuation is refused in a pipeline that fits only depth first.",
         scheduling::CEILING => {
             "A pipeline exceeds its quota's ceiling by at most one command. It ends, or raises the alarm and ends once the ceiling is raised."
         }

@@ -13,6 +13,8 @@ pub const SENT_US: &str = "sent-us";
 pub const SEQUENCE: &str = "sequence";
 /// Label: the package was submitted with a debounce.
 pub const DEBOUNCED: &str = "debounced";
+/// Label: the package was submitted with `unique_per_kind`.
+pub const PER_KIND: &str = "per-kind";
 /// Label: the package was restored from a backup.
 pub const RESTORED: &str = "restored";
 

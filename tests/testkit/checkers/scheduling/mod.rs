@@ -11,7 +11,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Violation, is_terminal};
-use crate::history::scheduling::{DEBOUNCED, FlowSettings, RESTORED, SENT_US, SEQUENCE, Transition};
+use crate::history::scheduling::{DEBOUNCED, FlowSettings, PER_KIND, RESTORED, SENT_US, SEQUENCE, Transition};
 use crate::history::{Event, History};
 
 pub const GROUP_ORDER: &str = "groups run in order";
@@ -41,6 +41,7 @@ pub const SUBMIT_RATE: &str = "submit rates hold";
 pub const SELECTION: &str = "an action changes what was counted";
 pub const QUEUE_KINDS: &str = "kinds apply per queue";
 pub const CEILING: &str = "pipelines follow the ceiling";
+pub const DEPTH_FIRST: &str = "continuations stay below the ceiling";
 
 pub const INVARIANTS: &[&str] = &[
     GROUP_ORDER,
@@ -70,6 +71,7 @@ pub const INVARIANTS: &[&str] = &[
     SELECTION,
     QUEUE_KINDS,
     CEILING,
+    DEPTH_FIRST,
 ];
 
 /// Allows for rounding and for drift between the cluster's elapsed time and the recorder's.
@@ -122,6 +124,12 @@ impl Transition {
 
     fn is_unfinished(&self) -> bool {
         !is_terminal(&self.state)
+    }
+
+    fn shares_key_with(&self, other: &Self) -> bool {
+        !self.unique_key.is_empty()
+            && self.unique_key == other.unique_key
+            && (self.kind == other.kind || !(self.has(PER_KIND) || other.has(PER_KIND)))
     }
 
     /// It is a dead letter, a forwarded result, or was redriven or restored. It has the labels of its original.
@@ -251,9 +259,7 @@ impl<'a> Replay<'a> {
     }
 
     fn holders(&self, package: &'a Transition) -> impl Iterator<Item = &'a Transition> {
-        let key = &package.unique_key;
-        self.in_queue(&package.queue)
-            .filter(move |other| !key.is_empty() && other.unique_key == *key && other.is_unfinished())
+        self.in_queue(&package.queue).filter(move |other| other.shares_key_with(package) && other.is_unfinished())
     }
 
     fn concurrent_key(&self, package: &'a Transition) -> Option<String> {
@@ -263,10 +269,13 @@ impl<'a> Replay<'a> {
 
     fn duplicate_key(&self, package: &'a Transition) -> Option<String> {
         // A debounced package may wait behind one that has started, and a restored one that waited does so again.
-        let has_started = |other: &Transition| other.fence != 0 || other.has(RESTORED);
+        // It also waits for one with another `unique_per_kind`, which it cannot replace.
+        let may_wait_for = |other: &Transition| {
+            other.fence != 0 || other.has(RESTORED) || other.has(PER_KIND) != package.has(PER_KIND)
+        };
         let holder = self
             .holders(package)
-            .find(|other| !((package.has(DEBOUNCED) || package.has(RESTORED)) && has_started(other)))?;
+            .find(|other| !((package.has(DEBOUNCED) || package.has(RESTORED)) && may_wait_for(other)))?;
         Some(format!("was created while {} held its key", holder.id))
     }
 

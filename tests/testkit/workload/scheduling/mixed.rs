@@ -24,7 +24,7 @@ use super::{
 };
 use crate::checkers::scheduling::{ADVICE, CALLBACK, INTACT};
 use crate::history::Event;
-use crate::history::scheduling::{DEBOUNCED, RESTORED, SENT_US, SEQUENCE};
+use crate::history::scheduling::{DEBOUNCED, PER_KIND, RESTORED, SENT_US, SEQUENCE};
 use crate::rng::Rng;
 
 /// Receives children and some dependents. It has no limits.
@@ -165,6 +165,9 @@ impl Mixed {
         }
         if self.sometimes(Feature::UniqueKeys, 3) {
             package = package.with_unique_key(format!("k{}", self.below(3)));
+            if number % 2 == 1 {
+                package = NewPackage { unique_per_kind: true, ..package.with_label(PER_KIND, "true") };
+            }
             if self.sometimes(Feature::Debounce, 2) {
                 package = package.with_debounce(SECOND / 10, SECOND / 2).with_label(DEBOUNCED, "true");
             }

@@ -61,6 +61,7 @@ impl Scheduling {
             }
         }
         tasks.spawn(pipeline::run(self.clone(), Rng::new(seed ^ 0xce11)));
+        tasks.spawn(trial::run(self.clone(), scenarios::CONTINUATIONS, Rng::new(seed ^ 0xdee9).ms(0, span_ms * 3 / 4)));
         tasks.spawn(workflows::run(self.clone(), Rng::new(seed ^ 0xf10e)));
         tasks.spawn(durable::run(self, rng));
         tasks

@@ -1,5 +1,6 @@
 //! Short scripts that each test a promise of the guides, on new queues.
 
+mod continuations;
 mod flow;
 
 use anyhow::{Context, Result, ensure};
@@ -53,6 +54,9 @@ pub const ALL: [Scenario; 29] = [
     ("kinds-per-queue", |trial| Box::pin(trial.kinds_per_queue())),
     ("submit-rate", |trial| Box::pin(trial.submit_rate())),
 ];
+
+/// Runs with every seed.
+pub const CONTINUATIONS: Scenario = ("continuations", |trial| Box::pin(trial.continuations()));
 
 /// How many successful calls a scenario makes while it waits for something. Time without a leader does not count.
 const POLLS: usize = 20;
@@ -202,7 +206,21 @@ impl Trial {
         let dependent = self.job("c").with_after(&self.queue, "b").with_priority(9);
         let results = self.client.submit_atomic(vec![a, b, dependent]).await?;
         self.expect(UNIQUE_KEY, "id returned for the duplicate", &results[1].id, "a");
+        self.keys_per_kind().await?;
         self.expect_deliveries(DEPENDENCIES, &["a", "c"]).await.map(drop)
+    }
+
+    /// The replay of the mixed queue cannot see a package that was wrongly discarded as a duplicate.
+    async fn keys_per_kind(&mut self) -> Result<()> {
+        let keyed = |(id, kind, unique_per_kind): (&str, &str, bool)| NewPackage {
+            unique_per_kind,
+            ..job(&self.other, id).with_kind(kind).with_unique_key("k")
+        };
+        let packages = [("a", "x", true), ("b", "y", false), ("c", "y", true), ("d", "z", false), ("e", "w", true)];
+        let results = self.client.submit_atomic(Vec::from(packages.map(keyed))).await?;
+        let ids: Vec<_> = results.iter().map(|result| &result.id).collect();
+        self.expect(UNIQUE_KEY, "ids returned for keys per kind", ids, ["a", "b", "b", "b", "e"]);
+        Ok(())
     }
 
     /// A death cancels dependents transitively. They return with the job, whose payload is corrected.
