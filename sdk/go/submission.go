@@ -3,11 +3,8 @@ package wharf
 import (
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
-	"fmt"
 	"reflect"
 	"slices"
-	"strings"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
@@ -16,12 +13,7 @@ import (
 	"wharf.example/wharf/wharfv1"
 )
 
-const (
-	maxPayloadBytes = 8 << 20
-	maxKeyBytes     = 256
-)
-
-var kindEscaper = strings.NewReplacer("%", "%25", ":", "%3A")
+const maxPayloadBytes = 8 << 20
 
 // Args are the arguments of a task. They are sent as a JSON object, so a Python or TypeScript task with the same name
 // and parameters can be the caller or the handler. A key without a field fails the attempt with BAD_ARGUMENTS.
@@ -95,19 +87,7 @@ func (s Submission) finish(ctx context.Context, middleware []SubmitMiddleware) (
 			return nil, err
 		}
 	}
-	scopeUniqueKey(s.pkg)
 	return s.pkg, checkPackage(s.pkg)
-}
-
-// scopeUniqueKey replaces UniquePerKind with the key that the server would store. An older server ignores that flag, and
-// would drop a job as the duplicate of another task.
-func scopeUniqueKey(p *wharfv1.NewPackage) {
-	if p.UniquePerKind && p.UniqueKey != "" {
-		if p.UniqueKey = kindEscaper.Replace(p.Kind) + ":" + p.UniqueKey; len(p.UniqueKey) > maxKeyBytes {
-			p.UniqueKey = fmt.Sprintf("%x", sha256.Sum256([]byte(p.UniqueKey)))
-		}
-	}
-	p.UniquePerKind = false
 }
 
 // withID chooses a missing id before the first attempt, so that a retry cannot create a second job.

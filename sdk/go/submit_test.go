@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -25,8 +24,8 @@ func (*report) SubmitOptions() []SubmitOption {
 func TestOptionsSetTheirFields(t *testing.T) {
 	const task = `kind:"report" payload:'{"Day":1}' content_type:"application/json" max_attempts:1 `
 	for text, job := range map[string]Submission{
-		task + `delay{seconds:3600} unique_key:"report:k"`: NewSubmission("q", report{1}, UniqueKey("k")),
-		task + `unique_key:"k"`:                            NewSubmission("q", &report{1}, Delay(0), UniqueKey("k"), UniquePerKind(false)),
+		task + `delay{seconds:3600} unique_key:"k" unique_per_kind:true`: NewSubmission("q", report{1}, UniqueKey("k")),
+		task + `unique_key:"k"`: NewSubmission("q", &report{1}, Delay(0), UniqueKey("k"), UniquePerKind(false)),
 
 		`kind:"k" labels{key:"a" value:"b"} priority:0`:       NewSubmission("q", nil, Kind("k"), Label("a", "b"), Priority(0)),
 		`not_before{seconds:1} expire_time{seconds:2}`:        NewSubmission("q", nil, NotBefore(time.Unix(1, 0)), ExpireAt(time.Unix(2, 0))),
@@ -112,14 +111,10 @@ func TestBulkSubmitsWaitForASubmitRate(t *testing.T) {
 	errorIs(t, err, ErrQuotaExceeded)
 }
 
-func TestAUniqueKeyIsScopedAsTheServerWouldScopeIt(t *testing.T) {
+func TestAUniqueKeyBelongsToItsKind(t *testing.T) {
 	f := setup(t, Config{})
-	for _, kind := range []string{"add", "a:b%"} {
-		for _, size := range []int{1, maxKeyBytes - len("add:"), maxKeyBytes - len("add")} {
-			p := &wharfv1.NewPackage{Queue: f.queue, Kind: kind, UniqueKey: strings.Repeat("k", size), UniquePerKind: true}
-			response, err := f.packages.Submit(f.ctx, &wharfv1.SubmitRequest{Packages: []*wharfv1.NewPackage{p}})
-			ok(t, err)
-			equal(t, f.submit(add{}, Kind(kind), UniqueKey(p.UniqueKey)).ID, response.Results[0].Id)
-		}
-	}
+	first := f.submit(add{}, UniqueKey("k"), UniquePerKind(false), ID("first"))
+	equal(t, f.submit(add{}, UniqueKey("k"), ID("first")).ID, first.ID)
+	equal(t, f.submit(add{}, UniqueKey("k")).ID, first.ID)
+	equal(t, f.submit(add{}, UniqueKey("k"), Kind("other"), ID("other")).ID, "other")
 }

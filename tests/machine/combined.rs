@@ -60,6 +60,9 @@ impl Run {
         let flow = Flow {
             group: self.pick(&["", "g", "g", "h"]).into(),
             unique: unique.into(),
+            unique_per_kind: !unique.is_empty()
+                && self.ids % 3 == 1
+                && self.harness.machine.version() >= version::KEYS_PER_KIND,
             debounce_ms,
             debounce_max_ms: 2 * debounce_ms,
             batch: self.pick(&["", "batch"]).into(),
@@ -236,7 +239,7 @@ impl Run {
                     fence,
                     permanent: self.rng.random_bool(0.7),
                     retry_delay_ms: Some(200),
-
+                    max_attempts: (fence % 4) as u32,
                     ..Failed::default()
                 };
                 Op::Fail(Fail { speaker: None, failed: vec![failed] })

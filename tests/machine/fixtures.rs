@@ -219,6 +219,7 @@ fn samples() -> Vec<Op> {
                 code: "E404".into(),
                 permanent: true,
                 retry_delay_ms: Some(0),
+                max_attempts: 0,
             }],
         }),
         Op::Extend(Extend {
@@ -536,6 +537,7 @@ fn scheduling_samples() -> Vec<(&'static str, Op)> {
     let flow = internal::Flow {
         group: "tenant".into(),
         unique: "key".into(),
+        unique_per_kind: false,
         debounce_ms: 1 << 33,
         debounce_max_ms: 1 << 34,
         batch: "import".into(),

@@ -195,6 +195,7 @@ pub fn flow(args: &mut Args, prefix: &str) -> Result<Option<Box<Flow>>> {
     let flow = Flow {
         group: args.text(&key("group")).unwrap_or_default(),
         unique: args.text(&key("unique")).unwrap_or_default(),
+        unique_per_kind: args.flag(&key("per_kind"))?,
         debounce_ms,
         debounce_max_ms: args.millis(&key("max_wait"))?.unwrap_or(10 * debounce_ms),
         batch: args.text(&key("batch")).unwrap_or_default(),

@@ -1,7 +1,6 @@
 """A task's options on every path, its retries, declared queue settings, and hooks."""
 
 import asyncio
-import hashlib
 from datetime import datetime, timedelta, timezone
 from unittest.mock import Mock
 
@@ -71,10 +70,10 @@ def test_a_time_replaces_a_default_duration(app, queue):
 @pytest.mark.parametrize("debounce", [None, 600])
 def test_a_unique_key_belongs_to_its_task(app, client, queue, debounce):
     tasks = {name: app.task(queue=queue, name=name, debounce=debounce)(lambda: None) for name in ("a", "a:b")}
-    for name, key in [("a", "c"), ("a", "b:c"), ("a:b", "c"), ("a", "x" * 256)] * 2:
+    calls = [("a", "c"), ("a", "b:c"), ("a:b", "c"), ("a", "x" * 256)]
+    for name, key in calls * 2:
         tasks[name].options(unique_key=key).options(priority=1).delay()
-    long = hashlib.sha256(b"a:" + b"x" * 256).hexdigest()
-    assert [each.unique_key for each in client.list_packages(queue)] == ["a:c", "a:b:c", "a%3Ab:c", long]
+    assert [(each.kind, each.unique_key) for each in client.list_packages(queue)] == calls
 
 
 @pytest.mark.parametrize("key", ["7", "a%3Ab:7", ""])
@@ -84,7 +83,7 @@ def test_a_task_reads_the_unique_key_that_its_caller_gave(key):
 
 
 @pytest.mark.parametrize("key", ["7", "x" * 256], ids=["short", "long"])
-def test_an_id_that_was_stored_with_an_unprefixed_key_can_be_repeated(app, client, queue, new_queue, key):
+def test_an_id_that_was_stored_with_a_queue_wide_key_can_be_repeated(app, client, queue, new_queue, key):
     client.submit(queue, {"n": 1}, kind="t", id="old", unique_key=key)
     task = app.task(queue=queue, name="t")(lambda n: None).options(id="old", unique_key=key)
     assert task.delay(1).duplicate
@@ -103,10 +102,17 @@ def test_the_zones_of_a_call_do_not_make_its_id_conflict(client, queue):
 
 
 @pytest.mark.parametrize("per_kind", [False, True])
-def test_a_task_can_share_its_unique_key_with_a_plain_submit(app, client, queue, per_kind):
+def test_a_task_shares_its_unique_key_with_a_plain_submit_of_its_kind(app, client, queue, per_kind):
+    task = app.task(queue=queue, name="t")(lambda: None)
     first = client.submit(queue, kind="t", unique_key="7", unique_per_kind=per_kind)
-    task = app.task(queue=queue, name="t", unique_per_kind=per_kind)(lambda: None)
     assert task.options(unique_key="7").delay().id == first.id
+    second = task.options(unique_key="8").delay()
+    assert client.submit(queue, kind="t", unique_key="8", unique_per_kind=per_kind).id == second.id
+
+
+def test_tasks_can_share_a_unique_key(app, queue):
+    tasks = [app.task(queue=queue, name=name, unique_key="7", unique_per_kind=False)(lambda: None) for name in "ab"]
+    assert [task.delay().duplicate for task in tasks] == [False, True]
 
 
 @pytest.mark.parametrize("scheduled", [False, True])
@@ -149,14 +155,9 @@ def test_max_attempts_counts_from_the_last_step_of_a_plain_submit(app, client, q
     assert runs == [1, 2, 3, 4] * 2
 
 
-def test_the_attempts_that_a_worker_cannot_limit(caplog):
-    def last_delivery(**fields):
-        message = proto.Delivery(package={"max_attempts": 5}, attempt=5, inherits_max_attempts=True, **fields)
-        return wharf.Delivery(message, None)
-
-    assert attempts.apply_limit(last_delivery(steps=[{"type": "CANCELLATION"}]), {"max_attempts": 1})
-    assert attempts.apply_limit(last_delivery(), {"max_attempts": 6})
-    assert caplog.text.count("cannot raise the queue's") == 1
+def test_a_clean_up_runs_after_the_last_attempt():
+    message = proto.Delivery(attempt=5, inherits_max_attempts=True, steps=[{"type": "CANCELLATION"}])
+    assert attempts.apply_limit(wharf.Delivery(message, Mock()), {"max_attempts": 1})
 
 
 def test_an_exhausted_task_fails_although_its_last_failure_is_unreadable():

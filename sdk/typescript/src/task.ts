@@ -76,6 +76,9 @@ export class Task<Args extends object | void, Result = void, Received = Jsonifie
     this.name = name;
     this.queue = queue;
     this.maxAttempts = defaults.maxAttempts;
+    if (this.maxAttempts && this.maxAttempts !== this.maxAttempts >>> 0) {
+      throw new RangeError(`maxAttempts must be a positive 32-bit integer, not ${this.maxAttempts}`);
+    }
     this.#defaults = defaults;
     this.#parse = parse;
   }
@@ -152,18 +155,6 @@ export function defineTask<Args extends object, Result = void>(
 export function defineTask<Args extends object | void = void, Result = void>(options: TaskOptions): Task<Args, Result>;
 export function defineTask(options: TaskOptions): unknown {
   return new Task(options);
-}
-
-/** @internal What the cluster puts in front of a key that is `uniquePerKind`. */
-export function keyPrefix(task: string): string {
-  return `${task.replace(/[%:]/g, encodeURIComponent)}:`;
-}
-
-/** @internal Gives the package of a task the unique key that its caller gave. */
-export function unscope(pkg: Delivery): Delivery {
-  const prefix = pkg.uniqueKey && keyPrefix(pkg.kind);
-  if (!prefix || !pkg.uniqueKey.startsWith(prefix)) return pkg;
-  return Object.assign(pkg, { uniqueKey: pkg.uniqueKey.slice(prefix.length) });
 }
 
 /** A replacer that throws where JSON would deliver something else than `Jsonified` promises. */

@@ -1,7 +1,6 @@
 // The arguments, options, retries and schedules of tasks, and a worker's hooks.
 
 import assert from "node:assert/strict";
-import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { test } from "node:test";
 import { Client, defineTask, IdConflictError, RetryAfterError, Worker } from "wharf";
@@ -37,24 +36,24 @@ test("an unset option keeps the default, and a time replaces a duration", async 
   assert.deepEqual([pkg.maxAttempts, pkg.priority, pkg.expireTime], [1, 7, options.expireTime]);
 });
 
-test("a unique key belongs to its task, and has the same form as in Python", async () => {
+test("a unique key belongs to its task", async () => {
   const [queue, long] = [await node.queue(), "x".repeat(256)];
   for (const [name, uniqueKey] of ["a c", "a b:c", "a:b c", `a ${long}`, "a c"].map((pair) => pair.split(" "))) {
     await defineTask({ name, queue }).submit(node.client, {}, { uniqueKey });
   }
   assert.deepEqual(
-    (await collect(node.client.list(queue))).map(({ uniqueKey }) => uniqueKey),
-    ["a:c", "a:b:c", "a%3Ab:c", createHash("sha256").update(`a:${long}`).digest("hex")],
+    (await collect(node.client.list(queue))).map(({ kind, uniqueKey }) => `${kind} ${uniqueKey}`),
+    ["a c", "a b:c", "a:b c", `a ${long}`],
   );
 });
 
-test("an id that was stored with an unprefixed key can be repeated", async (t) => {
+test("an id that was stored with a queue-wide key can be repeated", async (t) => {
   const [queue, options] = [await node.queue(), { id: "old", uniqueKey: "x".repeat(256) }];
   const task = defineTask({ name: "t", queue });
   await node.client.submit(queue, { n: 1 }, { kind: "t", ...options });
   assert.equal((await task.submit(node.client, { n: 1 }, options)).duplicate, true);
   assert.equal((await node.client.submitMany([task.package({ n: 1 }, options)]))[0].duplicate, true);
-  assert.equal((await task.submit(node.client, {}, { uniqueKey: options.uniqueKey, uniquePerKind: false })).id, "old");
+  assert.equal((await task.submit(node.client, {}, { uniqueKey: options.uniqueKey })).id, "old");
   await assert.rejects(task.submit(node.client, { n: 2 }, options), IdConflictError);
   node.worker(t, (worker) => worker.task(task, ({ n }) => n));
   assert.equal(await task.call(node.client, { n: 1 }, options), 1);

@@ -43,7 +43,7 @@ enum Commands {
 /// Open a batch, and print its name. The payload and the package options are those of the callback.
 #[derive(Args, Debug)]
 #[command(mut_args = |arg| {
-    let refused = ["not_before", "unique_key", "debounce", "debounce_max_wait", "batch", "after"];
+    let refused = ["not_before", "unique_key", "unique_per_kind", "debounce", "debounce_max_wait", "batch", "after"];
     if refused.contains(&arg.get_id().as_str()) { arg.hide(true) } else { arg }
 })]
 struct Open {

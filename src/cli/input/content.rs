@@ -55,7 +55,10 @@ pub struct Content {
     /// While an unfinished package has this key, return that package instead of creating one.
     #[arg(long, value_name = "KEY", value_parser = args::key)]
     unique_key: Option<String>,
-    /// Instead, replace the waiting package with the same unique key, and start after this long without another.
+    /// Apply the unique key only among packages of this kind, as tasks do.
+    #[arg(long, requires = "unique_key")]
+    unique_per_kind: bool,
+    /// Replace the waiting package with the same unique key, and start after this long without another.
     #[arg(long, value_name = "DURATION", value_parser = args::duration, requires = "unique_key")]
     debounce: Option<Duration>,
     /// Start a debounced package at the latest this long after the first submit [default: 10 times --debounce]
@@ -113,7 +116,7 @@ impl Content {
             detached: false,
             continuation: false,
             depth: 0,
-            unique_per_kind: false,
+            unique_per_kind: self.unique_per_kind,
             after: self.after.iter().map(|text| package_ref(text)).collect(),
         }
     }
@@ -193,6 +196,8 @@ struct Line {
     #[serde(alias = "group_key")]
     group: Option<String>,
     unique_key: Option<String>,
+    #[serde(default)]
+    unique_per_kind: bool,
     debounce: Option<String>,
     debounce_max_wait: Option<String>,
     batch: Option<String>,
@@ -238,6 +243,7 @@ pub fn of_json(line: &str) -> Result<NewPackage, String> {
         content_type: line.content_type,
         group: line.group,
         unique_key: line.unique_key,
+        unique_per_kind: line.unique_per_kind,
         debounce: span("debounce", line.debounce)?,
         debounce_max_wait: span("debounce_max_wait", line.debounce_max_wait)?,
         batch: line.batch,

@@ -69,6 +69,8 @@ pub struct Declared {
     pub group: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub unique_key: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unique_per_kind: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub debounce: Option<Span>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -107,6 +109,7 @@ impl Declared {
             forward_to: self.forward_to,
             group_key: self.group,
             unique_key: self.unique_key,
+            unique_per_kind: self.unique_per_kind,
             debounce: self.debounce.map(|delay| Box::new(Debounce { delay: Some(delay.into()), max_wait })),
             ..NewPackage::new(self.queue, self.payload.map(String::into_bytes).or(binary).unwrap_or_default())
         };
@@ -149,6 +152,7 @@ impl From<Schedule> for Declared {
             forward_to: package.forward_to,
             group: package.group_key,
             unique_key: package.unique_key,
+            unique_per_kind: package.unique_per_kind,
             debounce: debounce.delay.map(Into::into),
             debounce_max_wait: debounce.max_wait.map(Into::into),
             labels: package.labels,

@@ -41,7 +41,7 @@ impl Settlement {
                     Then::Die => (true, None),
                     Then::Retry(delay) => (false, delay.map(duration)),
                 };
-                Self::Fail(v1::Failed { queue, id, fence, message, code, permanent, retry_delay })
+                Self::Fail(v1::Failed { queue, id, fence, message, code, permanent, retry_delay, max_attempts: 0 })
             }
         }
     }

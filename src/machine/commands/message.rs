@@ -14,9 +14,9 @@ use crate::model::command::{NewPackage, Reply, SendMessage, Signal, Submitted};
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::run::{DurableStep, Kind, STEP_BYTES, Status, data_bytes, message_hash};
-use crate::model::scheduling::key;
+use crate::model::scheduling::KeyClaim;
 use crate::model::{Slot, version};
-use crate::tables::ids::{HashedId, IdTarget, hash_of};
+use crate::tables::ids::{HashedId, hash_of};
 use crate::tables::tombstones::Tombstone;
 
 /// Whether a key was used before. `earlier` is the hash of the content that it had then.
@@ -31,10 +31,10 @@ fn is_repeat(earlier: Option<u64>, message: &DurableStep) -> Result<bool> {
 }
 
 /// The id under which a queue remembers a message to a unique key, whose holder may end before the message is repeated. No package
-/// can have it.
+/// can have it. It includes the kind, because even a key for the whole queue can reach a different holder for each kind.
 fn receipt_id(start: &NewPackage, message_key: &str) -> Option<HashedId> {
-    let unique = key(&start.flow.as_ref()?.unique).filter(|_| !message_key.is_empty())?;
-    Some(format!("{unique}\0{message_key}").as_str().into())
+    let claim = KeyClaim::new(&start.kind, start.flow.as_ref()?).filter(|_| !message_key.is_empty())?;
+    Some(format!("{}\0{}\0{message_key}", claim.key, claim.kind).as_str().into())
 }
 
 /// The outcomes for the package and for the message.
@@ -133,27 +133,22 @@ impl Machine {
 
     /// Adds a tombstone that has the recipient's sequence number in place of a fence.
     fn remember_receipt(&mut self, holder: Slot, receipt: &HashedId, message: &DurableStep) {
-        let &Package { queue: number, seq, .. } = self.state.packages.at(holder);
-        let queue = self.state.queues.at_mut(number);
-        let position = queue.tombstones.push(Tombstone {
+        let &Package { queue, seq, .. } = self.state.packages.at(holder);
+        let tombstone = Tombstone {
             id_hash: receipt.hash,
             content_hash: message_hash(message),
             fence: Fence(seq),
-            until: self.state.ticks.plus(queue.settings.dedup_window_ms),
+            until: self.state.ticks.plus(self.state.queues.at(queue).settings.dedup_window_ms),
             phase: Phase::Completed,
-        });
-        let queue_index = &mut self.index.by_queue[number as usize];
-        queue_index.ids.insert(receipt.hash, IdTarget::Tombstone(position as u32));
-        queue_index.charge.mark(number, &mut self.index.outdated_usage);
-        self.index.tombstones += 1;
-        self.index.arm_queue(&self.state, number);
+        };
+        self.add_tombstone(queue, tombstone);
     }
 
     /// Returns the holder of the package's unique key, or else submits it if its message's `usage` fits too. Also returns whether it existed.
     fn find_or_start(&mut self, start: &NewPackage, usage: Usage) -> Result<(Slot, bool)> {
-        let (queue, unique) = (self.index.queue(&start.queue), start.flow.as_ref().and_then(|flow| key(&flow.unique)));
-        if let Some(holder) = self.queue_no(&start.queue).ok().and_then(|queue| self.holder_of(queue, unique.as_ref()))
-        {
+        let queue = self.index.queue(&start.queue);
+        let claim = start.flow.as_ref().and_then(|flow| KeyClaim::new(&start.kind, flow));
+        if let Some(holder) = self.queue_no(&start.queue).ok().and_then(|queue| self.holder_of(queue, claim)) {
             return Ok((holder, true));
         }
         self.check_needs(&self.needs_in(&self.quotas_of(&start.queue), usage, Level::Limit))?;

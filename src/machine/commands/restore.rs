@@ -2,7 +2,6 @@
 //! batches.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use wharf_base::proto::internal::RestoreDetails;
 use wharf_base::proto::internal::new_package::Expiry;
@@ -15,6 +14,7 @@ use crate::model::command::{NewPackage, PackageRef, Reply, Restore, Skipped, Sub
 use crate::model::entry::{WrittenPackage, written};
 use crate::model::identity::Identity;
 use crate::model::reject::Result;
+use crate::model::scheduling::KeyClaim;
 use crate::model::{QueueNo, version};
 
 impl Machine {
@@ -54,6 +54,9 @@ impl Machine {
             let Submitted { duplicate, .. } = self.admit_in_order(origin, Some(queue), new, &mut refused)?;
             if !duplicate && let Some(batch) = self.active_batch(details.batch).map(|batch| batch.name.clone()) {
                 self.retract_outcome(&batch, earlier);
+            }
+            if !duplicate && let Some(slot) = self.find(queue, &new.named) {
+                self.reopen_id(slot);
             }
             restored.extend((!duplicate).then(|| (new.queue, new.named.id.clone())));
             Ok(duplicate.then_some(Skipped::KeyHeld))
@@ -99,9 +102,8 @@ impl Machine {
         let occupant = position
             .and_then(|seq| self.index.of_queue(queue).by_seq.get(seq))
             .map(|slot| self.state.packages.at(slot));
-        let has_key = |key: &Arc<str>| new.more.flow.as_ref().is_some_and(|flow| *flow.unique == **key);
-        if occupant.is_some_and(|other| other.phase != Phase::Cancelled && other.body.unique_key().is_some_and(has_key))
-        {
+        let claim = new.more.flow.as_ref().and_then(|flow| KeyClaim::new(new.kind, flow));
+        if occupant.is_some_and(|other| other.phase != Phase::Cancelled && other.conflicts(claim)) {
             return Some(Skipped::Replaced);
         }
         if matches!(new.more.expiry, Some(Expiry::ExpireWall(time)) if time <= self.state.wall.0) {

@@ -204,6 +204,7 @@ impl Machine {
         let worker: Arc<str> = self.state.sessions.at(self.state.packages.at(slot).session).worker.clone();
         let session = self.detach_lease(slot);
         self.settle(slot, Settlement::Failed);
+        self.adopt_max_attempts(slot, op.max_attempts);
         self.fail_attempt(
             slot,
             &FailedAttempt {

@@ -18,6 +18,8 @@ use crate::tables::ids::Ids;
 use crate::tables::ordered::Ordered;
 use crate::tables::ready::{Head, Ready};
 
+type HeldKey = (Arc<str>, Option<Arc<str>>, u64);
+
 /// The ready orders of ordinary packages, and of those suspected of crashing workers.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Lane {
@@ -106,8 +108,8 @@ pub struct QueueIndex {
     pub groups: hashbrown::HashMap<Arc<str>, Group, foldhash::fast::RandomState>,
     /// The READY packages of all groups, in submit order.
     pub grouped: Ordered,
-    /// Unfinished packages, by unique key and sequence.
-    pub unique: BTreeMap<(Arc<str>, u64), Slot>,
+    /// Unfinished packages, by unique key, the kind to which that is limited, and sequence.
+    pub unique: BTreeMap<HeldKey, Slot>,
     /// The queue has a rate limit, of its own or for groups.
     pub limited: bool,
     /// Its own rate limit allows no start.

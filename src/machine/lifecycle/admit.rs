@@ -15,7 +15,7 @@ use crate::machine::Machine;
 use crate::model::command::{Flow, NewPackage, PackageRef, Submitted};
 use crate::model::entry::WrittenPackage;
 use crate::model::reject::{Reject, Result};
-use crate::model::scheduling::{DEPENDENCY_FAILED, key};
+use crate::model::scheduling::{DEPENDENCY_FAILED, KeyClaim};
 use crate::model::settings::Settings;
 use crate::model::{QueueNo, Slot, truncate, version};
 
@@ -108,7 +108,7 @@ impl Machine {
             return Ok(Decision::Duplicate);
         }
         if let Some(flow) = &new.more.flow
-            && let Some(holder) = self.check_flow(origin, number, flow, plan)?
+            && let Some(holder) = self.check_flow(origin, number, new.kind, flow, plan)?
         {
             return Ok(Decision::KeyHeld(holder));
         }
@@ -192,6 +192,7 @@ impl Machine {
         &self,
         origin: Origin<'_>,
         queue: Option<QueueNo>,
+        kind: &str,
         flow: &Flow,
         plan: &Plan<'_>,
     ) -> Result<Option<PackageId>> {
@@ -203,10 +204,12 @@ impl Machine {
         let is_planned = |queue| {
             plan.queues
                 .get(&self.state.queues.at(queue).name)
-                .is_some_and(|planned| planned.keys.contains_key(&*flow.unique))
+                .zip(KeyClaim::new(kind, flow))
+                .is_some_and(|(planned, claim)| self.changes_holder(queue, planned, claim))
         };
-        if let Some(holder) =
-            queue.filter(|queue| !is_planned(*queue)).and_then(|queue| self.conflicting_holder(origin, queue, flow))
+        if let Some(holder) = queue
+            .filter(|queue| !is_planned(*queue))
+            .and_then(|queue| self.conflicting_holder(origin, queue, kind, flow))
         {
             match (rules.unique_key, origin) {
                 (Key::Refuse, Origin::Retry(slot)) if self.may_take_key_back(slot) => {}
@@ -224,14 +227,20 @@ impl Machine {
     }
 
     /// The holder of a new package's unique key. A restored package that was waiting for an earlier holder waits again.
-    pub(super) fn conflicting_holder(&self, origin: Origin<'_>, queue: QueueNo, flow: &Flow) -> Option<PackageId> {
+    pub(super) fn conflicting_holder(
+        &self,
+        origin: Origin<'_>,
+        queue: QueueNo,
+        kind: &str,
+        flow: &Flow,
+    ) -> Option<PackageId> {
         if let Origin::Restore(_, details) = origin
             && details.follows_holder
         {
-            let latest = self.state.packages.at(self.holder_of(queue, key(&flow.unique).as_ref())?);
+            let latest = self.state.packages.at(self.holder_of(queue, KeyClaim::new(kind, flow))?);
             return details.seq.is_some_and(|seq| latest.seq > seq).then(|| latest.body.id().clone());
         }
-        self.duplicate_of(queue, flow)
+        self.duplicate_of(queue, kind, flow)
     }
 
     fn check_dependency(&self, after: &PackageRef, plan: &Plan<'_>) -> Result<()> {

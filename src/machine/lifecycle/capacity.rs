@@ -16,7 +16,7 @@ use crate::model::entry::WrittenPackage;
 use crate::model::options::cost;
 use crate::model::reject::{Reject, Result};
 use crate::model::run::{STEP_BYTES, data_bytes};
-use crate::model::scheduling::SharedResult;
+use crate::model::scheduling::{KeyClaim, Scope, SharedResult};
 use crate::model::settings::Settings;
 use crate::model::{QueueNo, overhead, version};
 use crate::tables::ids::HashedId;
@@ -57,11 +57,17 @@ pub(crate) static EMPTY_PLAN: Plan<'static> = Plan {
 pub(crate) struct PlannedQueue<'a> {
     /// With their content hashes.
     pub ids: BTreeMap<&'a HashedId, u64>,
-    /// Unique keys, with the sizes of their holders.
-    pub keys: BTreeMap<&'a str, Size>,
+    /// The latest holder of each unique key.
+    keys: BTreeMap<Scope<'a>, (KeyClaim<'a>, Size)>,
     new_kinds: BTreeSet<&'a str>,
     packages: u64,
     bytes: u64,
+}
+
+impl PlannedQueue<'_> {
+    fn holds(&self, claim: KeyClaim<'_>) -> bool {
+        claim.scopes().iter().any(|scope| self.keys.get(scope).is_some_and(|(held, _)| held.conflicts(claim)))
+    }
 }
 
 impl Plan<'_> {
@@ -87,14 +93,30 @@ impl Machine {
         }
     }
 
+    /// Whether a planned package takes the claim's key, or frees it by replacing a holder of another kind.
+    pub(super) fn changes_holder(&self, queue: QueueNo, planned: &PlannedQueue<'_>, claim: KeyClaim<'_>) -> bool {
+        let whole_queue = (claim.key, None);
+        planned.holds(claim)
+            || (planned.keys.contains_key(&whole_queue)
+                && self.holder_of(queue, Some(claim)) == self.replaceable_in(queue, whole_queue))
+    }
+
     /// `size` without the package that this one replaces, or nothing if it will turn out to be a duplicate.
     #[inline(never)]
-    fn net_size(&self, size: Size, queue: Option<QueueNo>, flow: &Flow, planned: Option<&PlannedQueue<'_>>) -> Size {
-        let freed = match planned.and_then(|planned| planned.keys.get(&*flow.unique)) {
-            Some(_) if flow.debounce_ms == 0 => size,
-            Some(holder) => *holder,
+    fn net_size(
+        &self,
+        size: Size,
+        queue: Option<QueueNo>,
+        kind: &str,
+        flow: &Flow,
+        planned: Option<&PlannedQueue<'_>>,
+    ) -> Size {
+        let Some(claim) = KeyClaim::new(kind, flow) else { return size };
+        let freed = match planned.and_then(|planned| planned.keys.get(&claim.scope())) {
+            _ if flow.debounce_ms == 0 && planned.is_some_and(|planned| planned.holds(claim)) => size,
+            Some((_, holder)) => *holder,
             None => {
-                let Some(slot) = queue.and_then(|queue| self.replaced_by(queue, flow)) else { return size };
+                let Some(slot) = queue.and_then(|queue| self.replaced_by(queue, kind, flow)) else { return size };
                 let replaced = self.state.packages.at(slot);
                 Size { packages: 1, bytes: self.unshared_bytes(replaced), memory: self.memory_of(replaced) }
             }
@@ -139,7 +161,7 @@ impl Machine {
         queue.ids.insert(&new.named, new.content_hash);
         queue.new_kinds.extend((!is_known_kind).then_some(new.kind));
         if let Some(flow) = flow.filter(|flow| flow.debounce_ms > 0 || size.packages > 0) {
-            queue.keys.insert(&flow.unique, self.size_of(new));
+            queue.keys.extend(KeyClaim::new(new.kind, flow).map(|claim| (claim.scope(), (claim, self.size_of(new)))));
         }
         queue.packages += size.packages;
         queue.bytes += size.bytes;
@@ -177,7 +199,7 @@ impl Machine {
         if let Some(flow) = &new.more.flow
             && self.state.has(version::NET_LIMITS)
         {
-            size = self.net_size(size, number, flow, planned);
+            size = self.net_size(size, number, new.kind, flow, planned);
             size.memory += number.map_or(0, |queue| self.restored_result_bytes(queue, flow));
         }
         if let Origin::Restore(_, details) = origin {

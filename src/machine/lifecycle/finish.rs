@@ -6,13 +6,14 @@ use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{Cause, Epoch, QueueName, State as Phase, Wall, limits, mutant};
 
 use crate::machine::Machine;
+use crate::model::body::Profile;
 use crate::model::change::LeaseEnd;
 use crate::model::effect::{Effect, SessionId};
 use crate::model::owners::Referrer;
 use crate::model::package::{Extra, Package};
 use crate::model::run::CANCEL_REQUESTED;
 use crate::model::view::FailureView;
-use crate::model::{NONE, QueueNo, Slot, truncate};
+use crate::model::{NONE, QueueNo, Slot, truncate, version};
 use crate::tables::ids::hash_of;
 
 /// The details of a failed attempt.
@@ -117,6 +118,22 @@ impl Machine {
         if let Some(session) = session {
             self.after_release(session);
         }
+    }
+
+    /// Gives a package that has no `max_attempts` its handler's, unless that is 0. No session may hold the package.
+    pub(crate) fn adopt_max_attempts(&mut self, slot: Slot, max: u32) {
+        let has_own = self.state.packages.at(slot).body.max_attempts().is_some();
+        if max == 0 || has_own || !self.state.has(version::HANDLER_ATTEMPTS) {
+            return;
+        }
+        let package = self.state.packages.at_mut(slot);
+        let before = package.bytes();
+        let mut profile = Profile::clone(package.body.profile());
+        profile.options.max_attempts = Some(max);
+        self.index.unlink(slot, package);
+        package.body = package.body.with_profile(profile);
+        self.index.link(slot, package);
+        self.note_resize(slot, before);
     }
 
     /// Counts a failed attempt, and either retries the package after a backoff or marks it DEAD.

@@ -16,7 +16,7 @@ use crate::model::labels::{SCHEDULE, is_destination_label};
 use crate::model::options::{has_options, is_profile_of, options_of};
 use crate::model::package::{Activity, Carried, Extra, Package, Settlement};
 use crate::model::run::Run;
-use crate::model::scheduling::{Input, key};
+use crate::model::scheduling::{Input, KeyClaim};
 use crate::model::{QueueNo, Slot, version};
 
 impl Machine {
@@ -60,7 +60,7 @@ impl Machine {
         let no_flow = Flow::default();
         let flow = new.more.flow.as_deref().unwrap_or(&no_flow);
         // An earlier package of the command may have taken the key since the check.
-        if let Some(holder) = self.conflicting_holder(origin, queue, flow) {
+        if let Some(holder) = self.conflicting_holder(origin, queue, new.kind, flow) {
             return self.note_duplicate(new, holder);
         }
         if origin.rules().id == Id::Reuse
@@ -73,15 +73,18 @@ impl Machine {
         let replaced =
             if flow.debounce_ms > 0 { self.debounce(queue, &new.named.id, flow, &mut profile) } else { None };
         let (mut inputs, outcomes) = self.inputs_for(queue, &flow.after);
+        let holders: Vec<_> =
+            self.holders_of(queue, KeyClaim::new(new.kind, flow)).map(|slot| self.state.packages.at(slot)).collect();
         // A package never goes ahead of one that it waits for: in one group, neither would ever start.
         let position = match (origin.rules().order, origin) {
             (Order::Original, Origin::Restore(_, details)) if flow.debounce_ms == 0 => details.seq.filter(|seq| {
                 inputs.iter().filter_map(|input| self.awaited_package(input)).all(|awaited| awaited.seq < *seq)
             }),
-            _ => replaced.filter(|_| inputs.iter().all(|input| input.awaits == 0)),
+            _ => replaced.filter(|seq| {
+                inputs.iter().all(|input| input.awaits == 0) && holders.iter().all(|holder| holder.seq < *seq)
+            }),
         };
-        let holders = self.holders_of(queue, key(&flow.unique).as_ref());
-        inputs.extend(holders.map(|slot| Input::predecessor(self.state.packages.at(slot))));
+        inputs.extend(holders.into_iter().map(Input::predecessor));
         let (body, extra) = self.inherit(origin, new, profile, inputs);
         let level = self.continuation_level(origin, new);
         let next_seq = position.map(|seq| std::mem::replace(&mut self.state.next_seq, seq));
@@ -195,7 +198,7 @@ impl Machine {
     fn debounce(&mut self, queue: QueueNo, id: &PackageId, flow: &Flow, profile: &mut Arc<Profile>) -> Option<u64> {
         let now = self.state.wall;
         let (mut position, mut deadline) = (None, now.plus(flow.debounce_max_ms));
-        if let Some(slot) = self.replaced_by(queue, flow) {
+        if let Some(slot) = self.replaced_by(queue, &profile.kind, flow) {
             let replaced = self.state.packages.at(slot);
             position = Some(replaced.seq);
             // A package that has been leased has ended its burst.

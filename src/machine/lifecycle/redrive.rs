@@ -8,7 +8,7 @@ use wharf_base::types::{PackageId, QueueName, State as Phase, Ticks, limits};
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::body::Profile;
-use crate::model::command::{Flow, NewPackage};
+use crate::model::command::NewPackage;
 use crate::model::labels::{ORIGIN_ID, as_submitted, dead_letter_origin, label, metadata_of, original_keys};
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
@@ -109,7 +109,7 @@ impl Machine {
     /// Retries a DEAD or stranded package in its own queue.
     pub(crate) fn retry(&mut self, slot: Slot) -> Result<()> {
         let package = self.state.packages.at(slot);
-        let flow = package.body.unique_key().map(|key| Box::new(Flow { unique: key.to_string(), ..Flow::default() }));
+        let flow = package.key_claim().map(|claim| Box::new(claim.to_flow()));
         self.admit_derived(Origin::Retry(slot), package.queue, &NewPackage { flow, ..metadata_of(package) }, 0)
             .map(drop)
     }
@@ -147,7 +147,7 @@ impl Machine {
     fn take_key_back(&mut self, slot: Slot) {
         let package = self.state.packages.at(slot);
         let predecessor = Input::predecessor(package);
-        for holder in self.holders_of(package.queue, package.body.unique_key()).collect::<Vec<_>>() {
+        for holder in self.holders_of(package.queue, package.key_claim()) {
             self.transition(holder, None, |holder| {
                 (holder.phase, holder.ticks) = (Phase::Scheduled, Ticks(0));
                 let inputs = Arc::make_mut(holder.carried_mut().inputs.get_or_insert_default());

@@ -31,6 +31,7 @@ const FORWARD_TO: &str = "wharf.forward-to";
 const MAX_ATTEMPTS: &str = "wharf.max-attempts";
 const GROUP_KEY: &str = "wharf.group-key";
 const UNIQUE_KEY: &str = "wharf.unique-key";
+const UNIQUE_PER_KIND: &str = "wharf.unique-per-kind";
 const DEAD_LETTER_ONLY: [&str; 6] = [ATTEMPTS, REPLY_TO, FORWARD_TO, MAX_ATTEMPTS, GROUP_KEY, UNIQUE_KEY];
 /// The labels of a reply or a forwarded result that would be wrong on its dead letter, and where that saves them.
 const SAVED: [(&str, &str); 5] = [
@@ -70,7 +71,7 @@ pub(crate) fn label<'a>(body: &'a PackageBody, key: &str) -> Option<&'a str> {
     body.labels().iter().find(|(known, _)| **known == *key).map(|(_, value)| &**value)
 }
 
-/// The queue in which a dead letter's job died. None for any other package.
+/// The queue in which a dead letter's job last died. None for any other package.
 pub(crate) fn dead_letter_origin(package: &Package) -> Option<QueueName> {
     label(&package.body, ATTEMPTS).filter(|_| !package.has_forged_labels())?;
     QueueName::parse(label(&package.body, ORIGIN_QUEUE)?).ok()
@@ -160,6 +161,9 @@ fn original_labels(package: &Package, in_force: u32) -> Labels {
         return labels_where(body, |key| is_user_label(key) || (in_force >= version::SCHEDULING && is_scheduling(key)));
     }
     let mut labels = labels_where(body, |key| !is_dead_letter_label(key));
+    if in_force >= version::KEYS_PER_KIND {
+        labels.remove(UNIQUE_PER_KIND);
+    }
     if dead_letter_origin(package).is_some() {
         for (key, saved) in SAVED {
             move_label(&mut labels, saved, key);
@@ -183,6 +187,17 @@ pub(crate) fn original_keys(package: &Package, in_force: u32) -> [Option<&str>; 
         .map(|(own, name)| own.map(|key| &**key).or_else(|| saved_option(package, name, in_force).filter(is_valid)))
 }
 
+/// Whether the unique key of [`original_keys`] applied only to the package's kind.
+fn was_unique_per_kind(package: &Package, in_force: u32) -> bool {
+    let is_saved = || in_force >= version::KEYS_PER_KIND && saved_option(package, UNIQUE_PER_KIND, in_force).is_some();
+    package.key_claim().map_or_else(is_saved, |claim| claim.per_kind)
+}
+
+/// A package's own `max_attempts`. That of a dead letter came from its handler, and says nothing about its job.
+fn own_max_attempts(package: &Package, in_force: u32) -> Option<u32> {
+    package.body.max_attempts().filter(|_| in_force < version::HANDLER_ATTEMPTS || !package.is_letter())
+}
+
 pub(crate) fn dead_letter_labels(package: &Package, in_force: u32) -> Labels {
     let body = &package.body;
     let mut labels = original_labels(package, in_force);
@@ -190,12 +205,9 @@ pub(crate) fn dead_letter_labels(package: &Package, in_force: u32) -> Labels {
         move_label(&mut labels, key, saved);
     }
     add_origin(&mut labels, package, true);
-    if in_force >= version::JOBS && package.is_letter_of_its_job() {
-        labels.extend(labels_where(body, |key| key == ORIGIN_QUEUE || key == ORIGIN_ID));
-    }
     labels.insert(ATTEMPTS.into(), package.attempts.to_string());
     let (max_attempts, [group, unique]) =
-        (body.max_attempts().map(|max| max.to_string()), original_keys(package, in_force));
+        (own_max_attempts(package, in_force).map(|max| max.to_string()), original_keys(package, in_force));
     let options = [
         (REPLY_TO, body.reply_to().map(QueueName::as_str)),
         (FORWARD_TO, body.forward_to()),
@@ -203,7 +215,10 @@ pub(crate) fn dead_letter_labels(package: &Package, in_force: u32) -> Labels {
     ];
     // A dead letter that dies again has them as labels already.
     let options = options.map(|(key, value)| (key, value.or_else(|| saved_option(package, key, in_force))));
-    for (key, value) in options.into_iter().chain([(GROUP_KEY, group), (UNIQUE_KEY, unique)]) {
+    let per_kind = was_unique_per_kind(package, in_force).then_some("true");
+    for (key, value) in
+        options.into_iter().chain([(GROUP_KEY, group), (UNIQUE_KEY, unique), (UNIQUE_PER_KIND, per_kind)])
+    {
         labels.extend(value.map(|value| (key.into(), value.into())));
     }
     labels
@@ -214,13 +229,17 @@ pub(crate) fn as_submitted(package: &Package, in_force: u32) -> NewPackage {
     let body = &package.body;
     let text = |text: Option<&str>| text.unwrap_or_default().to_owned();
     let [group, unique] = original_keys(package, in_force).map(text);
+    let unique_per_kind = !unique.is_empty() && was_unique_per_kind(package, in_force);
     NewPackage {
         content_type: body.content_type().to_owned(),
         labels: original_labels(package, in_force),
         reply_to: text(body.reply_to().map(QueueName::as_str).or_else(|| saved_option(package, REPLY_TO, in_force))),
         forward_to: text(body.forward_to().or_else(|| saved_option(package, FORWARD_TO, in_force))),
-        max_attempts: body.max_attempts().or_else(|| saved_option(package, MAX_ATTEMPTS, in_force)?.parse().ok()),
-        flow: Some(Flow { group, unique, ..Flow::default() }).filter(|flow| *flow != Flow::default()).map(Box::new),
+        max_attempts: own_max_attempts(package, in_force)
+            .or_else(|| saved_option(package, MAX_ATTEMPTS, in_force)?.parse().ok()),
+        flow: Some(Flow { group, unique, unique_per_kind, ..Flow::default() })
+            .filter(|flow| *flow != Flow::default())
+            .map(Box::new),
         ..metadata_of(package)
     }
 }

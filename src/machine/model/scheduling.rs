@@ -26,11 +26,46 @@ pub(crate) fn owned(package: &NewPackage) -> NewPackage {
     NewPackage { payload: Bytes::copy_from_slice(&package.payload), ..package.clone() }
 }
 
+/// A package's unique key, with what decides which other packages share it.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyClaim<'a> {
+    pub key: &'a str,
+    pub kind: &'a str,
+    pub per_kind: bool,
+}
+
+/// A unique key, and the kind to which it is limited. All claims of one scope conflict.
+pub(crate) type Scope<'a> = (&'a str, Option<&'a str>);
+
+impl<'a> KeyClaim<'a> {
+    pub fn new(kind: &'a str, flow: &'a Flow) -> Option<Self> {
+        (!flow.unique.is_empty()).then_some(Self { key: &flow.unique, kind, per_kind: flow.unique_per_kind })
+    }
+
+    pub fn conflicts(self, other: KeyClaim<'_>) -> bool {
+        self.key == other.key && (self.kind == other.kind || !(self.per_kind || other.per_kind))
+    }
+
+    pub fn scope(self) -> Scope<'a> {
+        (self.key, self.per_kind.then_some(self.kind))
+    }
+
+    /// The scopes that can have conflicting claims.
+    pub fn scopes(self) -> [Scope<'a>; 2] {
+        [(self.key, None), (self.key, Some(self.kind))]
+    }
+
+    pub fn to_flow(self) -> Flow {
+        Flow { unique: self.key.to_owned(), unique_per_kind: self.per_kind, ..Flow::default() }
+    }
+}
+
 /// How a package relates to others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Relations {
     pub group: Option<Arc<str>>,
     pub unique: Option<Arc<str>>,
+    pub unique_per_kind: bool,
     /// Replacements cannot postpone a debounced package beyond this time.
     pub deadline: Option<Wall>,
     pub batch: Option<Arc<str>>,
@@ -41,11 +76,19 @@ impl Relations {
     pub(crate) const OVERHEAD_BYTES: usize = 256;
 
     pub(crate) fn of(flow: &Flow) -> Self {
-        Self { group: key(&flow.group), unique: key(&flow.unique), deadline: None, batch: key(&flow.batch) }
+        Self {
+            group: key(&flow.group),
+            unique: key(&flow.unique),
+            unique_per_kind: flow.unique_per_kind,
+            deadline: None,
+            batch: key(&flow.batch),
+        }
     }
 
     pub(crate) fn is_of(&self, flow: &Flow) -> bool {
-        self.deadline.is_none() && self.keys() == [&flow.group, &flow.unique, &flow.batch]
+        self.deadline.is_none()
+            && self.unique_per_kind == flow.unique_per_kind
+            && self.keys() == [&flow.group, &flow.unique, &flow.batch]
     }
 
     /// The group, the unique key and the batch. Each is empty if it is unset.

@@ -95,6 +95,10 @@ pub const WORKFLOWS: u32 = 7;
 pub(crate) const PERIODIC_TASKS: u32 = 7;
 /// From this version on, kinds and single groups can have limits, groups can be paused, and sessions can run batches.
 pub const FLOW_CONTROL: u32 = 7;
+/// From this version on, a unique key can apply to one kind. The leader clears that setting until then.
+pub const KEYS_PER_KIND: u32 = 7;
+/// From this version on, a failure can give a package its handler's `max_attempts`.
+pub(crate) const HANDLER_ATTEMPTS: u32 = 7;
 /// From this version on, all that a lost worker was running become suspects, even if one already was.
 pub(crate) const ALL_SUSPECTED: u32 = 7;
 

@@ -86,11 +86,13 @@ impl Machine {
                     format!("group {key} of {}: has a stale turn", queue.name)
                 });
             }
-            let mut active = BTreeSet::new();
-            for ((key, _), slot) in &queue_index.unique {
+            let (mut scopes, mut kinds) = (BTreeSet::new(), BTreeSet::new());
+            for ((key, scope, _), slot) in &queue_index.unique {
                 let waits =
                     state.packages.at(*slot).each_input().any(|input| input.is_predecessor && input.awaits != 0);
-                expect(waits || active.insert(key), &|| format!("unique key {key} of {}: has two holders", queue.name));
+                let is_alone =
+                    waits || (scopes.insert((key, scope)) && kinds.insert((key, state.packages.at(*slot).body.kind())));
+                expect(is_alone, &|| format!("unique key {key} of {}: has two holders", queue.name));
             }
         }
     }

@@ -15,6 +15,7 @@ use crate::model::command::{Flow, NewPackage, PackageRef, RestoredResult};
 use crate::model::labels::{is_dead_letter_label, labels_where, metadata_of};
 use crate::model::package::Package;
 use crate::model::reject::Result;
+use crate::model::scheduling::KeyClaim;
 
 /// A package of a backup, as it is submitted again.
 #[non_exhaustive]
@@ -77,8 +78,11 @@ impl Package {
             }),
         });
         let after = after.collect();
-        let flow =
-            Flow { group: text(self.body.group()), unique: text(self.body.unique_key()), after, ..Flow::default() };
+        let flow = Flow {
+            group: text(self.body.group()),
+            after,
+            ..self.key_claim().map(KeyClaim::to_flow).unwrap_or_default()
+        };
         Some(flow).filter(|flow| *flow != Flow::default())
     }
 }
@@ -117,11 +121,11 @@ impl Machine {
             (package.is_stranded().then_some(package.create_revision), package.seq)
         });
         let latest_dead: BTreeMap<_, _> =
-            queue_index.dead.slots().filter_map(|slot| Some((packages.at(slot).body.unique_key()?, slot))).collect();
+            queue_index.dead.slots().filter_map(|slot| Some((packages.at(slot).key_claim()?.scope(), slot))).collect();
         Ok(slots.into_iter().map(move |slot| {
             let package = packages.at(slot);
-            let key = package.body.unique_key();
-            let owner = self.holder_of(package.queue, key).or_else(|| latest_dead.get(key?).copied());
+            let claim = package.key_claim();
+            let owner = self.holder_of(package.queue, claim).or_else(|| latest_dead.get(&claim?.scope()).copied());
             let shares_key = owner.is_some_and(|owner| owner != slot);
             let details = RestoreDetails {
                 checkpoint: package.checkpoint().to_bytes(),

@@ -9,6 +9,7 @@ use wharf_base::types::State as Phase;
 use crate::machine::Machine;
 use crate::model::command::NewPackage;
 use crate::model::reject::{Reject, Result};
+use crate::model::scheduling::KeyClaim;
 use crate::model::{QueueNo, Slot};
 
 /// The packages that one suspension examines. Part of the machine version.
@@ -36,7 +37,7 @@ impl<'a> Search<'a> {
         self.stack.extend(flow.after.iter().filter_map(|after| self.machine.locate(&after.queue, &after.id)));
         if let Some(queue) = self.machine.index.queue(&child.queue) {
             let parent = self.machine.state.packages.at(self.parent);
-            if parent.queue == queue && parent.body.unique_key().is_some_and(|key| **key == *flow.unique) {
+            if parent.queue == queue && parent.conflicts(KeyClaim::new(&child.kind, flow)) {
                 self.stack.push(self.parent);
             }
             self.add_group(queue, &flow.group, u64::MAX);

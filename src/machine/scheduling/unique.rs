@@ -1,5 +1,6 @@
-//! Unique keys and debouncing. If a key has several unfinished packages, all but one of them wait for a predecessor.
+//! Unique keys and debouncing. If the claims of two unfinished packages conflict, one of them waits for a predecessor.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use wharf_base::types::mutant::Mutant;
@@ -8,29 +9,54 @@ use wharf_base::types::{PackageId, State as Phase, mutant};
 use crate::machine::Machine;
 use crate::model::command::{Flow, Submitted};
 use crate::model::entry::WrittenPackage;
+use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
-use crate::model::scheduling::key;
+use crate::model::scheduling::{KeyClaim, Scope};
 use crate::model::{QueueNo, Slot, version};
 use crate::tables::ids::hash_of;
 
+impl Package {
+    pub(crate) fn key_claim(&self) -> Option<KeyClaim<'_>> {
+        let relations = self.body.relations()?;
+        Some(KeyClaim { key: relations.unique.as_ref()?, kind: self.body.kind(), per_kind: relations.unique_per_kind })
+    }
+
+    pub(crate) fn conflicts(&self, claim: Option<KeyClaim<'_>>) -> bool {
+        self.key_claim().zip(claim).is_some_and(|(own, other)| own.conflicts(other))
+    }
+}
+
 impl Machine {
-    /// The unfinished packages with this key, latest first. A package that is being completed has released it to its
+    /// The unfinished packages of a scope, latest first. A package that is being completed has released its key to its
     /// children.
-    pub(crate) fn holders_of(&self, queue: QueueNo, key: Option<&Arc<str>>) -> impl Iterator<Item = Slot> + use<'_> {
-        let holders =
-            key.map(|key| self.index.of_queue(queue).unique.range((key.clone(), 0)..=(key.clone(), u64::MAX)));
-        holders.into_iter().flatten().rev().map(|(_, slot)| *slot).filter(|slot| Some(*slot) != self.pending.parent)
+    fn holders_in(&self, queue: QueueNo, (key, kind): Scope<'_>) -> impl Iterator<Item = Slot> + use<'_> {
+        let (key, kind) = (Arc::<str>::from(key), kind.map(Arc::<str>::from));
+        let holders = self.index.of_queue(queue).unique.range((key.clone(), kind.clone(), 0)..=(key, kind, u64::MAX));
+        holders.rev().map(|(_, slot)| *slot).filter(|slot| Some(*slot) != self.pending.parent)
     }
 
-    pub(crate) fn holder_of(&self, queue: QueueNo, key: Option<&Arc<str>>) -> Option<Slot> {
-        self.holders_of(queue, key).next()
+    /// The unfinished packages that conflict with a claim, latest first.
+    pub(crate) fn holders_of(&self, queue: QueueNo, claim: Option<KeyClaim<'_>>) -> impl Iterator<Item = Slot> + use<> {
+        let packages = &self.state.packages;
+        let candidates = claim.into_iter().flat_map(KeyClaim::scopes).flat_map(|scope| self.holders_in(queue, scope));
+        let mut holders: Vec<_> = candidates.filter(|slot| packages.at(*slot).conflicts(claim)).collect();
+        holders.sort_by_key(|slot| Reverse(packages.at(*slot).seq));
+        holders.into_iter()
     }
 
-    /// The waiting package that a debounced one replaces.
-    pub(crate) fn replaced_by(&self, queue: QueueNo, flow: &Flow) -> Option<Slot> {
-        let holder = self.holder_of(queue, key(&flow.unique).as_ref().filter(|_| flow.debounce_ms > 0));
+    pub(crate) fn holder_of(&self, queue: QueueNo, claim: Option<KeyClaim<'_>>) -> Option<Slot> {
+        self.holders_of(queue, claim).next()
+    }
+
+    /// The waiting package that a debounced one replaces. Conflicts are not transitive, so it must have the same scope:
+    /// otherwise a package of another kind could go on to replace the call of a task.
+    pub(crate) fn replaced_by(&self, queue: QueueNo, kind: &str, flow: &Flow) -> Option<Slot> {
+        self.replaceable_in(queue, KeyClaim::new(kind, flow).filter(|_| flow.debounce_ms > 0)?.scope())
+    }
+
+    pub(crate) fn replaceable_in(&self, queue: QueueNo, scope: Scope<'_>) -> Option<Slot> {
         // A package with steps has started, like a leased one.
-        holder.filter(|slot| {
+        self.holders_in(queue, scope).next().filter(|slot| {
             let holder = self.state.packages.at(*slot);
             holder.phase != Phase::Leased && !holder.has_steps()
         })
@@ -40,7 +66,7 @@ impl Machine {
     pub(crate) fn check_replacement(&self, queue: QueueNo, new: &WrittenPackage<'_>) -> Result<()> {
         let authority =
             new.more.authority.filter(|authority| authority.no_cancel && self.state.has(version::ISOLATION));
-        let slot = new.more.flow.as_deref().and_then(|flow| self.replaced_by(queue, flow));
+        let slot = new.more.flow.as_deref().and_then(|flow| self.replaced_by(queue, new.kind, flow));
         let Some((authority, replaced)) = authority.zip(slot.map(|slot| self.state.packages.at(slot))) else {
             return Ok(());
         };
@@ -65,7 +91,7 @@ impl Machine {
         let blocks = dead.phase == Phase::Dead
             && settings.dead_blocks_group
             && dead.body.group().is_some_and(|key| settings.is_ordered(key));
-        let mut holders = self.holders_of(dead.queue, dead.body.unique_key()).map(|slot| self.state.packages.at(slot));
+        let mut holders = self.holders_of(dead.queue, dead.key_claim()).map(|slot| self.state.packages.at(slot));
         // They would mistake the unfinished cascade of its death for the end of the retry.
         let is_cascading = self.is_cascading(dead);
         self.state.has(version::RETURNING_PACKAGES)
@@ -84,10 +110,10 @@ impl Machine {
     }
 
     /// The package that a submit returns instead of creating one.
-    pub(crate) fn duplicate_of(&self, queue: QueueNo, flow: &Flow) -> Option<PackageId> {
+    pub(crate) fn duplicate_of(&self, queue: QueueNo, kind: &str, flow: &Flow) -> Option<PackageId> {
         let holder = self.holder_of(
             queue,
-            key(&flow.unique).as_ref().filter(|_| flow.debounce_ms == 0 && !mutant::is(Mutant::IgnoreUniqueKey)),
+            KeyClaim::new(kind, flow).filter(|_| flow.debounce_ms == 0 && !mutant::is(Mutant::IgnoreUniqueKey)),
         )?;
         Some(self.state.packages.at(holder).body.id().clone())
     }

@@ -214,12 +214,26 @@ pub fn load_bucket(SnapshotBucket { group, tat, tat_nanos, due, empty }: Snapsho
     (group.into(), Bucket { tat: u128::from(tat) * NANOS_PER_MS + u128::from(tat_nanos), due: Ticks(due), empty })
 }
 
-pub fn store_relations(Relations { group, unique, deadline, batch }: &Relations) -> SnapshotFlow {
-    SnapshotFlow { group: text(group), unique: text(unique), deadline: deadline.map(|wall| wall.0), batch: text(batch) }
+pub fn store_relations(Relations { group, unique, unique_per_kind, deadline, batch }: &Relations) -> SnapshotFlow {
+    SnapshotFlow {
+        group: text(group),
+        unique: text(unique),
+        unique_per_kind: *unique_per_kind,
+        deadline: deadline.map(|wall| wall.0),
+        batch: text(batch),
+    }
 }
 
-pub fn load_relations(SnapshotFlow { group, unique, deadline, batch }: SnapshotFlow) -> Box<Relations> {
-    Box::new(Relations { group: key(&group), unique: key(&unique), deadline: deadline.map(Wall), batch: key(&batch) })
+pub fn load_relations(
+    SnapshotFlow { group, unique, unique_per_kind, deadline, batch }: SnapshotFlow,
+) -> Box<Relations> {
+    Box::new(Relations {
+        group: key(&group),
+        unique: key(&unique),
+        unique_per_kind,
+        deadline: deadline.map(Wall),
+        batch: key(&batch),
+    })
 }
 
 pub fn store_input(

@@ -325,6 +325,9 @@ impl Runner {
             let content_hash = parse::content_hash(&template);
             packages.push(NewPackage { queue, id, content_hash, ..template.clone() });
         }
+        if let Some((last, kind)) = packages.last_mut().zip(args.text("last_kind")) {
+            (last.kind, last.flow) = (kind, parse::flow(args, "last_")?);
+        }
         Ok(Op::Submit(Submit { packages, atomic }))
     }
 
@@ -362,6 +365,7 @@ impl Runner {
                 let code = args.text("code").unwrap_or_default();
                 let permanent = args.flag("permanent")?;
                 let retry_delay_ms = args.millis("retry")?;
+                let max_attempts = args.text("max_attempts").map_or(Ok(0), |max| max.parse())?;
                 let failed = |lease: Lease| Failed {
                     queue: lease.queue,
                     id: lease.id,
@@ -370,6 +374,7 @@ impl Runner {
                     code: code.clone(),
                     permanent,
                     retry_delay_ms,
+                    max_attempts,
                 };
                 Op::Fail(Fail { speaker, failed: parts.map(failed).collect() })
             }

@@ -98,9 +98,10 @@ impl Runner {
         Ok(match line {
             "signal" => Op::Signal(Signal { queue, id, name, value, content_type, key }),
             "send" => {
+                let kind = args.text("kind").unwrap_or_default();
                 let start = args.text("start").map(|unique| {
                     let flow = Some(Box::new(Flow { unique, ..Flow::default() }));
-                    Box::new(NewPackage { queue: queue.clone(), id: id.clone(), flow, ..NewPackage::default() })
+                    Box::new(NewPackage { queue: queue.clone(), id: id.clone(), kind, flow, ..NewPackage::default() })
                 });
                 let message = Some(Signal { queue, id, name, value, content_type, key });
                 Op::SendMessage(SendMessage { message, start })

@@ -28,7 +28,7 @@ use crate::harness::Harness;
 use crate::random::number;
 use crate::render;
 
-const SEEDS: u64 = 6;
+const SEEDS: u64 = 18;
 const FULL_SEEDS: u64 = 200;
 const STEPS: usize = 200;
 const CREDIT: u32 = 5;
@@ -240,7 +240,9 @@ impl Run {
         let unique = self.pick(&["", "", "", "", "k1", "k2"]).to_owned();
         let debounce_ms = if unique.is_empty() { 0 } else { self.pick(&[0, 200, 1_500]) };
         let group = self.pick(&["", "", "g1", "g1", "g2", "g3"]).into();
-        let flow = Flow { group, unique, debounce_ms, debounce_max_ms: 2 * debounce_ms, ..Flow::default() };
+        let unique_per_kind = unique == "k2" && self.chance(0.5);
+        let flow =
+            Flow { group, unique, unique_per_kind, debounce_ms, debounce_max_ms: 2 * debounce_ms, ..Flow::default() };
         NewPackage {
             queue: queue.into(),
             kind: self.pick(&["", "", "red", "blue"]).into(),

@@ -4,6 +4,7 @@
 mod flow;
 mod returns;
 mod suspects;
+mod unique;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +50,7 @@ pub struct Package {
     lost_worker: bool,
     /// Its latest delivery was in a batch, and not as a suspect.
     is_innocent: bool,
-    /// A newer package of its group has started, or a new limit has filled the group, while it was READY.
+    /// A newer package of its group has started, or a new limit or a pause has stopped the group, while it was READY.
     is_overtaken: bool,
 }
 
@@ -251,7 +252,7 @@ impl Model {
     fn expect_occurrence(&mut self, name: &str, id: String) -> bool {
         let template = self.schedules[name].template.clone();
         let flow = template.flow.clone().unwrap_or_default();
-        let is_free = flow.debounce_ms > 0 || self.holders(&template.queue, &flow.unique).is_empty();
+        let is_free = flow.debounce_ms > 0 || self.holders(&template.queue, &template.kind, &flow).is_empty();
         if is_free {
             self.request(&id, &template, None);
             self.occurrence = Some((name.to_owned(), id));
@@ -271,7 +272,11 @@ impl Model {
                     let Some(holder) = holder else { continue };
                     let (at, flow) =
                         (self.by_key[&(new.queue.clone(), holder.to_string())], new.flow.as_ref().unwrap());
-                    assert_eq!((&self.packages[at].flow.unique, flow.debounce_ms), (&flow.unique, 0));
+                    assert!(
+                        self.packages[at].shares_key(&new.kind, flow) && flow.debounce_ms == 0,
+                        "{} is discarded",
+                        new.id
+                    );
                     assert_ne!(unfinished.get(at), Some(&false), "{holder} had finished");
                     self.seen.insert("duplicate");
                 }
@@ -324,7 +329,7 @@ impl Model {
                 let blocks = settings.dead_blocks_group()
                     && concurrency(settings, &package.flow.group) == 1
                     && !package.flow.group.is_empty();
-                for holder in self.holders(&key.0, &package.flow.unique) {
+                for holder in self.holders(&key.0, &package.kind, &package.flow) {
                     assert!(
                         blocks && self.packages[holder].state == State::Scheduled,
                         "{key:?} is retried into a held key"
@@ -341,7 +346,7 @@ impl Model {
                 self.packages[at].fate.is_stranded = true;
             }
             (_, State::Cancelled) if code == "REPLACED" => {
-                assert_eq!(self.holders(&key.0, &package.flow.unique).last(), Some(&at));
+                assert_eq!(self.replaceable(package).last(), Some(&at));
                 assert_ne!(from, State::Leased);
                 self.replaced = Some(at);
             }
@@ -383,7 +388,8 @@ impl Model {
             return self.requests[id].clone();
         }
         let flow = former_ids(id).find_map(|id| self.requests.get(id)).unwrap().0.flow.clone().unwrap_or_default();
-        let flow = Some(Box::new(Flow { group: flow.group, unique: flow.unique, ..Flow::default() }));
+        let Flow { group, unique, unique_per_kind, .. } = *flow;
+        let flow = Some(Box::new(Flow { group, unique, unique_per_kind, ..Flow::default() }));
         (NewPackage { flow, ..NewPackage::default() }, None)
     }
 
@@ -446,34 +452,6 @@ impl Model {
         }
         self.by_key.insert(key, at);
         self.packages.push(package);
-    }
-
-    fn holders(&self, queue: &str, unique: &str) -> Vec<usize> {
-        let holds =
-            |package: &Package| package.key.0 == queue && package.flow.unique == unique && !package.state.is_finished();
-        (0..self.packages.len()).filter(|at| !unique.is_empty() && holds(&self.packages[*at])).collect()
-    }
-
-    fn take_key(&mut self, package: &mut Package, parent: Option<usize>) {
-        let mut holders = self.holders(&package.key.0, &package.flow.unique);
-        holders.retain(|at| Some(*at) != parent);
-        if package.flow.debounce_ms == 0 {
-            return assert_eq!(holders, [0; 0], "{:?} takes a held key", package.key);
-        }
-        let replaced = self.replaced.take().map(|at| &self.packages[at]);
-        let all_run = holders.iter().all(|at| self.packages[*at].state == State::Leased);
-        assert!(holders.len() <= 1 && (replaced.is_some() || all_run), "{:?} replaces nothing", package.key);
-        let deadline = replaced
-            .filter(|replaced| replaced.fence == 0)
-            .and_then(|replaced| replaced.deadline)
-            .unwrap_or(self.now + package.flow.debounce_max_ms);
-        (package.deadline, package.due) = (Some(deadline), deadline.min(self.now + package.flow.debounce_ms));
-        if let Some(replaced) = replaced.filter(|_| package.awaits.is_empty() && !package.doomed) {
-            package.order = replaced.order;
-            self.seen.insert("replacement");
-        }
-        package.awaits.extend(holders.iter().map(|at| (*at, false)));
-        self.seen.extend(holders.first().map(|_| "debounced behind a running package"));
     }
 
     fn join_batch(&mut self, flow: &mut Flow, parent: Option<usize>) {

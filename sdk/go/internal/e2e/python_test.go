@@ -96,7 +96,7 @@ func TestTheLanguagesShareUniqueKeys(t *testing.T) {
 	first := submit("go")
 	ids := output(t, python(node.Addr, "jobs.py", "submit_unique", "go", "a:b%", long))
 	equal(t, strings.Fields(ids), []string{first, submit("a:b%"), submit(long)})
-	equal(t, must(node.Client.Job("q", first).Get(t.Context())).UniqueKey, "jobs.bill:go")
+	equal(t, must(node.Client.Job("q", first).Get(t.Context())).UniqueKey, "go")
 }
 
 func TestEachRelaySubmitsTheRowsOfTheOtherLanguage(t *testing.T) {

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 from . import _encoding, _frames, proto
 from ._api.messages import fill_package, new_id, to_package
 from ._offline_steps import OfflineSteps
-from ._tasks.options import key_prefix
 from ._tasks.task import AsyncTask, P, R, Task
 from ._worker import batch
 from ._worker.delivery import AsyncDelivery, BaseDelivery, Delivery
@@ -155,8 +154,6 @@ class _Attempt:
         new = proto.NewPackage()
         fill_package(new, options.pop("queue", "default"), payload, options, {})
         package = _accepted(new)
-        if new.unique_key and new.unique_per_kind:
-            package.unique_key = key_prefix(new.kind) + new.unique_key
         for id, value in inputs.items():
             result, content_type = _encoding.encode(value)
             package.inputs.add(queue=new.queue, id=id, completed=True, result=result, result_content_type=content_type)

@@ -96,6 +96,18 @@ def test_a_deferred_task_can_be_cancelled(tasks, wharf_client, use_tz):
         assert result.finished_at < later
 
 
+def test_a_result_follows_its_redriven_task(tasks, wharf_client):
+    result = tasks.second_try.enqueue()
+    wharf_client.create_queue("dead")
+    wharf_client.update_queue("default", dead_letter_queue="dead", max_attempts=1)
+    with default_task_backend.worker().background():
+        assert (finished(result).status, result.attempts) == ("FAILED", 1)
+        wharf_client.update_queue("default", max_attempts=2)
+        assert wharf_client.redrive_queue("dead") == 1
+        assert finished(result).status == "SUCCESSFUL"
+    assert tasks.second_try.get_result(result.id).id == result.id
+
+
 def test_unknown_ids(tasks):
     for id in ("", "123", "default:123", "other:123", "default:\0", "default:" + "x" * 999):
         with pytest.raises(TaskResultDoesNotExist):
@@ -221,6 +233,7 @@ def test_max_attempts_applies_to_a_schedule_that_sets_none(tasks, wharf_client):
     wharf_client.delete_schedule("monthly")
     assert error.exception_class is ConnectionError
     assert "attempt 1" in error.traceback
+    assert wharf_client.get("default", id).attempts == 1
 
 
 def test_task_options_apply_through_the_outbox(tasks, wharf_client):

@@ -8,7 +8,6 @@ import type { Report, Settlement } from "../session/protocol";
 import { Suspended } from "../steps/errors";
 import { LocalSteps, type LocalStepOptions } from "../steps/local";
 import { toStep, type Step } from "../steps/values";
-import { keyPrefix } from "../task";
 import { decode, EMPTY } from "../wire/fields";
 import { Attempt } from "./attempt";
 import { callBatch, isError, Member } from "./batch";
@@ -168,7 +167,6 @@ function toLeased(sent: proto.NewPackage, results: readonly unknown[]): proto.Pa
     ...sent,
     queue,
     id: sent.id || newId(),
-    uniqueKey: sent.uniqueKey && (sent.uniquePerKind ? keyPrefix(sent.kind) : "") + sent.uniqueKey,
     priority: sent.priority ?? PRIORITY,
     maxAttempts: sent.maxAttempts || MAX_ATTEMPTS,
     createTime: new Date(),

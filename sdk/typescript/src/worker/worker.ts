@@ -4,8 +4,8 @@ import { positive, resolveConfig, type ConnectionOptions } from "../config";
 import { clientError } from "../errors";
 import { MAX_CREDIT } from "../limits";
 import { canonicalName, type NewPackage } from "../package";
-import { unscope, type Task, type TaskHandler } from "../task";
-import { applyLimit, failExhausted } from "../task-attempts";
+import type { Task, TaskHandler } from "../task";
+import { failExhausted, mayRun } from "../task-attempts";
 import { tlsSource } from "../transport/credentials";
 import { Handlers, type Handler, type HandlerMiddleware, type HandlerOptions, type Registration } from "./handlers";
 import type { BatchHandler, BatchHandlerOptions } from "./handlers";
@@ -155,11 +155,12 @@ export class Worker {
     }
     const warn = (text: string) => this.#runtime?.log("warn", text);
     const run: Handler = (pkg) => {
-      if (applyLimit(pkg, task.maxAttempts, warn)) return handler(task.arguments(pkg), unscope(pkg));
+      if (mayRun(pkg, task.maxAttempts, warn)) return handler(task.arguments(pkg), pkg);
       const client = new Client({ ...this.#connection, middleware: [] });
       return failExhausted(client, pkg).finally(() => client.close());
     };
-    this.#add(task.queue, { handler: run, kind: task.name, timeout, isTask: true, retry: task.retry });
+    const { name: kind, retry, maxAttempts } = task;
+    this.#add(task.queue, { handler: run, kind, timeout, isTask: true, retry, maxAttempts });
     if (task.timing) this.#schedules?.declare(task.timing, task.package(undefined as Args));
     this.#options.settings.taskQueues.push(canonicalName(task.queue));
     return this;

@@ -64,7 +64,8 @@ pub fn content(package: &NewPackage) -> u64 {
         }
     }
     if let Some(flow) = flow {
-        let Flow { group, unique, debounce_ms, debounce_max_ms, batch, detached, after } = &**flow;
+        // A task's call must stay a duplicate of one by an SDK that had no `unique_per_kind`.
+        let Flow { group, unique, unique_per_kind: _, debounce_ms, debounce_max_ms, batch, detached, after } = &**flow;
         input.part(14, group.as_bytes());
         input.part(15, unique.as_bytes());
         input.part(16, [*debounce_ms, *debounce_max_ms, u64::from(*detached)].map(u64::to_le_bytes).as_flattened());

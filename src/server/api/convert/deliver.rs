@@ -187,7 +187,8 @@ mod tests {
             _ => {}
         }
         let key = |bit: u32, text: &str| is(bit).then(|| text.into());
-        let relations = Relations { group: key(1, "g"), unique: key(2, "u"), batch: key(3, "b"), deadline: None };
+        let relations =
+            Relations { group: key(1, "g"), unique: key(2, "u"), batch: key(3, "b"), ..Relations::default() };
         let input = Input {
             queue: QueueName::parse("earlier").unwrap(),
             id: "e".into(),

@@ -4,6 +4,7 @@ use wharf_base::proto::internal::new_package::{Expiry, Schedule};
 use wharf_base::proto::v1;
 use wharf_base::types::{Wall, limits};
 use wharf_machine::command::{Flow, NewPackage, PackageRef, RestoredResult};
+use wharf_machine::version;
 use wharf_machine::view::{Input, Inputs, PackageBody};
 
 use super::{duration, new_package, timestamp};
@@ -17,6 +18,7 @@ const DEFAULT_MAX_WAIT: u64 = 10;
 pub struct Public {
     pub group_key: String,
     pub unique_key: String,
+    pub unique_per_kind: bool,
     pub debounce: Option<Box<v1::Debounce>>,
     pub batch: String,
     pub detached: bool,
@@ -42,9 +44,12 @@ impl Public {
     }
 
     #[inline(never)]
-    pub fn stored(self, queue: &str, is_delayed: bool, at: At, is_known: bool, problems: &mut Problems) -> Box<Flow> {
+    pub fn stored(self, queue: &str, is_delayed: bool, at: At, in_force: u32, problems: &mut Problems) -> Box<Flow> {
+        let is_known = in_force >= version::SCHEDULING;
         self.given().into_iter().for_each(|(field, given)| problems.not_yet(at, field, given && !is_known));
-        let Self { group_key, unique_key, debounce, batch, detached, after } = self;
+        let Self { group_key, unique_key, unique_per_kind, debounce, batch, detached, after } = self;
+        // Tasks set it by default, and must keep working during an upgrade.
+        let unique_per_kind = unique_per_kind && !unique_key.is_empty() && in_force >= version::KEYS_PER_KIND;
         problems.key(at, "group_key", &group_key, limits::MAX_KEY_BYTES);
         problems.key(at, "unique_key", &unique_key, limits::MAX_KEY_BYTES);
         problems.key(at, "batch", &batch, limits::MAX_TEMPLATE_NAME_BYTES);
@@ -87,7 +92,16 @@ impl Public {
             },
         );
         let after = after.collect();
-        Box::new(Flow { group: group_key, unique: unique_key, debounce_ms, debounce_max_ms, batch, detached, after })
+        Box::new(Flow {
+            group: group_key,
+            unique: unique_key,
+            unique_per_kind,
+            debounce_ms,
+            debounce_max_ms,
+            batch,
+            detached,
+            after,
+        })
     }
 }
 
@@ -123,6 +137,7 @@ pub fn template(
     at: At,
     labels: usize,
     also_refused: &str,
+    in_force: u32,
     problems: &mut Problems,
 ) -> NewPackage {
     let package = package.unwrap_or_default();
@@ -146,7 +161,7 @@ pub fn template(
             format_args!("has {} entries; the limit is {}", package.labels.len(), limits::MAX_LABELS - labels),
         );
     }
-    new_package(package, at, true, problems, String::new)
+    new_package(package, at, in_force, problems, String::new)
 }
 
 /// The outcomes of a restored package's dependencies.
@@ -190,7 +205,8 @@ pub fn public_package(package: NewPackage) -> v1::NewPackage {
         authority: _,
         flow,
     } = package;
-    let Flow { group, unique, debounce_ms, debounce_max_ms, batch, detached, after } = *flow.unwrap_or_default();
+    let Flow { group, unique, unique_per_kind, debounce_ms, debounce_max_ms, batch, detached, after } =
+        *flow.unwrap_or_default();
     let debounce = v1::Debounce { delay: Some(duration(debounce_ms)), max_wait: Some(duration(debounce_max_ms)) };
     v1::NewPackage {
         queue,
@@ -213,7 +229,7 @@ pub fn public_package(package: NewPackage) -> v1::NewPackage {
         forward_to,
         continuation: false,
         depth: 0,
-        unique_per_kind: false,
+        unique_per_kind,
         group_key: group,
         unique_key: unique,
         debounce: (debounce_ms > 0).then(|| Box::new(debounce)),
@@ -221,14 +237,4 @@ pub fn public_package(package: NewPackage) -> v1::NewPackage {
         detached,
         after: after.into_iter().map(|PackageRef { queue, id, completed: _ }| v1::PackageRef { queue, id }).collect(),
     }
-}
-
-/// The stored form of a unique key that applies to one kind. See `NewPackage.unique_per_kind`.
-pub(super) fn key_of_kind(kind: &str, key: &str) -> String {
-    let key = format!("{}:{key}", kind.replace('%', "%25").replace(':', "%3A"));
-    if key.len() <= limits::MAX_KEY_BYTES {
-        return key;
-    }
-    let hash = ring::digest::digest(&ring::digest::SHA256, key.as_bytes());
-    hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -27,12 +27,11 @@ pub use self::steps::steps;
 use crate::api::admission::content_hash;
 use crate::api::admission::validate::{At, Problems};
 
-/// Validates and converts a submitted package. `mint` generates a missing id. `knows_flow`: every member supports
-/// scheduling.
+/// Validates and converts a submitted package. `mint` generates a missing id. `in_force` is the machine version.
 pub fn new_package(
     package: v1::NewPackage,
     at: At,
-    knows_flow: bool,
+    in_force: u32,
     problems: &mut Problems,
     mint: impl FnOnce() -> String,
 ) -> stored::NewPackage {
@@ -68,8 +67,8 @@ pub fn new_package(
     if max_attempts == Some(0) {
         problems.bad(at, "max_attempts", "must be at least 1");
     }
-    let flow = flow::Public { group_key, unique_key, debounce, batch, detached, after };
-    let flow = (!flow.is_empty()).then(|| flow.stored(&queue, schedule.is_some(), at, knows_flow, problems));
+    let flow = flow::Public { group_key, unique_key, unique_per_kind, debounce, batch, detached, after };
+    let flow = (!flow.is_empty()).then(|| flow.stored(&queue, schedule.is_some(), at, in_force, problems));
     let reply_to = problems.queue_or_none(at, "reply_to", &reply_to);
     let forward_to = problems.destination_or_none(at, "forward_to", &forward_to);
     let schedule = schedule.map(|schedule| match schedule {
@@ -101,9 +100,6 @@ pub fn new_package(
         content_hash: 0,
     };
     stored.content_hash = content_hash::content(&stored);
-    if unique_per_kind && let Some(flow) = stored.flow.as_mut().filter(|flow| !flow.unique.is_empty()) {
-        flow.unique = flow::key_of_kind(&stored.kind, &flow.unique);
-    }
     if stored.id.is_empty() {
         stored.id = mint();
     }
@@ -475,7 +471,7 @@ mod tests {
 
     fn converted(package: v1::NewPackage) -> stored::NewPackage {
         let mut problems = Problems::default();
-        let converted = new_package(package, At::Top, true, &mut problems, || mint_id(&Env::real()));
+        let converted = new_package(package, At::Top, u32::MAX, &mut problems, || mint_id(&Env::real()));
         problems.check().expect("a valid package");
         converted
     }

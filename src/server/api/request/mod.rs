@@ -191,11 +191,18 @@ impl Core {
         false
     }
 
-    /// Whether every member supports scheduling. Waits for that briefly if one of these packages needs it.
-    pub async fn knows_flow(&self, packages: &[wharf_base::proto::v1::NewPackage], call: &Call) -> bool {
-        self.raft.knows_scheduling()
-            || (packages.iter().any(convert::has_flow)
-                && Box::pin(self.reaches_version(version::SCHEDULING, call)).await)
+    /// The machine version. Waits briefly for scheduling if one of these packages needs it.
+    pub async fn version_for(&self, packages: &[wharf_base::proto::v1::NewPackage], call: &Call) -> u32 {
+        if !self.raft.knows_scheduling() && packages.iter().any(convert::has_flow) {
+            Box::pin(self.reaches_version(version::SCHEDULING, call)).await;
+            return self.raft.view(Machine::version);
+        }
+        self.raft.machine_version()
+    }
+
+    /// The machine version for the packages of a command that checks its own version when it is proposed.
+    pub(crate) fn version_with_flow(&self) -> u32 {
+        self.raft.view(Machine::version).max(version::SCHEDULING)
     }
 
     /// Reads the state. The read is linearizable unless `stale_ok` is set.

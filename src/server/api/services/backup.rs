@@ -141,6 +141,7 @@ impl Rpc for v1::RestorePackagesRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         problems.items("packages", self.packages.len(), limits::MAX_PACKAGES_PER_SUBMIT, true);
+        let in_force = core.version_with_flow();
         let each = self.packages.iter().cloned().enumerate().map(|(index, restored)| {
             let (at, mut package) = (At::Below("packages", index, "package"), restored.package.unwrap_or_default());
             problems.id(at, &package.id);
@@ -148,8 +149,13 @@ impl Rpc for v1::RestorePackagesRequest {
             let (added, own) =
                 std::mem::take(&mut package.labels).into_iter().partition(|(key, _)| key.starts_with("wharf."));
             problems.labels(at, &added);
-            let mut package =
-                convert::new_package(v1::NewPackage { labels: own, ..package }, at, true, &mut problems, String::new);
+            let mut package = convert::new_package(
+                v1::NewPackage { labels: own, ..package },
+                at,
+                in_force,
+                &mut problems,
+                String::new,
+            );
             package.labels.extend(added);
             let v1::RestoredPackage {
                 checkpoint,

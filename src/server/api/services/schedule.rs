@@ -41,7 +41,14 @@ unary_service! {
 pub fn stored(core: &Core, schedule: v1::Schedule, (at, package_at): (At, At), problems: &mut Problems) -> Schedule {
     let mut stored = Schedule {
         name: problems.queue(at, "name", &schedule.name),
-        package: Some(convert::template(schedule.package, package_at, LABELS, "id", problems)),
+        package: Some(convert::template(
+            schedule.package,
+            package_at,
+            LABELS,
+            "id",
+            core.version_with_flow(),
+            problems,
+        )),
         allow_overlap: schedule.overlap == Overlap::Allow as i32,
         ..Schedule::default()
     };

@@ -163,6 +163,7 @@ fn wait(
     lease: &Lease,
     index: usize,
     v1::Wait { name, target, timeout, group }: v1::Wait,
+    in_force: u32,
     problems: &mut Problems,
 ) -> Wait {
     let (at, mut wait) = (At::Item("waits", index), Wait { name, group, ..Wait::default() });
@@ -187,7 +188,7 @@ fn wait(
         Some(Target::Resume(_)) => wait.set_kind(Kind::Run),
         Some(Target::Child(child)) => {
             let id = || child_id(&lease.id, lease.fence, index);
-            wait.child = Some(convert::new_package(*child, At::Below("waits", index, "child"), true, problems, id));
+            wait.child = Some(convert::new_package(*child, At::Below("waits", index, "child"), in_force, problems, id));
         }
         None => problems.bad(at, "target", "must be `sleep`, `sleep_until`, `signal`, `message`, `child` or `resume`"),
     }
@@ -204,7 +205,8 @@ impl Rpc for v1::SuspendPackageRequest {
         }
         let snooze_ms = self.snooze.map_or(0, |snooze| problems.duration_ms(At::Top, "snooze", &snooze));
         let each = self.waits.iter().take(limits::MAX_PACKAGES_PER_SUBMIT).cloned().enumerate();
-        let mut waits: Vec<_> = each.map(|(index, one)| wait(&lease, index, one, &mut problems)).collect();
+        let in_force = core.version_with_flow();
+        let mut waits: Vec<_> = each.map(|(index, one)| wait(&lease, index, one, in_force, &mut problems)).collect();
         let needs_any =
             waits.iter().any(|wait| wait.kind() != Kind::Unspecified || (wait.child.is_some() && wait.due.is_some()));
         if needs_any && !self.wake_on_any {

@@ -76,7 +76,12 @@ impl Model {
     pub(super) fn bring_back(&mut self, at: usize) {
         let package = &self.packages[at];
         assert!(package.fate.is_stranded && package.fate.dead.is_empty(), "{:?} returns without a cause", package.key);
-        assert_eq!(self.holders(&package.key.0, &package.flow.unique), [0; 0], "{:?} takes a held key", package.key);
+        assert_eq!(
+            self.holders(&package.key.0, &package.kind, &package.flow),
+            [0; 0],
+            "{:?} takes a held key",
+            package.key
+        );
         if package.awaits.iter().any(|(awaited, _)| self.packages[*awaited].order > package.order) {
             self.packages[at].order = self.next_order();
         }

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextvars import ContextVar, Token
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ParamSpec, cast
 
 from .._worker.delivery import AsyncDelivery, Delivery
 from ..errors import UsageError
-from .options import key_prefix
 
 running: ContextVar[Delivery | AsyncDelivery] = ContextVar("wharf.delivery")
 
@@ -26,13 +25,6 @@ if TYPE_CHECKING:
         sleep_until = _either(Delivery.sleep_until)
         first = _either(Delivery.first)
         call_all = _either(Delivery.call_all)
-
-
-def enter_task(delivery: Delivery | AsyncDelivery) -> Token[Delivery | AsyncDelivery]:
-    """Makes the attempt the current one. Its `unique_key` is then the one that the caller gave."""
-    if delivery._package.unique_key:
-        delivery._key_prefix = key_prefix(delivery.kind)
-    return running.set(delivery)
 
 
 def current_delivery() -> EitherDelivery:

@@ -39,7 +39,9 @@ class Definition:
 
     def __init__(self, options: TaskOptions) -> None:
         rest: Any = dict(options)
-        self.retry = Retry(*(rest.pop(name, None) for name in ("backoff", "retry_on", "no_retry_on")))
+        backoff, retry_on, no_retry_on = (rest.pop(name, None) for name in ("backoff", "retry_on", "no_retry_on"))
+        limit = build(proto.Failed, max_attempts=rest.get("max_attempts")).max_attempts
+        self.retry = Retry(backoff, retry_on, no_retry_on, limit)
         cron, tz, every, overlap = (rest.pop(name, None) for name in ("cron", "tz", "every", "overlap"))
         check_options(rest)
         self.defaults: PackageOptions = rest
@@ -66,11 +68,6 @@ def override(defaults: PackageOptions, options: Mapping[str, Any]) -> PackageOpt
         merged["labels"] = {**(defaults.get("labels") or {}), **given["labels"]}
     result: PackageOptions = merged
     return result
-
-
-def key_prefix(task: str) -> str:
-    """What the cluster puts in front of a key that is `unique_per_kind`."""
-    return task.replace("%", "%25").replace(":", "%3A") + ":"
 
 
 def scope_unique_key(options: PackageOptions) -> PackageOptions:

@@ -24,7 +24,7 @@ from .._worker.exceptions import BadArguments
 from .._worker.retry import Retry
 from ..types import NewPackage, PackageOptions
 from . import attempts, zones
-from .current import enter_task, running
+from .current import running
 from .options import Definition, check_options, override, scope_unique_key
 
 if TYPE_CHECKING:
@@ -218,7 +218,7 @@ class Task(BaseTask[P, R]):
         if not attempts.apply_limit(delivery, self._options):
             raise attempts.exhausted(self.app.client, delivery)
         args, kwargs = self._load_arguments(delivery)
-        token = enter_task(delivery)
+        token = running.set(delivery)
         try:
             return self._dump_result(self._function(*args, **kwargs))
         finally:
@@ -237,7 +237,7 @@ class AsyncTask(BaseTask[P, R]):
         if not attempts.apply_limit(delivery, self._options):
             raise await asyncio.to_thread(attempts.exhausted, self.app.client, delivery)
         args, kwargs = self._load_arguments(delivery)
-        token = enter_task(delivery)
+        token = running.set(delivery)
         try:
             return self._dump_result(await self._function(*args, **kwargs))
         finally:

@@ -35,7 +35,7 @@ MAX_PROGRESS_CHARACTERS = 200
 CUT_OFF = "the worker has lost contact with the cluster"
 
 Store = Callable[[int, int, bytes], Reply]
-"""Sends a checkpoint or step records. It takes the kind of frame, the fence and the body."""
+"""Sends a frame about the lease, such as a checkpoint. It takes the kind of frame, the fence and the body."""
 
 P = ParamSpec("P")
 D = TypeVar("D", BlockingDriver, AsyncDriver)
@@ -51,7 +51,6 @@ class BaseDelivery:
         "_cut_off",
         "_driver",
         "_event",
-        "_key_prefix",
         "_message",
         "_on_cancel",
         "_package",
@@ -65,7 +64,6 @@ class BaseDelivery:
         self._message = message
         self._package = message.package
         self._store = store
-        self._key_prefix = ""
         self._run: Run | None = None
         self._driver: BlockingDriver | AsyncDriver | None = None
         self._root: object = None  # The task of the handler itself, or the id of its thread.
@@ -113,7 +111,7 @@ class BaseDelivery:
 
     @property
     def unique_key(self) -> str:
-        return self._package.unique_key.removeprefix(self._key_prefix)
+        return self._package.unique_key
 
     @property
     def batch(self) -> str:
@@ -228,6 +226,12 @@ class BaseDelivery:
         run_id = (step is not None and step.run_id) or self._message.run_id
         run_id = run_id or f"{self.queue}/{self.id}@{self._package.create_time.ToMilliseconds()}"
         return hashlib.sha256(f"{run_id}\n{name}".encode()).hexdigest()[:32]
+
+    def _limit_attempts(self, limit: int | None) -> None:
+        """Replaces an inherited `max_attempts` with a task's. Repeating it does nothing."""
+        if limit and (last := min(self._message.excused_attempts + limit, 2**32 - 1)) != self.max_attempts:
+            self._package.max_attempts = last
+            self._store(_frames.MAX_ATTEMPTS, self.fence, b"%d" % limit)
 
     def _describe_failure(self) -> str:
         return f"package {self.queue}/{self.id} failed on attempt {self.attempt}"

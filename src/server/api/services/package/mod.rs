@@ -15,8 +15,9 @@ use wharf_base::proto::v1::package_service_server::PackageService;
 use wharf_base::types::permission::Action;
 use wharf_base::types::{QueueName, State, limits};
 use wharf_machine::command::{Cancel, NewPackage, Op, Purge, Retry};
-use wharf_machine::{Machine, Reject, Reply};
+use wharf_machine::{Machine, Reject, Reply, version};
 
+use super::job;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::{self, Refusal};
@@ -100,7 +101,35 @@ impl Api {
         let v1::WaitPackageRequest { queue, id } = request;
         let name = key(&queue, &id)?;
         let waiter = self.register(call, &name, &id).await?;
-        self.wait_on(call, &name, &id, waiter, None).await
+        self.wait_for_job(call, &name, &id, waiter).await
+    }
+
+    /// Waits for the named package, or for its redriven copy. The record is chosen once, so that a waiter sees it die.
+    async fn wait_for_job(
+        &self,
+        call: &Call,
+        name: &QueueName,
+        id: &str,
+        waiter: Waiter,
+    ) -> Result<v1::WaitPackageResponse, Status> {
+        let (revision, copy) = match Box::pin(self.read_current(call, name, id)).await? {
+            v1::GetPackageResponse { package: Some(open), revision } if !is_finished(&open) => {
+                (revision, (open.queue != name.as_str() || open.id != id).then_some((open.queue, open.id)))
+            }
+            v1::GetPackageResponse { package, revision } => return Ok(v1::WaitPackageResponse { package, revision }),
+        };
+        let Some((queue, id)) = copy else { return self.wait_on(call, name, id, waiter, Some(revision)).await };
+        drop(waiter);
+        Box::pin(self.wait_for_copy(call, &queue, &id)).await
+    }
+
+    /// The copy can be in a queue where the caller has other permissions than in the one that it named.
+    async fn wait_for_copy(&self, call: &Call, queue: &str, id: &str) -> Result<v1::WaitPackageResponse, Status> {
+        let name = key(queue, id)?;
+        let waiter = self.register(call, &name, id).await?;
+        let mut end = self.wait_on(call, &name, id, waiter, None).await?;
+        v1::WaitPackageRequest::redact(&mut end, call.grant());
+        Ok(end)
     }
 
     /// Registers a waiter, which is woken if this node applies the package's final state from now on.
@@ -125,8 +154,7 @@ impl Api {
                 None => {
                     let v1::GetPackageResponse { package, revision } =
                         Box::pin(self.read_package(call, name, id)).await?;
-                    let state = package.as_ref().map(|package| package.state as u32).and_then(State::from_number);
-                    if state.is_some_and(State::is_finished) {
+                    if package.as_ref().is_some_and(is_finished) {
                         return Ok(v1::WaitPackageResponse { package, revision });
                     }
                     revision
@@ -148,13 +176,41 @@ impl Api {
         }
     }
 
+    /// Reads the named package, or the copy as which its job has continued.
+    async fn read_current(&self, call: &Call, name: &QueueName, id: &str) -> Result<v1::GetPackageResponse, Status> {
+        let named = self.read_package(call, name, id).await;
+        let may_have_continued = match &named {
+            Ok(read) => {
+                read.package.as_ref().is_some_and(|end| is_finished(end) && end.state() != v1::State::Completed)
+            }
+            Err(status) => status.code() == Code::NotFound,
+        };
+        if !may_have_continued || self.core.require_version(version::JOBS).is_err() {
+            return named;
+        }
+        let request = v1::GetJobRequest { queue: name.to_string(), id: id.to_owned(), ..Default::default() };
+        let found = match self.read_in_turn(call, request).await {
+            Err(status) if status.code() == Code::NotFound => return named,
+            found => found?,
+        };
+        let submitted_to = found.original.as_ref().map(|original| original.queue.as_str());
+        match job::is_followed(name.as_str(), submitted_to, found.state() == v1::State::Dead) {
+            true => Ok(v1::GetPackageResponse { package: found.package, revision: found.revision }),
+            false => named,
+        }
+    }
+
     async fn read_package(&self, call: &Call, name: &QueueName, id: &str) -> Result<v1::GetPackageResponse, Status> {
+        let (queue, id) = (name.to_string(), id.to_owned());
+        self.read_in_turn(call, v1::GetPackageRequest { queue, id, ..Default::default() }).await
+    }
+
+    async fn read_in_turn<R: Rpc>(&self, call: &Call, request: R) -> Result<R::Response, Status> {
         let now = call.renewed();
         // Many calls may arrive or wake at once, so their reads are limited.
         let permit = tokio::time::timeout_at(now.ends(), self.core.wait_reads.acquire());
         let _permit = permit.await.map_err(|_| Refusal::Deadline)?;
-        let (queue, id) = (name.to_string(), id.to_owned());
-        self.route(&now, v1::GetPackageRequest { queue, id, ..Default::default() }).await
+        self.route(&now, request).await
     }
 
     /// Returns the finished package if this node has applied its final state after revision `since`.
@@ -178,8 +234,8 @@ impl Api {
         let v1::CallPackageRequest { package, goes_on } = request;
         let mut package = package.unwrap_or_default();
         let mut problems = Problems::default();
-        let knows_flow = self.core.knows_flow(std::slice::from_ref(&package), call).await;
-        let checked = validated(package.clone(), knows_flow, &mut problems, &self.core);
+        let in_force = self.core.version_for(std::slice::from_ref(&package), call).await;
+        let checked = validated(package.clone(), in_force, &mut problems, &self.core);
         if !problems.is_empty() {
             let request = v1::CallPackageRequest { package: Some(package), goes_on };
             return Box::pin(self.route(call, request)).await;
@@ -223,8 +279,11 @@ impl Api {
             waiter = self.register(call, &name, &id).await?;
         }
         // A duplicate may already have finished.
-        let open = (!submitted.duplicate).then_some(revision);
-        match self.wait_on(call, &name, &id, waiter, open).await {
+        let end = match submitted.duplicate {
+            true => self.wait_for_job(call, &name, &id, waiter).await,
+            false => self.wait_on(call, &name, &id, waiter, Some(revision)).await,
+        };
+        match end {
             Ok(v1::WaitPackageResponse { package, revision }) => Ok(v1::CallPackageResponse { package, revision }),
             // The package was accepted, so the error must not claim that nothing was applied.
             Err(lost) if errors::is_no_leader(&lost) => {
@@ -236,9 +295,13 @@ impl Api {
     }
 }
 
+fn is_finished(package: &v1::Package) -> bool {
+    State::from_number(package.state as u32).is_some_and(State::is_finished)
+}
+
 /// Validates and converts the package of a `CallPackage`.
-fn validated(package: v1::NewPackage, knows_flow: bool, problems: &mut Problems, core: &Core) -> NewPackage {
-    convert::new_package(package, At::In("package"), knows_flow, problems, || convert::mint_id(&core.env))
+fn validated(package: v1::NewPackage, in_force: u32, problems: &mut Problems, core: &Core) -> NewPackage {
+    convert::new_package(package, At::In("package"), in_force, problems, || convert::mint_id(&core.env))
 }
 
 /// Converts the error of the internal submit, and rewrites its field paths to those of the `CallPackageRequest`.
@@ -264,8 +327,7 @@ impl Rpc for v1::CallPackageRequest {
     async fn run(&self, core: &Core, _: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
         let queue =
-            validated(self.package.clone().unwrap_or_default(), core.raft.knows_scheduling(), &mut problems, core)
-                .queue;
+            validated(self.package.clone().unwrap_or_default(), core.raft.machine_version(), &mut problems, core).queue;
         let refusal = problems.check().err().unwrap_or(Refusal::Internal("a call was rejected without a reason"));
         Err(core.rejections.report_request(&[v1::SubmitResult { queue, ..Default::default() }], refusal).await)
     }
@@ -364,15 +426,20 @@ pub(crate) async fn wait(mut waiter: Waiter, until: Option<Instant>) -> Result<(
 impl Rpc for v1::CancelPackageRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let queue = key(&self.queue, &self.id)?;
+        // A revision belongs to one record, and an abandoned call may cancel only what it has submitted.
+        let (queue, id) = match self.if_revision.is_some() || call.caller.abandoned {
+            true => (queue.to_string(), self.id.clone()),
+            false => job::record_to_cancel(core, call, queue.as_str(), &self.id)?,
+        };
         let cancel = Cancel {
-            queue: queue.to_string(),
-            id: self.id.clone(),
+            queue: queue.clone(),
+            id: id.clone(),
             reason: cut(self.reason.clone(), limits::MAX_MESSAGE_BYTES),
             if_revision: self.if_revision,
         };
         let (package, revision) = match self.if_revision {
             Some(_) => changed(core, call, Op::Cancel(cancel)).await?,
-            None => cancelled(core, call, Op::Cancel(cancel), queue.as_str(), &self.id).await?,
+            None => cancelled(core, call, Op::Cancel(cancel), &queue, &id).await?,
         };
         Ok(v1::CancelPackageResponse { package, revision })
     }

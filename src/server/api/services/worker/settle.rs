@@ -35,7 +35,7 @@ pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &
     if !item.children.is_empty() {
         let each = item.children.into_iter().take(limits::MAX_PACKAGES_PER_SUBMIT).enumerate();
         children.extend(each.map(|(index, child)| {
-            convert::new_package(child, at.child(index), core.raft.knows_scheduling(), problems, || {
+            convert::new_package(child, at.child(index), core.raft.machine_version(), problems, || {
                 child_id(&id, fence, index)
             })
         }));
@@ -90,6 +90,7 @@ pub fn failed(item: v1::Failed, at: At, problems: &mut Problems) -> Failed {
         message: cut(item.message, limits::MAX_MESSAGE_BYTES),
         code: cut(item.code, limits::MAX_CODE_BYTES),
         permanent: item.permanent,
+        max_attempts: item.max_attempts,
         retry_delay_ms,
     }
 }

@@ -115,6 +115,11 @@ impl Handle {
         self.inner.state.version.load(Ordering::Relaxed) >= version::SCHEDULING
     }
 
+    /// The machine version in force, without locking the machine.
+    pub(crate) fn machine_version(&self) -> u32 {
+        self.inner.state.version.load(Ordering::Relaxed)
+    }
+
     /// Whether every member can apply commands in the row format. Once true, it stays true.
     pub fn knows_rows(&self) -> bool {
         self.inner.state.version.load(Ordering::Relaxed) >= version::ROWS

@@ -31,6 +31,7 @@ impl Handle {
                     code: "PAYLOAD_DAMAGED".to_owned(),
                     permanent: error.is_lost,
                     retry_delay_ms: None,
+                    max_attempts: 0,
                     fence: delivery.fence.0,
                     queue: error.queue,
                     id: error.id,
