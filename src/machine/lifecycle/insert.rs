@@ -12,7 +12,7 @@ use crate::machine::Machine;
 use crate::model::body::{PackageBody, Profile};
 use crate::model::command::{Authority, Flow, Submitted};
 use crate::model::entry::WrittenPackage;
-use crate::model::labels::{SCHEDULE, is_destination_label};
+use crate::model::labels::{SCHEDULE, claimed_origin, is_destination_label};
 use crate::model::options::{has_options, is_profile_of, options_of};
 use crate::model::package::{Activity, Carried, Extra, Package, Settlement};
 use crate::model::run::Run;
@@ -144,8 +144,10 @@ impl Machine {
         let (mut run, mut is_awaited) = (None, false);
         let body = match origin {
             Origin::DeadLetter(source) | Origin::Redrive(source) => {
-                let (source, is_dead_letter) =
-                    (self.state.packages.at(source), matches!(origin, Origin::DeadLetter(_)));
+                let (source, is_dead_letter) = (
+                    self.state.packages.at(source),
+                    matches!(origin, Origin::DeadLetter(_)) || claimed_origin(&new.more.labels).is_some(),
+                );
                 carried.inputs = source.inputs();
                 from_schedule = source.is_from_schedule();
                 is_awaited = source.extra.as_ref().is_some_and(|extra| extra.is_awaited);

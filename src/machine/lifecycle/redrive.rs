@@ -9,7 +9,9 @@ use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::body::Profile;
 use crate::model::command::NewPackage;
-use crate::model::labels::{ORIGIN_ID, as_submitted, dead_letter_origin, label, metadata_of, original_keys};
+use crate::model::labels::{
+    ORIGIN_ID, as_earlier_letter, as_submitted, dead_letter_origin, label, metadata_of, original_keys,
+};
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::run::Run;
@@ -69,7 +71,11 @@ impl Machine {
     /// Admits a copy to another queue, and leaves a record that points to it.
     fn move_to(&mut self, slot: Slot, number: QueueNo, mut new: NewPackage) -> Result<PackageId> {
         let (package, target) = (self.state.packages.at(slot), self.state.queues.at(number).name.clone());
-        let dead = package.phase == Phase::Dead;
+        if let Some(letter) = as_earlier_letter(package, &target, self.state.version) {
+            let id = self.admit_derived(Origin::Redrive(slot), number, &letter, 0)?;
+            self.leave_record(slot, number, &id);
+            return Ok(id);
+        }
         // Signals, parents and dependents address a package by its id, so it gets that back unless another package has taken it.
         let is_addressed = package.has_steps()
             || package.extra.as_ref().is_some_and(|extra| extra.is_awaited)
@@ -91,12 +97,18 @@ impl Machine {
         if let Some(batch) = batch {
             self.retract_outcome(&batch, Some(Phase::Dead));
         }
-        if let Some(copy) = self.find(number, &(&id).into()) {
+        self.leave_record(slot, number, &id);
+        Ok(id)
+    }
+
+    /// Finishes a package that has been copied to `queue` as `id`.
+    fn leave_record(&mut self, slot: Slot, queue: QueueNo, id: &PackageId) {
+        let phase = if self.state.packages.at(slot).phase == Phase::Dead { Phase::Dead } else { Phase::Cancelled };
+        if let Some(copy) = self.find(queue, &id.into()) {
             self.notify_of_return(slot, copy);
         }
-        let phase = if dead { Phase::Dead } else { Phase::Cancelled };
-        self.finish_as(slot, phase, Some(format!("{target}/{id}").into()), None);
-        Ok(id)
+        let moved_to = format!("{}/{id}", self.state.queues.at(queue).name);
+        self.finish_as(slot, phase, Some(moved_to.into()), None);
     }
 
     /// A later job with the same id keeps it, also while that job is in a dead-letter queue.

@@ -32,6 +32,9 @@ const MAX_ATTEMPTS: &str = "wharf.max-attempts";
 const GROUP_KEY: &str = "wharf.group-key";
 const UNIQUE_KEY: &str = "wharf.unique-key";
 const UNIQUE_PER_KIND: &str = "wharf.unique-per-kind";
+/// On the dead letter of a dead letter: the origin of the first one, which is where the job itself died.
+const FIRST_ORIGIN: [(&str, &str); 2] =
+    [(ORIGIN_QUEUE, "wharf.first-origin-queue"), (ORIGIN_ID, "wharf.first-origin-id")];
 const DEAD_LETTER_ONLY: [&str; 6] = [ATTEMPTS, REPLY_TO, FORWARD_TO, MAX_ATTEMPTS, GROUP_KEY, UNIQUE_KEY];
 /// The labels of a reply or a forwarded result that would be wrong on its dead letter, and where that saves them.
 const SAVED: [(&str, &str); 5] = [
@@ -161,6 +164,9 @@ fn original_labels(package: &Package, in_force: u32) -> Labels {
         return labels_where(body, |key| is_user_label(key) || (in_force >= version::SCHEDULING && is_scheduling(key)));
     }
     let mut labels = labels_where(body, |key| !is_dead_letter_label(key));
+    if in_force >= version::JOBS {
+        labels.retain(|key, _| FIRST_ORIGIN.iter().all(|(_, first)| key != first));
+    }
     if in_force >= version::KEYS_PER_KIND {
         labels.remove(UNIQUE_PER_KIND);
     }
@@ -205,6 +211,11 @@ pub(crate) fn dead_letter_labels(package: &Package, in_force: u32) -> Labels {
         move_label(&mut labels, key, saved);
     }
     add_origin(&mut labels, package, true);
+    if in_force >= version::JOBS && package.is_letter_of_its_job() {
+        for (key, first) in FIRST_ORIGIN {
+            labels.extend(label(body, first).or_else(|| label(body, key)).map(|value| (first.into(), value.into())));
+        }
+    }
     labels.insert(ATTEMPTS.into(), package.attempts.to_string());
     let (max_attempts, [group, unique]) =
         (own_max_attempts(package, in_force).map(|max| max.to_string()), original_keys(package, in_force));
@@ -242,4 +253,21 @@ pub(crate) fn as_submitted(package: &Package, in_force: u32) -> NewPackage {
             .map(Box::new),
         ..metadata_of(package)
     }
+}
+
+/// The copy, without its payload, if a redrive to `target` returns a dead letter to where it died as one. It stays a dead
+/// letter, because that queue's worker does not run the job.
+pub(crate) fn as_earlier_letter(package: &Package, target: &QueueName, in_force: u32) -> Option<NewPackage> {
+    let [(_, first_queue), _] = FIRST_ORIGIN;
+    let is_step_back = in_force >= version::JOBS
+        && package.is_letter_of_its_job()
+        && dead_letter_origin(package).as_ref() == Some(target)
+        && label(&package.body, first_queue)? != target.as_str();
+    is_step_back.then(|| {
+        let mut labels = labels_where(&package.body, |_| true);
+        for (key, first) in FIRST_ORIGIN {
+            move_label(&mut labels, first, key);
+        }
+        NewPackage { labels, content_type: package.body.content_type().to_owned(), ..metadata_of(package) }
+    })
 }

@@ -125,7 +125,10 @@ impl Machine {
         Ok(slots.into_iter().map(move |slot| {
             let package = packages.at(slot);
             let claim = package.key_claim();
-            let owner = self.holder_of(package.queue, claim).or_else(|| latest_dead.get(&claim?.scope()).copied());
+            let owner = self.holder_of(package.queue, claim).or_else(|| {
+                let dead = claim?.scopes().into_iter().filter_map(|scope| latest_dead.get(&scope).copied());
+                dead.filter(|slot| packages.at(*slot).conflicts(claim)).max_by_key(|slot| packages.at(*slot).seq)
+            });
             let shares_key = owner.is_some_and(|owner| owner != slot);
             let details = RestoreDetails {
                 checkpoint: package.checkpoint().to_bytes(),

@@ -61,6 +61,7 @@ impl Run {
             state: State::Ready,
             payload,
             died_as: None,
+            first_died_as: None,
             moved: false,
         });
         Some(())
@@ -119,7 +120,7 @@ impl Run {
         {
             // Permissions are checked only for the queues whose dead letters reach this one.
             if !(self.is_secured && to.is_none() && from == SPARE && record.died_as.is_some()) {
-                self.model.retry(record, to.unwrap_or(record.retry_in()));
+                self.model.retry(record, to.unwrap_or(record.retry_in()), self.harness.wall);
             }
         }
         Some(())
@@ -129,7 +130,7 @@ impl Run {
         let (record, corrected) = (self.any(Record::is_retriable)?, self.harness.wall.to_string());
         let ((queue, id), to, payload) = (record.name.clone(), record.retry_in(), Some(corrected.clone().into()));
         self.apply(vec![Op::RetryJob(RetryJob { queue: queue.into(), id, if_revision: None, to: to.into(), payload })]);
-        self.model.retry(&record, to)?.payload = corrected;
+        self.model.retry(&record, to, self.harness.wall)?.payload = corrected;
         Some(())
     }
 
@@ -141,7 +142,7 @@ impl Run {
             id: record.name.1.clone(),
             if_revision: None,
         })]);
-        self.model.retry(&record, record.name.0).map(drop)
+        self.model.retry(&record, record.name.0, self.harness.wall).map(drop)
     }
 
     fn change(&mut self, action: Action, wanted: fn(&Record) -> bool) -> Option<()> {

@@ -21,6 +21,8 @@ pub struct Record {
     pub payload: String,
     /// For a dead letter, the record as which its job last died.
     pub died_as: Option<Name>,
+    /// For the dead letter of a dead letter, the record as which the job itself died.
+    pub first_died_as: Option<Name>,
     pub moved: bool,
 }
 
@@ -91,6 +93,7 @@ impl Model {
             create: now,
             state: State::Ready,
             died_as: Some(name.clone()),
+            first_died_as: record.died_as.clone(),
             ..record.clone()
         };
         (record.state, record.moved) = (State::Dead, !next.is_empty());
@@ -98,21 +101,27 @@ impl Model {
     }
 
     /// Returns the record that will run, unless another has its id.
-    pub fn retry(&mut self, record: &Record, to: &'static str) -> Option<&mut Record> {
+    pub fn retry(&mut self, record: &Record, to: &'static str, now: u64) -> Option<&mut Record> {
         if record.name.0 == to {
             self.edit(&record.name).state = State::Ready;
             return Some(self.edit(&record.name));
         }
+        let died_as = record.first_died_as.clone().filter(|_| record.is_letter() && record.retry_in() == to);
+        let create = if died_as.is_some() { now } else { record.create };
         let is_free = |name: &Name| self.stored(name).is_none_or(|stored| stored.moved);
         let is_awaited = self.dependents.iter().any(|each| matches!(each, Dependent::Waits(job) if *job == record.job));
         let former = record.died_as.iter().chain([&record.job.0]).find(|name| name.0 == to).cloned();
-        let former = former
-            .filter(|name| is_awaited && is_free(name) && self.job_named(name).is_none_or(|job| *job == record.job));
+        let former = former.filter(|name| {
+            died_as.is_none()
+                && is_awaited
+                && is_free(name)
+                && self.job_named(name).is_none_or(|job| *job == record.job)
+        });
         let name = Some(former.unwrap_or((to, record.name.1.clone()))).filter(is_free)?;
         let left = self.edit(&record.name);
         (left.moved, left.state) = (true, if record.state == State::Dead { State::Dead } else { State::Cancelled });
         self.records.retain(|stored| stored.name != name);
-        self.records.push(Record { name, state: State::Ready, died_as: None, ..record.clone() });
+        self.records.push(Record { name, state: State::Ready, create, died_as, first_died_as: None, ..record.clone() });
         self.records.last_mut()
     }
 
