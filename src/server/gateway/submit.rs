@@ -21,7 +21,7 @@ use crate::api::errors;
 
 pub const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 
-pub const PARAMETERS: [(&str, &str); 12] = [
+pub const PARAMETERS: [(&str, &str); 13] = [
     ("wait", "Wait this long for the result, such as `30s`."),
     ("kind", "Job type."),
     ("label", "A label as `KEY=VALUE`. Can be repeated."),
@@ -31,6 +31,7 @@ pub const PARAMETERS: [(&str, &str); 12] = [
     ("max_attempts", "Number of attempts after which the package becomes DEAD."),
     ("group_key", "Group within the queue."),
     ("unique_key", "While an unfinished package has this key, return that package."),
+    ("unique_per_kind", "If `true`, the key applies only among packages of this kind."),
     ("batch", "Open batch that the package joins."),
     ("reply_to", "Queue that receives the final state and result."),
     ("forward_to", "Queue or subject that receives the result."),
@@ -101,6 +102,9 @@ fn parse_request(call: &Call, queue: &str) -> Result<(v1::NewPackage, Option<Dur
             "max_attempts" => package.max_attempts = Some(number()?),
             "group_key" => package.group_key = value,
             "unique_key" => package.unique_key = value,
+            "unique_per_kind" => {
+                package.unique_per_kind = value.parse().map_err(|_| bad("must be true or false".into()))?
+            }
             "batch" => package.batch = value,
             "reply_to" => package.reply_to = value,
             "forward_to" => package.forward_to = value,

@@ -109,7 +109,8 @@ impl Transport {
 async fn exchange(connection: &mut Connection, request: Request<Bytes>, within: Duration) -> Result<Response, Error> {
     let started = Instant::now();
     let mut builder = http1::Builder::new();
-    builder.max_buf_size(MAX_HEAD_BYTES);
+    // Only the size limits a head. Otherwise a 2xx response with many cookies would repeat the work.
+    builder.max_buf_size(MAX_HEAD_BYTES).max_headers(MAX_HEAD_BYTES / "a:\r\n".len());
     let (mut sender, driver) = builder.handshake(TokioIo::new(connection)).await?;
     let response = sender.send_request(request.map(Full::new));
     let read = async {
