@@ -65,6 +65,24 @@ def test_a_suspension_does_not_finish_a_task(tasks, wharf_client, name):
         assert (finished(getattr(tasks, name).enqueue()).return_value, seen) == ("awake", ["SUCCESSFUL"])
 
 
+@pytest.mark.parametrize(
+    ("step", "from_attempt", "limit", "attempts"),
+    [("function", 2, 2, 3), ("message", 2, 2, 3), ("failure", 2, 2, 2), ("function", 1, 2, 2), ("function", 1, 1, 1)],
+)
+def test_a_step_that_earns_a_retry_does_not_finish_a_task(tasks, wharf_client, step, from_attempt, limit, attempts):
+    seen = []
+
+    def record(task_result, **_):
+        seen.append((task_result.status, task_result.attempts))
+
+    signals.task_finished.connect(record)
+    wharf_client.create_queue("default", max_attempts=limit)
+    result = tasks.fail_after.enqueue(step, from_attempt)
+    wharf_client.send(*result.id.split(":"), "note")
+    with default_task_backend.worker(["default"]).background():
+        assert (finished(result).attempts, seen) == (attempts, [("FAILED", attempts)])
+
+
 def test_a_wait_does_not_silently_roll_back_recorded_steps(tasks):
     def handler(package):
         package.step("save", transaction.atomic(lambda: 1))

@@ -232,7 +232,9 @@ def _call(task: AnyTask, delivery: Delivery, /, *args: object, **kwargs: object)
 
 
 def _is_final(delivery: Delivery, error: BaseException) -> bool:
-    last = delivery.attempt >= delivery.max_attempts
+    # Completing a step excuses all earlier attempts. `max_attempts` includes only those excused before the delivery.
+    progressed = delivery._run is not None and delivery._run.has_completed_step
+    last = (delivery._message.excused_attempts + 1 if progressed else delivery.attempt) >= delivery.max_attempts
     if delivery._cancel_reason is not None:
         return last and delivery._cancel_reason == "timeout"
     if not isinstance(error, RetryAfter) and not _retry(delivery.kind).allows(error):

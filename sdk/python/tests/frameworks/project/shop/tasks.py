@@ -78,3 +78,17 @@ def look_up():
 @task_options(max_attempts=1, backoff=0)
 def invoice():
     raise ConnectionError(f"attempt {wharf.current_delivery().attempt}")
+
+
+@task
+@task_options(backoff=0)
+def fail_after(step, from_attempt):
+    delivery = wharf.current_delivery()
+    steps = {
+        "function": lambda: delivery.step("step", int),
+        "failure": lambda: delivery.step("step", lambda: 1 / 0),
+        "message": lambda: delivery.receive("step", "note"),
+    }
+    if delivery.attempt >= from_attempt:
+        steps[step]()
+    raise ConnectionError
