@@ -154,6 +154,28 @@ def test_streams_survive_new_permissions_and_a_rotated_token(secure, client, que
         wharf.Client(token=old).get_queue(queue)
 
 
+@pytest.mark.parametrize("caller", ["client", "worker"])
+def test_a_token_that_is_renewed_during_its_rejection_is_retried(secure, client, queue, tmp_path, caller):
+    class Renewing(Tunnel):
+        def serve(self, near):  # The caller has chosen its token before it connects.
+            if renewals:
+                file.write_text(renewals.pop(0))
+            super().serve(near)
+
+    file = tmp_path / "token"
+    file.write_text("outdated")
+    renewals = ["also-outdated", secure.token]  # A worker first looks for the leader, and ignores that rejection.
+    with Renewing(secure.addr) as tunnel:
+        if caller == "client":
+            with wharf.Client(tunnel.addr, token_file=file) as producer:
+                assert not producer.submit(queue).duplicate
+        else:
+            worker = wharf.Worker(tunnel.addr, token_file=file)
+            worker.handler(queue)(lambda _: "done")
+            with worker.background():
+                assert client.submit(queue).result(SOON) == "done"
+
+
 def test_a_leader_hint_is_followed_with_a_token(secure, client, queue, token):
     with Tunnel(secure.addr) as tunnel:
         producer = wharf.Client(tunnel.addr, token=token(f"submit:{queue}"))
