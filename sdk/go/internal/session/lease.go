@@ -27,7 +27,8 @@ type lease struct {
 	outstanding request // Outcomes do not name their request, so there is at most one.
 	uploading   bool    // A unary call carries the outcome, and its response decides how the lease ends.
 	breaks      int     // Streams that have broken while its completion was outstanding.
-	sentBytes   int
+	backlogged  bool    // Its result waits for the window.
+	sentBytes   int     // Its share of the window.
 	sentAt      time.Time
 	extendAt    time.Time
 	resendAt    time.Time
@@ -47,6 +48,7 @@ func (s *session) add(delivery *wharfv1.Delivery, previous time.Time) {
 		return
 	}
 	l := &lease{session: s, delivery: delivery, arrivedAt: s.now}
+	s.window.cover(delivery.Lease.AsDuration())
 	l.extendAt = previous.Add(l.interval())
 	if delivery.Redeliveries == 0 && !delivery.Suspect {
 		l.startBy = s.now.Add(s.BatchWait)
@@ -87,9 +89,9 @@ func (s *session) resume(verdicts []*wharfv1.Verdict) {
 		if soon := s.now.Add(l.interval() / 2); soon.Before(l.extendAt) {
 			l.extendAt = soon
 		}
-		s.setOutstanding(l, none, 0)
-		s.due = append(s.due, l)
+		l.outstanding, l.backlogged, l.sentBytes, s.due = none, false, 0, append(s.due, l)
 	}
+	s.window = window{horizon: s.window.horizon}
 	s.credit.blocked = false // The Hello has restored it.
 }
 
@@ -120,6 +122,6 @@ func (s *session) lose(l *lease, reason string) {
 
 func (s *session) forget(l *lease) {
 	l.ended.Store(true)
-	s.setOutstanding(l, none, 0)
+	s.window.remove(l)
 	delete(s.leases, l.delivery.Fence)
 }

@@ -71,12 +71,10 @@ type session struct {
 	calls   map[*call]struct{}
 	alarm   *time.Timer // For a partial batch.
 
-	outstandingBytes int  // Of the leases' outstanding requests.
-	backlogged       bool // A completion waits for those.
-
 	connection
 	queues queues
 	credit credit
+	window window
 
 	draining  bool
 	abortedAt time.Time

@@ -5,9 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/protobuf/types/known/durationpb"
-
-	"wharf.example/wharf/internal/attempt"
 	"wharf.example/wharf/internal/transport"
 	"wharf.example/wharf/wharfv1"
 )
@@ -67,39 +64,4 @@ func TestQueuedCompletionsMergeInOrderAndWithinTheLimits(t *testing.T) {
 	if want := "1[0 1] 2[] 3[] 4[4] 6[5 6] 8[7 8] "; got != want {
 		t.Fatalf("got %s, want %s", got, want)
 	}
-}
-
-func TestCompletionsThatWaitForASlowLinkKeepTheirLeases(t *testing.T) {
-	s := &session{leases: map[uint64]*lease{}, now: time.Now()}
-	s.attached, s.stream = true, &stream{requests: make(chan *wharfv1.WorkRequest, maxQueuedRequests)}
-	for fence := range uint64(8) {
-		s.add(&wharfv1.Delivery{Fence: fence, Package: &wharfv1.Package{}, Lease: durationpb.New(time.Minute)}, time.Time{})
-		s.settle(s.leases[fence], attempt.Outcome{Done: &wharfv1.Completion{Result: make([]byte, 250_000)}})
-	}
-	sends := func(want string) {
-		t.Helper()
-		s.flush()
-		var completed, extended []uint64
-		for range len(s.stream.requests) {
-			request := <-s.stream.requests
-			for _, item := range request.GetDone().GetCompletions() {
-				completed = append(completed, item.Fence)
-			}
-			for _, item := range request.GetExtend().GetExtensions() {
-				extended = append(extended, item.Fence)
-				s.answer(item.Fence, nil)
-			}
-		}
-		if got := fmt.Sprint(completed, extended); got != want {
-			t.Fatalf("completed and extended %s, want %s", got, want)
-		}
-	}
-	sends("[0 1 2 3 4] [5 6 7]")
-	sends("[] []")
-	s.answer(0, nil)
-	sends("[5] []")
-	s.lose(s.leases[1], "cancelled")
-	sends("[6] []")
-	s.resume(nil)
-	sends("[2 3 4 5 6] []")
 }

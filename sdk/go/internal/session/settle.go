@@ -1,8 +1,6 @@
 package session
 
 import (
-	"maps"
-	"slices"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -13,12 +11,7 @@ import (
 	"wharf.example/wharf/wharfv1"
 )
 
-const (
-	resendDelay = 50 * time.Millisecond
-	// A lease cannot be extended while its completion is outstanding, so further completions wait in the session.
-	// At 100 kB/s, this takes a third of the default lease.
-	maxOutstandingBytes = 1 << 20
-)
+const resendDelay = 50 * time.Millisecond
 
 // request is a type of request for a lease.
 type request int
@@ -77,25 +70,22 @@ func (s *session) flush() {
 	if s.credit.adjust() {
 		s.setCredit()
 	}
-	if s.backlogged && s.outstandingBytes < maxOutstandingBytes {
-		s.backlogged, s.due = false, nil
-		for _, fence := range slices.Sorted(maps.Keys(s.leases)) {
-			s.due = append(s.due, s.leases[fence])
-		}
-	}
 	var batches [unary][]*lease
 	var weights [unary]transport.Weight
-	for _, l := range s.due {
+	offer := func(l *lease) {
 		kind, weight := s.nextRequest(l)
 		if kind == none {
-			continue
+			return
 		}
 		if !weights[kind].Add(weight) {
 			s.send(encode(kind, batches[kind]))
 			batches[kind], weights[kind] = nil, weight
 		}
-		s.setOutstanding(l, kind, weight.Bytes)
-		l.sentAt, batches[kind] = s.now, append(batches[kind], l)
+		l.outstanding, l.sentAt, batches[kind] = kind, s.now, append(batches[kind], l)
+	}
+	s.window.reopen(offer)
+	for _, l := range s.due {
+		offer(l)
 	}
 	for kind, batch := range batches {
 		if len(batch) > 0 {
@@ -105,28 +95,21 @@ func (s *session) flush() {
 	s.due, s.credit.withheld = nil, s.credit.withheld || len(batches[release]) > 0
 }
 
-func (s *session) setOutstanding(l *lease, kind request, bytes int) {
-	s.outstandingBytes += bytes - l.sentBytes
-	l.outstanding, l.sentBytes = kind, bytes
-}
-
 func (s *session) nextRequest(l *lease) (request, transport.Weight) {
 	weight := transport.Weight{Items: 1, Bytes: len(l.delivery.Package.Queue) + len(l.delivery.Package.Id)}
 	if l.outstanding != none || l.ended.Load() {
 		return none, weight
 	}
 	if o := l.outcome; o != nil && !l.uploading && !s.now.Before(l.resendAt) {
-		if o.Done == nil {
-			weight.Bytes += len(o.Fail.GetMessage())
-			return l.request(), weight
+		kind, weight := l.request(), weight
+		if weight.Bytes += len(o.Fail.GetMessage()); kind == done {
+			weight = weigh(o.Done)
 		}
 		// A large completion would hold up extensions, and a proxy can report only for a unary call that it is too large.
-		if weight := weigh(o.Done); weight.Bytes > transport.BatchBytes || l.breaks >= 2 {
+		if kind == done && (weight.Bytes > transport.BatchBytes || l.breaks >= 2) {
 			s.upload(l)
-		} else if s.outstandingBytes < maxOutstandingBytes {
-			return done, weight
-		} else {
-			s.backlogged = true
+		} else if kind == release || s.window.admit(l, weight.Bytes, s.now) {
+			return kind, weight
 		}
 	}
 	if s.now.Before(l.extendAt) {
@@ -168,8 +151,8 @@ func (s *session) answer(fence uint64, err error) {
 		return
 	}
 	kind := l.outstanding
-	s.setOutstanding(l, none, 0)
-	l.extendAt = l.nextExtension(kind, err)
+	s.window.answered(l, s.now)
+	l.outstanding, l.extendAt = none, l.nextExtension(kind, err)
 	if err == nil && !l.sentAt.Before(s.doubtAt) {
 		s.doubtAt = time.Time{}
 	}

@@ -15,6 +15,8 @@ import (
 const (
 	// Tick is the interval of liveness and lease checks.
 	Tick = 100 * time.Millisecond
+	// SlowestRate is that of the slowest supported link, in bytes per second.
+	SlowestRate = 100_000
 
 	basePatience     = 3 * time.Second
 	handshakeLimit   = 10 * time.Second
@@ -23,10 +25,9 @@ const (
 	maxStreams       = 90                     // HTTP/2 proxies allow at least 100.
 	progressBytes    = 256                    // More than this in one tick is part of a message, not only HTTP/2 pings.
 	maxResponseBytes = 24 << 20               // A package with the largest payload, result and inputs.
-	slowestRate      = 100_000                // Bytes per second.
 )
 
-func transferTime(bytes int) time.Duration { return time.Duration(bytes) * (time.Second / slowestRate) }
+func transferTime(bytes int) time.Duration { return time.Duration(bytes) * (time.Second / SlowestRate) }
 
 // link is one HTTP/2 connection.
 type link struct {

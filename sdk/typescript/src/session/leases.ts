@@ -7,6 +7,7 @@ import { BATCH_BYTES } from "../limits";
 import { batches, Lease, type Checkpoint, type RequestKind } from "./lease";
 import { rejection, type Notify, type Settlement } from "./protocol";
 import type { Tickets } from "./tickets";
+import { Window } from "./window";
 
 const RESEND_MS = 50;
 const WARN_EVERY_MS = 30_000;
@@ -21,6 +22,7 @@ export class Leases {
   /** After a release or revocation, the cluster delivers less until the credit is set again. */
   creditWithheld = false;
   readonly #due = new Set<Lease>();
+  #window = new Window();
   #warnAt = 0;
 
   constructor(
@@ -56,6 +58,7 @@ export class Leases {
     if (!pkg || this.byFence.has(fence)) return 0;
     const ticket = this.tickets.issue();
     this.byFence.set(fence, new Lease(pkg.queue, pkg.id, fence, ticket, lease / 3, late ? now : now + lease / 3));
+    this.#window.cover(lease);
     return ticket;
   }
 
@@ -90,11 +93,13 @@ export class Leases {
   /** Batches everything that is due. */
   *requests(now: number): Generator<WorkRequestInit> {
     const groups: Record<RequestKind, Lease[]> = { extend: [], done: [], fail: [], release: [] };
-    for (const lease of this.#due) {
-      if (lease.outstanding) continue;
+    const offer = (lease: Lease): void => {
+      if (lease.outstanding) return;
       lease.outstanding = this.#nextRequest(lease, now);
       if (lease.outstanding) groups[lease.outstanding].push(lease);
-    }
+    };
+    this.#window.reopen(offer);
+    this.#due.forEach(offer);
     this.#due.clear();
     if (groups.release.length > 0) this.creditWithheld = true;
     for (const [kind, leases] of Object.entries(groups)) yield* batches(kind as RequestKind, leases);
@@ -104,6 +109,7 @@ export class Leases {
   answer(fence: number, error: WharfError | undefined, now: number): void {
     const lease = this.byFence.get(fence);
     const kind = lease?.outstanding;
+    this.#window.answered(fence, now);
     if (!lease || !kind) return;
     lease.outstanding = undefined;
     this.#conclude(lease, kind, error, now);
@@ -131,6 +137,7 @@ export class Leases {
       lease.extendAt = Math.min(lease.extendAt, now + lease.interval / 2);
     }
     this.creditWithheld = false;
+    this.#window = new Window(this.#window.horizonMs);
     this.checkTimers(now);
   }
 
@@ -142,8 +149,8 @@ export class Leases {
       const { kind } = lease.settlement;
       // A proxy can report that a request is too large only for a unary call.
       const needsCall = kind === "done" && (lease.size("done") > BATCH_BYTES || lease.breaks >= 2);
-      if (kind !== "suspend" && !needsCall) return kind;
-      void this.#startUpload(lease);
+      if (kind === "suspend" || needsCall) void this.#startUpload(lease);
+      else if (kind === "release" || this.#window.admit(lease, lease.size(kind), now)) return kind;
     }
     return now >= lease.extendAt ? "extend" : undefined;
   }
@@ -225,5 +232,6 @@ export class Leases {
     lease.progress?.close(false);
     this.byFence.delete(lease.fence);
     this.#due.delete(lease);
+    this.#window.forget(lease);
   }
 }

@@ -328,7 +328,7 @@ class Session:
         for delivery in deliveries:
             package, fence, duration = delivery.package, delivery.fence, delivery.lease
             interval = (duration.seconds + duration.nanos / 1e9) / 3
-            leases[fence] = Lease(package.queue, package.id, fence, interval, now if delayed else now + interval)
+            self.leases.add(Lease(package.queue, package.id, fence, interval, now if delayed else now + interval))
             if fence > self._received_fence:
                 self._received_fence = fence
             if ended:
