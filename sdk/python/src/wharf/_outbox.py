@@ -12,9 +12,11 @@ from __future__ import annotations
 import json
 import logging
 import re
+import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent import futures
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 
@@ -47,7 +49,7 @@ RETRY_SECONDS = 1.0
 MAX_PASS_SECONDS = 5.0
 """Under constant load, a queue that refused a package is tried again after this long."""
 LOCK_SECONDS = 30
-"""Releases the locks of a frozen or disconnected relay. Like `SUBMIT_SECONDS`, it excludes the time for an upload."""
+"""Releases the locks of a frozen or disconnected relay, within the default `dedup_window`."""
 
 _REJECTIONS = (
     errors.InvalidArgument,
@@ -97,17 +99,17 @@ def per_statement(vendor: str, ids: list[int]) -> list[list[int]]:
 
 
 @contextmanager
-def limiting_locks(vendor: str, execute: Callable[[str], object]) -> Iterator[Callable[[int], None]]:
+def limiting_locks(vendor: str, execute: Callable[[str], object]) -> Iterator[Callable[[], None]]:
     """Applies `LOCK_SECONDS` to the transaction, and yields `Claim.renew`. The application may reuse the connection."""
 
-    def renew(limit: int) -> None:
+    def renew() -> None:
         if vendor == "postgresql":
-            execute(f"SET LOCAL idle_in_transaction_session_timeout = '{limit}s'")
+            execute(f"SET LOCAL idle_in_transaction_session_timeout = '{LOCK_SECONDS}s'")
         elif is_mysql(vendor):
-            execute(f"SET SESSION wait_timeout = {limit}")
+            execute(f"SET SESSION wait_timeout = {LOCK_SECONDS}")
 
     if not is_mysql(vendor):
-        renew(LOCK_SECONDS)
+        renew()
         yield renew
         return
     execute(f"SET @wharf_wait_timeout = @@SESSION.wait_timeout, SESSION wait_timeout = {LOCK_SECONDS}")
@@ -126,8 +128,8 @@ class Claim:
     """Locked rows as (id, queue, package), and what became of them."""
 
     rows: Sequence[tuple[int, str, bytes]]
-    renew: Callable[[int], None] | None = None
-    """Keeps the locks for this many seconds from now. It raises if they are lost."""
+    renew: Callable[[], None] | None = None
+    """Keeps the locks for `LOCK_SECONDS` from now. It raises if they are lost."""
     contended: bool = False
     """Another relay has settled rows that this one had read, so an empty claim does not mean an empty table."""
     sent: list[int] = field(default_factory=list)
@@ -235,16 +237,34 @@ class BaseRelay(ABC):
             except (DecodeError, json.JSONDecodeError) as error:
                 self._reject(claim, id, error)
 
+    def _send(self, claim: Claim, request: proto.SubmitRequest) -> proto.SubmitResponse:
+        """Renews the locks until the response arrives. Only this thread may use the database connection."""
+        upload = request.ByteSize() // SLOW_LINK_BYTES_PER_SECOND
+        client, timeout = self._app.client, SUBMIT_SECONDS + upload
+        response: futures.Future[proto.SubmitResponse] = futures.Future()
+
+        def call() -> None:
+            try:
+                response.set_result(client.rpc(request, proto.SubmitResponse, idempotent=True, timeout=timeout))
+            except BaseException as error:
+                response.set_exception(error)
+
+        if claim.renew:
+            claim.renew()
+        if claim.renew and upload:
+            threading.Thread(target=call, name="wharf-relay-upload", daemon=True).start()
+            while futures.wait([response], SUBMIT_SECONDS).not_done:
+                claim.renew()
+        else:
+            call()
+        return response.result()
+
     def _submit(self, claim: Claim, rows: list[_Row], create: bool = True) -> None:
         if not (rows := [row for row in rows if row.queue not in self._blocked]):
             return
         request = proto.SubmitRequest(packages=[row.package for row in rows])
-        upload = request.ByteSize() // SLOW_LINK_BYTES_PER_SECOND
-        timeout = SUBMIT_SECONDS + upload
-        if claim.renew:
-            claim.renew(LOCK_SECONDS + upload)
         try:
-            response = self._app.client.rpc(request, proto.SubmitResponse, idempotent=True, timeout=timeout)
+            response = self._send(claim, request)
         except (*_REJECTIONS, errors.PermissionDenied) as error:
             if isinstance(error, errors.UsageError) and request.ByteSize() <= MAX_MESSAGE_BYTES:
                 raise  # The relay's own settings are at fault, such as an unreadable credential file.

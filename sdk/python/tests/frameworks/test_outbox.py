@@ -243,6 +243,16 @@ def test_an_upload_can_take_longer_than_the_lock_timeout(outbox, wharf_node, wha
         assert (outbox.relay(wharf.App(link.addr)).flush(), ids(wharf_client), outbox.sql(ROWS)) == (1, sent, [])
 
 
+@pytest.mark.parametrize("name", ["django"])
+def test_a_large_request_does_not_prolong_the_locks_of_a_frozen_relay(outbox, wharf_client):
+    commit(outbox, NewPackage("q", bytes(1 << 20)))
+    relay = outbox.relay()
+    with relay._claim([]) as claim, db.connection.cursor() as cursor:
+        relay._submit(claim, list(relay._parse(claim)))
+        cursor.execute("SHOW idle_in_transaction_session_timeout")
+        assert (len(claim.sent), cursor.fetchone()) == (1, ("30s",))
+
+
 @pytest.mark.parametrize("name", ["sqlalchemy"])
 def test_slow_requests_are_committed_one_by_one(outbox, wharf_client, monkeypatch):
     sent = commit(outbox, *[NewPackage("q", bytes(_outbox.REQUEST_BYTES))] * 3)
