@@ -56,6 +56,9 @@ func (l *lease) sendOutcome(ctx context.Context, o attempt.Outcome) (what string
 	conn, held := l.session.Conn, l.held()
 	switch {
 	case o.Done != nil:
+		// Uploads share a link, so only its own timeout, which allows for all of them, may end this one.
+		ctx, cancel := context.WithTimeout(ctx, transport.NoDeadline)
+		defer cancel()
 		_, err = wharfv1.NewWorkerServiceClient(conn).CompletePackage(ctx, &wharfv1.CompletePackageRequest{Completion: o.Done})
 		return "the completion", 0, err
 	case o.Suspend != nil:

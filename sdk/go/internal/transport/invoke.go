@@ -13,8 +13,8 @@ import (
 	"wharf.example/wharf/wharfv1"
 )
 
-// noDeadline replaces the server's default deadline, which is too short for a large request on a slow link.
-const noDeadline = 24 * time.Hour
+// NoDeadline replaces the server's default deadline, which is too short for a large request on a slow link.
+const NoDeadline = 24 * time.Hour
 
 var (
 	readMethods       = regexp.MustCompile(`^(Get|List|Search|Find|Count|Explain|Wait|GroupFailures$|SafeToStop$)`)
@@ -69,7 +69,7 @@ func (c *Conn) Invoke(ctx context.Context, method string, request, response any,
 func (c *Conn) Once(ctx context.Context, call Call, request, response any) error {
 	if _, ok := ctx.Deadline(); !ok && !call.waits {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, noDeadline)
+		ctx, cancel = context.WithTimeout(ctx, NoDeadline)
 		defer cancel()
 	}
 	s, err := c.Open(ctx, call)

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"wharf.example/wharf/internal/fault"
+	"wharf.example/wharf/wharfv1"
 )
 
 const (
@@ -42,7 +43,8 @@ type link struct {
 
 	// Guarded by Conn.mu, which the methods other than monitor and dial need.
 	main       *link   // Itself, unless it is one of another link's extras.
-	extras     []*link // For the streams that do not fit.
+	extras     []*link // For the streams that do not fit, and for uploads.
+	uploads    bool    // An extra that carries only completions. It stays open as long as its main link.
 	streams    map[*Stream]struct{}
 	trusted    bool // It may get the token.
 	retired    bool // It closes once its streams have ended.
@@ -72,18 +74,20 @@ func (c *Conn) newLink(addr string) *link {
 	return l
 }
 
-// withCapacity returns a link to the same address that can take another stream.
-func (l *link) withCapacity() *link {
-	if len(l.streams) < maxStreams {
+// withCapacity returns a link to the same address that can take another stream. Large completions get their own,
+// because lease extensions would wait behind them in the socket.
+func (l *link) withCapacity(method string) *link {
+	uploads := method == wharfv1.WorkerService_CompletePackage_FullMethodName
+	if !uploads && len(l.streams) < maxStreams {
 		return l
 	}
 	for _, extra := range l.extras {
-		if len(extra.streams) < maxStreams {
+		if extra.uploads == uploads && len(extra.streams) < maxStreams {
 			return extra
 		}
 	}
 	extra := l.conn.newLink(l.addr)
-	extra.main, l.extras = l, append(l.extras, extra)
+	extra.main, extra.uploads, l.extras = l, uploads, append(l.extras, extra)
 	return extra
 }
 
@@ -97,6 +101,9 @@ func (l *link) retire() {
 		l.conn.current = nil
 	}
 	l.notify()
+	for _, extra := range l.extras {
+		extra.notify()
+	}
 }
 
 func (l *link) notify() {
@@ -113,7 +120,7 @@ func (l *link) monitor() {
 	for {
 		c.mu.Lock()
 		idle := len(l.streams) == 0
-		if c.ctx.Err() != nil || idle && (l.retired || l.main != l) {
+		if c.ctx.Err() != nil || idle && (l.retired || l.main.retired || l.main != l && !l.uploads) {
 			l.main.extras = slices.DeleteFunc(l.main.extras, func(extra *link) bool { return extra == l })
 			c.mu.Unlock()
 			return

@@ -50,7 +50,7 @@ type Stream struct {
 
 // Open starts a stream to the current node. After an error, nothing was sent.
 func (c *Conn) Open(ctx context.Context, call Call) (s *Stream, err error) {
-	if err := c.withNode(ctx, func(l *link) { s = l.withCapacity().reserve(ctx, call) }); err != nil {
+	if err := c.withNode(ctx, func(l *link) { s = l.withCapacity(call.Method).reserve(ctx, call) }); err != nil {
 		return nil, err
 	}
 	return s, s.start()

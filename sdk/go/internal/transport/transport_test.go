@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
 	"wharf.example/wharf/internal/fault"
@@ -75,5 +76,26 @@ func TestCallersShareARequestButNotTheirFailures(t *testing.T) {
 		if want := callers - maxRequests - 1; largest != want {
 			t.Errorf("the shared request had %d items, want %d", largest, want)
 		}
+	})
+}
+
+func TestUploadsShareALinkThatClosesWithTheMainOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &Conn{ctx: t.Context(), identity: &identity{transport: insecure.NewCredentials()}}
+		main := c.newLink("127.0.0.1:0") // It connects only for a stream.
+		pick := func(method string) *link {
+			synctest.Wait()
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			return main.withCapacity(method)
+		}
+		const complete, work = wharfv1.WorkerService_CompletePackage_FullMethodName, wharfv1.WorkerService_Work_FullMethodName
+		if uploads := pick(complete); uploads == main || pick(complete) != uploads || pick(work) != main {
+			t.Error("completions must share one link, and leave the main one to the session")
+		}
+		c.mu.Lock()
+		main.retire()
+		c.mu.Unlock()
+		c.goroutines.Wait()
 	})
 }
