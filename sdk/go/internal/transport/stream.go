@@ -144,6 +144,11 @@ func (s *Stream) RecvMsg(response any) error {
 		if s.stalled, s.unanswered = 0, s.unanswered-1; s.unanswered == 0 || !s.call.Paired {
 			s.unanswered, s.due, s.largest = 0, false, 0
 		}
+		if s.link.uploads { // The others have waited behind this one, and now lose its allowance.
+			for other := range s.link.streams {
+				other.stalled = 0
+			}
+		}
 	}
 	c.mu.Unlock()
 	if err != nil && err != io.EOF {
