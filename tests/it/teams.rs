@@ -67,11 +67,13 @@ async fn a_job_returns_from_another_teams_queues_only_with_permission_and_within
         wharf submit a/q --id p $(printf %09000d 0)
         for queue in a/q b/q; do wharf queue seal $queue; wharf work $queue --exec 'exit 1'; done";
     ctx.sh_as("admin", script).await.ok();
-    refused(&ctx, "b", "queue redrive b/last", "DENIED").await;
-    refused(&ctx, "b", "queue redrive b/last", "in a chain").await;
-    refused(&ctx, "b", "retry b/last --all --yes", "DENIED").await;
+    refused(&ctx, "b", "queue redrive b/last --to a/q", "DENIED").await;
     refused(&ctx, "admin", "retry a/q p --payload $(printf %018000d 0)", "QUOTA_EXCEEDED").await;
-    assert_eq!(ctx.sh_as("admin", "wharf queue redrive b/last").await.ok(), "1");
+    // One step back stays within the team, and leaves a dead letter.
+    assert_eq!(ctx.sh_as("b", "wharf queue redrive b/last").await.ok(), "1");
+    refused(&ctx, "b", "queue redrive b/q", "DENIED").await;
+    refused(&ctx, "b", "retry b/q --all --yes", "DENIED").await;
+    assert_eq!(ctx.sh_as("admin", "wharf queue redrive b/q").await.ok(), "1");
     assert_eq!(ctx.sh_as("a", "wharf cancel a/q p -o json").await.json()["state"], "CANCELLED");
 }
 
