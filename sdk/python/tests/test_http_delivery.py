@@ -16,8 +16,10 @@ from urllib.parse import unquote, unquote_plus
 import pytest
 from standardwebhooks import Webhook
 
+from proxies import ONE_MEGABIT, Tunnel
 from support import ROOT, SOON, Program, until
-from wharf import State
+from wharf import Client, NewPackage, State
+from wharf.testing import Cluster
 
 SECRET, NEW_SECRET = ("whsec_" + base64.b64encode(bytes(range(n, n + 32))).decode() for n in (100, 220))
 Request = namedtuple("Request", "path headers body connection")
@@ -54,6 +56,19 @@ class App(ThreadingHTTPServer):
         self.socket.listen(128)
         threading.Thread(target=self.serve_forever, args=[0.02], daemon=True).start()
         self.stack.callback(self.shutdown)
+
+
+class SlowCluster(Cluster):
+    """Advertises a slow link, because `wharf work` follows leader hints."""
+
+    def __init__(self, stack):
+        super().__init__()
+        self._stack = stack
+
+    def start(self, node):
+        self.link = self._stack.enter_context(Tunnel(self.address(node), ONE_MEGABIT))
+        self._args = ["--advertise-client", self.link.addr]
+        super().start(node)
 
 
 def reply(status, body=b"", *headers):
@@ -349,6 +364,19 @@ def test_a_manifest_with_a_private_ca_and_rotating_secrets(node, client, queue, 
 def test_commands_do_not_inherit_the_secret(client, queue, work):
     work(queue, "--exec", 'printf %s "${WHARF_SIGNING_SECRET-unset}"')
     assert client.submit(queue).wait(SOON).result_bytes == b"unset"
+
+
+@pytest.mark.full
+def test_a_backlog_of_results_on_a_slow_link_keeps_its_leases(app, work, stack):
+    """The results take two leases to upload."""
+    cluster = stack.enter_context(SlowCluster(stack))
+    client = stack.enter_context(Client(cluster.addr, follow_leader=False))
+    client.create_queue("q", lease=16, max_attempts=1)
+    client.submit_many([NewPackage("q", n) for n in range(100)])
+    client.seal_queue("q")
+    app.listen(lambda request: reply(200, bytes(40_000)))
+    assert work("q", "--url", app.url, "--concurrency", "100", WHARF_ADDR=cluster.link.addr).wait(3 * SOON) == 0
+    assert [package.state for package in client.list_packages("q")] == [State.COMPLETED] * 100
 
 
 def test_invalid_settings_are_rejected_without_quoting_secrets(node, queue, app):

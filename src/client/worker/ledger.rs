@@ -1,8 +1,8 @@
 //! Tracks the leases that a worker holds, by fence. It does no I/O: callers pass in the time and send the messages.
 //!
 //! A lease moves from `Queued` (prefetched) to `Running` to `Settling` (its settlement is unsent or unacknowledged),
-//! and is then removed. A revocation removes a lease at once unless it is `Settling`, where the settlement's outcome
-//! decides.
+//! and is then removed. A revocation removes a lease at once unless it is `Settling` and past the [`Window`], where the
+//! settlement's outcome decides.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use std::time::Duration;
@@ -24,6 +24,7 @@ use super::delivery::{Completion, Failure};
 use super::event::{Kind, Name};
 use super::pauses::Scope;
 use super::settle::{self, Refusal, Settlement};
+use super::window::{SMALL_BYTES, Window};
 use crate::Error;
 use crate::error::reason;
 
@@ -40,7 +41,9 @@ pub(super) struct Ledger {
     /// Leases whose settlement was temporarily refused, and is resent at `resend_at`.
     refused_for_now: BTreeSet<u64>,
     resend_at: Option<Instant>,
-    /// When to extend each lease that is running or whose settlement was temporarily refused.
+    /// A result that waits for the window is not in `unsent`.
+    window: Window,
+    /// When to extend each lease that is running, or whose settlement waits for the window or was temporarily refused.
     due: BTreeSet<(Instant, u64)>,
     /// Leases with an extension to send.
     extend: BTreeSet<u64>,
@@ -74,6 +77,18 @@ struct Entry {
     pending: VecDeque<Renewal>,
     /// When to extend the lease next.
     due: Option<Instant>,
+}
+
+impl Entry {
+    /// Schedules an extension, because the settlement is delayed. It is due at once if the lease was not being extended.
+    fn delay(&mut self, now: Instant) -> Instant {
+        let wait = if std::mem::take(&mut self.manual) { Duration::ZERO } else { self.length / 12 };
+        *self.due.get_or_insert(now + wait)
+    }
+
+    fn is_extending(&self) -> bool {
+        self.in_flight.is_some() || !self.pending.is_empty()
+    }
 }
 
 enum Stage {
@@ -168,11 +183,16 @@ impl Ledger {
         };
         let btree_map::Entry::Vacant(place) = self.leases.entry(fence) else { return None };
         self.queued.insert(fence);
+        self.window.cover(length);
         Some(&place.insert(Box::new(entry)).name)
     }
 
     /// Starts the oldest prefetched package. If `extend` is false, its lease is not extended automatically.
     pub fn start(&mut self, now: Instant, extend: bool) -> Option<(Name, Delivery, CancellationToken)> {
+        // The cluster treats leases beyond `concurrency` as unstarted, and would reclaim them while their results wait.
+        if self.window.first_waiting().is_some() && self.leases.len() >= self.queued.len() + self.concurrency {
+            return None;
+        }
         let fence = self.queued.pop_first()?;
         let entry = self.leases.get_mut(&fence)?;
         let token = CancellationToken::new();
@@ -269,7 +289,7 @@ impl Ledger {
     /// Handles a revocation by the cluster.
     pub fn revoke(&mut self, fence: u64, why: &str) -> Option<Change> {
         let settling = matches!(self.leases.get(&fence)?.stage, Stage::Settling { .. });
-        if settling {
+        if settling && !self.window.is_waiting(fence) {
             return None;
         }
         self.credit_withheld = true;
@@ -331,6 +351,7 @@ impl Ledger {
             match &mut entry.stage {
                 Stage::Queued(_) => {}
                 Stage::Running(_) => running.push(fence),
+                Stage::Settling { .. } if self.window.is_waiting(fence) => {}
                 Stage::Settling { sent, result } => {
                     entry.breaks = entry.breaks.saturating_add(u8::from(*sent));
                     *sent = entry.breaks >= 2 && result.is_ok();
@@ -380,7 +401,7 @@ impl Ledger {
 
     fn extended(&mut self, fence: u64, renewal: Renewal, result: Result<(), Error>, now: Instant) -> Option<Change> {
         let entry = self.leases.get_mut(&fence)?;
-        if let Stage::Settling { .. } = entry.stage {
+        if matches!(entry.stage, Stage::Settling { .. }) && !self.window.is_waiting(fence) {
             self.unsent.insert(fence);
             renewal.answer(result);
             return None;
@@ -422,6 +443,7 @@ impl Ledger {
         if !*sent && !recorded {
             return None;
         }
+        self.window.answered(fence, now);
         let kind = settle::kind(ended);
         let refusal = result.as_ref().err().filter(|_| !recorded).map(Refusal::of);
         match (refusal, kind) {
@@ -437,10 +459,8 @@ impl Ledger {
                 self.refused_for_now.insert(fence);
                 let at = now + Duration::from_millis(limits::CLIENT_RESEND_MS);
                 self.resend_at.get_or_insert(at);
-                // Refusals may outlast the lease, so extend it, and at once if it was not being extended.
-                let wait = if std::mem::take(&mut entry.manual) { Duration::ZERO } else { entry.length / 12 };
-                let due = *entry.due.get_or_insert(now + wait);
-                self.due.insert((due, fence));
+                // Refusals may outlast the lease.
+                self.due.insert((entry.delay(now), fence));
                 return None;
             }
             (Some(Refusal::FailInstead), Kind::Done) => {
@@ -468,7 +488,7 @@ impl Ledger {
         extension.into_iter().chain(self.resend_at).min()
     }
 
-    /// Queues the extensions and resends that are due.
+    /// Queues the extensions and resends that are due, and the results for which the window has space.
     pub fn tick(&mut self, now: Instant) {
         while let Some(&(at, fence)) = self.due.first()
             && at <= now
@@ -481,7 +501,7 @@ impl Ledger {
                 }
                 entry.due = None;
                 // If another extension is pending, its response schedules the next one.
-                if entry.in_flight.is_none() && entry.pending.is_empty() {
+                if !entry.is_extending() {
                     entry.pending.push_back(Renewal::automatic(entry.by));
                     self.extend.insert(fence);
                     // The settlement waits for the extension's response.
@@ -496,6 +516,12 @@ impl Ledger {
                 self.unsent.insert(fence);
             }
         }
+        while let Some((fence, size)) = self.window.first_waiting()
+            && self.leases.get(&fence).is_some_and(|entry| !entry.is_extending())
+            && self.window.admit(fence, size, now)
+        {
+            self.unsent.insert(fence);
+        }
     }
 
     pub fn has_messages(&self) -> bool {
@@ -503,11 +529,11 @@ impl Ledger {
     }
 
     /// Returns the next message to send, if any, with at most `max` settlements.
-    pub fn next_message(&mut self, max_in_flight: u32, max: usize) -> Option<Written> {
+    pub fn next_message(&mut self, max_in_flight: u32, max: usize, now: Instant) -> Option<Written> {
         if let Some(extend) = self.next_extend() {
             return Some(self.message(extend));
         }
-        if let Some(settlements) = self.next_settlements(max) {
+        if let Some(settlements) = self.next_settlements(max, now) {
             return Some(settlements);
         }
         if self.wants_credit() {
@@ -556,7 +582,7 @@ impl Ledger {
     }
 
     /// Encodes the unsent settlements that have the same kind as the oldest one.
-    fn next_settlements(&mut self, max: usize) -> Option<Written> {
+    fn next_settlements(&mut self, max: usize, now: Instant) -> Option<Written> {
         /// Approximate size of a completion without a result.
         const USUAL_BYTES: usize = 96;
         let mut settlements = Written::with_capacity(self.unsent.len().min(max) * USUAL_BYTES);
@@ -568,11 +594,16 @@ impl Ledger {
         {
             let Some(entry) = self.leases.get_mut(&fence) else { continue };
             let Stage::Settling { result, sent } = &mut entry.stage else { continue };
+            let size = settle::size_bytes(&entry.name, result);
+            if size > SMALL_BYTES && settle::kind(result) != Kind::Release && !self.window.admit(fence, size, now) {
+                self.due.insert((entry.delay(now), fence));
+                continue;
+            }
             if *kind.get_or_insert(settle::kind(result)) != settle::kind(result) {
                 left.push(fence);
                 continue;
             }
-            bytes += settle::size_bytes(&entry.name, result);
+            bytes += size;
             children += result.as_ref().map_or(0, |completion| completion.children.len());
             let full = bytes > limits::CLIENT_MESSAGE_BYTES || children > limits::MAX_PACKAGES_PER_SUBMIT;
             if count > 0 && full {
@@ -600,6 +631,7 @@ impl Ledger {
         self.clear_due(fence);
         self.queued.remove(&fence);
         self.extend.remove(&fence);
+        self.window.forget(fence);
         let entry = *self.leases.remove(&fence)?;
         let gone = || Error::refused(Code::FailedPrecondition, format!("the lease was lost: {why}"));
         entry
@@ -627,7 +659,7 @@ impl Ledger {
     fn set_due(&mut self, fence: u64, now: Instant, part: u32) {
         self.clear_due(fence);
         if let Some(entry) = self.leases.get_mut(&fence)
-            && matches!(entry.stage, Stage::Running(_))
+            && (matches!(entry.stage, Stage::Running(_)) || self.window.is_waiting(fence))
             && !entry.manual
         {
             let at = now + entry.length / part;

@@ -42,7 +42,7 @@ fn held(ledger: &Ledger) -> Vec<u64> {
 
 /// Decodes the next message.
 fn next(ledger: &mut Ledger) -> Option<Request> {
-    let message = ledger.next_message(64, limits::MAX_SETTLEMENTS_PER_MESSAGE)?;
+    let message = ledger.next_message(64, limits::MAX_SETTLEMENTS_PER_MESSAGE, Instant::now())?;
     let message = WorkRequest::decode(&*message.to_vec()).expect("it decodes");
     assert_eq!(message.received_fence, ledger.received_fence());
     message.request
@@ -462,12 +462,48 @@ async fn messages_are_bounded_by_bytes_and_by_count() {
     assert_eq!(sent.len(), 2);
     assert_eq!(sent[1], format!("done [{count}]"));
 
-    let mut ledger = self::ledger(&[1, 2, 3]);
-    for fence in 1..=3 {
+    // The first result opens the window for all the others.
+    let mut ledger = self::ledger(&[1, 2, 3, 4]);
+    start(&mut ledger, now);
+    ledger.finish(1, Ok(Completion::new(vec![0; 2 * limits::CLIENT_MESSAGE_BYTES])));
+    assert_eq!(messages(&mut ledger), ["done [1]"]);
+    ledger.outcome(outcome(1, None), now);
+    for fence in 2..=4 {
         start(&mut ledger, now);
         ledger.finish(fence, Ok(Completion::new(vec![0; limits::CLIENT_MESSAGE_BYTES / 2])));
     }
-    assert_eq!(messages(&mut ledger), ["done [1]", "done [2]", "done [3]"]);
+    assert_eq!(messages(&mut ledger), ["done [2]", "done [3]", "done [4]"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn results_beyond_the_window_wait_in_order_and_are_extended() {
+    let now = Instant::now();
+    let mut ledger = ledger(&[1, 2, 3, 4, 5, 6]);
+    ledger.concurrency = 5;
+    for (fence, size) in [(1, 200_000), (2, 200_000), (3, 1_000), (4, 0), (5, 1_000)] {
+        start(&mut ledger, now);
+        ledger.finish(fence, Ok(Completion::new(vec![0; size])));
+    }
+    assert_eq!(messages(&mut ledger), ["done [1, 4]"], "only a small result overtakes");
+    assert!(!ledger.has_messages());
+    assert!(ledger.start(now, false).is_none(), "a backlog occupies handler slots");
+    assert!(ledger.revoke(5, "cancelled").is_some());
+    assert!(ledger.start(now, false).is_some());
+
+    let now = ledger.next_due().expect("waiting leases are extended");
+    ledger.tick(now);
+    assert_eq!(messages(&mut ledger), ["extend [2, 3]"]);
+    ledger.reattached(Vec::new(), now);
+    assert_eq!(messages(&mut ledger), ["extend [2, 3]", "done [1, 4]"]);
+
+    ledger.outcome(outcome(1, None), now);
+    ledger.outcome(outcome(3, None), now);
+    assert_eq!(ledger.next_due(), Some(now + Duration::from_secs(20)));
+    ledger.tick(now);
+    assert_eq!(messages(&mut ledger), [""; 0], "the oldest awaits its extension");
+    ledger.outcome(outcome(2, None), now);
+    ledger.tick(now);
+    assert_eq!(messages(&mut ledger), ["done [2, 3]"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -29,6 +29,7 @@ mod settle;
 mod spread;
 pub(crate) mod steps;
 mod subscription;
+mod window;
 
 pub use batch::Outcomes;
 pub use builder::{Builder, Worker};

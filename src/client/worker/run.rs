@@ -729,7 +729,7 @@ impl Runner {
             let message = if std::mem::take(&mut self.credit_changed) {
                 // Before the completions, which would be replaced up to the old credit.
                 self.ledger.message(Request::SetCredit(SetCredit { max_in_flight: credit }))
-            } else if let Some(message) = self.ledger.next_message(credit, self.options.batch) {
+            } else if let Some(message) = self.ledger.next_message(credit, self.options.batch, now) {
                 message
             } else if must_send_drain {
                 // After the releases, so that they count as released and not as drained.
