@@ -188,7 +188,7 @@ test("a queue's group and rate settings can be edited, and explain why a package
   }
   await tab.see("already holds the unique key");
   await tab.see(`key ${MARKUP}`, tab.card("Details"));
-  await tab.see(`Group ${MARKUP} starts its packages in order`, tab.card("Explanation"));
+  await tab.see(`Another package of group ${MARKUP} goes first`, tab.card("Explanation"));
   await tab.see("has reached its rate limit", tab.card("Explanation"));
   await tab.link("Open the package that blocks it").click();
   await tab.heading("first");

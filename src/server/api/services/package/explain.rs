@@ -180,7 +180,7 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
             (
                 Code::GroupBlocked,
                 format!(
-                    "group `{group}` starts its packages in order, and its earlier package `{by}` is {}",
+                    "another package of group `{group}` goes first: its earlier package `{by}` is {}",
                     state.as_str()
                 ),
                 remedy,
