@@ -301,7 +301,8 @@ fn parts(refusal: &Refusal) -> Parts {
             Code::Unavailable,
             "WORKER_SILENT",
             format!(
-                "the worker sent nothing for {} ms. Reconnect with the leases it holds, and send Ping when idle",
+                "the worker sent nothing for its `max_silence` ({} ms by default). Reconnect with the leases it holds, \
+                 and send Ping when idle",
                 limits::WORKER_SILENCE_MS
             ),
         ),
