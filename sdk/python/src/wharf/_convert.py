@@ -15,8 +15,20 @@ Duration = float | timedelta
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 
-def seconds(duration: Duration) -> float:
-    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+class WrongType(UsageError, TypeError):
+    """A setting or argument has the wrong type."""
+
+
+def seconds(duration: Duration, name: str = "timeout") -> float:
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    if not hasattr(duration, "__float__"):
+        raise WrongType(f"invalid {name}: {_not_a_duration(duration)}")
+    return duration
+
+
+def _not_a_duration(value: object) -> str:
+    return f"{value!r} is not a duration; use a number of seconds or a timedelta"
 
 
 def fill(message: Any, values: Mapping[str, Any]) -> None:
@@ -30,7 +42,7 @@ def fill(message: Any, values: Mapping[str, Any]) -> None:
         try:
             _set(message, field, value)
         except (TypeError, ValueError, OverflowError) as error:
-            raise UsageError(f"invalid {name}: {error}") from None
+            raise (WrongType if isinstance(error, TypeError) else UsageError)(f"invalid {name}: {error}") from None
 
 
 def _set(message: Any, field: Any, value: Any) -> None:
@@ -41,7 +53,7 @@ def _set(message: Any, field: Any, value: Any) -> None:
     elif field.message_type is None:
         setattr(message, field.name, _enum_number(field, value) if field.enum_type else value)
     elif field.message_type.GetOptions().map_entry:
-        for key, item in dict(value).items():
+        for key, item in _as_dict(value).items():
             if not isinstance(key, str) or not isinstance(item, str):
                 raise TypeError(f"keys and values must be strings, unlike those of {key!r}")
             target[key] = item
@@ -49,27 +61,40 @@ def _set(message: Any, field: Any, value: Any) -> None:
         target.SetInParent()
         match field.message_type.name:
             case "Duration":
+                if not isinstance(value, int | float | timedelta):
+                    raise TypeError(_not_a_duration(value))
                 target.FromTimedelta(value if isinstance(value, timedelta) else timedelta(seconds=value))
             case "Timestamp":
                 if not isinstance(value, datetime) or value.utcoffset() is None:
-                    raise ValueError("use a datetime with a time zone")
+                    raise (ValueError if isinstance(value, datetime) else TypeError)("use a datetime with a time zone")
                 target.FromMicroseconds((value - _EPOCH) // timedelta(microseconds=1))
             case "Names":
                 fill(target, {"names": value})
             case "KindConcurrency":
-                target.limits.update(value)
+                target.limits.update(_as_dict(value))
             case "LimitsByGroup":
-                for key, limits in dict(value).items():
-                    fill(target.limits[key], dict(limits))
+                for key, limits in _as_dict(value).items():
+                    fill(target.limits[key], _as_dict(limits))
             case "RateLimit" if not isinstance(value, Mapping):
                 fill(target, parse_rate(value))
             case _:
+                if not hasattr(value, "items"):
+                    keys = ", ".join(each.name for each in field.message_type.fields)
+                    raise TypeError(f"use a dict with the keys {keys}, not {type(value).__name__}")
                 fill(target, value)
 
 
-def _enum_number(field: Any, name: str) -> int:
-    if (value := field.enum_type.values_by_name.get(name.upper())) is None:
-        raise ValueError(f"{name!r} is not one of {', '.join(list(field.enum_type.values_by_name)[1:])}")
+def _as_dict(value: Any) -> dict[Any, Any]:
+    try:
+        return dict(value)
+    except (TypeError, ValueError):
+        raise TypeError(f"use a dict, not {type(value).__name__}") from None
+
+
+def _enum_number(field: Any, name: object) -> int:
+    if not isinstance(name, str) or (value := field.enum_type.values_by_name.get(name.upper())) is None:
+        error = ValueError if isinstance(name, str) else TypeError
+        raise error(f"{name!r} is not one of {', '.join(list(field.enum_type.values_by_name)[1:])}")
     return int(value.number)
 
 

@@ -162,7 +162,7 @@ class BaseRelay(ABC):
 
     def run(self, *, poll: Duration = POLL_SECONDS, handle_signals: bool = True) -> None:
         """Relays until `stop`, SIGTERM or SIGINT. It waits out failures of the database and the cluster."""
-        if seconds(poll) <= 0:
+        if seconds(poll, "poll") <= 0:
             raise errors.UsageError(f"poll is {poll}; it must be positive")
         _ = self._app.client  # Reports invalid connection settings even while the outbox is empty.
         with signals.handling(self._shutdown) if handle_signals else nullcontext():

@@ -23,7 +23,8 @@ def parse_rate(text: object) -> dict[str, float]:
     match = re.fullmatch(r"(\d+(?:_\d+)*)\s*/\s*(.+)", text.strip()) if isinstance(text, str) else None
     period = (_seconds(match[2]) or (match[2].isalpha() and _seconds(f"1{match[2]}"))) if match else 0
     if match is None or not int(match[1]) or not 0 < period <= _MAX_SECONDS:
-        raise ValueError(f'{text!r} is not a rate such as "100/s" or "500/1h"; the units are ms, s, m, h and d')
+        error = ValueError if isinstance(text, str) else TypeError
+        raise error(f'{text!r} is not a rate such as "100/s" or "500/1h"; the units are ms, s, m, h and d')
     return {"count": int(match[1]), "period": period}
 
 

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from .. import _encoding, _tracing, proto
-from .._convert import fill, to_dict
+from .._convert import WrongType, fill, to_dict
 from .._transport.call import Context, R, Repeat, invoke
 from .._transport.operation import Operation
 from ..errors import NotFound, UsageError
@@ -87,7 +87,7 @@ def _to_reference(dependency: object) -> proto.PackageRef:
             return proto.PackageRef(id=id)
         case (str(queue), str(id)) | Receipt(queue=queue, id=id) | Package(queue=queue, id=id):
             return proto.PackageRef(queue=queue, id=id)
-    raise UsageError(f"invalid after: {dependency!r} is not a handle, an id or a (queue, id) pair")
+    raise WrongType(f"invalid after: {dependency!r} is not a handle, an id or a (queue, id) pair")
 
 
 def to_inputs(package: proto.Package) -> list[Input]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from .. import proto
-from .._convert import Duration, to_dict
+from .._convert import Duration, WrongType, to_dict
 from .._transport.call import Context, Repeat, invoke, invoke_waiting
 from .._transport.operation import Operation
 from ..errors import UsageError
@@ -44,11 +44,14 @@ def update_queue(
     context: Context, name: str, *, if_revision: int | None = None, **settings: Unpack[QueueSettings]
 ) -> Operation[Queue]:
     """Changes the given settings and keeps the others. None clears a setting that has no default."""
+    values = build(proto.QueueSettings, **settings)
+    if "backoff" in settings and not values.HasField("backoff"):
+        raise WrongType("invalid backoff: it cannot be cleared; use a dict with the keys to change")
     paths = [key for key in settings if key != "backoff"] + [f"backoff.{key}" for key in settings.get("backoff", ())]
     if not paths:
         raise UsageError("update_queue needs at least one setting")
     request = build(proto.UpdateQueueRequest, if_revision=if_revision, update_mask={"paths": paths})
-    request.queue.CopyFrom(proto.Queue(name=name, settings=build(proto.QueueSettings, **settings)))
+    request.queue.CopyFrom(proto.Queue(name=name, settings=values))
     response = yield from invoke(context, request, proto.UpdateQueueResponse, Repeat.unless_conditional(if_revision))
     return _to_queue(response.queue)
 

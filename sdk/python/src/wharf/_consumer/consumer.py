@@ -135,7 +135,7 @@ class Received:
 
         It becomes DEAD if the failure is `permanent` or no attempts remain.
         """
-        delay = None if retry_delay is None else max(0, seconds(retry_delay))
+        delay = None if retry_delay is None else max(0, seconds(retry_delay, "retry_delay"))
         message = _shorten(message, MAX_FAILURE_BYTES)
         failed = build(proto.Failed, message=message, code=code, permanent=permanent, retry_delay=delay)
         self._consumer._settle(self, _frames.FAIL, serialize(failed))
@@ -186,7 +186,7 @@ class Consumer:
             read_ahead=read_ahead,
             name=name or os.environ.get("WHARF_WORKER") or f"{socket.gethostname()}-{os.getpid()}",
             labels={key: str(value) for key, value in (labels or {}).items()},
-            connect_timeout=seconds(connect_timeout),
+            connect_timeout=seconds(connect_timeout, "connect_timeout"),
         )
         process.relay_calls()
         self._reader = _frames.Reader(self._socket)

@@ -16,7 +16,7 @@ from .._api.messages import build, new_id
 from .._async_client import AsyncClient
 from .._client import Client
 from .._config import ConnectOptions
-from .._convert import Duration
+from .._convert import Duration, seconds
 from .._middleware import submitting
 from .._transport.call import Context
 from .._transport.operation import Operation, run, run_async
@@ -137,6 +137,8 @@ class App:
             options: Defaults for every call, such as `max_attempts`, and the other `TaskOptions`, such as `cron`.
         """
         definition = Definition(options)
+        if timeout is not None:
+            seconds(timeout)  # Reports a wrong type now.
         keywords = (decorator_args,) if isinstance(decorator_args, str) else tuple(decorator_args)
 
         def register(function: Callable[..., Any]) -> object:

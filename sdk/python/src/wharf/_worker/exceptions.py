@@ -28,7 +28,7 @@ class RetryAfter(Exception):
     """Raise it in a handler to fail the attempt and retry after `delay` instead of the queue's backoff."""
 
     def __init__(self, delay: Duration, message: str = "", *, code: str = "") -> None:
-        self.delay = max(0.0, float(seconds(delay)))
+        self.delay = max(0.0, _seconds(delay))
         self.code = code
         super().__init__(message or f"retry in {self.delay:g}s")
 
@@ -40,8 +40,13 @@ class PauseGroup(Exception):
     """
 
     def __init__(self, duration: Duration) -> None:
-        self.duration = min(max(0.0, float(seconds(duration))), MAX_PAUSE.total_seconds())
+        self.duration = min(max(0.0, _seconds(duration)), MAX_PAUSE.total_seconds())
         super().__init__(self.duration)
+
+
+def _seconds(delay: Duration | str) -> float:
+    """Also takes the text of a Retry-After header."""
+    return float(delay if isinstance(delay, str | bytes) else seconds(delay, "delay"))
 
 
 def pause_request(error: BaseException) -> proto.ReleaseAndPauseRequest | None:

@@ -93,7 +93,7 @@ class Worker:
             raise UsageError(f"max_in_flight is {max_in_flight}; use {concurrency} (the concurrency) to {MAX_CREDIT:,}")
         if max_in_flight_bytes is not None and max_in_flight_bytes < 1:
             raise UsageError(f"max_in_flight_bytes is {max_in_flight_bytes}; it must be positive")
-        if seconds(max_silence) < 1:
+        if seconds(max_silence, "max_silence") < 1:
             raise UsageError(f"max_silence is {max_silence}; use at least 1 second")
         if pool not in ("thread", "process"):
             raise UsageError(f'pool is {pool!r}; use "thread" or "process"')
@@ -113,10 +113,10 @@ class Worker:
             max_in_flight=max_in_flight,
             max_in_flight_bytes=max_in_flight_bytes,
             max_silence=seconds(max_silence),
-            connect_timeout=None if connect_timeout is None else seconds(connect_timeout),
+            connect_timeout=None if connect_timeout is None else seconds(connect_timeout, "connect_timeout"),
             exit_when_ended=exit_when_ended,
         )
-        self._pool, self._drain_timeout = pool, seconds(drain_timeout)
+        self._pool, self._drain_timeout = pool, seconds(drain_timeout, "drain_timeout")
         self._handlers = Handlers(middleware)
         self._shutdown = Shutdown()
         self._active = threading.Lock()
@@ -165,7 +165,7 @@ class Worker:
         limit = self._settings.max_in_flight or MAX_CREDIT
         if not (isinstance(size, int) and 1 <= size <= limit):
             raise UsageError(f"size is {size!r}; use 1 to {limit:,}, the most that this worker can hold")
-        if not seconds(wait) >= 0:
+        if not seconds(wait, "wait") >= 0:
             raise UsageError(f"wait is {wait}; use 0 or more seconds")
         return self._registrar(queue, kind, timeout, Batching(size, seconds(wait), middleware))
 

@@ -20,9 +20,7 @@ MAX_STEPS = 2048
 
 def length(duration: Duration) -> float:
     """A duration that has been computed from a past time counts as zero."""
-    if not isinstance(value := seconds(duration), (int, float)):
-        raise UsageError(f"{duration!r} is not a duration; use a number of seconds or a timedelta")
-    return max(value, 0)
+    return max(float(seconds(duration, "duration")), 0)
 
 
 def _wait(name: str, timeout: Duration | None, **target: object) -> proto.Wait:
