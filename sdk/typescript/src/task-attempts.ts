@@ -35,7 +35,7 @@ export function mayRun(pkg: Delivery, limit: number | undefined, log: (text: str
 export async function failExhausted(client: Client, pkg: Delivery): Promise<never> {
   const failure = await client.get(pkg.queue, pkg.id, { withPayload: false }).then(
     ({ lastFailure }) => lastFailure,
-    (error: Error) => ({ message: `cannot read its last failure: ${error.message}`, code: undefined }),
+    (error: Error) => ({ message: `a failure that this worker cannot read: ${error.message}`, code: undefined }),
   );
   const { message = "", code } = failure ?? {};
   const reason = `this delivery did not run, because task ${pkg.kind} has used its maxAttempts`;

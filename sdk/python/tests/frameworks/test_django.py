@@ -80,7 +80,9 @@ def test_a_step_that_earns_a_retry_does_not_finish_a_task(tasks, wharf_client, s
     result = tasks.fail_after.enqueue(step, from_attempt)
     wharf_client.send(*result.id.split(":"), "note")
     with default_task_backend.worker(["default"]).background():
-        assert (finished(result).attempts, seen) == (attempts, [("FAILED", attempts)])
+        finished(result)
+        until(lambda: seen)
+    assert (result.attempts, seen) == (attempts, [("FAILED", attempts)])
 
 
 def test_a_wait_does_not_silently_roll_back_recorded_steps(tasks):
@@ -120,6 +122,10 @@ def test_a_result_follows_its_redriven_task(tasks, wharf_client):
     wharf_client.update_queue("default", dead_letter_queue="dead", max_attempts=1)
     with default_task_backend.worker().background():
         assert (finished(result).status, result.attempts) == ("FAILED", 1)
+        first_death = result.finished_at
+        assert wharf_client.redrive_queue("dead") == 1
+        assert (finished(result).status, result.attempts) == ("FAILED", 1)
+        assert result.finished_at == wharf_client.wait(*result.id.split(":")).finish_time >= first_death
         wharf_client.update_queue("default", max_attempts=2)
         assert wharf_client.redrive_queue("dead") == 1
         assert finished(result).status == "SUCCESSFUL"

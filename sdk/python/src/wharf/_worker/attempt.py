@@ -58,11 +58,24 @@ def _run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Out
     pid = os.getpid()
     try:
         if tracer is None:
-            return _returned(handler, delivery, call_handler(handler.function, delivery), pid)
-        with _span(tracer, delivery):
-            return _returned(handler, delivery, call_handler(handler.function, delivery), pid)
+            outcome = _returned(handler, delivery, call_handler(handler.function, delivery), pid)
+        else:
+            with _span(tracer, delivery):
+                outcome = _returned(handler, delivery, call_handler(handler.function, delivery), pid)
     except BaseException as error:
-        return _raised(handler, delivery, error, pid)
+        return _announce(delivery, _raised(handler, delivery, error, pid), error)
+    return outcome if delivery._on_settlement is None else _announce(delivery, outcome, None)
+
+
+def _announce(delivery: BaseDelivery, outcome: Outcome, error: BaseException | None) -> Outcome:
+    """Shows the settlement to a framework's blocking handler before it is sent. The framework cannot change it."""
+    callback, delivery._on_settlement = delivery._on_settlement, None
+    if callback is not None and not isinstance(outcome, list):
+        try:
+            callback(outcome[0], outcome[2], error)
+        except BaseException:
+            log.exception("cannot signal the outcome of package %s/%s", delivery.queue, delivery.id)
+    return outcome
 
 
 async def run_async(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Outcome:

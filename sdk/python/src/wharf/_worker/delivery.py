@@ -53,6 +53,7 @@ class BaseDelivery:
         "_event",
         "_message",
         "_on_cancel",
+        "_on_settlement",
         "_package",
         "_progress",
         "_root",
@@ -72,6 +73,7 @@ class BaseDelivery:
         self._cancel_reason: str | None = None
         self._cut_off = False
         self._on_cancel: Callable[[], object] | None = None
+        self._on_settlement: Callable[[int, bytes, BaseException | None], None] | None = None
         self._event: threading.Event | None = None
 
     def __repr__(self) -> str:

@@ -17,10 +17,10 @@ from django.tasks.base import TaskError
 from django.utils import timezone
 
 from .._client import Client
-from .._tasks.attempts import EXHAUSTED
+from .._tasks.attempts import EXHAUSTED, is_exhausted
 from .._worker.exceptions import BadArguments
 from ..errors import Error
-from ..types import Failure, Package, State
+from ..types import Package, State
 
 AnyTask: TypeAlias = "Task[Any, Any]"
 AnyResult: TypeAlias = "TaskResult[Any, Any]"
@@ -82,14 +82,20 @@ def rejected(result: AnyResult, error: str) -> AnyResult:
 
 
 def current_record(client: Client, queue: str, id: str) -> Package:
-    """The package or its redriven copy. While the job is dead, the original has its attempts, unlike a dead letter."""
+    """The package or its redriven copy. For a dead letter, the record that died, which has the task's attempts."""
     try:
-        if (current := client.get_job(queue, id)).state is not State.DEAD:
-            return current
+        current = client.get_job(queue, id)
     except Error as error:
         if error.code != "UNIMPLEMENTED":
             raise
-    return client.get(queue, id)
+        return client.get(queue, id)
+    labels = current.labels
+    if current.state is not State.DEAD or current.moved_to or "wharf.attempts" not in labels:
+        return current
+    died_in, died_as = (
+        labels.get(f"wharf.first-origin-{key}", labels[f"wharf.origin-{key}"]) for key in ("queue", "id")
+    )
+    return client.get(queue, died_as) if died_in == queue else current
 
 
 def from_package(task: AnyTask, id: str, package: Package) -> AnyResult:
@@ -102,19 +108,22 @@ def from_package(task: AnyTask, id: str, package: Package) -> AnyResult:
     if completed and stored:
         started = datetime.fromisoformat(stored["started_at"])
         update(result, _return_value=stored["value"], started_at=started, last_attempted_at=started)
-    if package.attempts:
+    if package.state is State.DEAD and failure and is_exhausted(failure.message):  # The last delivery did not run.
+        result.worker_ids.extend([""] * (package.attempts - 1))
+    elif package.attempts:
         worker = stored.get("worker") or package.worker or (failure.worker if failure else "")
         result.worker_ids.extend([""] * (package.attempts - 1) + [worker])
-    if path := _ENDINGS.get(package.state) or (failure and _exception_path(failure)):
+    if path := _ENDINGS.get(package.state) or (failure and exception_path(failure.message)):
         result.errors.append(TaskError(exception_class_path=path, traceback=failure.message if failure else ""))
     return result
 
 
-def _exception_path(failure: Failure) -> str:
+def exception_path(message: str) -> str:
     """The message starts with the exception's class, and only the traceback after it has the module."""
-    name = re.split(r"[:\n]", failure.message.split(EXHAUSTED, 1)[-1], maxsplit=1)[0]
-    if qualified := re.findall(rf"^([\w.]+\.{re.escape(name)})(?::|$)", failure.message, re.MULTILINE):
-        return str(qualified[-1])
+    name = re.split(r"[:\n]", message.split(EXHAUSTED, 1)[-1], maxsplit=1)[0]
+    modules = re.findall(rf"^([\w.]+\.)?{re.escape(name)}(?::|$)", message, re.MULTILINE)
+    if modules and modules[-1]:  # The exception's causes precede it, and can have the same name.
+        return f"{modules[-1]}{name}"
     return f"builtins.{name}" if isinstance(getattr(builtins, name, None), type) else "wharf.PackageFailed"
 
 

@@ -7,7 +7,6 @@ import json
 import math
 import os
 import socket
-import traceback
 import warnings
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -18,15 +17,15 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus, task_backends
 from django.tasks.backends.base import BaseTaskBackend
-from django.tasks.base import TaskError
 from django.tasks.exceptions import TaskResultDoesNotExist
-from django.tasks.signals import task_enqueued, task_finished, task_started
+from django.tasks.signals import task_enqueued
 from django.utils import timezone
 from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
 from .. import _encoding, proto
 from .._api.messages import new_id
+from .._convert import seconds
 from .._tasks import attempts
 from .._tasks.app import App
 from .._tasks.compare import Comparison
@@ -35,7 +34,7 @@ from .._tasks.options import override
 from .._tasks.task import AppPackage, ArgumentConverted, P, R
 from .._tasks.worker import AppWorker, Framework, reject_unknown, short_name
 from .._worker.delivery import Delivery, PermanentFailure
-from .._worker.exceptions import BadArguments, RetryAfter
+from .._worker.exceptions import BadArguments
 from .._worker.retry import Retry
 from .._worker.steps.asynchronous import call_handler_async
 from .._worker.steps.blocking import call_handler
@@ -45,6 +44,7 @@ from ..types import PackageOptions
 from . import _discovery, _results, outbox
 from ._options import definition_of
 from ._results import AnyResult, AnyTask
+from ._signals import Signals
 
 MAX_KEPT_ARGUMENT_BYTES = 16 << 10
 """The cluster discards a completed package's payload, so arguments up to this size are copied into the result."""
@@ -134,10 +134,11 @@ class WharfBackend(BaseTaskBackend):
         own = [task for task in imported if task.backend == self.alias]
         named = [wanted] if isinstance(wanted, str) else wanted or ()
         queues = self.queues or {"default", *named, *(task.queue_name for task in own)}
+        timeout = self.options.get("task_timeout")
         framework = Framework(
             name=f"{_discovery.project_name()}:{self.alias}",
             handlers={short_name(queue): partial(_handle, self.alias, queue) for queue in queues},
-            timeout=self.options.get("task_timeout"),
+            timeout=None if timeout is None else seconds(timeout, "task_timeout"),
             retry=_retry,
             set_up_child=partial(_discovery.import_project, sorted({task.func.__module__ for task in imported})),
         )
@@ -158,39 +159,37 @@ class WharfBackend(BaseTaskBackend):
 
     def _run(self, queue: str, delivery: Delivery) -> object:
         task = self._find(queue, delivery.kind, delivery.labels) or reject_unknown(delivery)
-        if not attempts.apply_limit(delivery, definition_of(task.func).defaults):
+        result = _results.ready(task, delivery.id, {}, delivery.create_time)
+        result.worker_ids.extend([""] * (delivery.attempt - 1))
+        running.set(delivery)
+        signals = Signals(type(self), self.app, result)
+        try:
+            return self._attempt(delivery, result, signals)
+        finally:
+            signals.watch(delivery)
+
+    def _attempt(self, delivery: Delivery, result: AnyResult, signals: Signals) -> object:
+        task, worker = result.task, f"{socket.gethostname()}-{os.getpid()}"
+        if may_run := attempts.apply_limit(delivery, definition_of(task.func).defaults):
+            result.worker_ids.append(worker)
+        _results.update(result, **_results.arguments(task, delivery.payload))
+        if not may_run:
             raise attempts.exhausted(self.app.client, delivery)
-        result = _results.ready(task, delivery.id, _results.arguments(task, delivery.payload), delivery.create_time)
         # Parsed again, because the task may change its arguments.
         kept = (
             _results.arguments(task, delivery.payload) if 0 < len(delivery.payload) <= MAX_KEPT_ARGUMENT_BYTES else {}
         )
-        started, worker = timezone.now(), f"{socket.gethostname()}-{os.getpid()}"
-        _results.update(result, status=TaskResultStatus.RUNNING, started_at=started, last_attempted_at=started)
-        result.worker_ids.extend([""] * (delivery.attempt - 1) + [worker])
-        running.set(delivery)
-        task_started.send_robust(type(self), task_result=result)
-        try:
-            context: list[object] = [TaskContext(task_result=result)] if task.takes_context else []
-            value = _call(task, delivery, *context, *result.args, **result.kwargs)
-            if delivery.suspended:
-                return None
-            value = _normalize_result(value)
-            if delivery._cancel_reason == "timeout":
-                raise TimeoutError("the task exceeded task_timeout")
-        except BaseException as error:
-            if _is_final(delivery, error):
-                path = f"{type(error).__module__}.{type(error).__qualname__}"
-                result.errors.append(TaskError(exception_class_path=path, traceback=traceback.format_exc()))
-                self._finish(result, TaskResultStatus.FAILED, None)
-            raise
+        signals.started(started := timezone.now())
+        context: list[object] = [TaskContext(task_result=result)] if task.takes_context else []
+        value = _call(task, delivery, *context, *result.args, **result.kwargs)
+        if delivery.suspended:
+            return None
+        value = _normalize_result(value)
+        if delivery._cancel_reason == "timeout":
+            raise TimeoutError("the task exceeded task_timeout")
         if delivery._cancel_reason is None:  # Otherwise the result is discarded.
-            self._finish(result, TaskResultStatus.SUCCESSFUL, value)
+            signals.finished(TaskResultStatus.SUCCESSFUL, value)
         return {**kept, "value": value, "started_at": started.isoformat(), "worker": worker}
-
-    def _finish(self, result: AnyResult, status: TaskResultStatus, value: object) -> None:
-        _results.update(result, status=status, finished_at=timezone.now(), _return_value=value)
-        task_finished.send_robust(type(self), task_result=result)  # A failing receiver must not repeat the task.
 
 
 def _handle(alias: str, queue: str, delivery: Delivery) -> object:
@@ -229,17 +228,6 @@ def _call(task: AnyTask, delivery: Delivery, /, *args: object, **kwargs: object)
         return call_handler(lambda _: task.call(*args, **kwargs), delivery)
     with delivery._as_async():
         return async_to_sync(call_handler_async)(lambda _: task.acall(*args, **kwargs), delivery)
-
-
-def _is_final(delivery: Delivery, error: BaseException) -> bool:
-    # Completing a step excuses all earlier attempts. `max_attempts` includes only those excused before the delivery.
-    progressed = delivery._run is not None and delivery._run.has_completed_step
-    last = (delivery._message.excused_attempts + 1 if progressed else delivery.attempt) >= delivery.max_attempts
-    if delivery._cancel_reason is not None:
-        return last and delivery._cancel_reason == "timeout"
-    if not isinstance(error, RetryAfter) and not _retry(delivery.kind).allows(error):
-        return True
-    return last or isinstance(error, PermanentFailure) or bool(delivery._run and delivery._run.final_code(error))
 
 
 def _normalize_result(value: object) -> object:

@@ -54,7 +54,6 @@ class Run:
         self.ending: Ending | None = None
         self.fatal: BaseException | None = None
         self.closed = False
-        self.has_completed_step = False
         self._names: set[str] = set()
         self._final_errors: list[Exception] = []
 
@@ -128,7 +127,6 @@ class Run:
         try:
             if delivery._cancel_reason is not None:  # The function may have stopped early, while the lease lives on.
                 raise self._lease_lost()
-            self.has_completed_step |= any(map(_completes_step, records))
             if len(records) == 1:
                 return delivery._store(_frames.RECORD, delivery.fence, records[0].SerializeToString())
             body = proto.RecordStepsRequest(records=records).SerializeToString()
@@ -236,7 +234,3 @@ class Run:
 
     def _lease_lost(self) -> LeaseLost:
         return LeaseLost(f"the attempt was cancelled: {self.delivery._cancel_reason}")
-
-
-def _completes_step(record: proto.StepRecord) -> bool:
-    return record.status == proto.Step.COMPLETED or record.observation.WhichOneof("action") in ("signal", "message")

@@ -1,4 +1,6 @@
+import asyncio
 import json
+import multiprocessing
 
 from django.tasks import task
 
@@ -92,3 +94,43 @@ def fail_after(step, from_attempt):
     if delivery.attempt >= from_attempt:
         steps[step]()
     raise ConnectionError
+
+
+@task
+@task_options(backoff=0)
+async def interrupted(by):
+    """Something happens in the cluster during the second attempt, and the worker does not hear of it."""
+    delivery = wharf.current_delivery()
+    wait = asyncio.ensure_future(delivery.call("child", "children", id="child") if by == "child" else asyncio.sleep(0))
+    await delivery.sleep("start", 0)
+    if delivery.attempt == 2:
+        match by:
+            case "child":
+                worker = wharf.Worker()
+                worker.handler("children")(lambda _: worker.stop())
+                with worker.background():
+                    app.client.wait("children", "child")
+            case "cancellation":
+                app.client.cancel(delivery.queue, delivery.id, graceful=True, deadline=3600)
+            case "limit":
+                app.client.update_queue(delivery.queue, max_attempts=3)
+    elif delivery.attempt > 2:
+        await wait
+        await delivery.sleep("end", 3600 if by == "cancellation" else 0)
+        raise wharf.PermanentFailure
+    raise ConnectionError
+
+
+@task
+@task_options(backoff=0)
+def refused_step():
+    delivery = wharf.current_delivery()
+    store = delivery._store
+    delivery._store = lambda kind, *rest: 1 / 0 if kind == wharf._frames.RECORD else store(kind, *rest)
+    delivery.progress(delivery.attempt / 4)
+    delivery.step("step", int)
+
+
+@task
+def chained():
+    raise TimeoutError from multiprocessing.TimeoutError()
