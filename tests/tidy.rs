@@ -115,7 +115,6 @@ const UNTESTED_LIMITS: &[(&str, &[&str])] = &[
             "HISTORY_FLUSH_MS",
             "HISTORY_CHECKPOINT_MS",
             "HISTORY_RETRY_MS",
-            "CLIENT_RESEND_MS",
             "BOOTSTRAP_RETRY_MS",
             "FAILOVER_STAGGER_MS",
             "WAIT_CHECK_MS",

@@ -86,6 +86,13 @@ impl Entry {
         *self.due.get_or_insert(now + wait)
     }
 
+    /// Returns whether the settlement may be sent. Otherwise it waits for the window.
+    fn pass(&self, window: &mut Window, now: Instant) -> bool {
+        let Stage::Settling { result, .. } = &self.stage else { return true };
+        let size = settle::size_bytes(&self.name, result);
+        size <= SMALL_BYTES || settle::kind(result) == Kind::Release || window.admit(self.name.fence, size, now)
+    }
+
     fn is_extending(&self) -> bool {
         self.in_flight.is_some() || !self.pending.is_empty()
     }
@@ -221,7 +228,7 @@ impl Ledger {
     }
 
     /// Records a handler's result. Returns false, and discards the result, if the lease has ended.
-    pub fn finish(&mut self, fence: u64, result: Result<Completion, Failure>) -> bool {
+    pub fn finish(&mut self, fence: u64, result: Result<Completion, Failure>, now: Instant) -> bool {
         let Some(entry) = self.leases.get_mut(&fence) else { return false };
         if !matches!(entry.stage, Stage::Running(_)) {
             return false;
@@ -230,10 +237,14 @@ impl Ledger {
         for renewal in entry.pending.drain(..) {
             renewal.answer(Err(Error::refused(Code::Cancelled, "the handler has already returned")));
         }
-        let can_send = entry.in_flight.is_none();
-        self.clear_due(fence);
+        if let Some(at) = entry.due.take() {
+            self.due.remove(&(at, fence));
+        }
         self.extend.remove(&fence);
-        if can_send {
+        // The window decides now, so that `start` sees a backlog before it reuses the handler's slot.
+        if !entry.pass(&mut self.window, now) {
+            self.due.insert((entry.delay(now), fence));
+        } else if entry.in_flight.is_none() {
             self.unsent.insert(fence);
         }
         true
@@ -593,17 +604,16 @@ impl Ledger {
             && let Some(fence) = self.unsent.pop_first()
         {
             let Some(entry) = self.leases.get_mut(&fence) else { continue };
-            let Stage::Settling { result, sent } = &mut entry.stage else { continue };
-            let size = settle::size_bytes(&entry.name, result);
-            if size > SMALL_BYTES && settle::kind(result) != Kind::Release && !self.window.admit(fence, size, now) {
+            if !entry.pass(&mut self.window, now) {
                 self.due.insert((entry.delay(now), fence));
                 continue;
             }
+            let Stage::Settling { result, sent } = &mut entry.stage else { continue };
             if *kind.get_or_insert(settle::kind(result)) != settle::kind(result) {
                 left.push(fence);
                 continue;
             }
-            bytes += size;
+            bytes += settle::size_bytes(&entry.name, result);
             children += result.as_ref().map_or(0, |completion| completion.children.len());
             let full = bytes > limits::CLIENT_MESSAGE_BYTES || children > limits::MAX_PACKAGES_PER_SUBMIT;
             if count > 0 && full {

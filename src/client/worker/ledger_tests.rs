@@ -7,6 +7,9 @@ use wharf_base::proto::v1::Package;
 use super::super::super::NewPackage;
 use super::*;
 
+#[path = "ledger_property_tests.rs"]
+mod properties;
+
 fn delivery(fence: u64) -> Delivery {
     let package = Package { queue: "jobs".into(), id: format!("p{fence}"), ..Default::default() };
     let lease = Some(duration(Duration::from_secs(60)));
@@ -93,9 +96,9 @@ async fn completions_share_a_message_and_stay_until_answered() {
     for _ in 0..3 {
         start(&mut ledger, now);
     }
-    assert!(ledger.finish(2, Ok(Completion::new("b"))));
-    assert!(ledger.finish(1, Ok(Completion::new("a"))));
-    assert!(ledger.finish(3, Err(Failure::new("no"))));
+    assert!(ledger.finish(2, Ok(Completion::new("b")), now));
+    assert!(ledger.finish(1, Ok(Completion::new("a")), now));
+    assert!(ledger.finish(3, Err(Failure::new("no")), now));
     assert_eq!(messages(&mut ledger), ["done [1, 2]", "fail [3]"]);
     assert_eq!(messages(&mut ledger), [""; 0], "nothing is sent twice on one stream");
     assert_eq!(held(&ledger), [1, 2, 3], "unanswered settlements are held");
@@ -111,8 +114,8 @@ async fn an_oversized_result_fails_only_its_own_package() {
     start(&mut ledger, now);
     start(&mut ledger, now);
     let max = limits::MAX_PAYLOAD_CEILING_BYTES as usize;
-    ledger.finish(1, Ok(Completion::new(vec![0; max])));
-    ledger.finish(2, Ok(Completion::new(vec![0; max + 1])));
+    ledger.finish(1, Ok(Completion::new(vec![0; max])), now);
+    ledger.finish(2, Ok(Completion::new(vec![0; max + 1])), now);
     assert_eq!(messages(&mut ledger), ["done [1]", "fail [2]"]);
 }
 
@@ -128,11 +131,11 @@ async fn children_per_message_are_limited() {
         Ok((0..children).fold(Completion::default(), |completion, _| completion.with_child(child())))
     };
     const MAX: usize = limits::MAX_PACKAGES_PER_SUBMIT;
-    ledger.finish(1, with(MAX / 2, 0));
-    ledger.finish(2, with(MAX / 2, 0));
-    ledger.finish(3, with(1, 0));
-    ledger.finish(4, with(MAX + 1, 0));
-    ledger.finish(5, with(16, 1 << 20));
+    ledger.finish(1, with(MAX / 2, 0), now);
+    ledger.finish(2, with(MAX / 2, 0), now);
+    ledger.finish(3, with(1, 0), now);
+    ledger.finish(4, with(MAX + 1, 0), now);
+    ledger.finish(5, with(16, 1 << 20), now);
     assert_eq!(messages(&mut ledger), ["done [1, 2]", "done [3]", "fail [4, 5]"]);
 }
 
@@ -144,7 +147,7 @@ async fn unacknowledged_settlements_are_resent_after_a_reconnect() {
         start(&mut ledger, now);
     }
     for fence in 1..=3 {
-        ledger.finish(fence, Ok(Completion::default()));
+        ledger.finish(fence, Ok(Completion::default()), now);
     }
     assert_eq!(messages(&mut ledger), ["done [1, 2, 3]"]);
     assert_eq!(held(&ledger), [1, 2, 3, 4, 5]);
@@ -181,7 +184,7 @@ async fn a_settled_verdict_can_be_a_refusal() {
     let now = Instant::now();
     let mut ledger = ledger(&[1]);
     start(&mut ledger, now);
-    ledger.finish(1, Ok(Completion::default()));
+    ledger.finish(1, Ok(Completion::default()), now);
     let mut settled = verdict(1, VerdictKind::Settled);
     settled.outcome = Some(status(Code::FailedPrecondition, "ALREADY_FINISHED"));
     let changes = ledger.reattached(vec![settled], now);
@@ -197,10 +200,10 @@ async fn a_revoked_lease_cancels_its_handler_and_is_never_settled() {
     let mut ledger = ledger(&[1, 2, 3]);
     let (_, token) = start(&mut ledger, now);
     start(&mut ledger, now);
-    ledger.finish(2, Ok(Completion::default()));
+    ledger.finish(2, Ok(Completion::default()), now);
     assert!(matches!(ledger.revoke(1, "cancelled"), Some(Change::Lost { .. })));
     assert!(token.is_cancelled());
-    assert!(!ledger.finish(1, Ok(Completion::default())), "the result is discarded");
+    assert!(!ledger.finish(1, Ok(Completion::default()), now), "the result is discarded");
     assert!(ledger.revoke(2, "cancelled").is_none(), "the settlement's outcome decides");
     assert!(matches!(ledger.revoke(3, "cancelled"), Some(Change::Lost { .. })));
     assert!(ledger.start(now, true).is_none());
@@ -222,7 +225,7 @@ async fn a_recall_releases_the_newest_prefetched_packages() {
             Some(Change::Settled { kind: Kind::Release, result: Ok(()), .. })
         ));
     }
-    ledger.finish(1, Ok(Completion::default()));
+    ledger.finish(1, Ok(Completion::default()), now);
     assert_eq!(messages(&mut ledger), ["done [1]"], "the Done restores the credit");
     ledger.outcome(outcome(1, None), now);
     assert_eq!(messages(&mut ledger), [""; 0]);
@@ -247,7 +250,7 @@ async fn withheld_credit_is_requested_when_a_slot_is_idle() {
     let mut ledger = Ledger { concurrency: 2, ..ledger(&[1, 2]) };
     start(&mut ledger, now);
     start(&mut ledger, now);
-    ledger.finish(2, Err(Failure::release()));
+    ledger.finish(2, Err(Failure::release()), now);
     assert_eq!(messages(&mut ledger), ["release [2]"]);
     assert!(ledger.credit_for_idle_slots(64).is_none(), "both slots are in use until the release is acknowledged");
     ledger.outcome(outcome(2, None), now);
@@ -264,7 +267,7 @@ async fn running_leases_are_extended_after_a_third_and_settlements_wait_for_the_
     assert_eq!(due - now, Duration::from_secs(20));
     ledger.tick(due);
     assert_eq!(messages(&mut ledger), ["extend [1]"]);
-    ledger.finish(1, Ok(Completion::default()));
+    ledger.finish(1, Ok(Completion::default()), now);
     assert_eq!(messages(&mut ledger), [""; 0], "their outcomes could be confused");
     assert!(ledger.outcome(outcome(1, None), due).is_none());
     assert_eq!(messages(&mut ledger), ["done [1]"]);
@@ -382,7 +385,7 @@ async fn a_lease_is_extended_while_its_completion_is_refused() {
     let now = Instant::now();
     let mut ledger = ledger(&[1]);
     start(&mut ledger, now);
-    ledger.finish(1, Ok(Completion::default()));
+    ledger.finish(1, Ok(Completion::default()), now);
     assert_eq!(messages(&mut ledger), ["done [1]"]);
     assert!(ledger.outcome(outcome(1, Some(status(Code::ResourceExhausted, "DISK_FULL"))), now).is_none());
     ledger.tick(now + Duration::from_secs(20));
@@ -398,7 +401,7 @@ async fn repeated_refusals_do_not_postpone_an_extension() {
     let now = Instant::now();
     let mut ledger = ledger(&[1]);
     start(&mut ledger, now);
-    ledger.finish(1, Ok(Completion::default()));
+    ledger.finish(1, Ok(Completion::default()), now);
     let full = || outcome(1, Some(status(Code::ResourceExhausted, "DISK_FULL")));
     assert_eq!(messages(&mut ledger), ["done [1]"]);
     ledger.outcome(full(), now);
@@ -419,7 +422,7 @@ async fn a_refused_completion_is_extended_even_without_auto_extend() {
     assert!(ledger.start(now, false).is_some());
     assert_eq!(ledger.next_due(), None);
     let late = now + Duration::from_secs(59);
-    ledger.finish(1, Ok(Completion::default()));
+    ledger.finish(1, Ok(Completion::default()), now);
     assert_eq!(messages(&mut ledger), ["done [1]"]);
     ledger.outcome(outcome(1, Some(status(Code::ResourceExhausted, "DISK_FULL"))), late);
     ledger.tick(late);
@@ -433,7 +436,7 @@ async fn an_unknown_outcome_is_resent_and_an_invalid_result_fails_the_package() 
     let now = Instant::now();
     let mut ledger = ledger(&[1]);
     start(&mut ledger, now);
-    ledger.finish(1, Ok(Completion::default()));
+    ledger.finish(1, Ok(Completion::default()), now);
     assert_eq!(messages(&mut ledger), ["done [1]"]);
     assert!(ledger.outcome(outcome(1, Some(status(Code::Unavailable, "OUTCOME_UNKNOWN"))), now).is_none());
     assert_eq!(messages(&mut ledger), [""; 0]);
@@ -456,7 +459,7 @@ async fn messages_are_bounded_by_bytes_and_by_count() {
     let mut ledger = ledger(&all);
     for fence in &all {
         start(&mut ledger, now);
-        ledger.finish(*fence, Ok(Completion::default()));
+        ledger.finish(*fence, Ok(Completion::default()), now);
     }
     let sent = messages(&mut ledger);
     assert_eq!(sent.len(), 2);
@@ -465,12 +468,12 @@ async fn messages_are_bounded_by_bytes_and_by_count() {
     // The first result opens the window for all the others.
     let mut ledger = self::ledger(&[1, 2, 3, 4]);
     start(&mut ledger, now);
-    ledger.finish(1, Ok(Completion::new(vec![0; 2 * limits::CLIENT_MESSAGE_BYTES])));
+    ledger.finish(1, Ok(Completion::new(vec![0; 2 * limits::CLIENT_MESSAGE_BYTES])), now);
     assert_eq!(messages(&mut ledger), ["done [1]"]);
     ledger.outcome(outcome(1, None), now);
     for fence in 2..=4 {
         start(&mut ledger, now);
-        ledger.finish(fence, Ok(Completion::new(vec![0; limits::CLIENT_MESSAGE_BYTES / 2])));
+        ledger.finish(fence, Ok(Completion::new(vec![0; limits::CLIENT_MESSAGE_BYTES / 2])), now);
     }
     assert_eq!(messages(&mut ledger), ["done [2]", "done [3]", "done [4]"]);
 }
@@ -482,11 +485,11 @@ async fn results_beyond_the_window_wait_in_order_and_are_extended() {
     ledger.concurrency = 5;
     for (fence, size) in [(1, 200_000), (2, 200_000), (3, 1_000), (4, 0), (5, 1_000)] {
         start(&mut ledger, now);
-        ledger.finish(fence, Ok(Completion::new(vec![0; size])));
+        ledger.finish(fence, Ok(Completion::new(vec![0; size])), now);
     }
+    assert!(ledger.start(now, false).is_none(), "a backlog occupies handler slots before anything is sent");
     assert_eq!(messages(&mut ledger), ["done [1, 4]"], "only a small result overtakes");
     assert!(!ledger.has_messages());
-    assert!(ledger.start(now, false).is_none(), "a backlog occupies handler slots");
     assert!(ledger.revoke(5, "cancelled").is_some());
     assert!(ledger.start(now, false).is_some());
 
@@ -511,7 +514,7 @@ async fn warnings_about_refused_completions_are_rate_limited() {
     let began = Instant::now();
     let mut ledger = ledger(&[1]);
     start(&mut ledger, began);
-    ledger.finish(1, Ok(Completion::default()));
+    ledger.finish(1, Ok(Completion::default()), Instant::now());
     for (seconds, warns) in [(0, true), (1, false), (29, false), (30, true), (31, false)] {
         let now = began + Duration::from_secs(seconds);
         assert_eq!(messages(&mut ledger), ["done [1]"]);
@@ -522,4 +525,24 @@ async fn warnings_about_refused_completions_are_rate_limited() {
         // A reconnect resends the completion without extending the lease first.
         ledger.reattached(Vec::new(), now);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_results_do_not_starve_the_others() {
+    let mut now = Instant::now();
+    let mut ledger = ledger(&[1, 2, 3]);
+    ledger.concurrency = 3;
+    for fence in 1..=3 {
+        start(&mut ledger, now);
+        ledger.finish(fence, Ok(Completion::new(vec![0; 400_000])), now);
+    }
+    for fence in [1, 2] {
+        assert_eq!(messages(&mut ledger), [format!("done [{fence}]")]);
+        now += Duration::from_secs(2);
+        ledger.tick(now);
+        assert_eq!(messages(&mut ledger), [""; 0]);
+        ledger.outcome(outcome(fence, Some(status(Code::ResourceExhausted, "QUEUE_FULL"))), now);
+        ledger.tick(now);
+    }
+    assert_eq!(messages(&mut ledger), ["done [3]"]);
 }

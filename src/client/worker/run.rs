@@ -178,7 +178,7 @@ impl Runner {
             let now = Instant::now();
             match step {
                 Step::LinkEvent(link_event) => self.link_event(link_event, now)?,
-                Step::Finished(finished) => self.finished(finished),
+                Step::Finished(finished) => self.finished(finished, now),
                 Step::Suspended(suspended) => self.suspended(suspended),
                 Step::Uploaded((fence, result)) => {
                     if let Some(change) = self.ledger.uploaded(fence, result, now) {
@@ -213,7 +213,7 @@ impl Runner {
                 tokio::task::yield_now().await;
             }
             while let Some(finished) = self.tasks.try_join_next() {
-                self.finished(finished);
+                self.finished(finished, now);
             }
             while !self.suspensions.is_empty()
                 && let Some(Ok(suspended)) = self.suspensions.try_join_next()
@@ -529,33 +529,33 @@ impl Runner {
         }
     }
 
-    fn finished(&mut self, finished: Result<Finished, JoinError>) {
+    fn finished(&mut self, finished: Result<Finished, JoinError>, now: Instant) {
         match finished {
             // The ledger discards the result of a lost lease.
             Ok(Finished::Package(fence, ended, took)) => {
-                self.conclude(fence, ended);
+                self.conclude(fence, ended, now);
                 // A draining worker takes no more packages, so its credit is irrelevant.
                 if let Some(prefetch) = self.prefetch.as_mut().filter(|_| self.draining.is_none()) {
                     self.credit_changed |= prefetch.finished(fence, took, Instant::now());
                     self.ledger.recall(prefetch.surplus(self.ledger.waiting()));
                 }
             }
-            Ok(Finished::Batch(members, result)) => self.conclude_batch(members, result),
+            Ok(Finished::Batch(members, result)) => self.conclude_batch(members, result, now),
             // Handlers catch their panics, and only the end of the worker aborts them.
             Err(error) => tracing::error!(error = %error, "a handler's task failed"),
         }
     }
 
     /// Settles or suspends the lease of a handler that has returned.
-    fn conclude(&mut self, fence: u64, Ended { result, pause, reporter }: Ended) {
+    fn conclude(&mut self, fence: u64, Ended { result, pause, reporter }: Ended, now: Instant) {
         let is_cancelled = self.signals.remove(&fence).is_some_and(|signal| signal.is_cancelled());
         if let Some(pause) = pause {
             return self.suspend(fence, pause, reporter);
         }
         match result {
             // The lease may have outlived an outage. A failure that the cancellation caused must not cost an attempt.
-            Err(_) if is_cancelled => _ = self.ledger.finish(fence, Err(Failure::release())),
-            result => _ = self.ledger.finish(fence, result),
+            Err(_) if is_cancelled => _ = self.ledger.finish(fence, Err(Failure::release()), now),
+            result => _ = self.ledger.finish(fence, result, now),
         }
     }
 
@@ -584,7 +584,7 @@ impl Runner {
         let Some(lease) = self.suspending.remove(&fence) else { return };
         if let Err(error) = &result
             && !steps::is_lease_lost(error)
-            && self.ledger.finish(fence, Err(steps::refusal("cannot suspend the package", error)))
+            && self.ledger.finish(fence, Err(steps::refusal("cannot suspend the package", error)), Instant::now())
         {
             return;
         }
@@ -596,7 +596,7 @@ impl Runner {
         self.ledger.release_if(|delivery| self.pauses.covers(delivery));
         if let Handle::Batched(batcher) = &mut self.handle {
             for fence in batcher.remove(|member| self.pauses.covers(&member.delivery)) {
-                self.ledger.finish(fence, Err(Failure::release()));
+                self.ledger.finish(fence, Err(Failure::release()), Instant::now());
             }
         }
     }

@@ -3,7 +3,7 @@
 //! An extension cannot overtake them, so the others wait in the ledger, where their leases can still be extended. A
 //! result stays admitted until its outcome arrives, even if that takes another stream.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -19,8 +19,9 @@ const MAX_HORIZON: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(super) struct Window {
     shortest_lease: Option<Duration>,
+    /// Fences and sizes in arrival order, so that results that are refused and resent cannot starve the others.
+    waiting: VecDeque<(u64, usize)>,
     /// Sizes by fence.
-    waiting: BTreeMap<u64, usize>,
     admitted: BTreeMap<u64, usize>,
     admitted_bytes: usize,
     /// Bytes per second in the previous measurement.
@@ -37,36 +38,43 @@ impl Window {
         self.shortest_lease = Some(self.shortest_lease.map_or(lease, |shortest| shortest.min(lease)));
     }
 
+    #[cfg(test)]
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.admitted.is_empty() && self.admitted_bytes == 0
+    }
+
     pub fn is_waiting(&self, fence: u64) -> bool {
-        self.waiting.contains_key(&fence)
+        self.waiting.iter().any(|(waiting, _)| *waiting == fence)
     }
 
     /// The fence and size of the next result to admit.
     pub fn first_waiting(&self) -> Option<(u64, usize)> {
-        self.waiting.first_key_value().map(|(fence, size)| (*fence, *size))
+        self.waiting.front().copied()
     }
 
-    /// Returns whether a result may be sent. Otherwise it waits, in fence order. An empty window has space for any size.
+    /// Returns whether a result may be sent. Otherwise it waits. An empty window has space for any size.
     pub fn admit(&mut self, fence: u64, size: usize, now: Instant) -> bool {
         if self.admitted.contains_key(&fence) {
             return true;
         }
         let fits = self.limit() >= self.admitted_bytes + size || self.admitted.is_empty();
-        if !fits || self.first_waiting().is_some_and(|(first, _)| first < fence) {
-            self.waiting.insert(fence, size);
+        if !fits || self.first_waiting().is_some_and(|(first, _)| first != fence) {
+            if !self.is_waiting(fence) {
+                self.waiting.push_back((fence, size));
+            }
             return false;
         }
         if self.admitted.is_empty() {
             self.since = Some(now);
         }
-        self.waiting.remove(&fence);
+        self.waiting.pop_front();
         self.admitted.insert(fence, size);
         self.admitted_bytes += size;
         true
     }
 
     pub fn forget(&mut self, fence: u64) {
-        self.waiting.remove(&fence);
+        self.waiting.retain(|(waiting, _)| *waiting != fence);
     }
 
     /// Records a settlement's outcome. A Welcome can report one for a result that waits to be resent.

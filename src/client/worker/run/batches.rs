@@ -18,7 +18,7 @@ impl Runner {
         self.credit_changed |= std::mem::replace(&mut self.is_stuck, is_stuck) != is_stuck;
         if is_stuck {
             for fence in batcher.remove(|_| true) {
-                self.ledger.finish(fence, Err(Failure::release()));
+                self.ledger.finish(fence, Err(Failure::release()), now);
             }
             return self.ledger.recall(usize::MAX);
         }
@@ -65,12 +65,12 @@ impl Runner {
         }
     }
 
-    pub(super) fn conclude_batch(&mut self, members: Vec<Member>, result: BatchResult) {
+    pub(super) fn conclude_batch(&mut self, members: Vec<Member>, result: BatchResult, now: Instant) {
         let Handle::Batched(batcher) = &mut self.handle else { return };
         let fences: Vec<_> = members.iter().map(|member| member.delivery.fence).collect();
         let outcomes = batcher.finish(members, result);
         for (fence, result) in outcomes {
-            self.conclude(fence, Ended { pause: Pause::of(&result), result, reporter: None });
+            self.conclude(fence, Ended { pause: Pause::of(&result), result, reporter: None }, now);
         }
         for fence in fences {
             self.signals.remove(&fence);
