@@ -195,12 +195,16 @@ impl Client {
     ) -> Result<Bytes, Error> {
         let deadline = Instant::now() + within.min(FOREVER);
         let mut backoff = Backoff::new(self.nodes.env().random.clone());
-        let (mut unknown, mut timeouts) = (false, 0);
+        let (mut unknown, mut timeouts, mut previous) = (false, 0, None);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let (limit, start) = (Limit::of_attempt(attempt_timeout, left, request, timeouts), Instant::now());
             let error = match self.attempt(repeat, limit, request).await {
                 Ok(outcome) => return Ok(outcome),
+                // The call ran out of time before this attempt was sent, so the previous one says why it failed.
+                Err(error) if error.reason() == reason::UNREACHABLE && Instant::now() >= deadline => {
+                    previous.unwrap_or(error)
+                }
                 Err(error) => error,
             };
             // A delayed earlier lease call of the same session arrived after this one and ended it.
@@ -218,6 +222,7 @@ impl Client {
                 return Err(if repeat == Repeat::Read { error.certain() } else { error.or_unknown(unknown) });
             }
             tracing::debug!(error = %error, pause_ms = pause.as_millis() as u64, "retrying the call");
+            previous = Some(error);
             sleep(pause).await;
         }
     }

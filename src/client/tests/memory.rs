@@ -57,3 +57,20 @@ async fn refused_connections_are_reported_long_before_the_call_deadline() {
     Memory::default().client("closed:1").check_reachable(within).await.expect_err("nothing listens");
     assert!(began.elapsed() <= within * 2, "{:?}", began.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_while_reconnecting_keeps_the_previous_error() {
+    for (reason, is_unknown) in [("NO_LEADER", false), ("", true)] {
+        let net = Memory::default();
+        let fake = net.node("a:1");
+        let mut client = net.client("a:1,b:1");
+        client.submit(NewPackage::new("jobs", "x")).await.expect("it connects");
+        // The node keeps serving that connection, but new ones get no response.
+        let _serving = net.listeners.lock().remove("a:1");
+        let _silent = [net.listen("a:1"), net.listen("b:1")];
+        fake.node.refusals.lock().push(refusal(Code::Unavailable, reason));
+        client.timeout = Duration::from_millis(100);
+        let error = client.submit(NewPackage::new("jobs", "x")).await.expect_err("it cannot reconnect");
+        assert_eq!((error.reason(), error.is_unknown()), (reason, is_unknown), "{error}");
+    }
+}
