@@ -234,7 +234,9 @@ impl Handler {
             Self::Endpoint(_) => endpoint::unusable_result(why),
         };
         output::note(format_args!("{prefix}{lease}: {}", failure.message()));
-        let is_too_large = error.violations().iter().any(|(_, problem)| problem.contains("the queue's max_result"));
+        // A result is opaque, so only its size, or that of its forwarded copies, can be invalid.
+        let is_too_large = error.reason() == "BAD_FIELD"
+            && error.violations().iter().any(|(field, _)| matches!(field.split_once('.'), Some((_, "result"))));
         failure.with_code(if is_too_large { RESULT_TOO_LARGE } else { "COMPLETION_REJECTED" })
     }
 }
