@@ -80,7 +80,7 @@ func (c *credit) adjust() bool {
 
 func (s *session) checkCredit() {
 	c := &s.credit
-	if idle := s.now.Sub(c.progressAt); len(s.calls) == 0 || c.progressAt.IsZero() {
+	if idle := s.now.Sub(c.progressAt); len(s.calls) == 0 && !s.backlogged() || c.progressAt.IsZero() {
 		c.progressAt = s.now
 	} else if idle > stallTime {
 		c.busy, c.packages, c.growth = idle.Seconds()*float64(c.concurrency), 1, 1

@@ -3,6 +3,8 @@ package session
 import (
 	"cmp"
 	"context"
+	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -24,6 +26,7 @@ func (c *call) orphaned() bool {
 
 // dispatch fills the free slots.
 func (s *session) dispatch() {
+	var limit uint64
 	for len(s.calls) < s.Slots && !s.Pauses.pending() {
 		next := s.next()
 		if len(next) == 0 {
@@ -33,7 +36,10 @@ func (s *session) dispatch() {
 			s.prune()
 			continue
 		}
-		if !s.mayStart(next[0]) {
+		if limit == 0 {
+			limit = s.startLimit()
+		}
+		if next[len(next)-1].delivery.Fence > limit || !s.mayStart(next[0]) {
 			return
 		}
 		s.start(slices.Clone(next))
@@ -43,6 +49,20 @@ func (s *session) dispatch() {
 			s.waiting = s.waiting[len(next):]
 		}
 	}
+}
+
+// backlogged reports whether a result waits for the window, or the uploads have fallen behind the handlers.
+func (s *session) backlogged() bool {
+	return len(s.window.waiting) > 0 || s.uploads > s.credit.concurrency
+}
+
+// startLimit returns the highest fence that may start. The cluster treats the leases beyond the concurrency as
+// unstarted, and would reclaim them while their results wait.
+func (s *session) startLimit() uint64 {
+	if !s.backlogged() || len(s.leases) <= s.credit.concurrency {
+		return math.MaxUint64
+	}
+	return slices.Sorted(maps.Keys(s.leases))[s.credit.concurrency-1]
 }
 
 // next returns the package or batch whose turn it is.

@@ -72,9 +72,10 @@ type session struct {
 	alarm   *time.Timer // For a partial batch.
 
 	connection
-	queues queues
-	credit credit
-	window window
+	queues  queues
+	credit  credit
+	window  window
+	uploads int // Completions in unary calls, apart from those that the cluster has refused for lack of capacity.
 
 	draining  bool
 	abortedAt time.Time
@@ -123,7 +124,14 @@ func (s *session) loop() {
 			(<-s.events)()
 		}
 		s.readClock()
-		s.dispatch()
+		s.advance()
+	}
+}
+
+// advance acts on a burst of events. The first flush shows whether their results have to wait.
+func (s *session) advance() {
+	s.flush()
+	if s.dispatch(); len(s.due) > 0 {
 		s.flush()
 	}
 }

@@ -78,6 +78,7 @@ func (s *session) flush() {
 			return
 		}
 		if !weights[kind].Add(weight) {
+			s.announceResults()
 			s.send(encode(kind, batches[kind]))
 			batches[kind], weights[kind] = nil, weight
 		}
@@ -87,12 +88,21 @@ func (s *session) flush() {
 	for _, l := range s.due {
 		offer(l)
 	}
+	s.announceResults()
 	for kind, batch := range batches {
 		if len(batch) > 0 {
 			s.send(encode(request(kind), batch))
 		}
 	}
 	s.due, s.credit.withheld = nil, s.credit.withheld || len(batches[release]) > 0
+}
+
+// announceResults sends an empty Done, which suspends reclaims, ahead of results that may be late.
+func (s *session) announceResults() {
+	if (s.window.mayBeLate() || s.uploads > 0) && s.attached && s.now.Sub(s.stream.announcedAt) >= pingInterval {
+		s.stream.announcedAt = s.now
+		s.send(encode(done, nil))
+	}
 }
 
 func (s *session) nextRequest(l *lease) (request, transport.Weight) {

@@ -44,6 +44,7 @@ type stream struct {
 	requests          chan *wharfv1.WorkRequest
 	cancel            context.CancelFunc
 	drainSent         bool
+	announcedAt       time.Time // The latest empty Done.
 }
 
 // connect opens a stream, if one is needed and due.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -28,6 +29,11 @@ func (s *session) upload(l *lease) {
 	if outcome.Pause != nil {
 		s.Pauses.begin()
 	}
+	arrived := func() {}
+	if outcome.Done != nil {
+		s.uploads++
+		arrived = sync.OnceFunc(func() { s.uploads-- })
+	}
 	s.goroutines.Go(func() {
 		var what string
 		var revision uint64
@@ -35,6 +41,9 @@ func (s *session) upload(l *lease) {
 			what, revision, err = l.sendOutcome(s.ctx, outcome)
 			return err
 		}, func(err error) bool {
+			if fault.HasCode(err, codes.ResourceExhausted) { // The prefetched packages may be what frees capacity.
+				s.post(arrived)
+			}
 			s.post(func() { s.delayed(err) })
 			return true
 		})
@@ -42,6 +51,7 @@ func (s *session) upload(l *lease) {
 			s.Pauses.end(l.delivery.Package, revision)
 		}
 		s.post(func() {
+			arrived()
 			// After an unknown outcome, the request itself is what most likely ended the lease.
 			if l.uploading = false; err == nil || fault.LeaseEnded(err) && fault.From(err).OutcomeUnknown {
 				s.forget(l)

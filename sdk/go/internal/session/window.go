@@ -30,6 +30,9 @@ func (w *window) cover(lease time.Duration) {
 	w.horizon = min(cmp.Or(w.horizon, maxHorizon), max(lease/6, minHorizon))
 }
 
+// mayBeLate reports whether a result could take longer to arrive than the second that a Recall allows.
+func (w *window) mayBeLate() bool { return len(w.waiting) > 0 || w.bytes > transport.SlowestRate }
+
 // reopen starts a flush, and offers the waiting leases until one does not fit.
 func (w *window) reopen(offer func(*lease)) {
 	if w.busy > w.horizon {

@@ -1,6 +1,8 @@
 package session
 
 import (
+	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -77,19 +79,82 @@ func TestABacklogFillsASimulatedLinkAndKeepsEveryLease(t *testing.T) {
 
 func TestLostLeasesAndStreamsLeaveTheWindow(t *testing.T) {
 	s := backlog(3, 200_000, time.Minute)
-	sends := func(want uint64) {
-		t.Helper()
-		if s.flush(); len(s.stream.requests) != 1 {
-			t.Fatalf("sent %d requests, want 1", len(s.stream.requests))
-		}
-		if got := fencesOf(<-s.stream.requests); len(got) != 1 || got[0] != want {
-			t.Fatalf("completed %v, want %d", got, want)
-		}
-	}
-	sends(1)
+	sends(t, s, "[][1]")
 	s.revoke(2, "cancelled")
 	s.answer(1, nil)
-	sends(3)
+	sends(t, s, "[3]")
 	s.resume(nil)
-	sends(3)
+	sends(t, s, "[3]")
+}
+
+// sends checks the fences of each request that a flush writes.
+func sends(t *testing.T, s *session, want string) {
+	t.Helper()
+	s.flush()
+	var requests []*wharfv1.WorkRequest
+	for range len(s.stream.requests) {
+		requests = append(requests, <-s.stream.requests)
+	}
+	got := ""
+	for _, request := range mergeDone(requests) {
+		got += fmt.Sprint(fencesOf(request))
+	}
+	if got != want {
+		t.Fatalf("sent %s, want %s", got, want)
+	}
+}
+
+func TestResultsThatMayBeLateAreAnnouncedEverySecond(t *testing.T) {
+	s := backlog(2, 200_000, time.Minute)
+	sends(t, s, "[][1]")
+	sends(t, s, "")
+	s.now = s.now.Add(time.Second)
+	sends(t, s, "[]")
+	s.now = s.now.Add(time.Second)
+	s.answer(1, nil)
+	sends(t, s, "[][2]")
+	s.now = s.now.Add(time.Second)
+	s.answer(2, nil)
+	sends(t, s, "")
+	s.uploads++
+	sends(t, s, "[]")
+}
+
+func TestDuringABacklogOnlyTheOldestLeasesStart(t *testing.T) {
+	// The concurrency is 4. Leases 1 to 4 have finished, and 5 to 8 are prefetched.
+	for _, c := range []struct {
+		slots, batch, size, uploads int
+		drain                       bool
+		started                     []int // Before each outcome.
+	}{
+		{4, 0, 1, 0, false, []int{4}},
+		{4, 0, 1, 4, false, []int{4}},
+		{4, 0, 1, 5, false, []int{0, 1}},
+		{4, 0, 200_000, 0, false, []int{0, 1, 2, 4}},
+		{2, 2, 200_000, 0, false, []int{0, 0, 2, 4}},
+		{2, 2, 200_000, 0, true, []int{0, 0, 2, 4}},
+	} {
+		s := backlog(4, c.size, time.Minute)
+		s.revoke(0, "cancelled")
+		s.Config = Config{Slots: c.slots, BatchSize: c.batch, Pauses: &Pauses{}}
+		s.Handler = func(_ context.Context, jobs []attempt.Job) []attempt.Outcome {
+			return make([]attempt.Outcome, len(jobs))
+		}
+		s.ctx, s.credit, s.calls = t.Context(), newCredit(s.Config), map[*call]struct{}{}
+		s.waiting, s.contactAt, s.uploads = nil, s.now, c.uploads
+		for fence := uint64(5); fence <= 8; fence++ {
+			s.add(&wharfv1.Delivery{Fence: fence, Package: &wharfv1.Package{}, Lease: durationpb.New(time.Minute)}, s.now)
+		}
+		if c.drain {
+			s.drain()
+		}
+		for i, want := range c.started {
+			if s.advance(); len(s.calls)*max(c.batch, 1) != want {
+				t.Fatalf("%+v: %d calls after %d outcomes", c, len(s.calls), i)
+			}
+			s.now = s.now.Add(2 * time.Second)
+			s.contactAt = s.now
+			s.answer(uint64(i+1), nil)
+		}
+	}
 }

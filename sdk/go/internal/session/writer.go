@@ -31,14 +31,14 @@ func write(ctx context.Context, stream *transport.Stream, requests <-chan *wharf
 	}
 }
 
-// mergeDone joins consecutive Done requests, within the limits of one request.
+// mergeDone joins consecutive Done requests, within the limits of one request. An empty one has its own meaning.
 func mergeDone(requests []*wharfv1.WorkRequest) (merged []*wharfv1.WorkRequest) {
 	var last *wharfv1.WorkRequest
 	var total transport.Weight
 	for _, request := range requests {
 		completions := request.GetDone().GetCompletions()
 		weight := weigh(completions...)
-		if into := last.GetDone(); into != nil && completions != nil && total.Add(weight) {
+		if into := last.GetDone(); len(into.GetCompletions()) > 0 && len(completions) > 0 && total.Add(weight) {
 			into.Completions, last.ReceivedFence = append(into.Completions, completions...), request.ReceivedFence
 		} else {
 			merged, last, total = append(merged, request), request, weight

@@ -36,6 +36,7 @@ CUT_OFF = 17  # fence; count: 1 once the package may have been reassigned, 0 whe
 RECORDED = 21  # fence; count: 1 if a graceful cancellation is pending; value: the request number; body: a Status
 PAUSED = 25  # fence; value: the revision of the pause, or 0 if it was refused
 SEALED = 27  # count: session index; value: how long its packages can wait, which is 0 in a sealed queue
+START_LIMIT = 29  # fence: the highest that may start, or 0 for any; count: session index
 
 Frame = tuple[int, int, int, float, bytes]
 """Kind, fence, count, value and body."""

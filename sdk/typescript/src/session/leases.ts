@@ -10,6 +10,7 @@ import type { Tickets } from "./tickets";
 import { Window } from "./window";
 
 const RESEND_MS = 50;
+const ANNOUNCE_EVERY_MS = 1_000;
 const WARN_EVERY_MS = 30_000;
 const TEMPORARY = new Set(["RESOURCE_EXHAUSTED", "ABORTED", "INTERNAL", "UNAUTHENTICATED"]);
 const REJECTED = new Set(["INVALID_ARGUMENT", "OUT_OF_RANGE", "PERMISSION_DENIED"]);
@@ -23,6 +24,10 @@ export class Leases {
   creditWithheld = false;
   readonly #due = new Set<Lease>();
   #window = new Window();
+  /** Completions in unary calls. */
+  readonly #uploads = new Set<Lease>();
+  #backlogged = false;
+  #announceAt = 0;
   #warnAt = 0;
 
   constructor(
@@ -57,6 +62,7 @@ export class Leases {
   add({ package: pkg, fence, lease = 0 }: Delivery, late: boolean, now: number): number {
     if (!pkg || this.byFence.has(fence)) return 0;
     const ticket = this.tickets.issue();
+    this.tickets.setDeferred(ticket, this.#backlogged);
     this.byFence.set(fence, new Lease(pkg.queue, pkg.id, fence, ticket, lease / 3, late ? now : now + lease / 3));
     this.#window.cover(lease);
     return ticket;
@@ -105,6 +111,24 @@ export class Leases {
     for (const [kind, leases] of Object.entries(groups)) yield* batches(kind as RequestKind, leases);
   }
 
+  /** True if an empty `Done` is due. It suspends reclaims while results may be late. */
+  announcesResults(now: number): boolean {
+    const due = (this.#window.mayBeLate || this.#uploads.size > 0) && now >= this.#announceAt;
+    if (due) this.#announceAt = now + ANNOUNCE_EVERY_MS;
+    return due;
+  }
+
+  /** The cluster treats the leases beyond `concurrency` as unstarted, and would reclaim them while their results wait. */
+  limitStarts(concurrency: number): void {
+    const backlogged = this.#window.backlogged || this.#uploads.size > concurrency;
+    if (!backlogged && !this.#backlogged) return;
+    this.#backlogged = backlogged;
+    const freed = [...this.byFence.values()].map(({ ticket }, older) =>
+      this.tickets.setDeferred(ticket, backlogged && older >= concurrency),
+    );
+    if (freed.includes(true)) this.notify({ type: "wake" });
+  }
+
   /** Applies an outcome from the stream. */
   answer(fence: number, error: WharfError | undefined, now: number): void {
     const lease = this.byFence.get(fence);
@@ -137,6 +161,7 @@ export class Leases {
       lease.extendAt = Math.min(lease.extendAt, now + lease.interval / 2);
     }
     this.creditWithheld = false;
+    this.#announceAt = now;
     this.#window = new Window(this.#window.horizonMs);
     this.checkTimers(now);
   }
@@ -157,11 +182,13 @@ export class Leases {
 
   async #startUpload(lease: Lease): Promise<void> {
     const { signal } = (lease.upload = new AbortController());
+    if (!lease.suspending) this.#uploads.add(lease);
     const error = await this.upload(lease, signal).then(
       () => undefined,
       (error: WharfError) => error,
     );
     lease.upload = undefined;
+    this.#uploads.delete(lease);
     if (signal.aborted) return;
     if (lease.settlement?.kind === "suspend") this.#concludeSuspension(lease, error);
     else this.#conclude(lease, "done", error, performance.now());

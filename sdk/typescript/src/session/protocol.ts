@@ -96,7 +96,7 @@ export type Notice =
   | { type: "paused"; fence: number; revision: number }
   /** The partial batch of this entry of `batches` must stop waiting. */
   | { type: "flush"; batch: number }
-  /** The tickets are valid again. */
+  /** The tickets are valid again, or some are no longer deferred. */
   | { type: "wake" }
   /** The outcome of the lease's checkpoints up to `serial`. */
   | { type: "checkpointed"; fence: number; serial: number; error?: ErrorFields }

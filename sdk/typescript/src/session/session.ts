@@ -183,7 +183,10 @@ export class Session {
       if (this.#credit.adjust()) this.#setCredit();
       if (this.draining && !this.#drainSent) this.#send({ drain: {} });
       this.#drainSent = this.draining;
-      for (const request of this.leases.requests(now)) this.#request(request);
+      const requests = [...this.leases.requests(now)];
+      this.leases.limitStarts(this.#concurrency); // before the encoding, during which handlers go on starting
+      if (this.leases.announcesResults(now)) this.#send({ done: {} });
+      for (const request of requests) this.#request(request);
     } else if (!this.#stream) {
       this.finished = this.draining && this.leases.byFence.size === 0;
       // The cluster can end a drained stream before it has answered the last suspension.

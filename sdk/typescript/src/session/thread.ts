@@ -76,7 +76,7 @@ class ConnectionThread implements SessionContext {
     return unary(this.#uploadNodes, "WorkerService/CompletePackage", { completion: lease.completion() }, IDEMPOTENT, {
       timeout: Infinity,
       signal,
-    });
+    }).finally(() => this.changed());
   };
 
   changed(): void {

@@ -13,17 +13,21 @@ const DEADLINE_BYTES = BigInt64Array.BYTES_PER_ELEMENT;
  */
 export class Tickets {
   readonly #slots: Int32Array;
+  /** For each slot, its ticket if that may not start yet. */
+  readonly #deferred: Int32Array;
   readonly #deadline: BigInt64Array;
   #last = 0;
 
   constructor(memory: SharedArrayBuffer) {
-    this.#slots = new Int32Array(memory, DEADLINE_BYTES);
+    const words = new Int32Array(memory, DEADLINE_BYTES);
+    this.#slots = words.subarray(0, words.length / 2);
+    this.#deferred = words.subarray(words.length / 2);
     this.#deadline = new BigInt64Array(memory, 0, 1);
   }
 
   /** Enough memory that a slot is always free. */
   static allocate(sessions: number): SharedArrayBuffer {
-    return new SharedArrayBuffer(DEADLINE_BYTES + sessions * MAX_HELD * Int32Array.BYTES_PER_ELEMENT);
+    return new SharedArrayBuffer(DEADLINE_BYTES + 2 * sessions * MAX_HELD * Int32Array.BYTES_PER_ELEMENT);
   }
 
   /** False while the prefetched packages may have been reassigned. A deadline also covers a suspended process. */
@@ -39,6 +43,17 @@ export class Tickets {
 
   isClaimed(ticket: number): boolean {
     return Atomics.load(this.#slots, ticket % this.#slots.length) !== ticket;
+  }
+
+  isDeferred(ticket: number): boolean {
+    if (ticket === 0 || this.isClaimed(ticket)) return false;
+    return Atomics.load(this.#deferred, ticket % this.#slots.length) === ticket;
+  }
+
+  /** Only the connection thread defers tickets. Returns true if this one was deferred, and may start now. */
+  setDeferred(ticket: number, deferred: boolean): boolean {
+    if (this.isClaimed(ticket)) return false; // its slot may have been reused
+    return Atomics.exchange(this.#deferred, ticket % this.#slots.length, deferred ? ticket : 0) === ticket && !deferred;
   }
 
   /** Only the connection thread issues tickets. */

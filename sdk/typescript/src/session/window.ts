@@ -27,6 +27,15 @@ export class Window {
 
   constructor(public horizonMs = MAX_HORIZON_MS) {}
 
+  get backlogged(): boolean {
+    return this.#waiting.size > 0;
+  }
+
+  /** True if a result could take longer to arrive than the second that a `Recall` allows. */
+  get mayBeLate(): boolean {
+    return this.backlogged || this.#bytes > SLOW_LINK_BYTES_PER_MS * 1_000;
+  }
+
   cover(leaseMs: number): void {
     this.horizonMs = Math.min(this.horizonMs, Math.max(leaseMs / 6, MIN_HORIZON_MS));
   }

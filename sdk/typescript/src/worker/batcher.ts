@@ -27,7 +27,10 @@ export class Batcher {
   /** When the next batch can run. */
   due(): number {
     this.#filling = this.#filling.filter(({ ticket }) => !this.tickets.isClaimed(ticket));
-    if (this.#halves.length > 0 || this.#filling.length >= this.registration.size) return 0;
+    if (this.#halves.length > 0) return 0;
+    const last = this.#filling[this.registration.size - 1] ?? this.#filling.at(-1);
+    if (last && this.tickets.isDeferred(last.ticket)) return Infinity;
+    if (this.#filling.length >= this.registration.size) return 0;
     return this.#filling.reduce((first, { due }) => Math.min(first, due), Infinity);
   }
 

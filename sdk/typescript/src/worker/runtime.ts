@@ -223,7 +223,8 @@ export class Runtime implements AttemptOwner {
     if (this.#starting) return;
     this.#starting = true;
     while (this.#running.size < this.concurrency && !this.#pauses.pending && !this.#finished) {
-      const next = this.#draining ? undefined : this.#prefetched[0];
+      const oldest = this.#prefetched[0];
+      const next = !oldest || this.#draining || this.#tickets.isDeferred(oldest.ticket) ? undefined : oldest;
       const batcher = this.#dueBatcher(next?.message.fence ?? Infinity);
       if (!(batcher ?? next) || !this.#canStart() || !this.#inSlice()) break;
       if (batcher) this.#scope.runInAsyncScope(() => this.#startBatch(batcher));

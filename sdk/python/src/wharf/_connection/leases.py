@@ -70,12 +70,12 @@ class Leases:
         self.round_trip = RoundTrip()
         self._link = link
         self._due: dict[int, Lease] = {}
-        self._window = Window()
+        self.window = Window()
         self._warn_at = 0.0
 
     def add(self, lease: Lease) -> None:
         self.by_fence[lease.fence] = lease
-        self._window.cover(3 * lease.interval)
+        self.window.cover(3 * lease.interval)
 
     def unsettled(self) -> int:
         return sum(not lease.settlement for lease in self.by_fence.values())
@@ -103,7 +103,7 @@ class Leases:
         So do those on which two streams have broken. A proxy can report that a request is too large only for a call.
         """
         groups: dict[int, list[Lease]] = {EXTEND: []}  # Extensions go first.
-        waiting = (self.by_fence[fence] for fence in self._window.reopen())
+        waiting = (self.by_fence[fence] for fence in self.window.reopen())
         for lease in chain(waiting, self._due.values()):
             if lease.outstanding:
                 continue
@@ -128,7 +128,7 @@ class Leases:
 
     def answer(self, fence: int, outcome: proto.Status, now: float) -> None:
         """Applies an outcome from the stream."""
-        self._window.answered(fence, now)
+        self.window.answered(fence, now)
         if (lease := self.by_fence.get(fence)) is not None and lease.outstanding:
             kind, lease.outstanding = lease.outstanding, 0
             self.conclude(lease, kind, status.from_status(outcome) if outcome.code else None, now)
@@ -186,12 +186,12 @@ class Leases:
                 lease.breaks += lease.outstanding == DONE
                 lease.outstanding = 0
                 lease.extend_at = min(lease.extend_at, now + lease.interval / 2)
-        self.credit_withheld, self._window = False, Window(self._window.horizon)
+        self.credit_withheld, self.window = False, Window(self.window.horizon)
         self.check_timers(now)
 
     def _fits(self, lease: Lease, now: float) -> bool:
         size = len(lease.queue) + len(lease.id) + len(lease.body)
-        return lease.settlement == RELEASE or self._window.admit(lease.fence, size, now)
+        return lease.settlement == RELEASE or self.window.admit(lease.fence, size, now)
 
     def _checkpointed(self, lease: Lease, kind: int, outcome: proto.Status) -> None:
         if kind == CHECKPOINT and lease.checkpoints:
@@ -201,7 +201,7 @@ class Leases:
     def _forget(self, lease: Lease) -> None:
         self.by_fence.pop(lease.fence, None)
         self._due.pop(lease.fence, None)
-        self._window.forget(lease.fence)
+        self.window.forget(lease.fence)
 
 
 def _batches(kind: int, leases: list[Lease]) -> Iterator[proto.WorkRequest]:

@@ -109,14 +109,14 @@ class Session:
         self._stream: Stream | None = None
         self._uploads: list[tuple[Lease, Node, Any]] = []
         self._backoff = Backoff()
-        self._received_fence = self._epoch = self._workers = self._hello_credit = 0
+        self._received_fence = self._epoch = self._workers = self._hello_credit = self._start_limit = 0
         self._session_grace = 0.0
         self._link_silence = LINK_SILENCE_SECONDS
         self._slow_welcome = SLOW_WELCOME_SECONDS
         self._tls_failures = 0
         self._draining = self._large_deliveries = self._cut_off = False
         self._welcomed_at = self._attached_until = self._probe_at = self._upload_progress_at = 0.0
-        self._sent_at = self._progress_at = self._warn_at = 0.0
+        self._sent_at = self._progress_at = self._warn_at = self._announce_at = 0.0
         self._detached_at: float | None = None
         self._refused_at: float | None = None
 
@@ -251,10 +251,27 @@ class Session:
         if now - self.heard_at > self._link_silence + self._fleet_allowance():
             raise stream.timed_out()
         self._finish_uploads(now)
-        for request in self.leases.requests(now, self._upload):
+        requests = list(self.leases.requests(now, self._upload))
+        self._protect_results(now)
+        for request in requests:
             self._send(request)
         if self._credit.adjust(self.leases.round_trip.seconds):
             self._set_credit()
+
+    def _protect_results(self, now: float) -> None:
+        """The cluster treats the leases beyond `concurrency` as unstarted, and would reclaim them while results wait.
+
+        So none of them starts during a backlog, and an empty `Done` protects those that have started.
+        """
+        concurrency, window, limit = self._settings.concurrency, self.leases.window, 0
+        if window.backlogged or len(self._uploads) > concurrency:
+            limit = max(sorted(self.leases.by_fence)[:concurrency], default=0)
+        if limit != self._start_limit:
+            self._start_limit = limit
+            self._link.send(_frames.START_LIMIT, limit, self.index)
+        if concurrency and (window.may_be_late or self._uploads) and now >= self._announce_at:
+            self._announce_at = now + PING_SECONDS
+            self._send(proto.WorkRequest(done={}))
 
     def _await_welcome(self, stream: Stream, waited: float) -> None:
         if waited <= WELCOME_SECONDS:
@@ -303,7 +320,7 @@ class Session:
         self.attached, self._epoch, self._detached_at, self._backoff = True, welcome.epoch, None, Backoff()
         self._progress_at, self._session_grace = now, welcome.session_grace.ToMilliseconds() / 1000
         self._slow_welcome = SLOW_WELCOME_SECONDS
-        self._welcomed_at = self._probe_at = now
+        self._welcomed_at = self._probe_at = self._announce_at = now
         self._subscription.welcomed()
         queues = ", ".join(self._subscription.queues())
         self._link.log(logging.INFO, f"connected to {stream.node.address} for {queues} (epoch {welcome.epoch})")
@@ -351,7 +368,7 @@ class Session:
     def _upload(self, lease: Lease) -> None:
         node = self._nodes.pick(Lane.UPLOADS)
         request = proto.CompletePackageRequest(completion=lease.completion()).SerializeToString()
-        lease.upload = self._nodes.start(node, _COMPLETE, request, SLOW_LINK_SILENCE_SECONDS)
+        lease.upload = self._nodes.start(node, _COMPLETE, request, None)  # `_finish_uploads` limits them together.
         lease.upload.add_done_callback(self._signal.set)
         self._uploads.append((lease, node, lease.upload))
 
@@ -387,6 +404,7 @@ class Session:
                 return
             for fence in list(self.leases.by_fence):
                 self.leases.revoke(fence, error.message)
+            self._link.send(_frames.START_LIMIT, 0, self.index)  # Another session takes over the index.
             raise KindsRefused(error.message)
         self._tls_failures += isinstance(error, TlsError)
         if error.code in _FATAL or (not self._epoch and self._tls_failures >= len(self._nodes.config.addresses)):

@@ -29,6 +29,15 @@ class Window:
         self._busy = 0.0  # Its length, without the time in which nothing was unanswered.
         self._since = 0.0
 
+    @property
+    def backlogged(self) -> bool:
+        return bool(self._waiting)
+
+    @property
+    def may_be_late(self) -> bool:
+        """Whether a result could take longer to arrive than the second that a `Recall` allows."""
+        return self.backlogged or self._bytes > SLOW_LINK_BYTES_PER_SECOND
+
     def cover(self, lease_seconds: float) -> None:
         if lease_seconds / 6 < self.horizon:
             self.horizon = max(lease_seconds / 6, MIN_HORIZON_SECONDS)

@@ -43,6 +43,10 @@ class Batcher:
     def next_fence(self) -> int:
         return (self._halves[0][0] if self._halves else self._filling[0][1]).fence
 
+    def last_fence(self) -> int:
+        """The newest package of the next batch."""
+        return (self._halves[0][-1] if self._halves else self._filling[: self.size][-1][1]).fence
+
     def take(self) -> list[proto.Delivery]:
         if self._halves:
             return self._halves.popleft()

@@ -87,6 +87,7 @@ class Runtime:
         self._unavailable_since: list[float] = []
         self._configured = False
         self._may_start_until = 0.0
+        self._start_limits: dict[int, int] = {}
         self._abort_at: float | None = None
         self._aborted = False
         self._process: subprocess.Popen[bytes] | None = None
@@ -161,7 +162,7 @@ class Runtime:
                 if (now := monotonic()) <= self._may_start_until and not self._pauses.pending:
                     if self._batchers and (batch := self._take_batch(now)):
                         return batch
-                    if self._prefetched and not self._shutdown.drain:
+                    if self._next_fence() < math.inf and not self._shutdown.drain:
                         break
                 if not wait or self.done.is_set():
                     return None
@@ -182,13 +183,21 @@ class Runtime:
         delays = (batcher.due() - now for batcher in self._batchers)
         return min((delay for delay in delays if 0 < delay < threading.TIMEOUT_MAX), default=None)
 
+    def _may_start(self, session: int, fence: int) -> bool:
+        return not 0 < self._start_limits.get(session, 0) < fence
+
+    def _next_fence(self) -> float:
+        """The oldest prefetched package, or infinity if there is none or it may not start."""
+        if self._prefetched:
+            session, message = self._prefetched[0]
+            if self._may_start(session, fence := message.fence):
+                return fence
+        return math.inf
+
     def _take_batch(self, now: float) -> Attempt | None:
-        batcher = min((each for each in self._batchers if each.due() <= now), key=Batcher.next_fence, default=None)
-        if (
-            batcher is None
-            or self._aborted
-            or (self._prefetched and self._prefetched[0][1].fence < batcher.next_fence())
-        ):
+        due = (one for one in self._batchers if one.due() <= now and self._may_start(one.session, one.last_fence()))
+        batcher = min(due, key=Batcher.next_fence, default=None)
+        if batcher is None or self._aborted or self._next_fence() < batcher.next_fence():
             return None
         batch = BatchDelivery(batcher.take(), batcher.handler.is_async)
         number = self._batch_number = self._batch_number - 1
@@ -305,6 +314,8 @@ class Runtime:
                     self._batchers[count].polled(value)
             elif kind == _frames.TICK:
                 self._may_start_until, ticked = value, True
+            elif kind == _frames.START_LIMIT:
+                self._start_limits[count] = fence
             elif kind == _frames.RECALL:
                 self._release(count, session=fence)
             elif kind == _frames.CHECKPOINTED:
