@@ -261,7 +261,12 @@ async fn wait_cancel_and_retry_now_address_the_job() {
         ctx.sh("wharf queue create other; wharf queue redrive dead --to other").await.ok();
         assert_eq!(ctx.sh("wharf wait jobs job-1 --within 1s").await.exit(), 75);
         assert!(ctx.sh("wharf retry jobs job-1 --now").await.err.contains("is already READY"));
-        assert_eq!(ctx.sh("wharf cancel jobs job-2 -o json").await.json()["queue"], "other");
+        let cancel = ctx.sh("wharf cancel jobs job-2 -o json").await;
+        if retention.is_empty() {
+            assert_eq!(cancel.json()["queue"], "other");
+        } else {
+            fails(cancel, 4, "is stored as other/job-2#");
+        }
         assert_eq!(ctx.sh("wharf cancel jobs --id job-3 --id job-4 --yes").await.ok(), "2");
         assert!(ctx.sh("wharf wait jobs job-3").await.err.contains("ended as CANCELLED"));
         ctx.sh("wharf queue seal other; wharf work other --exec cat").await.ok();

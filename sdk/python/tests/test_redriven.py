@@ -8,6 +8,7 @@ import wharf
 from support import SOON
 from wharf.testing import Cluster
 
+UNRETAINED = {"keep_finished_count": 0}
 FORGETFUL = {"keep_finished_count": 0, "dedup_window": 0}
 
 
@@ -16,7 +17,7 @@ def drain(node, queue, command):
     node.run("work", queue, "--exec", command)
 
 
-@pytest.mark.parametrize("retention", [None, {"keep_finished_count": 0}, FORGETFUL], ids=["same", "removed", "gone"])
+@pytest.mark.parametrize("retention", [None, UNRETAINED], ids=["same", "removed"])
 def test_handles_follow_a_redriven_job(node, client, new_queue, stack, retention):
     dead = new_queue()
     queue = new_queue(dead_letter_queue=dead, max_attempts=1, **retention or {})
@@ -33,7 +34,7 @@ def test_handles_follow_a_redriven_job(node, client, new_queue, stack, retention
         kept.cancel()
 
 
-def test_a_job_and_its_dead_letter_do_not_stand_for_each_other(node, client, new_queue):
+def test_a_job_is_dead_until_its_letter_is_redriven(node, client, new_queue):
     dead = new_queue()
     queue = new_queue(dead_letter_queue=dead, max_attempts=1)
     job = client.submit(queue, b"x")
@@ -43,7 +44,6 @@ def test_a_job_and_its_dead_letter_do_not_stand_for_each_other(node, client, new
     with pytest.raises(wharf.AlreadyFinished):
         job.cancel()
     assert client.redrive_queue(dead) == 1
-    assert client.cancel(dead, letter.id).queue == client.wait(dead, letter.id, timeout=SOON).queue == dead
     with pytest.raises(wharf.AlreadyFinished):
         client.cancel(queue, job.id, if_revision=original.revision)
     assert (job.get().moved_to, client.get_job(queue, job.id).state) == (f"{dead}/{letter.id}", "READY")
@@ -52,6 +52,88 @@ def test_a_job_and_its_dead_letter_do_not_stand_for_each_other(node, client, new
     client.redrive_queue(dead)
     drain(node, queue, "cat")
     assert client.call(queue, b"x", id=job.id, timeout=SOON) == b"x"
+
+
+@pytest.mark.parametrize("retention", [{}, UNRETAINED, FORGETFUL], ids=["kept", "removed", "gone"])
+def test_a_wait_returns_the_latest_failure(node, client, new_queue, retention):
+    dead, last = new_queue(), new_queue(max_attempts=1)
+    queue = new_queue(dead_letter_queue=dead, max_attempts=1, **retention)
+    job = client.submit(queue, b"x")
+    for runs_in, error in [(queue, "first"), (queue, "second"), (last, "third")]:
+        client.redrive_queue(dead, to=runs_in)
+        drain(node, runs_in, f"echo {error} >&2; exit 1")
+        end = job.wait(SOON)
+        assert (end.queue, end.state, end.last_failure.message) == (runs_in, "DEAD", error)
+
+
+@pytest.mark.parametrize("retention", [{}, UNRETAINED], ids=["kept", "removed"])
+def test_every_id_of_a_job_leads_to_its_outcome(node, client, new_queue, stack, retention):
+    first, dead, last = new_queue(max_attempts=1), new_queue(), new_queue()
+    second = new_queue(dead_letter_queue=dead, max_attempts=1, **retention)
+    job = client.submit(first, b"x")
+    drain(node, first, "exit 1")
+    client.redrive_queue(first, to=second)
+    drain(node, second, "exit 1")
+    letter = client.get_job(first, job.id)
+    waiting = stack.enter_context(ThreadPoolExecutor()).submit(client.wait, dead, letter.id, timeout=SOON)
+    client.redrive_queue(dead, to=last)
+    drain(node, last, "cat")
+    assert waiting.result().result() == b"x"
+    for name in [(first, job.id), (second, job.id), (dead, letter.id)]:
+        assert client.wait(*name, timeout=SOON).result() == client.get_job(*name).result() == b"x"
+        assert "is COMPLETED" in node.run("explain", *name)
+        with pytest.raises(wharf.AlreadyFinished, match="COMPLETED"):
+            client.cancel(*name)
+
+
+def test_a_removed_copy_is_remembered_as_cancelled(node, client, new_queue):
+    dead = new_queue()
+    job = client.submit(new_queue(dead_letter_queue=dead, max_attempts=1, **UNRETAINED), b"x")
+    drain(node, job.queue, "exit 1")
+    client.redrive_queue(dead)
+    for end in (job.cancel(), job.cancel(), job.wait(SOON), client.get_job(job.queue, job.id)):
+        assert end.state == "CANCELLED"
+
+
+@pytest.mark.parametrize(("letters", "code"), [({}, "OUTCOME_UNKNOWN"), (FORGETFUL, "exit:1")])
+def test_a_forgotten_copy_has_an_unknown_outcome(node, client, new_queue, letters, code):
+    dead, other = new_queue(**letters), new_queue(**FORGETFUL)
+    job = client.submit(new_queue(dead_letter_queue=dead, max_attempts=1), b"x")
+    drain(node, job.queue, "exit 1")
+    client.redrive_queue(dead, to=other)
+    drain(node, other, "cat")
+    with pytest.raises(wharf.PackageFailed, match="outcome unknown"):
+        job.result(SOON)
+    assert job.wait(SOON).last_failure.code == code
+
+
+def test_a_letter_that_is_consumed_after_a_step_back_does_not_complete_its_job(node, client, new_queue):
+    last = new_queue()
+    dead = new_queue(dead_letter_queue=last, max_attempts=1, **UNRETAINED)
+    job = client.submit(new_queue(dead_letter_queue=dead, max_attempts=1), b"x")
+    drain(node, job.queue, "echo own >&2; exit 1")
+    drain(node, dead, "exit 1")
+    client.redrive_queue(last)
+    drain(node, dead, "cat")
+    assert client.submit(new_queue(), b"y", after=[job]).get().state == "CANCELLED"
+    end = job.wait(SOON)
+    assert (end.state, end.last_failure.message) == ("DEAD", "own")
+
+
+def test_a_repeated_cancel_spares_an_earlier_job_with_the_id(node, client, new_queue):
+    dead, other = new_queue(), new_queue()
+    queue = new_queue(dead_letter_queue=dead, max_attempts=1, **FORGETFUL)
+    earlier = client.submit(queue, b"old")
+    drain(node, queue, "exit 1")
+    client.redrive_queue(dead, to=other)
+    node.run("queue", "unseal", queue)
+    later = client.submit(queue, b"new", id=earlier.id)
+    assert later.cancel().queue == queue
+    for graceful in (False, True):
+        with pytest.raises(wharf.PackageNotFound):
+            later.cancel(graceful=graceful)
+    drain(node, other, "cat")
+    assert earlier.result(SOON) == b"old"
 
 
 def test_a_copy_in_another_queue_needs_permissions_there(stack):
@@ -67,7 +149,8 @@ def test_a_copy_in_another_queue_needs_permissions_there(stack):
     job = owner.submit("jobs", b"x")
     drain(cluster, "jobs", "exit 1")
     cluster.run("queue", "redrive", "jobs", "--to", "other")
-    assert job.wait(SOON).moved_to == f"other/{job.id}"
+    hidden = job.wait(SOON)
+    assert (hidden.moved_to, hidden.last_failure.code) == (f"other/{job.id}", "OUTCOME_UNKNOWN")
     for graceful in (False, True):
         with pytest.raises(wharf.AlreadyFinished):
             job.cancel(graceful=graceful)

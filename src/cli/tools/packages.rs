@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
 use wharf_client::{self as client, Client, State};
 
 use crate::exit::{self, Exit, Failure};
@@ -10,27 +9,6 @@ use crate::input::args::Output;
 use crate::output::{self, Format, rows};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-
-/// Waits for a job to finish, and returns the record that has its outcome.
-pub async fn wait(client: &Client, queue: &str, id: &str, within: Duration) -> Result<client::Package, client::Error> {
-    let start = Instant::now();
-    let ended = wait_for_record(client, queue, id, within).await;
-    let may_have_moved =
-        ended.as_ref().map_or_else(client::Error::is_not_found, |record| record.state() != State::Completed);
-    if !may_have_moved {
-        return ended;
-    }
-    let job = moved(client, queue, id).await?;
-    job.as_ref().map(|job| &job.current).or(ended.as_ref().ok()).into_iter().for_each(note_unknown_outcome);
-    let Some(client::Job { current, state, .. }) = job else { return ended };
-    match state {
-        State::Scheduled | State::Ready | State::Leased => {
-            wait_for_record(client, &current.queue, &current.id, within.saturating_sub(start.elapsed())).await
-        }
-        State::Dead if ended.as_ref().is_ok_and(|record| record.state() == State::Dead) => ended,
-        _ => Ok(client::Package { state: state.into(), payload: Default::default(), ..current }),
-    }
-}
 
 /// Warns if the last record that could be found of a job may not have its outcome.
 pub fn note_unknown_outcome(last: &client::Package) {
@@ -41,26 +19,26 @@ pub fn note_unknown_outcome(last: &client::Package) {
     }
 }
 
-/// Waits for a package to finish, and prints its progress whenever that changes.
-async fn wait_for_record(
-    client: &Client,
-    queue: &str,
-    id: &str,
-    within: Duration,
-) -> Result<client::Package, client::Error> {
+/// Waits for a job to finish, and prints its progress whenever that changes.
+pub async fn wait(client: &Client, queue: &str, id: &str, within: Duration) -> Result<client::Package, client::Error> {
     let report = async {
+        tokio::time::sleep(PROGRESS_EVERY).await;
+        let (queue, id) = match moved(client, queue, id).await {
+            Ok(Some(job)) => (job.current.queue, job.current.id),
+            _ => (queue.to_owned(), id.to_owned()),
+        };
         let mut shown = None;
         loop {
-            tokio::time::sleep(PROGRESS_EVERY).await;
-            let package = match client.get_package_stale(queue, id).await {
-                Ok(package) => package,
+            let progress = match client.get_package_stale(&queue, &id).await {
+                Ok(package) => package.progress,
                 Err(error) if exit::of_client(&error) == Exit::Denied => return,
-                Err(_) => continue,
+                Err(_) => None,
             };
-            let progress = package.progress.map(|progress| rows::Progress::from(*progress).to_string());
+            let progress = progress.map(|progress| rows::Progress::from(*progress).to_string());
             if let Some(text) = progress.filter(|text| Some(text) != shown.as_ref()) {
                 output::note(format_args!("progress: {}", shown.insert(text)));
             }
+            tokio::time::sleep(PROGRESS_EVERY).await;
         }
     };
     let mut finished = std::pin::pin!(client.wait_package(queue, id, within));

@@ -13,7 +13,7 @@ use crate::tables::ids::{HashedId, IdTarget};
 use crate::tables::tombstones::Tombstone;
 
 /// The copies of a job, or the dead-letter queues of a chain, that a lookup examines. Part of the machine version.
-const MAX_MOVES: usize = 32;
+pub(crate) const MAX_MOVES: usize = 32;
 
 impl Machine {
     /// The content hash of the package with this id, or of its latest tombstone.

@@ -11,6 +11,7 @@ use wharf_base::types::{QueueName, State as Phase, limits};
 use crate::model::body::PackageBody;
 use crate::model::command::{Flow, NewPackage};
 use crate::model::package::Package;
+use crate::model::view::FailureView;
 use crate::model::{truncate, version};
 
 type Labels = BTreeMap<String, String>;
@@ -60,6 +61,13 @@ impl Package {
         self.body.queue().as_str() == queue || dead_letter_origin(self).is_some_and(|origin| origin.as_str() == queue)
     }
 
+    /// The failure of a dead letter, unless that comes from a worker of a dead-letter queue or from a cancellation.
+    pub(crate) fn failure_of_job(&self) -> Option<&FailureView> {
+        let [(_, first_queue), _] = FIRST_ORIGIN;
+        let failure = self.carried()?.failure.as_deref()?;
+        (failure.time <= self.body.create() && label(&self.body, first_queue).is_none()).then_some(failure)
+    }
+
     /// Whether a redrive applies to it.
     pub(crate) fn is_dead(&self) -> bool {
         match self.phase {
@@ -78,6 +86,15 @@ pub(crate) fn label<'a>(body: &'a PackageBody, key: &str) -> Option<&'a str> {
 pub(crate) fn dead_letter_origin(package: &Package) -> Option<QueueName> {
     label(&package.body, ATTEMPTS).filter(|_| !package.has_forged_labels())?;
     QueueName::parse(label(&package.body, ORIGIN_QUEUE)?).ok()
+}
+
+/// The queue and id under which a dead letter's job itself last died. Any other package has its own.
+pub(crate) fn place_of_death(package: &Package) -> [String; 2] {
+    let body = &package.body;
+    if !package.is_letter() {
+        return [body.queue().to_string(), body.id().to_string()];
+    }
+    FIRST_ORIGIN.map(|(key, first)| label(body, first).or_else(|| label(body, key)).unwrap_or_default().to_owned())
 }
 
 /// The queue to which a redrive would return a package with these labels.
@@ -255,15 +272,18 @@ pub(crate) fn as_submitted(package: &Package, in_force: u32) -> NewPackage {
     }
 }
 
-/// The copy, without its payload, if a redrive to `target` returns a dead letter to where it died as one. It stays a dead
-/// letter, because that queue's worker does not run the job.
-pub(crate) fn as_earlier_letter(package: &Package, target: &QueueName, in_force: u32) -> Option<NewPackage> {
+/// Whether a redrive to `target` returns a dead letter to where it died as one.
+pub(crate) fn is_step_back(package: &Package, target: &QueueName, in_force: u32) -> bool {
     let [(_, first_queue), _] = FIRST_ORIGIN;
-    let is_step_back = in_force >= version::JOBS
+    in_force >= version::JOBS
         && package.is_letter_of_its_job()
         && dead_letter_origin(package).as_ref() == Some(target)
-        && label(&package.body, first_queue)? != target.as_str();
-    is_step_back.then(|| {
+        && label(&package.body, first_queue).is_some_and(|first| first != target.as_str())
+}
+
+/// The copy, without its payload, for a step back. It stays a dead letter, because that queue's worker does not run the job.
+pub(crate) fn as_earlier_letter(package: &Package, target: &QueueName, in_force: u32) -> Option<NewPackage> {
+    is_step_back(package, target, in_force).then(|| {
         let mut labels = labels_where(&package.body, |_| true);
         for (key, first) in FIRST_ORIGIN {
             move_label(&mut labels, first, key);

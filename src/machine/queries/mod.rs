@@ -9,6 +9,7 @@ pub mod explain;
 pub mod flow;
 pub mod job;
 pub mod list;
+mod outcome;
 pub mod read;
 pub mod references;
 pub mod restore;

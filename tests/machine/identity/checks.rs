@@ -46,6 +46,7 @@ impl Run {
         self.check_filter(|filter| filter.created = Some(Wall(since)..Wall(u64::MAX)), |record| record.job.1 >= since);
         for name in records.iter().flat_map(|record| [&record.name, &record.job.0]) {
             self.check_lookup(name, "");
+            self.check_outcome(name);
             self.check_lookup(name, if name.0 == "dead" { "a" } else { "dead" });
         }
         self.model.dependents.iter().enumerate().for_each(|(at, each)| self.check_dependent(&at.to_string(), each));
@@ -97,6 +98,24 @@ impl Run {
             )
         });
         assert_eq!(found, expected, "{name:?} without {hidden:?} in {model:#?}");
+    }
+
+    fn check_outcome(&self, name: &Name) {
+        let model = &self.model;
+        let current = model.current(model.job_named(name).unwrap()).unwrap();
+        let found = self.harness.machine.outcome(name.0, &name.1, &|_| true).unwrap();
+        let failure = found.last_failure.as_ref().map(|failure| &*failure.message);
+        let is_unknown = failure.is_some_and(|message| message.contains("outcome unknown"));
+        assert_eq!(is_unknown, current.moved, "{name:?}: {found:?} in {model:#?}");
+        if !current.moved && (current.died_as.is_none() || current.name == *name) {
+            return assert_eq!(row(&found), expected_row(current, false), "{name:?} in {model:#?}");
+        }
+        assert_eq!(found.state, State::Dead, "{name:?} in {model:#?}");
+        let names_letter = model.stored(name).is_some_and(|named| named.died_as.is_some());
+        if !current.moved && !names_letter && found.body.is_some() {
+            let (queue, id) = current.first_died_as.as_ref().or(current.died_as.as_ref()).unwrap();
+            assert_eq!(row(&found), format!("{queue}/{id} Dead "), "{name:?} in {model:#?}");
+        }
     }
 
     fn check_dependent(&self, id: &str, dependent: &Dependent) {

@@ -148,6 +148,7 @@ pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
         fence: fence.0,
         create_revision: create_revision.0,
         revision: revision.0,
+        last_failure: last_failure.as_ref().map(failure),
         ..Default::default()
     };
     let Some(body) = body else {
@@ -186,7 +187,6 @@ pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
     package.result_content_type = result_content_type.to_string();
     package.result_evicted = result_evicted;
     package.moved_to = text(moved_to);
-    package.last_failure = last_failure.as_ref().map(failure);
     flow::show(body, inputs, with_payload, &mut package);
     package
 }

@@ -6,6 +6,7 @@ use wharf_base::types::permission::Action;
 use wharf_base::types::{State, limits};
 use wharf_machine::command::{NewPackage, Op, RetryJob};
 use wharf_machine::job::{Identity, Job};
+use wharf_machine::view::PackageView;
 use wharf_machine::{Machine, Reject, Reply, version};
 
 use super::package::key;
@@ -27,20 +28,33 @@ pub(super) fn follow<'a>(machine: &'a Machine, call: &Call, queue: &str, id: &st
     machine.job(queue, id, &|queue| call.grant().allows(Action::Read, queue))
 }
 
-/// Whether a wait or a cancellation that names a job in `queue` applies to its current record. Neither passes from a
-/// job to its dead letter, or from a dead letter to its job.
-pub(super) fn is_followed(queue: &str, submitted_to: Option<&str>, is_dead: bool) -> bool {
-    !is_dead && submitted_to.is_none_or(|own| own == queue)
+/// The record that a wait or a cancellation applies to.
+pub(super) fn outcome(machine: &Machine, call: &Call, queue: &str, id: &str) -> Result<PackageView, Reject> {
+    machine.outcome(queue, id, &|queue| call.grant().allows(Action::Read, queue))
 }
 
 /// The queue and id of the record that a cancellation applies to. Runs on the leader.
-pub(super) fn record_to_cancel(core: &Core, call: &Call, queue: &str, id: &str) -> Result<(String, String), Refusal> {
-    let current = core.raft.view(|machine| {
-        let job = follow(machine, call, queue, id).ok().filter(|_| machine.version() >= version::JOBS)?;
-        is_followed(queue, job.original.map(|original| original.queue), job.state == State::Dead)
-            .then(|| (job.current.queue.to_string(), job.current.id.to_string()))
-    });
-    let (queue, id) = current.unwrap_or_else(|| (queue.to_owned(), id.to_owned()));
+pub(super) async fn record_to_cancel(
+    core: &Core,
+    call: &Call,
+    queue: &str,
+    id: &str,
+) -> Result<(String, String), Refusal> {
+    let find = |machine: &Machine| {
+        let is_followed = machine.version() >= version::JOBS && !machine.may_have_just_forgotten(queue, id);
+        outcome(machine, call, queue, id).ok().filter(|_| is_followed)
+    };
+    let is_dead = |record: &PackageView| record.state == State::Dead;
+    let mut record = core.raft.view(find);
+    // A dead job may have no record left that would refuse the command. An answer without the log needs a confirmed read.
+    if record.as_ref().is_some_and(is_dead) {
+        record = core.read(false, call, find).await?.0;
+    }
+    let (queue, id) = match record {
+        Some(record) if is_dead(&record) => return Err(Reject::AlreadyFinished { state: State::Dead }.into()),
+        Some(record) => (record.queue.to_string(), record.id.to_string()),
+        None => (queue.to_owned(), id.to_owned()),
+    };
     Check { core, call }.need(Action::Manage, &queue)?;
     Ok((queue, id))
 }

@@ -107,7 +107,7 @@ impl Rpc for v1::RequestCancellationRequest {
             .map_or(DEFAULT_CANCEL_DEADLINE_MS, |deadline| problems.duration_ms(At::Top, "deadline", &deadline));
         problems.check()?;
         core.require_version(version::WORKFLOWS)?;
-        let (queue, id) = super::job::record_to_cancel(core, call, queue.as_str(), &id)?;
+        let (queue, id) = super::job::record_to_cancel(core, call, queue.as_str(), &id).await?;
         let request =
             RequestCancellation { queue: queue.clone(), id: id.clone(), reason: cut(reason, ERROR_BYTES), deadline_ms };
         let (package, revision) = cancelled(core, call, Op::RequestCancellation(request), &queue, &id).await?;

@@ -98,38 +98,52 @@ impl Api {
         call: &Call,
         request: v1::WaitPackageRequest,
     ) -> Result<v1::WaitPackageResponse, Status> {
+        if call.forwarded && self.core.raft.has_version(version::JOBS) {
+            return Box::pin(self.route(call, request)).await;
+        }
         let v1::WaitPackageRequest { queue, id } = request;
         let name = key(&queue, &id)?;
         let waiter = self.register(call, &name, &id).await?;
-        self.wait_for_job(call, &name, &id, waiter).await
+        self.wait_for_job(call, name, id, waiter, None).await
     }
 
-    /// Waits for the named package, or for its redriven copy. The record is chosen once, so that a waiter sees it die.
+    /// Like [`Api::wait_on`], for the record that will have the job's outcome.
     async fn wait_for_job(
         &self,
         call: &Call,
-        name: &QueueName,
-        id: &str,
-        waiter: Waiter,
+        mut name: QueueName,
+        mut id: String,
+        mut waiter: Waiter,
+        mut open: Option<u64>,
     ) -> Result<v1::WaitPackageResponse, Status> {
-        let (revision, copy) = match Box::pin(self.read_current(call, name, id)).await? {
-            v1::GetPackageResponse { package: Some(open), revision } if !is_finished(&open) => {
-                (revision, (open.queue != name.as_str() || open.id != id).then_some((open.queue, open.id)))
+        let follows = self.core.raft.has_version(version::JOBS);
+        loop {
+            if follows && open.is_none() {
+                let request = v1::WaitPackageRequest { queue: name.to_string(), id: id.clone() };
+                let (record, revision) = match Box::pin(self.read_in_turn(call, request)).await? {
+                    v1::WaitPackageResponse { package: Some(record), revision } if !is_finished(&record) => {
+                        ((key(&record.queue, &record.id)?, record.id), revision)
+                    }
+                    end => return Ok(end),
+                };
+                if (&record.0, &record.1) == (&name, &id) {
+                    open = Some(revision);
+                } else {
+                    (name, id) = record;
+                    drop(waiter);
+                    waiter = self.register(call, &name, &id).await?;
+                }
             }
-            v1::GetPackageResponse { package, revision } => return Ok(v1::WaitPackageResponse { package, revision }),
-        };
-        let Some((queue, id)) = copy else { return self.wait_on(call, name, id, waiter, Some(revision)).await };
-        drop(waiter);
-        Box::pin(self.wait_for_copy(call, &queue, &id)).await
-    }
-
-    /// The copy can be in a queue where the caller has other permissions than in the one that it named.
-    async fn wait_for_copy(&self, call: &Call, queue: &str, id: &str) -> Result<v1::WaitPackageResponse, Status> {
-        let name = key(queue, id)?;
-        let waiter = self.register(call, &name, id).await?;
-        let mut end = self.wait_on(call, &name, id, waiter, None).await?;
-        v1::WaitPackageRequest::redact(&mut end, call.grant());
-        Ok(end)
+            match self.wait_on(call, &name, &id, waiter, open.take()).await? {
+                end if follows && end.package.as_ref().is_some_and(lacks_outcome) => {}
+                mut end => {
+                    // A copy can be in a queue where the caller has other permissions than in the one that it named.
+                    v1::WaitPackageRequest::redact(&mut end, call.grant());
+                    return Ok(end);
+                }
+            }
+            waiter = self.register(call, &name, &id).await?;
+        }
     }
 
     /// Registers a waiter, which is woken if this node applies the package's final state from now on.
@@ -173,30 +187,6 @@ impl Api {
             }
             // Register before reading, so that a finish in between wakes the waiter.
             waiter = self.register(call, name, id).await?;
-        }
-    }
-
-    /// Reads the named package, or the copy as which its job has continued.
-    async fn read_current(&self, call: &Call, name: &QueueName, id: &str) -> Result<v1::GetPackageResponse, Status> {
-        let named = self.read_package(call, name, id).await;
-        let may_have_continued = match &named {
-            Ok(read) => {
-                read.package.as_ref().is_some_and(|end| is_finished(end) && end.state() != v1::State::Completed)
-            }
-            Err(status) => status.code() == Code::NotFound,
-        };
-        if !may_have_continued || self.core.require_version(version::JOBS).is_err() {
-            return named;
-        }
-        let request = v1::GetJobRequest { queue: name.to_string(), id: id.to_owned(), ..Default::default() };
-        let found = match self.read_in_turn(call, request).await {
-            Err(status) if status.code() == Code::NotFound => return named,
-            found => found?,
-        };
-        let submitted_to = found.original.as_ref().map(|original| original.queue.as_str());
-        match job::is_followed(name.as_str(), submitted_to, found.state() == v1::State::Dead) {
-            true => Ok(v1::GetPackageResponse { package: found.package, revision: found.revision }),
-            false => named,
         }
     }
 
@@ -279,11 +269,7 @@ impl Api {
             waiter = self.register(call, &name, &id).await?;
         }
         // A duplicate may already have finished.
-        let end = match submitted.duplicate {
-            true => self.wait_for_job(call, &name, &id, waiter).await,
-            false => self.wait_on(call, &name, &id, waiter, Some(revision)).await,
-        };
-        match end {
+        match self.wait_for_job(call, name, id, waiter, (!submitted.duplicate).then_some(revision)).await {
             Ok(v1::WaitPackageResponse { package, revision }) => Ok(v1::CallPackageResponse { package, revision }),
             // The package was accepted, so the error must not claim that nothing was applied.
             Err(lost) if errors::is_no_leader(&lost) => {
@@ -297,6 +283,24 @@ impl Api {
 
 fn is_finished(package: &v1::Package) -> bool {
     State::from_number(package.state as u32).is_some_and(State::is_finished)
+}
+
+/// Whether a finished record is a redriven dead letter, or the tombstone of a death.
+fn lacks_outcome(end: &v1::Package) -> bool {
+    if end.state() == v1::State::Dead { end.revision == 0 } else { !end.moved_to.is_empty() }
+}
+
+/// The leader's part of a wait: it returns the record at once, finished or not.
+impl Rpc for v1::WaitPackageRequest {
+    fn placement(&self) -> Placement {
+        Placement::LeaderRead
+    }
+
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let (view, revision) =
+            core.read(false, call, |machine| job::outcome(machine, call, &self.queue, &self.id)).await?;
+        Ok(v1::WaitPackageResponse { package: Some(convert::package(&view?, false)), revision: revision.0 })
+    }
 }
 
 /// Validates and converts the package of a `CallPackage`.
@@ -429,7 +433,7 @@ impl Rpc for v1::CancelPackageRequest {
         // A revision belongs to one record, and an abandoned call may cancel only what it has submitted.
         let (queue, id) = match self.if_revision.is_some() || call.caller.abandoned {
             true => (queue.to_string(), self.id.clone()),
-            false => job::record_to_cancel(core, call, queue.as_str(), &self.id)?,
+            false => job::record_to_cancel(core, call, queue.as_str(), &self.id).await?,
         };
         let cancel = Cancel {
             queue: queue.clone(),
