@@ -4,7 +4,7 @@
 //! A *recall* asks a worker to return prefetched packages. A *reclaim* takes them without its consent.
 //!
 //! Invariants: a node that was itself stalled ends no stream. A recall becomes a reclaim only if it had no effect for
-//! `RECALL_TIMEOUT_MS`, and never while the worker holds results that were refused for lack of capacity. It is repeated instead if
+//! `RECALL_TIMEOUT_MS`, and never while the worker is known to have results that are not stored yet. It is repeated instead if
 //! the worker has received newer leases, or if its response may be waiting for a commit.
 
 use std::collections::BTreeMap;

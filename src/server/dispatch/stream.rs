@@ -33,8 +33,8 @@ pub struct Stream {
     reading_since: AtomicU64,
     /// Whether the client sends pings. Only then does silence indicate a failure.
     pings: AtomicBool,
-    /// When a settlement was last refused for lack of capacity, in the same unit. 0 if never.
-    refused_at: AtomicU64,
+    /// When the worker was last known to have results that are not stored, in the same unit. 0 if never.
+    unstored_at: AtomicU64,
     /// Set when a lease may have timed out, so the worker's next activity must be reported to the state machine.
     report_activity: AtomicBool,
     max_silence_ms: AtomicU64,
@@ -68,7 +68,7 @@ impl Stream {
             revision: AtomicU64::new(0),
             reading_since: AtomicU64::new(0),
             pings: AtomicBool::new(false),
-            refused_at: AtomicU64::new(0),
+            unstored_at: AtomicU64::new(0),
             report_activity: AtomicBool::new(false),
             max_silence_ms: AtomicU64::new(limits::WORKER_SILENCE_MS),
             in_transit: Mutex::new(None),
@@ -215,14 +215,19 @@ impl Stream {
 
     pub fn settled(&self, responses: Settled, permit: Option<OwnedSemaphorePermit>) {
         if responses.refused.iter().any(|(_, refusal)| refusal.lacks_room()) {
-            self.refused_at.store(self.micros(Instant::now()), Ordering::Relaxed);
+            self.expect_results();
         }
         self.outbox.push_settled(responses, permit);
     }
 
-    /// Whether the worker probably holds results that were refused for lack of capacity. The state does not show which.
+    /// Records that the worker has results which are not stored: they were refused for lack of capacity, or are in transit.
+    pub(crate) fn expect_results(&self) {
+        self.unstored_at.store(self.micros(Instant::now()), Ordering::Relaxed);
+    }
+
+    /// Whether the worker probably still has such results. The state does not show which.
     pub(super) fn keeps_results(&self, now: Instant) -> bool {
-        match self.refused_at.load(Ordering::Relaxed) {
+        match self.unstored_at.load(Ordering::Relaxed) {
             0 => false,
             since => self.micros(now).saturating_sub(since) / 1000 <= limits::RESULT_KEPT_MS,
         }

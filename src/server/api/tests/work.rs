@@ -200,6 +200,27 @@ async fn prefetch_that_others_could_work_on_is_recalled_then_reclaimed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_reclaimed_from_a_worker_whose_results_are_in_transit() {
+    let mut node = with_queue().await;
+    let mut slow = node.worker(v1::Hello { concurrency: 1, ..hello("slow", "jobs") }).await;
+    slow.welcome().await;
+    node.submit((0..10).map(|n| package("jobs", &format!("p{n}"))).collect()).await.unwrap();
+    let uploading = || v1::work_request::Request::Done(v1::Done::default());
+    slow.send(uploading()).await;
+    let mut idle = node.worker(hello("idle", "jobs")).await;
+    idle.welcome().await;
+    for _ in 0..3 {
+        slow.send(uploading()).await;
+        let asked = |got: &WorkerResponse| match got {
+            WorkerResponse::Recall(_) => Some(true),
+            WorkerResponse::Revoke(_) => Some(false),
+            _ => None,
+        };
+        assert!(slow.until(asked).await, "the worker gets a recall, not a revocation");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_submit_stream_is_pipelined_and_refuses_a_bad_package_alone() {
     let mut node = with_queue().await;
     let (requests, outbound) = mpsc::channel(1024);

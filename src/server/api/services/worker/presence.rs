@@ -2,7 +2,9 @@
 //!
 //! A `Ping` cannot overtake a large result, and it is not read while HTTP/2 waits to write. In both cases the node that
 //! has the worker's connection inserts pings of its own. The leader's replies tell the worker that the stream is alive.
-//! An empty `Extend` follows each inserted ping, so that the leader does not conclude that the worker only pings.
+//!
+//! An empty request follows each inserted ping, so that the leader does not conclude that the worker only pings. It is a
+//! `Done` during an upload, which announces results, and otherwise an `Extend`.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -14,7 +16,7 @@ use wharf_base::env::link::Link;
 use wharf_base::proto::durations::std_duration;
 use wharf_base::proto::incoming::Incoming;
 use wharf_base::proto::v1::work_request::Request;
-use wharf_base::proto::v1::{Extend, Hello, Ping, WorkRequest};
+use wharf_base::proto::v1::{Done, Extend, Hello, Ping, WorkRequest};
 use wharf_base::types::limits;
 
 const EVERY: Duration = Duration::from_millis(limits::CLIENT_PING_EVERY_MS);
@@ -33,12 +35,12 @@ pub struct Presence {
     /// Set by the worker's first ping. Before that, one would switch on a check that it has not asked for.
     checks: Option<Interval>,
     partial_bytes: usize,
-    owes_extend: bool,
+    after_ping: Option<Request>,
 }
 
 impl Presence {
     pub fn new(requests: Incoming<WorkRequest>, link: Option<Link>) -> Self {
-        Self { requests, link, checks: None, partial_bytes: 0, owes_extend: false }
+        Self { requests, link, checks: None, partial_bytes: 0, after_ping: None }
     }
 
     fn note(&mut self, request: &WorkRequest) {
@@ -59,8 +61,8 @@ impl Stream for Presence {
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
         let inserted = |request| Poll::Ready(Some(Ok(WorkRequest { received_fence: 0, request: Some(request) })));
-        if std::mem::take(&mut this.owes_extend) {
-            return inserted(Request::Extend(Extend::default()));
+        if let Some(request) = this.after_ping.take() {
+            return inserted(request);
         }
         if let Poll::Ready(next) = this.requests.poll_next_unpin(cx) {
             if let Some(Ok(request)) = &next {
@@ -72,7 +74,8 @@ impl Stream for Presence {
             let partial = this.requests.partial_bytes();
             let uploads = std::mem::replace(&mut this.partial_bytes, partial) != partial && partial > 0;
             if uploads || this.link.as_ref().is_some_and(Link::is_congested) {
-                this.owes_extend = true;
+                this.after_ping =
+                    Some(if uploads { Request::Done(Done::default()) } else { Request::Extend(Extend::default()) });
                 return inserted(Request::Ping(Ping {}));
             }
         }

@@ -28,7 +28,7 @@ impl Coalesce for v1::WorkRequest {
     fn size(&self) -> Option<Size> {
         let Some(WorkerRequest::Done(v1::Done { completions })) = &self.request else { return None };
         // The limit on children applies per command, so completions with children are not coalesced.
-        let few = completions.len() <= SMALL_REQUEST_ITEMS;
+        let few = (1..=SMALL_REQUEST_ITEMS).contains(&completions.len());
         let joins = few && completions.iter().all(|completion| completion.children.is_empty());
         joins.then(|| Size { packages: completions.len(), bytes: self.encoded_len() })
     }
@@ -107,7 +107,8 @@ impl<'a> Reader<'a> {
         if !matches!(request.request, Some(WorkerRequest::Ping(_))) {
             stream.made_progress();
         }
-        match request.request {
+        match &request.request {
+            Some(WorkerRequest::Done(done)) if done.completions.is_empty() => stream.expect_results(),
             Some(WorkerRequest::Done(_) | WorkerRequest::Fail(_)) => self.rounds = Rounds::default(),
             Some(WorkerRequest::Release(_)) => self.released = true,
             _ => {}
