@@ -178,6 +178,8 @@ async fn a_joining_node_serves_no_payload_before_it_knows_the_permissions() {
     ctx.cluster.join(2).await.unwrap();
     let (first, second, peer) =
         (ctx.cluster.addr(1).unwrap(), ctx.cluster.addr(2).unwrap(), ctx.cluster.peer_addr(2).unwrap());
+    let peer_port = Channel::from_shared(format!("http://{peer}")).unwrap();
+    until("the new node to listen", || async { peer_port.connect().await.ok() }).await;
     let add = format!("WHARF_ADDR={first} WHARF_TOKEN=$(cat admin.token) wharf cluster add-node 2 --peer {peer}");
     let read = until("the new node to ask for a token", || async {
         let request = GetPackageRequest { queue: "q".into(), id: "x".into(), with_payload: true, stale_ok: true };
