@@ -163,7 +163,6 @@ pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
     package.content_type = body.content_type().to_owned();
     package.labels = body.labels().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
     package.priority = priority;
-    package.max_attempts = steps::last_attempt(package.max_attempts, run.as_deref());
     package.suspended = run.as_ref().is_some_and(|run| run.suspension.is_some());
     package.progress = steps::progress(run.as_deref(), fence);
     package.not_before = match state {
