@@ -535,6 +535,10 @@ impl Ledger {
         }
     }
 
+    pub fn has_backlog(&self) -> bool {
+        self.window.has_backlog()
+    }
+
     pub fn has_messages(&self) -> bool {
         !self.unsent.is_empty() || !self.extend.is_empty() || self.wants_credit()
     }

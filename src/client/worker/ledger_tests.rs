@@ -483,9 +483,11 @@ async fn results_beyond_the_window_wait_in_order_and_are_extended() {
     let now = Instant::now();
     let mut ledger = ledger(&[1, 2, 3, 4, 5, 6]);
     ledger.concurrency = 5;
+    assert!(!ledger.has_backlog());
     for (fence, size) in [(1, 200_000), (2, 200_000), (3, 1_000), (4, 0), (5, 1_000)] {
         start(&mut ledger, now);
         ledger.finish(fence, Ok(Completion::new(vec![0; size])), now);
+        assert!(ledger.has_backlog());
     }
     assert!(ledger.start(now, false).is_none(), "a backlog occupies handler slots before anything is sent");
     assert_eq!(messages(&mut ledger), ["done [1, 4]"], "only a small result overtakes");

@@ -88,6 +88,8 @@ pub(super) struct Runner {
     drain: BoxFuture<'static, ()>,
     draining: Option<Draining>,
     next_ping: Instant,
+    /// When a backlog of results may be announced again.
+    next_announcement: Instant,
     /// When the partial batch stops waiting.
     batch_due: Option<Instant>,
     /// Cancelled batches occupy every slot.
@@ -159,6 +161,7 @@ impl Runner {
             drain,
             draining: None,
             next_ping: now,
+            next_announcement: now,
             batch_due: None,
             is_stuck: false,
             give_up_at: Some(now + options.attach_timeout),
@@ -348,6 +351,7 @@ impl Runner {
         self.give_up_at = None;
         self.credit_changed |= self.is_stuck;
         self.blocked = false;
+        self.next_announcement = now;
         self.next_ping = now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS);
         if let Some(draining) = &mut self.draining {
             draining.drain_sent = false;
@@ -729,6 +733,10 @@ impl Runner {
             let message = if std::mem::take(&mut self.credit_changed) {
                 // Before the completions, which would be replaced up to the old credit.
                 self.ledger.message(Request::SetCredit(SetCredit { max_in_flight: credit }))
+            } else if self.next_announcement <= now && self.ledger.has_backlog() {
+                // Ahead of the results, so that the cluster does not reclaim their leases as unstarted.
+                self.next_announcement = now + Duration::from_millis(limits::CLIENT_PING_EVERY_MS);
+                self.ledger.message(Request::Done(v1::Done::default()))
             } else if let Some(message) = self.ledger.next_message(credit, self.options.batch, now) {
                 message
             } else if must_send_drain {

@@ -43,6 +43,11 @@ impl Window {
         self.waiting.is_empty() && self.admitted.is_empty() && self.admitted_bytes == 0
     }
 
+    /// Whether results wait, or the slowest link would need more than a second for the admitted ones.
+    pub fn has_backlog(&self) -> bool {
+        !self.waiting.is_empty() || self.admitted_bytes as u64 > limits::CLIENT_MIN_BYTES_PER_SECOND
+    }
+
     pub fn is_waiting(&self, fence: u64) -> bool {
         self.waiting.iter().any(|(waiting, _)| *waiting == fence)
     }
