@@ -59,6 +59,26 @@ def test_a_step_that_was_not_recorded_earns_no_retry(run, wharf_client):
     assert wharf_client.get("default", "task").progress.fraction == 0.5
 
 
+def test_a_queue_that_forgets_the_task_as_it_dies(outboxes, wharf_client):
+    importlib.import_module("shop.tasks")
+    wharf_client.create_queue("dead")
+    forgetful = {"keep_finished_count": 0, "dedup_window": 0}
+    wharf_client.create_queue("default", max_attempts=1, dead_letter_queue="dead", **forgetful)
+    seen = []
+
+    def record(task_result, **_):
+        seen.append(task_result.status)
+
+    signals.task_finished.connect(record)
+    try:
+        wharf_client.submit("default", kind="shop.tasks.refused_step")
+        with default_task_backend.worker(["default"]).background():
+            until(lambda: seen, "task_finished")
+    finally:
+        signals.task_finished.disconnect(record)
+    assert seen == ["FAILED"]
+
+
 def test_a_cause_with_the_same_class_name(run):
     assert run("chained") == ("FAILED", 2, TimeoutError)
 

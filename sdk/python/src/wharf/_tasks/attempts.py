@@ -15,7 +15,7 @@ from .._client import Client
 from .._transport.call import Repeat, invoke
 from .._transport.operation import run
 from .._worker.delivery import BaseDelivery, PermanentFailure
-from ..errors import AlreadyFinished, Error, LeaseLost
+from ..errors import AlreadyFinished, Error, LeaseLost, PackageNotFound
 from ..types import PackageOptions
 
 if TYPE_CHECKING:
@@ -78,10 +78,11 @@ def is_final(app: App, delivery: BaseDelivery, failed: proto.Failed) -> bool:
             run(invoke(context, report, proto.ReportProgressResponse, Repeat.IDEMPOTENT))
     try:
         run(invoke(context, fail, proto.FailPackageResponse, Repeat.IDEMPOTENT))
-        with suppress(AlreadyFinished):  # While the package is unfinished, the error is LeaseLost.
-            run(invoke(context, extend, proto.ExtendPackageResponse, Repeat.IDEMPOTENT))
-        # A later attempt may have finished it. The cluster accepts a repetition of only the last settlement.
-        run(invoke(context, fail, proto.FailPackageResponse, Repeat.IDEMPOTENT))
+        with suppress(PackageNotFound):  # A queue without retention forgets a package as it finishes.
+            with suppress(AlreadyFinished):  # While the package is unfinished, the error is LeaseLost.
+                run(invoke(context, extend, proto.ExtendPackageResponse, Repeat.IDEMPOTENT))
+            # A later attempt may have finished it. The cluster accepts a repetition of only the last settlement.
+            run(invoke(context, fail, proto.FailPackageResponse, Repeat.IDEMPOTENT))
     except (LeaseLost, AlreadyFinished):
         return False
     return True
