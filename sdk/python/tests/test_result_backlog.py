@@ -138,6 +138,14 @@ def test_results_that_fit_delay_nothing(size, announcements):
     assert (worker.receive(), worker.run(4)) == ([*announcements, [1, 2, 3, 4]], [5, 6, 7, 8])
 
 
+def test_refused_results_do_not_keep_other_packages_from_starting():
+    worker, refusal = Wired(200_000), {"code": grpc.StatusCode.RESOURCE_EXHAUSTED.value[0]}
+    worker.receive()
+    for fence in (1, 2):
+        worker.receive(2, settled={"outcomes": [{"fence": fence, "status": refusal}]})
+        assert worker.run(4) == [fence + 4]
+
+
 def test_more_uploads_than_slots_are_a_backlog():
     worker = Wired(300_000)
     assert (worker.receive(), worker.run(1)) == ([[]], [5])

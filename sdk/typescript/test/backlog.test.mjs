@@ -105,3 +105,12 @@ test("more uploads than slots are a backlog", async () => {
   await new Promise(setImmediate);
   assert.deepEqual(flush(1_000), { startable: 4, batch: true, woken: true, announced: true });
 });
+
+test("refused results do not keep other packages from starting", () => {
+  const { leases, flush } = prefetching(4, 200_000);
+  flush(0);
+  for (const fence of [1, 2]) {
+    leases.answer(fence, { code: "RESOURCE_EXHAUSTED", reason: "QUOTA_EXCEEDED" }, fence * 2_000);
+    assert.equal(flush(fence * 2_000).startable, fence);
+  }
+});

@@ -59,10 +59,15 @@ func (s *session) backlogged() bool {
 // startLimit returns the highest fence that may start. The cluster treats the leases beyond the concurrency as
 // unstarted, and would reclaim them while their results wait.
 func (s *session) startLimit() uint64 {
-	if !s.backlogged() || len(s.leases) <= s.credit.concurrency {
+	if !s.backlogged() {
 		return math.MaxUint64
 	}
-	return slices.Sorted(maps.Keys(s.leases))[s.credit.concurrency-1]
+	// A refused result may wait for capacity that only the prefetched packages can free.
+	fences := slices.DeleteFunc(slices.Sorted(maps.Keys(s.leases)), func(fence uint64) bool { return s.leases[fence].refused })
+	if len(fences) <= s.credit.concurrency {
+		return math.MaxUint64
+	}
+	return fences[s.credit.concurrency-1]
 }
 
 // next returns the package or batch whose turn it is.

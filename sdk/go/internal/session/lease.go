@@ -28,6 +28,7 @@ type lease struct {
 	uploading   bool    // A unary call carries the outcome, and its response decides how the lease ends.
 	breaks      int     // Streams that have broken while its completion was outstanding.
 	backlogged  bool    // Its result waits for the window.
+	refused     bool    // The cluster has refused its outcome for lack of capacity.
 	sentBytes   int     // Its share of the window.
 	sentAt      time.Time
 	extendAt    time.Time

@@ -174,6 +174,7 @@ func (s *session) answer(fence uint64, err error) {
 		s.forget(l)
 	case temporary(err):
 		l.resendAt = s.now.Add(max(resendDelay, fault.From(err).RetryAfter))
+		l.refused = l.refused || kind == done && fault.HasCode(err, codes.ResourceExhausted)
 		s.delayed(err)
 	case kind == done:
 		s.rejected(l, "the completion", err)

@@ -42,7 +42,10 @@ func (s *session) upload(l *lease) {
 			return err
 		}, func(err error) bool {
 			if fault.HasCode(err, codes.ResourceExhausted) { // The prefetched packages may be what frees capacity.
-				s.post(arrived)
+				s.post(func() {
+					l.refused = true
+					arrived()
+				})
 			}
 			s.post(func() { s.delayed(err) })
 			return true

@@ -3,13 +3,17 @@ package session
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"wharf.example/wharf/internal/attempt"
+	"wharf.example/wharf/internal/fault"
 	"wharf.example/wharf/wharfv1"
 )
 
@@ -155,6 +159,21 @@ func TestDuringABacklogOnlyTheOldestLeasesStart(t *testing.T) {
 			s.now = s.now.Add(2 * time.Second)
 			s.contactAt = s.now
 			s.answer(uint64(i+1), nil)
+		}
+	}
+}
+
+func TestRefusedResultsDoNotKeepOtherPackagesFromStarting(t *testing.T) {
+	s := backlog(8, 200_000, time.Minute)
+	s.revoke(0, "cancelled")
+	s.credit, s.Logger = newCredit(Config{Slots: 4}), slog.New(slog.DiscardHandler)
+	s.warnedAt = map[string]time.Time{}
+	for fence := uint64(1); fence <= 2; fence++ {
+		s.flush()
+		s.now = s.now.Add(2 * time.Second)
+		s.answer(fence, fault.From(status.Error(codes.ResourceExhausted, "quota exceeded")))
+		if got := s.startLimit(); got != fence+4 {
+			t.Fatalf("the limit is %d after %d refusals", got, fence)
 		}
 	}
 }

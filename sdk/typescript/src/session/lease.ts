@@ -30,6 +30,8 @@ export class Lease {
   /** Its task's limit, if the package has none of its own. It is sent with any failure. */
   maxAttempts: number | undefined;
   resendAt = 0;
+  /** The cluster has refused its completion for lack of capacity. */
+  refused = false;
   /** Since when the package has waited for a slot while the cluster treats it as running. */
   waitingSince: number | undefined;
 

@@ -123,7 +123,9 @@ export class Leases {
     const backlogged = this.#window.backlogged || this.#uploads.size > concurrency;
     if (!backlogged && !this.#backlogged) return;
     this.#backlogged = backlogged;
-    const freed = [...this.byFence.values()].map(({ ticket }, older) =>
+    // A refused result may wait for capacity that only the prefetched packages can free.
+    const counted = [...this.byFence.values()].filter(({ refused }) => !refused);
+    const freed = counted.map(({ ticket }, older) =>
       this.tickets.setDeferred(ticket, backlogged && older >= concurrency),
     );
     if (freed.includes(true)) this.notify({ type: "wake" });
@@ -215,7 +217,10 @@ export class Leases {
     } else if (isTransient(error) || TEMPORARY.has(error.code) || error.reason === "EPOCH_OVER") {
       if (kind === "extend") lease.extendAt = now + RESEND_MS;
       if (kind !== "extend" || lease.sentCheckpoint) lease.resendAt = now + Math.max(RESEND_MS, error.retryAfter ?? 0);
-      if (kind === "done" && error.code === "RESOURCE_EXHAUSTED") this.#warnOfRefusal(lease, error, now);
+      if (kind === "done" && error.code === "RESOURCE_EXHAUSTED") {
+        lease.refused = true;
+        this.#warnOfRefusal(lease, error, now);
+      }
     } else if (kind === "done" && (REJECTED.has(error.code) || error.reason === "CHILD_REJECTED")) {
       const message = `the completion was rejected: ${error.message}`;
       this.notify({ type: "log", level: "error", message: `package ${lease.queue}/${lease.id} failed: ${message}` });

@@ -40,6 +40,7 @@ class Lease:
         "max_attempts",
         "outstanding",
         "queue",
+        "refused",
         "resend_at",
         "settlement",
         "upload",
@@ -52,6 +53,7 @@ class Lease:
         self.settlement = 0  # DONE, FAIL or RELEASE, once the handler has ended.
         self.body, self.children = b"", 0
         self.resend_at = 0.0
+        self.refused = False  # The cluster has refused its completion for lack of capacity.
         self.breaks = 0  # The streams that have broken while its completion awaited an outcome.
         self.checkpoints: deque[bytes] | None = None
         self.upload: Any = None  # The unary call that carries a large completion.
@@ -149,7 +151,9 @@ class Leases:
                 lease.extend_at = now + RESEND_SECONDS
             else:
                 lease.resend_at = now + max(RESEND_SECONDS, error.retry_after or 0)
-            if kind == DONE and error.code == "RESOURCE_EXHAUSTED" and now >= self._warn_at:
+            refused = kind == DONE and error.code == "RESOURCE_EXHAUSTED"
+            lease.refused |= refused
+            if refused and now >= self._warn_at:
                 self._warn_at = now + WARN_EVERY_SECONDS
                 message = f"the completion of package {lease.queue}/{lease.id} was refused; retrying: {error}"
                 self._link.log(logging.WARNING, message)

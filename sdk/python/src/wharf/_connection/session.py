@@ -265,7 +265,9 @@ class Session:
         """
         concurrency, window, limit = self._settings.concurrency, self.leases.window, 0
         if window.backlogged or len(self._uploads) > concurrency:
-            limit = max(sorted(self.leases.by_fence)[:concurrency], default=0)
+            # A refused result may wait for capacity that only the prefetched packages can free.
+            fences = sorted(fence for fence, lease in self.leases.by_fence.items() if not lease.refused)
+            limit = max(fences[:concurrency], default=0)
         if limit != self._start_limit:
             self._start_limit = limit
             self._link.send(_frames.START_LIMIT, limit, self.index)
