@@ -71,6 +71,8 @@ struct Entry {
     stage: Stage,
     /// How many streams have broken while its settlement awaited an outcome.
     breaks: u8,
+    /// The cluster has refused its settlement for lack of capacity.
+    refused: bool,
     /// The extension in flight. It is boxed because few leases have one.
     in_flight: Option<Box<Renewal>>,
     /// Extensions to send after that one.
@@ -184,6 +186,7 @@ impl Ledger {
             by: None,
             stage,
             breaks: 0,
+            refused: false,
             in_flight: None,
             pending: VecDeque::new(),
             due: None,
@@ -197,7 +200,9 @@ impl Ledger {
     /// Starts the oldest prefetched package. If `extend` is false, its lease is not extended automatically.
     pub fn start(&mut self, now: Instant, extend: bool) -> Option<(Name, Delivery, CancellationToken)> {
         // The cluster treats leases beyond `concurrency` as unstarted, and would reclaim them while their results wait.
-        if self.window.first_waiting().is_some() && self.leases.len() >= self.queued.len() + self.concurrency {
+        // A refused result may wait for capacity that only the prefetched packages can free.
+        let counted = || self.leases.values().filter(|entry| !entry.refused).count();
+        if self.window.first_waiting().is_some() && counted() >= self.queued.len() + self.concurrency {
             return None;
         }
         let fence = self.queued.pop_first()?;
@@ -459,6 +464,7 @@ impl Ledger {
         let refusal = result.as_ref().err().filter(|_| !recorded).map(Refusal::of);
         match (refusal, kind) {
             (Some(Refusal::Again), _) => {
+                entry.refused |= result.as_ref().is_err_and(|error| error.code() == Code::ResourceExhausted);
                 if let (Kind::Done, Err(error)) = (kind, result)
                     && error.code() == Code::ResourceExhausted
                     && self.warned_at.is_none_or(|at| now >= at + REFUSAL_WARNING_INTERVAL)

@@ -479,6 +479,21 @@ async fn messages_are_bounded_by_bytes_and_by_count() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_refused_result_occupies_no_handler_slot() {
+    let now = Instant::now();
+    let mut ledger = ledger(&[1, 2, 3, 4]);
+    ledger.concurrency = 3;
+    for fence in 1..=3 {
+        start(&mut ledger, now);
+        ledger.finish(fence, Ok(Completion::new(vec![0; 200_000])), now);
+    }
+    assert_eq!(messages(&mut ledger), ["done [1]"]);
+    assert!(ledger.start(now, false).is_none());
+    ledger.outcome(outcome(1, Some(status(Code::ResourceExhausted, "DISK_FULL"))), now);
+    assert!(ledger.has_backlog() && ledger.start(now, false).is_some());
+}
+
+#[tokio::test(start_paused = true)]
 async fn results_beyond_the_window_wait_in_order_and_are_extended() {
     let now = Instant::now();
     let mut ledger = ledger(&[1, 2, 3, 4, 5, 6]);
