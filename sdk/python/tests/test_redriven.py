@@ -34,7 +34,7 @@ def test_handles_follow_a_redriven_job(node, client, new_queue, stack, retention
         kept.cancel()
 
 
-def test_a_job_is_dead_until_its_letter_is_redriven(node, client, new_queue):
+def test_a_job_and_its_dead_letter_do_not_stand_for_each_other(node, client, new_queue):
     dead = new_queue()
     queue = new_queue(dead_letter_queue=dead, max_attempts=1)
     job = client.submit(queue, b"x")
@@ -44,6 +44,7 @@ def test_a_job_is_dead_until_its_letter_is_redriven(node, client, new_queue):
     with pytest.raises(wharf.AlreadyFinished):
         job.cancel()
     assert client.redrive_queue(dead) == 1
+    assert client.cancel(dead, letter.id).queue == client.wait(dead, letter.id, timeout=SOON).queue == dead
     with pytest.raises(wharf.AlreadyFinished):
         client.cancel(queue, job.id, if_revision=original.revision)
     assert (job.get().moved_to, client.get_job(queue, job.id).state) == (f"{dead}/{letter.id}", "READY")
@@ -78,12 +79,24 @@ def test_every_id_of_a_job_leads_to_its_outcome(node, client, new_queue, stack, 
     waiting = stack.enter_context(ThreadPoolExecutor()).submit(client.wait, dead, letter.id, timeout=SOON)
     client.redrive_queue(dead, to=last)
     drain(node, last, "cat")
-    assert waiting.result().result() == b"x"
-    for name in [(first, job.id), (second, job.id), (dead, letter.id)]:
+    assert waiting.result().moved_to.startswith(f"{last}/")
+    assert client.get_job(dead, letter.id).result() == b"x"
+    for name in [(first, job.id), (second, job.id)]:
         assert client.wait(*name, timeout=SOON).result() == client.get_job(*name).result() == b"x"
         assert "is COMPLETED" in node.run("explain", *name)
         with pytest.raises(wharf.AlreadyFinished, match="COMPLETED"):
             client.cancel(*name)
+
+
+def test_an_id_that_ends_like_that_of_a_dead_letter_is_followed(node, client, new_queue):
+    dead = new_queue()
+    job = client.submit(new_queue(dead_letter_queue=dead, max_attempts=1, **UNRETAINED), b"x", id="order#0")
+    client.submit(new_queue(), b"y", after=[job])  # With a dependent, the job takes its id back.
+    drain(node, job.queue, "exit 1")
+    letter = client.get_job(job.queue, job.id)
+    client.redrive_queue(dead)
+    drain(node, job.queue, "cat")
+    assert client.get_job(dead, letter.id).state == job.wait(SOON).state == "COMPLETED"
 
 
 def test_a_removed_copy_is_remembered_as_cancelled(node, client, new_queue):

@@ -101,13 +101,14 @@ impl ById {
     /// Cancels the job's current record. A dead job has finished, so its dead letter stays.
     async fn cancel(&self, client: &Client, id: &str) -> Result<Package, Error> {
         let result = self.cancel_record(client, &self.queue, id).await;
-        let may_have_moved = result.as_ref().is_err_and(|error| {
-            matches!(error.reason(), "ALREADY_FINISHED" | "PACKAGE_NOT_FOUND" | "REVISION_MISMATCH")
-        });
+        let may_have_moved = match &result {
+            Ok(package) => !package.moved_to.is_empty(),
+            Err(error) => matches!(error.reason(), "ALREADY_FINISHED" | "PACKAGE_NOT_FOUND" | "REVISION_MISMATCH"),
+        };
         if may_have_moved && let Some(job) = packages::moved(client, &self.queue, id).await? {
             let Package { queue, id, .. } = &job.current;
             // The server applies a revision to the named record, but `wharf get` shows that of the current one.
-            if self.if_revision.is_some() && job.state != State::Dead {
+            if result.is_err() && self.if_revision.is_some() && job.state != State::Dead {
                 return self.cancel_record(client, queue, id).await;
             }
             output::note(format_args!("the job is {}, and is stored as {queue}/{id}", rows::state(job.state)));

@@ -121,7 +121,11 @@ impl Machine {
         let went_back = |origin: QueueName| {
             to == format!("{origin}/{}", record.body.id()) && is_step_back(record, &origin, self.state.version)
         };
-        !to.ends_with(&format!("#{}", record.fence.0)) && !dead_letter_origin(record).is_some_and(went_back)
+        // A death appends the fence to the id. A user's id can end in the same way.
+        let died = record.phase == Phase::Dead
+            && to.ends_with(&format!("#{}", record.fence.0))
+            && !to.ends_with(&format!("/{}", record.body.id()));
+        !died && !dead_letter_origin(record).is_some_and(went_back)
     }
 
     /// The tombstone of the redriven copy, unless that is DEAD: then the job may have moved on.

@@ -15,16 +15,19 @@ const UNKNOWN_MESSAGE: &str =
     "outcome unknown: the job died and may have run since, but its last record was removed or you may not read it";
 
 impl Machine {
-    /// The current record of [`Machine::job`]. In place of a dead letter, it is the record as which the job last died,
-    /// unless the id names that letter and it has not moved.
+    /// The current record of [`Machine::job`]. In place of a dead letter, it is the record as which the job last died.
+    /// A dead letter's own id names only that letter, so that discarding it cannot stop a job that was redriven meanwhile.
     pub fn outcome(&self, queue: &str, id: &str, may_read: &dyn Fn(&str) -> bool) -> Result<PackageView> {
+        if let Some(letter) = self.locate(queue, id).filter(|slot| self.state.packages.at(*slot).is_letter()) {
+            return Ok(self.package_view(letter));
+        }
         let (number, mut current) = (self.queue_no(queue)?, self.job(queue, id, may_read)?.current);
         let Some(slot) = self.locate(current.queue.as_str(), &current.id.text()) else {
             current.last_failure = (current.state == Phase::Dead).then(|| self.unknown_outcome());
             return Ok(current);
         };
         let record = self.state.packages.at(slot);
-        if !record.moved() && (!record.is_letter() || self.locate(queue, id) == Some(slot)) {
+        if !record.moved() && !record.is_letter() {
             return Ok(current);
         }
         let mut death = self.last_death(number, id, record, may_read);
@@ -44,13 +47,11 @@ impl Machine {
 
     /// The DEAD record that led to `last`. If that was removed, its failure under the given name.
     fn last_death(&self, queue: QueueNo, id: &str, last: &Package, may_read: &dyn Fn(&str) -> bool) -> PackageView {
-        let (packages, named, place) = (&self.state.packages, self.find(queue, &id.into()), place_of_death(last));
+        let (packages, place) = (&self.state.packages, place_of_death(last));
         let records = self.readable_records(queue, id, may_read);
         let died = records.iter().find(|slot| {
             let record = packages.at(**slot);
-            record.phase == Phase::Dead
-                && (!record.is_letter() || named == Some(**slot))
-                && place_of_death(record) == place
+            record.phase == Phase::Dead && !record.is_letter() && place_of_death(record) == place
         });
         died.map(|slot| self.package_view(*slot)).unwrap_or_else(|| {
             let stored = self.find_tombstone(queue, &id.into());

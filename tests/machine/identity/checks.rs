@@ -104,15 +104,17 @@ impl Run {
         let model = &self.model;
         let current = model.current(model.job_named(name).unwrap()).unwrap();
         let found = self.harness.machine.outcome(name.0, &name.1, &|_| true).unwrap();
+        if let Some(letter) = model.stored(name).filter(|named| named.died_as.is_some()) {
+            return assert_eq!(row(&found), expected_row(letter, false), "{name:?} in {model:#?}");
+        }
         let failure = found.last_failure.as_ref().map(|failure| &*failure.message);
         let is_unknown = failure.is_some_and(|message| message.contains("outcome unknown"));
         assert_eq!(is_unknown, current.moved, "{name:?}: {found:?} in {model:#?}");
-        if !current.moved && (current.died_as.is_none() || current.name == *name) {
+        if !current.moved && current.died_as.is_none() {
             return assert_eq!(row(&found), expected_row(current, false), "{name:?} in {model:#?}");
         }
         assert_eq!(found.state, State::Dead, "{name:?} in {model:#?}");
-        let names_letter = model.stored(name).is_some_and(|named| named.died_as.is_some());
-        if !current.moved && !names_letter && found.body.is_some() {
+        if !current.moved && found.body.is_some() {
             let (queue, id) = current.first_died_as.as_ref().or(current.died_as.as_ref()).unwrap();
             assert_eq!(row(&found), format!("{queue}/{id} Dead "), "{name:?} in {model:#?}");
         }

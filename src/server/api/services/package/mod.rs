@@ -285,9 +285,9 @@ fn is_finished(package: &v1::Package) -> bool {
     State::from_number(package.state as u32).is_some_and(State::is_finished)
 }
 
-/// Whether a finished record is a redriven dead letter, or the tombstone of a death.
+/// Whether a finished record is the tombstone of a death, which has no failure.
 fn lacks_outcome(end: &v1::Package) -> bool {
-    if end.state() == v1::State::Dead { end.revision == 0 } else { !end.moved_to.is_empty() }
+    end.state() == v1::State::Dead && end.revision == 0
 }
 
 /// The leader's part of a wait: it returns the record at once, finished or not.
