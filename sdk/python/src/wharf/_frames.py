@@ -23,6 +23,7 @@ CONTINUE = 23  # like SUSPEND; body: a ContinuePackageRequest without the lease
 PAUSE = 24  # like SUSPEND; body: a ReleaseAndPauseRequest without the lease. It always gets a PAUSED.
 POLL_SEAL = 26  # count: the index of a batch handler's session
 MAX_ATTEMPTS = 28  # fence; body: the task's limit in decimal, to send with any failure of the lease
+REPORTED = 30  # fence. The handler reports its own failure. This goes no further than the worker process.
 
 # From the connection process.
 DELIVER = 9  # fence: session index; body: a WorkResponse

@@ -79,6 +79,24 @@ def test_a_queue_that_forgets_the_task_as_it_dies(outboxes, wharf_client):
     assert seen == ["FAILED"]
 
 
+def test_the_end_of_the_lease_does_not_cancel_a_receiver(run):
+    cancelled = []
+
+    def slow(**_):
+        delivery = wharf.current_delivery()
+        delivery._store.__self__._revoke({delivery.fence: "the package is already DEAD"})  # As after an extension.
+        with pytest.raises(wharf.LeaseLost):
+            delivery.save_checkpoint(b"x")
+        cancelled.append(delivery._cancel_reason)
+
+    signals.task_finished.connect(slow)
+    try:
+        assert run("interrupted", {"by": "nothing"}) == ("FAILED", 2, ConnectionError)
+    finally:
+        signals.task_finished.disconnect(slow)
+    assert until(lambda: cancelled, "the receiver") == [None]
+
+
 def test_a_cause_with_the_same_class_name(run):
     assert run("chained") == ("FAILED", 2, TimeoutError)
 

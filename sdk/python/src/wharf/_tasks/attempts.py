@@ -10,7 +10,7 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from .. import proto
+from .. import _frames, proto
 from .._client import Client
 from .._transport.call import Repeat, invoke
 from .._transport.operation import run
@@ -76,6 +76,7 @@ def is_final(app: App, delivery: BaseDelivery, failed: proto.Failed) -> bool:
     if delivery._progress is not None:
         with suppress(Error):
             run(invoke(context, report, proto.ReportProgressResponse, Repeat.IDEMPOTENT))
+    delivery._store(_frames.REPORTED, delivery.fence, b"").exception()
     try:
         run(invoke(context, fail, proto.FailPackageResponse, Repeat.IDEMPOTENT))
         with suppress(PackageNotFound):  # A queue without retention forgets a package as it finishes.

@@ -49,12 +49,14 @@ class Shutdown:
 class Attempt:
     """A package or a batch that occupies one of the worker's slots. A batch has a negative number as its fence."""
 
-    __slots__ = ("cancelled_at", "delivery", "fence", "handler", "session", "started")
+    __slots__ = ("cancelled_at", "delivery", "fence", "handler", "reported", "session", "started")
 
     def __init__(self, handler: Handler, delivery: BaseDelivery, session: int, fence: int, started: float) -> None:
         self.session = session
         self.handler, self.delivery, self.fence, self.started = handler, delivery, fence, started
         self.cancelled_at = math.inf
+        self.reported = False
+        """The handler has ended its own lease, so a revocation does not cancel it."""
 
 
 class Runtime:
@@ -256,9 +258,12 @@ class Runtime:
             self._send(_frames.pack(kind, fence, body=data))
             return reply.resolve(False)
         with self._lock:
-            if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf:
+            if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf or running.reported:
                 reply.resolve(LeaseLost("the lease has ended"))
                 return reply
+            if kind == _frames.REPORTED:
+                running.reported = True
+                return reply.resolve(False)
             number = self._record_number = self._record_number + 1
             if kind == _frames.CHECKPOINT:
                 self._checkpoints.setdefault(fence, deque()).append(reply)
@@ -413,7 +418,9 @@ class Runtime:
             if batch not in wanted:
                 self._cancel(batch.fence, reasons[member.fence])
         for fence, reason in reasons.items():
-            if running := self._cancel(fence, reason):
+            if (running := self._running.get(fence)) and running.reported:
+                self._fail_requests(fence, reason)
+            elif running := self._cancel(fence, reason):
                 log.warning("package %s/%s lost its lease: %s", running.delivery.queue, running.delivery.id, reason)
 
     def _cancel(self, fence: int, reason: str) -> Attempt | None:
@@ -436,7 +443,7 @@ class Runtime:
             if (report := running.delivery._progress) is not None:
                 self._send(_frames.pack(_frames.PROGRESS, running.fence, body=report))
             # After a batch come its suspects, which would be charged for the time that they wait.
-            if now - running.cancelled_at > (0 if running.handler.batching else OCCUPIED_SECONDS):
+            if running.reported or now - running.cancelled_at > (0 if running.handler.batching else OCCUPIED_SECONDS):
                 unavailable += 1
             elif now - running.started > OCCUPIED_SECONDS:
                 long_running[running.session] += 1
