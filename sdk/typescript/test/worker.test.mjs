@@ -211,7 +211,7 @@ test("mistakes in the setup are reported", async (t) => {
 
 test("refused completions are logged once and retried", () => {
   const logs = [];
-  const leases = new Leases({ issue: () => 1 }, ({ message }) => logs.push(message));
+  const leases = new Leases({ issue: () => 1, setDeferred: () => false }, ({ message }) => logs.push(message));
   leases.add({ package: { queue: "jobs", id: "stuck" }, fence: 1, lease: 60_000 }, false, 0);
   leases.settle(leases.byFence.get(1), { kind: "done", result: encodeContent("result") });
   for (const now of [0, 1000, 2000]) {
