@@ -133,7 +133,7 @@ impl Runner {
                 Op::ReleaseAndPause(op) => op.lease.iter().map(|lease| lease.fence).collect(),
                 _ => continue,
             };
-            let Ok(Reply::Settled(_) | Reply::Done) = &outcome.result else { continue };
+            let Ok(Reply::Settled(_) | Reply::Failed(_) | Reply::Done) = &outcome.result else { continue };
             if sent {
                 for fence in fences {
                     self.workers.values_mut().for_each(|worker| worker.forget(fence));

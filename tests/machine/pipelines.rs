@@ -144,6 +144,7 @@ impl<'a> Run<'a> {
         ensure!(self.usage() <= bound, "usage of {} is above {bound}", self.usage());
         match applied.outcomes.remove(0).result.map_err(|reject| format!("{reject:?}"))? {
             Reply::Settled(each) => Ok(each[0].is_ok()),
+            Reply::Failed(each) => Ok(each[0].is_ok()),
             _ => Ok(true),
         }
     }

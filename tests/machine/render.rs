@@ -123,6 +123,13 @@ pub fn outcome(outcome: &Outcome, ids: &[String]) -> String {
                 Err(reject) => format!("refused: {}", self::reject(reject)),
             }),
         ),
+        Ok(Reply::Failed(results)) => grouped(
+            ids,
+            results.iter().map(|result| match result {
+                Ok(_) => "ok".to_owned(),
+                Err(reject) => format!("refused: {}", self::reject(reject)),
+            }),
+        ),
         Ok(Reply::Package(view)) => package(view),
         Ok(Reply::Queue(view)) => queue(view),
         Ok(Reply::Route(view)) => route(view),

@@ -164,8 +164,10 @@ func (x *GetJobRequest) GetWithPayload() bool {
 // Response message for `GetJob`.
 type GetJobResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The current record. If it has `moved_to`, the later ones have been removed or the caller may not read them. A dead
-	// letter that has ended is shown as DEAD and without a result, unless the request names that letter.
+	// The current record. A dead letter that has ended is shown as DEAD and without a result, unless the request names it.
+	//
+	// If that record was removed or is not readable, this is the one as which the job last ran, possibly with only its
+	// queue, id, state and failure. If even that is not available, `last_failure` has the code `JOB_OUTCOME_UNKNOWN`.
 	Package *Package `protobuf:"bytes,1,opt,name=package,proto3" json:"package,omitempty"`
 	// Set if `package` is a copy.
 	Original *JobIdentity `protobuf:"bytes,2,opt,name=original,proto3" json:"original,omitempty"`

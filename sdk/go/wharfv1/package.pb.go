@@ -3677,7 +3677,7 @@ func (x *ExplainPackageRequest) GetId() string {
 // Response message for `ExplainPackage`.
 type ExplainPackageResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Current state of the package.
+	// Current state of the package or, if it has moved, of its job (see `JobService`).
 	State State `protobuf:"varint,1,opt,name=state,proto3,enum=wharf.v1.State" json:"state,omitempty"`
 	// At least one reason, the most significant first.
 	Reasons []*Reason `protobuf:"bytes,2,rep,name=reasons,proto3" json:"reasons,omitempty"`

@@ -1467,7 +1467,9 @@ type Verdict struct {
 	// Whether the lease is still valid.
 	Kind Verdict_Kind `protobuf:"varint,4,opt,name=kind,proto3,enum=wharf.v1.Verdict_Kind" json:"kind,omitempty"`
 	// For SETTLED, the status of the earlier settlement. Unset means success.
-	Outcome       *status.Status `protobuf:"bytes,5,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	Outcome *status.Status `protobuf:"bytes,5,opt,name=outcome,proto3" json:"outcome,omitempty"`
+	// For SETTLED, the package's current state. Unspecified before version 0.3.
+	State         State `protobuf:"varint,6,opt,name=state,proto3,enum=wharf.v1.State" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1535,6 +1537,13 @@ func (x *Verdict) GetOutcome() *status.Status {
 		return x.Outcome
 	}
 	return nil
+}
+
+func (x *Verdict) GetState() State {
+	if x != nil {
+		return x.State
+	}
+	return State_STATE_UNSPECIFIED
 }
 
 // A package leased to the worker.
@@ -1752,7 +1761,10 @@ type Outcome struct {
 	// Fence of the lease.
 	Fence uint64 `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`
 	// Unset or code 0 on success. Otherwise the error that the corresponding unary call would return.
-	Status        *status.Status `protobuf:"bytes,4,opt,name=status,proto3" json:"status,omitempty"`
+	Status *status.Status `protobuf:"bytes,4,opt,name=status,proto3" json:"status,omitempty"`
+	// For an accepted failure, the package's state after it: a final one, unless the package will be retried. Unspecified
+	// for other requests, and before version 0.3.
+	State         State `protobuf:"varint,5,opt,name=state,proto3,enum=wharf.v1.State" json:"state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1813,6 +1825,13 @@ func (x *Outcome) GetStatus() *status.Status {
 		return x.Status
 	}
 	return nil
+}
+
+func (x *Outcome) GetState() State {
+	if x != nil {
+		return x.State
+	}
+	return State_STATE_UNSPECIFIED
 }
 
 // Acknowledges completions, failures, extensions and releases. Each gets exactly one outcome, unless the stream ends
@@ -2774,13 +2793,14 @@ const file_wharf_v1_worker_proto_rawDesc = "" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04term\x18\x03 \x01(\x04R\x04term\x12-\n" +
 	"\bverdicts\x18\x04 \x03(\v2\x11.wharf.v1.VerdictR\bverdicts\x12>\n" +
-	"\rsession_grace\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\fsessionGrace\"\xde\x01\n" +
+	"\rsession_grace\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\fsessionGrace\"\x85\x02\n" +
 	"\aVerdict\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
 	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12*\n" +
 	"\x04kind\x18\x04 \x01(\x0e2\x16.wharf.v1.Verdict.KindR\x04kind\x12,\n" +
-	"\aoutcome\x18\x05 \x01(\v2\x12.google.rpc.StatusR\aoutcome\"=\n" +
+	"\aoutcome\x18\x05 \x01(\v2\x12.google.rpc.StatusR\aoutcome\x12%\n" +
+	"\x05state\x18\x06 \x01(\x0e2\x0f.wharf.v1.StateR\x05state\"=\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\b\n" +
 	"\x04KEEP\x10\x01\x12\b\n" +
@@ -2807,12 +2827,13 @@ const file_wharf_v1_worker_proto_rawDesc = "" +
 	"\aDeliver\x122\n" +
 	"\n" +
 	"deliveries\x18\x01 \x03(\v2\x12.wharf.v1.DeliveryR\n" +
-	"deliveries\"q\n" +
+	"deliveries\"\x98\x01\n" +
 	"\aOutcome\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
 	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12*\n" +
-	"\x06status\x18\x04 \x01(\v2\x12.google.rpc.StatusR\x06status\"8\n" +
+	"\x06status\x18\x04 \x01(\v2\x12.google.rpc.StatusR\x06status\x12%\n" +
+	"\x05state\x18\x05 \x01(\x0e2\x0f.wharf.v1.StateR\x05state\"8\n" +
 	"\aSettled\x12-\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x11.wharf.v1.OutcomeR\boutcomes\"\x1e\n" +
 	"\x06Recall\x12\x14\n" +
@@ -2931,8 +2952,9 @@ var file_wharf_v1_worker_proto_goTypes = []any{
 	(*durationpb.Duration)(nil),     // 39: google.protobuf.Duration
 	(*NewPackage)(nil),              // 40: wharf.v1.NewPackage
 	(*status.Status)(nil),           // 41: google.rpc.Status
-	(*Package)(nil),                 // 42: wharf.v1.Package
-	(*Step)(nil),                    // 43: wharf.v1.Step
+	(State)(0),                      // 42: wharf.v1.State
+	(*Package)(nil),                 // 43: wharf.v1.Package
+	(*Step)(nil),                    // 44: wharf.v1.Step
 }
 var file_wharf_v1_worker_proto_depIdxs = []int32{
 	2,  // 0: wharf.v1.WorkRequest.hello:type_name -> wharf.v1.Hello
@@ -2966,37 +2988,39 @@ var file_wharf_v1_worker_proto_depIdxs = []int32{
 	39, // 28: wharf.v1.Welcome.session_grace:type_name -> google.protobuf.Duration
 	0,  // 29: wharf.v1.Verdict.kind:type_name -> wharf.v1.Verdict.Kind
 	41, // 30: wharf.v1.Verdict.outcome:type_name -> google.rpc.Status
-	42, // 31: wharf.v1.Delivery.package:type_name -> wharf.v1.Package
-	39, // 32: wharf.v1.Delivery.lease:type_name -> google.protobuf.Duration
-	43, // 33: wharf.v1.Delivery.steps:type_name -> wharf.v1.Step
-	18, // 34: wharf.v1.Deliver.deliveries:type_name -> wharf.v1.Delivery
-	41, // 35: wharf.v1.Outcome.status:type_name -> google.rpc.Status
-	20, // 36: wharf.v1.Settled.outcomes:type_name -> wharf.v1.Outcome
-	4,  // 37: wharf.v1.Revoke.held:type_name -> wharf.v1.Held
-	38, // 38: wharf.v1.LeasePackagesRequest.labels:type_name -> wharf.v1.LeasePackagesRequest.LabelsEntry
-	39, // 39: wharf.v1.LeasePackagesRequest.wait:type_name -> google.protobuf.Duration
-	18, // 40: wharf.v1.LeasePackagesResponse.deliveries:type_name -> wharf.v1.Delivery
-	5,  // 41: wharf.v1.CompletePackageRequest.completion:type_name -> wharf.v1.Completion
-	7,  // 42: wharf.v1.FailPackageRequest.failed:type_name -> wharf.v1.Failed
-	9,  // 43: wharf.v1.ExtendPackageRequest.extension:type_name -> wharf.v1.Extension
-	4,  // 44: wharf.v1.ReleasePackageRequest.held:type_name -> wharf.v1.Held
-	1,  // 45: wharf.v1.WorkerService.Work:input_type -> wharf.v1.WorkRequest
-	27, // 46: wharf.v1.WorkerService.LeasePackages:input_type -> wharf.v1.LeasePackagesRequest
-	29, // 47: wharf.v1.WorkerService.CompletePackage:input_type -> wharf.v1.CompletePackageRequest
-	31, // 48: wharf.v1.WorkerService.FailPackage:input_type -> wharf.v1.FailPackageRequest
-	33, // 49: wharf.v1.WorkerService.ExtendPackage:input_type -> wharf.v1.ExtendPackageRequest
-	35, // 50: wharf.v1.WorkerService.ReleasePackage:input_type -> wharf.v1.ReleasePackageRequest
-	15, // 51: wharf.v1.WorkerService.Work:output_type -> wharf.v1.WorkResponse
-	28, // 52: wharf.v1.WorkerService.LeasePackages:output_type -> wharf.v1.LeasePackagesResponse
-	30, // 53: wharf.v1.WorkerService.CompletePackage:output_type -> wharf.v1.CompletePackageResponse
-	32, // 54: wharf.v1.WorkerService.FailPackage:output_type -> wharf.v1.FailPackageResponse
-	34, // 55: wharf.v1.WorkerService.ExtendPackage:output_type -> wharf.v1.ExtendPackageResponse
-	36, // 56: wharf.v1.WorkerService.ReleasePackage:output_type -> wharf.v1.ReleasePackageResponse
-	51, // [51:57] is the sub-list for method output_type
-	45, // [45:51] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	42, // 31: wharf.v1.Verdict.state:type_name -> wharf.v1.State
+	43, // 32: wharf.v1.Delivery.package:type_name -> wharf.v1.Package
+	39, // 33: wharf.v1.Delivery.lease:type_name -> google.protobuf.Duration
+	44, // 34: wharf.v1.Delivery.steps:type_name -> wharf.v1.Step
+	18, // 35: wharf.v1.Deliver.deliveries:type_name -> wharf.v1.Delivery
+	41, // 36: wharf.v1.Outcome.status:type_name -> google.rpc.Status
+	42, // 37: wharf.v1.Outcome.state:type_name -> wharf.v1.State
+	20, // 38: wharf.v1.Settled.outcomes:type_name -> wharf.v1.Outcome
+	4,  // 39: wharf.v1.Revoke.held:type_name -> wharf.v1.Held
+	38, // 40: wharf.v1.LeasePackagesRequest.labels:type_name -> wharf.v1.LeasePackagesRequest.LabelsEntry
+	39, // 41: wharf.v1.LeasePackagesRequest.wait:type_name -> google.protobuf.Duration
+	18, // 42: wharf.v1.LeasePackagesResponse.deliveries:type_name -> wharf.v1.Delivery
+	5,  // 43: wharf.v1.CompletePackageRequest.completion:type_name -> wharf.v1.Completion
+	7,  // 44: wharf.v1.FailPackageRequest.failed:type_name -> wharf.v1.Failed
+	9,  // 45: wharf.v1.ExtendPackageRequest.extension:type_name -> wharf.v1.Extension
+	4,  // 46: wharf.v1.ReleasePackageRequest.held:type_name -> wharf.v1.Held
+	1,  // 47: wharf.v1.WorkerService.Work:input_type -> wharf.v1.WorkRequest
+	27, // 48: wharf.v1.WorkerService.LeasePackages:input_type -> wharf.v1.LeasePackagesRequest
+	29, // 49: wharf.v1.WorkerService.CompletePackage:input_type -> wharf.v1.CompletePackageRequest
+	31, // 50: wharf.v1.WorkerService.FailPackage:input_type -> wharf.v1.FailPackageRequest
+	33, // 51: wharf.v1.WorkerService.ExtendPackage:input_type -> wharf.v1.ExtendPackageRequest
+	35, // 52: wharf.v1.WorkerService.ReleasePackage:input_type -> wharf.v1.ReleasePackageRequest
+	15, // 53: wharf.v1.WorkerService.Work:output_type -> wharf.v1.WorkResponse
+	28, // 54: wharf.v1.WorkerService.LeasePackages:output_type -> wharf.v1.LeasePackagesResponse
+	30, // 55: wharf.v1.WorkerService.CompletePackage:output_type -> wharf.v1.CompletePackageResponse
+	32, // 56: wharf.v1.WorkerService.FailPackage:output_type -> wharf.v1.FailPackageResponse
+	34, // 57: wharf.v1.WorkerService.ExtendPackage:output_type -> wharf.v1.ExtendPackageResponse
+	36, // 58: wharf.v1.WorkerService.ReleasePackage:output_type -> wharf.v1.ReleasePackageResponse
+	53, // [53:59] is the sub-list for method output_type
+	47, // [47:53] is the sub-list for method input_type
+	47, // [47:47] is the sub-list for extension type_name
+	47, // [47:47] is the sub-list for extension extendee
+	0,  // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_worker_proto_init() }

@@ -1,11 +1,12 @@
 """What the original id and handle of a job do after its dead letter was redriven."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import wharf
-from support import SOON
+from support import SOON, until
 from wharf.testing import Cluster
 
 UNRETAINED = {"keep_finished_count": 0}
@@ -108,16 +109,32 @@ def test_a_removed_copy_is_remembered_as_cancelled(node, client, new_queue):
         assert end.state == "CANCELLED"
 
 
-@pytest.mark.parametrize(("letters", "code"), [({}, "OUTCOME_UNKNOWN"), (FORGETFUL, "exit:1")])
-def test_a_forgotten_copy_has_an_unknown_outcome(node, client, new_queue, letters, code):
+@pytest.mark.parametrize("letters", [{}, FORGETFUL])
+def test_the_end_of_a_forgotten_copy_stays_known(node, client, new_queue, letters):
     dead, other = new_queue(**letters), new_queue(**FORGETFUL)
-    job = client.submit(new_queue(dead_letter_queue=dead, max_attempts=1), b"x")
-    drain(node, job.queue, "exit 1")
+    queue = new_queue(dead_letter_queue=dead, max_attempts=1)
+    job, cancelled = client.submit(queue, b"x"), client.submit(queue, b"y")
+    drain(node, queue, "exit 1")
     client.redrive_queue(dead, to=other)
+    assert json.loads(node.run("explain", queue, job.id, "-o", "json"))["state"] == "READY"
+    copy = cancelled.cancel()
+    namesake = client.submit(other, b"z", id=copy.id)
+    assert (cancelled.cancel().state, namesake.get().state) == ("CANCELLED", "READY")
     drain(node, other, "cat")
-    with pytest.raises(wharf.PackageFailed, match="outcome unknown"):
-        job.result(SOON)
-    assert job.wait(SOON).last_failure.code == code
+    for end in (job.wait(SOON), client.get_job(queue, job.id)):
+        assert (end.queue, end.state, end.result_evicted) == (other, "COMPLETED", True)
+    assert json.loads(node.run("explain", queue, job.id, "-o", "json"))["state"] == "COMPLETED"
+    with pytest.raises(wharf.AlreadyFinished, match="COMPLETED"):
+        job.cancel()
+
+
+@pytest.mark.parametrize("retention", [UNRETAINED, FORGETFUL], ids=["removed", "gone"])
+def test_a_call_in_progress_needs_no_retention(client, new_queue, node, stack, retention):
+    queue = new_queue(**retention)
+    calling = stack.enter_context(ThreadPoolExecutor()).submit(client.call, queue, b"x", timeout=SOON)
+    until(lambda: node.run("count", queue).strip() == "1")
+    drain(node, queue, "cat")
+    assert calling.result() == b"x"
 
 
 def test_a_letter_that_is_consumed_after_a_step_back_does_not_complete_its_job(node, client, new_queue):
@@ -139,6 +156,7 @@ def test_a_repeated_cancel_spares_an_earlier_job_with_the_id(node, client, new_q
     earlier = client.submit(queue, b"old")
     drain(node, queue, "exit 1")
     client.redrive_queue(dead, to=other)
+    copy = client.get_job(queue, earlier.id)
     node.run("queue", "unseal", queue)
     later = client.submit(queue, b"new", id=earlier.id)
     assert later.cancel().queue == queue
@@ -146,7 +164,9 @@ def test_a_repeated_cancel_spares_an_earlier_job_with_the_id(node, client, new_q
         with pytest.raises(wharf.PackageNotFound):
             later.cancel(graceful=graceful)
     drain(node, other, "cat")
-    assert earlier.result(SOON) == b"old"
+    with pytest.raises(wharf.PackageNotFound):
+        later.wait(SOON)
+    assert client.wait(other, copy.id, timeout=SOON).result() == b"old"
 
 
 def test_a_copy_in_another_queue_needs_permissions_there(stack):
@@ -163,9 +183,9 @@ def test_a_copy_in_another_queue_needs_permissions_there(stack):
     drain(cluster, "jobs", "exit 1")
     cluster.run("queue", "redrive", "jobs", "--to", "other")
     hidden = job.wait(SOON)
-    assert (hidden.moved_to, hidden.last_failure.code) == (f"other/{job.id}", "OUTCOME_UNKNOWN")
+    assert (hidden.moved_to, hidden.last_failure.code) == (f"other/{job.id}", "JOB_OUTCOME_UNKNOWN")
     for graceful in (False, True):
-        with pytest.raises(wharf.AlreadyFinished):
+        with pytest.raises(wharf.AlreadyFinished, match="outcome is unknown"):
             job.cancel(graceful=graceful)
         with pytest.raises(wharf.PermissionDenied):
             reader.cancel("jobs", job.id, graceful=graceful)

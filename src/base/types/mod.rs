@@ -29,6 +29,6 @@ pub use blob::Blob;
 pub use ids::{Epoch, Fence, NodeId, Revision};
 pub use name::QueueName;
 pub use package_id::PackageId;
-pub use state::{Cause, State};
+pub use state::{Cause, JOB_OUTCOME_UNKNOWN, State};
 pub use time::{Ticks, Wall};
 pub use webhook::Webhook;

@@ -1,5 +1,8 @@
 //! Package states and the causes that end a lease. The discriminants match the public API.
 
+/// The failure code of a job that has died, and may have run since.
+pub const JOB_OUTCOME_UNKNOWN: &str = "JOB_OUTCOME_UNKNOWN";
+
 /// The state of a package.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]

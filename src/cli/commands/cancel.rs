@@ -105,7 +105,11 @@ impl ById {
             Ok(package) => !package.moved_to.is_empty(),
             Err(error) => matches!(error.reason(), "ALREADY_FINISHED" | "PACKAGE_NOT_FOUND" | "REVISION_MISMATCH"),
         };
-        if may_have_moved && let Some(job) = packages::moved(client, &self.queue, id).await? {
+        if may_have_moved
+            && let Some(job) = packages::moved(client, &self.queue, id).await?
+            && job.current.create_time.is_some()
+            && !packages::has_unknown_outcome(&job.current)
+        {
             let Package { queue, id, .. } = &job.current;
             // The server applies a revision to the named record, but `wharf get` shows that of the current one.
             if result.is_err() && self.if_revision.is_some() && job.state != State::Dead {
@@ -131,12 +135,14 @@ impl ById {
     async fn show(&self, client: &Client) -> anyhow::Result<Exit> {
         let mut found = Vec::new();
         for id in &self.ids {
-            let package = match packages::moved(client, &self.queue, id).await? {
+            let package = match packages::follow(client, &self.queue, id).await? {
+                Some(job) if job.current.queue == self.queue && job.current.id == *id => job.current,
                 Some(job) => Package { state: job.state.into(), ..job.current },
                 None => client.get_package(&self.queue, id).await?,
             };
             match package.state() {
                 State::Scheduled | State::Ready | State::Leased => found.push(rows::Package::from(package)),
+                _ if packages::has_unknown_outcome(&package) => packages::note_unknown_outcome(&package),
                 state => output::note(format_args!("{id} is already {}", rows::state(state))),
             }
         }

@@ -2,12 +2,11 @@
 
 use clap::Args;
 use serde::Serialize;
-use wharf_client::{Client, State};
+use wharf_client::Client;
 
 use crate::exit::Exit;
 use crate::input::args::{self, Output};
 use crate::output::{self, Format, rows};
-use crate::tools::packages;
 
 /// Explain why a package is not running, and what would unblock it.
 #[derive(Args, Debug)]
@@ -46,19 +45,8 @@ impl Explain {
         let answer = client.explain_package(&self.queue, &self.id).await?;
         let state = rows::state(answer.state());
         if self.output.output == Format::Table {
-            let (mut state, mut reasons) = (state, answer.reasons.clone());
-            if matches!(answer.state(), State::Dead | State::Cancelled)
-                && let Some(job) = packages::follow(client, &self.queue, &self.id).await?
-                && (&job.current.queue, &job.current.id) != (&self.queue, &self.id)
-                && job.current.moved_to.is_empty()
-            {
-                state = rows::state(job.state);
-                if matches!(job.state, State::Scheduled | State::Ready | State::Leased) {
-                    reasons.extend(client.explain_package(&job.current.queue, &job.current.id).await?.reasons);
-                }
-            }
             output::line(format_args!("{}/{} is {state}", self.queue, self.id))?;
-            for reason in &reasons {
+            for reason in &answer.reasons {
                 output::line(format_args!("- {}", reason.why))?;
                 output::line(format_args!("  {}", reason.remedy))?;
             }

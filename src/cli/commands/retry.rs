@@ -141,7 +141,9 @@ async fn change_one(client: &Client, filter: &Filter, action: Action) -> Result<
 
 async fn run_now(client: &Client, queue: &str, id: &str) -> anyhow::Result<Package> {
     match packages::moved(client, queue, id).await? {
-        Some(job) if job.state == State::Dead => retry(client, queue, id, None).await,
+        Some(job) if job.state == State::Dead || job.current.create_time.is_none() => {
+            retry(client, queue, id, None).await
+        }
         Some(job) => run_record_now(client, &job.current.queue, &job.current.id).await,
         None => run_record_now(client, queue, id).await,
     }

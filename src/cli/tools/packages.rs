@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use wharf_base::types::JOB_OUTCOME_UNKNOWN;
 use wharf_client::{self as client, Client, State};
 
 use crate::exit::{self, Exit, Failure};
@@ -10,12 +11,16 @@ use crate::output::{self, Format, rows};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
-/// Warns if the last record that could be found of a job may not have its outcome.
+/// Whether the last record that could be found of a job may not have its outcome.
+pub fn has_unknown_outcome(last: &client::Package) -> bool {
+    last.last_failure.as_ref().is_some_and(|failure| failure.code == JOB_OUTCOME_UNKNOWN)
+}
+
 pub fn note_unknown_outcome(last: &client::Package) {
-    if !last.moved_to.is_empty() {
-        output::note(format_args!("the job moved to {}, and may have run since; see `wharf history`", last.moved_to));
-    } else if last.state() == State::Dead && last.revision == 0 {
-        output::note("the package was removed, and a copy may have run since; see `wharf history`");
+    match last.moved_to.as_str() {
+        _ if !has_unknown_outcome(last) => {}
+        "" => output::note("the package was removed, and a copy may have run since; see `wharf history`"),
+        to => output::note(format_args!("the job moved to {to}, and may have run since; see `wharf history`")),
     }
 }
 

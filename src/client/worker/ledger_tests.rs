@@ -32,11 +32,11 @@ fn status(code: Code, reason: &str) -> tonic_types::pb::Status {
 }
 
 fn outcome(fence: u64, status: Option<tonic_types::pb::Status>) -> Outcome {
-    Outcome { queue: "jobs".into(), id: format!("p{fence}"), fence, status }
+    Outcome { queue: "jobs".into(), id: format!("p{fence}"), fence, status, state: 0 }
 }
 
 fn verdict(fence: u64, kind: VerdictKind) -> Verdict {
-    Verdict { queue: "jobs".into(), id: format!("p{fence}"), fence, kind: kind as i32, outcome: None }
+    Verdict { queue: "jobs".into(), id: format!("p{fence}"), fence, kind: kind as i32, outcome: None, state: 0 }
 }
 
 fn held(ledger: &Ledger) -> Vec<u64> {

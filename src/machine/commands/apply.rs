@@ -42,6 +42,7 @@ pub(crate) fn packages(outcome: &Outcome) -> usize {
     match &outcome.result {
         Ok(Reply::Submitted(all)) => all.len(),
         Ok(Reply::Settled(all)) => all.len(),
+        Ok(Reply::Failed(all)) => all.len(),
         _ => 0,
     }
 }

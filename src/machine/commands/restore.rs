@@ -71,7 +71,7 @@ impl Machine {
         let job = inherited.unwrap_or(Identity { queue: new.queue, id: &id, create: Wall(details.create) });
         self.job_records(job).first().is_some_and(|slot| {
             let record = self.state.packages.at(*slot);
-            self.is_job_completed(record) || (!record.is_removable() && Some(*slot) != self.locate(new.queue, &id))
+            record.is_job_completed() || (!record.is_removable() && Some(*slot) != self.locate(new.queue, &id))
         })
     }
 
@@ -79,8 +79,11 @@ impl Machine {
     fn check_details(&self, packages: &mut [NewPackage], details: &mut [RestoreDetails]) {
         let mut taken = BTreeMap::new();
         for (package, details) in packages.iter_mut().zip(details) {
-            if let Some(run) = details.run.as_mut().filter(|_| !self.state.has(version::JOBS)) {
-                run.restored_as = None;
+            if let Some(run) = &mut details.run {
+                run.job_end = None;
+                if !self.state.has(version::JOBS) {
+                    (run.restored_as, run.lost_id) = (None, false);
+                }
             }
             let Some(queue) = self.index.queue(&package.queue) else { continue };
             details.seq = details.seq.filter(|seq| {
@@ -120,7 +123,7 @@ impl Machine {
             let queue = self.index.queue(&after.queue).filter(|_| self.state.has(version::JOBS));
             match queue.and_then(|queue| self.dependency_record(queue, &self.resolve_dependency(after))) {
                 Some((_, true)) => is_stranded,
-                Some((record, false)) => is_failure(record.phase) && !self.is_job_completed(record),
+                Some((record, false)) => is_failure(record.phase) && !record.is_job_completed(),
                 None => state_of(after).is_some_and(is_failure),
             }
         };

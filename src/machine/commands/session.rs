@@ -160,7 +160,8 @@ impl Machine {
                 _ if settled => VerdictKind::Settled(Ok(())),
                 _ => VerdictKind::Gone,
             };
-            Verdict { queue: lease.queue.clone(), id: lease.id.clone(), fence: Fence(lease.fence), kind }
+            let state = self.settled_phase(&lease.queue, &lease.id).filter(|_| settled);
+            Verdict { queue: lease.queue.clone(), id: lease.id.clone(), fence: Fence(lease.fence), kind, state }
         };
         op.held.iter().map(verdict_for).collect()
     }

@@ -192,7 +192,11 @@ impl Machine {
         check_count("failed", op.failed.len())?;
         let holder = self.note_settlement_activity(op.speaker.as_ref());
         let only = self.required_holder(op.speaker.as_ref());
-        Ok(Reply::Settled(op.failed.iter().map(|failed| self.fail(holder, only, failed)).collect()))
+        let each = op.failed.iter().map(|failed| {
+            self.fail(holder, only, failed)?;
+            Ok(self.settled_phase(&failed.queue, &failed.id).unwrap_or(Phase::Dead))
+        });
+        Ok(Reply::Failed(each.collect()))
     }
 
     fn fail(&mut self, holder: Option<SessionNo>, only: Option<SessionNo>, op: &Failed) -> Result<()> {

@@ -10,7 +10,7 @@ use crate::model::Slot;
 use crate::model::identity::Identity;
 use crate::model::labels::dead_letter_origin;
 use crate::model::package::Package;
-use crate::tables::ids::hash_of;
+use crate::tables::ids::{HashedId, hash_of};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Jobs {
@@ -23,11 +23,15 @@ pub struct Jobs {
     pub died_again: BTreeMap<[QueueName; 2], u64>,
 }
 
+fn id_key(id: &str) -> u64 {
+    HashedId::from(id).hash as u64
+}
+
 impl Jobs {
     #[inline(always)]
     pub fn set_copy(&mut self, slot: Slot, package: &Package, present: bool) {
         if let Some(Identity { queue, id, create }) = package.original() {
-            toggle(&mut self.copies, (hash_of(id), hash_of(queue), create.0, package.create_revision.0), slot, present);
+            toggle(&mut self.copies, (id_key(id), hash_of(queue), create.0, package.create_revision.0), slot, present);
         }
     }
 
@@ -35,16 +39,30 @@ impl Jobs {
         !self.copies.is_empty()
     }
 
-    /// The copies of the jobs that had this id in one queue, the latest job first, or in any queue.
-    pub fn copies(&self, queue: Option<&str>, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
-        let (id, queue) = (hash_of(id), queue.map(hash_of));
-        let range = (id, queue.unwrap_or(0), 0, 0)..=(id, queue.unwrap_or(u64::MAX), u64::MAX, u64::MAX);
+    /// Whether a job with this [`HashedId::hash`] has copies.
+    #[inline(always)]
+    pub fn has_copies_with(&self, id_hash: u128) -> bool {
+        let id = id_hash as u64;
+        self.has_copies() && self.copies.range((id, 0, 0, 0)..).next().is_some_and(|(key, _)| key.0 == id)
+    }
+
+    /// The newest copy of each job that was submitted with this id, the latest job first.
+    pub fn newest_copies(&self, queue: &str, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
+        let (id, queue) = (id_key(id), hash_of(queue));
+        let before = move |create| self.copies.range((id, queue, 0, 0)..(id, queue, create, 0)).next_back();
+        std::iter::successors(before(u64::MAX), move |(key, _)| before(key.2)).map(|(_, slot)| *slot)
+    }
+
+    /// The copies of the jobs that had this id in any queue.
+    pub fn copies(&self, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
+        let id = id_key(id);
+        let range = (id, 0, 0, 0)..=(id, u64::MAX, u64::MAX, u64::MAX);
         self.copies.range(range).rev().map(|(_, slot)| *slot)
     }
 
     /// The copies of one job, newest first.
     pub fn copies_of(&self, job: Identity<'_>) -> impl Iterator<Item = Slot> + use<'_> {
-        let (id, queue, create) = (hash_of(job.id), hash_of(job.queue), job.create.0);
+        let (id, queue, create) = (id_key(job.id), hash_of(job.queue), job.create.0);
         self.copies.range((id, queue, create, 0)..=(id, queue, create, u64::MAX)).rev().map(|(_, slot)| *slot)
     }
 

@@ -152,7 +152,8 @@ impl Machine {
                 from_schedule = source.is_from_schedule();
                 is_awaited = source.extra.as_ref().is_some_and(|extra| extra.is_awaited);
                 run = self.state.has(version::STEPS).then(|| source.continued_run().moved(is_dead_letter));
-                if is_dead_letter && self.state.has(version::SELECTION) {
+                // After a step back in a chain, the failure of a dead-letter queue's worker would pass for the job's.
+                if matches!(origin, Origin::DeadLetter(_)) && self.state.has(version::SELECTION) {
                     carried.failure = source.carried().and_then(|carried| carried.failure.clone());
                 }
                 authority = source.authority().map(|authority| Authority { forged_labels: false, ..authority });

@@ -26,6 +26,7 @@ pub mod routing;
 pub mod session;
 pub mod stranded;
 pub mod subscribers;
+mod succession;
 pub mod suspension;
 pub mod tombstones;
 pub mod transition;

@@ -30,6 +30,7 @@ impl Machine {
         if !self.index.dependents.is_empty() && !self.state.packages.at(slot).is_removable() {
             self.notify_of_loss(slot);
         }
+        let phase = remembered.unwrap_or(self.state.packages.at(slot).phase);
         let remembered = remembered.map(|phase| self.remembered_phase(slot, phase));
         let package = self.state.packages.remove(slot);
         let number = package.queue;
@@ -57,6 +58,7 @@ impl Machine {
         } else {
             self.index.of_queue_mut(number).ids.remove(id_hash, IdTarget::Package(slot));
         }
+        self.update_other_records(&package, id_hash, phase);
         if !package.phase.is_finished() && self.index.of_queue(number).live() == 0 {
             self.pending.emptied.push(number);
         }

@@ -90,7 +90,7 @@ impl Machine {
     }
 
     /// The stored records of the job that an id names, newest first, back to the one that has the id. Without that
-    /// one, the id names the job that was last submitted with it. A tombstone ends that job unless it is DEAD, as it
+    /// one, the id names the job that last had it, if it began so. A tombstone ends that job unless it is DEAD, as it
     /// is whenever the job has a newer record (see `lifecycle::tombstones`).
     pub(crate) fn records_of(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
         let (named, name) = (id.into(), self.state.queues.at(queue).name.as_str());
@@ -98,13 +98,20 @@ impl Machine {
             return self.later_records(slot).into_iter().chain([slot]).collect();
         }
         let tombstone = self.find_tombstone(queue, &named);
-        let job = self.index.jobs.copies(Some(name), id).take(MAX_MOVES).find_map(|slot| {
+        let job = self.index.jobs.newest_copies(name, id).take(MAX_MOVES).find_map(|slot| {
             let copy = self.state.packages.at(slot);
             let follows =
                 tombstone.is_none_or(|left| left.phase == Phase::Dead && left.content_hash == copy.content_hash);
-            copy.original().filter(|job| follows && (job.queue, job.id) == (name, id))
+            copy.original().filter(|job| follows && !copy.has_lost_id() && (job.queue, job.id) == (name, id))
         });
         job.map(|job| self.job_records(job)).unwrap_or_default()
+    }
+
+    /// The state of a package whose lease has just been settled, even if that has removed it.
+    pub(crate) fn settled_phase(&self, queue: &str, id: &str) -> Option<Phase> {
+        let (queue, named) = (self.index.queue(queue)?, id.into());
+        let stored = self.find(queue, &named).map(|slot| self.state.packages.at(slot).phase);
+        stored.or_else(|| Some(self.find_tombstone_until(queue, &named, self.state.ticks)?.phase))
     }
 
     /// The latest unexpired tombstone for this id. A redrive can lead to several.

@@ -17,7 +17,7 @@ pub use wharf_base::proto::internal::{
     SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows, Suspend, Tick, Unpark,
     UpdateGroup, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
 };
-use wharf_base::types::{PackageId, Revision, State as Phase};
+use wharf_base::types::{PackageId, Revision, State, State as Phase};
 
 use crate::model::reject::Reject;
 use crate::model::scheduling::{BatchView, ScheduleView};
@@ -37,8 +37,10 @@ pub enum Reply {
     /// `Submit`, one for each package. With `atomic`, one reject refuses the command as a whole. `SendMessage`: one for the
     /// package, and one for the message.
     Submitted(Vec<Result<Submitted, Reject>>),
-    /// `Complete`, `Fail`, `Extend`, `Release`, `RecordSteps`: one for each, in order.
+    /// `Complete`, `Extend`, `Release`, `RecordSteps`: one for each, in order.
     Settled(Vec<Result<(), Reject>>),
+    /// `Fail`: the state of each package afterwards.
+    Failed(Vec<Result<State, Reject>>),
     /// `Cancel`, `Retry`.
     Package(Arc<PackageView>),
     /// The queue commands.

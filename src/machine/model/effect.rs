@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use wharf_base::types::{Blob, Epoch, Fence, PackageId, QueueName};
+use wharf_base::types::{Blob, Epoch, Fence, PackageId, QueueName, State};
 
 use crate::model::body::PackageBody;
 use crate::model::reject::Reject;
@@ -90,6 +90,8 @@ pub struct Verdict {
     pub id: String,
     pub fence: Fence,
     pub kind: VerdictKind,
+    /// The state of the package, if the lease was settled.
+    pub state: Option<State>,
 }
 
 /// See [`Verdict`].

@@ -3,9 +3,10 @@
 //! Dead letters and redriven copies inherit the identity with their run. The newest record with an identity is the job's
 //! current one (`Machine::job_records`).
 
-use wharf_base::proto::internal::RestoredAs;
+use wharf_base::proto::internal::{JobEnd, RestoredAs, job_end};
 use wharf_base::types::{State as Phase, Wall, limits};
 
+use crate::model::labels::place_of_death;
 use crate::model::package::Package;
 use crate::model::truncate;
 
@@ -59,6 +60,45 @@ impl Package {
     /// The state of the job whose current record this is. What happens to a dead letter does not happen to its job.
     pub(crate) fn job_state(&self) -> Phase {
         if self.is_letter_of_its_job() || self.is_dead() { Phase::Dead } else { self.phase }
+    }
+
+    /// Whether the job with this newest stored record was completed, possibly as a copy that has been removed.
+    pub(crate) fn is_job_completed(&self) -> bool {
+        self.inherited_end().map_or(self.job_state() as u32, |end| end.state) == Phase::Completed as u32
+    }
+
+    /// Whether its job has had a later record.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.moved() || self.inherited_end().is_some()
+    }
+
+    pub(crate) fn has_lost_id(&self) -> bool {
+        self.run().is_some_and(|run| run.lost_id)
+    }
+
+    fn inherited_end(&self) -> Option<&JobEnd> {
+        self.run()?.job_end.as_deref()
+    }
+
+    /// How the job ends if this newest stored record ends in `phase`. None: an older machine version removed a later one.
+    pub(crate) fn job_end(&self, phase: Phase) -> Option<JobEnd> {
+        if self.is_outdated() {
+            return self.inherited_end().cloned();
+        }
+        let ([queue, id], state, failure) = if self.is_letter_of_its_job() {
+            (place_of_death(self), Phase::Dead, self.failure_of_job())
+        } else {
+            let failure = self.carried().and_then(|carried| carried.failure.as_deref());
+            ([self.body.queue().to_string(), self.body.id().to_string()], phase, failure)
+        };
+        let failure = failure.filter(|_| state != Phase::Completed).map(|failure| job_end::Failure {
+            cause: failure.cause as u32,
+            message: failure.message.to_string(),
+            code: failure.code.to_string(),
+            time: failure.time.0,
+            worker: failure.worker.to_string(),
+        });
+        Some(JobEnd { queue, id, state: state as u32, failure })
     }
 }
 

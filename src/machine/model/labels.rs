@@ -273,7 +273,7 @@ pub(crate) fn as_submitted(package: &Package, in_force: u32) -> NewPackage {
 }
 
 /// Whether a redrive to `target` returns a dead letter to where it died as one.
-pub(crate) fn is_step_back(package: &Package, target: &QueueName, in_force: u32) -> bool {
+fn is_step_back(package: &Package, target: &QueueName, in_force: u32) -> bool {
     let [(_, first_queue), _] = FIRST_ORIGIN;
     in_force >= version::JOBS
         && package.is_letter_of_its_job()

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 pub use wharf_base::proto::internal::DurableStep;
 pub use wharf_base::proto::internal::durable_step::{Kind, Status};
-use wharf_base::proto::internal::{AwaitedChild, Progress, RestoredAs, StoredRun, Suspension};
+use wharf_base::proto::internal::{AwaitedChild, JobEnd, Progress, RestoredAs, StoredRun, Suspension};
 use wharf_base::types::{State as Phase, Wall, limits};
 
 pub(crate) use self::mailbox::message_hash;
@@ -36,6 +36,7 @@ pub const STEP_BYTES: usize = 288;
 const CHILD_BYTES: usize = 256;
 const PROGRESS_BYTES: usize = 64;
 const RESTORED_AS_BYTES: usize = 96;
+const JOB_END_BYTES: usize = 224;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
@@ -63,6 +64,10 @@ pub struct Run {
     calls_before_compensation: u32,
     /// The job's identity, if that is not the one in `id`.
     pub(crate) restored_as: Option<Box<RestoredAs>>,
+    /// How the job ended, if its later records have been removed. See `lifecycle::succession`.
+    pub(crate) job_end: Option<Box<JobEnd>>,
+    /// Another package has had the job's original id since. Only the job's newest copy is kept up to date.
+    pub(crate) lost_id: bool,
 }
 
 /// What a step counts against `MAX_STEP_BYTES`.
@@ -214,9 +219,11 @@ impl Run {
         RUN_BYTES + self.steps.len() * STEP_BYTES + self.data_bytes + progress + size_of_val(&*self.message_keys)
     }
 
-    /// What the job's identity allocates.
+    /// What the job's identity and its end allocate.
     pub(crate) fn identity_bytes(&self) -> usize {
-        self.id.len() + self.restored_as.as_ref().map_or(0, |job| RESTORED_AS_BYTES + job.queue.len() + job.id.len())
+        self.id.len()
+            + self.restored_as.as_ref().map_or(0, |job| RESTORED_AS_BYTES + job.queue.len() + job.id.len())
+            + self.job_end.as_ref().map_or(0, |end| JOB_END_BYTES + prost::Message::encoded_len(&**end))
     }
 
     pub(crate) fn to_stored(&self) -> StoredRun {
@@ -234,6 +241,8 @@ impl Run {
             message_keys,
             calls_before_compensation,
             restored_as,
+            job_end,
+            lost_id,
         } = self;
         StoredRun {
             id: id.to_string(),
@@ -248,6 +257,8 @@ impl Run {
             message_keys: message_keys.concat(),
             calls_before_compensation: *calls_before_compensation,
             restored_as: restored_as.as_deref().cloned(),
+            job_end: job_end.as_deref().cloned(),
+            lost_id: *lost_id,
         }
     }
 
@@ -265,6 +276,8 @@ impl Run {
             message_keys,
             calls_before_compensation,
             restored_as,
+            job_end,
+            lost_id,
         }: StoredRun,
     ) -> Self {
         let data_bytes = steps.iter().map(data_bytes).sum();
@@ -284,6 +297,8 @@ impl Run {
             message_keys: message_keys.chunks_exact(2).map(|pair| [pair[0], pair[1]]).collect(),
             calls_before_compensation,
             restored_as: restored_as.map(Box::new),
+            job_end: job_end.map(Box::new),
+            lost_id,
         }
     }
 }

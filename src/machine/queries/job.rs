@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use wharf_base::proto::internal::JobEnd;
 use wharf_base::types::{QueueName, State as Phase};
 
 use crate::machine::Machine;
 use crate::machine::lookup::MAX_MOVES;
 use crate::model::identity::Identity;
-use crate::model::labels::{dead_letter_origin, is_step_back, place_of_death};
+use crate::model::labels::{dead_letter_origin, place_of_death};
 use crate::model::package::Package;
 use crate::model::reject::Result;
 use crate::model::scheduling::Input;
@@ -30,34 +31,31 @@ pub struct Job<'a> {
 }
 
 impl Machine {
-    /// The latest record of a job among the queues that the caller may read.
+    /// The current record of a job. If that was removed or the caller may not read it, the job's end as far as it is known.
     pub fn job(&self, queue: &str, id: &str, may_read: &dyn Fn(&str) -> bool) -> Result<Job<'_>> {
         let (number, packages) = (self.queue_no(queue)?, &self.state.packages);
-        let removed = |current: PackageView, original| Job {
-            state: current.state,
-            current,
-            original,
-            retry_in: None,
-            is_stranded: false,
-            dead_dependency: None,
+        let records = self.all_records(number, id);
+        let readable = records.iter().copied().find(|slot| may_read(packages.at(*slot).body.queue().as_str()));
+        let is_named = readable == self.find(number, &id.into());
+        let view = |slot| if is_named { self.package_view(slot) } else { self.job_view(slot) };
+        let original =
+            |record: Slot| packages.at(record).original().filter(|_| !packages.at(record).is_restored_duplicate());
+        let Some(slot) = readable.filter(|slot| *slot == records[0] && !packages.at(*slot).is_outdated()) else {
+            let end = records.first().and_then(|newest| self.end_after(packages.at(*newest)));
+            let known = end.filter(|end| may_read(&end.queue)).and_then(|end| self.end_view(end, &records, may_read));
+            let (state, current) = match (known, readable) {
+                (Some(end), _) => (end.state, end),
+                (None, Some(slot)) => (packages.at(slot).job_state(), self.with_unknown_outcome(view(slot))),
+                (None, None) => match self.package(queue, id)? {
+                    left if left.state == Phase::Dead => (left.state, self.with_unknown_outcome(left)),
+                    left => (left.state, left),
+                },
+            };
+            let is_copy = |job: &Identity<'_>| (job.queue, job.id) != (current.queue.as_str(), &current.id.text());
+            let original = readable.and_then(original).filter(is_copy);
+            return Ok(Job { current, state, original, retry_in: None, is_stranded: false, dead_dependency: None });
         };
-        let Some(slot) = self.readable_records(number, id, may_read).first().copied() else {
-            return Ok(removed(self.package(queue, id)?, None));
-        };
-        let package = packages.at(slot);
-        let original = package.original().filter(|_| !package.is_restored_duplicate());
-        // The redrive of another job can have taken the removed copy's id.
-        if let Some(copy) = self.ended_copy(package)
-            && may_read(copy.queue.as_str())
-            && self.locate(copy.queue.as_str(), &copy.id.text()).is_none()
-        {
-            return Ok(removed(copy, original));
-        }
-        let is_named = self.find(number, &id.into()) == Some(slot);
-        let mut current = if is_named { self.package_view(slot) } else { self.job_view(slot) };
-        if self.was_redriven(package) {
-            current.last_failure = Some(self.unknown_outcome());
-        }
+        let (package, current, original) = (packages.at(slot), view(slot), original(slot));
         Ok(Job {
             current,
             state: package.job_state(),
@@ -69,15 +67,21 @@ impl Machine {
     }
 
     /// The stored records of the job that an id names, newest first.
-    pub(super) fn readable_records(&self, queue: QueueNo, id: &str, may_read: &dyn Fn(&str) -> bool) -> Vec<Slot> {
-        let mut records = self.records_of(queue, id);
-        if records.is_empty()
-            && let Some(letter) = self.letter_of_removed_copy(queue, id)
-        {
-            records = self.records_of(letter.queue, &letter.body.id().text());
-        }
-        records.retain(|slot| may_read(self.state.packages.at(*slot).body.queue().as_str()));
-        records
+    pub(super) fn all_records(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
+        let records = self.records_of(queue, id);
+        let letter = records.is_empty().then(|| self.letter_of_removed_copy(queue, id)).flatten();
+        letter.map_or(records, |letter| self.records_of(letter.queue, &letter.body.id().text()))
+    }
+
+    /// How a job has ended, given its newest stored record.
+    fn end_after(&self, newest: &Package) -> Option<JobEnd> {
+        newest.job_end(newest.phase).or_else(|| {
+            // A letter from before job identities is found only by its name.
+            let letter = self.locate_copy(newest.carried()?.moved_to.as_ref()?, newest.content_hash)?;
+            let letter = Some(self.state.packages.at(letter)).filter(|letter| letter.is_letter() && !letter.moved())?;
+            let [queue, id] = place_of_death(letter);
+            Some(JobEnd { queue, id, state: Phase::Dead as u32, failure: None })
+        })
     }
 
     /// The dead letter of a redriven copy that has left only a tombstone. Each death has appended `#FENCE` to the job's id.
@@ -86,7 +90,7 @@ impl Machine {
         let place = [self.state.queues.at(queue).name.as_str(), id];
         let originals = id.match_indices('#').map(|(at, _)| &id[..at]).chain([id]);
         originals
-            .flat_map(|original| self.index.jobs.copies(None, original).take(MAX_MOVES))
+            .flat_map(|original| self.index.jobs.copies(original).take(MAX_MOVES))
             .map(|slot| self.state.packages.at(slot))
             .find(|copy| copy.content_hash == left.content_hash && place_of_death(copy) == place)
     }
@@ -107,40 +111,6 @@ impl Machine {
             (view.result, view.result_content_type, view.result_evicted) = Default::default();
         }
         view
-    }
-
-    /// Whether the job with this newest stored record was completed, possibly as a copy that has been removed.
-    pub(crate) fn is_job_completed(&self, record: &Package) -> bool {
-        record.job_state() == Phase::Completed
-            || self.ended_copy(record).is_some_and(|copy| copy.state == Phase::Completed)
-    }
-
-    /// Whether a record has moved to a copy that runs the job, and not to a dead letter.
-    pub(super) fn was_redriven(&self, record: &Package) -> bool {
-        let Some(to) = record.carried().and_then(|carried| carried.moved_to.as_deref()) else { return false };
-        let went_back = |origin: QueueName| {
-            to == format!("{origin}/{}", record.body.id()) && is_step_back(record, &origin, self.state.version)
-        };
-        // A death appends the fence to the id. A user's id can end in the same way.
-        let died = record.phase == Phase::Dead
-            && to.ends_with(&format!("#{}", record.fence.0))
-            && !to.ends_with(&format!("/{}", record.body.id()));
-        !died && !dead_letter_origin(record).is_some_and(went_back)
-    }
-
-    /// The tombstone of the redriven copy, unless that is DEAD: then the job may have moved on.
-    fn ended_copy(&self, package: &Package) -> Option<PackageView> {
-        self.removed_copy(package).filter(|copy| copy.state != Phase::Dead && self.was_redriven(package))
-    }
-
-    /// The tombstone of the copy to which a record has moved.
-    pub(super) fn removed_copy(&self, package: &Package) -> Option<PackageView> {
-        let to = package.carried()?.moved_to.as_ref()?;
-        to.match_indices('/').take(2).find_map(|(at, _)| {
-            let (queue, id) = (self.index.queue(&to[..at])?, &to[at + 1..]);
-            let tombstone = self.find_tombstone(queue, &id.into())?;
-            (tombstone.content_hash == package.content_hash).then(|| self.tombstone_view(queue, id, tombstone))
-        })
     }
 
     /// The jobs of a queue that wait in dead-letter queues.

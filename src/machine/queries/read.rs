@@ -21,6 +21,37 @@ use crate::tables::tombstones::Tombstone;
 /// Limits the idle sessions of a class that are counted when rebalancing prefetched leases.
 const MAX_IDLE: usize = 64;
 
+impl PackageView {
+    pub(super) fn removed(queue: QueueName, id: &str, state: Phase, fence: Fence) -> Self {
+        Self {
+            body: None,
+            queue,
+            id: id.into(),
+            state,
+            priority: 0,
+            max_attempts: 0,
+            attempts: 0,
+            fence,
+            worker: None,
+            session: None,
+            lease_expire: None,
+            due: None,
+            finish: None,
+            checkpoint: Blob::default(),
+            result: Blob::default(),
+            result_content_type: "".into(),
+            result_evicted: false,
+            moved_to: None,
+            last_failure: None,
+            inputs: None,
+            run: None,
+            seq: 0,
+            create_revision: Revision(0),
+            revision: Revision(0),
+        }
+    }
+}
+
 impl Machine {
     /// Returns a package, or a partial view from its tombstone.
     pub fn package(&self, queue: &str, id: &str) -> Result<PackageView> {
@@ -113,32 +144,7 @@ impl Machine {
     }
 
     pub(super) fn tombstone_view(&self, queue: QueueNo, id: &str, tombstone: Tombstone) -> PackageView {
-        PackageView {
-            body: None,
-            queue: self.state.queues.at(queue).name.clone(),
-            id: id.into(),
-            state: tombstone.phase,
-            priority: 0,
-            max_attempts: 0,
-            attempts: 0,
-            fence: tombstone.fence,
-            worker: None,
-            session: None,
-            lease_expire: None,
-            due: None,
-            finish: None,
-            checkpoint: Blob::default(),
-            result: Blob::default(),
-            result_content_type: "".into(),
-            result_evicted: false,
-            moved_to: None,
-            last_failure: None,
-            inputs: None,
-            run: None,
-            seq: 0,
-            create_revision: Revision(0),
-            revision: Revision(0),
-        }
+        PackageView::removed(self.state.queues.at(queue).name.clone(), id, tombstone.phase, tombstone.fence)
     }
 
     pub fn queue(&self, name: &str) -> Result<QueueView> {

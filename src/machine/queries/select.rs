@@ -237,7 +237,7 @@ impl Machine {
     ) -> Scan {
         let mut cursors = BinaryHeap::new();
         let copies =
-            filter.ids.iter().filter(|_| filter.follows_jobs()).flat_map(|id| self.index.jobs.copies(None, &id.text()));
+            filter.ids.iter().filter(|_| filter.follows_jobs()).flat_map(|id| self.index.jobs.copies(&id.text()));
         let copies: BTreeSet<_> =
             copies.take(MAX_LOOKUPS).map(|slot| (self.state.packages.at(slot).queue, slot)).collect();
         for (name, queue) in queues.iter().filter_map(|name| Some((name, self.queue_no(name.as_str()).ok()?))) {

@@ -43,7 +43,7 @@ async fn follow_changes(shared: &Shared) {
             match reader.take() {
                 Ok(changes) if !changes.is_empty() => {
                     for change in changes.iter().filter(|change| change.to.is_finished()) {
-                        waiters.package_finished(change.queue().clone(), change.id.clone());
+                        waiters.package_finished(change.queue().clone(), change.id.clone(), || Some(change.package()));
                     }
                     continue;
                 }

@@ -3,12 +3,14 @@
 //! Invariants: there are at most `limit` waiters. Sweep waiters are exempt, because their sweep has already started and has only
 //! one caller. A call that registers before it reads the state misses no wake-up. Dropping a waiter removes it.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use wharf_base::types::{PackageId, QueueName, limits};
+use wharf_machine::view::PackageView;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wake {
@@ -19,6 +21,9 @@ pub enum Wake {
     /// This node lost leadership or is stopping. Retry on the leader.
     LeaderLost,
 }
+
+/// With the package as it finished, because its queue may not retain it.
+type Woken = (Wake, Option<Arc<PackageView>>);
 
 /// The waiter limit has been reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +51,7 @@ pub(super) struct Waiters {
 #[derive(Default)]
 struct Inner {
     /// By key, then in the order of arrival.
-    waiting: BTreeMap<(Key, u64), oneshot::Sender<Wake>>,
+    waiting: BTreeMap<(Key, u64), oneshot::Sender<Woken>>,
     next: u64,
     /// The latest sweeps that ended: (number, packages).
     swept: VecDeque<(u64, u64)>,
@@ -54,13 +59,17 @@ struct Inner {
 
 pub struct Waiter {
     entry_key: Option<(Key, u64)>,
-    wake: oneshot::Receiver<Wake>,
+    wake: oneshot::Receiver<Woken>,
     waiters: Arc<Waiters>,
 }
 
 impl Waiter {
     pub async fn woken(&mut self) -> Wake {
-        (&mut self.wake).await.unwrap_or(Wake::LeaderLost)
+        self.woken_with_package().await.0
+    }
+
+    pub(crate) async fn woken_with_package(&mut self) -> Woken {
+        (&mut self.wake).await.unwrap_or((Wake::LeaderLost, None))
     }
 }
 
@@ -113,7 +122,7 @@ impl Waiters {
             && let Some(&(_, changed)) = inner.swept.iter().rev().find(|(number, _)| *number == sweep)
         {
             // The receiver is still in scope, so this cannot fail.
-            let _ = sender.send(Wake::Swept(changed));
+            let _ = sender.send((Wake::Swept(changed), None));
             return Ok(Waiter { entry_key: None, wake, waiters: self.clone() });
         }
         if inner.waiting.len() >= self.limit && !matches!(key, Key::Sweep(_)) {
@@ -154,12 +163,12 @@ impl Waiters {
         let _ = self.followed.subscribe().wait_for(|followed| *followed).await;
     }
 
-    pub fn package_finished(&self, queue: QueueName, id: PackageId) {
-        self.wake(Key::Package(queue, id), Wake::Look);
+    pub fn package_finished(&self, queue: QueueName, id: PackageId, package: impl FnOnce() -> Option<PackageView>) {
+        self.wake(Key::Package(queue, id), Wake::Look, package);
     }
 
     pub fn queue_ended(&self, queue: QueueName) {
-        self.wake(Key::Queue(queue), Wake::Look);
+        self.wake(Key::Queue(queue), Wake::Look, || None);
     }
 
     pub fn sweep_finished(&self, sweep: u64, changed: u64) {
@@ -170,7 +179,7 @@ impl Waiters {
             }
             inner.swept.push_back((sweep, changed));
         }
-        self.wake(Key::Sweep(sweep), Wake::Swept(changed));
+        self.wake(Key::Sweep(sweep), Wake::Swept(changed), || None);
     }
 
     /// Wakes all package waiters, because changes may have been missed. The other waiters depend on effects only.
@@ -179,7 +188,7 @@ impl Waiters {
         while let Some(first) = inner.waiting.first_entry()
             && matches!(first.key().0, Key::Package(..))
         {
-            let _ = first.remove().send(Wake::Look);
+            let _ = first.remove().send((Wake::Look, None));
         }
     }
 
@@ -188,21 +197,21 @@ impl Waiters {
         let waiting = std::mem::take(&mut self.inner.lock().waiting);
         for sender in waiting.into_values() {
             // The waiter may just have been dropped.
-            let _ = sender.send(wake);
+            let _ = sender.send((wake, None));
         }
     }
 
-    fn wake(&self, key: Key, wake: Wake) {
+    fn wake(&self, key: Key, wake: Wake, package: impl FnOnce() -> Option<PackageView>) {
         let mut inner = self.inner.lock();
         if inner.waiting.is_empty() {
             return;
         }
-        let from = (key.clone(), 0);
+        let (from, package) = ((key.clone(), 0), LazyCell::new(|| package().map(Arc::new)));
         while let Some(entry_key) =
             inner.waiting.range(from.clone()..=(key.clone(), u64::MAX)).next().map(|(p, _)| p.clone())
         {
             if let Some(sender) = inner.waiting.remove(&entry_key) {
-                let _ = sender.send(wake);
+                let _ = sender.send((wake, package.clone()));
             }
         }
     }
@@ -223,9 +232,9 @@ mod tests {
         let mut second = waiters.wait_package(queue("q"), "a".into()).unwrap();
         let other = waiters.wait_queue(queue("q")).unwrap();
         assert!(matches!(waiters.wait_queue(queue("r")), Err(Full { limit: 3 })));
-        waiters.package_finished(queue("q"), "b".into());
+        waiters.package_finished(queue("q"), "b".into(), || None);
         assert_eq!(waiters.len(), 3);
-        waiters.package_finished(queue("q"), "a".into());
+        waiters.package_finished(queue("q"), "a".into(), || None);
         assert_eq!((first.woken().await, second.woken().await), (Wake::Look, Wake::Look));
         assert_eq!(waiters.len(), 1);
         drop(other);

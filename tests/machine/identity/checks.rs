@@ -1,6 +1,7 @@
 //! Compares what the machine's readers say about jobs with the model.
 
 use wharf_base::types::{State, Wall};
+use wharf_machine::job::Job;
 use wharf_machine::select::{Condition, Filter};
 use wharf_machine::view::PackageView;
 
@@ -75,7 +76,10 @@ impl Run {
 
     fn check_lookup(&self, name: &Name, hidden: &str) {
         let (model, job) = (&self.model, self.model.job_named(name));
-        let expected = model.records.iter().rfind(|record| Some(&record.job) == job && record.name.0 != hidden);
+        let expected = job.and_then(|job| model.last(job));
+        if let Some(last) = expected.filter(|last| model.is_last_removed(&last.job) || last.name.0 == hidden) {
+            return self.check_end(name, last, hidden);
+        }
         let expected = expected.map(|record| {
             let (((queue, id), create), payload) = (&record.job, if record.can_run() { &*record.payload } else { "" });
             let is_chained = name.0 == "a" && record.died_as.is_some() && record.retry_in() == "dead";
@@ -100,23 +104,33 @@ impl Run {
         assert_eq!(found, expected, "{name:?} without {hidden:?} in {model:#?}");
     }
 
+    /// The last record is not available. The job's end is known if the caller may read the queue in which it last ran.
+    fn check_end(&self, name: &Name, last: &Record, hidden: &str) {
+        let (model, (queue, id)) = (&self.model, last.ran_as());
+        let found = self.harness.machine.job(name.0, &name.1, &|queue| queue != hidden);
+        if *queue == hidden {
+            let is_marked = |job: &Job<'_>| job.current.has_unknown_outcome() && job.current.queue.as_str() != hidden;
+            return assert!(found.iter().all(is_marked), "{name:?} without {hidden:?}: {found:?} in {model:#?}");
+        }
+        let found = found.map(|job| (row(&job.current), job.state, job.retry_in, job.current.has_unknown_outcome()));
+        let expected = (format!("{queue}/{id} {:?} ", last.job_state()), last.job_state(), None, false);
+        assert_eq!(found, Ok(expected), "{name:?} without {hidden:?} in {model:#?}");
+    }
+
     fn check_outcome(&self, name: &Name) {
         let model = &self.model;
-        let current = model.current(model.job_named(name).unwrap()).unwrap();
-        let found = self.harness.machine.outcome(name.0, &name.1, &|_| true).unwrap();
-        if let Some(letter) = model.stored(name).filter(|named| named.died_as.is_some()) {
-            return assert_eq!(row(&found), expected_row(letter, false), "{name:?} in {model:#?}");
-        }
-        let failure = found.last_failure.as_ref().map(|failure| &*failure.message);
-        let is_unknown = failure.is_some_and(|message| message.contains("outcome unknown"));
-        assert_eq!(is_unknown, current.moved, "{name:?}: {found:?} in {model:#?}");
-        if !current.moved && current.died_as.is_none() {
-            return assert_eq!(row(&found), expected_row(current, false), "{name:?} in {model:#?}");
-        }
-        assert_eq!(found.state, State::Dead, "{name:?} in {model:#?}");
-        if !current.moved && found.body.is_some() {
-            let (queue, id) = current.first_died_as.as_ref().or(current.died_as.as_ref()).unwrap();
-            assert_eq!(row(&found), format!("{queue}/{id} Dead "), "{name:?} in {model:#?}");
+        let letter = model.stored(name).filter(|named| named.died_as.is_some());
+        let last = model.job_named(name).and_then(|job| model.last(job));
+        let expected = letter.map(|letter| expected_row(letter, false)).or(last.map(|last| match last.ran_as() {
+            _ if !last.is_letter() && !model.is_last_removed(&last.job) => expected_row(last, false),
+            (queue, id) => format!("{queue}/{id} {:?} ", last.job_state()),
+        }));
+        let found = self.harness.machine.outcome(name.0, &name.1, &|_| true).ok();
+        assert_eq!(found.as_ref().map(row), expected, "{name:?} in {model:#?}");
+        // A worker's error is the name of its queue.
+        if let Some(found) = found.filter(|found| found.state == State::Dead && letter.is_none()) {
+            let is_own = found.last_failure.iter().all(|failure| &*failure.message == found.queue.as_str());
+            assert!(is_own, "{name:?}: {found:?} in {model:#?}");
         }
     }
 

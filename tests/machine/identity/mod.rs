@@ -63,6 +63,7 @@ impl Run {
             died_as: None,
             first_died_as: None,
             moved: false,
+            lost_id: false,
         });
         Some(())
     }
@@ -154,8 +155,12 @@ impl Run {
             action: action.into(),
             ..ChangePackages::default()
         })]);
-        self.model.edit(&name).state = State::Cancelled;
-        self.model.records.retain(|record| action != Action::Purge || record.name != name);
+        if self.model.stored(&name)?.state == State::Ready {
+            self.model.edit(&name).state = State::Cancelled;
+        }
+        if action == Action::Purge {
+            self.model.remove(&name);
+        }
         Some(())
     }
 

@@ -1,5 +1,7 @@
 //! The rules of "Follow a job" in `docs/guides/failures.md`, as a list of records that each know their job.
 
+use std::collections::BTreeMap;
+
 use wharf_base::types::State;
 
 /// With their dead-letter queues.
@@ -24,6 +26,8 @@ pub struct Record {
     /// For the dead letter of a dead letter, the record as which the job itself died.
     pub first_died_as: Option<Name>,
     pub moved: bool,
+    /// Another package has had the id of its job since.
+    pub lost_id: bool,
 }
 
 impl Record {
@@ -47,6 +51,11 @@ impl Record {
         self.died_as.as_ref().unwrap_or(&self.name).0
     }
 
+    /// Where the job itself last ran.
+    pub fn ran_as(&self) -> &Name {
+        self.first_died_as.as_ref().or(self.died_as.as_ref()).filter(|_| self.is_letter()).unwrap_or(&self.name)
+    }
+
     pub fn origin(&self) -> &'static str {
         if self.is_letter() { self.retry_in() } else { self.name.0 }
     }
@@ -64,6 +73,8 @@ pub enum Dependent {
 pub struct Model {
     /// Oldest first.
     pub records: Vec<Record>,
+    /// The last record of each job that has only earlier ones left.
+    removed: BTreeMap<Job, Record>,
     /// Each has named a job of the queue `a`.
     pub dependents: Vec<Dependent>,
 }
@@ -81,8 +92,34 @@ impl Model {
         self.records.iter().rfind(|record| record.job == *job)
     }
 
+    /// Its last record, stored or not. A job is forgotten only with all of its records.
+    pub fn last(&self, job: &Job) -> Option<&Record> {
+        self.current(job).map(|stored| self.removed.get(job).unwrap_or(stored))
+    }
+
+    pub fn is_last_removed(&self, job: &Job) -> bool {
+        self.removed.contains_key(job)
+    }
+
+    pub fn remove(&mut self, name: &Name) {
+        let Some(record) = self.stored(name).cloned() else { return };
+        if self.current(&record.job) == Some(&record) {
+            self.removed.entry(record.job.clone()).or_insert(record.clone());
+        }
+        self.records.retain(|stored| stored.name != *name);
+        for other in self.records.iter_mut().filter(|other| other.job.0 == *name) {
+            other.lost_id = other.job != record.job;
+        }
+    }
+
     pub fn job_named(&self, name: &Name) -> Option<&Job> {
-        let latest = self.records.iter().map(|record| &record.job).filter(|job| job.0 == *name).max();
+        let latest = self
+            .records
+            .iter()
+            .filter(|record| !record.lost_id)
+            .map(|record| &record.job)
+            .filter(|job| job.0 == *name)
+            .max();
         self.stored(name).map(|record| &record.job).or(latest)
     }
 
@@ -120,16 +157,28 @@ impl Model {
         let name = Some(former.unwrap_or((to, record.name.1.clone()))).filter(is_free)?;
         let left = self.edit(&record.name);
         (left.moved, left.state) = (true, if record.state == State::Dead { State::Dead } else { State::Cancelled });
-        self.records.retain(|stored| stored.name != name);
-        self.records.push(Record { name, state: State::Ready, create, died_as, first_died_as: None, ..record.clone() });
+        self.remove(&name);
+        let lost_id = self.stored(&record.name)?.lost_id;
+        self.records.push(Record {
+            name,
+            lost_id,
+            state: State::Ready,
+            create,
+            died_as,
+            first_died_as: None,
+            ..record.clone()
+        });
         self.records.last_mut()
     }
 
     pub fn restore(&mut self, record: &Record, to: &'static str) {
         let name = (to, record.name.1.clone());
         let job = if name == record.name { record.job.clone() } else { (name.clone(), record.create) };
-        let has_continued = self.current(&job).is_some_and(|now| now.can_run() || now.job_state() == State::Completed);
+        let has_continued = self.current(&job).is_some_and(Record::can_run)
+            || self.last(&job).is_some_and(|last| last.job_state() == State::Completed);
         if self.stored(&name).is_none() && !has_continued {
+            self.removed.remove(&job);
+            self.records.iter_mut().filter(|other| other.job == job).for_each(|other| other.lost_id = record.lost_id);
             self.records.push(Record { name, job, state: State::Ready, ..record.clone() });
         }
     }

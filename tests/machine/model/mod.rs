@@ -212,10 +212,16 @@ impl Model {
             }
             Op::Fail(op) => {
                 self.heard(op.speaker.as_ref(), true);
-                for (part, answer) in op.failed.iter().zip(settled(result)?) {
+                let Ok(Reply::Failed(answers)) = result else { return Err(format!("expected states, got {result:?}")) };
+                for (part, answer) in op.failed.iter().zip(answers) {
                     let key = (part.queue.clone(), part.id.clone());
                     let expected = self.fail(&key, part.fence, part.permanent, part.retry_delay_ms, machine)?;
-                    expect(&key, &expected, answer)?;
+                    expect(&key, &expected, &answer.clone().map(drop))?;
+                    if let (Ok(state), Some(package)) = (answer, self.packages.get(&key))
+                        && *state != package.state
+                    {
+                        return Err(format!("{key:?} is {:?} after a failure, not {state:?}", package.state));
+                    }
                 }
                 Ok(())
             }

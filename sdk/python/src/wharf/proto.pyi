@@ -2047,7 +2047,8 @@ class Verdict(_Message):
     fence: _b.int
     kind: _b.int
     outcome: Status
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., kind: _t.Any = ..., outcome: _t.Any = ...) -> None: ...
+    state: _b.int
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., kind: _t.Any = ..., outcome: _t.Any = ..., state: _t.Any = ...) -> None: ...
 
 class Delivery(_Message):
     package: Package
@@ -2074,7 +2075,8 @@ class Outcome(_Message):
     id: _b.str
     fence: _b.int
     status: Status
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., status: _t.Any = ...) -> None: ...
+    state: _b.int
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., status: _t.Any = ..., state: _t.Any = ...) -> None: ...
 
 class Settled(_Message):
     outcomes: _c.RepeatedCompositeFieldContainer[Outcome]

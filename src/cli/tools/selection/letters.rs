@@ -71,7 +71,9 @@ pub async fn current_copies(
     let mut copies = if dead && !others.is_empty() { follow(client, queue, &others).await? } else { BTreeMap::new() };
     for id in copied {
         let job = packages::moved(client, queue, &id).await?;
-        let job = job.filter(|job| if dead { job.retriable } else { job.state != State::Dead });
+        let job = job.filter(|job| {
+            if dead { job.retriable } else { job.state != State::Dead && job.current.create_time.is_some() }
+        });
         copies.extend(job.map(|job| (id, Package { payload: Default::default(), ..job.current })));
     }
     Ok(copies)

@@ -189,15 +189,13 @@ async function findPackage(queue, id, signal) {
     if (error instanceof ApiError && error.reason === "PACKAGE_NOT_FOUND") return error;
     throw error;
   });
-  if (
-    !(stored instanceof ApiError) &&
-    (stored.package.queue !== queue || stored.package.id !== id) &&
-    location.hash === hash
-  )
-    location.replace(packageHref(stored.package.queue, stored.package.id));
-  if (!(stored instanceof ApiError) && stored.package.createTime)
+  const record = stored instanceof ApiError ? { queue, id } : { queue: stored.package.queue, id: stored.package.id };
+  if (!(stored instanceof ApiError) && stored.package.createTime) {
+    if ((record.queue !== queue || record.id !== id) && location.hash === hash)
+      location.replace(packageHref(record.queue, record.id));
     return { item: stored.package, job: { retriable: false, stranded: false, ...stored }, isRemoved: false };
-  const history = await call("PackageService/ListHistory", { queue, id, pageSize: 1 }, { signal }).catch(
+  }
+  const history = await call("PackageService/ListHistory", { ...record, pageSize: 1 }, { signal }).catch(
     () => undefined,
   );
   const entry = history?.entries[0];

@@ -2,6 +2,7 @@
 
 use prost::Message;
 use wharf_base::proto::v1;
+use wharf_machine::Reply;
 
 use crate::api::errors::{self, BatchBudget, Refusal};
 use crate::dispatch::Settled;
@@ -16,10 +17,20 @@ pub fn with_capacity(settlements: usize) -> Settled {
 
 /// Appends a successful outcome, with the queue and id as the client sent them. A refusal can be added later.
 pub fn push_ok(queue: &str, id: &str, fence: u64, Settled { count, written, .. }: &mut Settled) {
-    let outcome = v1::Outcome { queue: queue.to_owned(), id: id.to_owned(), fence, status: None };
+    let outcome = v1::Outcome { queue: queue.to_owned(), id: id.to_owned(), fence, status: None, state: 0 };
     // Concatenated messages decode as one, with their lists joined.
     v1::Settled::from(vec![outcome]).encode_raw(written);
     *count += 1;
+}
+
+/// Moves the states from the reply to a `Fail` into its outcomes. What remains is the reply to any other settlement.
+pub(crate) fn take_states(reply: Reply, settled: &mut Settled) -> Reply {
+    let Reply::Failed(each) = reply else { return reply };
+    let mut decoded = v1::Settled::decode(&settled.written[..]).expect("this module encoded it");
+    let results = decoded.outcomes.iter_mut().zip(each);
+    let results = results.map(|(outcome, result)| result.map(|state| outcome.state = state as i32)).collect();
+    settled.written = decoded.encode_to_vec();
+    Reply::Settled(results)
 }
 
 /// The outcomes of settlements, for their worker. `on_refusal` gets the fence of each refused one.
@@ -30,7 +41,7 @@ pub fn outcomes(settled: Settled, on_refusal: impl Fn(u64, &Refusal)) -> v1::Set
     let mut decoded = v1::Settled::decode(&settled.written[..]).expect("this module encoded it");
     let mut budget = BatchBudget::default();
     for (index, refusal) in settled.refused {
-        let v1::Outcome { queue, id, status, fence } = &mut decoded.outcomes[index];
+        let v1::Outcome { queue, id, status, fence, state: _ } = &mut decoded.outcomes[index];
         let refusal = Refusal::from(&*refusal);
         on_refusal(*fence, &refusal);
         budget.fit(queue, id, status.insert(errors::message(refusal)));
@@ -70,6 +81,7 @@ mod tests {
                 queue: "jobs".into(),
                 id: (*id).into(),
                 fence: 300,
+                state: 0,
                 status: refused.contains(&index).then(|| errors::message(Refusal::from(&*refusal))),
             });
             let expected = v1::Settled::from(expected.collect::<Vec<_>>());

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, QuotaViolation, StatusExt, pb};
-use wharf_base::types::{Revision, limits};
+use wharf_base::types::{Revision, State, limits};
 use wharf_machine::Reject;
 
 pub use self::truncate::BatchBudget;
@@ -42,6 +42,10 @@ pub enum Refusal {
         name: String,
         expected: Revision,
         actual: Revision,
+    },
+    /// A [`Reject::AlreadyFinished`] for the last known record of a job.
+    JobOutcomeUnknown {
+        state: State,
     },
     /// Another package of the same atomic request was refused.
     AtomicRefused,
@@ -222,6 +226,14 @@ fn parts(refusal: &Refusal) -> Parts {
         Refusal::AttributeMismatch { name, expected, actual } => {
             reject::of_mismatch(&format!("attribute `{name}`"), *expected, *actual)
         }
+        Refusal::JobOutcomeUnknown { state } => Parts::new(
+            Code::FailedPrecondition,
+            "ALREADY_FINISHED",
+            "nothing was cancelled, and the job's outcome is unknown: it died and may have been redriven, but its last \
+             record was removed or you may not read it",
+        )
+        .meta("state", state.as_str())
+        .meta("outcome", "unknown"),
         Refusal::AtomicRefused => Parts::new(
             Code::FailedPrecondition,
             "ATOMIC_REFUSED",

@@ -3,7 +3,7 @@
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::job_service_server::JobService;
 use wharf_base::types::permission::Action;
-use wharf_base::types::{State, limits};
+use wharf_base::types::{Revision, State, limits};
 use wharf_machine::command::{NewPackage, Op, RetryJob};
 use wharf_machine::job::{Identity, Job};
 use wharf_machine::view::PackageView;
@@ -33,30 +33,34 @@ pub(super) fn outcome(machine: &Machine, call: &Call, queue: &str, id: &str) -> 
     machine.outcome(queue, id, &|queue| call.grant().allows(Action::Read, queue))
 }
 
-/// The queue and id of the record that a cancellation applies to. Runs on the leader.
-pub(super) async fn record_to_cancel(
-    core: &Core,
-    call: &Call,
-    queue: &str,
-    id: &str,
-) -> Result<(String, String), Refusal> {
-    let find = |machine: &Machine| {
-        let is_followed = machine.version() >= version::JOBS && !machine.may_have_just_forgotten(queue, id);
-        outcome(machine, call, queue, id).ok().filter(|_| is_followed)
-    };
-    let is_dead = |record: &PackageView| record.state == State::Dead;
-    let mut record = core.raft.view(find);
-    // A dead job may have no record left that would refuse the command. An answer without the log needs a confirmed read.
-    if record.as_ref().is_some_and(is_dead) {
-        record = core.read(false, call, find).await?.0;
+pub(super) enum ToCancel {
+    /// A queue and an id.
+    Record(String, String),
+    /// The job was already cancelled at this revision.
+    Nothing(Box<v1::Package>, u64),
+}
+
+/// The record that a cancellation applies to. Runs on the leader.
+pub(super) async fn record_to_cancel(core: &Core, call: &Call, queue: &str, id: &str) -> Result<ToCancel, Refusal> {
+    let find =
+        |machine: &Machine| outcome(machine, call, queue, id).ok().filter(|_| machine.version() >= version::JOBS);
+    let has_ended =
+        |record: &PackageView| record.body.is_none() || record.state == State::Dead || record.has_unknown_outcome();
+    let (mut record, mut revision) = (core.raft.view(find), Revision(0));
+    // Such a job may have no record left that would answer the command. An answer without the log needs a confirmed read.
+    if record.as_ref().is_some_and(has_ended) {
+        (record, revision) = core.read(false, call, find).await?;
     }
-    let (queue, id) = match record {
-        Some(record) if is_dead(&record) => return Err(Reject::AlreadyFinished { state: State::Dead }.into()),
-        Some(record) => (record.queue.to_string(), record.id.to_string()),
-        None => (queue.to_owned(), id.to_owned()),
-    };
-    Check { core, call }.need(Action::Manage, &queue)?;
-    Ok((queue, id))
+    let Some(record) = record else { return Ok(ToCancel::Record(queue.to_owned(), id.to_owned())) };
+    match record.state {
+        _ if !has_ended(&record) => {
+            Check { core, call }.need(Action::Manage, record.queue.as_str())?;
+            Ok(ToCancel::Record(record.queue.to_string(), record.id.to_string()))
+        }
+        state if record.has_unknown_outcome() => Err(Refusal::JobOutcomeUnknown { state }),
+        State::Cancelled => Ok(ToCancel::Nothing(convert::package(&record, false).into(), revision.0)),
+        state => Err(Reject::AlreadyFinished { state }.into()),
+    }
 }
 
 pub(super) fn identity(call: &Call, Identity { queue, id, create, .. }: Identity<'_>) -> v1::JobIdentity {

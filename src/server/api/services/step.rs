@@ -148,7 +148,7 @@ impl Rpc for v1::RecordStepsRequest {
         let outcomes = self.records.iter().zip(results).map(|(record, result)| {
             let v1::Held { queue, id, fence } = record.held.clone().unwrap_or_default();
             let status = result.inspect_err(|refusal| core.refusals.note(fence, refusal)).err().map(errors::message);
-            v1::Outcome { queue, id, fence, status }
+            v1::Outcome { queue, id, fence, status, state: 0 }
         });
         let outcomes: Vec<_> = outcomes.collect();
         let mut recorded: Vec<_> = outcomes.iter().filter(|outcome| outcome.status.is_none()).collect();

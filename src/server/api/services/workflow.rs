@@ -7,6 +7,7 @@ use wharf_machine::command::{ContinueAs, NamedStep, NewPackage, Op, RequestCance
 use wharf_machine::steps::ERROR_BYTES;
 use wharf_machine::{Reply, version};
 
+use super::job::{ToCancel, record_to_cancel};
 use super::package::submit::admit_one;
 use super::package::{cancelled, key};
 use super::step::{check_name, checked};
@@ -107,7 +108,12 @@ impl Rpc for v1::RequestCancellationRequest {
             .map_or(DEFAULT_CANCEL_DEADLINE_MS, |deadline| problems.duration_ms(At::Top, "deadline", &deadline));
         problems.check()?;
         core.require_version(version::WORKFLOWS)?;
-        let (queue, id) = super::job::record_to_cancel(core, call, queue.as_str(), &id).await?;
+        let (queue, id) = match record_to_cancel(core, call, queue.as_str(), &id).await? {
+            ToCancel::Record(queue, id) => (queue, id),
+            ToCancel::Nothing(package, revision) => {
+                return Ok(v1::RequestCancellationResponse { package: Some(*package), revision });
+            }
+        };
         let request =
             RequestCancellation { queue: queue.clone(), id: id.clone(), reason: cut(reason, ERROR_BYTES), deadline_ms };
         let (package, revision) = cancelled(core, call, Op::RequestCancellation(request), &queue, &id).await?;

@@ -454,7 +454,7 @@ async fn call_package_needs_no_quorum_read() {
 
     // A final state from before the package was seen unfinished would come from a lagging node.
     let jobs = QueueName::parse("jobs").unwrap();
-    let end = |since| node.api.finished_locally(&jobs, "a", since).and_then(|end| end.package);
+    let end = |since| node.api.finished_locally(&jobs, "a", since, None).and_then(|end| end.package);
     assert_eq!(end(package.revision - 1), Some(package.clone()));
-    assert_eq!((end(package.revision), node.api.finished_locally(&jobs, "b", 0)), (None, None));
+    assert_eq!((end(package.revision), node.api.finished_locally(&jobs, "b", 0, None)), (None, None));
 }

@@ -29,6 +29,7 @@ impl Tally {
         match &outcome.result {
             Ok(Reply::Submitted(each)) => each.iter().filter_map(|one| one.as_ref().err()).for_each(|r| self.reject(r)),
             Ok(Reply::Settled(each)) => each.iter().filter_map(|one| one.as_ref().err()).for_each(|r| self.reject(r)),
+            Ok(Reply::Failed(each)) => each.iter().filter_map(|one| one.as_ref().err()).for_each(|r| self.reject(r)),
             Ok(_) => {}
             Err(reject) => self.reject(reject),
         }

@@ -230,12 +230,17 @@ impl Trial {
         self.submit(jobs.map(|job| NewPackage { payload: "first".into(), ..job.with_group("g") })).await?;
         self.fail_next(permanent()).await?;
         let (a, c) = (self.client.get_job(&self.queue, "a").await?, self.client.get_job(&self.queue, "c").await?);
-        self.expect(INTACT, "queue of the dead job", a.current.queue, source);
+        self.expect(INTACT, "queue of the dead job", a.current.queue, &source);
         self.expect(DEPENDENCIES, "indirect dependent", (c.current.state(), c.stranded), (State::Cancelled, true));
         self.client.retry_job(&self.queue, "a", Some("second".into()), None).await?;
         let leases = self.expect_deliveries(DEPENDENCIES, &["a", "b", "c"]).await?;
         let payloads: Vec<_> = leases.iter().map(|lease| String::from_utf8_lossy(&lease.package.payload)).collect();
         self.expect(INTACT, "payloads", payloads, ["second", "first", "first"]);
+        if dead_letters {
+            self.client.purge_packages(&self.queue, &[State::Completed], false).await?;
+            let state = self.client.get_job(&source, &a.current.id).await?.state;
+            self.expect(INTACT, "state of the job without its last record", state, State::Completed);
+        }
         Ok(())
     }
 

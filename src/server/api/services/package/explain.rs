@@ -9,9 +9,9 @@ use wharf_base::proto::v1::reason::Code;
 use wharf_base::proto::v1::{self};
 use wharf_base::types::permission::Action;
 use wharf_base::types::{QueueName, State, Wall};
-use wharf_machine::Machine;
 use wharf_machine::explain::{Explanation, Why};
 use wharf_machine::flow::Restrictions;
+use wharf_machine::{Machine, Reject};
 
 use self::steps::{remarks, why_final, why_suspended};
 use crate::api::admission::validate::{At, Problems};
@@ -32,52 +32,63 @@ impl Rpc for v1::ExplainPackageRequest {
         let queue = problems.queue(At::Top, "queue", &self.queue);
         problems.id(At::Top, &self.id);
         problems.check()?;
-        let explain = |machine: &Machine| {
-            // A job can outlive the record that it left when it died.
-            let removed = |_| Explanation { state: State::Dead, reasons: vec![Why::Finished] };
-            let explained =
-                machine.explain(&queue, &self.id).or_else(|_| follow(machine, call, &queue, &self.id).map(removed));
-            (explained, machine.restrictions(&queue, &self.id))
-        };
-        let ((explained, restrictions), revision) = core.read(false, call, explain).await?;
-        let explained = explained?;
-        let state = explained.state;
-        let package =
-            core.raft.view(|machine| machine.package(&queue, &self.id)).ok().filter(|package| package.state == state);
-        let run = package.as_ref().and_then(|package| package.run.clone().filter(|_| package.moved_to.is_none()));
-        let specific = package.and_then(|package| match state {
-            State::Leased => core.refusals.explain(package.fence.0).map(|refused| vec![refused]),
-            State::Dead if package.moved_to.is_none() => why_final(&queue, &self.id, package.run.as_ref()?),
-            _ => {
-                why_suspended(&queue, &self.id, package.run.as_ref().filter(|_| explained.reasons == [Why::Suspended])?)
-            }
-        });
-        let parked = core.raft.view(|machine| machine.shortage_of(&queue, &self.id)).map(|shortage| {
-            let why = shortages::describe(&shortage, &|name| call.grant().allows(Action::Read, name));
-            let (why, remedy) =
-                (format!("it is parked, and will run again: {why}"), shortages::remedy(&shortage).to_owned());
-            vec![v1::Reason { code: Code::Suspended.into(), why, remedy }]
-        });
-        let specific = core
-            .raft
-            .view(|machine| job::why_finished(machine, call, &queue, &self.id))
-            .map(|reason| vec![reason])
-            .or(specific);
-        let mut reasons = parked
-            .filter(|_| state == State::Scheduled)
-            .or(specific)
-            .unwrap_or_else(|| all_in_words(&queue, &self.id, &explained, &restrictions));
-        if let Some(reason) = reasons.iter_mut().find(|reason| reason.code() == Code::NoWorkers) {
-            core.raft.view(|machine| job::note_dead_letter(machine, call, &queue, &self.id, reason));
-        }
-        if state == State::Ready && core.raft.view(|machine| machine.is_overtaken(&queue, &self.id)) {
-            reasons.retain(|reason| reason.code() != Code::Next);
-            reasons.push(why_overtaken());
-        }
-        reasons.extend(run.iter().flat_map(|run| remarks(&queue, &self.id, state, run)));
-        reasons.extend(core.raft.view(|machine| why_undelivered(machine, call, &queue, &self.id)));
+        let read = |machine: &Machine| explain_job(machine, core, call, &queue, &self.id);
+        let (explained, revision) = core.read(false, call, read).await?;
+        let (state, reasons) = explained?;
         Ok(v1::ExplainPackageResponse { state: state as i32, reasons, revision: revision.0 })
     }
+}
+
+type Explained = Result<(State, Vec<v1::Reason>), Reject>;
+
+/// The state and the reasons are those of the job's current record.
+fn explain_job(machine: &Machine, core: &Core, call: &Call, queue: &str, id: &str) -> Explained {
+    let job = follow(machine, call, queue, id)?;
+    let (now_in, now_as) = (job.current.queue.as_str(), &*job.current.id.text());
+    let is_named = (now_in, now_as) == (queue, id);
+    if !is_named && !job.state.is_finished() {
+        let (state, mut reasons) = explain_record(machine, core, call, now_in, now_as)?;
+        if let Some(first) = reasons.first_mut() {
+            first.why = format!(
+                "the job continues as `{now_in}/{}`, which is {}: {}",
+                escape(now_as),
+                state.as_str(),
+                first.why
+            );
+        }
+        return Ok((state, reasons));
+    }
+    let Some(reason) = job::why_finished(&job, queue, id) else {
+        return explain_record(machine, core, call, queue, id);
+    };
+    Ok((job.state, [reason].into_iter().chain(why_undelivered(machine, call, queue, id)).collect()))
+}
+
+fn explain_record(machine: &Machine, core: &Core, call: &Call, queue: &str, id: &str) -> Explained {
+    let (explained, package) = (machine.explain(queue, id)?, machine.package(queue, id)?);
+    let (state, run) = (explained.state, package.run.as_ref());
+    let parked = machine.shortage_of(queue, id).filter(|_| state == State::Scheduled).map(|shortage| {
+        let why = shortages::describe(&shortage, &|name| call.grant().allows(Action::Read, name));
+        let (why, remedy) =
+            (format!("it is parked, and will run again: {why}"), shortages::remedy(&shortage).to_owned());
+        vec![v1::Reason { code: Code::Suspended.into(), why, remedy }]
+    });
+    let specific = parked.or_else(|| match state {
+        State::Leased => core.refusals.explain(package.fence.0).map(|refused| vec![refused]),
+        State::Dead => why_final(queue, id, run?),
+        _ => why_suspended(queue, id, run.filter(|_| explained.reasons == [Why::Suspended])?),
+    });
+    let mut reasons = specific.unwrap_or_else(|| all_in_words(queue, id, &explained, &machine.restrictions(queue, id)));
+    if let Some(reason) = reasons.iter_mut().find(|reason| reason.code() == Code::NoWorkers) {
+        job::note_dead_letter(machine, call, queue, id, reason);
+    }
+    if state == State::Ready && machine.is_overtaken(queue, id) {
+        reasons.retain(|reason| reason.code() != Code::Next);
+        reasons.push(why_overtaken());
+    }
+    reasons.extend(run.iter().flat_map(|run| remarks(queue, id, state, run)));
+    reasons.extend(why_undelivered(machine, call, queue, id));
+    Ok((state, reasons))
 }
 
 fn why_overtaken() -> v1::Reason {

@@ -15,6 +15,7 @@ use wharf_base::proto::v1::package_service_server::PackageService;
 use wharf_base::types::permission::Action;
 use wharf_base::types::{QueueName, State, limits};
 use wharf_machine::command::{Cancel, NewPackage, Op, Purge, Retry};
+use wharf_machine::view::PackageView;
 use wharf_machine::{Machine, Reject, Reply, version};
 
 use super::job;
@@ -104,46 +105,48 @@ impl Api {
         let v1::WaitPackageRequest { queue, id } = request;
         let name = key(&queue, &id)?;
         let waiter = self.register(call, &name, &id).await?;
-        self.wait_for_job(call, name, id, waiter, None).await
+        self.wait_for_job(call, (name, id), waiter, None).await
     }
 
-    /// Like [`Api::wait_on`], for the record that will have the job's outcome.
+    /// Waits for the record that will have the job's outcome. `waiter` is registered for the named one, and `open` is a
+    /// committed revision at which that was unfinished, if one is known.
     async fn wait_for_job(
         &self,
         call: &Call,
-        mut name: QueueName,
-        mut id: String,
+        named: (QueueName, String),
         mut waiter: Waiter,
         mut open: Option<u64>,
     ) -> Result<v1::WaitPackageResponse, Status> {
-        let follows = self.core.raft.has_version(version::JOBS);
-        loop {
-            if follows && open.is_none() {
-                let request = v1::WaitPackageRequest { queue: name.to_string(), id: id.clone() };
-                let (record, revision) = match Box::pin(self.read_in_turn(call, request)).await? {
-                    v1::WaitPackageResponse { package: Some(record), revision } if !is_finished(&record) => {
-                        ((key(&record.queue, &record.id)?, record.id), revision)
+        let mut record = named.clone();
+        let mut end = loop {
+            if open.is_none() {
+                match Box::pin(self.read_outcome(call, &record.0, &record.1)).await {
+                    Ok(v1::WaitPackageResponse { package: Some(current), revision }) if !is_finished(&current) => {
+                        let current = (key(&current.queue, &current.id)?, current.id);
+                        open = (current == record).then_some(revision);
+                        record = current;
                     }
-                    end => return Ok(end),
-                };
-                if (&record.0, &record.1) == (&name, &id) {
-                    open = Some(revision);
-                } else {
-                    (name, id) = record;
-                    drop(waiter);
-                    waiter = self.register(call, &name, &id).await?;
+                    // The earlier records know how a removed copy has ended.
+                    Err(gone) if record != named && errors::reason(&gone).as_deref() == Some("PACKAGE_NOT_FOUND") => {
+                        record.clone_from(&named);
+                    }
+                    end => break end?,
                 }
             }
-            match self.wait_on(call, &name, &id, waiter, open.take()).await? {
-                end if follows && end.package.as_ref().is_some_and(lacks_outcome) => {}
-                mut end => {
-                    // A copy can be in a queue where the caller has other permissions than in the one that it named.
-                    v1::WaitPackageRequest::redact(&mut end, call.grant());
-                    return Ok(end);
+            if let Some(since) = open.take() {
+                let (_, finished) = until(call.waits_until(), waiter.woken_with_package()).await?;
+                if let Some(end) = self.finished_locally(&record.0, &record.1, since, finished.as_deref()) {
+                    self.core.auth.recheck(call.grant()).map_err(Refusal::from)?;
+                    break end;
                 }
             }
-            waiter = self.register(call, &name, &id).await?;
-        }
+            // Register before reading, so that a finish in between wakes the waiter.
+            drop(waiter);
+            waiter = self.register(call, &record.0, &record.1).await?;
+        };
+        // A copy can be in a queue where the caller has other permissions than in the one that it named.
+        v1::WaitPackageRequest::redact(&mut end, call.grant());
+        Ok(end)
     }
 
     /// Registers a waiter, which is woken if this node applies the package's final state from now on.
@@ -152,47 +155,15 @@ impl Api {
         Ok(waiter.await.map_err(|_| Refusal::Deadline)??)
     }
 
-    /// Waits until the package has finished. `open` is a committed revision at which it was unfinished, if one is
-    /// known.
-    async fn wait_on(
-        &self,
-        call: &Call,
-        name: &QueueName,
-        id: &str,
-        mut waiter: Waiter,
-        mut open: Option<u64>,
-    ) -> Result<v1::WaitPackageResponse, Status> {
-        loop {
-            let since = match open.take() {
-                Some(revision) => revision,
-                None => {
-                    let v1::GetPackageResponse { package, revision } =
-                        Box::pin(self.read_package(call, name, id)).await?;
-                    if package.as_ref().is_some_and(is_finished) {
-                        return Ok(v1::WaitPackageResponse { package, revision });
-                    }
-                    revision
-                }
-            };
-            match wait(waiter, call.waits_until()).await {
-                Ok(()) => {
-                    if let Some(end) = self.finished_locally(name, id, since) {
-                        self.core.auth.recheck(call.grant()).map_err(Refusal::from)?;
-                        return Ok(end);
-                    }
-                }
-                // The next read finds the new leader.
-                Err(Refusal::Propose(ProposeError::NotLeader { .. })) => {}
-                Err(refusal) => return Err(refusal.into()),
-            }
-            // Register before reading, so that a finish in between wakes the waiter.
-            waiter = self.register(call, name, id).await?;
-        }
-    }
-
-    async fn read_package(&self, call: &Call, name: &QueueName, id: &str) -> Result<v1::GetPackageResponse, Status> {
+    /// Asks the leader for the record that has the job's outcome, or will have it.
+    async fn read_outcome(&self, call: &Call, name: &QueueName, id: &str) -> Result<v1::WaitPackageResponse, Status> {
         let (queue, id) = (name.to_string(), id.to_owned());
-        self.read_in_turn(call, v1::GetPackageRequest { queue, id, ..Default::default() }).await
+        if self.core.raft.has_version(version::JOBS) {
+            return self.read_in_turn(call, v1::WaitPackageRequest { queue, id }).await;
+        }
+        let v1::GetPackageResponse { package, revision } =
+            self.read_in_turn(call, v1::GetPackageRequest { queue, id, ..Default::default() }).await?;
+        Ok(v1::WaitPackageResponse { package, revision })
     }
 
     async fn read_in_turn<R: Rpc>(&self, call: &Call, request: R) -> Result<R::Response, Status> {
@@ -203,16 +174,25 @@ impl Api {
         self.route(&now, request).await
     }
 
-    /// Returns the finished package if this node has applied its final state after revision `since`.
+    /// Returns the finished package if this node has applied its final state after revision `since`. `finished`
+    /// comes from that change, and stands in for a record that is no longer stored.
     ///
     /// This needs no quorum. Applied entries are committed, and a final state later than a revision at which the
     /// package was unfinished occurred while the caller waited. An earlier one does not count: on a lagging node, the
     /// package may have been retried since, or its id reused.
-    pub(crate) fn finished_locally(&self, name: &QueueName, id: &str, since: u64) -> Option<v1::WaitPackageResponse> {
+    pub(crate) fn finished_locally(
+        &self,
+        name: &QueueName,
+        id: &str,
+        since: u64,
+        finished: Option<&PackageView>,
+    ) -> Option<v1::WaitPackageResponse> {
         let read = |machine: &Machine| (machine.package(name.as_str(), id), machine.revision());
         let (package, revision) = self.core.raft.view(read);
-        let end = package.ok().filter(|package| package.state.is_finished() && package.revision.0 > since)?;
-        Some(v1::WaitPackageResponse { package: Some(convert::package(&end, false)), revision: revision.0 })
+        let stored = package.ok().filter(|stored| finished.is_none_or(|finished| finished.revision == stored.revision));
+        let end =
+            stored.as_ref().or(finished).filter(|package| package.state.is_finished() && package.revision.0 > since)?;
+        Some(v1::WaitPackageResponse { package: Some(convert::package(end, false)), revision: revision.0 })
     }
 
     /// Serves `CallPackage`: submits, and then waits across leader changes.
@@ -269,7 +249,7 @@ impl Api {
             waiter = self.register(call, &name, &id).await?;
         }
         // A duplicate may already have finished.
-        match self.wait_for_job(call, name, id, waiter, (!submitted.duplicate).then_some(revision)).await {
+        match self.wait_for_job(call, (name, id), waiter, (!submitted.duplicate).then_some(revision)).await {
             Ok(v1::WaitPackageResponse { package, revision }) => Ok(v1::CallPackageResponse { package, revision }),
             // The package was accepted, so the error must not claim that nothing was applied.
             Err(lost) if errors::is_no_leader(&lost) => {
@@ -283,11 +263,6 @@ impl Api {
 
 fn is_finished(package: &v1::Package) -> bool {
     State::from_number(package.state as u32).is_some_and(State::is_finished)
-}
-
-/// Whether a finished record is the tombstone of a death, which has no failure.
-fn lacks_outcome(end: &v1::Package) -> bool {
-    end.state() == v1::State::Dead && end.revision == 0
 }
 
 /// The leader's part of a wait: it returns the record at once, finished or not.
@@ -415,13 +390,16 @@ impl Rpc for v1::GetPackageRequest {
     }
 }
 
+async fn until<T>(deadline: Option<Instant>, event: impl Future<Output = T>) -> Result<T, Refusal> {
+    match deadline {
+        Some(deadline) => tokio::time::timeout_at(deadline, event).await.map_err(|_| Refusal::Deadline),
+        None => Ok(event.await),
+    }
+}
+
 /// Waits for a wake-up, after which the caller must read the state again.
-pub(crate) async fn wait(mut waiter: Waiter, until: Option<Instant>) -> Result<(), Refusal> {
-    let wake = match until {
-        Some(until) => tokio::time::timeout_at(until, waiter.woken()).await.map_err(|_| Refusal::Deadline)?,
-        None => waiter.woken().await,
-    };
-    match wake {
+pub(crate) async fn wait(mut waiter: Waiter, deadline: Option<Instant>) -> Result<(), Refusal> {
+    match until(deadline, waiter.woken()).await? {
         Wake::Look | Wake::Swept(_) => Ok(()),
         Wake::LeaderLost => Err(ProposeError::NotLeader { leader: None }.into()),
     }
@@ -433,7 +411,12 @@ impl Rpc for v1::CancelPackageRequest {
         // A revision belongs to one record, and an abandoned call may cancel only what it has submitted.
         let (queue, id) = match self.if_revision.is_some() || call.caller.abandoned {
             true => (queue.to_string(), self.id.clone()),
-            false => job::record_to_cancel(core, call, queue.as_str(), &self.id).await?,
+            false => match job::record_to_cancel(core, call, queue.as_str(), &self.id).await? {
+                job::ToCancel::Record(queue, id) => (queue, id),
+                job::ToCancel::Nothing(package, revision) => {
+                    return Ok(v1::CancelPackageResponse { package: Some(*package), revision });
+                }
+            },
         };
         let cancel = Cancel {
             queue: queue.clone(),

@@ -319,7 +319,7 @@ impl Sink for LiveStream {
         let refusal = match result {
             Ok(Outcome { revision, result }) => {
                 self.stream.reached(revision);
-                match result {
+                match result.map(|reply| convert::responses::take_states(reply, &mut settled)) {
                     Ok(Reply::Settled(each)) => {
                         let is_lost = |result: &Result<(), Reject>| {
                             matches!(
@@ -463,5 +463,6 @@ fn verdict(verdict: Verdict) -> v1::Verdict {
             (v1::verdict::Kind::Settled, result.err().map(|reject| errors::message(reject.into())))
         }
     };
-    v1::Verdict { queue: verdict.queue, id: verdict.id, fence: verdict.fence.0, kind: kind as i32, outcome }
+    let state = verdict.state.map_or(0, |state| state as i32);
+    v1::Verdict { queue: verdict.queue, id: verdict.id, fence: verdict.fence.0, kind: kind as i32, outcome, state }
 }

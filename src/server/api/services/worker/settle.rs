@@ -165,6 +165,7 @@ async fn settled(core: &Core, op: Op, call: &Call) -> Result<u64, Refusal> {
         (Reply::Settled(mut each), revision) => {
             each.pop().unwrap_or(Ok(())).map(|()| revision.0).map_err(Refusal::from).inspect_err(note)
         }
+        (Reply::Failed(mut each), revision) => Ok(each.pop().transpose().map(|_| revision.0)?),
         _ => Err(Refusal::Internal("unexpected reply to a settlement")),
     }
 }

@@ -5,6 +5,7 @@ use wharf_base::proto::v1;
 use wharf_base::proto::v1::reason::Code;
 use wharf_base::types::State;
 use wharf_machine::Machine;
+use wharf_machine::job::Job;
 use wharf_machine::view::PackageView;
 
 use super::arguments;
@@ -12,9 +13,9 @@ use crate::api::request::Call;
 use crate::api::services::job::follow;
 
 /// None: the named record is the whole story.
-pub(super) fn why_finished(machine: &Machine, call: &Call, queue: &str, id: &str) -> Option<v1::Reason> {
-    let (job, named) = (follow(machine, call, queue, id).ok()?, arguments(queue, id));
-    let PackageView { queue: now_in, id: now_as, state, moved_to, .. } = &job.current;
+pub(super) fn why_finished(job: &Job<'_>, queue: &str, id: &str) -> Option<v1::Reason> {
+    let named = arguments(queue, id);
+    let PackageView { queue: now_in, id: now_as, state, moved_to, body, .. } = &job.current;
     let (place, current) = (format!("`{now_in}/{now_as}`"), arguments(now_in.as_str(), &now_as.text()));
     let (why, remedy) = if let Some(input) = job.dead_dependency {
         (
@@ -29,10 +30,23 @@ pub(super) fn why_finished(machine: &Machine, call: &Call, queue: &str, id: &str
             "its dead dependency was retried, but another package had its unique key".to_owned(),
             format!("cancel it, or run once the key is free: wharf retry {named}"),
         )
-    } else if moved_to.is_some() {
+    } else if job.current.has_unknown_outcome() && body.is_some() {
         (
             "the job has moved, and its copy was removed or is in a queue that you may not read".to_owned(),
             format!("it may have run since; see the history of the queue that it moved to, and: wharf history {queue}"),
+        )
+    } else if moved_to.is_some() {
+        (
+            "the job failed permanently, and its dead letter was removed or is in a queue that you may not read"
+                .to_owned(),
+            format!("see the failure with: wharf get {named}"),
+        )
+    } else if body.is_none() && current == named {
+        return Some(super::in_words(queue, id, *state, &super::Why::Finished));
+    } else if body.is_none() {
+        (
+            format!("the job continued as {place}, which is {} and has been removed", state.as_str()),
+            format!("to inspect it: wharf get {named}"),
         )
     } else if current == named {
         return None;
@@ -50,13 +64,11 @@ pub(super) fn why_finished(machine: &Machine, call: &Call, queue: &str, id: &str
             format!("the job failed permanently, and its dead letter {place} {fate}"),
             format!("to inspect that: wharf get {current}"),
         )
-    } else if state.is_finished() {
+    } else {
         (
             format!("the job continued as {place}, which is {}", state.as_str()),
             format!("to inspect it: wharf get {named}"),
         )
-    } else {
-        (format!("the job continues as {place}, which is {}", state.as_str()), format!("wharf explain {current}"))
     };
     Some(v1::Reason { code: Code::Finished.into(), why: escape(&why).into_owned(), remedy })
 }
