@@ -63,7 +63,13 @@ class Blackhole(Tunnel):
 
     def __init__(self, target):
         self.cut, self.silent = False, set()
+        self.deaf = set()  # These connections lose only their responses.
         super().__init__(target)
+
+    def hang_up(self):
+        for connection in list(self.connections):
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
 
     def silence(self):
         self.silent.update(self.connections)
@@ -71,7 +77,7 @@ class Blackhole(Tunnel):
     def _pipe(self, source, sink):
         with suppress(OSError):
             while data := source.recv(8192):
-                if not self.cut and self.silent.isdisjoint((source, sink)):
+                if not self.cut and sink not in self.deaf and self.silent.isdisjoint((source, sink)):
                     sink.sendall(data)
 
 

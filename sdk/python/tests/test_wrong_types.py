@@ -41,5 +41,12 @@ def test_time_limits(node):
         assert_refused(partial(wharf.Worker, node.addr), name, "30")
 
 
+def test_worker_limits(node):
+    for name in ("concurrency", "max_in_flight", "max_in_flight_bytes"):
+        for value in ("4", 4.5):
+            assert_refused(partial(wharf.Worker, node.addr), name, value)
+    assert_refused(partial(wharf.Worker, node.addr), "concurrency", None)
+
+
 def test_a_delay_can_come_from_an_http_header():
     assert wharf.RetryAfter("30").delay == wharf.PauseGroup("30").duration == 30

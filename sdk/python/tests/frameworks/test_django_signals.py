@@ -1,14 +1,206 @@
 """`task_finished` is sent once, and agrees with the stored result."""
 
+import asyncio
 import importlib
+import logging
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import pytest
 from django.tasks import default_task_backend, signals
 
 import wharf
+from proxies import Blackhole
 from support import SOON, until
+from wharf._worker.runtime import Runtime
+
+
+@pytest.fixture
+def endings(outboxes, wharf_client, monkeypatch, tmp_path):
+    monkeypatch.setenv("SHOP_SIGNALS", str(tmp_path))
+    wharf_client.create_queue("mail", max_attempts=2, backoff={"initial": 0.001})
+    return importlib.import_module("shop.endings")
+
+
+@pytest.fixture(params=["thread", "asyncio", "process"])
+def pool(request):
+    return request.param
+
+
+@pytest.fixture
+def new_worker(endings, pool, monkeypatch):
+    async def use_event_loop():
+        await asyncio.sleep(0)
+
+    def create(task_timeout=None, addr=None, **options):
+        options["follow_leader"] = False
+        with monkeypatch.context() as patch:
+            patch.setitem(default_task_backend.options, "task_timeout", task_timeout)
+            patch.setattr(default_task_backend.app, "_addr", addr)
+            worker = default_task_backend.worker(["mail"], pool=pool.replace("asyncio", "thread"), **options)
+        worker.on_startup(endings.connect)
+        worker.on_shutdown(endings.disconnect)
+        if pool == "asyncio":
+            worker.on_startup(use_event_loop)
+        return worker
+
+    return create
+
+
+def stored(result):
+    until(lambda: result.refresh() or result.is_finished, "the result")
+    return [result.status, result.attempts]
+
+
+@pytest.mark.parametrize(
+    ("how", "status", "attempts"),
+    [
+        ("success", "SUCCESSFUL", 1),
+        ("large result", "SUCCESSFUL", 1),
+        ("oversized result", "FAILED", 2),
+        ("rejected child", "FAILED", 2),
+        ("rejected suspension", "FAILED", 2),
+        ("nested exception", "FAILED", 2),
+        ("limit raised", "FAILED", 3),
+        ("limit lowered", "FAILED", 1),
+        ("late step", "FAILED", 3),
+        ("clean-up", "FAILED", 1),
+        ("failed clean-up", "FAILED", 1),
+        ("late cancellation", "SUCCESSFUL", 1),
+    ],
+)
+def test_one_signal_with_the_stored_status(endings, new_worker, wharf_client, how, status, attempts):
+    if how == "large result":
+        wharf_client.update_queue("mail", max_result=4 << 20)
+    result = endings.end.enqueue(how=how)
+    with new_worker().background():
+        assert stored(result) == [status, attempts]
+    assert endings.recorded(result) == [stored(result)]
+
+
+def test_a_timeout_is_signalled_unless_it_kills_the_process(endings, new_worker, pool):
+    result = endings.end.enqueue(how="timeout")
+    with new_worker(task_timeout=0.1).background():
+        assert stored(result) == ["FAILED", 2]
+    assert endings.recorded(result) == ([] if pool == "process" else [stored(result)])
+
+
+def test_a_discarded_result_is_not_signalled(endings, new_worker):
+    result = endings.end.enqueue(how="cancellation")
+    with new_worker().background():
+        assert stored(result)[0] == "FAILED"
+    assert endings.recorded(result) == []
+
+
+def test_a_parked_completion(endings, new_worker, wharf_node, wharf_client):
+    wharf_client.create_queue("children")
+    wharf_node.run("quota", "set", "children", "--packages", "1")
+    results = [endings.end.enqueue(how="children") for _ in range(2)]
+    with new_worker().background():
+        until(lambda: any(each.parked for each in wharf_client.list_quota_policies()))
+        wharf_node.run("quota", "delete", "children")
+        assert list(map(stored, results)) == [["SUCCESSFUL", 1]] * 2
+    assert list(map(endings.recorded, results)) == [[["SUCCESSFUL", 1]]] * 2
+
+
+def test_a_queue_without_retention(endings, new_worker, wharf_client):
+    wharf_client.create_queue("dead")
+    wharf_client.update_queue("mail", keep_finished_count=0, dedup_window=0, dead_letter_queue="dead")
+    results = [endings.end.enqueue(how="late step") for _ in range(5)]
+    with new_worker(concurrency=2).background():
+        until(lambda: wharf_client.get_queue("dead").stats.ready == 5)
+    assert list(map(endings.recorded, results)) == [[["FAILED", 3]]] * 5
+
+
+@pytest.mark.parametrize(("how", "status"), [("success", "SUCCESSFUL"), ("limit lowered", "FAILED")])
+def test_a_lost_acknowledgement(endings, new_worker, wharf_node, how, status):
+    endings.file("hold task").touch()
+    result = endings.end.enqueue(how=how)
+    with Blackhole(wharf_node.addr) as proxy, new_worker(addr=proxy.addr).background():
+        until(endings.file("running").exists)
+        proxy.deaf.update(proxy.connections)
+        endings.file("hold task").unlink()
+        assert (stored(result), endings.recorded(result)) == ([status, 1], [])
+        proxy.hang_up()
+    assert endings.recorded(result) == [[status, 1]]
+
+
+@pytest.mark.parametrize("end", ["drain timeout", "fatal error"])
+def test_an_unknown_outcome_is_logged(endings, new_worker, wharf_node, caplog, capfd, monkeypatch, end):
+    runtimes, connect = [], Runtime.connect
+    monkeypatch.setattr(
+        Runtime, "connect", lambda runtime, config: runtimes.append(runtime) or connect(runtime, config)
+    )
+    endings.file("hold task").touch()
+    result = endings.end.enqueue(how="success")
+    with Blackhole(wharf_node.addr) as proxy, suppress(*[wharf.Error] * (end == "fatal error")):
+        with new_worker(addr=proxy.addr, drain_timeout=0).background():
+            until(endings.file("running").exists)
+            proxy.deaf.update(proxy.connections)
+            endings.file("hold task").unlink()
+            stored(result)
+            if end == "fatal error":
+                runtimes[0]._process.kill()
+    assert endings.recorded(result) == []
+    assert "task_finished is not sent" in caplog.text + capfd.readouterr().err
+
+
+def test_a_slow_receiver_outlasts_every_limit_of_its_task(endings, new_worker, wharf_client, monkeypatch):
+    monkeypatch.setattr(wharf._worker.threads, "CANCEL_GRACE_SECONDS", 0)
+    wharf_client.update_queue("mail", lease=2, max_run=2)
+    endings.file("hold receiver").touch()
+    first, prefetched = (endings.end.enqueue(how="success") for _ in range(2))
+    worker = new_worker(task_timeout=1)
+    with ThreadPoolExecutor(1) as executor:
+        running = executor.submit(worker.run)
+        try:
+            until(endings.file("receiving").exists)
+            time.sleep(2.5)
+            worker.stop()
+            with pytest.raises(TimeoutError):
+                running.result(2)
+        finally:
+            worker.stop()
+            endings.file("hold receiver").unlink()
+    assert endings.recorded(first) == [stored(first)] == [["SUCCESSFUL", 1]]
+    package = wharf_client.get(*prefetched.id.split(":"))
+    assert (package.state, package.attempts) == ("READY", 0)
+
+
+def test_the_drain_timeout_cancels_a_receiver(endings, new_worker):
+    endings.file("hold receiver").touch()
+    result = endings.end.enqueue(how="success")
+    with new_worker(drain_timeout=0.5).background():
+        until(endings.file("receiving").exists)
+    assert (endings.recorded(result), stored(result)) == (["cancelled"], ["SUCCESSFUL", 1])
+
+
+@pytest.mark.parametrize("pool", ["thread"])
+def test_a_cluster_that_reports_no_state(endings, new_worker, monkeypatch):
+    settle = Runtime.settle
+    monkeypatch.setattr(Runtime, "settle", lambda *args: settle(*args)._replace(state=0))
+    results = [endings.end.enqueue(how=how) for how in ("success", "oversized result", "failed clean-up")]
+    with new_worker().background():
+        expected = [[stored(result)] for result in results]
+    assert list(map(endings.recorded, results)) == expected
+
+
+@pytest.mark.parametrize(("level", "waits"), [(logging.INFO, 1), (logging.WARNING, 0)])
+def test_an_unobserved_success_does_not_wait(endings, monkeypatch, caplog, level, waits):
+    calls, settle = [], Runtime.settle
+    monkeypatch.setattr(Runtime, "settle", lambda *args: calls.append(args) or settle(*args))
+    monkeypatch.setattr(signals.task_finished, "receivers", signals.task_finished.receivers[:1])
+    with caplog.at_level(level, "django.tasks"), default_task_backend.worker(["mail"]).background():
+        stored(endings.end.enqueue(how="success"))
+    assert len(calls) == caplog.text.count("state=SUCCESSFUL") == waits
+
+
+def test_a_nested_exception_class(endings):
+    with default_task_backend.worker(["mail"]).background():
+        stored(result := endings.end.enqueue(how="nested exception"))
+    assert result.errors[0].exception_class is endings.OutboxRow.DoesNotExist
 
 
 @pytest.fixture
@@ -107,16 +299,16 @@ def test_a_time_limit_of_the_wrong_type(outboxes, monkeypatch):
         default_task_backend.worker()
 
 
-def test_a_later_attempt_ends_before_the_cluster_is_asked(run, wharf_client, monkeypatch):
-    attempts = wharf._tasks.attempts
-    invoke = attempts.invoke
+def test_a_later_attempt_ends_before_the_answer_is_read(run, wharf_client, monkeypatch):
+    settle = Runtime.settle
 
-    def delayed(context, request, *rest):
-        if isinstance(request, wharf.proto.ExtendPackageRequest):
+    def delayed(runtime, delivery, settlement):
+        accepted = settle(runtime, delivery, settlement)
+        if delivery.attempt == 2:
             wharf_client.wait("default", "task", timeout=SOON)
-        return invoke(context, request, *rest)
+        return accepted
 
-    monkeypatch.setattr(attempts, "invoke", delayed)
+    monkeypatch.setattr(Runtime, "settle", delayed)
     assert run("fail_after", {"step": "function", "from_attempt": 2}, concurrency=2) == ("FAILED", 3, ConnectionError)
 
 

@@ -44,6 +44,7 @@ class Lease:
         "resend_at",
         "settlement",
         "upload",
+        "watched",
     )
 
     def __init__(self, queue: str, id: str, fence: int, interval: float, extend_at: float) -> None:
@@ -58,6 +59,7 @@ class Lease:
         self.checkpoints: deque[bytes] | None = None
         self.upload: Any = None  # The unary call that carries a large completion.
         self.max_attempts = 0  # Its task's limit, if the package has none of its own.
+        self.watched = False  # Its slot waits for the outcome of the settlement.
 
     def completion(self) -> proto.Completion:
         completion = proto.Completion(queue=self.queue, id=self.id, fence=self.fence)
@@ -88,6 +90,12 @@ class Leases:
         self._due[lease.fence] = lease
         if kind == FAIL:  # Concatenated messages are merged.
             lease.body += proto.Failed(max_attempts=lease.max_attempts).SerializeToString()
+
+    def unblock(self, lease: Lease) -> None:
+        """Sends a settlement that has waited for a unary call."""
+        lease.upload = None
+        if lease.fence in self.by_fence:
+            self._due[lease.fence] = lease
 
     def checkpoint(self, lease: Lease, data: bytes) -> None:
         lease.checkpoints = lease.checkpoints or deque()
@@ -128,17 +136,17 @@ class Leases:
                 self.credit_withheld = kind == RELEASE
             yield from _batches(kind, leases)
 
-    def answer(self, fence: int, outcome: proto.Status, now: float) -> None:
+    def answer(self, fence: int, outcome: proto.Status, now: float, state: int = 0) -> None:
         """Applies an outcome from the stream."""
         self.window.answered(fence, now)
         if (lease := self.by_fence.get(fence)) is not None and lease.outstanding:
             kind, lease.outstanding = lease.outstanding, 0
-            self.conclude(lease, kind, status.from_status(outcome) if outcome.code else None, now)
+            self.conclude(lease, kind, status.from_status(outcome) if outcome.code else None, now, state)
 
-    def conclude(self, lease: Lease, kind: int, error: Error | None, now: float) -> None:
+    def conclude(self, lease: Lease, kind: int, error: Error | None, now: float, state: int = 0) -> None:
         if error is None and kind == lease.settlement:
             self.round_trip.stop(lease.fence)
-            self._forget(lease)
+            self._forget(lease, kind, state)
             return
         self._due[lease.fence] = lease
         if error is None:
@@ -185,7 +193,7 @@ class Leases:
             if verdict.kind == proto.Verdict.GONE:
                 self.revoke(lease.fence, "the lease ended while the worker was disconnected")
             elif verdict.kind == proto.Verdict.SETTLED:
-                self._forget(lease)
+                self._forget(lease, 0 if verdict.outcome.code else lease.settlement, verdict.state)
             else:
                 lease.breaks += lease.outstanding == DONE
                 lease.outstanding = 0
@@ -202,7 +210,10 @@ class Leases:
             lease.checkpoints.popleft()
             self._link.send(_frames.CHECKPOINTED, lease.fence, body=outcome.SerializeToString())
 
-    def _forget(self, lease: Lease) -> None:
+    def _forget(self, lease: Lease, accepted: int = 0, state: int = 0) -> None:
+        if lease.watched:
+            lease.watched = False
+            self._link.send(_frames.SETTLED, lease.fence, accepted, state, lease.body if accepted == FAIL else b"")
         self.by_fence.pop(lease.fence, None)
         self._due.pop(lease.fence, None)
         self.window.forget(lease.fence)

@@ -293,7 +293,7 @@ class Session:
             case "settled":
                 for outcome in response.settled.outcomes:
                     if (fence := outcome.fence) != PROBE_FENCE:
-                        self.leases.answer(fence, outcome.status, now)
+                        self.leases.answer(fence, outcome.status, now, outcome.state)
                     elif status.from_status(outcome.status).reason in _QUEUE_EXISTS:
                         self._subscription.found(outcome.queue)
             case "recall":

@@ -236,10 +236,12 @@ class StepCalls:
     def _send_reports(self, now: float) -> None:
         for fence, item in list(self._reports.items()):
             lease, in_flight = item.lease, item.send_at == math.inf
+            if lease.watched and not in_flight:
+                item.send_at = now
             if not item.is_held() or (lease.settlement and item.body == item.sent and not in_flight):
                 del self._reports[fence]
                 if lease.settlement == _frames.FAIL:
-                    lease.upload = None
+                    item.session.leases.unblock(lease)
             elif item.body != item.sent and item.is_due(now) and len(self._reporting) < MAX_SINGLE_CALLS:
                 self._reporting.append(self._start([item], item.fill(proto.ReportProgressRequest())))
                 item.sent, item.send_at = item.body, math.inf

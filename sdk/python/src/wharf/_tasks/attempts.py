@@ -7,19 +7,12 @@ a package whose attempts have all ended without a report, as when their workers 
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
-from typing import TYPE_CHECKING
 
-from .. import _frames, proto
+from .. import proto
 from .._client import Client
-from .._transport.call import Repeat, invoke
-from .._transport.operation import run
 from .._worker.delivery import BaseDelivery, PermanentFailure
-from ..errors import AlreadyFinished, Error, LeaseLost, PackageNotFound
+from ..errors import Error
 from ..types import PackageOptions
-
-if TYPE_CHECKING:
-    from .app import App
 
 EXHAUSTED = "this delivery did not run, because the task has used its max_attempts; the last attempt ended with: "
 """Precedes the message of the last failure."""
@@ -56,34 +49,3 @@ def exhausted(client: Client, delivery: BaseDelivery) -> PermanentFailure:
 
 def is_exhausted(message: str) -> bool:
     return message.startswith(f"{PermanentFailure.__name__}: {EXHAUSTED}")
-
-
-def is_final(app: App, delivery: BaseDelivery, failed: proto.Failed) -> bool:
-    """Whether this failure finishes the package.
-
-    A package with steps can earn more attempts without its worker's knowledge, so that failure is reported here, to see
-    what the cluster does. This needs only the permission `work`, and the worker's own report then has no effect.
-    """
-    if failed.permanent or delivery.attempt < delivery.max_attempts:
-        return failed.permanent
-    if delivery._run is None and not delivery._message.steps:
-        return True
-    context = app.client._context
-    fail, extend = proto.FailPackageRequest(failed=failed), proto.ExtendPackageRequest()
-    report = proto.ReportProgressRequest.FromString(delivery._progress or b"")
-    for lease in (fail.failed, extend.extension, report.held):
-        lease.queue, lease.id, lease.fence = delivery.queue, delivery.id, delivery.fence
-    if delivery._progress is not None:
-        with suppress(Error):
-            run(invoke(context, report, proto.ReportProgressResponse, Repeat.IDEMPOTENT))
-    delivery._store(_frames.REPORTED, delivery.fence, b"").exception()
-    try:
-        run(invoke(context, fail, proto.FailPackageResponse, Repeat.IDEMPOTENT))
-        with suppress(PackageNotFound):  # A queue without retention forgets a package as it finishes.
-            with suppress(AlreadyFinished):  # While the package is unfinished, the error is LeaseLost.
-                run(invoke(context, extend, proto.ExtendPackageResponse, Repeat.IDEMPOTENT))
-            # A later attempt may have finished it. The cluster accepts a repetition of only the last settlement.
-            run(invoke(context, fail, proto.FailPackageResponse, Repeat.IDEMPOTENT))
-    except (LeaseLost, AlreadyFinished):
-        return False
-    return True

@@ -19,7 +19,7 @@ from ..errors import UsageError
 from ..types import BatchCounts, Input, NewPackage, PackageOptions, _batch_counts
 from .exceptions import PermanentFailure as PermanentFailure
 from .exceptions import RetryAfter as RetryAfter
-from .reply import Reply
+from .reply import Reply, Settle
 from .steps import waits
 from .steps.asynchronous import AsyncDriver
 from .steps.blocking import BlockingDriver
@@ -73,7 +73,7 @@ class BaseDelivery:
         self._cancel_reason: str | None = None
         self._cut_off = False
         self._on_cancel: Callable[[], object] | None = None
-        self._on_settlement: Callable[[int, bytes, BaseException | None], None] | None = None
+        self._on_settlement: Callable[[int, BaseException | None, Settle], None] | None = None
         self._event: threading.Event | None = None
 
     def __repr__(self) -> str:

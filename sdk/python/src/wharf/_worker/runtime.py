@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import math
+import queue
 import socket
 import subprocess
 import sys
@@ -17,6 +18,7 @@ from dataclasses import asdict, dataclass
 from .. import _frames, proto
 from .._clock import monotonic
 from .._config import Config
+from .._connection.main import TICK_SECONDS
 from .._connection.session import Settings
 from .._transport import status
 from ..errors import Error, LeaseLost
@@ -26,7 +28,7 @@ from .batcher import Batcher
 from .delivery import AsyncDelivery, BaseDelivery, Delivery
 from .handlers import Handler, Handlers
 from .pauses import Pauses
-from .reply import Reply
+from .reply import Accepted, Reply
 
 CANCEL_GRACE_SECONDS = 5.0
 """How long a cancelled handler has to return."""
@@ -49,14 +51,26 @@ class Shutdown:
 class Attempt:
     """A package or a batch that occupies one of the worker's slots. A batch has a negative number as its fence."""
 
-    __slots__ = ("cancelled_at", "delivery", "fence", "handler", "reported", "session", "started")
+    __slots__ = (
+        "answer",
+        "answered_at",
+        "cancelled_at",
+        "delivery",
+        "fence",
+        "handler",
+        "returned_at",
+        "session",
+        "started",
+    )
 
     def __init__(self, handler: Handler, delivery: BaseDelivery, session: int, fence: int, started: float) -> None:
         self.session = session
         self.handler, self.delivery, self.fence, self.started = handler, delivery, fence, started
-        self.cancelled_at = math.inf
-        self.reported = False
-        """The handler has ended its own lease, so a revocation does not cancel it."""
+        self.cancelled_at = self.answered_at = math.inf
+        self.returned_at: float | None = None
+        """Set by `Runtime.settle`: the handler has returned, and its framework keeps the slot to signal the outcome."""
+        self.answer: queue.SimpleQueue[Accepted | None] | None = None
+        """Exists if the settlement is watched. Only the first item counts."""
 
 
 class Runtime:
@@ -75,8 +89,7 @@ class Runtime:
         self._prefetched: deque[tuple[int, proto.Delivery]] = deque()
         self._running: dict[int, Attempt] = {}
         self._batchers = [
-            Batcher(session, handlers.by_key[queue, kind])
-            for session, (queue, kind, _) in enumerate(handlers.batched())
+            Batcher(session, handlers.by_key[name, kind]) for session, (name, kind, _) in enumerate(handlers.batched())
         ]
         self._members: dict[int, tuple[Attempt, BaseDelivery]] = {}
         """The leases of the running batches."""
@@ -85,6 +98,8 @@ class Runtime:
         self._checkpoints: dict[int, deque[Reply]] = {}
         self._records: dict[int, dict[int, Reply]] = {}
         self._record_number = 0
+        self._signal_seconds = 0.0
+        """How long the last attempt kept its slot after it had called `settle`. The prefetch must allow for it."""
         self._groups: set[int] = set()
         self._unavailable_since: list[float] = []
         self._configured = False
@@ -226,23 +241,47 @@ class Runtime:
         if running.handler.batching:
             self._settle_batch(running, settlement)
         else:
-            self._send(_frames.pack(settlement[0], running.fence, 0, seconds, settlement[2]))
+            self._send_settlement(running, settlement, seconds)
 
     def finish(self, running: Attempt, settlement: attempt.Outcome) -> None:
         with self._lock:
             del self._running[running.fence]
-            if running.cancelled_at != math.inf:
+            if running.returned_at:
+                self._signal_seconds = monotonic() - running.returned_at
+            if running.returned_at or running.cancelled_at != math.inf:
                 return
             if settlement[0] == _frames.PAUSE and not running.handler.batching:
                 self._pauses.request(running.delivery._message)
         if running.handler.batching or isinstance(settlement, list):
             self._settle_batch(running, settlement)
-            return
-        # Each settlement is written at once, because the next handler may hold the GIL.
+        else:
+            self._send_settlement(running, settlement, monotonic() - running.started)
+
+    def settle(self, delivery: BaseDelivery, settlement: attempt.Settlement) -> Accepted | None:
+        """Sends a settlement before `finish`, and waits for its outcome, or for that of a timeout that has replaced it.
+
+        From now on, only the end of the run cancels the attempt.
+        """
+        with self._lock:
+            running = self._running[delivery.fence]
+            running.returned_at = now = monotonic()
+            if wanted := running.cancelled_at == math.inf:
+                running.answer = queue.SimpleQueue()
+                if settlement[0] == _frames.PAUSE:
+                    self._pauses.request(delivery._message)
+        if wanted:
+            self._send_settlement(running, settlement, now - running.started + self._signal_seconds)
+        accepted = None if running.answer is None else running.answer.get()
+        running.answered_at = monotonic()
+        return accepted
+
+    def _send_settlement(self, running: Attempt, settlement: attempt.Settlement, seconds: float) -> None:
+        """Each settlement is written at once, because the next handler may hold the GIL."""
         kind, count, body = settlement
         if kind != _frames.DONE and (report := running.delivery._progress) is not None:
             self._send(_frames.pack(_frames.PROGRESS, running.fence, body=report))
-        self._send(_frames.pack(kind, running.fence, count, monotonic() - running.started, body))
+        frame = _frames.pack(kind, running.fence, count, seconds, body)
+        self._send(frame if running.answer is None else _frames.pack(_frames.WATCH, running.fence) + frame)
         if self._checkpoints or self._records:
             self._fail_requests(running.fence, "the handler has returned")
 
@@ -258,12 +297,9 @@ class Runtime:
             self._send(_frames.pack(kind, fence, body=data))
             return reply.resolve(False)
         with self._lock:
-            if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf or running.reported:
+            if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf or running.returned_at:
                 reply.resolve(LeaseLost("the lease has ended"))
                 return reply
-            if kind == _frames.REPORTED:
-                running.reported = True
-                return reply.resolve(False)
             number = self._record_number = self._record_number + 1
             if kind == _frames.CHECKPOINT:
                 self._checkpoints.setdefault(fence, deque()).append(reply)
@@ -284,6 +320,7 @@ class Runtime:
         try:
             while frames := reader.read():
                 if not self._handle(frames):
+                    self._await_signals()
                     return
                 with self._lock:
                     waiting = len(self._prefetched) + sum(each.waiting() > 0 for each in self._batchers)
@@ -299,6 +336,18 @@ class Runtime:
                 self._channel.shutdown(socket.SHUT_RDWR)
             self._end()
 
+    def _await_signals(self) -> None:
+        """The connection process exits with the last lease, but a drain also covers what follows `settle`."""
+        while not self._aborted and (fences := [key for key, each in self._running.copy().items() if each.returned_at]):
+            for fence in fences:
+                self._answer(fence, None)
+            self.done.wait(TICK_SECONDS)
+            self._check_shutdown()
+
+    def _answer(self, fence: int, accepted: Accepted | None) -> None:
+        if (running := self._running.get(fence)) and running.answer is not None and running.answer.empty():
+            running.answer.put(accepted)
+
     def _handle(self, frames: list[_frames.Frame]) -> bool:
         """Returns False once the connection process has ended."""
         ticked = False
@@ -312,6 +361,8 @@ class Runtime:
                 revoked = {}
             if kind == _frames.DELIVER:
                 self._delivered(fence, list(proto.WorkResponse.FromString(body).deliver.deliveries))
+            elif kind == _frames.SETTLED:
+                self._answer(fence, Accepted(count, int(value), body) if count else None)
             elif kind == _frames.PAUSED:
                 self._paused(fence, int(value))
             elif kind == _frames.SEALED:
@@ -329,7 +380,7 @@ class Runtime:
                 self._recorded(fence, int(value), proto.Status.FromString(body), bool(count))
             elif kind == _frames.CUT_OFF:
                 member = self._members.get(fence)
-                if running := member[0] if member else self._running.get(fence):
+                if (running := member[0] if member else self._running.get(fence)) and not running.returned_at:
                     running.delivery._set_cut_off(bool(count))
             elif kind == _frames.LOG:
                 log.log(count, "%s", body.decode())
@@ -418,17 +469,19 @@ class Runtime:
             if batch not in wanted:
                 self._cancel(batch.fence, reasons[member.fence])
         for fence, reason in reasons.items():
-            if (running := self._running.get(fence)) and running.reported:
-                self._fail_requests(fence, reason)
-            elif running := self._cancel(fence, reason):
+            if running := self._cancel(fence, reason):
                 log.warning("package %s/%s lost its lease: %s", running.delivery.queue, running.delivery.id, reason)
 
-    def _cancel(self, fence: int, reason: str) -> Attempt | None:
+    def _cancel(self, fence: int, reason: str, *, even_if_returned: bool = False) -> Attempt | None:
         """Signals a running handler and discards its eventual result. Returns it unless it was cancelled before."""
         with self._lock:
             if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf:
                 return None
+            if running.returned_at and not even_if_returned:
+                return None
             running.cancelled_at = monotonic()
+            if reason == "timeout":  # The handler may call `settle` before or after the cluster has answered.
+                running.answer = queue.SimpleQueue()
         running.delivery._cancel(reason)
         self._fail_requests(fence, reason)
         return running
@@ -442,8 +495,9 @@ class Runtime:
         for running in attempts:
             if (report := running.delivery._progress) is not None:
                 self._send(_frames.pack(_frames.PROGRESS, running.fence, body=report))
+            without_lease = now - min(running.cancelled_at, running.answered_at)
             # After a batch come its suspects, which would be charged for the time that they wait.
-            if running.reported or now - running.cancelled_at > (0 if running.handler.batching else OCCUPIED_SECONDS):
+            if without_lease > (0 if running.handler.batching else OCCUPIED_SECONDS):
                 unavailable += 1
             elif now - running.started > OCCUPIED_SECONDS:
                 long_running[running.session] += 1
@@ -501,7 +555,8 @@ class Runtime:
             self._aborted = True
             self._prefetched.clear()
         for fence in list(self._running):
-            self._cancel(fence, "the worker has stopped")
+            self._cancel(fence, "the worker has stopped", even_if_returned=True)
+            self._answer(fence, None)
         with self._lock:
             self.done.set()
             self._available.notify_all()

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 from .._config import ConnectOptions, resolve
 from .._connection.credit import MAX_CREDIT
 from .._connection.session import Settings
-from .._convert import Duration, seconds
+from .._convert import Duration, WrongType, seconds
 from .._middleware import HandlerMiddleware
 from ..errors import UsageError
 from . import processes, signals, threads
@@ -87,6 +87,10 @@ class Worker:
             exit_when_ended: Return once all queues are sealed and have no work left.
             options: See `ConnectOptions`.
         """
+        limits = {"max_in_flight": max_in_flight, "max_in_flight_bytes": max_in_flight_bytes}
+        for option, value in {"concurrency": concurrency, **limits}.items():
+            if not (isinstance(value, int) or (value is None and option in limits)):
+                raise WrongType(f"{option} is {value!r}; use an integer")
         if not 1 <= concurrency <= MAX_CREDIT:
             raise UsageError(f"concurrency is {concurrency}; use 1 to {MAX_CREDIT:,}")
         if max_in_flight is not None and not concurrency <= max_in_flight <= MAX_CREDIT:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import inspect
 import json
+import pkgutil
 import re
 from collections.abc import Mapping
 from contextlib import suppress
@@ -12,8 +13,7 @@ from datetime import datetime
 from typing import Any, TypeAlias
 
 from django.conf import settings
-from django.tasks import Task, TaskResult, TaskResultStatus
-from django.tasks.base import TaskError
+from django.tasks import Task, TaskResult, TaskResultStatus, base
 from django.utils import timezone
 
 from .._client import Client
@@ -32,7 +32,19 @@ _STATUS = {
     State.LEASED: TaskResultStatus.RUNNING,
     State.COMPLETED: TaskResultStatus.SUCCESSFUL,
 }
-_ENDINGS = {State.CANCELLED: "wharf.PackageCancelled", State.EXPIRED: "wharf.PackageExpired"}
+ENDINGS = {State.CANCELLED: "wharf.PackageCancelled", State.EXPIRED: "wharf.PackageExpired"}
+
+
+class TaskError(base.TaskError):
+    """Also finds a nested class, such as a model's `DoesNotExist`."""
+
+    @property
+    def exception_class(self) -> type[BaseException]:
+        with suppress(ImportError, AttributeError, ValueError):
+            found = pkgutil.resolve_name(self.exception_class_path)
+            if isinstance(found, type) and issubclass(found, BaseException):
+                return found
+        return super().exception_class
 
 
 def arguments(task: AnyTask, payload: bytes) -> dict[str, Any]:
@@ -113,7 +125,7 @@ def from_package(task: AnyTask, id: str, package: Package) -> AnyResult:
     elif package.attempts:
         worker = stored.get("worker") or package.worker or (failure.worker if failure else "")
         result.worker_ids.extend([""] * (package.attempts - 1) + [worker])
-    if path := _ENDINGS.get(package.state) or (failure and exception_path(failure.message)):
+    if path := ENDINGS.get(package.state) or (failure and exception_path(failure.message)):
         result.errors.append(TaskError(exception_class_path=path, traceback=failure.message if failure else ""))
     return result
 

@@ -15,7 +15,7 @@ from typing import Any
 from asgiref.sync import async_to_sync
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.tasks import Task, TaskContext, TaskResult, TaskResultStatus, task_backends
+from django.tasks import Task, TaskContext, TaskResult, task_backends
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import TaskResultDoesNotExist
 from django.tasks.signals import task_enqueued
@@ -162,7 +162,7 @@ class WharfBackend(BaseTaskBackend):
         result = _results.ready(task, delivery.id, {}, delivery.create_time)
         result.worker_ids.extend([""] * (delivery.attempt - 1))
         running.set(delivery)
-        signals = Signals(type(self), self.app, result)
+        signals = Signals(type(self), result)
         try:
             return self._attempt(delivery, result, signals)
         finally:
@@ -184,11 +184,9 @@ class WharfBackend(BaseTaskBackend):
         value = _call(task, delivery, *context, *result.args, **result.kwargs)
         if delivery.suspended:
             return None
-        value = _normalize_result(value)
+        value = signals.return_value = _normalize_result(value)
         if delivery._cancel_reason == "timeout":
             raise TimeoutError("the task exceeded task_timeout")
-        if delivery._cancel_reason is None:  # Otherwise the result is discarded.
-            signals.finished(TaskResultStatus.SUCCESSFUL, value)
         return {**kept, "value": value, "started_at": started.isoformat(), "worker": worker}
 
 

@@ -1,0 +1,94 @@
+"""The ways in which a task can end, and receivers that record its signals in a file, from any process."""
+
+import json
+import os
+import sys
+import threading
+from pathlib import Path
+
+from django.tasks import signals, task
+
+import wharf
+from support import until
+from wharf.django.models import OutboxRow
+
+from .queues import app
+
+local = threading.local()
+
+
+def file(name):
+    return Path(os.environ["SHOP_SIGNALS"], name)
+
+
+def connect():
+    signals.task_started.connect(started)
+    signals.task_finished.connect(finished)
+
+
+def disconnect():
+    signals.task_started.disconnect(started)
+    signals.task_finished.disconnect(finished)
+
+
+def started(task_result, **_):
+    local.id = task_result.id
+
+
+def finished(task_result, **_):
+    delivery = wharf.current_delivery()
+    assert local.id == task_result.id == f"mail:{delivery.id}"
+    if task_result.kwargs["how"] == "nested exception":
+        assert sys.exc_info()[0] is task_result.errors[0].exception_class
+    file("receiving").touch()
+    until(lambda: delivery.cancelled or not file("hold receiver").exists())
+    entry = "cancelled" if file("hold receiver").exists() else [task_result.status, task_result.attempts]
+    with file(task_result.id).open("a") as record:
+        print(json.dumps(entry), file=record)
+
+
+def recorded(result):
+    path = file(result.id)
+    return list(map(json.loads, path.read_text().splitlines())) if path.exists() else []
+
+
+@task(queue_name="mail")
+def end(how):
+    delivery = wharf.current_delivery()
+    file("running").touch()
+    until(lambda: not file("hold task").exists())
+    match how:
+        case "success":
+            return 1
+        case "large result" | "oversized result":
+            return "x" * (2 << 20)
+        case "rejected child":
+            return delivery.add_child("missing")
+        case "rejected suspension":
+            return delivery.call("child", "missing")
+        case "children":
+            return [delivery.add_child("children") for _ in range(10)]
+        case "nested exception":
+            raise OutboxRow.DoesNotExist
+        case "limit raised" if delivery.attempt == 2:
+            app.client.update_queue("mail", max_attempts=3)
+        case "limit lowered":
+            app.client.update_queue("mail", max_attempts=1)
+        case "late step" if delivery.attempt >= 2:
+            delivery.step("step", int)
+            delivery.progress(0.5)
+        case "cancellation":
+            app.client.cancel("mail", delivery.id)
+            return 1
+        case "clean-up" | "failed clean-up" | "late cancellation":
+            delivery.step("start", int)
+            app.client.cancel("mail", delivery.id, graceful=True)
+            try:
+                return how == "late cancellation" or delivery.sleep("wait", 3600)
+            except wharf.Cancelled:
+                if how == "clean-up":
+                    return 1
+                raise
+        case "timeout":
+            return delivery.wait_cancelled()
+    raise ConnectionError
