@@ -261,12 +261,7 @@ async fn wait_cancel_and_retry_now_address_the_job() {
         ctx.sh("wharf queue create other; wharf queue redrive dead --to other").await.ok();
         assert_eq!(ctx.sh("wharf wait jobs job-1 --within 1s").await.exit(), 75);
         assert!(ctx.sh("wharf retry jobs job-1 --now").await.err.contains("is already READY"));
-        let cancel = ctx.sh("wharf cancel jobs job-2 -o json").await;
-        if retention.is_empty() {
-            assert_eq!(cancel.json()["queue"], "other");
-        } else {
-            fails(cancel, 4, "is stored as other/job-2#");
-        }
+        assert_eq!(ctx.sh("wharf cancel jobs job-2 -o json").await.json()["queue"], "other");
         assert_eq!(ctx.sh("wharf cancel jobs --id job-3 --id job-4 --yes").await.ok(), "2");
         assert!(ctx.sh("wharf wait jobs job-3").await.err.contains("ended as CANCELLED"));
         ctx.sh("wharf queue seal other; wharf work other --exec cat").await.ok();
@@ -294,21 +289,21 @@ async fn a_job_stays_dead_when_its_letter_is_duplicated_or_consumed() {
 }
 
 /// The job `jobs/job` died after `early.backup`, and was completed in `other` after `late.backup`. That copy has been removed.
-async fn recovered_job(flags_of_other: &str) -> TestContext {
-    start(&format!(
-        "wharf queue create dead; wharf queue create other --keep-finished-count 0 {flags_of_other}
+async fn recovered_job() -> TestContext {
+    start(
+        "wharf queue create dead; wharf queue create other --keep-finished-count 0 --dedup-window 0s
         wharf queue create jobs --max-attempts 1 --dead-letter-queue dead --keep-finished-count 0 --dedup-window 1h
         wharf submit jobs --id job x; wharf backup create early.backup
         wharf queue seal jobs; wharf work jobs --exec 'exit 1'; wharf queue unseal jobs
         wharf backup create late.backup; wharf queue redrive dead --to other
-        wharf queue seal other; wharf work other --exec cat"
-    ))
+        wharf queue seal other; wharf work other --exec cat",
+    )
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_remembered_copy_completes_its_job_for_dependents_and_restores() {
-    let ctx = recovered_job("--dedup-window 1h").await;
+async fn a_forgotten_copy_completes_its_job_for_dependents_and_restores() {
+    let ctx = recovered_job().await;
     ctx.sh("wharf submit jobs --id next --after job x").await.ok();
     let next = ctx.sh("wharf get jobs next -o json").await.json();
     assert!(next["state"] == "READY" && next["inputs"][0]["result_omitted"] == true, "{next}");
@@ -319,10 +314,10 @@ async fn a_remembered_copy_completes_its_job_for_dependents_and_restores() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_whose_copy_is_forgotten_may_have_run() {
-    let ctx = recovered_job("--dedup-window 0s").await;
+async fn a_job_whose_copy_is_forgotten_stays_completed() {
+    let ctx = recovered_job().await;
     for command in ["get", "wait", "explain"] {
         let ran = ctx.sh(&format!("wharf {command} jobs job 2>&1")).await;
-        assert!(ran.out.contains("may have run since"), "{command}: {}", ran.out);
+        assert!(ran.ok().contains("COMPLETED") && !ran.out.contains("DEAD"), "{command}: {}", ran.out);
     }
 }

@@ -169,6 +169,25 @@ def test_a_repeated_cancel_spares_an_earlier_job_with_the_id(node, client, new_q
     assert client.wait(other, copy.id, timeout=SOON).result() == b"old"
 
 
+def test_a_stranded_job_points_to_its_dependency_after_the_id_was_reused(node, client, new_queue):
+    dead = new_queue()
+    job = client.submit(new_queue(dead_letter_queue=dead, max_attempts=1, **FORGETFUL), b"old")
+    dependent = client.submit(new_queue(), b"y", after=[job])
+    drain(node, job.queue, "exit 1")
+    node.run("queue", "unseal", job.queue)
+    client.submit(job.queue, b"new", id=job.id)
+    assert f"wharf explain {dead} " in node.run("explain", dependent.queue, dependent.id)
+
+
+def test_the_failure_of_a_deleted_copy_is_shown(node, client, new_queue):
+    job, other = client.submit(new_queue(max_attempts=1), b"x"), new_queue(max_attempts=1)
+    drain(node, job.queue, "exit 1")
+    client.redrive_queue(job.queue, to=other)
+    drain(node, other, "echo second >&2; exit 1")
+    node.run("purge", other, "--all", "--yes")
+    assert "second" in node.run("get", job.queue, job.id)
+
+
 def test_a_copy_in_another_queue_needs_permissions_there(stack):
     cluster = stack.enter_context(Cluster(secure=True))
 

@@ -94,7 +94,7 @@ impl ById {
         }
         let [id] = self.ids.as_slice() else { return self.many(client).await };
         let package = self.cancel(client, id).await?;
-        output::one(self.output.output, &rows::Package::from(package))?;
+        output::one(self.output.output, &rows::Package::by_id(package))?;
         Ok(Exit::Ok)
     }
 
@@ -141,7 +141,7 @@ impl ById {
                 None => client.get_package(&self.queue, id).await?,
             };
             match package.state() {
-                State::Scheduled | State::Ready | State::Leased => found.push(rows::Package::from(package)),
+                State::Scheduled | State::Ready | State::Leased => found.push(rows::Package::by_id(package)),
                 _ if packages::has_unknown_outcome(&package) => packages::note_unknown_outcome(&package),
                 state => output::note(format_args!("{id} is already {}", rows::state(state))),
             }
@@ -162,7 +162,7 @@ impl ById {
         let mut refused = None;
         for id in &self.ids {
             match self.cancel(client, id).await {
-                Ok(package) => cancelled.push(rows::Package::from(package)),
+                Ok(package) => cancelled.push(rows::Package::by_id(package)),
                 Err(error) => {
                     output::note(format_args!("{id}: {error}"));
                     refused.get_or_insert(error);

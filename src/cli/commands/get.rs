@@ -104,13 +104,13 @@ impl Wait {
         let package = packages::wait(client, queue, id, self.within).await.map_err(packages::explain_timeout)?;
         if let Some(failure) = packages::not_completed(&package) {
             if !self.result {
-                output::one(self.output.output, &rows::Package::from(package))?;
+                output::one(self.output.output, &rows::Package::by_id(package))?;
             }
             return Err(failure.into());
         }
         match self.result {
             true => output::raw(packages::result(&package)?)?,
-            false => output::one(self.output.output, &rows::Package::from(package))?,
+            false => output::one(self.output.output, &rows::Package::by_id(package))?,
         }
         Ok(Exit::Ok)
     }

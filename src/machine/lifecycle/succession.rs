@@ -27,7 +27,10 @@ impl Machine {
         let Some(slot) = removed.with_identity(|job| self.job_records(job).first().copied()) else { return };
         let newest = self.state.packages.at(slot);
         if newest.create_revision < removed.create_revision && newest.is_removable() {
-            let (end, lost_id) = (removed.job_end(phase), removed.has_lost_id() && newest.original().is_some());
+            let (mut end, lost_id) = (removed.job_end(phase), removed.has_lost_id() && newest.original().is_some());
+            if let Some(end) = end.as_mut().filter(|end| newest.has_ended_as(end)) {
+                end.failure = None;
+            }
             self.edit_record(slot, |run| (run.job_end, run.lost_id) = (end.map(Box::new), lost_id));
         }
     }

@@ -9,6 +9,7 @@ use wharf_base::types::{State as Phase, Wall, limits};
 use crate::model::labels::place_of_death;
 use crate::model::package::Package;
 use crate::model::truncate;
+use crate::model::view::FailureView;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -76,6 +77,15 @@ impl Package {
         self.run().is_some_and(|run| run.lost_id)
     }
 
+    /// Whether this is the record that `end` describes, so that it has the failure itself.
+    pub(crate) fn has_ended_as(&self, end: &JobEnd) -> bool {
+        (self.body.queue().as_str(), &*self.body.id().text(), self.phase as u32) == (&end.queue, &end.id, end.state)
+    }
+
+    pub(crate) fn own_failure(&self) -> Option<&FailureView> {
+        self.carried()?.failure.as_deref()
+    }
+
     fn inherited_end(&self) -> Option<&JobEnd> {
         self.run()?.job_end.as_deref()
     }
@@ -83,23 +93,24 @@ impl Package {
     /// How the job ends if this newest stored record ends in `phase`. None: an older machine version removed a later one.
     pub(crate) fn job_end(&self, phase: Phase) -> Option<JobEnd> {
         if self.is_outdated() {
-            return self.inherited_end().cloned();
+            let end = self.inherited_end()?;
+            let failure =
+                if self.has_ended_as(end) { self.own_failure().map(store_failure) } else { end.failure.clone() };
+            return Some(JobEnd { failure, ..end.clone() });
         }
         let ([queue, id], state, failure) = if self.is_letter_of_its_job() {
             (place_of_death(self), Phase::Dead, self.failure_of_job())
         } else {
-            let failure = self.carried().and_then(|carried| carried.failure.as_deref());
-            ([self.body.queue().to_string(), self.body.id().to_string()], phase, failure)
+            ([self.body.queue().to_string(), self.body.id().to_string()], phase, self.own_failure())
         };
-        let failure = failure.filter(|_| state != Phase::Completed).map(|failure| job_end::Failure {
-            cause: failure.cause as u32,
-            message: failure.message.to_string(),
-            code: failure.code.to_string(),
-            time: failure.time.0,
-            worker: failure.worker.to_string(),
-        });
+        let failure = failure.filter(|_| state != Phase::Completed).map(store_failure);
         Some(JobEnd { queue, id, state: state as u32, failure })
     }
+}
+
+fn store_failure(FailureView { cause, message, code, time, worker }: &FailureView) -> job_end::Failure {
+    let [message, code, worker] = [message.to_string(), code.to_string(), worker.to_string()];
+    job_end::Failure { cause: *cause as u32, message, code, time: time.0, worker }
 }
 
 /// In `QUEUE/ID@TIME`, both names can contain a slash. The id of a copy begins like the original's, which tells them apart.

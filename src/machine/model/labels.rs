@@ -64,8 +64,9 @@ impl Package {
     /// The failure of a dead letter, unless that comes from a worker of a dead-letter queue or from a cancellation.
     pub(crate) fn failure_of_job(&self) -> Option<&FailureView> {
         let [(_, first_queue), _] = FIRST_ORIGIN;
-        let failure = self.carried()?.failure.as_deref()?;
-        (failure.time <= self.body.create() && label(&self.body, first_queue).is_none()).then_some(failure)
+        let failure = self.own_failure()?;
+        let is_copied = label(&self.body, ERROR) == Some(truncate(&failure.message, limits::MAX_LABEL_VALUE_BYTES));
+        (is_copied && label(&self.body, first_queue).is_none()).then_some(failure)
     }
 
     /// Whether a redrive applies to it.

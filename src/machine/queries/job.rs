@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use wharf_base::proto::internal::JobEnd;
-use wharf_base::types::{QueueName, State as Phase};
+use wharf_base::types::{Fence, QueueName, State as Phase};
 
 use crate::machine::Machine;
 use crate::machine::lookup::MAX_MOVES;
@@ -46,6 +46,11 @@ impl Machine {
             let (state, current) = match (known, readable) {
                 (Some(end), _) => (end.state, end),
                 (None, Some(slot)) => (packages.at(slot).job_state(), self.with_unknown_outcome(view(slot))),
+                (None, None) if !records.is_empty() => {
+                    let named =
+                        PackageView::removed(self.state.queues.at(number).name.clone(), id, Phase::Dead, Fence(0));
+                    (Phase::Dead, self.with_unknown_outcome(named))
+                }
                 (None, None) => match self.package(queue, id)? {
                     left if left.state == Phase::Dead => (left.state, self.with_unknown_outcome(left)),
                     left => (left.state, left),
@@ -64,6 +69,14 @@ impl Machine {
             is_stranded: package.is_stranded(),
             dead_dependency: package.each_input().find(|input| package.dead_dependencies().contains(&input.awaits)),
         })
+    }
+
+    /// The current record of a dead dependency, if another package has taken its id.
+    pub fn displaced_dependency(&self, input: &Input) -> Option<PackageView> {
+        let is_awaited = |slot: &Slot| self.state.packages.at(*slot).create_revision.0 == input.awaits;
+        let named = self.records_of(self.index.queue(input.queue.as_str())?, &input.id);
+        let awaited = self.index.jobs.newest_copies(input.queue.as_str(), &input.id).find(is_awaited)?;
+        (!named.contains(&awaited)).then(|| self.package_view(awaited))
     }
 
     /// The stored records of the job that an id names, newest first.

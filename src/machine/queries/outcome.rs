@@ -33,13 +33,12 @@ impl Machine {
         records: &[Slot],
         may_read: &dyn Fn(&str) -> bool,
     ) -> Option<PackageView> {
+        let stored = records.iter().find(|slot| self.state.packages.at(**slot).has_ended_as(&end));
+        if let Some(slot) = stored.filter(|_| may_read(&end.queue)) {
+            return Some(self.package_view(*slot));
+        }
         let JobEnd { queue, id, state, failure } = end;
         let state = Phase::from_number(state)?;
-        if let Some(slot) = self.locate(&queue, &id).filter(|slot| records.contains(slot) && may_read(&queue))
-            && self.state.packages.at(slot).phase == state
-        {
-            return Some(self.package_view(slot));
-        }
         let last_failure = failure.and_then(|failure| {
             Some(FailureView {
                 cause: Cause::from_number(failure.cause)?,
@@ -55,7 +54,7 @@ impl Machine {
     /// Marks the failure of a record as possibly outdated.
     pub(super) fn with_unknown_outcome(&self, mut record: PackageView) -> PackageView {
         let message = match &record.last_failure {
-            Some(known) => format!("{UNKNOWN_MESSAGE}\nlast known failure: {}", known.message),
+            Some(known) => format!("{UNKNOWN_MESSAGE}\nlast known failure: {} {}", known.code, known.message),
             None => UNKNOWN_MESSAGE.to_owned(),
         };
         let (cause, time, worker) = match record.last_failure {

@@ -110,7 +110,10 @@ impl Run {
         let found = self.harness.machine.job(name.0, &name.1, &|queue| queue != hidden);
         if *queue == hidden {
             let is_marked = |job: &Job<'_>| job.current.has_unknown_outcome() && job.current.queue.as_str() != hidden;
-            return assert!(found.iter().all(is_marked), "{name:?} without {hidden:?}: {found:?} in {model:#?}");
+            return assert!(
+                found.as_ref().is_ok_and(is_marked),
+                "{name:?} without {hidden:?}: {found:?} in {model:#?}"
+            );
         }
         let found = found.map(|job| (row(&job.current), job.state, job.retry_in, job.current.has_unknown_outcome()));
         let expected = (format!("{queue}/{id} {:?} ", last.job_state()), last.job_state(), None, false);

@@ -278,13 +278,6 @@ impl Row for Package {
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {
-        if self.removed {
-            return vec![
-                ("queue", self.queue.clone()),
-                ("id", self.id.clone()),
-                ("state", format!("{} (removed)", self.state)),
-            ];
-        }
         let labels: Vec<String> = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let failure = match &self.last_failure {
             Some(failure) if failure.is_cancellation() => ("cancel reason", failure.message.clone()),
@@ -292,6 +285,14 @@ impl Row for Package {
                 ("last failure", failure.as_ref().map(|failure| failure.text(&failure.message)).unwrap_or_default())
             }
         };
+        if self.removed {
+            return vec![
+                ("queue", self.queue.clone()),
+                ("id", self.id.clone()),
+                ("state", format!("{} (removed)", self.state)),
+                failure,
+            ];
+        }
         let text = |value: &Option<String>| value.clone().unwrap_or_default();
         let withheld = self.redacted.then(|| "(needs the permission read-payload)".to_owned());
         let payload = withheld.or(self.payload.as_ref().map(Payload::line));

@@ -199,7 +199,12 @@ async function findPackage(queue, id, signal) {
     () => undefined,
   );
   const entry = history?.entries[0];
-  if (entry) return { item: entry.package, recorded: entry.attempts, isRemoved: true };
+  // The history can end with a death after which the job ran again.
+  const known = stored instanceof ApiError ? entry?.package : stored.package;
+  if (entry && entry.package.state === known?.state) {
+    const item = known.lastFailure ? { ...entry.package, lastFailure: known.lastFailure } : entry.package;
+    return { item, recorded: entry.attempts, isRemoved: true };
+  }
   if (stored instanceof ApiError) throw stored;
   return { item: stored.package, isRemoved: true };
 }

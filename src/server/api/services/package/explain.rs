@@ -58,7 +58,7 @@ fn explain_job(machine: &Machine, core: &Core, call: &Call, queue: &str, id: &st
         }
         return Ok((state, reasons));
     }
-    let Some(reason) = job::why_finished(&job, queue, id) else {
+    let Some(reason) = job::why_finished(machine, call, &job, queue, id) else {
         return explain_record(machine, core, call, queue, id);
     };
     Ok((job.state, [reason].into_iter().chain(why_undelivered(machine, call, queue, id)).collect()))

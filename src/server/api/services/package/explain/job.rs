@@ -4,16 +4,17 @@ use wharf_base::proto::text::escape;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::reason::Code;
 use wharf_base::types::State;
+use wharf_base::types::permission::Action;
 use wharf_machine::Machine;
 use wharf_machine::job::Job;
-use wharf_machine::view::PackageView;
+use wharf_machine::view::{Input, PackageView};
 
 use super::arguments;
 use crate::api::request::Call;
 use crate::api::services::job::follow;
 
 /// None: the named record is the whole story.
-pub(super) fn why_finished(job: &Job<'_>, queue: &str, id: &str) -> Option<v1::Reason> {
+pub(super) fn why_finished(machine: &Machine, call: &Call, job: &Job<'_>, queue: &str, id: &str) -> Option<v1::Reason> {
     let named = arguments(queue, id);
     let PackageView { queue: now_in, id: now_as, state, moved_to, body, .. } = &job.current;
     let (place, current) = (format!("`{now_in}/{now_as}`"), arguments(now_in.as_str(), &now_as.text()));
@@ -23,22 +24,23 @@ pub(super) fn why_finished(job: &Job<'_>, queue: &str, id: &str) -> Option<v1::R
                 "it was cancelled because its dependency `{}` of queue `{}` failed, and returns when that does",
                 input.id, input.queue
             ),
-            format!("see how to retry that one: wharf explain {}", arguments(input.queue.as_str(), &input.id)),
+            how_to_retry(machine, call, input),
         )
     } else if job.is_stranded {
         (
             "its dead dependency was retried, but another package had its unique key".to_owned(),
             format!("cancel it, or run once the key is free: wharf retry {named}"),
         )
-    } else if job.current.has_unknown_outcome() && body.is_some() {
+    } else if job.current.has_unknown_outcome() {
         (
-            "the job has moved, and its copy was removed or is in a queue that you may not read".to_owned(),
-            format!("it may have run since; see the history of the queue that it moved to, and: wharf history {queue}"),
+            "the job died, and its last record was removed or is in a queue that you may not read".to_owned(),
+            format!(
+                "a copy may have run since; see the history of any queue that it moved to, and: wharf history {queue}"
+            ),
         )
-    } else if moved_to.is_some() {
+    } else if moved_to.is_some() || (body.is_none() && *state == State::Dead) {
         (
-            "the job failed permanently, and its dead letter was removed or is in a queue that you may not read"
-                .to_owned(),
+            "the job failed permanently, and was removed or is in a dead-letter queue that you may not read".to_owned(),
             format!("see the failure with: wharf get {named}"),
         )
     } else if body.is_none() && current == named {
@@ -71,6 +73,19 @@ pub(super) fn why_finished(job: &Job<'_>, queue: &str, id: &str) -> Option<v1::R
         )
     };
     Some(v1::Reason { code: Code::Finished.into(), why: escape(&why).into_owned(), remedy })
+}
+
+fn how_to_retry(machine: &Machine, call: &Call, dependency: &Input) -> String {
+    let name = match machine.displaced_dependency(dependency) {
+        None => arguments(dependency.queue.as_str(), &dependency.id),
+        Some(copy) if call.grant().allows(Action::Read, copy.queue.as_str()) => {
+            arguments(copy.queue.as_str(), &copy.id.text())
+        }
+        Some(_) => {
+            return "that one is in a queue that you may not read, and another package has taken its id".to_owned();
+        }
+    };
+    format!("see how to retry that one: wharf explain {name}")
 }
 
 /// A dead-letter queue usually has no workers, and starting one would consume the job.
