@@ -80,3 +80,16 @@ test("a consumed dead letter does not look like a completed job", async () => {
   await tab.go(`/queues/payments/packages/${ID}`);
   await tab.see("Dead letter, consumed");
 });
+
+test("a job that is no longer stored shows its completion, not its earlier death", async () => {
+  await cluster.createQueue("refunds", { deadLetterQueue: "dead", keepFinishedCount: 0 });
+  await cluster.submit("refunds", [{ id: "refund" }]);
+  await cluster.submit("shipping", [{ id: "collect", after: [{ queue: "refunds", id: "refund" }] }]);
+  await cluster.fail("refunds", [ERROR]);
+  await cluster.change("JobService/RetryJob", { queue: "refunds", id: "refund" });
+  const [completion] = await cluster.lease("refunds");
+  await cluster.change("WorkerService/CompletePackage", { completion });
+  await tab.go("/queues/refunds/packages/refund");
+  await tab.see("The queue no longer stores this package");
+  assert.equal(await tab.page.locator("main .badge").first().textContent(), "Completed");
+});
