@@ -342,3 +342,16 @@ def test_a_delivery_that_did_not_run_is_no_attempt(run, wharf_client):
 
     unaware.run()
     assert run("invoice") == ("FAILED", 1, KeyError)
+
+
+def test_a_receiver_cannot_add_a_child(endings, caplog):
+    def add_child(**_):
+        wharf.current_delivery().add_child("mail")
+
+    signals.task_finished.connect(add_child)
+    try:
+        with default_task_backend.worker(["mail"]).background():
+            assert stored(endings.end.enqueue(how="success")) == ["SUCCESSFUL", 1]
+    finally:
+        signals.task_finished.disconnect(add_child)
+    assert [record.exc_info[0] for record in caplog.records if record.name == "django.dispatch"] == [wharf.UsageError]

@@ -76,6 +76,7 @@ def _announce(delivery: BaseDelivery, outcome: Outcome, error: BaseException | N
     """Lets a framework send the settlement and act on the cluster's answer, while the attempt still has its slot."""
     callback, delivery._on_settlement = delivery._on_settlement, None
     if callback is not None and not isinstance(outcome, list):
+        delivery._returned = True
         pid = os.getpid()
         try:
             callback(outcome[0], error, partial(settle, delivery, outcome))

@@ -56,6 +56,7 @@ class BaseDelivery:
         "_on_settlement",
         "_package",
         "_progress",
+        "_returned",
         "_root",
         "_run",
         "_store",
@@ -72,6 +73,7 @@ class BaseDelivery:
         self._children: list[proto.NewPackage] | None = None
         self._cancel_reason: str | None = None
         self._cut_off = False
+        self._returned = False  # The settlement is final, and a framework signals its outcome.
         self._on_cancel: Callable[[], object] | None = None
         self._on_settlement: Callable[[int, BaseException | None, Settle], None] | None = None
         self._event: threading.Event | None = None
@@ -190,6 +192,8 @@ class BaseDelivery:
         It joins this package's batch unless it is `detached`. To name an earlier child in `after`, give that an `id`.
         To call a task, pass `task.package(...)` in place of the queue.
         """
+        if self._returned:
+            raise UsageError("add_child was called after the attempt had ended; call it in the task")
         if self._run is not None:
             self._run.check_not_nested("add_child")
         child, package = proto.NewPackage(), as_package(queue, payload, options)._as_child()
