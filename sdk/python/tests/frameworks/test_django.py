@@ -133,6 +133,14 @@ def test_a_result_follows_its_redriven_task(tasks, wharf_client):
     assert tasks.second_try.get_result(result.id).id == result.id
 
 
+def test_a_dead_letter_has_a_result_without_retention(tasks, wharf_client):
+    result = tasks.second_try.enqueue()
+    wharf_client.create_queue("dead")
+    wharf_client.update_queue("default", dead_letter_queue="dead", max_attempts=1, keep_finished_count=0)
+    with default_task_backend.worker().background():
+        assert (finished(result).status, len(result.errors)) == ("FAILED", 1)
+
+
 def test_unknown_ids(tasks):
     for id in ("", "123", "default:123", "other:123", "default:\0", "default:" + "x" * 999):
         with pytest.raises(TaskResultDoesNotExist):

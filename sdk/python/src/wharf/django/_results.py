@@ -19,7 +19,7 @@ from django.utils import timezone
 from .._client import Client
 from .._tasks.attempts import EXHAUSTED, is_exhausted
 from .._worker.exceptions import BadArguments
-from ..errors import Error
+from ..errors import Error, NotFound
 from ..types import Package, State
 
 AnyTask: TypeAlias = "Task[Any, Any]"
@@ -107,7 +107,10 @@ def current_record(client: Client, queue: str, id: str) -> Package:
     died_in, died_as = (
         labels.get(f"wharf.first-origin-{key}", labels[f"wharf.origin-{key}"]) for key in ("queue", "id")
     )
-    return client.get(queue, died_as) if died_in == queue else current
+    with suppress(NotFound):
+        if died_in == queue and (died := client.get(queue, died_as)).state is State.DEAD and died.moved_to:
+            return died
+    return current
 
 
 def from_package(task: AnyTask, id: str, package: Package) -> AnyResult:
