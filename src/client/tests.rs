@@ -132,6 +132,7 @@ impl WorkerStream {
 
     async fn welcome(&self, hello: &Hello, kinds: &[verdict::Kind]) {
         let verdicts = hello.held.iter().zip(kinds).map(|(held, kind)| Verdict {
+            state: 0,
             queue: held.queue.clone(),
             id: held.id.clone(),
             fence: held.fence,

@@ -64,6 +64,6 @@ scripts! { stories:
     batch_suspects group_order group_turns rate_limits rate_and_prefetch unique_keys keys_per_kind handler_attempts debounce batches dependencies cascades attribute_ttl declared_schedules
     job_identity stranded
     redrive_intact undo_purge group_progress callback_queue net_limits schedules_fire_once concurrent_purges
-    steps_concurrent steps_deadlock steps_resume steps_at_quota alerts_at_budget ceilings reservations other_quotas suspended_route shared_webhooks
+    steps_concurrent steps_deadlock steps_resume steps_dead_child steps_at_quota alerts_at_budget ceilings reservations other_quotas suspended_route shared_webhooks
     shared_results steps_restored kind_limits flow_at_budget paused_reservations
 }

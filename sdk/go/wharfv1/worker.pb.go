@@ -1580,8 +1580,10 @@ type Delivery struct {
 	// Attempts that failed before the last completed step. They are included in `attempt` and `package.max_attempts`, because
 	// they no longer count against the limit.
 	ExcusedAttempts uint32 `protobuf:"varint,13,opt,name=excused_attempts,json=excusedAttempts,proto3" json:"excused_attempts,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The queue's `max_result`, in bytes. Unset before version 0.3.
+	MaxResult     *uint32 `protobuf:"varint,14,opt,name=max_result,json=maxResult,proto3,oneof" json:"max_result,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Delivery) Reset() {
@@ -1701,6 +1703,13 @@ func (x *Delivery) GetDepth() uint32 {
 func (x *Delivery) GetExcusedAttempts() uint32 {
 	if x != nil {
 		return x.ExcusedAttempts
+	}
+	return 0
+}
+
+func (x *Delivery) GetMaxResult() uint32 {
+	if x != nil && x.MaxResult != nil {
+		return *x.MaxResult
 	}
 	return 0
 }
@@ -2805,7 +2814,7 @@ const file_wharf_v1_worker_proto_rawDesc = "" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\b\n" +
 	"\x04KEEP\x10\x01\x12\b\n" +
 	"\x04GONE\x10\x02\x12\v\n" +
-	"\aSETTLED\x10\x03\"\xc9\x03\n" +
+	"\aSETTLED\x10\x03\"\xfc\x03\n" +
 	"\bDelivery\x12+\n" +
 	"\apackage\x18\x01 \x01(\v2\x11.wharf.v1.PackageR\apackage\x12\x14\n" +
 	"\x05fence\x18\x02 \x01(\x04R\x05fence\x12/\n" +
@@ -2823,7 +2832,10 @@ const file_wharf_v1_worker_proto_rawDesc = "" +
 	" \x01(\bR\asuspect\x122\n" +
 	"\x15inherits_max_attempts\x18\v \x01(\bR\x13inheritsMaxAttempts\x12\x14\n" +
 	"\x05depth\x18\f \x01(\rR\x05depth\x12)\n" +
-	"\x10excused_attempts\x18\r \x01(\rR\x0fexcusedAttempts\"=\n" +
+	"\x10excused_attempts\x18\r \x01(\rR\x0fexcusedAttempts\x12\"\n" +
+	"\n" +
+	"max_result\x18\x0e \x01(\rH\x00R\tmaxResult\x88\x01\x01B\r\n" +
+	"\v_max_result\"=\n" +
 	"\aDeliver\x122\n" +
 	"\n" +
 	"deliveries\x18\x01 \x03(\v2\x12.wharf.v1.DeliveryR\n" +
@@ -3049,6 +3061,7 @@ func file_wharf_v1_worker_proto_init() {
 		(*WorkResponse_Goaway)(nil),
 		(*WorkResponse_Pong)(nil),
 	}
+	file_wharf_v1_worker_proto_msgTypes[17].OneofWrappers = []any{}
 	file_wharf_v1_worker_proto_msgTypes[26].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -80,7 +80,7 @@ impl Machine {
         let mut taken = BTreeMap::new();
         for (package, details) in packages.iter_mut().zip(details) {
             if let Some(run) = &mut details.run {
-                run.job_end = None;
+                (run.job_end, run.job_failure) = (None, None);
                 if !self.state.has(version::JOBS) {
                     (run.restored_as, run.lost_id) = (None, false);
                 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use wharf_base::proto::internal::suspend::Wait;
 use wharf_base::proto::internal::suspend::wait::Due;
 use wharf_base::proto::internal::{AwaitedChild, Suspension};
-use wharf_base::types::State as Phase;
+use wharf_base::types::{QueueName, State as Phase};
 
 use crate::commands::settle::check_count;
 use crate::index::{Alarm, rearm};
@@ -18,8 +18,9 @@ use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::command::{Lease, NewPackage, Reply, Suspend};
 use crate::model::entry::{WrittenPackage, written};
-use crate::model::labels::dead_letter_origin;
-use crate::model::package::Settlement;
+use crate::model::identity::Identity;
+use crate::model::labels::{dead_letter_origin, place_of_death};
+use crate::model::package::{Package, Settlement};
 use crate::model::reject::{Reject, Result};
 use crate::model::run::{CHILD_FAILED, DurableStep, Kind, STEP_BYTES, Status, data_bytes, failed};
 use crate::model::scheduling::Cascade;
@@ -251,16 +252,30 @@ impl Machine {
         AwaitedChild { queue, id, content_hash, moved_to, run_id, .. }: &AwaitedChild,
     ) -> Option<Slot> {
         let stored = self.locate(queue, id).filter(|slot| self.state.packages.at(*slot).content_hash == *content_hash);
-        let slot = self.latest_copy(stored.or_else(|| self.locate_copy(moved_to, *content_hash))?);
+        let job = Identity::of_run(run_id, None, id).filter(|_| self.state.has(version::JOBS));
+        let current = job.and_then(|job| self.job_records(job).first().copied());
+        let slot = current
+            .or_else(|| Some(self.latest_copy(stored.or_else(|| self.locate_copy(moved_to, *content_hash))?)))?;
         let child = self.state.packages.at(slot);
-        let is_dead_letter =
-            child.is_dead() && dead_letter_origin(child).is_some_and(|origin| origin.as_str() == queue);
+        let is_dead_letter = child.is_dead()
+            && dead_letter_origin(child).is_some_and(|origin| origin.as_str() == queue)
+            || self.waits_in_chain_of(queue, child);
         ((child.body.queue().as_str() == queue || is_dead_letter) && *child.run_id() == **run_id).then_some(slot)
+    }
+
+    /// Whether it is the dead letter of a job that died in `queue`, anywhere in that queue's chain of dead-letter queues.
+    fn waits_in_chain_of(&self, queue: &str, letter: &Package) -> bool {
+        self.state.has(version::JOBS)
+            && !letter.is_removable()
+            && letter.is_letter_of_its_job()
+            && place_of_death(letter)[0] == queue
+            && self.dead_letter_chain(queue).any(|next| next == letter.body.queue().as_str())
     }
 
     /// Whether an earlier child is still running, or has been completed.
     fn needs_no_start(&self, former: &AwaitedChild) -> bool {
         let child = self.find_child(former).map(|slot| self.state.packages.at(slot));
+        let child = child.filter(|child| child.body.queue().as_str() == former.queue);
         child.is_some_and(|child| !child.is_dead() && (child.phase == Phase::Completed || !child.phase.is_finished()))
     }
 
@@ -268,7 +283,8 @@ impl Machine {
     fn revive_child(&mut self, slot: Slot, step: &DurableStep) -> Option<Slot> {
         let (queue, child) = (&step.child.as_ref()?.queue, self.state.packages.get(slot)?);
         if child.body.queue().as_str() != queue {
-            let id = self.redrive_one(slot, None, &mut BTreeSet::new()).ok()?;
+            let to = QueueName::parse(queue).ok().filter(|_| self.waits_in_chain_of(queue, child));
+            let id = self.redrive_one(slot, to.as_ref(), &mut BTreeSet::new()).ok()?;
             return self.locate(queue, &id.text());
         }
         if child.phase == Phase::Dead {

@@ -156,9 +156,10 @@ impl Machine {
         let counted = package.attempts.saturating_sub(package.run().map_or(0, |run| run.excused_attempts));
         let settings = &self.state.queues.at(package.queue).settings;
         let max = package.body.max_attempts().unwrap_or(settings.max_attempts);
-        // A graceful cancellation needs another delivery, and has its own deadline.
+        // A graceful cancellation earns one more attempt, in which the clean-up can begin.
         let awaits_cleanup = package.cancel_deadline().is_some() && !package.is_cleaning_up();
-        let is_last = attempt.permanent || (counted >= max && !awaits_cleanup && !mutant::is(Mutant::NeverDie));
+        let max = max.saturating_add(awaits_cleanup.into());
+        let is_last = attempt.permanent || (counted >= max && !mutant::is(Mutant::NeverDie));
         let has_begun = package.run().is_some_and(|run| run.has_begun());
         if (is_last && package.is_cleaning_up()) || (awaits_cleanup && !has_begun) {
             // Any other failure stays visible, because the clean-up is incomplete.

@@ -80,6 +80,7 @@ impl Machine {
             run: package.run().cloned(),
             above_limit: self.is_above_limit(package.queue),
             suspect: package.suspect,
+            max_result: settings.max_result as u32,
         }
     }
 

@@ -12,7 +12,7 @@ use crate::model::package::Package;
 
 use crate::model::settings::Settings;
 use crate::model::view::FailureView;
-use crate::model::{NONE, Slot};
+use crate::model::{NONE, Slot, version};
 use crate::tables::ready::depth_of;
 
 impl Machine {
@@ -105,8 +105,13 @@ impl Machine {
 
     /// Records the failure of an unfinished package that no session holds.
     pub(crate) fn note_failure(&mut self, slot: Slot, failure: FailureView) {
+        let has_jobs = self.state.has(version::JOBS);
         let package = self.state.packages.at_mut(slot);
         let before = package.bytes();
+        if has_jobs && package.is_letter_of_its_job() {
+            let of_job = package.failure_of_job().map(Box::new);
+            package.edit_run(|run| run.job_failure = of_job);
+        }
         package.carried_mut().failure = Some(Arc::new(failure));
         self.note_resize(slot, before);
     }

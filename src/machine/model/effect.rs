@@ -63,6 +63,7 @@ pub struct Delivery {
     /// 0 unless it is a continuation that was submitted near a ceiling.
     pub depth: u32,
     pub suspect: bool,
+    pub max_result: u32,
 }
 
 impl Delivery {

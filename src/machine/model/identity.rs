@@ -82,7 +82,18 @@ impl Package {
         (self.body.queue().as_str(), &*self.body.id().text(), self.phase as u32) == (&end.queue, &end.id, end.state)
     }
 
-    pub(crate) fn own_failure(&self) -> Option<&FailureView> {
+    /// The failure with which a dead letter's job died. The letter begins with it, and saves it before it has its own.
+    pub(crate) fn failure_of_job(&self) -> Option<job_end::Failure> {
+        // A letter from a backup or from an older machine version has saved nothing.
+        let is_inherited = |failure: &&FailureView| failure.time <= self.body.create() && !self.is_chained_letter();
+        self.run()?
+            .job_failure
+            .as_deref()
+            .cloned()
+            .or_else(|| self.own_failure().filter(is_inherited).map(store_failure))
+    }
+
+    fn own_failure(&self) -> Option<&FailureView> {
         self.carried()?.failure.as_deref()
     }
 
@@ -101,9 +112,9 @@ impl Package {
         let ([queue, id], state, failure) = if self.is_letter_of_its_job() {
             (place_of_death(self), Phase::Dead, self.failure_of_job())
         } else {
-            ([self.body.queue().to_string(), self.body.id().to_string()], phase, self.own_failure())
+            ([self.body.queue().to_string(), self.body.id().to_string()], phase, self.own_failure().map(store_failure))
         };
-        let failure = failure.filter(|_| state != Phase::Completed).map(store_failure);
+        let failure = failure.filter(|_| state != Phase::Completed);
         Some(JobEnd { queue, id, state: state as u32, failure })
     }
 }

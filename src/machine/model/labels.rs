@@ -11,7 +11,6 @@ use wharf_base::types::{QueueName, State as Phase, limits};
 use crate::model::body::PackageBody;
 use crate::model::command::{Flow, NewPackage};
 use crate::model::package::Package;
-use crate::model::view::FailureView;
 use crate::model::{truncate, version};
 
 type Labels = BTreeMap<String, String>;
@@ -61,12 +60,10 @@ impl Package {
         self.body.queue().as_str() == queue || dead_letter_origin(self).is_some_and(|origin| origin.as_str() == queue)
     }
 
-    /// The failure of a dead letter, unless that comes from a worker of a dead-letter queue or from a cancellation.
-    pub(crate) fn failure_of_job(&self) -> Option<&FailureView> {
+    /// Whether it is the dead letter of a dead letter.
+    pub(crate) fn is_chained_letter(&self) -> bool {
         let [(_, first_queue), _] = FIRST_ORIGIN;
-        let failure = self.own_failure()?;
-        let is_copied = label(&self.body, ERROR) == Some(truncate(&failure.message, limits::MAX_LABEL_VALUE_BYTES));
-        (is_copied && label(&self.body, first_queue).is_none()).then_some(failure)
+        label(&self.body, first_queue).is_some()
     }
 
     /// Whether a redrive applies to it.

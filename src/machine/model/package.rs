@@ -233,7 +233,8 @@ impl Package {
 
     /// Bytes that count against budgets.
     pub fn bytes(&self) -> u64 {
-        let acquired = self.carried().map_or(0, |carried| carried.bytes()) + self.run().map_or(0, |run| run.bytes());
+        let acquired = self.carried().map_or(0, |carried| carried.bytes())
+            + self.run().map_or(0, |run| run.bytes() + run.job_failure_bytes());
         (self.body.bytes() + acquired + OVERHEAD_BYTES) as u64
     }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 pub use wharf_base::proto::internal::DurableStep;
 pub use wharf_base::proto::internal::durable_step::{Kind, Status};
-use wharf_base::proto::internal::{AwaitedChild, JobEnd, Progress, RestoredAs, StoredRun, Suspension};
+use wharf_base::proto::internal::{AwaitedChild, JobEnd, Progress, RestoredAs, StoredRun, Suspension, job_end};
 use wharf_base::types::{State as Phase, Wall, limits};
 
 pub(crate) use self::mailbox::message_hash;
@@ -68,6 +68,8 @@ pub struct Run {
     pub(crate) job_end: Option<Box<JobEnd>>,
     /// Another package has had the job's original id since. Only the job's newest copy is kept up to date.
     pub(crate) lost_id: bool,
+    /// For a dead letter that has had a failure of its own, the one with which its job died.
+    pub(crate) job_failure: Option<Box<job_end::Failure>>,
 }
 
 /// What a step counts against `MAX_STEP_BYTES`.
@@ -219,6 +221,11 @@ impl Run {
         RUN_BYTES + self.steps.len() * STEP_BYTES + self.data_bytes + progress + size_of_val(&*self.message_keys)
     }
 
+    #[inline]
+    pub(crate) fn job_failure_bytes(&self) -> usize {
+        self.job_failure.as_ref().map_or(0, |failure| JOB_END_BYTES + prost::Message::encoded_len(&**failure))
+    }
+
     /// What the job's identity and its end allocate.
     pub(crate) fn identity_bytes(&self) -> usize {
         self.id.len()
@@ -243,6 +250,7 @@ impl Run {
             restored_as,
             job_end,
             lost_id,
+            job_failure,
         } = self;
         StoredRun {
             id: id.to_string(),
@@ -259,6 +267,7 @@ impl Run {
             restored_as: restored_as.as_deref().cloned(),
             job_end: job_end.as_deref().cloned(),
             lost_id: *lost_id,
+            job_failure: job_failure.as_deref().cloned(),
         }
     }
 
@@ -278,6 +287,7 @@ impl Run {
             restored_as,
             job_end,
             lost_id,
+            job_failure,
         }: StoredRun,
     ) -> Self {
         let data_bytes = steps.iter().map(data_bytes).sum();
@@ -298,6 +308,7 @@ impl Run {
             calls_before_compensation,
             restored_as: restored_as.map(Box::new),
             job_end: job_end.map(Box::new),
+            job_failure: job_failure.map(Box::new),
             lost_id,
         }
     }

@@ -2064,7 +2064,8 @@ class Delivery(_Message):
     inherits_max_attempts: _b.bool
     depth: _b.int
     excused_attempts: _b.int
-    def __init__(self, *, package: _t.Any = ..., fence: _t.Any = ..., lease: _t.Any = ..., attempt: _t.Any = ..., checkpoint: _t.Any = ..., redeliveries: _t.Any = ..., steps: _t.Any = ..., run_id: _t.Any = ..., above_limit: _t.Any = ..., suspect: _t.Any = ..., inherits_max_attempts: _t.Any = ..., depth: _t.Any = ..., excused_attempts: _t.Any = ...) -> None: ...
+    max_result: _b.int
+    def __init__(self, *, package: _t.Any = ..., fence: _t.Any = ..., lease: _t.Any = ..., attempt: _t.Any = ..., checkpoint: _t.Any = ..., redeliveries: _t.Any = ..., steps: _t.Any = ..., run_id: _t.Any = ..., above_limit: _t.Any = ..., suspect: _t.Any = ..., inherits_max_attempts: _t.Any = ..., depth: _t.Any = ..., excused_attempts: _t.Any = ..., max_result: _t.Any = ...) -> None: ...
 
 class Deliver(_Message):
     deliveries: _c.RepeatedCompositeFieldContainer[Delivery]

@@ -123,7 +123,10 @@ export function packagePage(queue, id) {
         ? ui.notice(
             "neutral",
             "The queue no longer stores this package",
-            recorded && "This is its entry in the node's history.",
+            recorded &&
+              (item.movedTo
+                ? "This is its entry in the node's history. The job moved on, and may have run since."
+                : "This is its entry in the node's history."),
           )
         : ui.card("Explanation", diagnosis(item)),
       progressCard(item),

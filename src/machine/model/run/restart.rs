@@ -61,6 +61,7 @@ impl Run {
     pub(crate) fn moved(mut self, is_letter: bool) -> Self {
         self.retain(|step| !step.of_letter);
         self.is_letter = is_letter;
+        self.job_failure.take_if(|_| !is_letter);
         self.reopen();
         self
     }

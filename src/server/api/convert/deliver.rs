@@ -66,8 +66,9 @@ fn is_alike(one: &Delivery, other: &Delivery) -> bool {
             above_limit,
             suspect,
             depth,
+            max_result,
         } = delivery;
-        (body.create(), *lease_ms, *attempt, *max_attempts, *priority, *above_limit, *suspect, *depth)
+        (body.create(), *lease_ms, *attempt, *max_attempts, *priority, *above_limit, *suspect, *depth, *max_result)
     };
     Arc::ptr_eq(one.body.profile(), other.body.profile()) && numbers(one) == numbers(other)
 }
@@ -106,6 +107,7 @@ impl Common {
         number(10, delivery.suspect.into(), to);
         number(11, body.max_attempts().is_none().into(), to);
         number(12, delivery.depth.into(), to);
+        prost::encoding::uint32::encode(14, &delivery.max_result, to);
     }
 
     /// Appends a delivery that has these shared fields.
@@ -223,6 +225,7 @@ mod tests {
             redeliveries: set % 4 * 100,
             run: None,
             above_limit: is(9),
+            max_result: u32::from(is(9)) << 20,
             suspect: is(10),
             depth: set % 201,
             checkpoint: Blob::copied(&vec![1; set as usize % 7 * 50]),
@@ -260,6 +263,7 @@ mod tests {
             Delivery { max_attempts: 9, ..usual.clone() },
             Delivery { priority: 9, ..usual.clone() },
             Delivery { above_limit: true, ..usual.clone() },
+            Delivery { max_result: 7, ..usual.clone() },
             Delivery { depth: 9, ..usual.clone() },
             Delivery { suspect: true, ..usual.clone() },
             Delivery { checkpoint: Blob::copied(b"9"), ..usual.clone() },

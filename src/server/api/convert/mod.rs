@@ -215,6 +215,7 @@ pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
         redeliveries,
         run,
         above_limit,
+        max_result,
         suspect,
         depth,
     } = delivery;
@@ -255,6 +256,7 @@ pub fn delivery(delivery: effect::Delivery) -> v1::Delivery {
         inherits_max_attempts: body.max_attempts().is_none(),
         depth,
         excused_attempts,
+        max_result: Some(max_result),
     }
 }
 
