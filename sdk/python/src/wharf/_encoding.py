@@ -12,11 +12,17 @@ BINARY = "application/octet-stream"
 _to_json = json.JSONEncoder(separators=(",", ":"), allow_nan=False, ensure_ascii=False).encode
 
 
+class EncodedJson(bytes):
+    """A value that is already encoded as JSON."""
+
+
 def encode(value: object) -> tuple[bytes, str]:
     """Returns the bytes and the content type. Raises TypeError or ValueError if JSON cannot represent the value."""
     if value is None:
         return b"", ""
     if isinstance(value, (bytes, bytearray, memoryview)):
+        if isinstance(value, EncodedJson):
+            return bytes(value), JSON
         # Empty bytes need a content type to be distinguishable from None.
         return bytes(value), "" if len(value) else BINARY
     if isinstance(value, str):

@@ -62,8 +62,7 @@ def test_a_suspension_does_not_finish_a_task(tasks, wharf_client, name):
     signals.task_finished.connect(record)
     wharf_client.create_queue("default", max_attempts=1)
     with default_task_backend.worker(["default"]).background():
-        assert finished(getattr(tasks, name).enqueue()).return_value == "awake"
-    assert seen == ["SUCCESSFUL"]
+        assert (finished(getattr(tasks, name).enqueue()).return_value, seen) == ("awake", ["SUCCESSFUL"])
 
 
 @pytest.mark.parametrize(
@@ -279,6 +278,5 @@ def test_task_options_apply_through_the_outbox(tasks, wharf_client):
     result = tasks.look_up.using(backend="transactional").enqueue()
     wharf.django.Relay().flush()
     with default_task_backend.worker().background():
-        assert finished(result).attempts == 1
-    assert seen == ["FAILED"]
+        assert (finished(result).attempts, until(lambda: seen, "task_finished")) == (1, ["FAILED"])
     assert wharf_client.get(*result.id.split(":")).max_attempts == 7

@@ -1,8 +1,8 @@
-"""`task_finished` is sent once, and agrees with the stored result."""
+"""`task_finished` is sent as soon as the outcome is decided, and agrees with the stored result."""
 
 import asyncio
 import importlib
-import logging
+import math
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -21,6 +21,7 @@ from wharf._worker.runtime import Runtime
 def endings(outboxes, wharf_client, monkeypatch, tmp_path):
     monkeypatch.setenv("SHOP_SIGNALS", str(tmp_path))
     wharf_client.create_queue("mail", max_attempts=2, backoff={"initial": 0.001})
+    wharf_client.create_queue("follow-ups")
     return importlib.import_module("shop.endings")
 
 
@@ -49,6 +50,23 @@ def new_worker(endings, pool, monkeypatch):
     return create
 
 
+@contextmanager
+def connected(receiver):
+    signals.task_finished.connect(receiver)
+    try:
+        yield
+    finally:
+        signals.task_finished.disconnect(receiver)
+
+
+@pytest.fixture
+def waits(monkeypatch):
+    """The ids of the packages whose slot has waited for the cluster's answer."""
+    ids, settle = [], Runtime.settle
+    monkeypatch.setattr(Runtime, "settle", lambda *args: ids.append(f"mail:{args[1].id}") or settle(*args))
+    return ids
+
+
 def stored(result):
     until(lambda: result.refresh() or result.is_finished, "the result")
     return [result.status, result.attempts]
@@ -60,6 +78,7 @@ def stored(result):
         ("success", "SUCCESSFUL", 1),
         ("large result", "SUCCESSFUL", 1),
         ("oversized result", "FAILED", 2),
+        ("child", "SUCCESSFUL", 1),
         ("rejected child", "FAILED", 2),
         ("rejected suspension", "FAILED", 2),
         ("nested exception", "FAILED", 2),
@@ -87,8 +106,9 @@ def test_a_timeout_is_signalled_unless_it_kills_the_process(endings, new_worker,
     assert endings.recorded(result) == ([] if pool == "process" else [stored(result)])
 
 
-def test_a_discarded_result_is_not_signalled(endings, new_worker):
-    result = endings.end.enqueue(how="cancellation")
+@pytest.mark.parametrize("how", ["cancellation", "unnoticed cancellation"])
+def test_a_discarded_result_is_not_signalled(endings, new_worker, how):
+    result = endings.end.enqueue(how=how)
     with new_worker().background():
         assert stored(result)[0] == "FAILED"
     assert endings.recorded(result) == []
@@ -114,7 +134,7 @@ def test_a_queue_without_retention(endings, new_worker, wharf_client):
     assert list(map(endings.recorded, results)) == [[["FAILED", 3]]] * 5
 
 
-@pytest.mark.parametrize(("how", "status"), [("success", "SUCCESSFUL"), ("limit lowered", "FAILED")])
+@pytest.mark.parametrize(("how", "status"), [("child", "SUCCESSFUL"), ("limit lowered", "FAILED")])
 def test_a_lost_acknowledgement(endings, new_worker, wharf_node, how, status):
     endings.file("hold task").touch()
     result = endings.end.enqueue(how=how)
@@ -134,7 +154,7 @@ def test_an_unknown_outcome_is_logged(endings, new_worker, wharf_node, caplog, c
         Runtime, "connect", lambda runtime, config: runtimes.append(runtime) or connect(runtime, config)
     )
     endings.file("hold task").touch()
-    result = endings.end.enqueue(how="success")
+    result = endings.end.enqueue(how="child")
     with Blackhole(wharf_node.addr) as proxy, suppress(*[wharf.Error] * (end == "fatal error")):
         with new_worker(addr=proxy.addr, drain_timeout=0).background():
             until(endings.file("running").exists)
@@ -147,12 +167,12 @@ def test_an_unknown_outcome_is_logged(endings, new_worker, wharf_node, caplog, c
     assert "task_finished is not sent" in caplog.text + capfd.readouterr().err
 
 
-def test_a_slow_receiver_outlasts_every_limit_of_its_task(endings, new_worker, wharf_client, monkeypatch):
+def test_a_slow_receiver_outlasts_every_limit_of_its_task(endings, new_worker, pool, wharf_client, monkeypatch):
     monkeypatch.setattr(wharf._worker.threads, "CANCEL_GRACE_SECONDS", 0)
     wharf_client.update_queue("mail", lease=2, max_run=2)
     endings.file("hold receiver").touch()
-    first, prefetched = (endings.end.enqueue(how="success") for _ in range(2))
-    worker = new_worker(task_timeout=1)
+    first, prefetched = (endings.end.enqueue(how="child") for _ in range(2))
+    worker = new_worker(task_timeout=None if pool == "process" else 1)
     with ThreadPoolExecutor(1) as executor:
         running = executor.submit(worker.run)
         try:
@@ -171,30 +191,107 @@ def test_a_slow_receiver_outlasts_every_limit_of_its_task(endings, new_worker, w
 
 def test_the_drain_timeout_cancels_a_receiver(endings, new_worker):
     endings.file("hold receiver").touch()
-    result = endings.end.enqueue(how="success")
+    result = endings.end.enqueue(how="child")
     with new_worker(drain_timeout=0.5).background():
         until(endings.file("receiving").exists)
     assert (endings.recorded(result), stored(result)) == (["cancelled"], ["SUCCESSFUL", 1])
 
 
+@pytest.mark.parametrize("pool", ["process"])
+def test_a_receiver_after_the_answer_has_its_own_timeout(endings, new_worker, caplog):
+    endings.file("hold receiver").touch()
+    first = endings.end.enqueue(how="child")
+    with new_worker(task_timeout=1).background():
+        until(lambda: "timed out after 1s while signalling" in caplog.text)
+        endings.file("hold receiver").unlink()
+        stored(second := endings.end.enqueue(how="child"))
+    assert (stored(first), endings.recorded(first)) == (["SUCCESSFUL", 1], [])
+    assert endings.recorded(second) == [["SUCCESSFUL", 1]]
+
+
 @pytest.mark.parametrize("pool", ["thread"])
-def test_a_cluster_that_reports_no_state(endings, new_worker, monkeypatch):
+def test_a_receiver_after_the_answer_releases_prefetched_tasks(endings, new_worker, wharf_client, monkeypatch):
+    monkeypatch.setattr(wharf._worker.runtime, "OCCUPIED_SECONDS", math.inf)
+    endings.file("hold receiver").touch()
+    _, prefetched = (endings.end.enqueue(how="child") for _ in range(2))
+    with new_worker().background():
+        until(endings.file("receiving").exists)
+        until(lambda: wharf_client.get(*prefetched.id.split(":")).state == "READY")
+        endings.file("hold receiver").unlink()
+
+
+@pytest.mark.parametrize("pool", ["thread"])
+def test_only_failures_wait_for_an_older_cluster(endings, new_worker, monkeypatch, waits):
+    @contextmanager
+    def without_max_result(delivery):
+        delivery._message.ClearField("max_result")
+        yield
+
     settle = Runtime.settle
     monkeypatch.setattr(Runtime, "settle", lambda *args: settle(*args)._replace(state=0))
-    results = [endings.end.enqueue(how=how) for how in ("success", "oversized result", "failed clean-up")]
-    with new_worker().background():
+    results = [endings.end.enqueue(how=how) for how in ("success", "child", "nested exception", "failed clean-up")]
+    with new_worker(middleware=[without_max_result]).background():
         expected = [[stored(result)] for result in results]
     assert list(map(endings.recorded, results)) == expected
+    assert list(map(waits.count, (result.id for result in results))) == [0, 0, 2, 1]
 
 
-@pytest.mark.parametrize(("level", "waits"), [(logging.INFO, 1), (logging.WARNING, 0)])
-def test_an_unobserved_success_does_not_wait(endings, monkeypatch, caplog, level, waits):
-    calls, settle = [], Runtime.settle
-    monkeypatch.setattr(Runtime, "settle", lambda *args: calls.append(args) or settle(*args))
-    monkeypatch.setattr(signals.task_finished, "receivers", signals.task_finished.receivers[:1])
-    with caplog.at_level(level, "django.tasks"), default_task_backend.worker(["mail"]).background():
-        stored(endings.end.enqueue(how="success"))
-    assert len(calls) == caplog.text.count("state=SUCCESSFUL") == waits
+def test_a_plain_success_is_signalled_before_it_is_stored(endings, new_worker, waits):
+    endings.file("hold receiver").touch()
+    result = endings.end.enqueue(how="success")
+    with new_worker().background():
+        until(endings.file("receiving").exists)
+        result.refresh()
+        endings.file("hold receiver").unlink()
+    assert (result.status, waits) == ("RUNNING", [])
+    assert endings.recorded(result) == [stored(result)] == [["SUCCESSFUL", 1]]
+
+
+@pytest.mark.parametrize("pool", ["thread"])
+def test_the_receiver_of_a_plain_success_is_part_of_the_attempt(endings, new_worker, wharf_client):
+    def follow_up(**_):
+        delivery = wharf.current_delivery()
+        delivery.add_child("follow-ups", delivery.step("step", lambda: "payload"), id="child")
+
+    with connected(follow_up), new_worker().background():
+        stored(result := endings.end.enqueue(how="success"))
+    assert endings.recorded(result) == [stored(result)] == [["SUCCESSFUL", 1]]
+    assert wharf_client.get("follow-ups", "child").payload == b"payload"
+
+
+@pytest.mark.parametrize("pool", ["thread"])
+@pytest.mark.parametrize("cause", ["exception", "rejected child", "timeout"])
+def test_a_failure_after_a_signalled_success(endings, new_worker, cause):
+    @contextmanager
+    def fail(delivery):
+        yield
+        if cause == "exception":
+            raise ConnectionError
+        if cause == "timeout":
+            delivery.wait_cancelled()
+        else:
+            delivery.add_child("missing")
+
+    with new_worker(middleware=[fail], task_timeout=1 if cause == "timeout" else None).background():
+        assert stored(result := endings.end.enqueue(how="success")) == ["FAILED", 2]
+    assert endings.recorded(result) == [["SUCCESSFUL", 1], ["SUCCESSFUL", 2], ["FAILED", 2]]
+
+
+@pytest.mark.parametrize("pool", ["thread"])
+def test_a_forwarded_result_waits(endings, new_worker, wharf_client, waits):
+    wharf_client.submit("mail", {"how": "success"}, kind=endings.end.module_path, id="task", forward_to="follow-ups")
+    with new_worker().background():
+        stored(result := endings.end.get_result("mail:task"))
+    assert (endings.recorded(result), waits) == ([["SUCCESSFUL", 1]], [result.id])
+
+
+@pytest.mark.parametrize("pool", ["thread"])
+def test_an_unread_message_is_no_success(endings, new_worker, wharf_client):
+    result = endings.end.enqueue(how="success")
+    wharf_client.submit("mail", id=result.id.removeprefix("mail:"), message=wharf.NewMessage("note", 1))
+    with new_worker().background():
+        assert stored(result)[0] == "FAILED"
+    assert endings.recorded(result) == []
 
 
 def test_a_nested_exception_class(endings):
@@ -344,14 +441,10 @@ def test_a_delivery_that_did_not_run_is_no_attempt(run, wharf_client):
     assert run("invoice") == ("FAILED", 1, KeyError)
 
 
-def test_a_receiver_cannot_add_a_child(endings, caplog):
+def test_a_receiver_after_the_answer_cannot_add_a_child(endings, caplog):
     def add_child(**_):
         wharf.current_delivery().add_child("mail")
 
-    signals.task_finished.connect(add_child)
-    try:
-        with default_task_backend.worker(["mail"]).background():
-            assert stored(endings.end.enqueue(how="success")) == ["SUCCESSFUL", 1]
-    finally:
-        signals.task_finished.disconnect(add_child)
+    with connected(add_child), default_task_backend.worker(["mail"]).background():
+        assert stored(endings.end.enqueue(how="child")) == ["SUCCESSFUL", 1]
     assert [record.exc_info[0] for record in caplog.records if record.name == "django.dispatch"] == [wharf.UsageError]

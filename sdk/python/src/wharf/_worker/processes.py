@@ -172,7 +172,12 @@ class Slot:
                 if cut_off != delivery._cut_off:
                     self._pipe.send(("cut off", cut_off := not cut_off))
                 if running.returned_at and not self._runtime.done.is_set():
-                    continue
+                    if (timeout := running.handler.timeout) is None or monotonic() - running.answered_at <= timeout:
+                        continue
+                    text = "a pool process timed out after %gs while signalling the outcome of package %s/%s"
+                    log.error(text, timeout, delivery.queue, delivery.id)
+                    self._reap(0)
+                    return attempt.DISCARDED
                 if reason := delivery._cancel_reason:
                     if reason == "timeout" or monotonic() - running.cancelled_at > CANCEL_GRACE_SECONDS:
                         self._reap(0)

@@ -495,9 +495,9 @@ class Runtime:
         for running in attempts:
             if (report := running.delivery._progress) is not None:
                 self._send(_frames.pack(_frames.PROGRESS, running.fence, body=report))
-            without_lease = now - min(running.cancelled_at, running.answered_at)
             # After a batch come its suspects, which would be charged for the time that they wait.
-            if without_lease > (0 if running.handler.batching else OCCUPIED_SECONDS):
+            patience = 0 if running.handler.batching else OCCUPIED_SECONDS
+            if now - running.cancelled_at > patience or now - running.answered_at > TICK_SECONDS:
                 unavailable += 1
             elif now - running.started > OCCUPIED_SECONDS:
                 long_running[running.session] += 1

@@ -184,10 +184,11 @@ class WharfBackend(BaseTaskBackend):
         value = _call(task, delivery, *context, *result.args, **result.kwargs)
         if delivery.suspended:
             return None
-        value = signals.return_value = _normalize_result(value)
+        value, encoded = _encode_result(value, {**kept, "started_at": started.isoformat(), "worker": worker})
         if delivery._cancel_reason == "timeout":
             raise TimeoutError("the task exceeded task_timeout")
-        return {**kept, "value": value, "started_at": started.isoformat(), "worker": worker}
+        signals.returned(delivery, value, len(encoded))
+        return encoded
 
 
 def _handle(alias: str, queue: str, delivery: Delivery) -> object:
@@ -228,11 +229,11 @@ def _call(task: AnyTask, delivery: Delivery, /, *args: object, **kwargs: object)
         return async_to_sync(call_handler_async)(lambda _: task.acall(*args, **kwargs), delivery)
 
 
-def _normalize_result(value: object) -> object:
+def _encode_result(value: object, details: Mapping[str, object]) -> tuple[object, bytes]:
+    """Returns the normalized value and the package's result. Django accepts NaN and lone surrogates, unlike JSON."""
     try:
         plain = normalize_json(value)
-        _encoding.encode(plain)  # Django accepts NaN and lone surrogates.
-        return plain
+        return plain, _encoding.EncodedJson(_encoding.encode({"value": plain, **details})[0])
     except (TypeError, ValueError) as error:
         raise PermanentFailure(f"the result is not JSON: {error}", code="RESULT_NOT_SERIALIZABLE") from None
 

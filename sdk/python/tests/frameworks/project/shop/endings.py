@@ -62,6 +62,8 @@ def end(how):
             return 1
         case "large result" | "oversized result":
             return "x" * (2 << 20)
+        case "child":
+            return delivery.add_child("follow-ups")
         case "rejected child":
             return delivery.add_child("missing")
         case "rejected suspension":
@@ -79,7 +81,10 @@ def end(how):
             delivery.progress(0.5)
         case "cancellation":
             app.client.cancel("mail", delivery.id)
-            return 1
+            return delivery.wait_cancelled()
+        case "unnoticed cancellation":
+            app.client.cancel("mail", delivery.id)
+            return delivery.add_child("follow-ups")
         case "clean-up" | "failed clean-up" | "late cancellation":
             delivery.step("start", int)
             app.client.cancel("mail", delivery.id, graceful=True)
