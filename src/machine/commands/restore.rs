@@ -80,9 +80,9 @@ impl Machine {
         let mut taken = BTreeMap::new();
         for (package, details) in packages.iter_mut().zip(details) {
             if let Some(run) = &mut details.run {
-                (run.job_end, run.job_failure) = (None, None);
+                run.job_end = None;
                 if !self.state.has(version::JOBS) {
-                    (run.restored_as, run.lost_id) = (None, false);
+                    (run.restored_as, run.lost_id, run.job_failure) = (None, false, None);
                 }
             }
             let Some(queue) = self.index.queue(&package.queue) else { continue };

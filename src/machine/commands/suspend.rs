@@ -19,8 +19,8 @@ use crate::machine::Machine;
 use crate::model::command::{Lease, NewPackage, Reply, Suspend};
 use crate::model::entry::{WrittenPackage, written};
 use crate::model::identity::Identity;
-use crate::model::labels::{dead_letter_origin, place_of_death};
-use crate::model::package::{Package, Settlement};
+use crate::model::labels::dead_letter_origin;
+use crate::model::package::Settlement;
 use crate::model::reject::{Reject, Result};
 use crate::model::run::{CHILD_FAILED, DurableStep, Kind, STEP_BYTES, Status, data_bytes, failed};
 use crate::model::scheduling::Cascade;
@@ -246,7 +246,7 @@ impl Machine {
         }
     }
 
-    /// An earlier child, if it is in its queue or is a dead letter from there.
+    /// An earlier child, if it is in its queue or is a dead letter.
     pub(crate) fn find_child(
         &self,
         AwaitedChild { queue, id, content_hash, moved_to, run_id, .. }: &AwaitedChild,
@@ -259,17 +259,8 @@ impl Machine {
         let child = self.state.packages.at(slot);
         let is_dead_letter = child.is_dead()
             && dead_letter_origin(child).is_some_and(|origin| origin.as_str() == queue)
-            || self.waits_in_chain_of(queue, child);
+            || (self.state.has(version::JOBS) && child.is_letter_of_its_job() && !child.is_removable());
         ((child.body.queue().as_str() == queue || is_dead_letter) && *child.run_id() == **run_id).then_some(slot)
-    }
-
-    /// Whether it is the dead letter of a job that died in `queue`, anywhere in that queue's chain of dead-letter queues.
-    fn waits_in_chain_of(&self, queue: &str, letter: &Package) -> bool {
-        self.state.has(version::JOBS)
-            && !letter.is_removable()
-            && letter.is_letter_of_its_job()
-            && place_of_death(letter)[0] == queue
-            && self.dead_letter_chain(queue).any(|next| next == letter.body.queue().as_str())
     }
 
     /// Whether an earlier child is still running, or has been completed.
@@ -283,7 +274,14 @@ impl Machine {
     fn revive_child(&mut self, slot: Slot, step: &DurableStep) -> Option<Slot> {
         let (queue, child) = (&step.child.as_ref()?.queue, self.state.packages.get(slot)?);
         if child.body.queue().as_str() != queue {
-            let to = QueueName::parse(queue).ok().filter(|_| self.waits_in_chain_of(queue, child));
+            // The caller's permissions cover only the child's queue, and so the dead letters that come from there.
+            let to = match dead_letter_origin(child).is_some_and(|origin| origin.as_str() == queue) {
+                true => None,
+                false if self.dead_letter_chain(queue).any(|next| next == child.body.queue().as_str()) => {
+                    Some(QueueName::parse(queue).ok()?)
+                }
+                false => return None,
+            };
             let id = self.redrive_one(slot, to.as_ref(), &mut BTreeSet::new()).ok()?;
             return self.locate(queue, &id.text());
         }

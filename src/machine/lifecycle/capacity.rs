@@ -15,7 +15,7 @@ use crate::model::command::Flow;
 use crate::model::entry::WrittenPackage;
 use crate::model::options::cost;
 use crate::model::reject::{Reject, Result};
-use crate::model::run::{STEP_BYTES, data_bytes};
+use crate::model::run::{STEP_BYTES, data_bytes, failure_bytes};
 use crate::model::scheduling::{KeyClaim, Scope, SharedResult};
 use crate::model::settings::Settings;
 use crate::model::{QueueNo, overhead, version};
@@ -205,6 +205,8 @@ impl Machine {
         if let Origin::Restore(_, details) = origin {
             let steps = details.run.iter().flat_map(|run| &run.steps);
             size.memory += steps.map(|step| (STEP_BYTES + data_bytes(step)) as u64).sum::<u64>();
+            size.memory +=
+                details.run.as_ref().and_then(|run| run.job_failure.as_ref()).map_or(0, failure_bytes) as u64;
         }
         if (rule == Limits::Ceiling || self.is_continuation(origin, new)) && self.has_ceilings() {
             // The children of a command claim their space together, afterwards.

@@ -84,7 +84,7 @@ impl Package {
 
     /// The failure with which a dead letter's job died. The letter begins with it, and saves it before it has its own.
     pub(crate) fn failure_of_job(&self) -> Option<job_end::Failure> {
-        // A letter from a backup or from an older machine version has saved nothing.
+        // A letter from an older machine version has saved nothing.
         let is_inherited = |failure: &&FailureView| failure.time <= self.body.create() && !self.is_chained_letter();
         self.run()?
             .job_failure
@@ -127,14 +127,24 @@ fn store_failure(FailureView { cause, message, code, time, worker }: &FailureVie
 /// In `QUEUE/ID@TIME`, both names can contain a slash. The id of a copy begins like the original's, which tells them apart.
 fn parse<'a>(run_id: &'a str, copy_id: &str) -> Option<Identity<'a>> {
     let (name, time) = run_id.rsplit_once('@')?;
-    let mut splits = name.match_indices('/').take(2).map(|(at, _)| (&name[..at], &name[at + 1..]));
-    let (queue, id) = splits.find(|(_, id)| copy_id.starts_with(truncate(id, limits::MAX_ID_BYTES / 2)))?;
+    let splits = name.match_indices('/').take(2).map(|(at, _)| (&name[..at], &name[at + 1..]));
+    let whole = splits.clone().find(|(_, id)| copy_id.starts_with(truncate(id, limits::MAX_ID_BYTES / 2)));
+    // A child that its parent has submitted again shares only a part of the id, if any.
+    let shared = |id: &str| id.bytes().zip(copy_id.bytes()).take_while(|(one, other)| one == other).count();
+    let (queue, id) = whole.or_else(|| splits.max_by_key(|(_, id)| shared(id)))?;
     Some(Identity { queue, id, create: Wall(time.parse().ok()?) })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_child_that_was_submitted_again_keeps_its_identity() {
+        for (queue, id, again) in [("a", "p#1.0", "p#9.0"), ("a", "p/q#1.0", "p/q#9.0"), ("a/b", "x", "y")] {
+            assert_eq!(parse(&format!("{queue}/{id}@5"), again), Some(Identity { queue, id, create: Wall(5) }));
+        }
+    }
 
     #[test]
     fn names_can_contain_the_separators() {

@@ -81,6 +81,10 @@ pub fn data_bytes(step: &DurableStep) -> usize {
     step.value.len() + child + texts.map(String::len).iter().sum::<usize>()
 }
 
+pub(crate) fn failure_bytes(failure: &job_end::Failure) -> usize {
+    JOB_END_BYTES + prost::Message::encoded_len(failure)
+}
+
 fn default_id(body: &PackageBody) -> String {
     format!("{}/{}@{}", body.queue(), body.id(), body.create().0)
 }
@@ -223,7 +227,7 @@ impl Run {
 
     #[inline]
     pub(crate) fn job_failure_bytes(&self) -> usize {
-        self.job_failure.as_ref().map_or(0, |failure| JOB_END_BYTES + prost::Message::encoded_len(&**failure))
+        self.job_failure.as_deref().map_or(0, failure_bytes)
     }
 
     /// What the job's identity and its end allocate.

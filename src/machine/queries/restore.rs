@@ -39,6 +39,7 @@ impl Restorable<'_> {
         let after = package.flow.iter_mut().flat_map(|flow| &mut flow.after);
         after.filter(|after| after.queue == from).for_each(|after| to.clone_into(&mut after.queue));
         if let Some(run) = details.run.as_mut().filter(|_| from != to) {
+            run.job_failure = None;
             run.restored_as = Some(RestoredAs { queue: to.to_owned(), id: package.id.clone(), create: details.create });
         }
     }
@@ -137,6 +138,7 @@ impl Machine {
                 run: package.run().map(|original| {
                     let mut run = package.continued_run();
                     run.prepare_restore(original);
+                    run.job_failure = package.failure_of_job().filter(|_| package.is_letter_of_its_job()).map(Box::new);
                     if package.phase == Phase::Dead {
                         run.reopen();
                     }

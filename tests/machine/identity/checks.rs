@@ -132,11 +132,7 @@ impl Run {
         assert_eq!(found.as_ref().map(row), expected, "{name:?} in {model:#?}");
         // A worker's error is the name of its queue.
         if let Some(found) = found.filter(|found| found.state == State::Dead && letter.is_none()) {
-            // A restore does not bring it back.
-            let is_own = found
-                .last_failure
-                .as_ref()
-                .map_or(model.has_restored, |failure| &*failure.message == found.queue.as_str());
+            let is_own = found.last_failure.as_ref().is_some_and(|failure| &*failure.message == found.queue.as_str());
             assert!(is_own, "{name:?}: {found:?} in {model:#?}");
         }
     }

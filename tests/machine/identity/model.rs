@@ -75,7 +75,6 @@ pub struct Model {
     pub records: Vec<Record>,
     /// The last record of each job that has only earlier ones left.
     removed: BTreeMap<Job, Record>,
-    pub has_restored: bool,
     /// Each has named a job of the queue `a`.
     pub dependents: Vec<Dependent>,
 }
@@ -178,7 +177,6 @@ impl Model {
         let has_continued = self.current(&job).is_some_and(Record::can_run)
             || self.last(&job).is_some_and(|last| last.job_state() == State::Completed);
         if self.stored(&name).is_none() && !has_continued {
-            self.has_restored = true;
             self.removed.remove(&job);
             self.records.iter_mut().filter(|other| other.job == job).for_each(|other| other.lost_id = record.lost_id);
             self.records.push(Record { name, job, state: State::Ready, ..record.clone() });

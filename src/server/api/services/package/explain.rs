@@ -8,7 +8,7 @@ use wharf_base::proto::text::escape;
 use wharf_base::proto::v1::reason::Code;
 use wharf_base::proto::v1::{self};
 use wharf_base::types::permission::Action;
-use wharf_base::types::{QueueName, State, Wall};
+use wharf_base::types::{Cause, QueueName, State, Wall};
 use wharf_machine::explain::{Explanation, Why};
 use wharf_machine::flow::Restrictions;
 use wharf_machine::{Machine, Reject};
@@ -76,6 +76,13 @@ fn explain_record(machine: &Machine, core: &Core, call: &Call, queue: &str, id: 
     let specific = parked.or_else(|| match state {
         State::Leased => core.refusals.explain(package.fence.0).map(|refused| vec![refused]),
         State::Dead => why_final(queue, id, run?),
+        State::Cancelled
+            if run?.cancellation().is_some() && package.last_failure.as_ref()?.cause != Cause::Released =>
+        {
+            let why = "the package was cancelled, and its handler failed instead of finishing the clean-up".to_owned();
+            let remedy = format!("see the failure with: wharf get {}", arguments(queue, id));
+            Some(vec![v1::Reason { code: Code::Finished.into(), why, remedy }])
+        }
         _ => why_suspended(queue, id, run.filter(|_| explained.reasons == [Why::Suspended])?),
     });
     let mut reasons = specific.unwrap_or_else(|| all_in_words(queue, id, &explained, &machine.restrictions(queue, id)));
