@@ -139,6 +139,34 @@ def test_children(client, new_queue, serve):
     assert "ZeroDivisionError" in failure.message
 
 
+def test_a_child_that_was_submitted_again_is_taken_from_its_dead_letter_queue(node, client, new_queue, serve):
+    parents, dead = new_queue(max_attempts=1), new_queue()
+    children = new_queue(dead_letter_queue=dead, max_attempts=1)
+    serve({parents: lambda package: package.call("child", children), children: Mock(side_effect=[OSError, OSError, 3])})
+    job = client.submit(parents)
+    assert job.wait(SOON).state == "DEAD"
+    node.run("purge", dead, "--all", "--yes")
+    for state in ("DEAD", "COMPLETED"):
+        client.retry_job(parents, job.id)
+        assert job.wait(SOON).state == state
+    assert client.redrive_queue(dead) == 0
+
+
+def test_a_failed_clean_up_is_explained(node, client, new_queue, serve):
+    def handler(package):
+        try:
+            package.sleep("long", 3600)
+        except wharf.Cancelled:
+            raise OSError("no refund") from None
+
+    serve({(queue := new_queue(max_attempts=1)): handler})
+    job = client.submit(queue)
+    until(lambda: job.get().suspended)
+    job.cancel(graceful=True)
+    assert job.wait(SOON).state == "CANCELLED"
+    assert "instead of finishing the clean-up" in node.run("explain", queue, job.id)
+
+
 def test_a_child_has_a_code_and_a_timeout_and_is_cancelled_if_it_loses(client, new_queue, serve):
     parents, failing, unserved = new_queue(), new_queue(), new_queue()
 
