@@ -212,3 +212,13 @@ def test_a_copy_in_another_queue_needs_permissions_there(stack):
     assert reader.wait("jobs", job.id, timeout=SOON).state == "COMPLETED"
     with pytest.raises(wharf.Error, match="read-payload"):
         reader.call("jobs", b"x", id=job.id, timeout=SOON)
+
+
+def test_a_filter_finds_a_job_by_the_id_that_a_wait_returns(node, client, new_queue):
+    dead = new_queue()
+    queue = new_queue(dead_letter_queue=dead, max_attempts=1)
+    job = client.submit(queue, b"x")
+    for _ in range(2):
+        client.redrive_queue(dead)
+        drain(node, queue, "exit 1")
+    assert dead in node.run("list", "--all-queues", "--id", job.wait(SOON).id)

@@ -152,6 +152,24 @@ def test_a_child_that_was_submitted_again_is_taken_from_its_dead_letter_queue(no
     assert client.redrive_queue(dead) == 0
 
 
+@pytest.mark.parametrize("retention", [{}, {"keep_finished_count": 0, "dedup_window": 0}], ids=["kept", "gone"])
+def test_a_child_that_was_submitted_again_is_found_by_its_id(node, client, new_queue, serve, retention):
+    parents, dead, child = new_queue(max_attempts=1), new_queue(), Mock(side_effect=[OSError, KeyError, 3])
+    children = new_queue(dead_letter_queue=dead, max_attempts=1, **retention)
+    serve({parents: lambda package: package.call("child", children), children: child})
+    job = client.submit(parents)
+    job.wait(SOON)
+    node.run("purge", dead, "--all", "--yes")
+    client.retry_job(parents, job.id)
+    job.wait(SOON)
+    first, again = (call.args[0] for call in child.call_args_list)
+    assert first.idempotency_key("step") == again.idempotency_key("step")
+    assert dead in node.run("list", "--all-queues", "--id", again.id)
+    assert client.wait(children, again.id, timeout=SOON).last_failure.code == "KeyError"
+    client.retry_job(parents, job.id)
+    assert (job.result(SOON), client.redrive_queue(dead)) == (3, 0)
+
+
 def test_a_failed_clean_up_is_explained(node, client, new_queue, serve):
     def handler(package):
         try:

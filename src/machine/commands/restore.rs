@@ -67,7 +67,7 @@ impl Machine {
     /// Whether another record of the package's job can still run, or has completed it.
     fn has_continued(&self, new: &WrittenPackage<'_>, details: &RestoreDetails) -> bool {
         let id = new.named.id.text();
-        let inherited = details.run.as_ref().and_then(|run| Identity::of_run(&run.id, run.restored_as.as_ref(), &id));
+        let inherited = details.run.as_ref().and_then(|run| Identity::of_run(&run.id, run.identity.as_ref(), &id));
         let job = inherited.unwrap_or(Identity { queue: new.queue, id: &id, create: Wall(details.create) });
         self.job_records(job).first().is_some_and(|slot| {
             let record = self.state.packages.at(*slot);
@@ -81,8 +81,11 @@ impl Machine {
         for (package, details) in packages.iter_mut().zip(details) {
             if let Some(run) = &mut details.run {
                 run.job_end = None;
-                if !self.state.has(version::JOBS) {
-                    (run.restored_as, run.lost_id, run.job_failure) = (None, false, None);
+                if self.state.has(version::JOBS) {
+                    run.has_id.get_or_insert(true);
+                } else {
+                    (run.identity, run.has_id, run.job_failure, run.knows_death) = Default::default();
+                    run.steps.iter_mut().flat_map(|step| &mut step.child).for_each(|child| child.identity = None);
                 }
             }
             let Some(queue) = self.index.queue(&package.queue) else { continue };

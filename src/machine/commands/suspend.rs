@@ -118,12 +118,7 @@ impl Machine {
                     if let Some((slot, former)) =
                         child.zip(step.child.as_ref()).filter(|(_, former)| !former.run_id.is_empty())
                     {
-                        let package = self.state.packages.at_mut(slot);
-                        self.index.unlink(slot, package);
-                        self.index.jobs.set_copy(slot, package, false);
-                        package.edit_run(|run| run.id = former.run_id.as_str().into());
-                        self.index.jobs.set_copy(slot, package, true);
-                        self.index.link(slot, package);
+                        self.inherit_run_id(slot, &former.run_id);
                     }
                     self.awaiting(step, child)
                 }
@@ -139,6 +134,17 @@ impl Machine {
             self.change_run(parent, |run| run.put(step));
         }
         Ok(())
+    }
+
+    /// A child that is submitted again is a new job, but keeps the idempotency keys of the earlier one.
+    fn inherit_run_id(&mut self, slot: Slot, run_id: &str) {
+        let has_jobs = self.state.has(version::JOBS);
+        let package = self.state.packages.at_mut(slot);
+        let identity = has_jobs.then(|| package.with_identity(|job| job.to_stored()));
+        self.index.unlink(slot, package);
+        package.edit_run(|run| (run.id, run.identity) = (run_id.into(), identity));
+        self.index.jobs.set_copy(slot, package, true);
+        self.index.link(slot, package);
     }
 
     /// Checks everything but the admission of children, and leaves out the steps that have finished or whose child runs.
@@ -249,10 +255,10 @@ impl Machine {
     /// An earlier child, if it is in its queue or is a dead letter.
     pub(crate) fn find_child(
         &self,
-        AwaitedChild { queue, id, content_hash, moved_to, run_id, .. }: &AwaitedChild,
+        AwaitedChild { queue, id, content_hash, moved_to, run_id, identity, .. }: &AwaitedChild,
     ) -> Option<Slot> {
         let stored = self.locate(queue, id).filter(|slot| self.state.packages.at(*slot).content_hash == *content_hash);
-        let job = Identity::of_run(run_id, None, id).filter(|_| self.state.has(version::JOBS));
+        let job = Identity::of_run(run_id, identity.as_ref(), id).filter(|_| self.state.has(version::JOBS));
         let current = job.and_then(|job| self.job_records(job).first().copied());
         let slot = current
             .or_else(|| Some(self.latest_copy(stored.or_else(|| self.locate_copy(moved_to, *content_hash))?)))?;
@@ -308,6 +314,7 @@ impl Machine {
             create_revision: child.create_revision.0,
             content_hash: child.content_hash,
             run_id: child.run_id().into(),
+            identity: child.run().and_then(|run| run.identity.as_deref()).cloned(),
             ..AwaitedChild::default()
         };
         DurableStep { child: Some(child.into()), ..step }

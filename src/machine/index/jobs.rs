@@ -8,7 +8,7 @@ use crate::index::related::count;
 use crate::index::toggle;
 use crate::model::Slot;
 use crate::model::identity::Identity;
-use crate::model::labels::dead_letter_origin;
+use crate::model::labels::{dead_letter_origin, died_as};
 use crate::model::package::Package;
 use crate::tables::ids::{HashedId, hash_of};
 
@@ -17,6 +17,8 @@ pub struct Jobs {
     /// By the hashes of the original id and queue, the time of the submit, and the copy's creation revision. Callers compare
     /// the names.
     copies: BTreeMap<(u64, u64, u64, u64), Slot>,
+    /// The dead letters of redriven copies, by the hash of that copy's id and the letter's creation revision.
+    letters_of_copies: BTreeMap<(u64, u64), Slot>,
     /// Unfinished and DEAD dead letters, by origin queue.
     pub letters: BTreeMap<Box<str>, u64>,
     /// The DEAD ones, by origin queue and by the queue that stores them.
@@ -32,7 +34,16 @@ impl Jobs {
     pub fn set_copy(&mut self, slot: Slot, package: &Package, present: bool) {
         if let Some(Identity { queue, id, create }) = package.original() {
             toggle(&mut self.copies, (id_key(id), hash_of(queue), create.0, package.create_revision.0), slot, present);
+            if let Some(copy) = died_as(package).filter(|copy| *copy != id) {
+                toggle(&mut self.letters_of_copies, (id_key(copy), package.create_revision.0), slot, present);
+            }
         }
+    }
+
+    /// The copies of the jobs that were submitted with this id, and the dead letters of copies that had it.
+    pub fn successors_of(&self, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
+        let key = id_key(id);
+        self.letters_of_copies.range((key, 0)..=(key, u64::MAX)).rev().map(|(_, slot)| *slot).chain(self.copies(id))
     }
 
     pub fn has_copies(&self) -> bool {
@@ -54,7 +65,7 @@ impl Jobs {
     }
 
     /// The copies of the jobs that had this id in any queue.
-    pub fn copies(&self, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
+    fn copies(&self, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
         let id = id_key(id);
         let range = (id, 0, 0, 0)..=(id, u64::MAX, u64::MAX, u64::MAX);
         self.copies.range(range).rev().map(|(_, slot)| *slot)

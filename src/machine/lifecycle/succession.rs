@@ -27,11 +27,11 @@ impl Machine {
         let Some(slot) = removed.with_identity(|job| self.job_records(job).first().copied()) else { return };
         let newest = self.state.packages.at(slot);
         if newest.create_revision < removed.create_revision && newest.is_removable() {
-            let (mut end, lost_id) = (removed.job_end(phase), removed.has_lost_id() && newest.original().is_some());
+            let (mut end, has_id) = (removed.job_end(phase), removed.has_id().filter(|_| newest.original().is_some()));
             if let Some(end) = end.as_mut().filter(|end| newest.has_ended_as(end)) {
                 end.failure = None;
             }
-            self.edit_record(slot, |run| (run.job_end, run.lost_id) = (end.map(Box::new), lost_id));
+            self.edit_record(slot, |run| (run.job_end, run.has_id) = (end.map(Box::new), has_id));
         }
     }
 
@@ -39,9 +39,9 @@ impl Machine {
         let (queue, id) = (removed.body.queue().as_str(), removed.body.id().text());
         for slot in self.index.jobs.newest_copies(queue, &id).take(MAX_MOVES).collect::<Vec<_>>() {
             let copy = self.state.packages.at_mut(slot);
-            let lost_id = !removed.with_identity(|job| copy.is_record_of(job));
-            if lost_id != copy.has_lost_id() && copy.with_identity(|job| (job.queue, job.id) == (queue, &id)) {
-                copy.edit_run(|run| run.lost_id = lost_id);
+            let has_id = Some(removed.with_identity(|job| copy.is_record_of(job)));
+            if has_id != copy.has_id() && copy.with_identity(|job| (job.queue, job.id) == (queue, &id)) {
+                copy.edit_run(|run| run.has_id = has_id);
             }
         }
     }

@@ -91,7 +91,8 @@ impl Machine {
 
     /// The stored records of the job that an id names, newest first, back to the one that has the id. Without that
     /// one, the id names the job that last had it, if it began so. A tombstone ends that job unless it is DEAD, as it
-    /// is whenever the job has a newer record (see `lifecycle::tombstones`).
+    /// is whenever the job has a newer record (see `lifecycle::tombstones`). Older machine versions did not record
+    /// who last had an id, so only a tombstone can show that.
     pub(crate) fn records_of(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
         let (named, name) = (id.into(), self.state.queues.at(queue).name.as_str());
         if let Some(slot) = self.find(queue, &named) {
@@ -102,7 +103,8 @@ impl Machine {
             let copy = self.state.packages.at(slot);
             let follows =
                 tombstone.is_none_or(|left| left.phase == Phase::Dead && left.content_hash == copy.content_hash);
-            copy.original().filter(|job| follows && !copy.has_lost_id() && (job.queue, job.id) == (name, id))
+            let has_id = copy.has_id().unwrap_or(tombstone.is_some());
+            copy.original().filter(|job| follows && has_id && (job.queue, job.id) == (name, id))
         });
         job.map(|job| self.job_records(job)).unwrap_or_default()
     }

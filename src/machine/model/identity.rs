@@ -1,13 +1,14 @@
 //! What a record says about its job: where and when that was submitted, and in which state it is.
 //!
 //! Dead letters and redriven copies inherit the identity with their run. The newest record with an identity is the job's
-//! current one (`Machine::job_records`).
+//! current one (`Machine::job_records`). The run id usually names the job. Where it does not, the run stores the identity.
 
-use wharf_base::proto::internal::{JobEnd, RestoredAs, job_end};
+use wharf_base::proto::internal::{JobEnd, SnapshotFailure, StoredIdentity};
 use wharf_base::types::{State as Phase, Wall, limits};
 
 use crate::model::labels::place_of_death;
 use crate::model::package::Package;
+use crate::model::run::Run;
 use crate::model::truncate;
 use crate::model::view::FailureView;
 
@@ -21,11 +22,15 @@ pub struct Identity<'a> {
 
 impl<'a> Identity<'a> {
     /// The identity that a package with this id has inherited with its run.
-    pub(crate) fn of_run(run_id: &'a str, restored_as: Option<&'a RestoredAs>, copy_id: &str) -> Option<Self> {
-        match restored_as {
-            Some(RestoredAs { queue, id, create }) => Some(Self { queue, id, create: Wall(*create) }),
+    pub(crate) fn of_run(run_id: &'a str, identity: Option<&'a StoredIdentity>, copy_id: &str) -> Option<Self> {
+        match identity {
+            Some(StoredIdentity { queue, id, create }) => Some(Self { queue, id, create: Wall(*create) }),
             None => parse(run_id, copy_id),
         }
+    }
+
+    pub(crate) fn to_stored(self) -> Box<StoredIdentity> {
+        Box::new(StoredIdentity { queue: self.queue.to_owned(), id: self.id.to_owned(), create: self.create.0 })
     }
 }
 
@@ -34,7 +39,7 @@ impl Package {
     #[inline(always)]
     pub(crate) fn original(&self) -> Option<Identity<'_>> {
         let run = self.run()?;
-        Identity::of_run(&run.id, run.restored_as.as_deref(), &self.body.id().text())
+        Identity::of_run(&run.id, run.identity.as_deref(), &self.body.id().text())
     }
 
     /// Passes the identity of its job to `read`.
@@ -47,15 +52,29 @@ impl Package {
         self.with_identity(|own| own == job)
     }
 
-    /// Whether a restore into another queue has made it the first record of a new job.
-    pub(crate) fn is_restored_duplicate(&self) -> bool {
-        let restored_as = self.run().and_then(|run| run.restored_as.as_ref());
-        restored_as.is_some_and(|job| job.queue == self.body.queue().as_str() && *job.id == *self.body.id().text())
+    /// Makes the run of its copy a record of the same job.
+    pub(crate) fn pass_on_identity(&self, run: &mut Run, copy_id: &str) {
+        self.with_identity(|job| {
+            if Identity::of_run(&run.id, run.identity.as_deref(), copy_id) != Some(job) {
+                run.identity = Some(job.to_stored());
+            }
+            if (job.queue, job.id) == (self.body.queue().as_str(), &self.body.id().text()) {
+                run.has_id = Some(true);
+            }
+        });
+        run.knows_death |= !self.is_letter();
+    }
+
+    /// Whether it is the first record of a job that has another's run id: it was restored into another queue, or is a child
+    /// that its parent has submitted again.
+    pub(crate) fn begins_job(&self) -> bool {
+        let identity = self.run().and_then(|run| run.identity.as_ref());
+        identity.is_some_and(|job| job.queue == self.body.queue().as_str() && *job.id == *self.body.id().text())
     }
 
     /// Whether the death of its own job made it a dead letter. A submitter or a restore can only copy the labels of one.
     pub(crate) fn is_letter_of_its_job(&self) -> bool {
-        self.run().is_some_and(|run| run.is_letter) && self.is_letter() && !self.is_restored_duplicate()
+        self.run().is_some_and(|run| run.is_letter) && self.is_letter() && !self.begins_job()
     }
 
     /// The state of the job whose current record this is. What happens to a dead letter does not happen to its job.
@@ -73,8 +92,8 @@ impl Package {
         self.moved() || self.inherited_end().is_some()
     }
 
-    pub(crate) fn has_lost_id(&self) -> bool {
-        self.run().is_some_and(|run| run.lost_id)
+    pub(crate) fn has_id(&self) -> Option<bool> {
+        self.run()?.has_id
     }
 
     /// Whether this is the record that `end` describes, so that it has the failure itself.
@@ -83,7 +102,7 @@ impl Package {
     }
 
     /// The failure with which a dead letter's job died. The letter begins with it, and saves it before it has its own.
-    pub(crate) fn failure_of_job(&self) -> Option<job_end::Failure> {
+    pub(crate) fn failure_of_job(&self) -> Option<SnapshotFailure> {
         // A letter from an older machine version has saved nothing.
         let is_inherited = |failure: &&FailureView| failure.time <= self.body.create() && !self.is_chained_letter();
         self.run()?
@@ -109,42 +128,38 @@ impl Package {
                 if self.has_ended_as(end) { self.own_failure().map(store_failure) } else { end.failure.clone() };
             return Some(JobEnd { failure, ..end.clone() });
         }
-        let ([queue, id], state, failure) = if self.is_letter_of_its_job() {
-            (place_of_death(self), Phase::Dead, self.failure_of_job())
-        } else {
-            ([self.body.queue().to_string(), self.body.id().to_string()], phase, self.own_failure().map(store_failure))
-        };
-        let failure = failure.filter(|_| state != Phase::Completed);
-        Some(JobEnd { queue, id, state: state as u32, failure })
+        if self.is_letter_of_its_job() {
+            return Some(self.death_of_job());
+        }
+        let (queue, id) = (self.body.queue().to_string(), self.body.id().to_string());
+        let failure = self.own_failure().filter(|_| phase != Phase::Completed).map(store_failure);
+        Some(JobEnd { queue, id, state: phase as u32, failure, may_be_letter: false })
+    }
+
+    /// The death that made it a dead letter.
+    pub(crate) fn death_of_job(&self) -> JobEnd {
+        let [queue, id] = place_of_death(self);
+        let is_known = self.run().is_some_and(|run| run.knows_death) || self.with_identity(|job| job.queue == queue);
+        JobEnd { queue, id, state: Phase::Dead as u32, failure: self.failure_of_job(), may_be_letter: !is_known }
     }
 }
 
-fn store_failure(FailureView { cause, message, code, time, worker }: &FailureView) -> job_end::Failure {
+pub(crate) fn store_failure(FailureView { cause, message, code, time, worker }: &FailureView) -> SnapshotFailure {
     let [message, code, worker] = [message.to_string(), code.to_string(), worker.to_string()];
-    job_end::Failure { cause: *cause as u32, message, code, time: time.0, worker }
+    SnapshotFailure { cause: *cause as u32, message, code, time: time.0, worker }
 }
 
 /// In `QUEUE/ID@TIME`, both names can contain a slash. The id of a copy begins like the original's, which tells them apart.
 fn parse<'a>(run_id: &'a str, copy_id: &str) -> Option<Identity<'a>> {
     let (name, time) = run_id.rsplit_once('@')?;
-    let splits = name.match_indices('/').take(2).map(|(at, _)| (&name[..at], &name[at + 1..]));
-    let whole = splits.clone().find(|(_, id)| copy_id.starts_with(truncate(id, limits::MAX_ID_BYTES / 2)));
-    // A child that its parent has submitted again shares only a part of the id, if any.
-    let shared = |id: &str| id.bytes().zip(copy_id.bytes()).take_while(|(one, other)| one == other).count();
-    let (queue, id) = whole.or_else(|| splits.max_by_key(|(_, id)| shared(id)))?;
+    let mut splits = name.match_indices('/').take(2).map(|(at, _)| (&name[..at], &name[at + 1..]));
+    let (queue, id) = splits.find(|(_, id)| copy_id.starts_with(truncate(id, limits::MAX_ID_BYTES / 2)))?;
     Some(Identity { queue, id, create: Wall(time.parse().ok()?) })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_child_that_was_submitted_again_keeps_its_identity() {
-        for (queue, id, again) in [("a", "p#1.0", "p#9.0"), ("a", "p/q#1.0", "p/q#9.0"), ("a/b", "x", "y")] {
-            assert_eq!(parse(&format!("{queue}/{id}@5"), again), Some(Identity { queue, id, create: Wall(5) }));
-        }
-    }
 
     #[test]
     fn names_can_contain_the_separators() {

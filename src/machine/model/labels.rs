@@ -95,6 +95,12 @@ pub(crate) fn place_of_death(package: &Package) -> [String; 2] {
     FIRST_ORIGIN.map(|(key, first)| label(body, first).or_else(|| label(body, key)).unwrap_or_default().to_owned())
 }
 
+/// The id in [`place_of_death`], for a dead letter of its job.
+pub(crate) fn died_as(package: &Package) -> Option<&str> {
+    let [_, (key, first)] = FIRST_ORIGIN;
+    label(&package.body, first).or_else(|| label(&package.body, key)).filter(|_| package.is_letter_of_its_job())
+}
+
 /// The queue to which a redrive would return a package with these labels.
 pub(crate) fn claimed_origin(labels: &Labels) -> Option<&String> {
     labels.get(ATTEMPTS).and_then(|_| labels.get(ORIGIN_QUEUE))

@@ -13,7 +13,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 pub use wharf_base::proto::internal::DurableStep;
 pub use wharf_base::proto::internal::durable_step::{Kind, Status};
-use wharf_base::proto::internal::{AwaitedChild, JobEnd, Progress, RestoredAs, StoredRun, Suspension, job_end};
+use wharf_base::proto::internal::{
+    AwaitedChild, JobEnd, Progress, SnapshotFailure, StoredIdentity, StoredRun, Suspension,
+};
 use wharf_base::types::{State as Phase, Wall, limits};
 
 pub(crate) use self::mailbox::message_hash;
@@ -35,7 +37,7 @@ pub const RUN_BYTES: usize = 352;
 pub const STEP_BYTES: usize = 288;
 const CHILD_BYTES: usize = 256;
 const PROGRESS_BYTES: usize = 64;
-const RESTORED_AS_BYTES: usize = 96;
+const IDENTITY_BYTES: usize = 96;
 const JOB_END_BYTES: usize = 224;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -63,25 +65,38 @@ pub struct Run {
     /// While the handler may be compensating a failure, the number of calls that it had made before. Otherwise 0.
     calls_before_compensation: u32,
     /// The job's identity, if that is not the one in `id`.
-    pub(crate) restored_as: Option<Box<RestoredAs>>,
+    pub(crate) identity: Option<Box<StoredIdentity>>,
     /// How the job ended, if its later records have been removed. See `lifecycle::succession`.
     pub(crate) job_end: Option<Box<JobEnd>>,
-    /// Another package has had the job's original id since. Only the job's newest copy is kept up to date.
-    pub(crate) lost_id: bool,
+    /// Whether the job is the last that has had its original id. Only its newest copy is kept up to date. None: that has
+    /// not been recorded, as before machine version 7.
+    pub(crate) has_id: Option<bool>,
+    /// The labels of this dead letter name the place where the job itself died. Older machine versions lost that in a chain.
+    pub(crate) knows_death: bool,
     /// For a dead letter that has had a failure of its own, the one with which its job died.
-    pub(crate) job_failure: Option<Box<job_end::Failure>>,
+    pub(crate) job_failure: Option<Box<SnapshotFailure>>,
 }
 
 /// What a step counts against `MAX_STEP_BYTES`.
 pub fn data_bytes(step: &DurableStep) -> usize {
     let child = step.child.as_ref().map_or(0, |child| {
-        CHILD_BYTES + child.queue.len() + child.id.len() + child.moved_to.len() + child.run_id.len() + child.code.len()
+        CHILD_BYTES
+            + child.queue.len()
+            + child.id.len()
+            + child.moved_to.len()
+            + child.run_id.len()
+            + child.code.len()
+            + child.identity.as_ref().map_or(0, identity_bytes)
     });
     let texts = [&step.name, &step.content_type, &step.error, &step.code, &step.signal];
     step.value.len() + child + texts.map(String::len).iter().sum::<usize>()
 }
 
-pub(crate) fn failure_bytes(failure: &job_end::Failure) -> usize {
+fn identity_bytes(job: &StoredIdentity) -> usize {
+    IDENTITY_BYTES + job.queue.len() + job.id.len()
+}
+
+pub(crate) fn failure_bytes(failure: &SnapshotFailure) -> usize {
     JOB_END_BYTES + prost::Message::encoded_len(failure)
 }
 
@@ -233,7 +248,7 @@ impl Run {
     /// What the job's identity and its end allocate.
     pub(crate) fn identity_bytes(&self) -> usize {
         self.id.len()
-            + self.restored_as.as_ref().map_or(0, |job| RESTORED_AS_BYTES + job.queue.len() + job.id.len())
+            + self.identity.as_deref().map_or(0, identity_bytes)
             + self.job_end.as_ref().map_or(0, |end| JOB_END_BYTES + prost::Message::encoded_len(&**end))
     }
 
@@ -251,9 +266,10 @@ impl Run {
             excused_attempts,
             message_keys,
             calls_before_compensation,
-            restored_as,
+            identity,
             job_end,
-            lost_id,
+            has_id,
+            knows_death,
             job_failure,
         } = self;
         StoredRun {
@@ -268,9 +284,10 @@ impl Run {
             excused_attempts: *excused_attempts,
             message_keys: message_keys.concat(),
             calls_before_compensation: *calls_before_compensation,
-            restored_as: restored_as.as_deref().cloned(),
+            identity: identity.as_deref().cloned(),
             job_end: job_end.as_deref().cloned(),
-            lost_id: *lost_id,
+            has_id: *has_id,
+            knows_death: *knows_death,
             job_failure: job_failure.as_deref().cloned(),
         }
     }
@@ -288,9 +305,10 @@ impl Run {
             excused_attempts,
             message_keys,
             calls_before_compensation,
-            restored_as,
+            identity,
             job_end,
-            lost_id,
+            has_id,
+            knows_death,
             job_failure,
         }: StoredRun,
     ) -> Self {
@@ -310,10 +328,11 @@ impl Run {
             excused_attempts,
             message_keys: message_keys.chunks_exact(2).map(|pair| [pair[0], pair[1]]).collect(),
             calls_before_compensation,
-            restored_as: restored_as.map(Box::new),
+            identity: identity.map(Box::new),
             job_end: job_end.map(Box::new),
             job_failure: job_failure.map(Box::new),
-            lost_id,
+            has_id,
+            knows_death,
         }
     }
 }

@@ -38,8 +38,7 @@ impl Machine {
         let readable = records.iter().copied().find(|slot| may_read(packages.at(*slot).body.queue().as_str()));
         let is_named = readable == self.find(number, &id.into());
         let view = |slot| if is_named { self.package_view(slot) } else { self.job_view(slot) };
-        let original =
-            |record: Slot| packages.at(record).original().filter(|_| !packages.at(record).is_restored_duplicate());
+        let original = |record: Slot| packages.at(record).original().filter(|_| !packages.at(record).begins_job());
         let Some(slot) = readable.filter(|slot| *slot == records[0] && !packages.at(*slot).is_outdated()) else {
             let end = records.first().and_then(|newest| self.end_after(packages.at(*newest)));
             let known = end.filter(|end| may_read(&end.queue)).and_then(|end| self.end_view(end, &records, may_read));
@@ -92,18 +91,18 @@ impl Machine {
             // A letter from before job identities is found only by its name.
             let letter = self.locate_copy(newest.carried()?.moved_to.as_ref()?, newest.content_hash)?;
             let letter = Some(self.state.packages.at(letter)).filter(|letter| letter.is_letter() && !letter.moved())?;
-            let [queue, id] = place_of_death(letter);
-            Some(JobEnd { queue, id, state: Phase::Dead as u32, failure: None })
+            Some(JobEnd { failure: None, ..letter.death_of_job() })
         })
     }
 
-    /// The dead letter of a redriven copy that has left only a tombstone. Each death has appended `#FENCE` to the job's id.
+    /// The dead letter of a redriven copy that has left only a tombstone.
     fn letter_of_removed_copy(&self, queue: QueueNo, id: &str) -> Option<&Package> {
         let left = self.find_tombstone(queue, &id.into()).filter(|left| left.phase == Phase::Dead)?;
         let place = [self.state.queues.at(queue).name.as_str(), id];
-        let originals = id.match_indices('#').map(|(at, _)| &id[..at]).chain([id]);
-        originals
-            .flat_map(|original| self.index.jobs.copies(original).take(MAX_MOVES))
+        self.index
+            .jobs
+            .successors_of(id)
+            .take(MAX_MOVES)
             .map(|slot| self.state.packages.at(slot))
             .find(|copy| copy.content_hash == left.content_hash && place_of_death(copy) == place)
     }

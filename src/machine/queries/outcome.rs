@@ -33,13 +33,17 @@ impl Machine {
         records: &[Slot],
         may_read: &dyn Fn(&str) -> bool,
     ) -> Option<PackageView> {
-        let stored = records.iter().find(|slot| self.state.packages.at(**slot).has_ended_as(&end));
-        if let Some(slot) = stored.filter(|_| may_read(&end.queue)) {
-            return Some(self.package_view(*slot));
+        let stored = records.iter().position(|slot| self.state.packages.at(*slot).has_ended_as(&end));
+        if let Some(at) = stored.filter(|_| may_read(&end.queue)) {
+            let record = self.state.packages.at(records[at]);
+            return match end.may_be_letter && record.is_letter_of_its_job() {
+                true => self.end_view(record.death_of_job(), &records[at + 1..], may_read),
+                false => Some(self.package_view(records[at])),
+            };
         }
-        let JobEnd { queue, id, state, failure } = end;
+        let JobEnd { queue, id, state, failure, may_be_letter } = end;
         let state = Phase::from_number(state)?;
-        let last_failure = failure.and_then(|failure| {
+        let last_failure = failure.filter(|_| !may_be_letter).and_then(|failure| {
             Some(FailureView {
                 cause: Cause::from_number(failure.cause)?,
                 message: failure.message.into(),
@@ -48,7 +52,9 @@ impl Machine {
                 worker: failure.worker.into(),
             })
         });
-        Some(PackageView { last_failure, ..PackageView::removed(QueueName::parse(&queue).ok()?, &id, state, Fence(0)) })
+        let view =
+            PackageView { last_failure, ..PackageView::removed(QueueName::parse(&queue).ok()?, &id, state, Fence(0)) };
+        Some(if may_be_letter { self.with_unknown_outcome(view) } else { view })
     }
 
     /// Marks the failure of a record as possibly outdated.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use wharf_base::proto::internal::new_package::{Expiry, Schedule};
-use wharf_base::proto::internal::{RestoreDetails, RestoredAs};
+use wharf_base::proto::internal::{RestoreDetails, StoredIdentity};
 use wharf_base::types::State as Phase;
 use wharf_base::types::stored::StoredPayload;
 
@@ -40,7 +40,8 @@ impl Restorable<'_> {
         after.filter(|after| after.queue == from).for_each(|after| to.clone_into(&mut after.queue));
         if let Some(run) = details.run.as_mut().filter(|_| from != to) {
             run.job_failure = None;
-            run.restored_as = Some(RestoredAs { queue: to.to_owned(), id: package.id.clone(), create: details.create });
+            run.identity =
+                Some(StoredIdentity { queue: to.to_owned(), id: package.id.clone(), create: details.create });
         }
     }
 }

@@ -9,7 +9,7 @@ use wharf_base::types::{PackageId, QueueName, Revision, State as Phase, Wall};
 
 use crate::machine::Machine;
 use crate::model::identity::Identity;
-use crate::model::labels::{ORIGIN_ID, SCHEDULE, dead_letter_origin, label, original_keys};
+use crate::model::labels::{ORIGIN_ID, SCHEDULE, dead_letter_origin, died_as, label, original_keys};
 
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
@@ -111,7 +111,7 @@ impl<'a> Selected<'a> {
 
     /// The identity of its job, if it is a copy.
     pub fn original(self) -> Option<Identity<'a>> {
-        self.package.original().filter(|_| !self.package.is_restored_duplicate())
+        self.package.original().filter(|_| !self.package.begins_job())
     }
 
     pub fn condition(self) -> Option<Condition> {
@@ -236,8 +236,11 @@ impl Machine {
         positions: RangeInclusive<u64>,
     ) -> Scan {
         let mut cursors = BinaryHeap::new();
-        let copies =
-            filter.ids.iter().filter(|_| filter.follows_jobs()).flat_map(|id| self.index.jobs.copies(&id.text()));
+        let copies = filter
+            .ids
+            .iter()
+            .filter(|_| filter.follows_jobs())
+            .flat_map(|id| self.index.jobs.successors_of(&id.text()));
         let copies: BTreeSet<_> =
             copies.take(MAX_LOOKUPS).map(|slot| (self.state.packages.at(slot).queue, slot)).collect();
         for (name, queue) in queues.iter().filter_map(|name| Some((name, self.queue_no(name.as_str()).ok()?))) {
@@ -302,11 +305,12 @@ impl Machine {
         let Filter { queue, origin, ids, wanted, conditions, group, batch, schedule, created, failed } = filter;
         let body = &package.body;
         let selects_jobs = queue.is_empty();
-        let died_in = || dead_letter_origin(package).filter(|_| !(selects_jobs && package.is_restored_duplicate()));
+        let died_in = || dead_letter_origin(package).filter(|_| !(selects_jobs && package.begins_job()));
         let original = || package.original().filter(|_| filter.follows_jobs());
         let had_id = || {
-            let died_as = label(body, ORIGIN_ID).filter(|_| !origin.is_empty() && died_in().is_some());
-            original().map(|original| original.id).into_iter().chain(died_as).any(|id| ids.contains(&id.into()))
+            let last = label(body, ORIGIN_ID).filter(|_| !origin.is_empty() && died_in().is_some());
+            let ids_of_job = original().into_iter().flat_map(|original| [Some(original.id), died_as(package)]);
+            ids_of_job.flatten().chain(last).any(|id| ids.contains(&id.into()))
         };
         wanted.takes(package, if selects_jobs && wanted.states != 0 { package.job_state() } else { package.phase })
             && (conditions.is_empty() || package.condition(conditions).is_some())

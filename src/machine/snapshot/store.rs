@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use wharf_base::proto::internal::snapshot_sweep::Work as StoredWork;
 use wharf_base::proto::internal::{
-    Names, PayloadLocation, SnapshotAlert, SnapshotAttribute, SnapshotFailure, SnapshotGlobals, SnapshotPackage,
-    SnapshotQueue, SnapshotRare, SnapshotRedrive, SnapshotSession, SnapshotSweep,
+    Names, PayloadLocation, SnapshotAlert, SnapshotAttribute, SnapshotGlobals, SnapshotPackage, SnapshotQueue,
+    SnapshotRare, SnapshotRedrive, SnapshotSession, SnapshotSweep,
 };
 use wharf_base::types::limits;
 use wharf_base::types::stored::StoredPayload;
 
 use crate::model::alert::Alert;
+use crate::model::identity::store_failure;
 use crate::model::package::{Extra, Package};
 use crate::model::queue::{Queue, Sweep, SweepKind};
 use crate::model::session::Session;
@@ -182,13 +183,7 @@ fn store_extra(extra: &Extra, finish_seq: u64, turn: u64) -> SnapshotRare {
         result_content_type: carried.result_content_type.map(|text| text.to_string()),
         result_evicted: extra.result_evicted,
         moved_to: carried.moved_to.map(|text| text.to_string()),
-        failure: carried.failure.map(|failure| SnapshotFailure {
-            cause: failure.cause as u32,
-            message: failure.message.to_string(),
-            code: failure.code.to_string(),
-            time: failure.time.0,
-            worker: failure.worker.to_string(),
-        }),
+        failure: carried.failure.as_deref().map(store_failure),
         leased: extra.leased.map(|start| start.ticks().0),
         finish: extra.finish.0,
         finish_seq,

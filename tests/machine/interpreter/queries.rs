@@ -77,6 +77,14 @@ impl Runner {
                     }
                 }
             }
+            "outcome" => {
+                for word in args.rest() {
+                    let (queue, id) = self.split(&word);
+                    let end = machine.outcome(&queue, &id, &|_| true).map_err(|reject| render::reject(&reject))?;
+                    let code = end.last_failure.as_ref().map_or("", |failure| &failure.code);
+                    writeln!(out, "{word}: {} {} {code}", end.queue, end.state.as_str())?;
+                }
+            }
             // Lists the packages that were charged any attempt besides the one that completed them.
             "charged" => {
                 for word in args.rest() {

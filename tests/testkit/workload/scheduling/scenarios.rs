@@ -36,6 +36,7 @@ pub const ALL: [Scenario; 29] = [
     ("after-duplicate", |trial| Box::pin(trial.after_duplicate())),
     ("after-failure", |trial| Box::pin(trial.after_failure(false))),
     ("after-dead-letter", |trial| Box::pin(trial.after_failure(true))),
+    ("reused-id", |trial| Box::pin(trial.reused_id())),
     ("batch-members", |trial| Box::pin(trial.batch_members())),
     ("callback-queue", |trial| Box::pin(trial.callback_queue())),
     ("finished-bytes", |trial| Box::pin(trial.finished_bytes())),
@@ -241,6 +242,23 @@ impl Trial {
             let state = self.client.get_job(&source, &a.current.id).await?.state;
             self.expect(INTACT, "state of the job without its last record", state, State::Completed);
         }
+        Ok(())
+    }
+
+    /// An id names the last job that had it, also after its queue has forgotten that job.
+    async fn reused_id(&mut self) -> Result<()> {
+        let (dead_letter_queue, dedup_window) = (self.other.clone(), Some(Default::default()));
+        self.create(QueueSettings { dead_letter_queue, dedup_window, ..Default::default() }).await?;
+        self.submit([self.job("a")]).await?;
+        self.fail_next(permanent()).await?;
+        self.client.purge_packages(&self.queue, &[State::Dead], false).await?;
+        let first = self.client.get_job(&self.queue, "a").await?;
+        self.expect(INTACT, "state of the job without its first record", first.state, State::Dead);
+        self.submit([self.job("a")]).await?;
+        self.expect_deliveries(INTACT, &["a"]).await?;
+        self.client.purge_packages(&self.queue, &[State::Completed], false).await?;
+        let second = outcome(self.client.get_job(&self.queue, "a").await, "PACKAGE_NOT_FOUND")?;
+        self.expect(INTACT, "reading the forgotten job", second, "PACKAGE_NOT_FOUND");
         Ok(())
     }
 
