@@ -23,7 +23,7 @@ CONTINUE = 23  # like SUSPEND; body: a ContinuePackageRequest without the lease
 PAUSE = 24  # like SUSPEND; body: a ReleaseAndPauseRequest without the lease. It always gets a PAUSED.
 POLL_SEAL = 26  # count: the index of a batch handler's session
 MAX_ATTEMPTS = 28  # fence; body: the task's limit in decimal, to send with any failure of the lease
-WATCH = 30  # fence. It directly precedes a settlement, and gets one SETTLED.
+SIGNALLED = 30  # fence. The handler has signalled its failure, which needs no ENDED. The frame is sent back.
 
 # From the connection process.
 DELIVER = 9  # fence: session index; body: a WorkResponse
@@ -38,7 +38,7 @@ RECORDED = 21  # fence; count: 1 if a graceful cancellation is pending; value: t
 PAUSED = 25  # fence; value: the revision of the pause, or 0 if it was refused
 SEALED = 27  # count: session index; value: how long its packages can wait, which is 0 in a sealed queue
 START_LIMIT = 29  # fence: the highest that may start, or 0 for any; count: session index
-SETTLED = 31  # fence; count: the kind of settlement that was accepted, or 0; value: a State; body: for FAIL, the Failed
+ENDED = 31  # fence; count: the size of the Failed; value: when delivered; body: a State byte, a Failed, the Delivery
 
 Frame = tuple[int, int, int, float, bytes]
 """Kind, fence, count, value and body."""

@@ -1,10 +1,8 @@
-"""`task_finished` is sent as soon as the outcome is decided, and agrees with the stored result."""
+"""The last `task_finished` of a task agrees with its stored result."""
 
 import asyncio
 import importlib
-import math
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
@@ -14,7 +12,6 @@ from django.tasks import default_task_backend, signals
 import wharf
 from proxies import Blackhole
 from support import SOON, until
-from wharf._worker.runtime import Runtime
 
 
 @pytest.fixture
@@ -42,12 +39,13 @@ def new_worker(endings, pool, monkeypatch):
             patch.setattr(default_task_backend.app, "_addr", addr)
             worker = default_task_backend.worker(["mail"], pool=pool.replace("asyncio", "thread"), **options)
         worker.on_startup(endings.connect)
-        worker.on_shutdown(endings.disconnect)
         if pool == "asyncio":
             worker.on_startup(use_event_loop)
         return worker
 
-    return create
+    endings.connect()
+    yield create
+    endings.disconnect()
 
 
 @contextmanager
@@ -57,14 +55,6 @@ def connected(receiver):
         yield
     finally:
         signals.task_finished.disconnect(receiver)
-
-
-@pytest.fixture
-def waits(monkeypatch):
-    """The ids of the packages whose slot has waited for the cluster's answer."""
-    ids, settle = [], Runtime.settle
-    monkeypatch.setattr(Runtime, "settle", lambda *args: ids.append(f"mail:{args[1].id}") or settle(*args))
-    return ids
 
 
 def stored(result):
@@ -79,7 +69,6 @@ def stored(result):
         ("large result", "SUCCESSFUL", 1),
         ("oversized result", "FAILED", 2),
         ("child", "SUCCESSFUL", 1),
-        ("rejected child", "FAILED", 2),
         ("rejected suspension", "FAILED", 2),
         ("nested exception", "FAILED", 2),
         ("limit raised", "FAILED", 3),
@@ -99,16 +88,33 @@ def test_one_signal_with_the_stored_status(endings, new_worker, wharf_client, ho
     assert endings.recorded(result) == [stored(result)]
 
 
-def test_a_timeout_is_signalled_unless_it_kills_the_process(endings, new_worker, pool):
+@pytest.mark.parametrize("retention", [0, 10])
+@pytest.mark.parametrize("limit", ["task_timeout", "max_run"])
+def test_a_time_limit(endings, new_worker, wharf_client, limit, retention):
+    wharf_client.create_queue("dead")
+    max_run = 1 if limit == "max_run" else None
+    wharf_client.update_queue("mail", max_run=max_run, dead_letter_queue="dead", keep_finished_count=retention)
     result = endings.end.enqueue(how="timeout")
-    with new_worker(task_timeout=0.1).background():
-        assert stored(result) == ["FAILED", 2]
-    assert endings.recorded(result) == ([] if pool == "process" else [stored(result)])
+    with new_worker(task_timeout=None if max_run else 0.1).background():
+        until(lambda: endings.recorded(result))
+    assert endings.recorded(result) == [["FAILED", 2]]
 
 
-@pytest.mark.parametrize("how", ["cancellation", "unnoticed cancellation"])
-def test_a_discarded_result_is_not_signalled(endings, new_worker, how):
-    result = endings.end.enqueue(how=how)
+@pytest.mark.parametrize("pool", ["process"])
+def test_a_crash(endings, new_worker):
+    with new_worker().background():
+        stored(result := endings.end.enqueue(how="crash"))
+    assert endings.recorded(result) == [stored(result)] == [["FAILED", 2]]
+
+
+def test_continue_as_in_a_clean_up(endings, new_worker):
+    with new_worker().background():
+        assert stored(result := endings.end.enqueue(how="continued clean-up"))[0] == "FAILED"
+    assert endings.recorded(result) == [["FAILED", 1]]
+
+
+def test_a_discarded_result_is_not_signalled(endings, new_worker):
+    result = endings.end.enqueue(how="cancellation")
     with new_worker().background():
         assert stored(result)[0] == "FAILED"
     assert endings.recorded(result) == []
@@ -122,7 +128,8 @@ def test_a_parked_completion(endings, new_worker, wharf_node, wharf_client):
         until(lambda: any(each.parked for each in wharf_client.list_quota_policies()))
         wharf_node.run("quota", "delete", "children")
         assert list(map(stored, results)) == [["SUCCESSFUL", 1]] * 2
-    assert list(map(endings.recorded, results)) == [[["SUCCESSFUL", 1]]] * 2
+    # The parked task runs twice.
+    assert sorted(map(endings.recorded, results)) == [[["SUCCESSFUL", 1]], [["SUCCESSFUL", 1]] * 2]
 
 
 def test_a_queue_without_retention(endings, new_worker, wharf_client):
@@ -134,129 +141,93 @@ def test_a_queue_without_retention(endings, new_worker, wharf_client):
     assert list(map(endings.recorded, results)) == [[["FAILED", 3]]] * 5
 
 
-@pytest.mark.parametrize(("how", "status"), [("child", "SUCCESSFUL"), ("limit lowered", "FAILED")])
-def test_a_lost_acknowledgement(endings, new_worker, wharf_node, how, status):
+def test_a_lost_acknowledgement(endings, new_worker, wharf_node):
     endings.file("hold task").touch()
-    result = endings.end.enqueue(how=how)
+    result = endings.end.enqueue(how="limit lowered")
     with Blackhole(wharf_node.addr) as proxy, new_worker(addr=proxy.addr).background():
         until(endings.file("running").exists)
         proxy.deaf.update(proxy.connections)
         endings.file("hold task").unlink()
-        assert (stored(result), endings.recorded(result)) == ([status, 1], [])
+        assert (stored(result), endings.recorded(result)) == (["FAILED", 1], [])
         proxy.hang_up()
-    assert endings.recorded(result) == [[status, 1]]
+    assert endings.recorded(result) == [["FAILED", 1]]
 
 
-@pytest.mark.parametrize("end", ["drain timeout", "fatal error"])
-def test_an_unknown_outcome_is_logged(endings, new_worker, wharf_node, caplog, capfd, monkeypatch, end):
-    runtimes, connect = [], Runtime.connect
-    monkeypatch.setattr(
-        Runtime, "connect", lambda runtime, config: runtimes.append(runtime) or connect(runtime, config)
-    )
-    endings.file("hold task").touch()
-    result = endings.end.enqueue(how="child")
-    with Blackhole(wharf_node.addr) as proxy, suppress(*[wharf.Error] * (end == "fatal error")):
-        with new_worker(addr=proxy.addr, drain_timeout=0).background():
-            until(endings.file("running").exists)
-            proxy.deaf.update(proxy.connections)
-            endings.file("hold task").unlink()
-            stored(result)
-            if end == "fatal error":
-                runtimes[0]._process.kill()
-    assert endings.recorded(result) == []
-    assert "task_finished is not sent" in caplog.text + capfd.readouterr().err
-
-
-def test_a_slow_receiver_outlasts_every_limit_of_its_task(endings, new_worker, pool, wharf_client, monkeypatch):
-    monkeypatch.setattr(wharf._worker.threads, "CANCEL_GRACE_SECONDS", 0)
-    wharf_client.update_queue("mail", lease=2, max_run=2)
+def test_a_late_signal_delays_the_drain_but_no_task(endings, new_worker):
     endings.file("hold receiver").touch()
-    first, prefetched = (endings.end.enqueue(how="child") for _ in range(2))
-    worker = new_worker(task_timeout=None if pool == "process" else 1)
+    results = [endings.end.enqueue(how="rejected suspension") for _ in range(3)]
+    worker = new_worker()
     with ThreadPoolExecutor(1) as executor:
         running = executor.submit(worker.run)
         try:
-            until(endings.file("receiving").exists)
-            time.sleep(2.5)
+            assert list(map(stored, results)) == [["FAILED", 2]] * 3
             worker.stop()
             with pytest.raises(TimeoutError):
-                running.result(2)
+                running.result(1)
         finally:
             worker.stop()
             endings.file("hold receiver").unlink()
-    assert endings.recorded(first) == [stored(first)] == [["SUCCESSFUL", 1]]
-    package = wharf_client.get(*prefetched.id.split(":"))
-    assert (package.state, package.attempts) == ("READY", 0)
+    assert list(map(endings.recorded, results)) == [[["FAILED", 2]]] * 3
 
 
-def test_the_drain_timeout_cancels_a_receiver(endings, new_worker):
+@pytest.mark.parametrize("pool", ["thread"])
+def test_a_backlog_of_late_signals_pauses_the_worker(endings, new_worker, wharf_client, monkeypatch, caplog):
+    monkeypatch.setattr(wharf._worker.endings, "MAX_BACKLOG", 1)
     endings.file("hold receiver").touch()
-    result = endings.end.enqueue(how="child")
+    with new_worker().background():
+        stored(endings.end.enqueue(how="rejected suspension"))
+        until(lambda: [each.max_in_flight for each in wharf_client.list_workers()] == [0])
+        waiting = endings.end.enqueue(how="success")
+        endings.file("hold receiver").unlink()
+        assert stored(waiting) == ["SUCCESSFUL", 1]
+    assert "taking no packages" in caplog.text
+
+
+def test_the_drain_timeout_cancels_a_late_signal(endings, new_worker, caplog):
+    endings.file("hold receiver").touch()
+    result = endings.end.enqueue(how="limit lowered")
     with new_worker(drain_timeout=0.5).background():
         until(endings.file("receiving").exists)
-    assert (endings.recorded(result), stored(result)) == (["cancelled"], ["SUCCESSFUL", 1])
+    assert until(lambda: endings.recorded(result)) == ["cancelled"]
+    assert "stopping before the end of package" in caplog.text
 
 
-@pytest.mark.parametrize("pool", ["process"])
-def test_a_receiver_after_the_answer_has_its_own_timeout(endings, new_worker, caplog):
+@pytest.mark.parametrize("how", ["success", "child", "nested exception"])
+def test_the_signal_precedes_storage(endings, new_worker, how):
     endings.file("hold receiver").touch()
-    first = endings.end.enqueue(how="child")
-    with new_worker(task_timeout=1).background():
-        until(lambda: "timed out after 1s while signalling" in caplog.text)
-        endings.file("hold receiver").unlink()
-        stored(second := endings.end.enqueue(how="child"))
-    assert (stored(first), endings.recorded(first)) == (["SUCCESSFUL", 1], [])
-    assert endings.recorded(second) == [["SUCCESSFUL", 1]]
-
-
-@pytest.mark.parametrize("pool", ["thread"])
-def test_a_receiver_after_the_answer_releases_prefetched_tasks(endings, new_worker, wharf_client, monkeypatch):
-    monkeypatch.setattr(wharf._worker.runtime, "OCCUPIED_SECONDS", math.inf)
-    endings.file("hold receiver").touch()
-    _, prefetched = (endings.end.enqueue(how="child") for _ in range(2))
-    with new_worker().background():
-        until(endings.file("receiving").exists)
-        until(lambda: wharf_client.get(*prefetched.id.split(":")).state == "READY")
-        endings.file("hold receiver").unlink()
-
-
-@pytest.mark.parametrize("pool", ["thread"])
-def test_only_failures_wait_for_an_older_cluster(endings, new_worker, monkeypatch, waits):
-    @contextmanager
-    def without_max_result(delivery):
-        delivery._message.ClearField("max_result")
-        yield
-
-    settle = Runtime.settle
-    monkeypatch.setattr(Runtime, "settle", lambda *args: settle(*args)._replace(state=0))
-    results = [endings.end.enqueue(how=how) for how in ("success", "child", "nested exception", "failed clean-up")]
-    with new_worker(middleware=[without_max_result]).background():
-        expected = [[stored(result)] for result in results]
-    assert list(map(endings.recorded, results)) == expected
-    assert list(map(waits.count, (result.id for result in results))) == [0, 0, 2, 1]
-
-
-def test_a_plain_success_is_signalled_before_it_is_stored(endings, new_worker, waits):
-    endings.file("hold receiver").touch()
-    result = endings.end.enqueue(how="success")
+    result = endings.end.enqueue(how=how)
     with new_worker().background():
         until(endings.file("receiving").exists)
         result.refresh()
         endings.file("hold receiver").unlink()
-    assert (result.status, waits) == ("RUNNING", [])
-    assert endings.recorded(result) == [stored(result)] == [["SUCCESSFUL", 1]]
+    assert result.status == "RUNNING"
+    assert endings.recorded(result) == [stored(result)]
 
 
 @pytest.mark.parametrize("pool", ["thread"])
-def test_the_receiver_of_a_plain_success_is_part_of_the_attempt(endings, new_worker, wharf_client):
+@pytest.mark.parametrize("how", ["success", "child", "nested exception"])
+def test_a_receiver_is_part_of_the_attempt(endings, new_worker, wharf_client, how):
+    events = []
+
+    @contextmanager
+    def middleware(_):
+        try:
+            yield
+        finally:
+            events.append("middleware")
+
     def follow_up(**_):
         delivery = wharf.current_delivery()
         delivery.add_child("follow-ups", delivery.step("step", lambda: "payload"), id="child")
+        events.append("receiver")
 
-    with connected(follow_up), new_worker().background():
-        stored(result := endings.end.enqueue(how="success"))
-    assert endings.recorded(result) == [stored(result)] == [["SUCCESSFUL", 1]]
-    assert wharf_client.get("follow-ups", "child").payload == b"payload"
+    options = {"kind": endings.end.module_path, "id": "task", "forward_to": "follow-ups", "max_attempts": 1}
+    wharf_client.submit("mail", {"how": how}, **options)
+    with connected(follow_up), new_worker(middleware=[middleware]).background():
+        stored(result := endings.end.get_result("mail:task"))
+    assert (endings.recorded(result), events) == ([stored(result)], ["receiver", "middleware"])
+    if result.status == "SUCCESSFUL":
+        assert wharf_client.get("follow-ups", "child").payload == b"payload"
 
 
 @pytest.mark.parametrize("pool", ["thread"])
@@ -278,20 +249,12 @@ def test_a_failure_after_a_signalled_success(endings, new_worker, cause):
 
 
 @pytest.mark.parametrize("pool", ["thread"])
-def test_a_forwarded_result_waits(endings, new_worker, wharf_client, waits):
-    wharf_client.submit("mail", {"how": "success"}, kind=endings.end.module_path, id="task", forward_to="follow-ups")
-    with new_worker().background():
-        stored(result := endings.end.get_result("mail:task"))
-    assert (endings.recorded(result), waits) == ([["SUCCESSFUL", 1]], [result.id])
-
-
-@pytest.mark.parametrize("pool", ["thread"])
-def test_an_unread_message_is_no_success(endings, new_worker, wharf_client):
+def test_an_unread_message_fails_a_task_that_has_returned(endings, new_worker, wharf_client):
     result = endings.end.enqueue(how="success")
     wharf_client.submit("mail", id=result.id.removeprefix("mail:"), message=wharf.NewMessage("note", 1))
     with new_worker().background():
         assert stored(result)[0] == "FAILED"
-    assert endings.recorded(result) == []
+    assert endings.recorded(result) == [["SUCCESSFUL", 1], ["FAILED", 1]]
 
 
 def test_a_nested_exception_class(endings):
@@ -315,13 +278,13 @@ def run(outboxes, wharf_client):
     def record(task_result, **_):
         seen.append((summary(task_result), sys.exc_info()[1] is not None))
 
-    def run(name, payload=None, **options):
+    def run(name, payload=None, in_attempt=True, before=(), **options):
         job = wharf_client.submit("default", payload, kind=f"shop.tasks.{name}", id="task")
         with default_task_backend.worker(["default"], **options).background():
             job.wait(SOON)
             until(lambda: seen, "task_finished")
         stored = summary(default_task_backend.get_result("default:task"))
-        assert seen == [(stored, stored[0] == "FAILED")]
+        assert seen == [*before, (stored, in_attempt and stored[0] == "FAILED")]
         return stored
 
     signals.task_finished.connect(record)
@@ -368,24 +331,6 @@ def test_a_queue_that_forgets_the_task_as_it_dies(outboxes, wharf_client):
     assert seen == ["FAILED"]
 
 
-def test_the_end_of_the_lease_does_not_cancel_a_receiver(run):
-    cancelled = []
-
-    def slow(**_):
-        delivery = wharf.current_delivery()
-        delivery._store.__self__._revoke({delivery.fence: "the package is already DEAD"})  # As after an extension.
-        with pytest.raises(wharf.LeaseLost):
-            delivery.save_checkpoint(b"x")
-        cancelled.append(delivery._cancel_reason)
-
-    signals.task_finished.connect(slow)
-    try:
-        assert run("interrupted", {"by": "nothing"}) == ("FAILED", 2, ConnectionError)
-    finally:
-        signals.task_finished.disconnect(slow)
-    assert until(lambda: cancelled, "the receiver") == [None]
-
-
 def test_a_cause_with_the_same_class_name(run):
     assert run("chained") == ("FAILED", 2, TimeoutError)
 
@@ -396,19 +341,6 @@ def test_a_time_limit_of_the_wrong_type(outboxes, monkeypatch):
         default_task_backend.worker()
 
 
-def test_a_later_attempt_ends_before_the_answer_is_read(run, wharf_client, monkeypatch):
-    settle = Runtime.settle
-
-    def delayed(runtime, delivery, settlement):
-        accepted = settle(runtime, delivery, settlement)
-        if delivery.attempt == 2:
-            wharf_client.wait("default", "task", timeout=SOON)
-        return accepted
-
-    monkeypatch.setattr(Runtime, "settle", delayed)
-    assert run("fail_after", {"step": "function", "from_attempt": 2}, concurrency=2) == ("FAILED", 3, ConnectionError)
-
-
 def test_middleware_that_replaces_the_exception(run):
     @contextmanager
     def give_up(_):
@@ -417,11 +349,12 @@ def test_middleware_that_replaces_the_exception(run):
         except ValueError:
             raise wharf.PermanentFailure from None
 
-    assert run("parse", {"text": "{"}, middleware=[give_up]) == ("FAILED", 1, wharf.PermanentFailure)
+    assert run("parse", {"text": "{"}, in_attempt=False, middleware=[give_up]) == ("FAILED", 1, wharf.PermanentFailure)
 
 
 def test_middleware_that_suppresses_the_exception(run):
-    assert run("look_up", middleware=[lambda _: suppress(KeyError)]) == ("SUCCESSFUL", 1)
+    middleware = [lambda _: suppress(KeyError)]
+    assert run("look_up", before=[(("FAILED", 1, KeyError), True)], middleware=middleware) == ("SUCCESSFUL", 1)
 
 
 def test_an_unreadable_payload(run):
@@ -439,12 +372,3 @@ def test_a_delivery_that_did_not_run_is_no_attempt(run, wharf_client):
 
     unaware.run()
     assert run("invoice") == ("FAILED", 1, KeyError)
-
-
-def test_a_receiver_after_the_answer_cannot_add_a_child(endings, caplog):
-    def add_child(**_):
-        wharf.current_delivery().add_child("mail")
-
-    with connected(add_child), default_task_backend.worker(["mail"]).background():
-        assert stored(endings.end.enqueue(how="child")) == ["SUCCESSFUL", 1]
-    assert [record.exc_info[0] for record in caplog.records if record.name == "django.dispatch"] == [wharf.UsageError]

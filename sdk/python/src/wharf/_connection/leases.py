@@ -24,6 +24,7 @@ BATCH_ITEMS = 1000
 RESEND_SECONDS = 0.05
 WARN_EVERY_SECONDS = 30
 EXTEND = -1
+_MAY_BE_FINAL = (0, *(proto.Outcome(state=name).state for name in ("DEAD", "CANCELLED", "EXPIRED")))
 _REJECTED = ("INVALID_ARGUMENT", "OUT_OF_RANGE", "PERMISSION_DENIED")
 
 
@@ -33,6 +34,8 @@ class Lease:
         "breaks",
         "checkpoints",
         "children",
+        "delivered_at",
+        "delivery",
         "extend_at",
         "fence",
         "id",
@@ -43,8 +46,8 @@ class Lease:
         "refused",
         "resend_at",
         "settlement",
+        "signalled",
         "upload",
-        "watched",
     )
 
     def __init__(self, queue: str, id: str, fence: int, interval: float, extend_at: float) -> None:
@@ -59,7 +62,9 @@ class Lease:
         self.checkpoints: deque[bytes] | None = None
         self.upload: Any = None  # The unary call that carries a large completion.
         self.max_attempts = 0  # Its task's limit, if the package has none of its own.
-        self.watched = False  # Its slot waits for the outcome of the settlement.
+        self.delivery: proto.Delivery | None = None  # Kept for an ENDED frame.
+        self.delivered_at = 0.0
+        self.signalled = False
 
     def completion(self) -> proto.Completion:
         completion = proto.Completion(queue=self.queue, id=self.id, fence=self.fence)
@@ -90,6 +95,8 @@ class Leases:
         self._due[lease.fence] = lease
         if kind == FAIL:  # Concatenated messages are merged.
             lease.body += proto.Failed(max_attempts=lease.max_attempts).SerializeToString()
+        else:  # Middleware can suppress a failure that was signalled.
+            lease.signalled = False
 
     def unblock(self, lease: Lease) -> None:
         """Sends a settlement that has waited for a unary call."""
@@ -211,12 +218,20 @@ class Leases:
             self._link.send(_frames.CHECKPOINTED, lease.fence, body=outcome.SerializeToString())
 
     def _forget(self, lease: Lease, accepted: int = 0, state: int = 0) -> None:
-        if lease.watched:
-            lease.watched = False
-            self._link.send(_frames.SETTLED, lease.fence, accepted, state, lease.body if accepted == FAIL else b"")
+        """`accepted` is the kind of settlement that the cluster has stored, if any."""
+        if lease.delivery is not None and accepted in (0, FAIL) and not lease.signalled and lease.settlement != RELEASE:
+            self._report_ending(lease, lease.delivery, lease.body if accepted else b"", state)
         self.by_fence.pop(lease.fence, None)
         self._due.pop(lease.fence, None)
         self.window.forget(lease.fence)
+
+    def _report_ending(self, lease: Lease, delivery: proto.Delivery, failed: bytes, state: int) -> None:
+        if failed and not state:  # The cluster is older than 0.3.
+            is_last = proto.Failed.FromString(failed).permanent or delivery.attempt >= delivery.package.max_attempts
+            state = proto.Outcome(state="DEAD" if is_last else "READY").state
+        if state in _MAY_BE_FINAL:
+            body = bytes([state]) + failed + delivery.SerializeToString()
+            self._link.send(_frames.ENDED, lease.fence, len(failed), lease.delivered_at, body)
 
 
 def _batches(kind: int, leases: list[Lease]) -> Iterator[proto.WorkRequest]:

@@ -76,7 +76,7 @@ class Link:
             self.inbox.extend(frames)
             if self._is_urgent(frames):
                 self._signal.set()
-            if len(frames) > 2 and frames[-2][0] != _frames.WATCH:  # Slots that wait cannot fill a batch.
+            if len(frames) > 2:
                 time.sleep(self._batch_seconds)
         self._ended = True
         self._signal.set()

@@ -33,8 +33,6 @@ FROZEN_SECONDS = 3.0
 GOODBYE_SECONDS = 2.0
 DISCOVERY_SECONDS = 0.3
 SEAL_POLL_TIMEOUT_SECONDS = 10.0
-_ANSWERS = {_frames.PAUSE: _frames.PAUSED, _frames.WATCH: _frames.SETTLED}
-"""The worker waits for these even if the lease has ended."""
 
 
 def main(descriptor: int) -> None:
@@ -170,8 +168,10 @@ class Connection:
         while inbox:
             kind, fence, count, value, body = inbox.popleft()
             if fence:
-                if kind in _ANSWERS and not any(fence in each.leases.by_fence for each in self._sessions):
-                    self._link.send(_ANSWERS[kind], fence)
+                if kind == _frames.PAUSE and not any(fence in each.leases.by_fence for each in self._sessions):
+                    self._link.send(_frames.PAUSED, fence)
+                if kind == _frames.SIGNALLED:
+                    self._link.send(kind, fence)
                 for session in self._sessions:
                     if (lease := session.leases.by_fence.get(fence)) is None:
                         continue
@@ -183,8 +183,8 @@ class Connection:
                         self._step_calls.report(session, lease, body)
                     elif kind == _frames.MAX_ATTEMPTS:
                         lease.max_attempts = int(body)
-                    elif kind == _frames.WATCH:
-                        lease.watched = True
+                    elif kind == _frames.SIGNALLED:
+                        lease.signalled = True
                     elif kind == _frames.CHECKPOINT:
                         session.leases.checkpoint(lease, body)
                     else:

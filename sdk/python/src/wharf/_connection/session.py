@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import time
 import uuid
 from dataclasses import dataclass, replace
 from typing import Any
@@ -63,6 +64,7 @@ class Settings:
     max_silence: float
     connect_timeout: float | None
     exit_when_ended: bool
+    reports_endings: bool = False
 
     def for_batches(self, size: int) -> Settings:
         """Each slot runs `size` packages, and one more batch is prefetched."""
@@ -348,6 +350,8 @@ class Session:
             package, fence, duration = delivery.package, delivery.fence, delivery.lease
             interval = (duration.seconds + duration.nanos / 1e9) / 3
             self.leases.add(Lease(package.queue, package.id, fence, interval, now if delayed else now + interval))
+            if self._settings.reports_endings:
+                leases[fence].delivery, leases[fence].delivered_at = delivery, time.time()
             if fence > self._received_fence:
                 self._received_fence = fence
             if ended:

@@ -236,8 +236,6 @@ class StepCalls:
     def _send_reports(self, now: float) -> None:
         for fence, item in list(self._reports.items()):
             lease, in_flight = item.lease, item.send_at == math.inf
-            if lease.watched and not in_flight:
-                item.send_at = now
             if not item.is_held() or (lease.settlement and item.body == item.sent and not in_flight):
                 del self._reports[fence]
                 if lease.settlement == _frames.FAIL:

@@ -15,6 +15,7 @@ from .._client import Client
 from .._convert import Duration
 from .._transport import status
 from .._worker.delivery import Delivery, RetryAfter
+from .._worker.endings import OnEnding
 from .._worker.exceptions import BadArguments
 from .._worker.handlers import MAX_SUBSCRIPTION, RetryOf
 from .._worker.runtime import Runtime
@@ -45,6 +46,7 @@ class Framework:
     """Stands in for the application's name."""
     handlers: dict[str, Callable[[Delivery], object]] = field(default_factory=dict)
     """By queue, the handler for the kinds that are not tasks of the application."""
+    on_ending: dict[str, OnEnding] = field(default_factory=dict)
     timeout: Duration | None = None
     retry: RetryOf | None = None
     periodic: list[Periodic] = field(default_factory=list)
@@ -90,7 +92,8 @@ class AppWorker(Worker):
         kinds = Counter(task.queue for task in tasks)
         for queue, function in framework.handlers.items():
             if queue in self._queues:
-                self._handlers.add(queue, None, function, framework.timeout, framework.retry)
+                on_ending = framework.on_ending.get(queue)
+                self._handlers.add(queue, None, function, framework.timeout, framework.retry, on_ending=on_ending)
                 kinds[queue] = 1
         # If one session cannot name all the tasks, it takes every kind from the queues that have the most.
         for queue, count in kinds.most_common():

@@ -7,11 +7,9 @@ import logging
 import os
 import sys
 import traceback
-from collections.abc import Callable
 from contextlib import AbstractContextManager
 from contextvars import copy_context
 from datetime import timedelta
-from functools import partial
 from typing import TYPE_CHECKING, NoReturn
 
 from .. import _encoding, _tracing, proto
@@ -22,7 +20,6 @@ from .batch import BadResult, BatchDelivery
 from .delivery import CUT_OFF, BaseDelivery, PermanentFailure, RetryAfter
 from .exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY, pause_request
 from .handlers import Handler
-from .reply import Accepted
 from .steps.asynchronous import call_handler_async
 from .steps.blocking import call_handler
 
@@ -39,8 +36,6 @@ Settlement = tuple[int, int, bytes]
 """The kind, count and body of a frame."""
 Outcome = Settlement | list[Settlement]
 """A batch whose handler has returned has a settlement for each member."""
-Settler = Callable[[BaseDelivery, Settlement], Accepted | None]
-"""`Runtime.settle`, or its proxy in a child process."""
 
 _ENDINGS = {
     proto.SuspendPackageRequest: SUSPEND,
@@ -53,12 +48,12 @@ DISCARDED: Settlement = (FAIL, 0, b"")
 log = logging.getLogger("wharf")
 
 
-def run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None, settle: Settler) -> Outcome:
+def run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Outcome:
     """Runs a blocking handler in a copy of the thread's context, so that its context variables end with it."""
-    return copy_context().run(_run, handler, delivery, tracer, settle)
+    return copy_context().run(_run, handler, delivery, tracer)
 
 
-def _run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None, settle: Settler) -> Outcome:
+def _run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Outcome:
     _tracing.current_package.set(None if handler.batching else delivery._package)
     pid = os.getpid()
     try:
@@ -68,23 +63,21 @@ def _run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None, settle
             with _span(tracer, delivery):
                 outcome = _returned(handler, delivery, call_handler(handler.function, delivery), pid)
     except BaseException as error:
-        return _announce(delivery, _raised(handler, delivery, error, pid), error, settle)
-    return outcome if delivery._on_settlement is None else _announce(delivery, outcome, None, settle)
+        return _announce(delivery, _raised(handler, delivery, error, pid), pid)
+    return outcome if delivery._on_settlement is None else _announce(delivery, outcome, pid)
 
 
-def _announce(delivery: BaseDelivery, outcome: Outcome, error: BaseException | None, settle: Settler) -> Outcome:
-    """Lets a framework send the settlement and act on the cluster's answer, while the attempt still has its slot."""
+def _announce(delivery: BaseDelivery, outcome: Outcome, pid: int) -> Outcome:
+    """Shows the settlement to a framework's blocking handler before it is sent. The framework cannot change it."""
     callback, delivery._on_settlement = delivery._on_settlement, None
     if callback is not None and not isinstance(outcome, list):
-        delivery._returned = True
-        pid = os.getpid()
         try:
-            callback(outcome[0], error, partial(settle, delivery, outcome))
+            callback(outcome[0])
             if os.getpid() != pid:
                 raise SystemExit
-        except BaseException as problem:
+        except BaseException as error:
             if os.getpid() != pid:
-                _exit_fork(problem)
+                _exit_fork(error)
             log.exception("cannot signal the outcome of package %s/%s", delivery.queue, delivery.id)
     return outcome
 

@@ -21,7 +21,7 @@ from . import attempt
 from .batch import BatchDelivery
 from .delivery import AsyncDelivery, BaseDelivery, Delivery
 from .handlers import Handlers
-from .reply import Accepted, Reply
+from .reply import Reply
 
 PROGRESS_SECONDS = 0.25
 _PR_SET_PDEATHSIG = 1
@@ -69,7 +69,6 @@ class Child:
         self._send_lock = threading.Lock()
         self._deliveries: queue.SimpleQueue[BaseDelivery | None] = queue.SimpleQueue()
         self._requests: queue.SimpleQueue[Reply] = queue.SimpleQueue()
-        self._answers: queue.SimpleQueue[Accepted | None] = queue.SimpleQueue()
         self._current: BaseDelivery | None = None
         self._tracer = _tracing.tracer()
 
@@ -89,10 +88,10 @@ class Child:
             if handler.is_async:
                 settlement = loop.run_until_complete(self._run_async(delivery))
             else:
-                settlement = attempt.run(handler, delivery, self._tracer, self._settle)
+                settlement = attempt.run(handler, delivery, self._tracer)
             too_large = self._max_memory is not None and _resident_bytes() > self._max_memory
             self._current = None
-            self._send("finish", (settlement, too_large, delivery._progress))
+            self._send("settle", (settlement, too_large, delivery._progress))
 
     async def _run_async(self, delivery: BaseDelivery) -> attempt.Outcome:
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
@@ -106,11 +105,6 @@ class Child:
     def _send(self, kind: str, value: object) -> None:
         with self._send_lock:
             self._pipe.send((kind, value))
-
-    def _settle(self, delivery: BaseDelivery, settlement: attempt.Settlement) -> Accepted | None:
-        self._current = None
-        self._send("settle", (settlement, delivery._progress))
-        return self._answers.get()
 
     def _store(self, kind: int, fence: int, data: bytes) -> Reply:
         reply = Reply()
@@ -152,8 +146,6 @@ class Child:
                     delivery._set_cut_off(value)
                 elif kind == "stored":
                     self._requests.get().resolve(value)
-                elif kind == "settled":
-                    self._answers.put(value)
                 elif kind == "exit":
                     self._deliveries.put(None)
         os.killpg(os.getpid(), signal.SIGKILL)

@@ -19,7 +19,7 @@ from ..errors import UsageError
 from ..types import BatchCounts, Input, NewPackage, PackageOptions, _batch_counts
 from .exceptions import PermanentFailure as PermanentFailure
 from .exceptions import RetryAfter as RetryAfter
-from .reply import Reply, Settle
+from .reply import Reply
 from .steps import waits
 from .steps.asynchronous import AsyncDriver
 from .steps.blocking import BlockingDriver
@@ -56,7 +56,6 @@ class BaseDelivery:
         "_on_settlement",
         "_package",
         "_progress",
-        "_returned",
         "_root",
         "_run",
         "_store",
@@ -73,9 +72,8 @@ class BaseDelivery:
         self._children: list[proto.NewPackage] | None = None
         self._cancel_reason: str | None = None
         self._cut_off = False
-        self._returned = False  # The settlement is final, and a framework signals its outcome.
         self._on_cancel: Callable[[], object] | None = None
-        self._on_settlement: Callable[[int, BaseException | None, Settle], None] | None = None
+        self._on_settlement: Callable[[int], None] | None = None
         self._event: threading.Event | None = None
 
     def __repr__(self) -> str:
@@ -192,8 +190,6 @@ class BaseDelivery:
         It joins this package's batch unless it is `detached`. To name an earlier child in `after`, give that an `id`.
         To call a task, pass `task.package(...)` in place of the queue.
         """
-        if self._returned:
-            raise UsageError("add_child was called after the attempt had ended; call it in the task")
         if self._run is not None:
             self._run.check_not_nested("add_child")
         child, package = proto.NewPackage(), as_package(queue, payload, options)._as_child()

@@ -12,6 +12,7 @@ from .. import _django_db, _middleware
 from .._convert import Duration, seconds
 from ..errors import UsageError
 from . import batch
+from .endings import OnEnding
 from .hooks import Hooks
 from .retry import Retry
 from .steps.asynchronous import call_handler_async
@@ -38,6 +39,7 @@ class Handler:
     timeout: float | None
     retry: RetryOf | None
     batching: Batching | None = None
+    on_ending: OnEnding | None = None
 
 
 class Handlers:
@@ -54,6 +56,7 @@ class Handlers:
         timeout: Duration | None,
         retry: RetryOf | None = None,
         batching: Batching | None = None,
+        on_ending: OnEnding | None = None,
     ) -> None:
         key = queue.removeprefix("default/"), kind
         if key in self.by_key:
@@ -74,7 +77,8 @@ class Handlers:
             # A suspension reaches the middleware as a normal return.
             function = partial(call_handler_async if is_async else call_handler, function)
             function = partial(_middleware.handle_async if is_async else _middleware.handle, self._middleware, function)
-        self.by_key[key] = Handler(function, is_async, None if timeout is None else seconds(timeout), retry, batching)
+        limit = None if timeout is None else seconds(timeout)
+        self.by_key[key] = Handler(function, is_async, limit, retry, batching, on_ending)
 
     def prepared(self) -> Handlers:
         """Returns a copy for one run in this process, with the hooks of the frameworks that it has imported."""

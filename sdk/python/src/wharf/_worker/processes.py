@@ -154,16 +154,13 @@ class Slot:
             while True:
                 if self._pipe.poll(POLL_SECONDS):
                     kind, value = self._pipe.recv()
-                    if kind == "finish":
+                    if kind == "settle":
                         settlement: attempt.Outcome = value[0]
                         too_large, delivery._progress = value[1:]
                         self._packages_left = 0 if too_large else self._packages_left - 1
                         return settlement
                     if kind == "progress":
                         delivery._progress = value
-                    elif kind == "settle":
-                        delivery._progress = value[1]
-                        self._pipe.send(("settled", self._runtime.settle(delivery, value[0])))
                     else:
                         stored = self._runtime.store(*value)
                         self._pipe.send(("stored", stored.exception() or stored.result()))
@@ -171,13 +168,6 @@ class Slot:
                     break
                 if cut_off != delivery._cut_off:
                     self._pipe.send(("cut off", cut_off := not cut_off))
-                if running.returned_at and not self._runtime.done.is_set():
-                    if (timeout := running.handler.timeout) is None or monotonic() - running.answered_at <= timeout:
-                        continue
-                    text = "a pool process timed out after %gs while signalling the outcome of package %s/%s"
-                    log.error(text, timeout, delivery.queue, delivery.id)
-                    self._reap(0)
-                    return attempt.DISCARDED
                 if reason := delivery._cancel_reason:
                     if reason == "timeout" or monotonic() - running.cancelled_at > CANCEL_GRACE_SECONDS:
                         self._reap(0)
@@ -190,10 +180,6 @@ class Slot:
                     for index, _ in lost:
                         del members[index]
         status = self._reap(CANCEL_GRACE_SECONDS)
-        if running.returned_at:
-            text = "a pool process exited with status %d while signalling the outcome of package %s/%s"
-            log.error(text, status, delivery.queue, delivery.id)
-            return attempt.DISCARDED
         if status >= 0:
             return attempt.failure(
                 running.handler, delivery, f"exit:{status}", f"the pool process exited with status {status}"

@@ -1,4 +1,4 @@
-"""The answers to checkpoints, step records and settlements."""
+"""The answer to a checkpoint or to step records."""
 
 from __future__ import annotations
 
@@ -6,20 +6,6 @@ import asyncio
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import NamedTuple
-
-
-class Accepted(NamedTuple):
-    """The settlement that the cluster has stored. After a timeout or a rejection, it differs from the handler's."""
-
-    kind: int
-    state: int
-    """The package's `proto.State`, or 0 if the cluster has not reported it."""
-    failed: bytes
-
-
-Settle = Callable[[], Accepted | None]
-"""Sends an attempt's settlement and waits for the outcome. Returns None unless it is known to be stored."""
 
 
 class Reply:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import logging
 import math
-import queue
 import socket
 import subprocess
 import sys
@@ -26,9 +25,10 @@ from . import attempt
 from .batch import BatchDelivery
 from .batcher import Batcher
 from .delivery import AsyncDelivery, BaseDelivery, Delivery
+from .endings import Ending, Endings
 from .handlers import Handler, Handlers
 from .pauses import Pauses
-from .reply import Accepted, Reply
+from .reply import Reply
 
 CANCEL_GRACE_SECONDS = 5.0
 """How long a cancelled handler has to return."""
@@ -51,26 +51,12 @@ class Shutdown:
 class Attempt:
     """A package or a batch that occupies one of the worker's slots. A batch has a negative number as its fence."""
 
-    __slots__ = (
-        "answer",
-        "answered_at",
-        "cancelled_at",
-        "delivery",
-        "fence",
-        "handler",
-        "returned_at",
-        "session",
-        "started",
-    )
+    __slots__ = ("cancelled_at", "delivery", "fence", "handler", "session", "started")
 
     def __init__(self, handler: Handler, delivery: BaseDelivery, session: int, fence: int, started: float) -> None:
         self.session = session
         self.handler, self.delivery, self.fence, self.started = handler, delivery, fence, started
-        self.cancelled_at = self.answered_at = math.inf
-        self.returned_at: float | None = None
-        """Set by `Runtime.settle`: the handler has returned, and its framework keeps the slot to signal the outcome."""
-        self.answer: queue.SimpleQueue[Accepted | None] | None = None
-        """Exists if the settlement is watched. Only the first item counts."""
+        self.cancelled_at = math.inf
 
 
 class Runtime:
@@ -89,17 +75,17 @@ class Runtime:
         self._prefetched: deque[tuple[int, proto.Delivery]] = deque()
         self._running: dict[int, Attempt] = {}
         self._batchers = [
-            Batcher(session, handlers.by_key[name, kind]) for session, (name, kind, _) in enumerate(handlers.batched())
+            Batcher(session, handlers.by_key[queue, kind])
+            for session, (queue, kind, _) in enumerate(handlers.batched())
         ]
         self._members: dict[int, tuple[Attempt, BaseDelivery]] = {}
         """The leases of the running batches."""
         self._batch_number = 0
         self._pauses = Pauses()
+        self._endings = Endings()
         self._checkpoints: dict[int, deque[Reply]] = {}
         self._records: dict[int, dict[int, Reply]] = {}
         self._record_number = 0
-        self._signal_seconds = 0.0
-        """How long the last attempt kept its slot after it had called `settle`. The prefetch must allow for it."""
         self._groups: set[int] = set()
         self._unavailable_since: list[float] = []
         self._configured = False
@@ -120,9 +106,10 @@ class Runtime:
             self._process = subprocess.Popen(
                 command, stdin=theirs.fileno(), close_fds=close_fds, start_new_session=True
             )
+        reports_endings = any(handler.on_ending for handler in self._handlers.by_key.values())
         values = {
             "config": asdict(config),
-            "settings": asdict(self._settings),
+            "settings": asdict(self._settings) | {"reports_endings": reports_endings},
             "kinds": self._handlers.kinds(),
             "batches": self._handlers.batched(),
         }
@@ -241,47 +228,23 @@ class Runtime:
         if running.handler.batching:
             self._settle_batch(running, settlement)
         else:
-            self._send_settlement(running, settlement, seconds)
+            self._send(_frames.pack(settlement[0], running.fence, 0, seconds, settlement[2]))
 
     def finish(self, running: Attempt, settlement: attempt.Outcome) -> None:
         with self._lock:
             del self._running[running.fence]
-            if running.returned_at:
-                self._signal_seconds = monotonic() - running.returned_at
-            if running.returned_at or running.cancelled_at != math.inf:
+            if running.cancelled_at != math.inf:
                 return
             if settlement[0] == _frames.PAUSE and not running.handler.batching:
                 self._pauses.request(running.delivery._message)
         if running.handler.batching or isinstance(settlement, list):
             self._settle_batch(running, settlement)
-        else:
-            self._send_settlement(running, settlement, monotonic() - running.started)
-
-    def settle(self, delivery: BaseDelivery, settlement: attempt.Settlement) -> Accepted | None:
-        """Sends a settlement before `finish`, and waits for its outcome, or for that of a timeout that has replaced it.
-
-        From now on, only the end of the run cancels the attempt.
-        """
-        with self._lock:
-            running = self._running[delivery.fence]
-            running.returned_at = now = monotonic()
-            if wanted := running.cancelled_at == math.inf:
-                running.answer = queue.SimpleQueue()
-                if settlement[0] == _frames.PAUSE:
-                    self._pauses.request(delivery._message)
-        if wanted:
-            self._send_settlement(running, settlement, now - running.started + self._signal_seconds)
-        accepted = None if running.answer is None else running.answer.get()
-        running.answered_at = monotonic()
-        return accepted
-
-    def _send_settlement(self, running: Attempt, settlement: attempt.Settlement, seconds: float) -> None:
-        """Each settlement is written at once, because the next handler may hold the GIL."""
+            return
+        # Each settlement is written at once, because the next handler may hold the GIL.
         kind, count, body = settlement
         if kind != _frames.DONE and (report := running.delivery._progress) is not None:
             self._send(_frames.pack(_frames.PROGRESS, running.fence, body=report))
-        frame = _frames.pack(kind, running.fence, count, seconds, body)
-        self._send(frame if running.answer is None else _frames.pack(_frames.WATCH, running.fence) + frame)
+        self._send(_frames.pack(kind, running.fence, count, monotonic() - running.started, body))
         if self._checkpoints or self._records:
             self._fail_requests(running.fence, "the handler has returned")
 
@@ -291,13 +254,17 @@ class Runtime:
             self.finish(running, (_frames.RELEASE, 0, b""))
 
     def store(self, kind: int, fence: int, data: bytes) -> Reply:
-        """Sends a checkpoint, step records, or a task's limit of attempts, which has no answer."""
+        """Sends a checkpoint, step records, a task's limit of attempts, or a claim (see `Endings.claim`)."""
         reply = Reply()
         if kind == _frames.MAX_ATTEMPTS:
             self._send(_frames.pack(kind, fence, body=data))
             return reply.resolve(False)
+        if kind == _frames.SIGNALLED:
+            if is_first := self._endings.claim(fence):
+                self._send(_frames.pack(kind, fence))
+            return reply.resolve(is_first)
         with self._lock:
-            if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf or running.returned_at:
+            if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf:
                 reply.resolve(LeaseLost("the lease has ended"))
                 return reply
             number = self._record_number = self._record_number + 1
@@ -320,7 +287,7 @@ class Runtime:
         try:
             while frames := reader.read():
                 if not self._handle(frames):
-                    self._await_signals()
+                    self._await_endings()
                     return
                 with self._lock:
                     waiting = len(self._prefetched) + sum(each.waiting() > 0 for each in self._batchers)
@@ -336,17 +303,19 @@ class Runtime:
                 self._channel.shutdown(socket.SHUT_RDWR)
             self._end()
 
-    def _await_signals(self) -> None:
-        """The connection process exits with the last lease, but a drain also covers what follows `settle`."""
-        while not self._aborted and (fences := [key for key, each in self._running.copy().items() if each.returned_at]):
-            for fence in fences:
-                self._answer(fence, None)
+    def _await_endings(self) -> None:
+        """The connection process exits with the last lease, but a drain also covers the reports of their endings."""
+        self._endings.release_all()
+        while self._endings.backlog and not self._aborted:
             self.done.wait(TICK_SECONDS)
             self._check_shutdown()
 
-    def _answer(self, fence: int, accepted: Accepted | None) -> None:
-        if (running := self._running.get(fence)) and running.answer is not None and running.answer.empty():
-            running.answer.put(accepted)
+    def _ended(self, ending: Ending) -> None:
+        report = self._handlers.find(ending.delivery.queue, ending.delivery.kind).on_ending
+        with self._lock:
+            is_unstarted = any(each.fence == ending.delivery.fence for _, each in self._prefetched)
+        if report and not is_unstarted:
+            self._endings.add(report, ending)
 
     def _handle(self, frames: list[_frames.Frame]) -> bool:
         """Returns False once the connection process has ended."""
@@ -356,13 +325,16 @@ class Runtime:
             if kind == _frames.REVOKE:
                 revoked[fence] = body.decode()
                 continue
-            if revoked:
+            if revoked and kind != _frames.ENDED:
                 self._revoke(revoked)
                 revoked = {}
             if kind == _frames.DELIVER:
                 self._delivered(fence, list(proto.WorkResponse.FromString(body).deliver.deliveries))
-            elif kind == _frames.SETTLED:
-                self._answer(fence, Accepted(count, int(value), body) if count else None)
+            elif kind == _frames.ENDED:
+                delivery = Delivery(proto.Delivery.FromString(body[1 + count :]), self.store)
+                self._ended(Ending(delivery, value, body[0], proto.Failed.FromString(body[1 : 1 + count])))
+            elif kind == _frames.SIGNALLED:
+                self._endings.forget_claim(fence)
             elif kind == _frames.PAUSED:
                 self._paused(fence, int(value))
             elif kind == _frames.SEALED:
@@ -380,7 +352,7 @@ class Runtime:
                 self._recorded(fence, int(value), proto.Status.FromString(body), bool(count))
             elif kind == _frames.CUT_OFF:
                 member = self._members.get(fence)
-                if (running := member[0] if member else self._running.get(fence)) and not running.returned_at:
+                if running := member[0] if member else self._running.get(fence):
                     running.delivery._set_cut_off(bool(count))
             elif kind == _frames.LOG:
                 log.log(count, "%s", body.decode())
@@ -389,6 +361,7 @@ class Runtime:
                     raise status.from_status(outcome)
                 return False
         self._revoke(revoked)
+        self._endings.release(self._running)
         if ticked:
             self._check_attempts()
             self._poll_seals()
@@ -472,16 +445,12 @@ class Runtime:
             if running := self._cancel(fence, reason):
                 log.warning("package %s/%s lost its lease: %s", running.delivery.queue, running.delivery.id, reason)
 
-    def _cancel(self, fence: int, reason: str, *, even_if_returned: bool = False) -> Attempt | None:
+    def _cancel(self, fence: int, reason: str) -> Attempt | None:
         """Signals a running handler and discards its eventual result. Returns it unless it was cancelled before."""
         with self._lock:
             if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf:
                 return None
-            if running.returned_at and not even_if_returned:
-                return None
             running.cancelled_at = monotonic()
-            if reason == "timeout":  # The handler may call `settle` before or after the cluster has answered.
-                running.answer = queue.SimpleQueue()
         running.delivery._cancel(reason)
         self._fail_requests(fence, reason)
         return running
@@ -489,6 +458,8 @@ class Runtime:
     def _check_attempts(self) -> None:
         now = monotonic()
         unavailable = sum(now - since > OCCUPIED_SECONDS for since in list(self._unavailable_since))
+        if self._endings.is_full():
+            unavailable += self._settings.concurrency
         long_running: Counter[int] = Counter()
         with self._lock:
             attempts = list(self._running.values())
@@ -496,8 +467,7 @@ class Runtime:
             if (report := running.delivery._progress) is not None:
                 self._send(_frames.pack(_frames.PROGRESS, running.fence, body=report))
             # After a batch come its suspects, which would be charged for the time that they wait.
-            patience = 0 if running.handler.batching else OCCUPIED_SECONDS
-            if now - running.cancelled_at > patience or now - running.answered_at > TICK_SECONDS:
+            if now - running.cancelled_at > (0 if running.handler.batching else OCCUPIED_SECONDS):
                 unavailable += 1
             elif now - running.started > OCCUPIED_SECONDS:
                 long_running[running.session] += 1
@@ -551,12 +521,12 @@ class Runtime:
             reply.resolve(LeaseLost(reason))
 
     def _end(self) -> None:
+        self._endings.close()
         with self._lock:
             self._aborted = True
             self._prefetched.clear()
         for fence in list(self._running):
-            self._cancel(fence, "the worker has stopped", even_if_returned=True)
-            self._answer(fence, None)
+            self._cancel(fence, "the worker has stopped")
         with self._lock:
             self.done.set()
             self._available.notify_all()

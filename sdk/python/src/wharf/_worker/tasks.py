@@ -85,6 +85,5 @@ class TaskPool:
 
     def _serve_blocking(self) -> None:
         for running in iter(self._blocking.get, None):
-            outcome = attempt.run(running.handler, running.delivery, self._tracer, self._runtime.settle)
-            self._runtime.finish(running, outcome)
+            self._runtime.finish(running, attempt.run(running.handler, running.delivery, self._tracer))
             self._schedule(self._free_slot)

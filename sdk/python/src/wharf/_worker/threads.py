@@ -14,7 +14,7 @@ from .runtime import CANCEL_GRACE_SECONDS, Runtime
 def serve(runtime: Runtime) -> None:
     tracer = _tracing.tracer()
     while (running := runtime.take(wait=True)) is not None:
-        runtime.finish(running, attempt.run(running.handler, running.delivery, tracer, runtime.settle))
+        runtime.finish(running, attempt.run(running.handler, running.delivery, tracer))
 
 
 def start(runtime: Runtime, targets: Iterable[Callable[[], None]]) -> list[threading.Thread]:

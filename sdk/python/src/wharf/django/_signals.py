@@ -1,4 +1,7 @@
-"""Sends `task_started` and `task_finished` for one attempt."""
+"""Sends `task_started` and `task_finished` for one attempt.
+
+The attempt signals what the task has done. A final failure that it cannot know of is signalled afterwards, by `ended`.
+"""
 
 from __future__ import annotations
 
@@ -13,101 +16,94 @@ from django.utils import timezone
 
 from .. import _django_db, _frames, proto
 from .._convert import to_dict
-from .._tasks.attempts import is_exhausted
+from .._tasks import attempts
+from .._tasks.app import App
+from .._transport import status
 from .._worker.batch import BadResult
-from .._worker.delivery import Delivery
-from .._worker.reply import Accepted, Settle
+from .._worker.delivery import Delivery, PermanentFailure
+from .._worker.endings import Ending
+from ..errors import Error
 from ..types import State
 from . import _results
+from ._options import definition_of
 
 log = logging.getLogger("wharf")
 
 
 class Signals:
-    """`task_finished` is sent as soon as the outcome is decided: in the attempt, or after the cluster's answer."""
-
-    def __init__(self, sender: type, result: _results.AnyResult) -> None:
-        self._sender, self._result = sender, result
-        self._return_value: object = None
-        self._result_bytes = 0
-        self._sent_success = False
-
-    def watch(self, delivery: Delivery) -> None:
-        """Receivers get the context variables that are set now, such as the middleware's."""
-        context = copy_context()
-        delivery._on_settlement = lambda kind, error, settle: context.run(self._settle, delivery, kind, error, settle)
+    def __init__(self, sender: type, app: App, delivery: Delivery, result: _results.AnyResult) -> None:
+        self._sender, self._app, self._delivery, self._result = sender, app, delivery, result
 
     def started(self, now: datetime) -> None:
         _results.update(self._result, status=TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now)
         task_started.send_robust(self._sender, task_result=self._result)
 
-    def returned(self, delivery: Delivery, value: object, result_bytes: int) -> None:
-        self._return_value, self._result_bytes = value, result_bytes
-        if not _cluster_decides(delivery, _frames.DONE, result_bytes):
-            self._finish(None)
+    def returned(self, value: object) -> None:
+        if self._delivery._cancel_reason is not None:  # The result is discarded.
+            return
+        if not self._is_cleaning_up():
+            _results.update(self._result, errors=[])  # Middleware may have suppressed one.
+            self._finish(TaskResultStatus.SUCCESSFUL, value)
+        elif not self._result.is_finished:
+            self._fail(_results.ENDINGS[State.CANCELLED], "")
 
-    def _settle(self, delivery: Delivery, kind: int, error: BaseException | None, settle: Settle) -> None:
-        """Middleware and receivers may have changed the outcome since `returned`."""
-        finish = _django_db.wrap(self._finish, is_async=False)
-        if not _cluster_decides(delivery, kind, self._result_bytes):
-            if kind == _frames.DONE and not self._sent_success:  # Middleware has suppressed an exception.
-                finish(None)
-        elif (accepted := settle()) is not None:
-            state = _state(delivery, accepted)
-            if state is State.COMPLETED and not self._sent_success:
-                finish(None)
-            elif state is State.DEAD or state in _results.ENDINGS:
-                finish(_task_error(state, proto.Failed.FromString(accepted.failed).message, error))
-        elif not self._sent_success:
-            text = "task_finished is not sent for task %s, because the cluster has not confirmed the end of attempt %d"
-            log.warning(text, self._result.id, delivery.attempt)
-
-    def _finish(self, error: _results.TaskError | None) -> None:
-        if error is None:
-            self._sent_success = True
-            _results.update(self._result, status=TaskResultStatus.SUCCESSFUL, _return_value=self._return_value)
+    def raised(self, error: BaseException) -> None:
+        delivery, retry = self._delivery, definition_of(self._result.task.func).retry
+        if not attempts.is_final(self._app.client, delivery, retry, error):
+            return
+        if isinstance(error, BadResult) or (self._result.started_at is None and isinstance(error, PermanentFailure)):
+            path, trace = _results.exception_path(str(error)), str(error)
         else:
-            _results.update(self._result, status=TaskResultStatus.FAILED, _return_value=None)
-            self._result.errors.append(error)
-        _results.update(self._result, finished_at=timezone.now())
+            path, trace = f"{type(error).__module__}.{type(error).__qualname__}", traceback.format_exc()
+        if delivery._store(_frames.SIGNALLED, delivery.fence, b"").result():
+            self._fail(_results.ENDINGS[State.CANCELLED] if self._is_cleaning_up() else path, trace)
+
+    def watch(self) -> None:
+        """A task that has not returned can still finish: in middleware, or by `continue_as` in a clean-up."""
+        context = copy_context()
+
+        def settled(kind: int) -> None:
+            if kind == _frames.DONE or (kind == _frames.CONTINUE and self._is_cleaning_up()):
+                context.run(_django_db.wrap(self.returned, is_async=False), None)
+
+        if self._result.status != TaskResultStatus.SUCCESSFUL:
+            self._delivery._on_settlement = settled
+
+    def ended(self, ending: Ending) -> None:
+        started = datetime.fromtimestamp(ending.delivered_at, timezone.now().tzinfo)
+        _results.update(self._result, started_at=started, last_attempted_at=started)
+        if ending.state:
+            state, message = State(to_dict(proto.Outcome(state=ending.state))["state"]), ending.failed.message
+            path = "builtins.TimeoutError" if ending.failed.code == "timeout" else _results.exception_path(message)
+            self._fail(_results.ENDINGS.get(state, path), message)
+        elif (failure := self._failure_after_revocation()) is not None:
+            self._fail(_results.exception_path(failure), failure)
+
+    def _failure_after_revocation(self) -> str | None:
+        """The message with which the package died, if that ended this lease."""
+        delivery = self._delivery
+        while True:
+            try:
+                package = self._app.client.get(delivery.queue, delivery.id, with_payload=False)
+                break
+            except Error as error:
+                if not status.is_transient(error) or delivery.wait_cancelled(error.retry_after or 1):
+                    log.warning("task %s lost its lease, and gets no task_finished: %s", self._result.id, error)
+                    return None
+        # Of a removed package, only the state is known.
+        was_last = package.fence == delivery.fence if package.create_time else delivery.attempt >= delivery.max_attempts
+        if package.state is not State.DEAD or not was_last:
+            return None
+        return package.last_failure.message if package.last_failure else "the cluster has ended the last attempt"
+
+    def _is_cleaning_up(self) -> bool:
+        steps = self._delivery._message.steps
+        return any(step.type == proto.Step.CANCELLATION and step.status == proto.Step.COMPLETED for step in steps)
+
+    def _fail(self, path: str, trace: str) -> None:
+        self._result.errors.append(_results.TaskError(exception_class_path=path, traceback=trace))
+        self._finish(TaskResultStatus.FAILED, None)
+
+    def _finish(self, status: TaskResultStatus, value: object) -> None:
+        _results.update(self._result, status=status, finished_at=timezone.now(), _return_value=value)
         task_finished.send_robust(self._sender, task_result=self._result)
-
-
-def _cluster_decides(delivery: Delivery, kind: int, result_bytes: int) -> bool:
-    """Whether the outcome of a settlement depends on the cluster's answer. Before 0.3, only a failure's is awaited."""
-    if kind == _frames.FAIL or delivery._cancel_reason is not None:
-        return True
-    message = delivery._message
-    return message.HasField("max_result") and bool(
-        kind != _frames.DONE
-        or result_bytes > message.max_result
-        or delivery._children
-        or message.package.forward_to
-        or _is_cleaning_up(delivery)
-        or (message.steps and any(delivery._steps().history.messages.values()))
-    )
-
-
-def _is_cleaning_up(delivery: Delivery) -> bool:
-    steps = delivery._message.steps
-    return any(step.type == proto.Step.CANCELLATION and step.status == proto.Step.COMPLETED for step in steps)
-
-
-def _state(delivery: Delivery, accepted: Accepted) -> State:
-    """The package's state after the settlement. READY can stand for any unfinished state."""
-    if accepted.state:
-        return State(to_dict(proto.Outcome(state=accepted.state))["state"])
-    if accepted.kind == _frames.FAIL:  # The cluster is older than 0.3.
-        is_last = proto.Failed.FromString(accepted.failed).permanent or delivery.attempt >= delivery.max_attempts
-        return State.DEAD if is_last else State.READY
-    if accepted.kind != _frames.DONE:
-        return State.READY
-    return State.CANCELLED if _is_cleaning_up(delivery) else State.COMPLETED
-
-
-def _task_error(state: State, message: str, error: BaseException | None) -> _results.TaskError:
-    if error is None or isinstance(error, BadResult) or is_exhausted(message):
-        path, trace = _results.exception_path(message), message
-    else:
-        path, trace = f"{type(error).__module__}.{type(error).__qualname__}", traceback.format_exc()
-    return _results.TaskError(exception_class_path=_results.ENDINGS.get(state, path), traceback=trace)

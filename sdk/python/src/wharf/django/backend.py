@@ -9,6 +9,7 @@ import os
 import socket
 import warnings
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -23,7 +24,7 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
-from .. import _encoding, proto
+from .. import _django_db, _encoding, proto
 from .._api.messages import new_id
 from .._convert import seconds
 from .._tasks import attempts
@@ -33,7 +34,9 @@ from .._tasks.current import running
 from .._tasks.options import override
 from .._tasks.task import AppPackage, ArgumentConverted, P, R
 from .._tasks.worker import AppWorker, Framework, reject_unknown, short_name
+from .._worker.batch import BadResult
 from .._worker.delivery import Delivery, PermanentFailure
+from .._worker.endings import Ending
 from .._worker.exceptions import BadArguments
 from .._worker.retry import Retry
 from .._worker.steps.asynchronous import call_handler_async
@@ -138,6 +141,7 @@ class WharfBackend(BaseTaskBackend):
         framework = Framework(
             name=f"{_discovery.project_name()}:{self.alias}",
             handlers={short_name(queue): partial(_handle, self.alias, queue) for queue in queues},
+            on_ending={short_name(queue): partial(_handle_ending, self.alias, queue) for queue in queues},
             timeout=None if timeout is None else seconds(timeout, "task_timeout"),
             retry=_retry,
             set_up_child=partial(_discovery.import_project, sorted({task.func.__module__ for task in imported})),
@@ -159,17 +163,27 @@ class WharfBackend(BaseTaskBackend):
 
     def _run(self, queue: str, delivery: Delivery) -> object:
         task = self._find(queue, delivery.kind, delivery.labels) or reject_unknown(delivery)
-        result = _results.ready(task, delivery.id, {}, delivery.create_time)
-        result.worker_ids.extend([""] * (delivery.attempt - 1))
-        running.set(delivery)
-        signals = Signals(type(self), result)
+        result = _begin(task, delivery)
+        signals = Signals(type(self), self.app, delivery, result)
         try:
             return self._attempt(delivery, result, signals)
+        except BaseException as error:
+            signals.raised(error)
+            raise
         finally:
-            signals.watch(delivery)
+            signals.watch()
+
+    def _end(self, queue: str, ending: Ending) -> None:
+        delivery = ending.delivery
+        if task := self._find(queue, delivery.kind, delivery.labels):
+            result = _begin(task, delivery)
+            result.worker_ids.append(_worker_id())
+            with suppress(BadArguments):
+                _results.update(result, **_results.arguments(task, delivery.payload))
+            Signals(type(self), self.app, delivery, result).ended(ending)
 
     def _attempt(self, delivery: Delivery, result: AnyResult, signals: Signals) -> object:
-        task, worker = result.task, f"{socket.gethostname()}-{os.getpid()}"
+        task, worker = result.task, _worker_id()
         if may_run := attempts.apply_limit(delivery, definition_of(task.func).defaults):
             result.worker_ids.append(worker)
         _results.update(result, **_results.arguments(task, delivery.payload))
@@ -187,14 +201,35 @@ class WharfBackend(BaseTaskBackend):
         value, encoded = _encode_result(value, {**kept, "started_at": started.isoformat(), "worker": worker})
         if delivery._cancel_reason == "timeout":
             raise TimeoutError("the task exceeded task_timeout")
-        signals.returned(delivery, value, len(encoded))
+        if delivery._message.HasField("max_result") and len(encoded) > (limit := delivery._message.max_result):
+            raise BadResult("BAD_FIELD", f"the result is {len(encoded)} bytes; the queue's max_result is {limit}")
+        signals.returned(value)
         return encoded
 
 
-def _handle(alias: str, queue: str, delivery: Delivery) -> object:
+def _backend(alias: str) -> WharfBackend:
     backend = task_backends[alias]
     assert isinstance(backend, WharfBackend)
-    return backend._run(queue, delivery)
+    return backend
+
+
+def _handle(alias: str, queue: str, delivery: Delivery) -> object:
+    return _backend(alias)._run(queue, delivery)
+
+
+def _handle_ending(alias: str, queue: str, ending: Ending) -> None:
+    _django_db.wrap(partial(_backend(alias)._end, queue), is_async=False)(ending)
+
+
+def _begin(task: AnyTask, delivery: Delivery) -> AnyResult:
+    running.set(delivery)
+    result = _results.ready(task, delivery.id, {}, delivery.create_time)
+    result.worker_ids.extend([""] * (delivery.attempt - 1))
+    return result
+
+
+def _worker_id() -> str:
+    return f"{socket.gethostname()}-{os.getpid()}"
 
 
 def _retry(kind: str) -> Retry:

@@ -15,6 +15,7 @@ from wharf.django.models import OutboxRow
 from .queues import app
 
 local = threading.local()
+DECIDED_BY_THE_CLUSTER = ("success", "rejected child", "rejected suspension", "limit lowered", "timeout", "crash")
 
 
 def file(name):
@@ -37,7 +38,10 @@ def started(task_result, **_):
 
 def finished(task_result, **_):
     delivery = wharf.current_delivery()
-    assert local.id == task_result.id == f"mail:{delivery.id}"
+    assert task_result.id == f"mail:{delivery.id}"
+    assert task_result.started_at <= task_result.finished_at
+    if task_result.kwargs["how"] not in DECIDED_BY_THE_CLUSTER:
+        assert local.id == task_result.id
     if task_result.kwargs["how"] == "nested exception":
         assert sys.exc_info()[0] is task_result.errors[0].exception_class
     file("receiving").touch()
@@ -82,10 +86,9 @@ def end(how):
         case "cancellation":
             app.client.cancel("mail", delivery.id)
             return delivery.wait_cancelled()
-        case "unnoticed cancellation":
-            app.client.cancel("mail", delivery.id)
-            return delivery.add_child("follow-ups")
-        case "clean-up" | "failed clean-up" | "late cancellation":
+        case "crash":
+            os._exit(1)
+        case "clean-up" | "failed clean-up" | "continued clean-up" | "late cancellation":
             delivery.step("start", int)
             app.client.cancel("mail", delivery.id, graceful=True)
             try:
@@ -93,6 +96,8 @@ def end(how):
             except wharf.Cancelled:
                 if how == "clean-up":
                     return 1
+                if how == "continued clean-up":
+                    delivery.continue_as({})
                 raise
         case "timeout":
             return delivery.wait_cancelled()

@@ -1,0 +1,100 @@
+"""Reports to a framework the final failures that the handler did not see, such as a crash or a rejected result.
+
+One thread makes the reports, each after its handler has returned. They occupy no slot, so they delay no package.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections import deque
+from collections.abc import Callable, Container
+from contextvars import Context
+from typing import NamedTuple
+
+from .. import proto
+from .delivery import Delivery
+
+MAX_BACKLOG = 100
+"""With this many reports waiting, the worker takes no more packages."""
+
+log = logging.getLogger("wharf")
+
+
+class Ending(NamedTuple):
+    delivery: Delivery
+    delivered_at: float
+    state: int
+    """The package's final `proto.State`. It is 0 after a revocation, which may or may not have finished the package."""
+    failed: proto.Failed
+
+
+OnEnding = Callable[[Ending], object]
+
+
+class Endings:
+    def __init__(self) -> None:
+        self.backlog: deque[tuple[OnEnding, Ending]] = deque()
+        """The first is being reported. The thread exists while there is one."""
+        self._lock = threading.Lock()
+        self._held: dict[int, tuple[OnEnding, Ending]] = {}
+        self._claimed: set[int] = set()
+        self._accepts_claims = True
+        self._has_warned = False
+
+    def claim(self, fence: int) -> bool:
+        """Returns whether a handler may report its own failure, in which case this class does not."""
+        with self._lock:
+            self._held.pop(fence, None)
+            self._claimed.add(fence)
+            return self._accepts_claims
+
+    def forget_claim(self, fence: int) -> None:
+        """The connection process knows of the claim, so no ending can follow."""
+        self._claimed.discard(fence)
+
+    def add(self, report: OnEnding, ending: Ending) -> None:
+        with self._lock:
+            if ending.delivery.fence not in self._claimed:
+                self._held[ending.delivery.fence] = report, ending
+
+    def release(self, running: Container[int]) -> None:
+        """Starts the reports whose handlers have returned."""
+        with self._lock:
+            for fence in [fence for fence in self._held if fence not in running]:
+                self.backlog.append(first := self._held.pop(fence))
+                if len(self.backlog) == 1:
+                    threading.Thread(target=self._report, args=first, name="wharf-endings", daemon=True).start()
+
+    def release_all(self) -> None:
+        """The worker is stopping, and does not wait for cancelled handlers."""
+        self._accepts_claims = False
+        self.release(())
+
+    def is_full(self) -> bool:
+        is_full = len(self.backlog) >= MAX_BACKLOG
+        if is_full and not self._has_warned:
+            log.warning("taking no packages while %d failures wait for their signal's receivers", len(self.backlog))
+        self._has_warned = is_full or (self._has_warned and bool(self.backlog))
+        return is_full
+
+    def close(self) -> None:
+        with self._lock:
+            dropped = [ending.delivery for _, ending in (*self.backlog, *self._held.values())]
+            while len(self.backlog) > 1:
+                self.backlog.pop()
+        for delivery in dropped:
+            log.warning("stopping before the end of package %s/%s is signalled", delivery.queue, delivery.id)
+            delivery._cancel("the worker has stopped")
+
+    def _report(self, report: OnEnding, ending: Ending) -> None:
+        while True:
+            try:
+                Context().run(report, ending)
+            except BaseException:
+                log.exception("cannot signal the end of package %s/%s", ending.delivery.queue, ending.delivery.id)
+            with self._lock:
+                self.backlog.popleft()
+                if not self.backlog:
+                    return
+                report, ending = self.backlog[0]
