@@ -222,3 +222,17 @@ def test_a_filter_finds_a_job_by_the_id_that_a_wait_returns(node, client, new_qu
         client.redrive_queue(dead)
         drain(node, queue, "exit 1")
     assert dead in node.run("list", "--all-queues", "--id", job.wait(SOON).id)
+
+
+@pytest.mark.parametrize("retention", [{}, UNRETAINED, FORGETFUL], ids=["kept", "removed", "gone"])
+def test_a_dependency_on_the_id_that_a_wait_returns(node, client, new_queue, retention):
+    dead, later = new_queue(), new_queue()
+    queue = new_queue(dead_letter_queue=dead, max_attempts=1, **retention)
+    job = client.submit(queue, b"x")
+    for _ in range(2):
+        client.redrive_queue(dead)
+        drain(node, queue, "exit 1")
+    dependent = client.submit(later, after=[job.wait(SOON)])
+    client.redrive_queue(dead)
+    drain(node, queue, "cat")
+    until(lambda: dependent.get().state == "READY")

@@ -85,7 +85,6 @@ impl Machine {
                     run.has_id.get_or_insert(true);
                 } else {
                     (run.identity, run.has_id, run.job_failure, run.knows_death) = Default::default();
-                    run.steps.iter_mut().flat_map(|step| &mut step.child).for_each(|child| child.identity = None);
                 }
             }
             let Some(queue) = self.index.queue(&package.queue) else { continue };

@@ -118,7 +118,7 @@ impl Machine {
                     if let Some((slot, former)) =
                         child.zip(step.child.as_ref()).filter(|(_, former)| !former.run_id.is_empty())
                     {
-                        self.inherit_run_id(slot, &former.run_id);
+                        self.continue_child(slot, former);
                     }
                     self.awaiting(step, child)
                 }
@@ -136,13 +136,19 @@ impl Machine {
         Ok(())
     }
 
-    /// A child that is submitted again is a new job, but keeps the idempotency keys of the earlier one.
-    fn inherit_run_id(&mut self, slot: Slot, run_id: &str) {
-        let has_jobs = self.state.has(version::JOBS);
+    /// A child that is submitted again continues the earlier one's job, with its idempotency keys.
+    fn continue_child(&mut self, slot: Slot, former: &AwaitedChild) {
+        let job =
+            Identity::readings(&former.run_id).find(|job| job.queue == former.queue && self.state.has(version::JOBS));
         let package = self.state.packages.at_mut(slot);
-        let identity = has_jobs.then(|| package.with_identity(|job| job.to_stored()));
+        let id = package.body.id().to_string();
         self.index.unlink(slot, package);
-        package.edit_run(|run| (run.id, run.identity) = (run_id.into(), identity));
+        package.edit_run(|run| {
+            run.id = former.run_id.as_str().into();
+            if let Some(job) = job {
+                run.identify(job, &id);
+            }
+        });
         self.index.jobs.set_copy(slot, package, true);
         self.index.link(slot, package);
     }
@@ -255,11 +261,11 @@ impl Machine {
     /// An earlier child, if it is in its queue or is a dead letter.
     pub(crate) fn find_child(
         &self,
-        AwaitedChild { queue, id, content_hash, moved_to, run_id, identity, .. }: &AwaitedChild,
+        AwaitedChild { queue, id, content_hash, moved_to, run_id, .. }: &AwaitedChild,
     ) -> Option<Slot> {
         let stored = self.locate(queue, id).filter(|slot| self.state.packages.at(*slot).content_hash == *content_hash);
-        let job = Identity::of_run(run_id, identity.as_ref(), id).filter(|_| self.state.has(version::JOBS));
-        let current = job.and_then(|job| self.job_records(job).first().copied());
+        let mut jobs = Identity::readings(run_id).filter(|_| self.state.has(version::JOBS));
+        let current = jobs.find_map(|job| self.job_records(job).first().copied());
         let slot = current
             .or_else(|| Some(self.latest_copy(stored.or_else(|| self.locate_copy(moved_to, *content_hash))?)))?;
         let child = self.state.packages.at(slot);
@@ -314,7 +320,6 @@ impl Machine {
             create_revision: child.create_revision.0,
             content_hash: child.content_hash,
             run_id: child.run_id().into(),
-            identity: child.run().and_then(|run| run.identity.as_deref()).cloned(),
             ..AwaitedChild::default()
         };
         DurableStep { child: Some(child.into()), ..step }

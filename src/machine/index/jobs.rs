@@ -8,7 +8,7 @@ use crate::index::related::count;
 use crate::index::toggle;
 use crate::model::Slot;
 use crate::model::identity::Identity;
-use crate::model::labels::{dead_letter_origin, died_as};
+use crate::model::labels::{dead_letter_origin, died_as, place_of_death};
 use crate::model::package::Package;
 use crate::tables::ids::{HashedId, hash_of};
 
@@ -34,16 +34,16 @@ impl Jobs {
     pub fn set_copy(&mut self, slot: Slot, package: &Package, present: bool) {
         if let Some(Identity { queue, id, create }) = package.original() {
             toggle(&mut self.copies, (id_key(id), hash_of(queue), create.0, package.create_revision.0), slot, present);
-            if let Some(copy) = died_as(package).filter(|copy| *copy != id) {
+            if let Some(copy) = died_as(package).filter(|_| place_of_death(package) != [queue, id]) {
                 toggle(&mut self.letters_of_copies, (id_key(copy), package.create_revision.0), slot, present);
             }
         }
     }
 
-    /// The copies of the jobs that were submitted with this id, and the dead letters of copies that had it.
-    pub fn successors_of(&self, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
+    /// The dead letters of the copies that had this id in any queue, newest first.
+    pub fn letters_of_copy(&self, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
         let key = id_key(id);
-        self.letters_of_copies.range((key, 0)..=(key, u64::MAX)).rev().map(|(_, slot)| *slot).chain(self.copies(id))
+        self.letters_of_copies.range((key, 0)..=(key, u64::MAX)).rev().map(|(_, slot)| *slot)
     }
 
     pub fn has_copies(&self) -> bool {
@@ -65,7 +65,7 @@ impl Jobs {
     }
 
     /// The copies of the jobs that had this id in any queue.
-    fn copies(&self, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
+    pub fn copies(&self, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
         let id = id_key(id);
         let range = (id, 0, 0, 0)..=(id, u64::MAX, u64::MAX, u64::MAX);
         self.copies.range(range).rev().map(|(_, slot)| *slot)

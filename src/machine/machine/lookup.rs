@@ -7,6 +7,8 @@ use wharf_base::types::{Epoch, QueueName, State as Phase, Ticks};
 
 use crate::machine::Machine;
 use crate::model::identity::Identity;
+use crate::model::labels::place_of_death;
+use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, SessionNo, Slot, version};
 use crate::tables::ids::{HashedId, IdTarget};
@@ -91,20 +93,25 @@ impl Machine {
 
     /// The stored records of the job that an id names, newest first, back to the one that has the id. Without that
     /// one, the id names the job that last had it, if it began so. A tombstone ends that job unless it is DEAD, as it
-    /// is whenever the job has a newer record (see `lifecycle::tombstones`). Older machine versions did not record
-    /// who last had an id, so only a tombstone can show that.
+    /// is whenever the job has a newer record (see `lifecycle::tombstones`). The id of a copy leads to its dead letter.
     pub(crate) fn records_of(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
         let (named, name) = (id.into(), self.state.queues.at(queue).name.as_str());
         if let Some(slot) = self.find(queue, &named) {
             return self.later_records(slot).into_iter().chain([slot]).collect();
         }
         let tombstone = self.find_tombstone(queue, &named);
-        let job = self.index.jobs.newest_copies(name, id).take(MAX_MOVES).find_map(|slot| {
-            let copy = self.state.packages.at(slot);
-            let follows =
-                tombstone.is_none_or(|left| left.phase == Phase::Dead && left.content_hash == copy.content_hash);
-            let has_id = copy.has_id().unwrap_or(tombstone.is_some());
-            copy.original().filter(|job| follows && has_id && (job.queue, job.id) == (name, id))
+        let follows = |copy: &&Package| {
+            tombstone.is_none_or(|left| left.phase == Phase::Dead && left.content_hash == copy.content_hash)
+        };
+        let stored = |slot| Some(self.state.packages.at(slot)).filter(follows);
+        let began_so = self.index.jobs.newest_copies(name, id).take(MAX_MOVES).filter_map(stored).find_map(|copy| {
+            copy.original().filter(|job| copy.has_id() != Some(false) && (job.queue, job.id) == (name, id))
+        });
+        let job = began_so.or_else(|| {
+            let mut letters = self.index.jobs.letters_of_copy(id).take(MAX_MOVES).filter_map(stored);
+            let job = letters.find(|letter| place_of_death(letter) == [name, id])?.original()?;
+            // Unlike a generated id, the submitter's may have been used again.
+            (job.id != id || tombstone.is_some()).then_some(job)
         });
         job.map(|job| self.job_records(job)).unwrap_or_default()
     }

@@ -29,8 +29,22 @@ impl<'a> Identity<'a> {
         }
     }
 
-    pub(crate) fn to_stored(self) -> Box<StoredIdentity> {
-        Box::new(StoredIdentity { queue: self.queue.to_owned(), id: self.id.to_owned(), create: self.create.0 })
+    /// The one or two ways to read `QUEUE/ID@TIME`, in which both names can contain a slash.
+    pub(crate) fn readings(run_id: &'a str) -> impl Iterator<Item = Self> + Clone {
+        let (name, time) = run_id.rsplit_once('@').unwrap_or_default();
+        let read =
+            move |(at, _)| Some(Self { queue: &name[..at], id: &name[at + 1..], create: Wall(time.parse().ok()?) });
+        name.match_indices('/').take(2).filter_map(read)
+    }
+}
+
+impl Run {
+    /// Makes the package with this run and id a record of `job`.
+    pub(crate) fn identify(&mut self, job: Identity<'_>, copy_id: &str) {
+        if Identity::of_run(&self.id, self.identity.as_deref(), copy_id) != Some(job) {
+            let Identity { queue, id, create } = job;
+            self.identity = Some(Box::new(StoredIdentity { queue: queue.into(), id: id.into(), create: create.0 }));
+        }
     }
 }
 
@@ -54,27 +68,30 @@ impl Package {
 
     /// Makes the run of its copy a record of the same job.
     pub(crate) fn pass_on_identity(&self, run: &mut Run, copy_id: &str) {
-        self.with_identity(|job| {
-            if Identity::of_run(&run.id, run.identity.as_deref(), copy_id) != Some(job) {
-                run.identity = Some(job.to_stored());
-            }
-            if (job.queue, job.id) == (self.body.queue().as_str(), &self.body.id().text()) {
-                run.has_id = Some(true);
-            }
-        });
-        run.knows_death |= !self.is_letter();
+        self.with_identity(|job| run.identify(job, copy_id));
+        if !(self.is_letter() && run.is_letter) {
+            run.has_id.get_or_insert(true);
+            run.knows_death = true;
+        }
+        run.job_failure.take_if(|_| self.may_have_died_as_letter());
     }
 
-    /// Whether it is the first record of a job that has another's run id: it was restored into another queue, or is a child
-    /// that its parent has submitted again.
-    pub(crate) fn begins_job(&self) -> bool {
+    /// Whether the labels of this dead letter may name an earlier dead letter as the place where its job died.
+    pub(crate) fn may_have_died_as_letter(&self) -> bool {
+        self.is_letter_of_its_job()
+            && self.run().is_some_and(|run| !run.knows_death)
+            && self.with_identity(|job| job.queue != place_of_death(self)[0])
+    }
+
+    /// Whether a restore into another queue has made it the first record of a new job.
+    pub(crate) fn is_restored_duplicate(&self) -> bool {
         let identity = self.run().and_then(|run| run.identity.as_ref());
         identity.is_some_and(|job| job.queue == self.body.queue().as_str() && *job.id == *self.body.id().text())
     }
 
     /// Whether the death of its own job made it a dead letter. A submitter or a restore can only copy the labels of one.
     pub(crate) fn is_letter_of_its_job(&self) -> bool {
-        self.run().is_some_and(|run| run.is_letter) && self.is_letter() && !self.begins_job()
+        self.run().is_some_and(|run| run.is_letter) && self.is_letter() && !self.is_restored_duplicate()
     }
 
     /// The state of the job whose current record this is. What happens to a dead letter does not happen to its job.
@@ -139,8 +156,13 @@ impl Package {
     /// The death that made it a dead letter.
     pub(crate) fn death_of_job(&self) -> JobEnd {
         let [queue, id] = place_of_death(self);
-        let is_known = self.run().is_some_and(|run| run.knows_death) || self.with_identity(|job| job.queue == queue);
-        JobEnd { queue, id, state: Phase::Dead as u32, failure: self.failure_of_job(), may_be_letter: !is_known }
+        JobEnd {
+            queue,
+            id,
+            state: Phase::Dead as u32,
+            failure: self.failure_of_job(),
+            may_be_letter: self.may_have_died_as_letter(),
+        }
     }
 }
 
@@ -149,17 +171,34 @@ pub(crate) fn store_failure(FailureView { cause, message, code, time, worker }: 
     SnapshotFailure { cause: *cause as u32, message, code, time: time.0, worker }
 }
 
-/// In `QUEUE/ID@TIME`, both names can contain a slash. The id of a copy begins like the original's, which tells them apart.
+/// The reading whose id is most like the copy's. [`Run::identify`] stores the identity if that is the wrong one.
 fn parse<'a>(run_id: &'a str, copy_id: &str) -> Option<Identity<'a>> {
-    let (name, time) = run_id.rsplit_once('@')?;
-    let mut splits = name.match_indices('/').take(2).map(|(at, _)| (&name[..at], &name[at + 1..]));
-    let (queue, id) = splits.find(|(_, id)| copy_id.starts_with(truncate(id, limits::MAX_ID_BYTES / 2)))?;
-    Some(Identity { queue, id, create: Wall(time.parse().ok()?) })
+    let readings = Identity::readings(run_id);
+    let whole = readings.clone().find(|job| copy_id.starts_with(truncate(job.id, limits::MAX_ID_BYTES / 2)));
+    // A child that its parent has submitted again shares only a part of the id, if any.
+    let shared = |id: &str| id.bytes().zip(copy_id.bytes()).take_while(|(one, other)| one == other).count();
+    whole.or_else(|| readings.max_by_key(|job| shared(job.id)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_identity_is_stored_only_if_its_run_id_is_misread() {
+        for (queue, id, again, is_stored) in [
+            ("a", "p#1.0", "p#9.0", false),
+            ("a", "p/q#1.0", "p/q#9.0", false),
+            ("a/b", "x", "y", false),
+            ("a", "b/x", "y", true),
+        ] {
+            let (job, mut run) = (Identity { queue, id, create: Wall(5) }, Run::default());
+            run.id = format!("{queue}/{id}@5").into();
+            run.identify(job, again);
+            assert_eq!(Identity::of_run(&run.id, run.identity.as_deref(), again), Some(job));
+            assert_eq!(run.identity.is_some(), is_stored);
+        }
+    }
 
     #[test]
     fn names_can_contain_the_separators() {

@@ -80,20 +80,10 @@ pub struct Run {
 /// What a step counts against `MAX_STEP_BYTES`.
 pub fn data_bytes(step: &DurableStep) -> usize {
     let child = step.child.as_ref().map_or(0, |child| {
-        CHILD_BYTES
-            + child.queue.len()
-            + child.id.len()
-            + child.moved_to.len()
-            + child.run_id.len()
-            + child.code.len()
-            + child.identity.as_ref().map_or(0, identity_bytes)
+        CHILD_BYTES + child.queue.len() + child.id.len() + child.moved_to.len() + child.run_id.len() + child.code.len()
     });
     let texts = [&step.name, &step.content_type, &step.error, &step.code, &step.signal];
     step.value.len() + child + texts.map(String::len).iter().sum::<usize>()
-}
-
-fn identity_bytes(job: &StoredIdentity) -> usize {
-    IDENTITY_BYTES + job.queue.len() + job.id.len()
 }
 
 pub(crate) fn failure_bytes(failure: &SnapshotFailure) -> usize {
@@ -248,7 +238,7 @@ impl Run {
     /// What the job's identity and its end allocate.
     pub(crate) fn identity_bytes(&self) -> usize {
         self.id.len()
-            + self.identity.as_deref().map_or(0, identity_bytes)
+            + self.identity.as_deref().map_or(0, |job| IDENTITY_BYTES + job.queue.len() + job.id.len())
             + self.job_end.as_ref().map_or(0, |end| JOB_END_BYTES + prost::Message::encoded_len(&**end))
     }
 

@@ -6,14 +6,13 @@ use wharf_base::proto::internal::JobEnd;
 use wharf_base::types::{Fence, QueueName, State as Phase};
 
 use crate::machine::Machine;
-use crate::machine::lookup::MAX_MOVES;
+use crate::model::Slot;
 use crate::model::identity::Identity;
-use crate::model::labels::{dead_letter_origin, place_of_death};
+use crate::model::labels::dead_letter_origin;
 use crate::model::package::Package;
 use crate::model::reject::Result;
 use crate::model::scheduling::Input;
 use crate::model::view::PackageView;
-use crate::model::{QueueNo, Slot};
 
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -34,11 +33,12 @@ impl Machine {
     /// The current record of a job. If that was removed or the caller may not read it, the job's end as far as it is known.
     pub fn job(&self, queue: &str, id: &str, may_read: &dyn Fn(&str) -> bool) -> Result<Job<'_>> {
         let (number, packages) = (self.queue_no(queue)?, &self.state.packages);
-        let records = self.all_records(number, id);
+        let records = self.records_of(number, id);
         let readable = records.iter().copied().find(|slot| may_read(packages.at(*slot).body.queue().as_str()));
         let is_named = readable == self.find(number, &id.into());
         let view = |slot| if is_named { self.package_view(slot) } else { self.job_view(slot) };
-        let original = |record: Slot| packages.at(record).original().filter(|_| !packages.at(record).begins_job());
+        let original =
+            |record: Slot| packages.at(record).original().filter(|_| !packages.at(record).is_restored_duplicate());
         let Some(slot) = readable.filter(|slot| *slot == records[0] && !packages.at(*slot).is_outdated()) else {
             let end = records.first().and_then(|newest| self.end_after(packages.at(*newest)));
             let known = end.filter(|end| may_read(&end.queue)).and_then(|end| self.end_view(end, &records, may_read));
@@ -78,13 +78,6 @@ impl Machine {
         (!named.contains(&awaited)).then(|| self.package_view(awaited))
     }
 
-    /// The stored records of the job that an id names, newest first.
-    pub(super) fn all_records(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
-        let records = self.records_of(queue, id);
-        let letter = records.is_empty().then(|| self.letter_of_removed_copy(queue, id)).flatten();
-        letter.map_or(records, |letter| self.records_of(letter.queue, &letter.body.id().text()))
-    }
-
     /// How a job has ended, given its newest stored record.
     fn end_after(&self, newest: &Package) -> Option<JobEnd> {
         newest.job_end(newest.phase).or_else(|| {
@@ -93,18 +86,6 @@ impl Machine {
             let letter = Some(self.state.packages.at(letter)).filter(|letter| letter.is_letter() && !letter.moved())?;
             Some(JobEnd { failure: None, ..letter.death_of_job() })
         })
-    }
-
-    /// The dead letter of a redriven copy that has left only a tombstone.
-    fn letter_of_removed_copy(&self, queue: QueueNo, id: &str) -> Option<&Package> {
-        let left = self.find_tombstone(queue, &id.into()).filter(|left| left.phase == Phase::Dead)?;
-        let place = [self.state.queues.at(queue).name.as_str(), id];
-        self.index
-            .jobs
-            .successors_of(id)
-            .take(MAX_MOVES)
-            .map(|slot| self.state.packages.at(slot))
-            .find(|copy| copy.content_hash == left.content_hash && place_of_death(copy) == place)
     }
 
     /// A dead letter returns to the queue in which it last died, or to the `named` one if that is earlier in its chain.

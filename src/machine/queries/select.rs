@@ -111,7 +111,7 @@ impl<'a> Selected<'a> {
 
     /// The identity of its job, if it is a copy.
     pub fn original(self) -> Option<Identity<'a>> {
-        self.package.original().filter(|_| !self.package.begins_job())
+        self.package.original().filter(|_| !self.package.is_restored_duplicate())
     }
 
     pub fn condition(self) -> Option<Condition> {
@@ -240,7 +240,7 @@ impl Machine {
             .ids
             .iter()
             .filter(|_| filter.follows_jobs())
-            .flat_map(|id| self.index.jobs.successors_of(&id.text()));
+            .flat_map(|id| self.index.jobs.copies(&id.text()).chain(self.index.jobs.letters_of_copy(&id.text())));
         let copies: BTreeSet<_> =
             copies.take(MAX_LOOKUPS).map(|slot| (self.state.packages.at(slot).queue, slot)).collect();
         for (name, queue) in queues.iter().filter_map(|name| Some((name, self.queue_no(name.as_str()).ok()?))) {
@@ -305,7 +305,7 @@ impl Machine {
         let Filter { queue, origin, ids, wanted, conditions, group, batch, schedule, created, failed } = filter;
         let body = &package.body;
         let selects_jobs = queue.is_empty();
-        let died_in = || dead_letter_origin(package).filter(|_| !(selects_jobs && package.begins_job()));
+        let died_in = || dead_letter_origin(package).filter(|_| !(selects_jobs && package.is_restored_duplicate()));
         let original = || package.original().filter(|_| filter.follows_jobs());
         let had_id = || {
             let last = label(body, ORIGIN_ID).filter(|_| !origin.is_empty() && died_in().is_some());

@@ -81,7 +81,7 @@ impl Runner {
                 for word in args.rest() {
                     let (queue, id) = self.split(&word);
                     let end = machine.outcome(&queue, &id, &|_| true).map_err(|reject| render::reject(&reject))?;
-                    let code = end.last_failure.as_ref().map_or("", |failure| &failure.code);
+                    let code = end.last_failure.as_ref().map_or("-", |failure| &failure.code);
                     writeln!(out, "{word}: {} {} {code}", end.queue, end.state.as_str())?;
                 }
             }

@@ -21,7 +21,7 @@ use crate::checkers::scheduling::{
 /// A name, which its queues also have, and a script.
 pub type Scenario = (&'static str, fn(&mut Trial) -> BoxFuture<'_, Result<()>>);
 
-pub const ALL: [Scenario; 29] = [
+pub const ALL: [Scenario; 30] = [
     ("redrive-in-place", |trial| Box::pin(trial.redrive(false))),
     ("redrive-dead-letters", |trial| Box::pin(trial.redrive(true))),
     ("restore", |trial| Box::pin(trial.restore())),
@@ -36,7 +36,6 @@ pub const ALL: [Scenario; 29] = [
     ("after-duplicate", |trial| Box::pin(trial.after_duplicate())),
     ("after-failure", |trial| Box::pin(trial.after_failure(false))),
     ("after-dead-letter", |trial| Box::pin(trial.after_failure(true))),
-    ("reused-id", |trial| Box::pin(trial.reused_id())),
     ("batch-members", |trial| Box::pin(trial.batch_members())),
     ("callback-queue", |trial| Box::pin(trial.callback_queue())),
     ("finished-bytes", |trial| Box::pin(trial.finished_bytes())),
@@ -54,6 +53,7 @@ pub const ALL: [Scenario; 29] = [
     ("select-purge", |trial| Box::pin(trial.select(Action::Purge, State::Dead, None))),
     ("kinds-per-queue", |trial| Box::pin(trial.kinds_per_queue())),
     ("submit-rate", |trial| Box::pin(trial.submit_rate())),
+    ("reused-id", |trial| Box::pin(trial.reused_id())),
 ];
 
 /// Runs with every seed.
@@ -245,20 +245,23 @@ impl Trial {
         Ok(())
     }
 
-    /// An id names the last job that had it, also after its queue has forgotten that job.
+    /// An id names the last job that had it, also after its queue has forgotten that job. Without a dedup window, a delayed
+    /// copy of a submit can begin yet another.
     async fn reused_id(&mut self) -> Result<()> {
         let (dead_letter_queue, dedup_window) = (self.other.clone(), Some(Default::default()));
         self.create(QueueSettings { dead_letter_queue, dedup_window, ..Default::default() }).await?;
         self.submit([self.job("a")]).await?;
         self.fail_next(permanent()).await?;
         self.client.purge_packages(&self.queue, &[State::Dead], false).await?;
-        let first = self.client.get_job(&self.queue, "a").await?;
-        self.expect(INTACT, "state of the job without its first record", first.state, State::Dead);
+        let first = outcome(self.client.get_job(&self.queue, "a").await, "PACKAGE_NOT_FOUND")?;
+        self.expect(INTACT, "reading the job without its first record", first, "accepted");
         self.submit([self.job("a")]).await?;
         self.expect_deliveries(INTACT, &["a"]).await?;
         self.client.purge_packages(&self.queue, &[State::Completed], false).await?;
-        let second = outcome(self.client.get_job(&self.queue, "a").await, "PACKAGE_NOT_FOUND")?;
-        self.expect(INTACT, "reading the forgotten job", second, "PACKAGE_NOT_FOUND");
+        let second = self.client.get_job(&self.queue, "a").await;
+        let is_first = second.as_ref().is_ok_and(|job| job.state == State::Dead);
+        outcome(second, "PACKAGE_NOT_FOUND")?;
+        self.expect(INTACT, "the id names the earlier job", is_first, false);
         Ok(())
     }
 
