@@ -150,3 +150,11 @@ def test_permissions(caplog, allow):
         task = app.task(queue="mail", name="t", cron=OLD)(lambda: None)
         with task.app.worker().background():
             until(lambda: f"{'created' if 'task' in allow else 'cannot update'} schedule task.t" in caplog.text)
+
+
+def test_the_process_of_the_tasks_keeps_no_channel_for_the_schedules(release, start, client, space, monkeypatch):
+    users, begin = set(), wharf._transport.nodes.Nodes.start
+    monkeypatch.setattr(wharf._transport.nodes.Nodes, "start", lambda *args: users.add(args[0]) or begin(*args))
+    start(release(digest=OLD))
+    until(lambda: client.list_schedules(space))
+    assert [nodes for nodes in users if not nodes._closed] == [client._context.nodes]

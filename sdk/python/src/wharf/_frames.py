@@ -24,6 +24,9 @@ PAUSE = 24  # like SUSPEND; body: a ReleaseAndPauseRequest without the lease. It
 POLL_SEAL = 26  # count: the index of a batch handler's session
 MAX_ATTEMPTS = 28  # fence; body: the task's limit in decimal, to send with any failure of the lease
 SIGNALLED = 30  # fence. The handler has signalled its failure, which needs no ENDED. The frame is sent back.
+CALL = 32  # count: a Repeat; value: the time limit; fence: its number; body: the request's type, a space, the request
+IS_LAST = 36  # fence; body: the last arguments of `finality.is_last`, as JSON. It stays in the worker process.
+GOODBYE = 34  # answers FINISHED
 
 # From the connection process.
 DELIVER = 9  # fence: session index; body: a WorkResponse
@@ -39,6 +42,8 @@ PAUSED = 25  # fence; value: the revision of the pause, or 0 if it was refused
 SEALED = 27  # count: session index; value: how long its packages can wait, which is 0 in a sealed queue
 START_LIMIT = 29  # fence: the highest that may start, or 0 for any; count: session index
 ENDED = 31  # fence; count: the size of the Failed; value: when delivered; body: a State byte, a Failed, the Delivery
+CALLED = 33  # fence: the call's number; count: 1 if it failed; body: the response, or a Status
+FINISHED = 35  # The sessions have ended. The process serves calls until a GOODBYE.
 
 Frame = tuple[int, int, int, float, bytes]
 """Kind, fence, count, value and body."""

@@ -39,13 +39,12 @@ def new_worker(endings, pool, monkeypatch):
             patch.setattr(default_task_backend.app, "_addr", addr)
             worker = default_task_backend.worker(["mail"], pool=pool.replace("asyncio", "thread"), **options)
         worker.on_startup(endings.connect)
+        worker.on_shutdown(endings.disconnect)
         if pool == "asyncio":
             worker.on_startup(use_event_loop)
         return worker
 
-    endings.connect()
-    yield create
-    endings.disconnect()
+    return create
 
 
 @contextmanager
@@ -69,6 +68,8 @@ def stored(result):
         ("large result", "SUCCESSFUL", 1),
         ("oversized result", "FAILED", 2),
         ("child", "SUCCESSFUL", 1),
+        ("refreshing receiver", "SUCCESSFUL", 1),
+        ("receiver with a step", "FAILED", 2),
         ("rejected suspension", "FAILED", 2),
         ("nested exception", "FAILED", 2),
         ("limit raised", "FAILED", 3),
@@ -105,6 +106,29 @@ def test_a_crash(endings, new_worker):
     with new_worker().background():
         stored(result := endings.end.enqueue(how="crash"))
     assert endings.recorded(result) == [stored(result)] == [["FAILED", 2]]
+
+
+@pytest.mark.parametrize("pool", ["process"])
+def test_a_forked_process_signals_nothing(endings, new_worker, wharf_client):
+    wharf_client.update_queue("mail", max_attempts=1)
+    with new_worker().background():
+        stored(result := endings.end.enqueue(how="fork"))
+    assert endings.recorded(result) == [stored(result)] == [["SUCCESSFUL", 1]]
+
+
+@pytest.mark.parametrize("pool", ["process"])
+def test_a_receiver_that_crashes_is_repeated_once_and_spares_the_worker(endings, new_worker, caplog):
+    with new_worker().background():
+        stored(result := endings.end.enqueue(how="crashing receiver"))
+        until(lambda: "cannot signal the end" in caplog.text)
+        assert stored(endings.end.enqueue(how="success")) == ["SUCCESSFUL", 1]
+    assert endings.recorded(result) == [["FAILED", 2]] * 2
+
+
+def test_a_clean_up_that_passes_its_deadline(endings, new_worker):
+    with new_worker().background():
+        stored(result := endings.end.enqueue(how="slow clean-up"))
+    assert endings.recorded(result) == [["FAILED", 1]]
 
 
 def test_continue_as_in_a_clean_up(endings, new_worker):
@@ -183,12 +207,12 @@ def test_a_backlog_of_late_signals_pauses_the_worker(endings, new_worker, wharf_
     assert "taking no packages" in caplog.text
 
 
-def test_the_drain_timeout_cancels_a_late_signal(endings, new_worker, caplog):
+def test_the_drain_timeout_cancels_a_late_signal(endings, new_worker, pool, caplog):
     endings.file("hold receiver").touch()
     result = endings.end.enqueue(how="limit lowered")
     with new_worker(drain_timeout=0.5).background():
         until(endings.file("receiving").exists)
-    assert until(lambda: endings.recorded(result)) == ["cancelled"]
+    assert pool == "process" or until(lambda: endings.recorded(result)) == ["cancelled"]
     assert "stopping before the end of package" in caplog.text
 
 

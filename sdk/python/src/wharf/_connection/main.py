@@ -72,13 +72,13 @@ class Connection:
         self._open_sessions(subscription.plan(self._kinds) if self._kinds else [])
         self._may_start_until = 0.0
         self._groups: set[int] = set()
-        self._suspended = self._draining = False
+        self._suspended = self._draining = self._finished = False
         self._ticked_at = self._checked_at = monotonic()
         self._exit_at: float | None = None
 
     def run(self) -> None:
         self._discover_leader()
-        while not all(session.finished for session in self._sessions):
+        while not self._is_over():
             now = monotonic()
             dead = self._link.worker_is_dead()
             self._read_frames(now)
@@ -101,6 +101,12 @@ class Connection:
                 self._check_end()
             self._send_tick(now)
             self._wake.wait(max(0, wake_at - monotonic()))
+
+    def _is_over(self) -> bool:
+        if not self._finished and all(session.finished for session in self._sessions):
+            self._finished = True
+            self._link.send(_frames.FINISHED)
+        return self._finished and not self._settings.reports_endings
 
     def _open_sessions(self, plan: list[subscription.Kinds]) -> None:
         """Replaces the sessions of the plain handlers."""
@@ -146,6 +152,15 @@ class Connection:
             context = Context(self._nodes, DISCOVERY_SECONDS)
             run(invoke(context, proto.GetStatusRequest(), proto.GetStatusResponse, Repeat.READ))
 
+    def _call(self, number: int, repeat: Repeat, timeout: float, body: bytes) -> None:
+        name, _, data = body.partition(b"Request ")
+        request, response = (getattr(proto, name.decode() + part) for part in ("Request", "Response"))
+        try:
+            answer = run(invoke(Context(self._nodes, timeout), request.FromString(data), response, repeat))
+            self._link.send(_frames.CALLED, number, body=answer.SerializeToString())
+        except Error as error:
+            self._link.send(_frames.CALLED, number, 1, body=status.to_status(error).SerializeToString())
+
     def _poll_seal(self, index: int) -> None:
         """The worker asks again only after an answer, so it gets none if it lacks the permission."""
         context = Context(self._nodes, SEAL_POLL_TIMEOUT_SECONDS)
@@ -167,7 +182,11 @@ class Connection:
         inbox = self._link.inbox
         while inbox:
             kind, fence, count, value, body = inbox.popleft()
-            if fence:
+            if kind == _frames.CALL:
+                threading.Thread(target=self._call, args=(fence, Repeat(count), value, body), daemon=True).start()
+            elif kind == _frames.GOODBYE:
+                self._exit_at = now
+            elif fence:
                 if kind == _frames.PAUSE and not any(fence in each.leases.by_fence for each in self._sessions):
                     self._link.send(_frames.PAUSED, fence)
                 if kind == _frames.SIGNALLED:

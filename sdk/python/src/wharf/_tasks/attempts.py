@@ -6,11 +6,10 @@ a package whose attempts have all ended without a report, as when their workers 
 
 from __future__ import annotations
 
+import json
 import logging
-from collections.abc import Iterable
-from functools import partial
 
-from .. import proto
+from .. import _frames, proto
 from .._client import Client
 from .._worker.batch import BadResult
 from .._worker.delivery import BaseDelivery, PermanentFailure, RetryAfter
@@ -20,8 +19,6 @@ from ..types import PackageOptions
 
 EXHAUSTED = "this delivery did not run, because the task has used its max_attempts; the last attempt ended with: "
 """Precedes the message of the last failure."""
-READ_SECONDS = 1.0
-"""Keeps an outage from holding a failed attempt until its timeout."""
 
 log = logging.getLogger("wharf")
 
@@ -57,39 +54,20 @@ def is_exhausted(message: str) -> bool:
     return message.startswith(f"{PermanentFailure.__name__}: {EXHAUSTED}")
 
 
-def is_final(client: Client, delivery: BaseDelivery, retry: Retry, error: BaseException) -> bool:
+def is_final(delivery: BaseDelivery, retry: Retry, error: BaseException) -> bool:
     """Whether the handler's exception is known to finish the package."""
     if delivery._cancel_reason is not None:
-        return delivery._cancel_reason == "timeout" and _is_last(client, delivery, retry)
+        return delivery._cancel_reason == "timeout" and _is_last(delivery, retry)
     return (
         isinstance(error, PermanentFailure)
         or bool(delivery._run and delivery._run.final_code(error))
         or not (isinstance(error, RetryAfter | BadResult) or retry.allows(error))
-        or _is_last(client, delivery, retry)
+        or _is_last(delivery, retry)
     )
 
 
-def _is_last(client: Client, delivery: BaseDelivery, retry: Retry) -> bool:
-    """Since the delivery, a completed step, a graceful cancellation or a new limit may have added an attempt."""
+def _is_last(delivery: BaseDelivery, retry: Retry) -> bool:
     if delivery.attempt < delivery.max_attempts:
         return False
-    message = delivery._message
-    has_steps = delivery._run is not None or bool(message.steps)
-    read, steps = partial(client.rpc, idempotent=True, timeout=READ_SECONDS), proto.ListStepsResponse()
-    try:
-        found = read(proto.GetPackageRequest(queue=delivery.queue, id=delivery.id), proto.GetPackageResponse)
-        if has_steps:
-            steps = read(proto.ListStepsRequest(queue=delivery.queue, id=delivery.id), proto.ListStepsResponse)
-    except Error:
-        return not has_steps
-    if any(step.type == proto.Step.CANCELLATION and step.status == proto.Step.PENDING for step in steps.steps):
-        return False
-    counted = delivery.attempt - message.excused_attempts
-    if counted > 1 and _completed_calls(steps.steps) > _completed_calls(message.steps):
-        return False
-    return counted >= ((message.inherits_max_attempts and retry.max_attempts) or found.package.max_attempts)
-
-
-def _completed_calls(steps: Iterable[proto.Step]) -> int:
-    received = (proto.Step.SIGNAL, proto.Step.MESSAGE, proto.Step.CANCELLATION)
-    return sum(step.status == proto.Step.COMPLETED and step.type not in received for step in steps)
+    details = [retry.max_attempts, delivery._run is not None or bool(delivery._message.steps)]
+    return delivery._store(_frames.IS_LAST, delivery.fence, json.dumps(details).encode()).result()

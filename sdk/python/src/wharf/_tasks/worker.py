@@ -7,7 +7,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -116,6 +116,8 @@ class AppWorker(Worker):
             for queue, settings in app._queues.items():
                 _persist(runtime, f"check queue {queue}", partial(drift.check_queue, client, queue, settings))
             _persist(runtime, "check the schedules", partial(drift.check_schedules, client, self._defaults))
+        with Client(app._addr, **app._options) as client:
+            client._context = replace(client._context, relay=runtime.calls.relay)
             pause = FIRST_RECONCILE_PAUSE
             while not runtime.done.wait(pause) and not runtime.stopping:
                 try:

@@ -17,9 +17,11 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 from .. import _tracing, proto
+from ..errors import LeaseLost
 from . import attempt
 from .batch import BatchDelivery
 from .delivery import AsyncDelivery, BaseDelivery, Delivery
+from .endings import Ending, InThread
 from .handlers import Handlers
 from .reply import Reply
 
@@ -51,6 +53,10 @@ def _ignore_signal(pid: int, number: int, _frame: object) -> None:
         signal.raise_signal(number)
 
 
+def _refuse(_kind: int, _fence: int, _data: bytes) -> Reply:
+    return Reply().resolve(LeaseLost("the lease has ended"))
+
+
 def _resident_bytes() -> int:
     """The resident set size, or its peak on systems without /proc."""
     import resource  # Windows lacks it, and can still use the client.
@@ -67,7 +73,7 @@ class Child:
         self._pipe = pipe
         self._handlers = handlers
         self._send_lock = threading.Lock()
-        self._deliveries: queue.SimpleQueue[BaseDelivery | None] = queue.SimpleQueue()
+        self._deliveries: queue.SimpleQueue[BaseDelivery | Ending | None] = queue.SimpleQueue()
         self._requests: queue.SimpleQueue[Reply] = queue.SimpleQueue()
         self._current: BaseDelivery | None = None
         self._tracer = _tracing.tracer()
@@ -83,6 +89,10 @@ class Child:
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         self._send("ready", None)
         for delivery in iter(self._deliveries.get, None):
+            if isinstance(delivery, Ending):
+                InThread(self._handlers).report(delivery)
+                self._send("reported", None)
+                continue
             self._current = delivery
             handler = self._handlers.find(delivery.queue, delivery.kind)
             if handler.is_async:
@@ -133,6 +143,8 @@ class Child:
                     handler = self._handlers.find(message.package.queue, message.package.kind)
                     delivery = (AsyncDelivery if handler.is_async else Delivery)(message, self._store)
                     self._deliveries.put(delivery)
+                elif kind == "report":
+                    self._deliveries.put(Ending(Delivery(proto.Delivery.FromString(value[0]), _refuse), *value[1:]))
                 elif kind == "run batch":
                     messages = list(map(proto.Delivery.FromString, value))
                     handler = self._handlers.find(messages[0].package.queue, messages[0].package.kind)

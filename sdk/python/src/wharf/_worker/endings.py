@@ -10,10 +10,14 @@ import threading
 from collections import deque
 from collections.abc import Callable, Container
 from contextvars import Context
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from .. import proto
+from . import finality
+from .calls import Calls
 from .delivery import Delivery
+
+if TYPE_CHECKING:
+    from .handlers import Handlers
 
 MAX_BACKLOG = 100
 """With this many reports waiting, the worker takes no more packages."""
@@ -25,19 +29,41 @@ class Ending(NamedTuple):
     delivery: Delivery
     delivered_at: float
     state: int
-    """The package's final `proto.State`. It is 0 after a revocation, which may or may not have finished the package."""
-    failed: proto.Failed
+    """The package's final `proto.State`. After a revocation, it is 0 until the package has been read."""
+    code: str
+    message: str
 
 
 OnEnding = Callable[[Ending], object]
 
 
+class Reporter(Protocol):
+    def report(self, ending: Ending) -> None: ...
+
+    def rest(self) -> None:
+        """No other report is waiting."""
+
+
+class InThread:
+    def __init__(self, handlers: Handlers) -> None:
+        self._handlers = handlers
+
+    def report(self, ending: Ending) -> None:
+        on_ending = self._handlers.find(ending.delivery.queue, ending.delivery.kind).on_ending
+        assert on_ending is not None
+        Context().run(on_ending, ending)
+
+    def rest(self) -> None:
+        pass
+
+
 class Endings:
-    def __init__(self) -> None:
-        self.backlog: deque[tuple[OnEnding, Ending]] = deque()
+    def __init__(self, reporter: Reporter, calls: Calls) -> None:
+        self.reporter, self._calls = reporter, calls
+        self.backlog: deque[Ending] = deque()
         """The first is being reported. The thread exists while there is one."""
         self._lock = threading.Lock()
-        self._held: dict[int, tuple[OnEnding, Ending]] = {}
+        self._held: dict[int, Ending] = {}
         self._claimed: set[int] = set()
         self._accepts_claims = True
         self._has_warned = False
@@ -45,26 +71,27 @@ class Endings:
     def claim(self, fence: int) -> bool:
         """Returns whether a handler may report its own failure, in which case this class does not."""
         with self._lock:
-            self._held.pop(fence, None)
-            self._claimed.add(fence)
+            if self._accepts_claims:
+                self._held.pop(fence, None)
+                self._claimed.add(fence)
             return self._accepts_claims
 
     def forget_claim(self, fence: int) -> None:
         """The connection process knows of the claim, so no ending can follow."""
         self._claimed.discard(fence)
 
-    def add(self, report: OnEnding, ending: Ending) -> None:
+    def add(self, ending: Ending) -> None:
         with self._lock:
             if ending.delivery.fence not in self._claimed:
-                self._held[ending.delivery.fence] = report, ending
+                self._held[ending.delivery.fence] = ending
 
     def release(self, running: Container[int]) -> None:
         """Starts the reports whose handlers have returned."""
         with self._lock:
             for fence in [fence for fence in self._held if fence not in running]:
-                self.backlog.append(first := self._held.pop(fence))
+                self.backlog.append(self._held.pop(fence))
                 if len(self.backlog) == 1:
-                    threading.Thread(target=self._report, args=first, name="wharf-endings", daemon=True).start()
+                    threading.Thread(target=self._serve, name="wharf-endings", daemon=True).start()
 
     def release_all(self) -> None:
         """The worker is stopping, and does not wait for cancelled handlers."""
@@ -80,21 +107,30 @@ class Endings:
 
     def close(self) -> None:
         with self._lock:
-            dropped = [ending.delivery for _, ending in (*self.backlog, *self._held.values())]
+            dropped = [ending.delivery for ending in (*self.backlog, *self._held.values())]
             while len(self.backlog) > 1:
                 self.backlog.pop()
         for delivery in dropped:
             log.warning("stopping before the end of package %s/%s is signalled", delivery.queue, delivery.id)
             delivery._cancel("the worker has stopped")
 
-    def _report(self, report: OnEnding, ending: Ending) -> None:
+    def _serve(self) -> None:
         while True:
+            ending = self.backlog[0]
             try:
-                Context().run(report, ending)
-            except BaseException:
-                log.exception("cannot signal the end of package %s/%s", ending.delivery.queue, ending.delivery.id)
+                self._report(ending)
+            except BaseException as error:
+                details = (ending.delivery.queue, ending.delivery.id, error)
+                log.warning("cannot signal the end of package %s/%s: %r", *details)
+            if len(self.backlog) == 1:
+                self.reporter.rest()
             with self._lock:
                 self.backlog.popleft()
                 if not self.backlog:
                     return
-                report, ending = self.backlog[0]
+
+    def _report(self, ending: Ending) -> None:
+        if ending.state:
+            self.reporter.report(ending)
+        elif package := finality.failed_by_revocation(self._calls, ending.delivery):
+            self.reporter.report(ending._replace(state=package.state, message=package.last_failure.message))

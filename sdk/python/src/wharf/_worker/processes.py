@@ -14,10 +14,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from .._clock import monotonic
-from .._frames import RELEASE
+from .._frames import RELEASE, SIGNALLED
 from ..errors import Error, UsageError
 from . import attempt, child
 from .batch import BatchDelivery
+from .endings import Ending
 from .handlers import Handlers
 from .runtime import CANCEL_GRACE_SECONDS, Attempt, Runtime
 
@@ -51,7 +52,7 @@ class Slot:
     def __init__(self, runtime: Runtime, handlers: Handlers, options: Options) -> None:
         self.started = threading.Event()
         """Set once the first child is ready or has failed to start."""
-        self._runtime, self._options = runtime, options
+        self._runtime, self._handlers, self._options = runtime, handlers, options
         self._arguments = pickle.dumps(options.initializer), pickle.dumps(handlers), options.max_memory_per_child
         self._has_shutdown_hooks = bool(handlers.hooks.shutdown)
         self._packages_left = 0.0
@@ -144,7 +145,7 @@ class Slot:
         return self._process.exitcode or 0
 
     def _run(self, running: Attempt) -> attempt.Outcome:
-        delivery, notified, cut_off = running.delivery, False, False
+        delivery, notified, cut_off, signalled = running.delivery, False, False, False
         members = dict(enumerate(delivery.members)) if isinstance(delivery, BatchDelivery) else {}
         with suppress(EOFError, OSError):
             if members:
@@ -158,9 +159,13 @@ class Slot:
                         settlement: attempt.Outcome = value[0]
                         too_large, delivery._progress = value[1:]
                         self._packages_left = 0 if too_large else self._packages_left - 1
+                        if signalled:  # Not earlier, so that a signal is repeated if its process is killed.
+                            self._runtime.store(SIGNALLED, running.fence, b"")
                         return settlement
                     if kind == "progress":
                         delivery._progress = value
+                    elif value[0] == SIGNALLED:
+                        self._pipe.send(("stored", signalled := True))
                     else:
                         stored = self._runtime.store(*value)
                         self._pipe.send(("stored", stored.exception() or stored.result()))
@@ -186,3 +191,24 @@ class Slot:
             )
         message = f"the pool process was killed by signal {-status} ({signal.strsignal(-status)})"
         return attempt.failure(running.handler, delivery, f"signal:{-status}", message)
+
+
+class Reporter(Slot):
+    """Reports endings in a child of its own, which exists only while some are waiting."""
+
+    def report(self, ending: Ending) -> None:
+        delivery = ending.delivery
+        if self._group is None:
+            self._spawn()
+        deadline = monotonic() + (self._handlers.find(delivery.queue, delivery.kind).timeout or math.inf)
+        with suppress(EOFError, OSError):
+            self._pipe.send(("report", (delivery._message.SerializeToString(), *ending[1:])))
+            while self._process.is_alive() and monotonic() < deadline and not self._runtime.done.is_set():
+                if self._pipe.poll(POLL_SECONDS):
+                    self._pipe.recv()
+                    return
+        raise Error(f"its pool process crashed or ran out of time, and exited with status {self._reap(0)}")
+
+    def rest(self) -> None:
+        if self._group is not None:
+            self._retire(keep_programs=True)

@@ -17,15 +17,15 @@ from dataclasses import asdict, dataclass
 from .. import _frames, proto
 from .._clock import monotonic
 from .._config import Config
-from .._connection.main import TICK_SECONDS
 from .._connection.session import Settings
 from .._transport import status
 from ..errors import Error, LeaseLost
-from . import attempt
+from . import attempt, finality
 from .batch import BatchDelivery
 from .batcher import Batcher
+from .calls import Calls
 from .delivery import AsyncDelivery, BaseDelivery, Delivery
-from .endings import Ending, Endings
+from .endings import Ending, Endings, InThread
 from .handlers import Handler, Handlers
 from .pauses import Pauses
 from .reply import Reply
@@ -51,12 +51,13 @@ class Shutdown:
 class Attempt:
     """A package or a batch that occupies one of the worker's slots. A batch has a negative number as its fence."""
 
-    __slots__ = ("cancelled_at", "delivery", "fence", "handler", "session", "started")
+    __slots__ = ("cancelled_at", "delivery", "fence", "handler", "session", "signals", "started")
 
     def __init__(self, handler: Handler, delivery: BaseDelivery, session: int, fence: int, started: float) -> None:
         self.session = session
         self.handler, self.delivery, self.fence, self.started = handler, delivery, fence, started
         self.cancelled_at = math.inf
+        self.signals = False
 
 
 class Runtime:
@@ -82,7 +83,9 @@ class Runtime:
         """The leases of the running batches."""
         self._batch_number = 0
         self._pauses = Pauses()
-        self._endings = Endings()
+        self.calls = Calls(self._send)
+        self.endings = Endings(InThread(handlers), self.calls)
+        self._sessions_finished = False
         self._checkpoints: dict[int, deque[Reply]] = {}
         self._records: dict[int, dict[int, Reply]] = {}
         self._record_number = 0
@@ -114,7 +117,7 @@ class Runtime:
             "batches": self._handlers.batched(),
         }
         self._send(_frames.pack(_frames.CONFIGURE, body=json.dumps(values).encode()))
-        self._configured = True
+        self._configured = self.calls.is_open = True
         for group in list(self._groups):
             self.track_group(group, True)
         threading.Thread(target=self._read, name="wharf-connection", daemon=True).start()
@@ -254,13 +257,16 @@ class Runtime:
             self.finish(running, (_frames.RELEASE, 0, b""))
 
     def store(self, kind: int, fence: int, data: bytes) -> Reply:
-        """Sends a checkpoint, step records, a task's limit of attempts, or a claim (see `Endings.claim`)."""
+        """Sends a checkpoint, step records, a task's limit of attempts, or a question about the attempt's end."""
         reply = Reply()
         if kind == _frames.MAX_ATTEMPTS:
             self._send(_frames.pack(kind, fence, body=data))
             return reply.resolve(False)
+        if kind == _frames.IS_LAST:
+            return reply.resolve(finality.is_last(self.calls, self._running[fence].delivery, *json.loads(data)))
         if kind == _frames.SIGNALLED:
-            if is_first := self._endings.claim(fence):
+            self._running[fence].signals = True
+            if is_first := self.endings.claim(fence):
                 self._send(_frames.pack(kind, fence))
             return reply.resolve(is_first)
         with self._lock:
@@ -287,7 +293,6 @@ class Runtime:
         try:
             while frames := reader.read():
                 if not self._handle(frames):
-                    self._await_endings()
                     return
                 with self._lock:
                     waiting = len(self._prefetched) + sum(each.waiting() > 0 for each in self._batchers)
@@ -303,19 +308,21 @@ class Runtime:
                 self._channel.shutdown(socket.SHUT_RDWR)
             self._end()
 
-    def _await_endings(self) -> None:
-        """The connection process exits with the last lease, but a drain also covers the reports of their endings."""
-        self._endings.release_all()
-        while self._endings.backlog and not self._aborted:
-            self.done.wait(TICK_SECONDS)
-            self._check_shutdown()
-
-    def _ended(self, ending: Ending) -> None:
-        report = self._handlers.find(ending.delivery.queue, ending.delivery.kind).on_ending
+    def _ended(self, delivered_at: float, state: int, failure: bytes, message: bytes) -> None:
+        delivery, failed = Delivery(proto.Delivery.FromString(message), self.store), proto.Failed.FromString(failure)
         with self._lock:
-            is_unstarted = any(each.fence == ending.delivery.fence for _, each in self._prefetched)
-        if report and not is_unstarted:
-            self._endings.add(report, ending)
+            is_unstarted = any(each.fence == delivery.fence for _, each in self._prefetched)
+        if self._handlers.find(delivery.queue, delivery.kind).on_ending and not is_unstarted:
+            self.endings.add(Ending(delivery, delivered_at, state, failed.code, failed.message))
+
+    def _check_endings(self) -> None:
+        """A drain also covers the signals of the last failures."""
+        self.endings.release(self._running)
+        if self._sessions_finished:
+            self.endings.release_all()
+            is_signalling = self.endings.backlog or any(each.signals for each in list(self._running.values()))
+            if self._aborted or not is_signalling:
+                self._send(_frames.pack(_frames.GOODBYE))
 
     def _handle(self, frames: list[_frames.Frame]) -> bool:
         """Returns False once the connection process has ended."""
@@ -331,10 +338,13 @@ class Runtime:
             if kind == _frames.DELIVER:
                 self._delivered(fence, list(proto.WorkResponse.FromString(body).deliver.deliveries))
             elif kind == _frames.ENDED:
-                delivery = Delivery(proto.Delivery.FromString(body[1 + count :]), self.store)
-                self._ended(Ending(delivery, value, body[0], proto.Failed.FromString(body[1 : 1 + count])))
+                self._ended(value, body[0], body[1 : 1 + count], body[1 + count :])
+            elif kind == _frames.CALLED:
+                self.calls.answer(fence, bool(count), body)
+            elif kind == _frames.FINISHED:
+                self._sessions_finished = True
             elif kind == _frames.SIGNALLED:
-                self._endings.forget_claim(fence)
+                self.endings.forget_claim(fence)
             elif kind == _frames.PAUSED:
                 self._paused(fence, int(value))
             elif kind == _frames.SEALED:
@@ -361,7 +371,7 @@ class Runtime:
                     raise status.from_status(outcome)
                 return False
         self._revoke(revoked)
-        self._endings.release(self._running)
+        self._check_endings()
         if ticked:
             self._check_attempts()
             self._poll_seals()
@@ -458,7 +468,7 @@ class Runtime:
     def _check_attempts(self) -> None:
         now = monotonic()
         unavailable = sum(now - since > OCCUPIED_SECONDS for since in list(self._unavailable_since))
-        if self._endings.is_full():
+        if self.endings.is_full():
             unavailable += self._settings.concurrency
         long_running: Counter[int] = Counter()
         with self._lock:
@@ -521,7 +531,8 @@ class Runtime:
             reply.resolve(LeaseLost(reason))
 
     def _end(self) -> None:
-        self._endings.close()
+        self.endings.close()
+        self.calls.close()
         with self._lock:
             self._aborted = True
             self._prefetched.clear()

@@ -277,6 +277,7 @@ class Worker:
         try:
             if self._pool == "process":
                 slots = [processes.Slot(runtime, self._handlers, self._process_options) for _ in range(concurrency)]
+                runtime.endings.reporter = processes.Reporter(runtime, self._handlers, self._process_options)
                 pool = threads.start(runtime, [slot.serve for slot in slots])
                 for slot in slots:
                     while not slot.started.wait(_WAKE_SECONDS) and not self._shutdown.drain:

@@ -164,7 +164,7 @@ class WharfBackend(BaseTaskBackend):
     def _run(self, queue: str, delivery: Delivery) -> object:
         task = self._find(queue, delivery.kind, delivery.labels) or reject_unknown(delivery)
         result = _begin(task, delivery)
-        signals = Signals(type(self), self.app, delivery, result)
+        signals = Signals(type(self), delivery, result)
         try:
             return self._attempt(delivery, result, signals)
         except BaseException as error:
@@ -180,7 +180,7 @@ class WharfBackend(BaseTaskBackend):
             result.worker_ids.append(_worker_id())
             with suppress(BadArguments):
                 _results.update(result, **_results.arguments(task, delivery.payload))
-            Signals(type(self), self.app, delivery, result).ended(ending)
+            Signals(type(self), delivery, result).ended(ending)
 
     def _attempt(self, delivery: Delivery, result: AnyResult, signals: Signals) -> object:
         task, worker = result.task, _worker_id()

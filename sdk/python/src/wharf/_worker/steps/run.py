@@ -124,6 +124,9 @@ class Run:
     def send(self, records: Sequence[proto.StepRecord]) -> Reply:
         """Commits records in one request. Pass the result to `confirm`."""
         delivery = self.delivery
+        if delivery._has_failed:  # A step with an order would earn another attempt.
+            for record in records:
+                record.order = 0
         try:
             if delivery._cancel_reason is not None:  # The function may have stopped early, while the lease lives on.
                 raise self._lease_lost()

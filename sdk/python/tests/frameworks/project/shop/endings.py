@@ -15,7 +15,16 @@ from wharf.django.models import OutboxRow
 from .queues import app
 
 local = threading.local()
-DECIDED_BY_THE_CLUSTER = ("success", "rejected child", "rejected suspension", "limit lowered", "timeout", "crash")
+DECIDED_BY_THE_CLUSTER = (
+    "success",
+    "rejected child",
+    "rejected suspension",
+    "limit lowered",
+    "timeout",
+    "crash",
+    "crashing receiver",
+    "slow clean-up",
+)
 
 
 def file(name):
@@ -49,6 +58,13 @@ def finished(task_result, **_):
     entry = "cancelled" if file("hold receiver").exists() else [task_result.status, task_result.attempts]
     with file(task_result.id).open("a") as record:
         print(json.dumps(entry), file=record)
+    match task_result.kwargs["how"]:
+        case "refreshing receiver":
+            task_result.refresh()
+        case "receiver with a step":
+            delivery.step(f"notify {delivery.attempt}", int)
+        case "crashing receiver":
+            os._exit(1)
 
 
 def recorded(result):
@@ -62,7 +78,7 @@ def end(how):
     file("running").touch()
     until(lambda: not file("hold task").exists())
     match how:
-        case "success":
+        case "success" | "refreshing receiver":
             return 1
         case "large result" | "oversized result":
             return "x" * (2 << 20)
@@ -86,6 +102,15 @@ def end(how):
         case "cancellation":
             app.client.cancel("mail", delivery.id)
             return delivery.wait_cancelled()
+        case "fork":
+            return os.waitpid(os.fork() or sys.exit(0), 0)[1]
+        case "slow clean-up":
+            delivery.step("start", int)
+            app.client.cancel("mail", delivery.id, graceful=True, deadline=3)
+            try:
+                delivery.sleep("wait", 3600)
+            except wharf.Cancelled:
+                return delivery.wait_cancelled()
         case "crash":
             os._exit(1)
         case "clean-up" | "failed clean-up" | "continued clean-up" | "late cancellation":
