@@ -178,7 +178,12 @@ async fn retry(client: &Client, queue: &str, id: &str, if_revision: Option<u64>)
     if if_revision.is_some() && if_revision != named.as_ref().map(|package| package.revision) {
         return Err(refusal.into());
     }
-    if let Some(job) = packages::follow(client, queue, id).await? {
+    let job = match packages::follow(client, queue, id).await {
+        // A dead letter from version 0.1 is found only by its labels.
+        Err(error) if error.is_not_found() => None,
+        result => result?,
+    };
+    if let Some(job) = job.clone() {
         if job.stranded {
             let message = format!("{queue}/{id} returns when its dead dependency is retried (NOT_DEAD)");
             return Err(Failure::new(Exit::Failed, message)
@@ -204,7 +209,23 @@ async fn retry(client: &Client, queue: &str, id: &str, if_revision: Option<u64>)
                 format!("{queue}/{id} was moved, and its copy is no longer a dead letter that you can read (NOT_DEAD)");
             Err(Failure::new(Exit::Failed, message).next(format!("wharf list --origin {queue} --newest-first")).into())
         }
-        None => Err(refusal.into()),
+        // The refusal was about a removed record, not about its job.
+        None => match job.filter(|job| {
+            refusal.reason() != "NOT_DEAD"
+                && (refusal.is_not_found() || matches!(job.state, State::Ready | State::Leased))
+        }) {
+            Some(job) => {
+                let message = format!(
+                    "{queue}/{id} is {}, and has no dead letter that you can read ({})",
+                    rows::state(job.state),
+                    refusal.reason()
+                );
+                Err(Failure::new(crate::exit::of_client(&refusal), message)
+                    .next(output::package_command("explain", queue, id, &[]))
+                    .into())
+            }
+            None => Err(refusal.into()),
+        },
     }
 }
 

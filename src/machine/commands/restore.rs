@@ -84,7 +84,7 @@ impl Machine {
                 if self.state.has(version::JOBS) {
                     run.has_id.get_or_insert(true);
                 } else {
-                    (run.identity, run.has_id, run.job_failure, run.knows_death) = Default::default();
+                    (run.identity, run.has_id, run.job_failure, run.is_traced) = Default::default();
                 }
             }
             let Some(queue) = self.index.queue(&package.queue) else { continue };

@@ -32,6 +32,9 @@ use crate::tables::ids::hash_of;
 const FIRST_SNOOZE_MS: u64 = 250;
 const MAX_DOUBLINGS: u32 = 10;
 
+const REDRIVEN_ELSEWHERE: &str = "the child was redriven to another queue, and has not completed there or may not be read; \
+    retry later, or with --from-step for a new child";
+
 /// A wait that has passed its checks.
 struct Planned {
     /// Its position in the command.
@@ -45,6 +48,8 @@ enum Child {
     /// It is unfinished, DEAD or a dead letter.
     Stored(Slot),
     Completed(Cascade),
+    /// It was redriven to another queue, and has no result for the parent.
+    Elsewhere,
 }
 
 impl Machine {
@@ -126,6 +131,7 @@ impl Machine {
                     let revived = self.revive_child(slot, &step);
                     self.awaiting(step, revived)
                 }
+                Some(Child::Elsewhere) => failed(&step, self.state.wall, CHILD_FAILED, REDRIVEN_ELSEWHERE),
                 Some(Child::Completed(outcome)) => {
                     self.finish_call(parent, step, &outcome);
                     continue;
@@ -235,7 +241,16 @@ impl Machine {
         search: &mut Search<'a>,
     ) -> Result<Child> {
         // The caller's permissions were checked for the queue of `new`.
-        let found = former.filter(|former| former.queue == new.queue).and_then(|former| self.find_child(former));
+        let same = former.filter(|former| former.queue == new.queue);
+        let found = same.and_then(|former| self.find_child(former));
+        let elsewhere = same.filter(|_| found.is_none()).and_then(|former| self.current_child(&former.run_id));
+        match elsewhere.map(|slot| self.state.packages.at(slot)) {
+            Some(copy) if copy.phase == Phase::Completed && self.is_visible_to_all(copy) => {
+                return Ok(Child::Completed(Cascade::of(copy)));
+            }
+            Some(copy) if !copy.is_removable() || copy.job_state() == Phase::Completed => return Ok(Child::Elsewhere),
+            _ => {}
+        }
         match found.map(|slot| (slot, self.state.packages.at(slot))) {
             // The parent would take the unfinished cascade for the child's next outcome.
             Some((_, child)) if self.is_cascading(child) => Err(Reject::SweepUnderWay { queue: new.queue.clone() }),
@@ -258,15 +273,19 @@ impl Machine {
         }
     }
 
+    fn current_child(&self, run_id: &str) -> Option<Slot> {
+        let mut jobs = Identity::readings(run_id).filter(|_| self.state.has(version::JOBS));
+        jobs.find_map(|job| self.job_records(job).first().copied())
+    }
+
     /// An earlier child, if it is in its queue or is a dead letter.
     pub(crate) fn find_child(
         &self,
         AwaitedChild { queue, id, content_hash, moved_to, run_id, .. }: &AwaitedChild,
     ) -> Option<Slot> {
         let stored = self.locate(queue, id).filter(|slot| self.state.packages.at(*slot).content_hash == *content_hash);
-        let mut jobs = Identity::readings(run_id).filter(|_| self.state.has(version::JOBS));
-        let current = jobs.find_map(|job| self.job_records(job).first().copied());
-        let slot = current
+        let slot = self
+            .current_child(run_id)
             .or_else(|| Some(self.latest_copy(stored.or_else(|| self.locate_copy(moved_to, *content_hash))?)))?;
         let child = self.state.packages.at(slot);
         let is_dead_letter = child.is_dead()

@@ -153,7 +153,7 @@ impl Machine {
                 is_awaited = source.extra.as_ref().is_some_and(|extra| extra.is_awaited);
                 run = self.state.has(version::STEPS).then(|| source.continued_run().moved(is_dead_letter));
                 if let Some(run) = run.as_mut().filter(|_| self.state.has(version::JOBS)) {
-                    source.pass_on_identity(run, &new.named.id.text());
+                    source.pass_on_identity(run, profile.queue.as_str(), &new.named.id.text());
                 }
                 // After a step back in a chain, the failure of a dead-letter queue's worker would pass for the job's.
                 if matches!(origin, Origin::DeadLetter(_)) && self.state.has(version::SELECTION) {

@@ -10,7 +10,7 @@ use crate::machine::Machine;
 use crate::model::body::Profile;
 use crate::model::command::NewPackage;
 use crate::model::labels::{
-    ORIGIN_ID, as_earlier_letter, as_submitted, dead_letter_origin, label, metadata_of, original_keys, place_of_death,
+    ORIGIN_ID, as_earlier_letter, as_submitted, dead_letter_origin, label, metadata_of, original_keys,
 };
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
@@ -71,7 +71,7 @@ impl Machine {
     /// Admits a copy to another queue, and leaves a record that points to it.
     fn move_to(&mut self, slot: Slot, number: QueueNo, mut new: NewPackage) -> Result<PackageId> {
         let (package, target) = (self.state.packages.at(slot), self.state.queues.at(number).name.clone());
-        if let Some(letter) = self.step_back(package, &target) {
+        if let Some(letter) = as_earlier_letter(package, &target, self.state.version) {
             let id = self.admit_derived(Origin::Redrive(slot), number, &letter, 0)?;
             self.leave_record(slot, number, &id);
             return Ok(id);
@@ -101,36 +101,16 @@ impl Machine {
         Ok(id)
     }
 
-    /// The copy of a dead letter that returns to where it died as one. That queue's worker does not run the job.
-    fn step_back(&self, letter: &Package, target: &QueueName) -> Option<NewPackage> {
-        let returns = letter.is_letter_of_its_job() && dead_letter_origin(letter).as_ref() == Some(target);
-        let died = (returns && self.state.has(version::JOBS)).then(|| self.place_of_last_run(letter))?;
-        (died[0] != target.as_str()).then(|| as_earlier_letter(letter, died))
-    }
-
-    /// Where a dead letter's job last died. For a chain from an older machine version, the records or the queues show that.
-    fn place_of_last_run(&self, letter: &Package) -> [String; 2] {
-        let place = place_of_death(letter);
-        if !letter.may_have_died_as_letter() {
-            return place;
-        }
-        letter.with_identity(|job| {
-            let died = self.locate(&place[0], &place[1]).map(|slot| self.state.packages.at(slot));
-            match died.filter(|died| died.is_record_of(job)) {
-                Some(died) => place_of_death(died),
-                None if self.dead_letter_chain(job.queue).any(|next| next == place[0]) => {
-                    [job.queue.into(), job.id.into()]
-                }
-                None => place,
-            }
-        })
-    }
-
     /// Finishes a package that has been copied to `queue` as `id`.
     fn leave_record(&mut self, slot: Slot, queue: QueueNo, id: &PackageId) {
         let phase = if self.state.packages.at(slot).phase == Phase::Dead { Phase::Dead } else { Phase::Cancelled };
         if let Some(copy) = self.find(queue, &id.into()) {
-            self.notify_of_return(slot, copy);
+            let packages = &self.state.packages;
+            if packages.at(slot).with_identity(|job| packages.at(copy).is_record_of(job)) {
+                self.notify_of_return(slot, copy);
+            } else {
+                self.notify_of_loss(slot);
+            }
         }
         let moved_to = format!("{}/{id}", self.state.queues.at(queue).name);
         self.finish_as(slot, phase, Some(moved_to.into()), None);

@@ -49,11 +49,13 @@ impl Run {
 }
 
 impl Package {
-    /// The identity that a copy has inherited.
+    /// The identity that a copy has inherited. An untraced copy in another queue may be the work of a dead-letter queue's
+    /// worker and not the job's, so it is a job of its own.
     #[inline(always)]
     pub(crate) fn original(&self) -> Option<Identity<'_>> {
         let run = self.run()?;
         Identity::of_run(&run.id, run.identity.as_deref(), &self.body.id().text())
+            .filter(|job| run.is_traced || run.is_letter || job.queue == self.body.queue().as_str())
     }
 
     /// Passes the identity of its job to `read`.
@@ -67,19 +69,18 @@ impl Package {
     }
 
     /// Makes the run of its copy a record of the same job.
-    pub(crate) fn pass_on_identity(&self, run: &mut Run, copy_id: &str) {
+    pub(crate) fn pass_on_identity(&self, run: &mut Run, queue: &str, copy_id: &str) {
         self.with_identity(|job| run.identify(job, copy_id));
         if !(self.is_letter() && run.is_letter) {
             run.has_id.get_or_insert(true);
-            run.knows_death = true;
+            run.is_traced = !(self.may_have_died_as_letter() && place_of_death(self)[0] == queue);
         }
-        run.job_failure.take_if(|_| self.may_have_died_as_letter());
     }
 
     /// Whether the labels of this dead letter may name an earlier dead letter as the place where its job died.
-    pub(crate) fn may_have_died_as_letter(&self) -> bool {
+    fn may_have_died_as_letter(&self) -> bool {
         self.is_letter_of_its_job()
-            && self.run().is_some_and(|run| !run.knows_death)
+            && self.run().is_some_and(|run| !run.is_traced)
             && self.with_identity(|job| job.queue != place_of_death(self)[0])
     }
 

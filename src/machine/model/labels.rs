@@ -276,12 +276,22 @@ pub(crate) fn as_submitted(package: &Package, in_force: u32) -> NewPackage {
     }
 }
 
-/// The copy, without its payload, for a step back in a chain. It is a dead letter from the place where its job died.
-pub(crate) fn as_earlier_letter(package: &Package, died: [String; 2]) -> NewPackage {
-    let mut labels = labels_where(&package.body, |_| true);
-    for ((key, first), value) in FIRST_ORIGIN.into_iter().zip(died) {
-        labels.remove(first);
-        labels.insert(key.to_owned(), value);
-    }
-    NewPackage { labels, content_type: package.body.content_type().to_owned(), ..metadata_of(package) }
+/// Whether a redrive to `target` returns a dead letter to where it died as one.
+fn is_step_back(package: &Package, target: &QueueName, in_force: u32) -> bool {
+    let [(_, first_queue), _] = FIRST_ORIGIN;
+    in_force >= version::JOBS
+        && package.is_letter_of_its_job()
+        && dead_letter_origin(package).as_ref() == Some(target)
+        && label(&package.body, first_queue).is_some_and(|first| first != target.as_str())
+}
+
+/// The copy, without its payload, for a step back. It stays a dead letter, because that queue's worker does not run the job.
+pub(crate) fn as_earlier_letter(package: &Package, target: &QueueName, in_force: u32) -> Option<NewPackage> {
+    is_step_back(package, target, in_force).then(|| {
+        let mut labels = labels_where(&package.body, |_| true);
+        for (key, first) in FIRST_ORIGIN {
+            move_label(&mut labels, first, key);
+        }
+        NewPackage { labels, content_type: package.body.content_type().to_owned(), ..metadata_of(package) }
+    })
 }

@@ -71,8 +71,9 @@ pub struct Run {
     /// Whether the job is the last that has had its original id. Only its newest copy is kept up to date. None: that has
     /// not been recorded, as before machine version 7.
     pub(crate) has_id: Option<bool>,
-    /// The labels of this dead letter name the place where the job itself died. Older machine versions lost that in a chain.
-    pub(crate) knows_death: bool,
+    /// This copy is known to run its job or, as a dead letter, to name where that died. Older machine versions did not
+    /// distinguish the job from its dead letter in a chain of dead-letter queues.
+    pub(crate) is_traced: bool,
     /// For a dead letter that has had a failure of its own, the one with which its job died.
     pub(crate) job_failure: Option<Box<SnapshotFailure>>,
 }
@@ -259,7 +260,7 @@ impl Run {
             identity,
             job_end,
             has_id,
-            knows_death,
+            is_traced,
             job_failure,
         } = self;
         StoredRun {
@@ -277,7 +278,7 @@ impl Run {
             identity: identity.as_deref().cloned(),
             job_end: job_end.as_deref().cloned(),
             has_id: *has_id,
-            knows_death: *knows_death,
+            is_traced: *is_traced,
             job_failure: job_failure.as_deref().cloned(),
         }
     }
@@ -298,7 +299,7 @@ impl Run {
             identity,
             job_end,
             has_id,
-            knows_death,
+            is_traced,
             job_failure,
         }: StoredRun,
     ) -> Self {
@@ -322,7 +323,7 @@ impl Run {
             job_end: job_end.map(Box::new),
             job_failure: job_failure.map(Box::new),
             has_id,
-            knows_death,
+            is_traced,
         }
     }
 }

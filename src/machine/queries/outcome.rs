@@ -8,8 +8,7 @@ use crate::model::reject::Result;
 use crate::model::view::{FailureView, PackageView};
 use crate::model::{Slot, truncate};
 
-const UNKNOWN_MESSAGE: &str =
-    "outcome unknown: the job died and may have run since, but its last record was removed or you may not read it";
+const UNKNOWN_MESSAGE: &str = "outcome unknown: the job died and may have run since, but its last record was removed, predates an upgrade, or you may not read it";
 
 impl Machine {
     /// Like [`Machine::job`], but in place of a dead letter, `current` is the record as which the job last died.

@@ -132,7 +132,7 @@ impl Machine {
 
     /// Whether dependents follow a job to this record although they named another queue. Permissions are checked only at
     /// submit, and only for the named queue.
-    fn is_visible_to_all(&self, record: &Package) -> bool {
+    pub(crate) fn is_visible_to_all(&self, record: &Package) -> bool {
         !record.is_letter() && !self.state.access.is_enabled()
     }
 

@@ -31,9 +31,12 @@ pub(super) fn why_finished(machine: &Machine, call: &Call, job: &Job<'_>, queue:
             "its dead dependency was retried, but another package had its unique key".to_owned(),
             format!("cancel it, or run once the key is free: wharf retry {named}"),
         )
+    } else if let Some(to) = moved_to.clone().filter(|to| *state == State::Dead && is_waiting_letter(machine, call, to))
+    {
+        return Some(super::in_words(queue, id, State::Dead, &super::Why::Moved { to }));
     } else if job.current.has_unknown_outcome() {
         (
-            "the job died, and its last record was removed or is in a queue that you may not read".to_owned(),
+            "the job died, and its last record was removed, was moved before an upgrade, or is in a queue that you may not read".to_owned(),
             format!(
                 "a copy may have run since; see the history of any queue that it moved to, and: wharf history {queue}"
             ),
@@ -73,6 +76,15 @@ pub(super) fn why_finished(machine: &Machine, call: &Call, job: &Job<'_>, queue:
         )
     };
     Some(v1::Reason { code: Code::Finished.into(), why: escape(&why).into_owned(), remedy })
+}
+
+/// A dead letter from version 0.1 is no record of its job, and is found only by its `QUEUE/ID`.
+fn is_waiting_letter(machine: &Machine, call: &Call, name: &str) -> bool {
+    name.match_indices('/').take(2).map(|(at, _)| (&name[..at], &name[at + 1..])).any(|(queue, id)| {
+        call.grant().allows(Action::Read, queue)
+            && follow(machine, call, queue, id)
+                .is_ok_and(|job| job.original.is_none() && job.retry_in.is_some_and(|to| to.as_str() != queue))
+    })
 }
 
 fn how_to_retry(machine: &Machine, call: &Call, dependency: &Input) -> String {
