@@ -25,7 +25,6 @@ POLL_SEAL = 26  # count: the index of a batch handler's session
 MAX_ATTEMPTS = 28  # fence; body: the task's limit in decimal, to send with any failure of the lease
 SIGNALLED = 30  # fence. The handler has signalled its failure, which needs no ENDED. The frame is sent back.
 CALL = 32  # count: a Repeat; value: the time limit; fence: its number; body: the request's type, a space, the request
-IS_LAST = 36  # fence; body: the last arguments of `finality.is_last`, as JSON. It stays in the worker process.
 GOODBYE = 34  # answers FINISHED
 
 # From the connection process.

@@ -5,6 +5,7 @@ import importlib
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 
 import pytest
 from django.tasks import default_task_backend, signals
@@ -34,6 +35,10 @@ def new_worker(endings, pool, monkeypatch):
 
     def create(task_timeout=None, addr=None, **options):
         options["follow_leader"] = False
+        if pool == "process":
+            options["initializer"] = partial(
+                exec, "import django; django.setup(); import shop.endings as e; e.connect()"
+            )
         with monkeypatch.context() as patch:
             patch.setitem(default_task_backend.options, "task_timeout", task_timeout)
             patch.setattr(default_task_backend.app, "_addr", addr)
@@ -72,7 +77,6 @@ def stored(result):
         ("receiver with a step", "FAILED", 2),
         ("rejected suspension", "FAILED", 2),
         ("nested exception", "FAILED", 2),
-        ("limit raised", "FAILED", 3),
         ("limit lowered", "FAILED", 1),
         ("late step", "FAILED", 3),
         ("clean-up", "FAILED", 1),
@@ -96,7 +100,7 @@ def test_a_time_limit(endings, new_worker, wharf_client, limit, retention):
     max_run = 1 if limit == "max_run" else None
     wharf_client.update_queue("mail", max_run=max_run, dead_letter_queue="dead", keep_finished_count=retention)
     result = endings.end.enqueue(how="timeout")
-    with new_worker(task_timeout=None if max_run else 0.1).background():
+    with new_worker(task_timeout=None if max_run else 1).background():
         until(lambda: endings.recorded(result))
     assert endings.recorded(result) == [["FAILED", 2]]
 
@@ -129,6 +133,21 @@ def test_a_clean_up_that_passes_its_deadline(endings, new_worker):
     with new_worker().background():
         stored(result := endings.end.enqueue(how="slow clean-up"))
     assert endings.recorded(result) == [["FAILED", 1]]
+
+
+@pytest.mark.parametrize(("how", "attempts"), [("limit raised", 3), ("receiver with a wait", 2)])
+def test_a_task_that_runs_once_more_after_its_failure_was_signalled(endings, new_worker, how, attempts):
+    with new_worker().background():
+        assert stored(result := endings.end.enqueue(how=how)) == ["FAILED", attempts]
+    assert endings.recorded(result) == [["FAILED", 2], ["FAILED", attempts]]
+
+
+def test_a_sealed_queue_ends_the_worker_despite_a_hung_receiver(endings, new_worker, wharf_client, caplog):
+    endings.file("hold receiver").touch()
+    endings.end.enqueue(how="rejected suspension")
+    wharf_client.seal_queue("mail")
+    new_worker(drain_timeout=0.5, exit_when_ended=True).run()
+    assert "stopping before the end of package" in caplog.text
 
 
 def test_continue_as_in_a_clean_up(endings, new_worker):
@@ -327,7 +346,8 @@ def run(outboxes, wharf_client):
 )
 def test_the_cluster_decides_whether_a_task_with_steps_is_retried(run, wharf_client, by, attempts, error):
     wharf_client.create_queue("children")
-    assert run("interrupted", {"by": by}) == ("FAILED", attempts, error)
+    before = [(("FAILED", 2, ConnectionError), True)] if by in ("limit", "cancellation") else []
+    assert run("interrupted", {"by": by}, before=before) == ("FAILED", attempts, error)
 
 
 def test_a_step_that_was_not_recorded_earns_no_retry(run, wharf_client):

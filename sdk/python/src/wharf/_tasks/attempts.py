@@ -6,13 +6,13 @@ a package whose attempts have all ended without a report, as when their workers 
 
 from __future__ import annotations
 
-import json
 import logging
 
-from .. import _frames, proto
+from .. import proto
 from .._client import Client
 from .._worker.batch import BadResult
 from .._worker.delivery import BaseDelivery, PermanentFailure, RetryAfter
+from .._worker.finality import is_last
 from .._worker.retry import Retry
 from ..errors import Error
 from ..types import PackageOptions
@@ -57,17 +57,10 @@ def is_exhausted(message: str) -> bool:
 def is_final(delivery: BaseDelivery, retry: Retry, error: BaseException) -> bool:
     """Whether the handler's exception is known to finish the package."""
     if delivery._cancel_reason is not None:
-        return delivery._cancel_reason == "timeout" and _is_last(delivery, retry)
+        return delivery._cancel_reason == "timeout" and is_last(delivery)
     return (
         isinstance(error, PermanentFailure)
         or bool(delivery._run and delivery._run.final_code(error))
         or not (isinstance(error, RetryAfter | BadResult) or retry.allows(error))
-        or _is_last(delivery, retry)
+        or is_last(delivery)
     )
-
-
-def _is_last(delivery: BaseDelivery, retry: Retry) -> bool:
-    if delivery.attempt < delivery.max_attempts:
-        return False
-    details = [retry.max_attempts, delivery._run is not None or bool(delivery._message.steps)]
-    return delivery._store(_frames.IS_LAST, delivery.fence, json.dumps(details).encode()).result()

@@ -12,6 +12,7 @@ from collections.abc import Callable, Container
 from contextvars import Context
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from ..errors import Error
 from . import finality
 from .calls import Calls
 from .delivery import Delivery
@@ -84,11 +85,13 @@ class Endings:
         with self._lock:
             if ending.delivery.fence not in self._claimed:
                 self._held[ending.delivery.fence] = ending
+                if not ending.state:
+                    threading.Thread(target=self._read, args=[ending], name="wharf-revoked", daemon=True).start()
 
     def release(self, running: Container[int]) -> None:
         """Starts the reports whose handlers have returned."""
         with self._lock:
-            for fence in [fence for fence in self._held if fence not in running]:
+            for fence in [fence for fence, ending in self._held.items() if ending.state and fence not in running]:
                 self.backlog.append(self._held.pop(fence))
                 if len(self.backlog) == 1:
                     threading.Thread(target=self._serve, name="wharf-endings", daemon=True).start()
@@ -97,6 +100,9 @@ class Endings:
         """The worker is stopping, and does not wait for cancelled handlers."""
         self._accepts_claims = False
         self.release(())
+
+    def is_busy(self) -> bool:
+        return bool(self._held or self.backlog)
 
     def is_full(self) -> bool:
         is_full = len(self.backlog) >= MAX_BACKLOG
@@ -118,10 +124,9 @@ class Endings:
         while True:
             ending = self.backlog[0]
             try:
-                self._report(ending)
+                self.reporter.report(ending)
             except BaseException as error:
-                details = (ending.delivery.queue, ending.delivery.id, error)
-                log.warning("cannot signal the end of package %s/%s: %r", *details)
+                _warn(ending, error)
             if len(self.backlog) == 1:
                 self.reporter.rest()
             with self._lock:
@@ -129,8 +134,18 @@ class Endings:
                 if not self.backlog:
                     return
 
-    def _report(self, ending: Ending) -> None:
-        if ending.state:
-            self.reporter.report(ending)
-        elif package := finality.failed_by_revocation(self._calls, ending.delivery):
-            self.reporter.report(ending._replace(state=package.state, message=package.last_failure.message))
+    def _read(self, ending: Ending) -> None:
+        fence, package = ending.delivery.fence, None
+        try:
+            package = finality.failed_by_revocation(self._calls, ending.delivery)
+        except Error as error:
+            _warn(ending, error)
+        with self._lock:
+            if package is None:
+                self._held.pop(fence, None)
+            elif fence in self._held:
+                self._held[fence] = ending._replace(state=package.state, message=package.last_failure.message)
+
+
+def _warn(ending: Ending, error: BaseException) -> None:
+    log.warning("cannot signal the end of package %s/%s: %r", ending.delivery.queue, ending.delivery.id, error)

@@ -1,18 +1,14 @@
-"""Asks the cluster whether an attempt is, or was, a package's last."""
+"""Determines whether an attempt is, or was, a package's last."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
 
 from .. import proto
 from .._convert import to_dict
 from ..errors import Error
 from .calls import Calls
 from .delivery import BaseDelivery
-
-READ_SECONDS = 1.0
-"""Keeps an outage from holding a failed attempt until its timeout."""
 
 
 def is_cleaning_up(delivery: BaseDelivery) -> bool:
@@ -24,26 +20,16 @@ def state_name(state: int) -> str:
     return str(to_dict(proto.Outcome(state=state))["state"])
 
 
-def is_last(calls: Calls, delivery: BaseDelivery, task_limit: int | None, has_steps: bool) -> bool:
-    """Since the delivery, a completed step, a graceful cancellation or a new limit may have added an attempt."""
-    message, queue, id, now = delivery._message, delivery.queue, delivery.id, proto.ListStepsResponse()
-    try:
-        found = calls.read(proto.GetPackageRequest(queue=queue, id=id), proto.GetPackageResponse, READ_SECONDS)
-        if has_steps:
-            now = calls.read(proto.ListStepsRequest(queue=queue, id=id), proto.ListStepsResponse, READ_SECONDS)
-    except Error:
-        return not has_steps
-    if any(step.type == proto.Step.CANCELLATION and step.status == proto.Step.PENDING for step in now.steps):
+def is_last(delivery: BaseDelivery) -> bool:
+    """False also if the cluster may add an attempt: for a step that has completed, or for a graceful cancellation."""
+    if delivery.attempt < delivery.max_attempts:
         return False
-    counted = delivery.attempt - message.excused_attempts
-    if counted > 1 and _completed_calls(now.steps) > _completed_calls(message.steps):
+    message, run = delivery._message, delivery._run
+    pending = {step.type for step in message.steps if step.status == proto.Step.PENDING}
+    if proto.Step.CANCELLATION in pending or (run and run.history.cancelling):
         return False
-    return counted >= ((message.inherits_max_attempts and task_limit) or found.package.max_attempts)
-
-
-def _completed_calls(steps: Iterable[proto.Step]) -> int:
-    received = (proto.Step.SIGNAL, proto.Step.MESSAGE, proto.Step.CANCELLATION)
-    return sum(step.status == proto.Step.COMPLETED and step.type not in received for step in steps)
+    may_progress = (run and run.has_progressed) or pending - {proto.Step.RUN, proto.Step.SIGNAL, proto.Step.MESSAGE}
+    return not (may_progress and delivery.attempt - message.excused_attempts > 1)
 
 
 def failed_by_revocation(calls: Calls, delivery: BaseDelivery) -> proto.Package | None:

@@ -196,10 +196,18 @@ class Slot:
 class Reporter(Slot):
     """Reports endings in a child of its own, which exists only while some are waiting."""
 
+    def __init__(self, runtime: Runtime, handlers: Handlers, options: Options) -> None:
+        without_hooks = Handlers()
+        without_hooks.by_key = handlers.by_key
+        super().__init__(runtime, without_hooks, options)
+
     def report(self, ending: Ending) -> None:
         delivery = ending.delivery
         if self._group is None:
-            self._spawn()
+            try:
+                self._spawn()
+            except Error:  # The signal that stops the worker also kills a child that is starting.
+                self._spawn()
         deadline = monotonic() + (self._handlers.find(delivery.queue, delivery.kind).timeout or math.inf)
         with suppress(EOFError, OSError):
             self._pipe.send(("report", (delivery._message.SerializeToString(), *ending[1:])))

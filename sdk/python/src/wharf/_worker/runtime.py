@@ -20,7 +20,7 @@ from .._config import Config
 from .._connection.session import Settings
 from .._transport import status
 from ..errors import Error, LeaseLost
-from . import attempt, finality
+from . import attempt
 from .batch import BatchDelivery
 from .batcher import Batcher
 from .calls import Calls
@@ -257,13 +257,11 @@ class Runtime:
             self.finish(running, (_frames.RELEASE, 0, b""))
 
     def store(self, kind: int, fence: int, data: bytes) -> Reply:
-        """Sends a checkpoint, step records, a task's limit of attempts, or a question about the attempt's end."""
+        """Sends a checkpoint, step records, a task's limit of attempts, or a claim (see `Endings.claim`)."""
         reply = Reply()
         if kind == _frames.MAX_ATTEMPTS:
             self._send(_frames.pack(kind, fence, body=data))
             return reply.resolve(False)
-        if kind == _frames.IS_LAST:
-            return reply.resolve(finality.is_last(self.calls, self._running[fence].delivery, *json.loads(data)))
         if kind == _frames.SIGNALLED:
             self._running[fence].signals = True
             if is_first := self.endings.claim(fence):
@@ -320,9 +318,11 @@ class Runtime:
         self.endings.release(self._running)
         if self._sessions_finished:
             self.endings.release_all()
-            is_signalling = self.endings.backlog or any(each.signals for each in list(self._running.values()))
+            is_signalling = self.endings.is_busy() or any(each.signals for each in list(self._running.values()))
             if self._aborted or not is_signalling:
                 self._send(_frames.pack(_frames.GOODBYE))
+            else:
+                self._shutdown.drain = True  # This starts `drain_timeout`.
 
     def _handle(self, frames: list[_frames.Frame]) -> bool:
         """Returns False once the connection process has ended."""

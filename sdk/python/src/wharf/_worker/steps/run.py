@@ -53,7 +53,7 @@ class Run:
         """The records of the functions that have failed in this run."""
         self.ending: Ending | None = None
         self.fatal: BaseException | None = None
-        self.closed = False
+        self.closed = self.has_progressed = False
         self._names: set[str] = set()
         self._final_errors: list[Exception] = []
 
@@ -124,18 +124,25 @@ class Run:
     def send(self, records: Sequence[proto.StepRecord]) -> Reply:
         """Commits records in one request. Pass the result to `confirm`."""
         delivery = self.delivery
-        if delivery._has_failed:  # A step with an order would earn another attempt.
+        if delivery._has_failed:  # A step with an order, like a wait with `wake_on_any`, would earn attempts.
             for record in records:
                 record.order = 0
         try:
             if delivery._cancel_reason is not None:  # The function may have stopped early, while the lease lives on.
                 raise self._lease_lost()
             if len(records) == 1:
-                return delivery._store(_frames.RECORD, delivery.fence, records[0].SerializeToString())
-            body = proto.RecordStepsRequest(records=records).SerializeToString()
-            return delivery._store(_frames.RECORDS, delivery.fence, body)
+                sent = delivery._store(_frames.RECORD, delivery.fence, records[0].SerializeToString())
+            else:
+                body = proto.RecordStepsRequest(records=records).SerializeToString()
+                sent = delivery._store(_frames.RECORDS, delivery.fence, body)
+            self.has_progressed |= any(self._may_complete(record) for record in records)
+            return sent
         except Exception as error:
             return Reply().resolve(error)
+
+    def _may_complete(self, record: proto.StepRecord) -> bool:
+        is_new_wait = record.HasField("observation") and record.name not in self.history.steps
+        return is_new_wait or record.status == proto.Step.COMPLETED
 
     def confirm(self, name: str, sent: Reply) -> None:
         """Ends the run if a record was refused. The handler must not mistake that for a failure of the step."""
@@ -177,7 +184,7 @@ class Run:
                 return
             own = call.waits or [proto.Wait(name=call.name, resume=True)]
             waits += [(wait, number if len(own) > 1 else 0) for wait in own]
-        request, size = proto.SuspendPackageRequest(wake_on_any=True), 0
+        request, size = proto.SuspendPackageRequest(wake_on_any=not self.delivery._has_failed), 0
         for wait, group in sorted(waits, key=lambda each: each[0].HasField("child"))[:MAX_WAITS]:
             if (size := size + wait.ByteSize()) <= MAX_REQUEST_BYTES:
                 wait.group = group

@@ -63,6 +63,8 @@ def finished(task_result, **_):
             task_result.refresh()
         case "receiver with a step":
             delivery.step(f"notify {delivery.attempt}", int)
+        case "receiver with a wait":
+            delivery.sleep(f"wait {delivery.attempt}", 0.1)
         case "crashing receiver":
             os._exit(1)
 
