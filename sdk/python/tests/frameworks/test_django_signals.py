@@ -135,11 +135,12 @@ def test_a_clean_up_that_passes_its_deadline(endings, new_worker):
     assert endings.recorded(result) == [["FAILED", 1]]
 
 
-@pytest.mark.parametrize(("how", "attempts"), [("limit raised", 3), ("receiver with a wait", 2)])
-def test_a_task_that_runs_once_more_after_its_failure_was_signalled(endings, new_worker, how, attempts):
+@pytest.mark.parametrize(("how", "attempts"), [("limit raised", [2, 3]), ("receiver with a wait", [2, 2, 2])])
+def test_a_task_that_runs_again_after_its_failure_was_signalled(endings, new_worker, how, attempts):
     with new_worker().background():
-        assert stored(result := endings.end.enqueue(how=how)) == ["FAILED", attempts]
-    assert endings.recorded(result) == [["FAILED", 2], ["FAILED", attempts]]
+        assert stored(result := endings.end.enqueue(how=how)) == ["FAILED", attempts[-1]]
+    assert endings.recorded(result) == [["FAILED", attempt] for attempt in attempts]
+    assert result.errors[0].exception_class is ConnectionError
 
 
 def test_a_sealed_queue_ends_the_worker_despite_a_hung_receiver(endings, new_worker, wharf_client, caplog):
@@ -346,7 +347,7 @@ def run(outboxes, wharf_client):
 )
 def test_the_cluster_decides_whether_a_task_with_steps_is_retried(run, wharf_client, by, attempts, error):
     wharf_client.create_queue("children")
-    before = [(("FAILED", 2, ConnectionError), True)] if by in ("limit", "cancellation") else []
+    before = [(("FAILED", 2, ConnectionError), True)] if by != "nothing" else []
     assert run("interrupted", {"by": by}, before=before) == ("FAILED", attempts, error)
 
 

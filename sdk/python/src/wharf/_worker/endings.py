@@ -97,7 +97,7 @@ class Endings:
                     threading.Thread(target=self._serve, name="wharf-endings", daemon=True).start()
 
     def release_all(self) -> None:
-        """The worker is stopping, and does not wait for cancelled handlers."""
+        """The worker is stopping, and no longer waits for cancelled handlers."""
         self._accepts_claims = False
         self.release(())
 

@@ -85,7 +85,7 @@ class Runtime:
         self._pauses = Pauses()
         self.calls = Calls(self._send)
         self.endings = Endings(InThread(handlers), self.calls)
-        self._sessions_finished = False
+        self._finished_at: float | None = None
         self._checkpoints: dict[int, deque[Reply]] = {}
         self._records: dict[int, dict[int, Reply]] = {}
         self._record_number = 0
@@ -316,8 +316,9 @@ class Runtime:
     def _check_endings(self) -> None:
         """A drain also covers the signals of the last failures."""
         self.endings.release(self._running)
-        if self._sessions_finished:
-            self.endings.release_all()
+        if self._finished_at is not None:
+            if monotonic() - self._finished_at > CANCEL_GRACE_SECONDS:
+                self.endings.release_all()
             is_signalling = self.endings.is_busy() or any(each.signals for each in list(self._running.values()))
             if self._aborted or not is_signalling:
                 self._send(_frames.pack(_frames.GOODBYE))
@@ -342,7 +343,7 @@ class Runtime:
             elif kind == _frames.CALLED:
                 self.calls.answer(fence, bool(count), body)
             elif kind == _frames.FINISHED:
-                self._sessions_finished = True
+                self._finished_at = monotonic()
             elif kind == _frames.SIGNALLED:
                 self.endings.forget_claim(fence)
             elif kind == _frames.PAUSED:

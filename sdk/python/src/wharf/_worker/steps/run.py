@@ -124,9 +124,6 @@ class Run:
     def send(self, records: Sequence[proto.StepRecord]) -> Reply:
         """Commits records in one request. Pass the result to `confirm`."""
         delivery = self.delivery
-        if delivery._has_failed:  # A step with an order, like a wait with `wake_on_any`, would earn attempts.
-            for record in records:
-                record.order = 0
         try:
             if delivery._cancel_reason is not None:  # The function may have stopped early, while the lease lives on.
                 raise self._lease_lost()
@@ -184,7 +181,7 @@ class Run:
                 return
             own = call.waits or [proto.Wait(name=call.name, resume=True)]
             waits += [(wait, number if len(own) > 1 else 0) for wait in own]
-        request, size = proto.SuspendPackageRequest(wake_on_any=not self.delivery._has_failed), 0
+        request, size = proto.SuspendPackageRequest(wake_on_any=True), 0
         for wait, group in sorted(waits, key=lambda each: each[0].HasField("child"))[:MAX_WAITS]:
             if (size := size + wait.ByteSize()) <= MAX_REQUEST_BYTES:
                 wait.group = group

@@ -4,6 +4,7 @@ import json
 import os
 import sys
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 from django.tasks import signals, task
@@ -64,7 +65,9 @@ def finished(task_result, **_):
         case "receiver with a step":
             delivery.step(f"notify {delivery.attempt}", int)
         case "receiver with a wait":
-            delivery.sleep(f"wait {delivery.attempt}", 0.1)
+            with suppress(wharf.ChildTimeout):
+                delivery.sleep(f"wait {delivery.attempt}", 0.1)
+                delivery.call("call", "follow-ups", timeout=0.1)
         case "crashing receiver":
             os._exit(1)
 
