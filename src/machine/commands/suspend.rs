@@ -32,8 +32,8 @@ use crate::tables::ids::hash_of;
 const FIRST_SNOOZE_MS: u64 = 250;
 const MAX_DOUBLINGS: u32 = 10;
 
-const REDRIVEN_ELSEWHERE: &str = "the child was redriven to another queue, and has not completed there or may not be read; \
-    retry later, or with --from-step for a new child";
+const REDRIVEN_ELSEWHERE: &str = "the child was redriven to another queue, and its result is not available; \
+    see `wharf explain` for the child, or retry with --from-step for a new one";
 
 /// A wait that has passed its checks.
 struct Planned {
@@ -248,7 +248,9 @@ impl Machine {
             Some(copy) if copy.phase == Phase::Completed && self.is_visible_to_all(copy) => {
                 return Ok(Child::Completed(Cascade::of(copy)));
             }
-            Some(copy) if !copy.is_removable() || copy.job_state() == Phase::Completed => return Ok(Child::Elsewhere),
+            Some(copy) if !copy.is_removable() || copy.is_job_completed() || self.next_copy(copy).is_some() => {
+                return Ok(Child::Elsewhere);
+            }
             _ => {}
         }
         match found.map(|slot| (slot, self.state.packages.at(slot))) {

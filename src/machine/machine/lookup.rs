@@ -51,6 +51,11 @@ impl Machine {
         found.find(|slot| self.state.packages.at(*slot).content_hash == content_hash)
     }
 
+    /// The copy that a record names in `moved_to`. After an upgrade, it can belong to another job.
+    pub(crate) fn next_copy(&self, record: &Package) -> Option<Slot> {
+        self.locate_copy(record.carried()?.moved_to.as_ref()?, record.content_hash)
+    }
+
     /// The current record of a package's job.
     pub(crate) fn latest_copy(&self, slot: Slot) -> Slot {
         if self.state.has(version::JOBS) {
@@ -58,7 +63,7 @@ impl Machine {
         }
         let next = |slot: &Slot| {
             let package = self.state.packages.at(*slot);
-            let copy = self.locate_copy(package.carried()?.moved_to.as_ref()?, package.content_hash)?;
+            let copy = self.next_copy(package)?;
             (self.state.packages.at(copy).run_id() == package.run_id()).then_some(copy)
         };
         std::iter::successors(Some(slot), next).take(MAX_MOVES).last().unwrap_or(slot)
@@ -97,7 +102,15 @@ impl Machine {
     pub(crate) fn records_of(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
         let (named, name) = (id.into(), self.state.queues.at(queue).name.as_str());
         if let Some(slot) = self.find(queue, &named) {
-            return self.later_records(slot).into_iter().chain([slot]).collect();
+            // An untraced copy is not among the records of its dead letter's job.
+            let record = self.state.packages.at(slot);
+            let letter = self.next_copy(record).filter(|next| {
+                let next = self.state.packages.at(*next);
+                next.may_have_died_as_letter()
+                    && next.run_id() == record.run_id()
+                    && next.create_revision > record.create_revision
+            });
+            return self.later_records(letter.unwrap_or(slot)).into_iter().chain(letter).chain([slot]).collect();
         }
         let tombstone = self.find_tombstone(queue, &named);
         let follows = |copy: &&Package| {

@@ -78,7 +78,7 @@ impl Package {
     }
 
     /// Whether the labels of this dead letter may name an earlier dead letter as the place where its job died.
-    fn may_have_died_as_letter(&self) -> bool {
+    pub(crate) fn may_have_died_as_letter(&self) -> bool {
         self.is_letter_of_its_job()
             && self.run().is_some_and(|run| !run.is_traced)
             && self.with_identity(|job| job.queue != place_of_death(self)[0])

@@ -82,7 +82,7 @@ impl Machine {
     fn end_after(&self, newest: &Package) -> Option<JobEnd> {
         newest.job_end(newest.phase).or_else(|| {
             // A letter from before job identities is found only by its name.
-            let letter = self.locate_copy(newest.carried()?.moved_to.as_ref()?, newest.content_hash)?;
+            let letter = self.next_copy(newest)?;
             let letter = Some(self.state.packages.at(letter)).filter(|letter| letter.is_letter() && !letter.moved())?;
             Some(JobEnd { failure: None, ..letter.death_of_job() })
         })

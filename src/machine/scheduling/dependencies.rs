@@ -142,7 +142,8 @@ impl Machine {
             let current = self.state.packages.at(*self.records_of(queue, &named.id.text()).first()?);
             let is_here = current.queue == queue && (!current.is_letter() || *current.body.id() == named.id);
             let is_visible = is_here || self.is_visible_to_all(current);
-            if !current.is_removable() {
+            // A dependent cannot return with a copy that will be untraced.
+            if !current.is_removable() && (is_here || !current.may_have_died_as_letter()) {
                 return Some((current, current.phase.is_finished() || !is_visible));
             }
             if is_visible || current.is_job_completed() {
