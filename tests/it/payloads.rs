@@ -158,7 +158,11 @@ async fn a_payload_that_no_member_has_fails_its_package_and_no_other() {
     let ctx = setup(1).await;
     submit(&ctx, 0..100).await;
     corrupt(&ctx, 1, 5).await;
-    assert_eq!(ctx.client.get_package(QUEUE, "5").await.unwrap_err().reason(), "PAYLOAD_DAMAGED");
+    // The file is written before the copy in memory is dropped.
+    let refusal = async || {
+        ctx.client.get_package(QUEUE, "5").await.inspect(|package| assert_eq!(package.payload, payload(5))).err()
+    };
+    assert_eq!(wait::until("a read from disk", SOON, refusal).await.unwrap().reason(), "PAYLOAD_DAMAGED");
     assert!(sh(&ctx, "wharf backup create b").await.fails(1).contains(&format!("{QUEUE}/5 is damaged")));
     alarm(&ctx, 1, "has damaged payloads").await;
     assert_eq!(drain(&ctx, QUEUE, 99).await, (0..100).filter(|id| *id != 5).collect());
