@@ -74,6 +74,7 @@ def stored(result):
         ("oversized result", "FAILED", 2),
         ("child", "SUCCESSFUL", 1),
         ("refreshing receiver", "SUCCESSFUL", 1),
+        ("receiver with a rejected call", "FAILED", 2),
         ("receiver with a step", "FAILED", 2),
         ("rejected suspension", "FAILED", 2),
         ("nested exception", "FAILED", 2),
@@ -135,7 +136,10 @@ def test_a_clean_up_that_passes_its_deadline(endings, new_worker):
     assert endings.recorded(result) == [["FAILED", 1]]
 
 
-@pytest.mark.parametrize(("how", "attempts"), [("limit raised", [2, 3]), ("receiver with a wait", [2, 2, 2])])
+@pytest.mark.parametrize(
+    ("how", "attempts"),
+    [("limit raised", [2, 3]), ("receiver with a wait", [2, 2]), ("receiver with a timed call", [2, 2])],
+)
 def test_a_task_that_runs_again_after_its_failure_was_signalled(endings, new_worker, how, attempts):
     with new_worker().background():
         assert stored(result := endings.end.enqueue(how=how)) == ["FAILED", attempts[-1]]

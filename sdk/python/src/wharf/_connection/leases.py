@@ -95,7 +95,7 @@ class Leases:
         self._due[lease.fence] = lease
         if kind == FAIL:  # Concatenated messages are merged.
             lease.body += proto.Failed(max_attempts=lease.max_attempts).SerializeToString()
-        else:  # Middleware can suppress a failure that was signalled.
+        elif kind == DONE:  # Middleware can suppress a failure that was signalled.
             lease.signalled = False
 
     def unblock(self, lease: Lease) -> None:

@@ -4,7 +4,6 @@ import json
 import os
 import sys
 import threading
-from contextlib import suppress
 from pathlib import Path
 
 from django.tasks import signals, task
@@ -65,9 +64,12 @@ def finished(task_result, **_):
         case "receiver with a step":
             delivery.step(f"notify {delivery.attempt}", int)
         case "receiver with a wait":
-            with suppress(wharf.ChildTimeout):
-                delivery.sleep(f"wait {delivery.attempt}", 0.1)
-                delivery.call("call", "follow-ups", timeout=0.1)
+            delivery.sleep(f"wait {delivery.attempt}", 0.1)
+        case "receiver with a timed call":
+            delivery.call("call", "follow-ups", timeout=0.1)
+        case "receiver with a rejected call":
+            delivery.step(f"notify {delivery.attempt}", int)
+            delivery.call("call", "missing")
         case "crashing receiver":
             os._exit(1)
 
