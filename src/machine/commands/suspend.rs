@@ -244,13 +244,12 @@ impl Machine {
         let same = former.filter(|former| former.queue == new.queue);
         let found = same.and_then(|former| self.find_child(former));
         let elsewhere = same.filter(|_| found.is_none()).and_then(|former| self.current_child(&former.run_id));
-        match elsewhere.map(|slot| self.state.packages.at(slot)) {
-            Some(copy) if copy.phase == Phase::Completed && self.is_visible_to_all(copy) => {
+        let untraced = elsewhere.and_then(|slot| self.next_copy(self.state.packages.at(slot)));
+        match untraced.map(|slot| self.current_record(slot)).or(elsewhere).map(|slot| self.state.packages.at(slot)) {
+            Some(copy) if untraced.is_none() && copy.phase == Phase::Completed && self.is_visible_to_all(copy) => {
                 return Ok(Child::Completed(Cascade::of(copy)));
             }
-            Some(copy) if !copy.is_removable() || copy.is_job_completed() || self.next_copy(copy).is_some() => {
-                return Ok(Child::Elsewhere);
-            }
+            Some(copy) if !copy.is_removable() || copy.is_job_completed() => return Ok(Child::Elsewhere),
             _ => {}
         }
         match found.map(|slot| (slot, self.state.packages.at(slot))) {

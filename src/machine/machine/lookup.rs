@@ -87,7 +87,12 @@ impl Machine {
         }
         // Most packages have no copies, and a filter asks this for each.
         let has_copies = |job: Identity<'_>| self.index.jobs.copies_of(job).next().is_some();
-        let mut records = record.with_identity(|job| if has_copies(job) { self.job_records(job) } else { Vec::new() });
+        // An untraced copy is a job of its own, but one that died before the upgrade continues in its dead letter's job.
+        let next = self.next_copy(record).map(|next| self.state.packages.at(next));
+        let letter = next.filter(|next| next.may_have_died_as_letter() && next.run_id() == record.run_id());
+        let mut records = letter
+            .unwrap_or(record)
+            .with_identity(|job| if has_copies(job) { self.job_records(job) } else { Vec::new() });
         records.retain(|later| self.state.packages.at(*later).create_revision > record.create_revision);
         records
     }
@@ -102,15 +107,7 @@ impl Machine {
     pub(crate) fn records_of(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
         let (named, name) = (id.into(), self.state.queues.at(queue).name.as_str());
         if let Some(slot) = self.find(queue, &named) {
-            // An untraced copy is not among the records of its dead letter's job.
-            let record = self.state.packages.at(slot);
-            let letter = self.next_copy(record).filter(|next| {
-                let next = self.state.packages.at(*next);
-                next.may_have_died_as_letter()
-                    && next.run_id() == record.run_id()
-                    && next.create_revision > record.create_revision
-            });
-            return self.later_records(letter.unwrap_or(slot)).into_iter().chain(letter).chain([slot]).collect();
+            return self.later_records(slot).into_iter().chain([slot]).collect();
         }
         let tombstone = self.find_tombstone(queue, &named);
         let follows = |copy: &&Package| {
