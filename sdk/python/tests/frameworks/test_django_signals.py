@@ -75,6 +75,7 @@ def stored(result):
         ("child", "SUCCESSFUL", 1),
         ("refreshing receiver", "SUCCESSFUL", 1),
         ("receiver with a rejected call", "FAILED", 2),
+        ("racing receiver", "SUCCESSFUL", 1),
         ("receiver with a step", "FAILED", 2),
         ("rejected suspension", "FAILED", 2),
         ("nested exception", "FAILED", 2),
@@ -153,6 +154,17 @@ def test_a_sealed_queue_ends_the_worker_despite_a_hung_receiver(endings, new_wor
     wharf_client.seal_queue("mail")
     new_worker(drain_timeout=0.5, exit_when_ended=True).run()
     assert "stopping before the end of package" in caplog.text
+
+
+@pytest.mark.parametrize("pool", ["thread"])
+def test_a_receivers_wait_takes_no_attempts_from_a_retry(endings, new_worker, wharf_client):
+    wharf_client.update_queue("mail", max_attempts=1)
+    with new_worker().background():
+        result = endings.end.enqueue(how="receiver with a wait")
+        assert stored(result) == ["FAILED", 1]
+        wharf_client.update_queue("mail", max_attempts=3)
+        wharf_client.retry(*result.id.split(":"))
+        assert stored(result) == ["FAILED", 3]
 
 
 def test_continue_as_in_a_clean_up(endings, new_worker):

@@ -5,6 +5,7 @@ The attempt signals what the task has done. A final failure that it cannot know 
 
 from __future__ import annotations
 
+import logging
 import os
 import traceback
 from contextvars import copy_context
@@ -19,10 +20,13 @@ from .._tasks import attempts
 from .._worker.batch import BadResult
 from .._worker.delivery import Delivery, PermanentFailure
 from .._worker.endings import Ending
-from .._worker.finality import is_cleaning_up, state_name
+from .._worker.exceptions import Suspended
+from .._worker.finality import is_cleaning_up, is_last, keep_last, state_name
 from ..types import State
 from . import _results
 from ._options import definition_of
+
+log = logging.getLogger("wharf")
 
 
 class Signals:
@@ -53,7 +57,7 @@ class Signals:
         else:
             path, trace = f"{type(error).__module__}.{type(error).__qualname__}", traceback.format_exc()
         if delivery._store(_frames.SIGNALLED, delivery.fence, b"").result():
-            delivery._has_failed = True
+            delivery._has_failed = is_last(delivery)
             self._fail(_results.ENDINGS[State.CANCELLED] if is_cleaning_up(self._delivery) else path, trace)
 
     def watch(self) -> None:
@@ -63,6 +67,8 @@ class Signals:
         def settled(kind: int) -> None:
             if kind == _frames.DONE or (kind == _frames.CONTINUE and is_cleaning_up(self._delivery)):
                 context.run(_django_db.wrap(self.returned, is_async=False), None)
+            elif kind == _frames.SUSPEND and self._delivery._has_failed:
+                keep_last(self._delivery)
 
         if self._sent != TaskResultStatus.SUCCESSFUL:
             self._delivery._on_settlement = settled
@@ -80,4 +86,9 @@ class Signals:
     def _finish(self, status: TaskResultStatus, value: object) -> None:
         self._sent = status
         _results.update(self._result, status=status, finished_at=timezone.now(), _return_value=value)
-        task_finished.send_robust(self._sender, task_result=self._result)
+        try:
+            task_finished.send_robust(self._sender, task_result=self._result)
+        except Suspended:
+            if self._delivery.suspended:
+                raise
+            log.exception("a task_finished receiver of task %s cannot use this step", self._result.id)

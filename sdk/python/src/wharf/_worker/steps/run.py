@@ -124,7 +124,7 @@ class Run:
     def send(self, records: Sequence[proto.StepRecord]) -> Reply:
         """Commits records in one request. Pass the result to `confirm`."""
         delivery = self.delivery
-        if delivery._has_failed:  # A step with an order, like a wait with `wake_on_any`, would earn attempts.
+        if delivery._has_failed:  # A step with an order would earn attempts.
             for record in records:
                 record.order = 0
         try:
@@ -135,7 +135,7 @@ class Run:
             else:
                 body = proto.RecordStepsRequest(records=records).SerializeToString()
                 sent = delivery._store(_frames.RECORDS, delivery.fence, body)
-            self.has_progressed |= any(self._may_complete(record) for record in records)
+            self.has_progressed |= not delivery._has_failed and any(map(self._may_complete, records))
             return sent
         except Exception as error:
             return Reply().resolve(error)
@@ -184,23 +184,12 @@ class Run:
                 return
             own = call.waits or [proto.Wait(name=call.name, resume=True)]
             waits += [(wait, number if len(own) > 1 else 0) for wait in own]
-        request, size = proto.SuspendPackageRequest(wake_on_any=not self._is_untracked(calls)), 0
+        request, size = proto.SuspendPackageRequest(wake_on_any=True), 0
         for wait, group in sorted(waits, key=lambda each: each[0].HasField("child"))[:MAX_WAITS]:
             if (size := size + wait.ByteSize()) <= MAX_REQUEST_BYTES:
                 wait.group = group
                 request.waits.append(wait)
         self._end(request)
-
-    def _is_untracked(self, calls: Sequence[Call]) -> bool:
-        """After a final failure, a wait that version 0.2 supports keeps its meaning there, and earns no attempts."""
-        if not self.delivery._has_failed or len(calls) != 1 or not calls[0].waits:
-            return False
-        is_cancelled = any(step.type == proto.Step.CANCELLATION for step in self.delivery._message.steps)
-        is_new = any(
-            wait.message or wait.resume or (wait.HasField("child") and wait.HasField("timeout"))
-            for wait in calls[0].waits
-        )
-        return not (is_new or is_cancelled or self.history.cancelling)
 
     def leave(self, request: Ending) -> NoReturn:
         """Snoozes, pauses or continues. A step that has just failed stays unfinished, so the next run repeats it."""

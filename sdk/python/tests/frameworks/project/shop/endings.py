@@ -70,6 +70,8 @@ def finished(task_result, **_):
         case "receiver with a rejected call":
             delivery.step(f"notify {delivery.attempt}", int)
             delivery.call("call", "missing")
+        case "racing receiver":
+            delivery.first(lambda: delivery.sleep("a", 0), lambda: delivery.sleep("b", 9))
         case "crashing receiver":
             os._exit(1)
 
@@ -118,6 +120,8 @@ def end(how):
                 delivery.sleep("wait", 3600)
             except wharf.Cancelled:
                 return delivery.wait_cancelled()
+        case "racing receiver":
+            return delivery.step("step", int)
         case "crash":
             os._exit(1)
         case "clean-up" | "failed clean-up" | "continued clean-up" | "late cancellation":
