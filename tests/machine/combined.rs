@@ -111,6 +111,7 @@ impl Run {
                     snooze_ms: self.pick(&[0, 200]),
                     refusal: String::new(),
                     wake_on_any,
+                    no_progress: false,
                 })
             }
             5 => {

@@ -344,6 +344,7 @@ fn samples() -> Vec<Op> {
             snooze_ms: 7,
             refusal: "DISK_FULL".into(),
             wake_on_any: false,
+            no_progress: false,
         }),
         Op::SendMessage(SendMessage {
             message: Some(Signal { name: "m".into(), key: "k".into(), ..Signal::default() }),

@@ -87,7 +87,7 @@ impl Machine {
                 run.drop_other_waits(&op.waits);
                 match op.waits[..] {
                     [] => run.forget_unhandled_failures(true),
-                    _ if op.wake_on_any => run.wait_for_any(&op.waits),
+                    _ if op.wake_on_any => run.wait_for_any(&op.waits, op.no_progress),
                     _ => run.stop_tracking(),
                 }
                 return op.waits.is_empty().then_some(op.snooze_ms);

@@ -159,9 +159,11 @@ impl Run {
         self.steps().filter(|step| is_call(step))
     }
 
-    /// The completed steps of workers that record an order.
+    /// The completed steps of workers that record an order, as far as they count as progress.
     pub(crate) fn completed_calls(&self) -> usize {
-        self.calls().filter(|step| step.status() == Status::Completed && (step.tracked || step.order != 0)).count()
+        self.calls()
+            .filter(|step| step.status() == Status::Completed && (step.tracked || step.order != 0) && !step.no_progress)
+            .count()
     }
 
     /// Whether the handler can have anything to clean up.

@@ -2204,7 +2204,8 @@ class SuspendPackageRequest(_Message):
     waits: _c.RepeatedCompositeFieldContainer[Wait]
     snooze: _t.Any
     wake_on_any: _b.bool
-    def __init__(self, *, held: _t.Any = ..., waits: _t.Any = ..., snooze: _t.Any = ..., wake_on_any: _t.Any = ...) -> None: ...
+    no_progress: _b.bool
+    def __init__(self, *, held: _t.Any = ..., waits: _t.Any = ..., snooze: _t.Any = ..., wake_on_any: _t.Any = ..., no_progress: _t.Any = ...) -> None: ...
 
 class SuspendPackageResponse(_Message):
     revision: _b.int

@@ -167,6 +167,11 @@ def test_a_receivers_wait_takes_no_attempts_from_a_retry(endings, new_worker, wh
         assert stored(result) == ["FAILED", 3]
 
 
+def test_a_receivers_wait_earns_no_attempt_however_the_attempt_ends(endings, new_worker):
+    with new_worker().background():
+        assert stored(endings.end.enqueue(how="receiver with a wait and a rejected call")) == ["FAILED", 2]
+
+
 def test_continue_as_in_a_clean_up(endings, new_worker):
     with new_worker().background():
         assert stored(result := endings.end.enqueue(how="continued clean-up"))[0] == "FAILED"

@@ -125,9 +125,12 @@ pub(in crate::worker) async fn suspend(client: &Client, held: Held, pause: Pause
             held: Some(held),
             snooze: Some(duration(delay)),
             wake_on_any: true,
+            no_progress: false,
             waits: Vec::new(),
         },
-        Pause::Wait(waits) => SuspendPackageRequest { held: Some(held), snooze: None, wake_on_any: true, waits },
+        Pause::Wait(waits) => {
+            SuspendPackageRequest { held: Some(held), snooze: None, wake_on_any: true, no_progress: false, waits }
+        }
         Pause::Group(length) => {
             let Held { queue, id, fence } = held;
             let request = ReleaseAndPauseRequest { queue, id, fence, duration: Some(duration(length)) };

@@ -12,7 +12,7 @@ use super::{
 
 impl Run {
     /// Makes the suspension end with any of these waits, or with any whole group of them.
-    pub(crate) fn wait_for_any(&mut self, waits: &[Wait]) {
+    pub(crate) fn wait_for_any(&mut self, waits: &[Wait], no_progress: bool) {
         let (mut shared, mut groups) = (BTreeMap::new(), BTreeMap::new());
         for (wait, number) in waits.iter().zip(1..) {
             groups.insert(
@@ -21,7 +21,7 @@ impl Run {
             );
         }
         self.rewrite_calls(|step| {
-            Some(DurableStep { group: *groups.get(&*step.name)?, tracked: true, ..step.clone() })
+            Some(DurableStep { group: *groups.get(&*step.name)?, tracked: true, no_progress, ..step.clone() })
         });
         // A compensation lasts until the package waits for none of its functions and children.
         if self.compensation().next().is_none() {

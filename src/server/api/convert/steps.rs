@@ -33,6 +33,7 @@ pub fn steps<'a>(steps: impl Iterator<Item = &'a DurableStep>, with_values: bool
             attempts,
             generation: _,
             tracked: _,
+            no_progress: _,
             group: _,
         } = step.clone();
         v1::Step {

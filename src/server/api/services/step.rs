@@ -230,7 +230,14 @@ impl Rpc for v1::SuspendPackageRequest {
         let (_, revision) = core
             .propose(
                 Lane::Settle,
-                Op::Suspend(Suspend { lease: Some(lease), waits, snooze_ms, refusal, wake_on_any }),
+                Op::Suspend(Suspend {
+                    lease: Some(lease),
+                    waits,
+                    snooze_ms,
+                    refusal,
+                    wake_on_any,
+                    no_progress: wake_on_any && self.no_progress,
+                }),
                 call,
             )
             .await?;

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NoReturn
 from .. import _encoding, _tracing, proto
 from .._frames import CONTINUE, DONE, FAIL, PAUSE, RELEASE, SUSPEND
 from .._transport.node import MAX_MESSAGE_BYTES
-from . import finality, step_errors
+from . import step_errors
 from .batch import BadResult, BatchDelivery
 from .delivery import CUT_OFF, BaseDelivery, PermanentFailure, RetryAfter
 from .exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY, pause_request
@@ -128,8 +128,6 @@ def failure(handler: Handler, delivery: BaseDelivery, code: str, message: str) -
 
 
 def _failed(handler: Handler, delivery: BaseDelivery, failed: proto.Failed, error: BaseException | None) -> Settlement:
-    if delivery._has_failed and finality.has_attempts_left(delivery):  # Steps after the signal do not undo it.
-        failed.permanent = True
     if handler.retry is not None:
         handler.retry(delivery.kind).apply(failed, delivery.attempt, error)
     return FAIL, 0, failed.SerializeToString()

@@ -73,7 +73,7 @@ class BaseDelivery:
         self._children: list[proto.NewPackage] | None = None
         self._cancel_reason: str | None = None
         self._cut_off = False
-        self._has_failed = False  # A framework has signalled that this last attempt failed.
+        self._has_failed = False  # A framework is signalling its final failure.
         self._on_cancel: Callable[[], object] | None = None
         self._on_settlement: Callable[[int], None] | None = None
         self._event: threading.Event | None = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from .. import _frames, proto
+from .. import proto
 from .._convert import to_dict
 from ..errors import Error
 from .calls import Calls
@@ -21,33 +21,15 @@ def state_name(state: int) -> str:
 
 
 def is_last(delivery: BaseDelivery) -> bool:
-    """As far as the worker knows. A graceful cancellation adds one attempt."""
+    """As far as the worker knows. A graceful cancellation adds one attempt, and a completed step may add more."""
     message, run = delivery._message, delivery._run
-    if message.excused_attempts == delivery.attempt - 1 and _marker(delivery) in (each.name for each in message.steps):
-        return True
     is_cancelling = any(each.type == proto.Step.CANCELLATION for each in message.steps) or (
         run and run.history.cancelling
     )
     if is_cancelling and not is_cleaning_up(delivery) and delivery.attempt == delivery.max_attempts:
         return False
-    return not has_attempts_left(delivery)
-
-
-def has_attempts_left(delivery: BaseDelivery) -> bool:
-    """A completed step excuses the earlier attempts."""
-    run, counted = delivery._run, delivery.attempt - delivery._message.excused_attempts
-    return delivery.attempt < delivery.max_attempts or bool(run and run.has_progressed and counted > 1)
-
-
-def keep_last(delivery: BaseDelivery) -> None:
-    """Makes the attempt still the last when it resumes from a wait."""
-    record = proto.StepRecord(name=_marker(delivery), status=proto.Step.COMPLETED)
-    delivery._store(_frames.RECORD, delivery.fence, record.SerializeToString()).exception()
-
-
-def _marker(delivery: BaseDelivery) -> str:
-    """It outlives an operator's retry, and must not apply under a higher limit."""
-    return f"wharf.failed.{delivery.attempt}-of-{delivery.max_attempts - delivery._message.excused_attempts}"
+    excuses_earlier = run and run.has_progressed and delivery.attempt - message.excused_attempts > 1
+    return delivery.attempt >= delivery.max_attempts and not excuses_earlier
 
 
 def failed_by_revocation(calls: Calls, delivery: BaseDelivery) -> proto.Package | None:

@@ -21,7 +21,7 @@ from .._worker.batch import BadResult
 from .._worker.delivery import Delivery, PermanentFailure
 from .._worker.endings import Ending
 from .._worker.exceptions import Suspended
-from .._worker.finality import is_cleaning_up, is_last, keep_last, state_name
+from .._worker.finality import is_cleaning_up, state_name
 from ..types import State
 from . import _results
 from ._options import definition_of
@@ -57,7 +57,7 @@ class Signals:
         else:
             path, trace = f"{type(error).__module__}.{type(error).__qualname__}", traceback.format_exc()
         if delivery._store(_frames.SIGNALLED, delivery.fence, b"").result():
-            delivery._has_failed = is_last(delivery)
+            delivery._has_failed = True
             self._fail(_results.ENDINGS[State.CANCELLED] if is_cleaning_up(self._delivery) else path, trace)
 
     def watch(self) -> None:
@@ -67,8 +67,6 @@ class Signals:
         def settled(kind: int) -> None:
             if kind == _frames.DONE or (kind == _frames.CONTINUE and is_cleaning_up(self._delivery)):
                 context.run(_django_db.wrap(self.returned, is_async=False), None)
-            elif kind == _frames.SUSPEND and self._delivery._has_failed:
-                keep_last(self._delivery)
 
         if self._sent != TaskResultStatus.SUCCESSFUL:
             self._delivery._on_settlement = settled

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from ... import _django_db
+from ...errors import UsageError
 from ..exceptions import Cancelled, Suspended, pause_request
 from . import executors
 from .calls import Call, Failure
@@ -131,6 +132,8 @@ class BlockingDriver:
         with self.run.lock:
             self.run.check_active()
             self.run.check_not_nested("first")
+            if self.run.closed:
+                raise UsageError("first cannot be called after the handler has returned")
             parent = self._current_branch()
             in_transaction = _django_db.in_transaction() or (parent is not None and parent.race.in_transaction)
             race = _Race(self._in_root(parent), in_transaction, len(functions))

@@ -135,7 +135,7 @@ class Run:
             else:
                 body = proto.RecordStepsRequest(records=records).SerializeToString()
                 sent = delivery._store(_frames.RECORDS, delivery.fence, body)
-            self.has_progressed |= not delivery._has_failed and any(map(self._may_complete, records))
+            self.has_progressed |= any(map(self._may_complete, records))
             return sent
         except Exception as error:
             return Reply().resolve(error)
@@ -184,7 +184,7 @@ class Run:
                 return
             own = call.waits or [proto.Wait(name=call.name, resume=True)]
             waits += [(wait, number if len(own) > 1 else 0) for wait in own]
-        request, size = proto.SuspendPackageRequest(wake_on_any=True), 0
+        request, size = proto.SuspendPackageRequest(wake_on_any=True, no_progress=self.delivery._has_failed), 0
         for wait, group in sorted(waits, key=lambda each: each[0].HasField("child"))[:MAX_WAITS]:
             if (size := size + wait.ByteSize()) <= MAX_REQUEST_BYTES:
                 wait.group = group

@@ -70,6 +70,9 @@ def finished(task_result, **_):
         case "receiver with a rejected call":
             delivery.step(f"notify {delivery.attempt}", int)
             delivery.call("call", "missing")
+        case "receiver with a wait and a rejected call":
+            delivery.sleep(f"wait {delivery.attempt}", 0.1)
+            delivery.call("call", "missing")
         case "racing receiver":
             delivery.first(lambda: delivery.sleep("a", 0), lambda: delivery.sleep("b", 9))
         case "crashing receiver":
