@@ -26,6 +26,7 @@ MAX_ATTEMPTS = 28  # fence; body: the task's limit in decimal, to send with any 
 SIGNALLED = 30  # fence. The handler has signalled its failure, which needs no ENDED. The frame is sent back.
 CALL = 32  # count: a Repeat; value: the time limit; fence: its number; body: the request's type, a space, the request
 GOODBYE = 34  # answers FINISHED
+SUCCEEDED = 36  # fence. The handler signals its success, which an ENDED must mention. The frame is sent back.
 
 # From the connection process.
 DELIVER = 9  # fence: session index; body: a WorkResponse
@@ -40,7 +41,7 @@ RECORDED = 21  # fence; count: 1 if a graceful cancellation is pending; value: t
 PAUSED = 25  # fence; value: the revision of the pause, or 0 if it was refused
 SEALED = 27  # count: session index; value: how long its packages can wait, which is 0 in a sealed queue
 START_LIMIT = 29  # fence: the highest that may start, or 0 for any; count: session index
-ENDED = 31  # fence; count: the size of the Failed; value: when delivered; body: a State byte, a Failed, the Delivery
+ENDED = 31  # fence; count: the size of the Failed; value: when delivered; body: see `Leases._report_ending`
 CALLED = 33  # fence: the call's number; count: 1 if it failed; body: the response, or a Status
 FINISHED = 35  # The sessions have ended. The process serves calls until a GOODBYE.
 

@@ -185,6 +185,13 @@ def test_a_discarded_result_is_not_signalled(endings, new_worker):
     assert endings.recorded(result) == []
 
 
+@pytest.mark.parametrize("how", ["cancelled in the receiver", "cancelled as the receiver returns"])
+def test_a_cancellation_after_a_signalled_success(endings, new_worker, how):
+    with new_worker().background():
+        assert stored(result := endings.end.enqueue(how=how))[0] == "FAILED"
+    assert endings.recorded(result) == [["SUCCESSFUL", 1], ["FAILED", 1]]
+
+
 def test_a_parked_completion(endings, new_worker, wharf_node, wharf_client):
     wharf_client.create_queue("children")
     wharf_node.run("quota", "set", "children", "--packages", "1")

@@ -47,6 +47,7 @@ class Lease:
         "resend_at",
         "settlement",
         "signalled",
+        "succeeded",
         "upload",
     )
 
@@ -64,7 +65,7 @@ class Lease:
         self.max_attempts = 0  # Its task's limit, if the package has none of its own.
         self.delivery: proto.Delivery | None = None  # Kept for an ENDED frame.
         self.delivered_at = 0.0
-        self.signalled = False
+        self.signalled = self.succeeded = False  # It has had the frames with these names.
 
     def completion(self) -> proto.Completion:
         completion = proto.Completion(queue=self.queue, id=self.id, fence=self.fence)
@@ -230,7 +231,7 @@ class Leases:
             is_last = proto.Failed.FromString(failed).permanent or delivery.attempt >= delivery.package.max_attempts
             state = proto.Outcome(state="DEAD" if is_last else "READY").state
         if state in _MAY_BE_FINAL:
-            body = bytes([state]) + failed + delivery.SerializeToString()
+            body = bytes([state, lease.succeeded]) + failed + delivery.SerializeToString()
             self._link.send(_frames.ENDED, lease.fence, len(failed), lease.delivered_at, body)
 
 

@@ -189,7 +189,7 @@ class Connection:
             elif fence:
                 if kind == _frames.PAUSE and not any(fence in each.leases.by_fence for each in self._sessions):
                     self._link.send(_frames.PAUSED, fence)
-                if kind == _frames.SIGNALLED:
+                if kind in (_frames.SIGNALLED, _frames.SUCCEEDED):
                     self._link.send(kind, fence)
                 for session in self._sessions:
                     if (lease := session.leases.by_fence.get(fence)) is None:
@@ -204,6 +204,8 @@ class Connection:
                         lease.max_attempts = int(body)
                     elif kind == _frames.SIGNALLED:
                         lease.signalled = True
+                    elif kind == _frames.SUCCEEDED:
+                        lease.succeeded = True
                     elif kind == _frames.CHECKPOINT:
                         session.leases.checkpoint(lease, body)
                     else:

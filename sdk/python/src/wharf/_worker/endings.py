@@ -66,6 +66,7 @@ class Endings:
         self._lock = threading.Lock()
         self._held: dict[int, Ending] = {}
         self._claimed: set[int] = set()
+        self._succeeded: set[int] = set()
         self._accepts_claims = True
         self._has_warned = False
 
@@ -81,12 +82,23 @@ class Endings:
         """The connection process knows of the claim, so no ending can follow."""
         self._claimed.discard(fence)
 
-    def add(self, ending: Ending) -> None:
+    def claim_success(self, fence: int) -> bool:
+        """Returns whether a handler may report its success. This class then also reports a cancellation."""
+        with self._lock:
+            self._succeeded.add(fence)
+            return fence not in self._held
+
+    def forget_success(self, fence: int) -> None:
+        """The connection process knows of the success, and passes it to `add`."""
+        self._succeeded.discard(fence)
+
+    def add(self, ending: Ending, succeeded: bool) -> None:
         with self._lock:
             if ending.delivery.fence not in self._claimed:
                 self._held[ending.delivery.fence] = ending
                 if not ending.state:
-                    threading.Thread(target=self._read, args=[ending], name="wharf-revoked", daemon=True).start()
+                    arguments = ending, succeeded or ending.delivery.fence in self._succeeded
+                    threading.Thread(target=self._read, args=arguments, name="wharf-revoked", daemon=True).start()
 
     def release(self, running: Container[int]) -> None:
         """Starts the reports whose handlers have returned."""
@@ -134,10 +146,10 @@ class Endings:
                 if not self.backlog:
                     return
 
-    def _read(self, ending: Ending) -> None:
+    def _read(self, ending: Ending, succeeded: bool) -> None:
         fence, package = ending.delivery.fence, None
         try:
-            package = finality.failed_by_revocation(self._calls, ending.delivery)
+            package = finality.failed_by_revocation(self._calls, ending.delivery, succeeded)
         except Error as error:
             _warn(ending, error)
         with self._lock:

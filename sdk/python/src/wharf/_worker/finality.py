@@ -32,10 +32,12 @@ def is_last(delivery: BaseDelivery) -> bool:
     return delivery.attempt >= delivery.max_attempts and not excuses_earlier
 
 
-def failed_by_revocation(calls: Calls, delivery: BaseDelivery) -> proto.Package | None:
-    """Returns the package if it died as this lease was revoked, or if that cut its clean-up short."""
+def failed_by_revocation(calls: Calls, delivery: BaseDelivery, succeeded: bool) -> proto.Package | None:
+    """Returns the package if it died as this lease was revoked, or if that cut its clean-up short or undid its success."""
     request = proto.GetPackageRequest(queue=delivery.queue, id=delivery.id)
     package = calls.read(request, proto.GetPackageResponse, math.inf).package
+    if succeeded and state_name(package.state) == "CANCELLED":
+        return package
     if state_name(package.state) != ("CANCELLED" if is_cleaning_up(delivery) else "DEAD"):
         return None
     if package.HasField("create_time"):

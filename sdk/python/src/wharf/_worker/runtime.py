@@ -267,6 +267,10 @@ class Runtime:
             if is_first := self.endings.claim(fence):
                 self._send(_frames.pack(kind, fence))
             return reply.resolve(is_first)
+        if kind == _frames.SUCCEEDED:
+            is_leased = self.endings.claim_success(fence)
+            self._send(_frames.pack(kind, fence))
+            return reply.resolve(is_leased and self._running[fence].cancelled_at == math.inf)
         with self._lock:
             if (running := self._running.get(fence)) is None or running.cancelled_at != math.inf:
                 reply.resolve(LeaseLost("the lease has ended"))
@@ -306,12 +310,13 @@ class Runtime:
                 self._channel.shutdown(socket.SHUT_RDWR)
             self._end()
 
-    def _ended(self, delivered_at: float, state: int, failure: bytes, message: bytes) -> None:
+    def _ended(self, delivered_at: float, failure_size: int, body: bytes) -> None:
+        (state, succeeded), failure, message = body[:2], body[2 : 2 + failure_size], body[2 + failure_size :]
         delivery, failed = Delivery(proto.Delivery.FromString(message), self.store), proto.Failed.FromString(failure)
         with self._lock:
             is_unstarted = any(each.fence == delivery.fence for _, each in self._prefetched)
         if self._handlers.find(delivery.queue, delivery.kind).on_ending and not is_unstarted:
-            self.endings.add(Ending(delivery, delivered_at, state, failed.code, failed.message))
+            self.endings.add(Ending(delivery, delivered_at, state, failed.code, failed.message), bool(succeeded))
 
     def _check_endings(self) -> None:
         """A drain also covers the signals of the last failures."""
@@ -339,13 +344,15 @@ class Runtime:
             if kind == _frames.DELIVER:
                 self._delivered(fence, list(proto.WorkResponse.FromString(body).deliver.deliveries))
             elif kind == _frames.ENDED:
-                self._ended(value, body[0], body[1 : 1 + count], body[1 + count :])
+                self._ended(value, count, body)
             elif kind == _frames.CALLED:
                 self.calls.answer(fence, bool(count), body)
             elif kind == _frames.FINISHED:
                 self._finished_at = monotonic()
             elif kind == _frames.SIGNALLED:
                 self.endings.forget_claim(fence)
+            elif kind == _frames.SUCCEEDED:
+                self.endings.forget_success(fence)
             elif kind == _frames.PAUSED:
                 self._paused(fence, int(value))
             elif kind == _frames.SEALED:

@@ -42,11 +42,12 @@ class Signals:
     def returned(self, value: object) -> None:
         if self._delivery._cancel_reason is not None or os.getpid() != self._pid:
             return
-        if not is_cleaning_up(self._delivery):
+        if is_cleaning_up(self._delivery):
+            if self._sent is None:
+                self._fail(_results.ENDINGS[State.CANCELLED], "")
+        elif self._delivery._store(_frames.SUCCEEDED, self._delivery.fence, b"").result():
             _results.update(self._result, errors=[])  # Middleware may have suppressed one.
             self._finish(TaskResultStatus.SUCCESSFUL, value)
-        elif self._sent is None:
-            self._fail(_results.ENDINGS[State.CANCELLED], "")
 
     def raised(self, error: BaseException) -> None:
         delivery, retry = self._delivery, definition_of(self._result.task.func).retry

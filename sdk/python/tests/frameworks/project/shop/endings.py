@@ -24,6 +24,8 @@ DECIDED_BY_THE_CLUSTER = (
     "crash",
     "crashing receiver",
     "slow clean-up",
+    "cancelled in the receiver",
+    "cancelled as the receiver returns",
 )
 
 
@@ -75,6 +77,11 @@ def finished(task_result, **_):
             delivery.call("call", "missing")
         case "racing receiver":
             delivery.first(lambda: delivery.sleep("a", 0), lambda: delivery.sleep("b", 9))
+        case "cancelled in the receiver" if task_result.status == "SUCCESSFUL":
+            app.client.cancel("mail", delivery.id)
+            delivery.wait_cancelled()
+        case "cancelled as the receiver returns" if task_result.status == "SUCCESSFUL":
+            app.client.cancel("mail", delivery.id)
         case "crashing receiver":
             os._exit(1)
 
@@ -90,7 +97,7 @@ def end(how):
     file("running").touch()
     until(lambda: not file("hold task").exists())
     match how:
-        case "success" | "refreshing receiver":
+        case "success" | "refreshing receiver" | "cancelled in the receiver" | "cancelled as the receiver returns":
             return 1
         case "large result" | "oversized result":
             return "x" * (2 << 20)
