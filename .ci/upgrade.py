@@ -397,6 +397,32 @@ def downgrade_from_backup(cluster: Cluster, backup: str) -> None:
     print("the old binary runs on a backup from before finalization")
 
 
+def kill_doomed(cluster: Cluster) -> None:
+    """Fails both jobs of the queue `doomed`."""
+    worker = cluster.spawn("doomed-worker", [cluster.old, "work", "--queue", "doomed", "--exec", "false"])
+    wait_until("both are dead letters", lambda: len(cluster.query("list", "letters", "--state", "ready")) == 2)
+    worker.terminate()
+    worker.wait(DEADLINE_SECONDS)
+
+
+def create_dead_letters(cluster: Cluster) -> None:
+    cluster.run("queue", "create", "letters")
+    cluster.run("queue", "create", "doomed", "--max-attempts", "1", "--dead-letter-queue", "letters")
+    for name in ("a", "b"):
+        cluster.run("submit", "doomed", "--id", name, "--payload", name)
+    kill_doomed(cluster)
+
+
+def retry_dead_letters(cluster: Cluster) -> None:
+    """The original ids find an old release's dead letters, however often their jobs die again."""
+    alone, together = [["a"], ["b"]], [["a", "b", "--yes"]]
+    for commands in (alone, alone, together):
+        for arguments in commands:
+            cluster.run("retry", "doomed", *arguments, binary=cluster.new)
+        assert len(cluster.query("list", "doomed", "--state", "ready")) == 2, "a dead letter did not return"
+        kill_doomed(cluster)
+
+
 def scenario(cluster: Cluster) -> None:
     old, new = cluster.old, cluster.new
     version_rises = cluster.old_version < NEW_VERSION
@@ -407,6 +433,7 @@ def scenario(cluster: Cluster) -> None:
         cluster.await_ready(node)
     cluster.await_version(cluster.old_version)
     cluster.run("queue", "create", "ballast")
+    create_dead_letters(cluster)
     load = Load(cluster)
 
     print("upgrade, holding the machine version")
@@ -454,6 +481,7 @@ def scenario(cluster: Cluster) -> None:
         replace(cluster, load, 1, old)
         replace(cluster, load, 1, new)
 
+    retry_dead_letters(cluster)
     load.finish()
     if load.backlog:
         load.backlog.finish()

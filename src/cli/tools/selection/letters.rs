@@ -103,10 +103,12 @@ fn is_copy_of(id: &str, original: &str) -> bool {
 /// The dead letters to which these packages were moved, by the given id. It goes by their labels, for servers and
 /// letters that predate job identities.
 pub async fn follow(client: &Client, queue: &str, ids: &[String]) -> Result<BTreeMap<String, Package>, Error> {
-    let filter = Filter::all_queues().origin_queue(queue).ids(ids).conditions([Condition::Dead]);
-    let (mut search, mut letters) = (client.search_packages(&filter).newest_first(), Vec::new());
-    while let Some(page) = search.page().await? {
-        letters.extend(page.into_iter().filter_map(|found| found.package).filter(|letter| letter.queue != queue));
+    // The later copies of a dead letter from version 0.1 are found by that letter's id.
+    let records = search(client, &Filter::queue(queue).ids(ids)).await?;
+    let (letter_ids, mut letters): (Vec<_>, _) = (records.iter().filter_map(id_after_move).collect(), Vec::new());
+    for ids in [ids, &letter_ids].into_iter().filter(|ids| !ids.is_empty()) {
+        let filter = Filter::all_queues().origin_queue(queue).ids(ids).conditions([Condition::Dead]);
+        letters.extend(search(client, &filter).await?.into_iter().filter(|letter| letter.queue != queue));
     }
     let mut followed = BTreeMap::new();
     for id in ids {
@@ -125,4 +127,19 @@ pub async fn follow(client: &Client, queue: &str, ids: &[String]) -> Result<BTre
         followed.extend(letter.map(|letter| (id.clone(), letter.clone())));
     }
     Ok(followed)
+}
+
+/// The id in a record's `moved_to`, whose queue can also contain a slash.
+fn id_after_move(Package { id, moved_to, .. }: &Package) -> Option<String> {
+    let mut readings = moved_to.match_indices('/').map(|(at, _)| &moved_to[at + 1..]);
+    readings.find(|copy| is_copy_of(copy, id)).map(str::to_owned)
+}
+
+/// All matches, newest first.
+async fn search(client: &Client, filter: &Filter) -> Result<Vec<Package>, Error> {
+    let (mut search, mut packages) = (client.search_packages(filter).newest_first(), Vec::new());
+    while let Some(page) = search.page().await? {
+        packages.extend(page.into_iter().filter_map(|found| found.package));
+    }
+    Ok(packages)
 }
