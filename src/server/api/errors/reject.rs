@@ -138,7 +138,10 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::AlreadyFinished { state } => Parts::new(
             FailedPrecondition,
             "ALREADY_FINISHED",
-            format!("the package is already {}. Read it for the outcome", state.as_str()),
+            match state {
+                State::Dead => "the package is already DEAD in this queue. GetJob or `wharf explain` shows whether it has moved on".to_owned(),
+                _ => format!("the package is already {}. Read it for the outcome", state.as_str()),
+            },
         )
         .meta("state", state.as_str()),
         Reject::NotDead { state } => Parts::new(
