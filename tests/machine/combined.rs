@@ -111,7 +111,7 @@ impl Run {
                     snooze_ms: self.pick(&[0, 200]),
                     refusal: String::new(),
                     wake_on_any,
-                    no_progress: false,
+                    no_progress: wake_on_any && self.rng.random_bool(0.2),
                 })
             }
             5 => {

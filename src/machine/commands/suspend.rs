@@ -243,10 +243,11 @@ impl Machine {
         // The caller's permissions were checked for the queue of `new`.
         let same = former.filter(|former| former.queue == new.queue);
         let found = same.and_then(|former| self.find_child(former));
-        let elsewhere = same.filter(|_| found.is_none()).and_then(|former| self.current_child(&former.run_id));
-        let untraced = elsewhere.and_then(|slot| self.next_copy(self.state.packages.at(slot)));
-        match untraced.map(|slot| self.current_record(slot)).or(elsewhere).map(|slot| self.state.packages.at(slot)) {
-            Some(copy) if untraced.is_none() && copy.phase == Phase::Completed && self.is_visible_to_all(copy) => {
+        let elsewhere = same.filter(|_| found.is_none()).and_then(|former| self.current_of_run(&former.run_id));
+        match elsewhere.map(|slot| self.state.packages.at(slot)) {
+            Some(copy)
+                if copy.detached_from().is_none() && copy.phase == Phase::Completed && self.is_visible_to_all(copy) =>
+            {
                 return Ok(Child::Completed(Cascade::of(copy)));
             }
             Some(copy) if !copy.is_removable() || copy.is_job_completed() => return Ok(Child::Elsewhere),
@@ -274,11 +275,6 @@ impl Machine {
         }
     }
 
-    fn current_child(&self, run_id: &str) -> Option<Slot> {
-        let mut jobs = Identity::readings(run_id).filter(|_| self.state.has(version::JOBS));
-        jobs.find_map(|job| self.job_records(job).first().copied())
-    }
-
     /// An earlier child, if it is in its queue or is a dead letter.
     pub(crate) fn find_child(
         &self,
@@ -286,7 +282,7 @@ impl Machine {
     ) -> Option<Slot> {
         let stored = self.locate(queue, id).filter(|slot| self.state.packages.at(*slot).content_hash == *content_hash);
         let slot = self
-            .current_child(run_id)
+            .current_of_run(run_id)
             .or_else(|| Some(self.latest_copy(stored.or_else(|| self.locate_copy(moved_to, *content_hash))?)))?;
         let child = self.state.packages.at(slot);
         let is_dead_letter = child.is_dead()

@@ -19,6 +19,8 @@ pub struct Jobs {
     copies: BTreeMap<(u64, u64, u64, u64), Slot>,
     /// The dead letters of redriven copies, by the hash of that copy's id and the letter's creation revision.
     letters_of_copies: BTreeMap<(u64, u64), Slot>,
+    /// By the hash of [`Package::detached_from`] and the creation revision.
+    detached: BTreeMap<(u64, u64), Slot>,
     /// Unfinished and DEAD dead letters, by origin queue.
     pub letters: BTreeMap<Box<str>, u64>,
     /// The DEAD ones, by origin queue and by the queue that stores them.
@@ -38,6 +40,15 @@ impl Jobs {
                 toggle(&mut self.letters_of_copies, (id_key(copy), package.create_revision.0), slot, present);
             }
         }
+        if let Some(run_id) = package.detached_from() {
+            toggle(&mut self.detached, (hash_of(run_id), package.create_revision.0), slot, present);
+        }
+    }
+
+    /// The records that are detached from this run's job, newest first.
+    pub fn detached_from(&self, run_id: &str) -> impl Iterator<Item = Slot> + use<'_> {
+        let key = hash_of(run_id);
+        self.detached.range((key, 0)..=(key, u64::MAX)).rev().map(|(_, slot)| *slot)
     }
 
     /// The dead letters of the copies that had this id in any queue, newest first.

@@ -79,6 +79,20 @@ impl Machine {
         records
     }
 
+    /// The newest record of a run. Where its job's records end with a move, that can be a detached one.
+    pub(crate) fn current_of_run(&self, run_id: &str) -> Option<Slot> {
+        if !self.state.has(version::JOBS) {
+            return None;
+        }
+        let packages = &self.state.packages;
+        let own = Identity::readings(run_id).find_map(|job| self.job_records(job).first().copied());
+        own.filter(|slot| !packages.at(*slot).is_outdated()).or_else(|| {
+            let mut detached = self.index.jobs.detached_from(run_id).take(MAX_MOVES);
+            let newest = detached.find(|slot| packages.at(*slot).detached_from() == Some(run_id));
+            own.into_iter().chain(newest).max_by_key(|slot| packages.at(*slot).create_revision)
+        })
+    }
+
     /// The records of its job that are newer than this one, newest first. One that can still run has none.
     fn later_records(&self, slot: Slot) -> Vec<Slot> {
         let record = self.state.packages.at(slot);

@@ -24,7 +24,9 @@ impl<'a> Identity<'a> {
     /// The identity that a package with this id has inherited with its run.
     pub(crate) fn of_run(run_id: &'a str, identity: Option<&'a StoredIdentity>, copy_id: &str) -> Option<Self> {
         match identity {
-            Some(StoredIdentity { queue, id, create }) => Some(Self { queue, id, create: Wall(*create) }),
+            Some(StoredIdentity { queue, id, create, is_detached: _ }) => {
+                Some(Self { queue, id, create: Wall(*create) })
+            }
             None => parse(run_id, copy_id),
         }
     }
@@ -43,7 +45,12 @@ impl Run {
     pub(crate) fn identify(&mut self, job: Identity<'_>, copy_id: &str) {
         if Identity::of_run(&self.id, self.identity.as_deref(), copy_id) != Some(job) {
             let Identity { queue, id, create } = job;
-            self.identity = Some(Box::new(StoredIdentity { queue: queue.into(), id: id.into(), create: create.0 }));
+            self.identity = Some(Box::new(StoredIdentity {
+                queue: queue.into(),
+                id: id.into(),
+                create: create.0,
+                is_detached: false,
+            }));
         }
     }
 }
@@ -56,6 +63,13 @@ impl Package {
         let run = self.run()?;
         Identity::of_run(&run.id, run.identity.as_deref(), &self.body.id().text())
             .filter(|job| run.is_traced || run.is_letter || job.queue == self.body.queue().as_str())
+    }
+
+    /// The run id of an untraced copy, or of a later record of that. It may still be doing the work of the run's job.
+    #[inline(always)]
+    pub(crate) fn detached_from(&self) -> Option<&str> {
+        let run = self.run().filter(|run| !run.id.is_empty())?;
+        run.identity.as_ref().map_or_else(|| self.original().is_none(), |job| job.is_detached).then_some(&*run.id)
     }
 
     /// Passes the identity of its job to `read`.
@@ -71,6 +85,9 @@ impl Package {
     /// Makes the run of its copy a record of the same job.
     pub(crate) fn pass_on_identity(&self, run: &mut Run, queue: &str, copy_id: &str) {
         self.with_identity(|job| run.identify(job, copy_id));
+        if let Some(job) = &mut run.identity {
+            job.is_detached = self.detached_from().is_some();
+        }
         if !(self.is_letter() && run.is_letter) {
             run.has_id.get_or_insert(true);
             run.is_traced = !(self.may_have_died_as_letter() && place_of_death(self)[0] == queue);

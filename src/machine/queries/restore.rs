@@ -40,8 +40,12 @@ impl Restorable<'_> {
         after.filter(|after| after.queue == from).for_each(|after| to.clone_into(&mut after.queue));
         if let Some(run) = details.run.as_mut().filter(|_| from != to) {
             run.job_failure = None;
-            run.identity =
-                Some(StoredIdentity { queue: to.to_owned(), id: package.id.clone(), create: details.create });
+            run.identity = Some(StoredIdentity {
+                queue: to.to_owned(),
+                id: package.id.clone(),
+                create: details.create,
+                is_detached: false,
+            });
         }
     }
 }

@@ -74,7 +74,7 @@ impl Runner {
                     snooze_ms: args.millis("snooze")?.unwrap_or(0),
                     refusal: String::new(),
                     wake_on_any: args.text("until").is_some_and(|until| until == "any"),
-                    no_progress: false,
+                    no_progress: args.flag("no_progress")?,
                 })
             }
             "continue" => Op::ContinueAs(ContinueAs {
