@@ -411,6 +411,8 @@ def create_dead_letters(cluster: Cluster) -> None:
     for name in ("a", "b"):
         cluster.run("submit", "doomed", "--id", name, "--payload", name)
     kill_doomed(cluster)
+    cluster.run("queue", "redrive", "letters")
+    kill_doomed(cluster)
 
 
 def retry_dead_letters(cluster: Cluster) -> None:

@@ -103,43 +103,59 @@ fn is_copy_of(id: &str, original: &str) -> bool {
 /// The dead letters to which these packages were moved, by the given id. It goes by their labels, for servers and
 /// letters that predate job identities.
 pub async fn follow(client: &Client, queue: &str, ids: &[String]) -> Result<BTreeMap<String, Package>, Error> {
-    // The later copies of a dead letter from version 0.1 are found by that letter's id.
-    let records = search(client, &Filter::queue(queue).ids(ids)).await?;
-    let (letter_ids, mut letters): (Vec<_>, _) = (records.iter().filter_map(id_after_move).collect(), Vec::new());
-    for ids in [ids, &letter_ids].into_iter().filter(|ids| !ids.is_empty()) {
-        let filter = Filter::all_queues().origin_queue(queue).ids(ids).conditions([Condition::Dead]);
-        letters.extend(search(client, &filter).await?.into_iter().filter(|letter| letter.queue != queue));
-    }
-    let mut followed = BTreeMap::new();
+    let of_origin = || Filter::all_queues().origin_queue(queue).conditions([Condition::Dead]);
+    let letters = search(client, &of_origin().ids(ids), |letter| letter.queue != queue).await?;
+    let moved = search(client, &Filter::queue(queue).ids(ids), |record| !record.moved_to.is_empty()).await?;
+    let mut followed = follow_records(client, &of_origin(), moved, &letters).await?;
     for id in ids {
-        let had_id = |letter: &&Package| is_copy_of(&letter.id, id) || letter.labels.get("wharf.origin-id") == Some(id);
-        let Some(newest) = letters.iter().find(had_id) else { continue };
+        let may_have_had_id =
+            |letter: &Package| is_copy_of(&letter.id, id) || letter.labels.get("wharf.origin-id") == Some(id);
+        if followed.contains_key(id) || !letters.iter().any(may_have_had_id) {
+            continue;
+        }
         // An earlier package with the same id may have left a dead letter too.
-        let letter = match client.get_package(queue, id).await {
-            Err(error) if error.is_not_found() => Some(newest),
+        let is_own = match client.get_package(queue, id).await {
+            Err(error) if error.is_not_found() => true,
             Err(error) => return Err(error),
             // Of a removed package, only the state is known.
-            Ok(named) if named.revision == 0 => (named.state() == State::Dead).then_some(newest),
-            Ok(named) => {
-                letters.iter().find(|letter| is_copy_of(&format!("{}/{}", letter.queue, letter.id), &named.moved_to))
-            }
+            Ok(named) => named.revision == 0 && named.state() == State::Dead,
         };
-        followed.extend(letter.map(|letter| (id.clone(), letter.clone())));
+        if is_own {
+            // A submitter's id can look like that of another's copy.
+            let own = search(client, &of_origin().ids([id]), |letter| letter.queue != queue).await?;
+            followed.extend(own.into_iter().find(may_have_had_id).map(|newest| (id.clone(), newest)));
+        }
     }
     Ok(followed)
 }
 
-/// The id in a record's `moved_to`, whose queue can also contain a slash.
-fn id_after_move(Package { id, moved_to, .. }: &Package) -> Option<String> {
-    let mut readings = moved_to.match_indices('/').map(|(at, _)| &moved_to[at + 1..]);
-    readings.find(|copy| is_copy_of(copy, id)).map(str::to_owned)
+/// The dead letters that descend from moved records, by their ids. Version 0.1 left no link but the prefix of an id, so
+/// this scans for those that are not `known`.
+async fn follow_records(
+    client: &Client,
+    all_letters: &Filter,
+    records: Vec<Package>,
+    known: &[Package],
+) -> Result<BTreeMap<String, Package>, Error> {
+    let descends = |letter: &Package, record: &Package| {
+        let first = record.moved_to.strip_prefix(&letter.queue).and_then(|rest| rest.strip_prefix('/'));
+        first.is_some_and(|first| is_copy_of(&letter.id, first)) && origin_of(letter) != &letter.queue
+    };
+    let missing: Vec<_> =
+        records.iter().filter(|record| !known.iter().any(|letter| descends(letter, record))).collect();
+    let others = match missing.is_empty() {
+        true => Vec::new(),
+        false => search(client, all_letters, |letter| missing.iter().any(|record| descends(letter, record))).await?,
+    };
+    let letter_of = |record: &Package| known.iter().chain(&others).find(|letter| descends(letter, record)).cloned();
+    Ok(records.iter().filter_map(|record| Some((record.id.clone(), letter_of(record)?))).collect())
 }
 
-/// All matches, newest first.
-async fn search(client: &Client, filter: &Filter) -> Result<Vec<Package>, Error> {
+/// The matches that are wanted, newest first.
+async fn search(client: &Client, filter: &Filter, is_wanted: impl Fn(&Package) -> bool) -> Result<Vec<Package>, Error> {
     let (mut search, mut packages) = (client.search_packages(filter).newest_first(), Vec::new());
     while let Some(page) = search.page().await? {
-        packages.extend(page.into_iter().filter_map(|found| found.package));
+        packages.extend(page.into_iter().filter_map(|found| found.package).filter(&is_wanted));
     }
     Ok(packages)
 }
