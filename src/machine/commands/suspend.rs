@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use wharf_base::proto::internal::suspend::Wait;
 use wharf_base::proto::internal::suspend::wait::Due;
 use wharf_base::proto::internal::{AwaitedChild, Suspension};
-use wharf_base::types::{QueueName, State as Phase};
+use wharf_base::types::{PackageId, QueueName, State as Phase};
 
 use crate::commands::settle::check_count;
 use crate::index::{Alarm, rearm};
@@ -32,8 +32,13 @@ use crate::tables::ids::hash_of;
 const FIRST_SNOOZE_MS: u64 = 250;
 const MAX_DOUBLINGS: u32 = 10;
 
-const REDRIVEN_ELSEWHERE: &str = "the child was redriven to another queue, and its result is not available; \
-    see `wharf explain` for the child, or retry with --from-step for a new one";
+/// It names no queue, because the parent's readers may have no access to that.
+fn moved_error(copy: &PackageId) -> String {
+    format!(
+        "the child has moved, and its result is not available; retry with --from-step for a new child, \
+        or use `wharf list --all-queues --id` to find its copy, last stored as {copy}"
+    )
+}
 
 /// A wait that has passed its checks.
 struct Planned {
@@ -48,8 +53,8 @@ enum Child {
     /// It is unfinished, DEAD or a dead letter.
     Stored(Slot),
     Completed(Cascade),
-    /// It was redriven to another queue, and has no result for the parent.
-    Elsewhere,
+    /// It has moved out of the parent's reach, as the copy with this id.
+    Elsewhere(PackageId),
 }
 
 impl Machine {
@@ -131,7 +136,7 @@ impl Machine {
                     let revived = self.revive_child(slot, &step);
                     self.awaiting(step, revived)
                 }
-                Some(Child::Elsewhere) => failed(&step, self.state.wall, CHILD_FAILED, REDRIVEN_ELSEWHERE),
+                Some(Child::Elsewhere(copy)) => failed(&step, self.state.wall, CHILD_FAILED, &moved_error(&copy)),
                 Some(Child::Completed(outcome)) => {
                     self.finish_call(parent, step, &outcome);
                     continue;
@@ -243,14 +248,17 @@ impl Machine {
         // The caller's permissions were checked for the queue of `new`.
         let same = former.filter(|former| former.queue == new.queue);
         let found = same.and_then(|former| self.find_child(former));
-        let elsewhere = same.filter(|_| found.is_none()).and_then(|former| self.current_of_run(&former.run_id));
+        let has_moved = found.is_none_or(|slot| self.state.packages.at(slot).is_outdated());
+        let elsewhere = same.filter(|_| has_moved).and_then(|former| self.current_of_run(&former.run_id));
         match elsewhere.map(|slot| self.state.packages.at(slot)) {
             Some(copy)
                 if copy.detached_from().is_none() && copy.phase == Phase::Completed && self.is_visible_to_all(copy) =>
             {
                 return Ok(Child::Completed(Cascade::of(copy)));
             }
-            Some(copy) if !copy.is_removable() || copy.is_job_completed() => return Ok(Child::Elsewhere),
+            Some(copy) if !copy.is_removable() || copy.is_job_completed() => {
+                return Ok(Child::Elsewhere(copy.body.id().clone()));
+            }
             _ => {}
         }
         match found.map(|slot| (slot, self.state.packages.at(slot))) {
@@ -285,9 +293,15 @@ impl Machine {
             .current_of_run(run_id)
             .or_else(|| Some(self.latest_copy(stored.or_else(|| self.locate_copy(moved_to, *content_hash))?)))?;
         let child = self.state.packages.at(slot);
+        // The caller's permissions cover only the child's queue, and so the dead letters that come from there.
+        let is_in_reach =
+            || child.belongs_to(queue) || self.dead_letter_chain(queue).any(|next| next == child.body.queue().as_str());
         let is_dead_letter = child.is_dead()
             && dead_letter_origin(child).is_some_and(|origin| origin.as_str() == queue)
-            || (self.state.has(version::JOBS) && child.is_letter_of_its_job() && !child.is_removable());
+            || (self.state.has(version::JOBS)
+                && child.is_letter_of_its_job()
+                && !child.is_removable()
+                && is_in_reach());
         ((child.body.queue().as_str() == queue || is_dead_letter) && *child.run_id() == **run_id).then_some(slot)
     }
 
@@ -302,14 +316,7 @@ impl Machine {
     fn revive_child(&mut self, slot: Slot, step: &DurableStep) -> Option<Slot> {
         let (queue, child) = (&step.child.as_ref()?.queue, self.state.packages.get(slot)?);
         if child.body.queue().as_str() != queue {
-            // The caller's permissions cover only the child's queue, and so the dead letters that come from there.
-            let to = match dead_letter_origin(child).is_some_and(|origin| origin.as_str() == queue) {
-                true => None,
-                false if self.dead_letter_chain(queue).any(|next| next == child.body.queue().as_str()) => {
-                    Some(QueueName::parse(queue).ok()?)
-                }
-                false => return None,
-            };
+            let to = if child.belongs_to(queue) { None } else { Some(QueueName::parse(queue).ok()?) };
             let id = self.redrive_one(slot, to.as_ref(), &mut BTreeSet::new()).ok()?;
             return self.locate(queue, &id.text());
         }

@@ -79,18 +79,18 @@ impl Machine {
         records
     }
 
-    /// The newest record of a run. Where its job's records end with a move, that can be a detached one.
+    /// The record of a run that can run or shows its completion: the current one of its job, or else a detached one.
+    /// Without such a record, the current one.
     pub(crate) fn current_of_run(&self, run_id: &str) -> Option<Slot> {
         if !self.state.has(version::JOBS) {
             return None;
         }
         let packages = &self.state.packages;
         let own = Identity::readings(run_id).find_map(|job| self.job_records(job).first().copied());
-        own.filter(|slot| !packages.at(*slot).is_outdated()).or_else(|| {
-            let mut detached = self.index.jobs.detached_from(run_id).take(MAX_MOVES);
-            let newest = detached.find(|slot| packages.at(*slot).detached_from() == Some(run_id));
-            own.into_iter().chain(newest).max_by_key(|slot| packages.at(*slot).create_revision)
-        })
+        let detached = self.index.jobs.detached_from(run_id).take(MAX_MOVES);
+        let mut records =
+            own.into_iter().chain(detached.filter(|slot| packages.at(*slot).detached_from() == Some(run_id)));
+        records.find(|slot| !packages.at(*slot).is_removable() || packages.at(*slot).is_job_completed()).or(own)
     }
 
     /// The records of its job that are newer than this one, newest first. One that can still run has none.
