@@ -321,3 +321,21 @@ async fn a_job_whose_copy_is_forgotten_stays_completed() {
         assert!(ran.ok().contains("COMPLETED") && !ran.out.contains("DEAD"), "{command}: {}", ran.out);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_id_never_selects_a_job_that_is_named_like_its_dead_letter() {
+    let ctx = start(DEAD_LETTERS).await;
+    let letters = ids(&ctx, "dead").await;
+    let submits = letters.split(' ').map(|id| format!("wharf submit jobs --id '{id}' --payload 0 --kind other"));
+    let script = format!("wharf queue unseal jobs; {}; wharf queue seal jobs", submits.collect::<Vec<_>>().join("; "));
+    ctx.sh(&format!("{script}; wharf work jobs --exec 'exit 1'")).await.ok();
+    assert_eq!(ctx.sh("wharf purge jobs --id p-1 --yes").await.ok(), "1");
+    assert_eq!(ctx.sh("wharf retry jobs --id p-2 --yes").await.ok(), "1");
+
+    // Nor once its own dead letter is gone.
+    let own = letters.split(' ').find(|id| id.starts_with("p-3")).unwrap();
+    ctx.sh(&format!("wharf purge dead --id '{own}' --yes")).await.ok();
+    ctx.sh("wharf retry jobs --id p-3 --yes").await.fails(4);
+    ctx.sh("wharf purge jobs --id p-3 --yes").await.ok();
+    assert_eq!(ctx.sh("wharf count dead --dead --kind other").await.ok(), "4");
+}

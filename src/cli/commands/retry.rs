@@ -199,6 +199,12 @@ async fn retry(client: &Client, queue: &str, id: &str, if_revision: Option<u64>)
         result => result?,
     };
     match letter {
+        Some(letter) if letter.queue != queue && origin_of(&letter) != queue => {
+            let message = format!("{queue}/{id} was moved, and last died in {} (NOT_DEAD)", origin_of(&letter));
+            Err(Failure::new(Exit::Failed, message)
+                .next(output::package_command("explain", &letter.queue, &letter.id, &[]))
+                .into())
+        }
         Some(letter) => send_back(client, letter).await,
         None if named.as_ref().is_some_and(|package| package.state() == State::Scheduled) => {
             let next = output::package_command("retry", queue, id, &["--now"]);
@@ -234,7 +240,7 @@ async fn retry_copy(client: &Client, queue: &str, id: &str, job: client::Job) ->
     let client::Job { current, state, retriable, .. } = job;
     if !retriable {
         let why = if state == State::Dead {
-            "has no dead letter that waits".to_owned()
+            "no waiting dead letter is known to belong to it".to_owned()
         } else {
             format!("is {}", rows::state(state))
         };

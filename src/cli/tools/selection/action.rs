@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_client::selection::{Action, Condition, Counted, Filter, PackageFilter};
-use wharf_client::{Client, Error, PackageRef};
+use wharf_client::{Client, Error, Package, PackageRef};
 
-use super::letters::{current_copies, is_retried_in_bulk, note_dead_letters, origin_of};
+use super::letters::{current_copies, is_retried_in_bulk, note_dead_letters, note_moved, search};
 use crate::exit::{self, Exit, Failure, usage};
 use crate::input::consent::{self, Consent};
 use crate::output::{self, Format};
@@ -82,12 +82,15 @@ struct Plan<'a> {
     parts: Vec<(BTreeSet<String>, Counted)>,
     /// The named packages that have moved.
     moved: Vec<String>,
+    /// Those among them whose jobs do not match the rest of the filter.
+    excluded: Vec<String>,
 }
 
 impl<'a> Plan<'a> {
     async fn new(client: &'a Client, filter: &PackageFilter, action: Action) -> Result<Self, Error> {
         let takes_dead = matches!(action, Action::Retry | Action::Purge);
-        let mut plan = Self { client, action, filter: filter.clone(), parts: Vec::new(), moved: Vec::new() };
+        let mut plan =
+            Self { client, action, filter: filter.clone(), parts: Vec::new(), moved: Vec::new(), excluded: Vec::new() };
         let mut own = filter.clone();
         if !filter.ids.is_empty() && !filter.queue.is_empty() && filter.origin_queue.is_empty() {
             let mut copies = current_copies(client, &filter.queue, &filter.ids, takes_dead).await?;
@@ -95,17 +98,13 @@ impl<'a> Plan<'a> {
                 copies.retain(|id, copy| is_retried_in_bulk(&filter.queue, id, copy));
             }
             own.ids.retain(|id| !copies.contains_key(id));
-            let mut by_origin = BTreeMap::<String, Vec<String>>::new();
-            for copy in copies.values() {
-                by_origin.entry(origin_of(copy).clone()).or_default().push(copy.id.clone());
-            }
-            for (origin_queue, ids) in by_origin {
-                plan.add(PackageFilter { queue: String::new(), origin_queue, ids, ..filter.clone() }).await?;
-            }
-            plan.moved = copies.into_keys().collect();
+            plan.add_copies(copies, takes_dead).await?;
             // An empty list would select the whole queue.
             if own.ids.is_empty() {
                 return Ok(plan);
+            }
+            if plan.action == Action::Purge {
+                note_moved(client, &own).await?;
             }
         }
         plan.add(own.clone()).await?;
@@ -116,6 +115,34 @@ impl<'a> Plan<'a> {
             note_retrying(client, &own).await;
         }
         Ok(plan)
+    }
+
+    /// Selects the copies as single records, because in a filter for jobs their ids could also name other jobs.
+    async fn add_copies(&mut self, copies: BTreeMap<String, Package>, are_dead: bool) -> Result<(), Error> {
+        if copies.is_empty() {
+            return Ok(());
+        }
+        let ids = copies.values().map(|copy| copy.id.clone()).collect();
+        let jobs =
+            PackageFilter { queue: String::new(), all_queues: true, ids, max_revision: 0, ..self.filter.clone() };
+        let matches = search(self.client, &jobs.clone().into(), |_| true).await?;
+        let mut by_queue = BTreeMap::<String, Vec<String>>::new();
+        for (id, copy) in copies {
+            match matches.iter().any(|found| found.queue == copy.queue && found.id == copy.id) {
+                true => by_queue.entry(copy.queue).or_default().push(copy.id),
+                false => self.excluded.push(id.clone()),
+            }
+            self.moved.push(id);
+        }
+        if by_queue.is_empty() && self.filter.max_revision == 0 {
+            self.filter.max_revision = self.client.count_packages(&jobs.into()).await?.revision;
+        }
+        for (queue, ids) in by_queue {
+            // A dead letter has a state and a creation time of its own.
+            let states = if are_dead { Vec::new() } else { self.filter.states.clone() };
+            self.add(PackageFilter { queue, ids, states, since: None, until: None, ..self.filter.clone() }).await?;
+        }
+        Ok(())
     }
 
     async fn add(&mut self, part: PackageFilter) -> Result<(), Error> {
@@ -137,14 +164,16 @@ impl<'a> Plan<'a> {
 
     /// Returns the number of ids that select nothing.
     async fn note_missing_ids(&self, done: &str) -> Result<u64, Error> {
-        let mut total = 0;
+        let note = |id: &str| output::note(format_args!("{id}: not a matching package that can be {done}"));
+        self.excluded.iter().take(MAX_IDS_CHECKED).for_each(|id| note(id));
+        let mut total = self.excluded.len() as u64;
         for (ids, counted) in &self.parts {
             let missing = (ids.len() as u64).saturating_sub(counted.count + counted.skipped);
             total += missing;
             for id in ids.iter().take(if missing > 0 { MAX_IDS_CHECKED } else { 0 }) {
                 let one = self.client.preview_change(&counted.filter.clone().ids([id]), &self.action).await?;
                 if one.count + one.skipped == 0 {
-                    output::note(format_args!("{id}: not a matching package that can be {done}"));
+                    note(id);
                 }
             }
         }

@@ -54,6 +54,16 @@ pub async fn note_dead_letters(client: &Client, filter: &PackageFilter) {
     }
 }
 
+/// Reports the selected records whose jobs continued as copies that the selection leaves out.
+pub async fn note_moved(client: &Client, filter: &PackageFilter) -> Result<(), Error> {
+    for Package { id, moved_to, .. } in
+        search(client, &filter.clone().into(), |record| !record.moved_to.is_empty()).await?
+    {
+        output::note(format_args!("not included: any copy of {id}, which was moved to {moved_to}"));
+    }
+    Ok(())
+}
+
 /// The current records of the jobs among these that have moved, by the given id: those that are `dead`, or the others.
 pub async fn current_copies(
     client: &Client,
@@ -105,8 +115,18 @@ fn is_copy_of(id: &str, original: &str) -> bool {
 pub async fn follow(client: &Client, queue: &str, ids: &[String]) -> Result<BTreeMap<String, Package>, Error> {
     let of_origin = || Filter::all_queues().origin_queue(queue).conditions([Condition::Dead]);
     let letters = search(client, &of_origin().ids(ids), |letter| letter.queue != queue).await?;
-    let moved = search(client, &Filter::queue(queue).ids(ids), |record| !record.moved_to.is_empty()).await?;
-    let mut followed = follow_records(client, &of_origin(), moved, &letters).await?;
+    // Each id needs a search of its own, because it can look like that of another job's copy.
+    let letters_of = async |id: &str| search(client, &of_origin().ids([id]), |letter| letter.queue != queue).await;
+    let mut followed = BTreeMap::new();
+    for record in search(client, &Filter::queue(queue).ids(ids), |record| !record.moved_to.is_empty()).await? {
+        let descends = |letter: &&Package| is_copy_of(&format!("{}/{}", letter.queue, letter.id), &record.moved_to);
+        let letter = match last_copy(client, record.clone()).await? {
+            Some(copy) => Some(copy).filter(is_waiting_letter),
+            None if !letters.iter().any(|letter| descends(&letter)) => None,
+            None => letters_of(&record.id).await?.iter().find(descends).cloned(),
+        };
+        followed.extend(letter.map(|letter| (record.id, letter)));
+    }
     for id in ids {
         let may_have_had_id =
             |letter: &Package| is_copy_of(&letter.id, id) || letter.labels.get("wharf.origin-id") == Some(id);
@@ -121,38 +141,55 @@ pub async fn follow(client: &Client, queue: &str, ids: &[String]) -> Result<BTre
             Ok(named) => named.revision == 0 && named.state() == State::Dead,
         };
         if is_own {
-            // A submitter's id can look like that of another's copy.
-            let own = search(client, &of_origin().ids([id]), |letter| letter.queue != queue).await?;
-            followed.extend(own.into_iter().find(may_have_had_id).map(|newest| (id.clone(), newest)));
+            followed.extend(letters_of(id).await?.into_iter().find(may_have_had_id).map(|newest| (id.clone(), newest)));
         }
     }
     Ok(followed)
 }
 
-/// The dead letters that descend from moved records, by their ids. Version 0.1 left no link but the prefix of an id, so
-/// this scans for those that are not `known`.
-async fn follow_records(
-    client: &Client,
-    all_letters: &Filter,
-    records: Vec<Package>,
-    known: &[Package],
-) -> Result<BTreeMap<String, Package>, Error> {
-    let descends = |letter: &Package, record: &Package| {
-        let first = record.moved_to.strip_prefix(&letter.queue).and_then(|rest| rest.strip_prefix('/'));
-        first.is_some_and(|first| is_copy_of(&letter.id, first)) && origin_of(letter) != &letter.queue
+fn is_waiting_letter(copy: &Package) -> bool {
+    *origin_of(copy) != copy.queue && matches!(copy.state(), State::Ready | State::Scheduled | State::Dead)
+}
+
+/// Follows `moved_to`, the only link that version 0.1 left. None: a record on the way is gone or unreadable.
+async fn last_copy(client: &Client, mut record: Package) -> Result<Option<Package>, Error> {
+    let mut visited = BTreeSet::new();
+    while !record.moved_to.is_empty() {
+        match next_copy(client, &record).await? {
+            Some(copy) if visited.insert(record.moved_to.clone()) => record = copy,
+            _ => return Ok(None),
+        }
+    }
+    Ok(Some(record))
+}
+
+async fn next_copy(client: &Client, record: &Package) -> Result<Option<Package>, Error> {
+    use tonic::Code::{InvalidArgument, NotFound, PermissionDenied};
+
+    let moved_to = &record.moved_to;
+    // A package that was created after the move has only reused the id.
+    let is_copy = |copy: &Package| {
+        copy.create_time
+            .zip(record.finish_time)
+            .is_some_and(|(created, moved)| (created.seconds, created.nanos) <= (moved.seconds, moved.nanos))
     };
-    let missing: Vec<_> =
-        records.iter().filter(|record| !known.iter().any(|letter| descends(letter, record))).collect();
-    let others = match missing.is_empty() {
-        true => Vec::new(),
-        false => search(client, all_letters, |letter| missing.iter().any(|record| descends(letter, record))).await?,
-    };
-    let letter_of = |record: &Package| known.iter().chain(&others).find(|letter| descends(letter, record)).cloned();
-    Ok(records.iter().filter_map(|record| Some((record.id.clone(), letter_of(record)?))).collect())
+    // A queue's name can contain a slash.
+    for (at, _) in moved_to.match_indices('/').take(2) {
+        match search(client, &Filter::queue(&moved_to[..at]).ids([&moved_to[at + 1..]]), is_copy).await {
+            Ok(mut found) if !found.is_empty() => return Ok(found.pop()),
+            Err(error) if !matches!(error.code(), InvalidArgument | NotFound | PermissionDenied) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(None)
 }
 
 /// The matches that are wanted, newest first.
-async fn search(client: &Client, filter: &Filter, is_wanted: impl Fn(&Package) -> bool) -> Result<Vec<Package>, Error> {
+pub async fn search(
+    client: &Client,
+    filter: &Filter,
+    is_wanted: impl Fn(&Package) -> bool,
+) -> Result<Vec<Package>, Error> {
     let (mut search, mut packages) = (client.search_packages(filter).newest_first(), Vec::new());
     while let Some(page) = search.page().await? {
         packages.extend(page.into_iter().filter_map(|found| found.package).filter(&is_wanted));
