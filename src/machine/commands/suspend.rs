@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use wharf_base::proto::internal::suspend::Wait;
 use wharf_base::proto::internal::suspend::wait::Due;
 use wharf_base::proto::internal::{AwaitedChild, Suspension};
-use wharf_base::types::{PackageId, QueueName, State as Phase};
+use wharf_base::types::{QueueName, State as Phase};
 
 use crate::commands::settle::check_count;
 use crate::index::{Alarm, rearm};
@@ -20,7 +20,7 @@ use crate::model::command::{Lease, NewPackage, Reply, Suspend};
 use crate::model::entry::{WrittenPackage, written};
 use crate::model::identity::Identity;
 use crate::model::labels::dead_letter_origin;
-use crate::model::package::Settlement;
+use crate::model::package::{Package, Settlement};
 use crate::model::reject::{Reject, Result};
 use crate::model::run::{CHILD_FAILED, DurableStep, Kind, STEP_BYTES, Status, data_bytes, failed};
 use crate::model::scheduling::Cascade;
@@ -33,10 +33,16 @@ const FIRST_SNOOZE_MS: u64 = 250;
 const MAX_DOUBLINGS: u32 = 10;
 
 /// It names no queue, because the parent's readers may have no access to that.
-fn moved_error(copy: &PackageId) -> String {
+fn moved_error(copy: &Package) -> String {
+    if copy.is_job_completed() {
+        return "a copy of the child has completed, but its result is not available; \
+            retry with --from-step to run the child again"
+            .to_owned();
+    }
     format!(
-        "the child has moved, and its result is not available; retry with --from-step for a new child, \
-        or use `wharf list --all-queues --id` to find its copy, last stored as {copy}"
+        "the child has moved to another queue; retry with --from-step for a new child, \
+        or use `wharf list --all-queues --id` to find its copy, {}",
+        copy.body.id()
     )
 }
 
@@ -53,8 +59,8 @@ enum Child {
     /// It is unfinished, DEAD or a dead letter.
     Stored(Slot),
     Completed(Cascade),
-    /// It has moved out of the parent's reach, as the copy with this id.
-    Elsewhere(PackageId),
+    /// It has moved out of the parent's reach, so the call fails with this error.
+    Elsewhere(String),
 }
 
 impl Machine {
@@ -136,7 +142,7 @@ impl Machine {
                     let revived = self.revive_child(slot, &step);
                     self.awaiting(step, revived)
                 }
-                Some(Child::Elsewhere(copy)) => failed(&step, self.state.wall, CHILD_FAILED, &moved_error(&copy)),
+                Some(Child::Elsewhere(error)) => failed(&step, self.state.wall, CHILD_FAILED, &error),
                 Some(Child::Completed(outcome)) => {
                     self.finish_call(parent, step, &outcome);
                     continue;
@@ -257,7 +263,7 @@ impl Machine {
                 return Ok(Child::Completed(Cascade::of(copy)));
             }
             Some(copy) if !copy.is_removable() || copy.is_job_completed() => {
-                return Ok(Child::Elsewhere(copy.body.id().clone()));
+                return Ok(Child::Elsewhere(moved_error(copy)));
             }
             _ => {}
         }
