@@ -144,3 +144,48 @@ def test_a_constraint_on_the_result_does_not_fail_a_task_that_has_run():
         return 0
 
     assert run_task(count) == 0
+
+
+class Aliased(BaseModel):
+    dry_run: bool = Field(False, alias="dryRun")
+
+
+class ByName(Aliased, populate_by_name=True):
+    pass
+
+
+@pydantic.dataclasses.dataclass
+class AliasedData:
+    dry_run: bool = Field(False, alias="dryRun")
+
+
+class Renamed(msgspec.Struct, rename="camel"):
+    dry_run: bool = False
+
+
+class Plans(BaseModel):
+    by_day: dict[str, list[Aliased]] = Field(alias="byDay")
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        *((hint, {"dry_run": True}) for hint in (Aliased, Renamed)),
+        (Plans, {"byDay": {"monday": [{"dry_run": True}]}}),
+    ],
+)
+def test_a_dict_that_names_a_field_in_vain_is_refused(hint, value):
+    with pytest.raises(wharf.BadArguments, match="dryRun"):
+        deliver(hint, value)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        *((hint, {"dryRun": True, "dry_run": False, "other": 1}) for hint in (Aliased, AliasedData, Renamed)),
+        *((hint, {"dry_run": "yes"}) for hint in (ByName, AliasedData)),
+    ],
+)
+def test_a_dict_that_the_model_reads_is_converted(hint, value):
+    with pytest.warns(wharf.ArgumentConverted):
+        assert deliver(hint, value).dry_run is True

@@ -17,7 +17,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from .. import _encoding
-from .compare import Comparison, is_collection, is_model
+from .compare import Comparison, check_aliases, is_collection, is_model
 
 _ABSTRACT = (abc.Iterable, abc.Collection, abc.Sequence, abc.MutableSequence, abc.Set, abc.MutableSet)
 
@@ -136,7 +136,9 @@ class PydanticCodec(Codec):
         """An annotation can ask for a change. For example, `EmailStr` puts the domain in lower case."""
         yield value
         with suppress(ValueError):
-            yield self._adapter.validate_python([value], strict=True)[0]
+            [validated] = self._adapter.validate_python([value], strict=True)
+            check_aliases(value, validated)
+            yield validated
 
     def _serialize(self, by_alias: bool, value: object) -> object:
         [plain] = self._adapter.dump_python([value], mode="json", by_alias=by_alias, round_trip=True, warnings=False)
