@@ -197,6 +197,7 @@ class Consumer:
         self._latest_fence, self._may_start_until = 0, 0.0
         self._errors: deque[Error] = deque()
         self._generation, self._pid = 0, os.getpid()
+        self._syncs = self._synced = 0
         self._ready = self._ended = self._closing = False
         try:
             while not (self._ready or self._errors or self._ended):
@@ -346,6 +347,15 @@ class Consumer:
             finally:
                 self._reading.release()
 
+    def _sync(self) -> None:
+        """Reads all that the connection process can offer now, which may be more than the socket holds."""
+        with self._reading:
+            self._syncs += 1  # An interrupted call leaves its reply unread.
+            with suppress(Unavailable):  # `get` reports it.
+                self._send(frames.SYNC, self._syncs)
+                while self._synced < self._syncs and not self._ended:
+                    self._read(math.inf)
+
     def _read(self, timeout: float) -> bool:
         if self._ended or not process.readable([self._socket.fileno()], timeout):
             return False
@@ -382,6 +392,8 @@ class Consumer:
                 package._cut_off = bool(count)
         elif kind == _frames.LOG:
             log.log(count, "%s", body.decode())
+        elif kind == frames.SYNCED:
+            self._synced = fence
         elif kind == frames.READY:
             self._ready = True
         elif kind in (frames.MISSING, _frames.EXIT):

@@ -111,7 +111,7 @@ class Supplier:
         self._prefetch: int = values["prefetch"]
         self._may_read_ahead: bool = values["read_ahead"]
         self._session: ConsumerSession | None = None
-        self._generation = self._settled = self._read_ahead = self._slots = 0
+        self._generation = self._settled = self._read_ahead = self._slots = self._sync = 0
         self._ticked_at = self._checked_at = self._stepped_at = self._subscribed_at = self._fast_at = monotonic()
         self._ready_by: float | None = self._ticked_at + values["connect_timeout"]
         self._measured_at, self._may_start_until = self._ticked_at, 0.0
@@ -126,6 +126,9 @@ class Supplier:
     def run(self) -> None:
         try:
             while self._advance(now := monotonic()):
+                if self._sync:
+                    self._link.send(frames.SYNCED, self._sync)
+                    self._sync = 0
                 self._wake.wait(self._pause(now))
         finally:
             if self._session is not None:
@@ -271,6 +274,8 @@ class Supplier:
             kind, fence, count, _, body = link.inbox.popleft()
             if kind == frames.PREFETCH:
                 self._prefetch = count
+            elif kind == frames.SYNC:
+                self._sync = fence
             elif kind == frames.SLOTS:
                 self._slots, self._throttled = count, self._throttled and count > 0
             elif kind == frames.SUBSCRIBE:

@@ -62,6 +62,9 @@ class Broker:
     def write(self, request: Message, response: type[R], timeout: float | None = None) -> R:
         return self.calls.call(request, response, Repeat.IDEMPOTENT, timeout or self.settings.timeout)
 
+    def transfer(self, request: Message, response: type[R], repeat: Repeat = Repeat.IDEMPOTENT) -> R:
+        return self.calls.transfer(request, response, repeat, self.settings.timeout)
+
     def pages(self, request: Any, response: type[R]) -> Iterator[R]:
         request.page_size = request.page_size or MAX_PAGE
         while True:
@@ -77,4 +80,4 @@ class Broker:
 
     def with_payload(self, package: proto.Package) -> proto.Package:
         request = proto.GetPackageRequest(queue=package.queue, id=package.id, with_payload=True)
-        return self.read(request, proto.GetPackageResponse).package
+        return self.transfer(request, proto.GetPackageResponse, Repeat.READ).package

@@ -18,7 +18,7 @@ from .. import proto
 from .._connection.credit import MAX_CREDIT
 from .._transport import status
 from .._transport.call import Repeat
-from ..errors import Error, IdConflict, LeaseLost, QueueNotFound, Unroutable
+from ..errors import AlreadyFinished, Error, IdConflict, LeaseLost, NotFound, QueueNotFound, Unroutable
 from . import _continuation, _revoke
 from ._broker import READY, SCHEDULED, Refused, translating
 from ._message import TASK_ID, Message, Outgoing
@@ -201,8 +201,7 @@ class Channel(StdChannel):
             return message
         if not inbox and not self.connection.fill_inbox(queue) and (polled := self._poll(queue)):
             inbox.append(polled)
-            done = proto.Completion(queue=queue, id=polled.package.id, fence=polled.fence)
-            self._broker.write(proto.CompletePackageRequest(completion=done), proto.CompletePackageResponse)
+            self._remove_reply(queue, polled)
         try:
             reply = inbox.popleft()
         except IndexError:
@@ -211,11 +210,19 @@ class Channel(StdChannel):
         message.put_back = partial(self.connection.put_back, inbox, reply)
         return message
 
+    def _remove_reply(self, queue: str, reply: proto.Delivery) -> None:
+        done = proto.Completion(queue=queue, id=reply.package.id, fence=reply.fence)
+        with suppress(AlreadyFinished, NotFound):
+            try:
+                self._broker.write(proto.CompletePackageRequest(completion=done), proto.CompletePackageResponse)
+            except LeaseLost:  # The download has outlasted the lease.
+                self._broker.write(proto.CancelPackageRequest(queue=queue, id=done.id), proto.CancelPackageResponse)
+
     def _poll(self, queue: str) -> proto.Delivery | None:
         request = proto.LeasePackagesRequest(
             session=self._session, queues=[queue], max=1, received_fence=self._received_fence
         )
-        if not (deliveries := self._broker.write(request, proto.LeasePackagesResponse).deliveries):
+        if not (deliveries := self._broker.transfer(request, proto.LeasePackagesResponse).deliveries):
             return None
         self._received_fence = deliveries[0].fence
         return deliveries[0]

@@ -227,7 +227,10 @@ class Connection:
         if not (reader := self._reply_reader(queue)):
             return False
         other, feed = reader
-        if received := other._next(feed):
+        if not (received := other._next(feed)) and not feed.consumer.closed:
+            feed.consumer._sync()
+            received = other._next(feed)
+        if received:
             feed.inboxes[queue].append(received._delivery)
             other._pending.set()
             received.ack()

@@ -25,9 +25,11 @@ from ._settings import Settings
 CONTENT_TYPE = "application/vnd.kombu+json"
 TASK_ID = "celery.id"
 REVOKED = "celery.revoked"
-"""As a package's kind, label or checkpoint, it makes the worker report the task as revoked instead of running it."""
+"""As a package's kind, label, signal or checkpoint, it makes the worker report the task as revoked and not run it."""
 DEPTH = "wharf_depth"
 """The property that passes `Delivery.depth` to the running task."""
+MAX_ATTEMPTS = 1_000_000
+"""The most that Wharf allows."""
 MAX_PRIORITY = 9
 MAX_STAMP_LABELS = 48
 _NONCE = "wharf_nonce"
@@ -87,6 +89,8 @@ class Outgoing:
             package.ttl.FromMilliseconds(max(1, int(expiration)))
         elif seconds := _replies.result_ttl.get():
             package.ttl.FromMilliseconds(max(1, int(1000 * float(seconds))))
+        if not task and _replies.result_ttl.get() is not None:
+            package.max_attempts = MAX_ATTEMPTS
 
     def _fill_task(self, package: proto.NewPackage, task: Mapping[str, Any]) -> None:
         """An expired task is still delivered, because the worker has to report it to the result backend."""
@@ -121,7 +125,8 @@ class Message(kombu.Message):
         self.held = proto.Held(queue=package.queue, id=package.id, fence=delivery.fence)
         self.is_above_limit = delivery.above_limit
         self.is_notice = package.kind == REVOKED or REVOKED in package.labels
-        self.is_revoked = self.is_notice or delivery.checkpoint == REVOKED.encode()
+        is_signalled = any(step.name == REVOKED for step in delivery.steps)
+        self.is_revoked = self.is_notice or is_signalled or delivery.checkpoint == REVOKED.encode()
         fields = _open(package)
         self.is_foreign = _names.is_foreign(package.queue, fields.pop("namespace", None), package.labels)
         redelivered = delivery.redeliveries > 0 or delivery.attempt > 1

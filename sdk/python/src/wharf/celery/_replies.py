@@ -27,7 +27,7 @@ from ._wrap import wrap
 
 log = logging.getLogger("wharf")
 result_ttl: ContextVar[float | None] = ContextVar("result_ttl", default=None)
-"""Set while a result is being published."""
+"""Set while a result is being published. 0 if it never expires."""
 
 
 class ReplyQueue:
@@ -81,7 +81,7 @@ def _binding(original: Any, backend: Any) -> Any:
 
 
 def _store_result(original: Any, backend: Any, *args: Any, **kwargs: Any) -> Any:
-    token = result_ttl.set(backend.expires)
+    token = result_ttl.set(backend.expires or 0)
     try:
         return original(backend, *args, **kwargs)
     finally:

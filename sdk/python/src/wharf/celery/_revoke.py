@@ -1,8 +1,10 @@
 """Applies Celery's revoke commands to the stored packages. Workers remember a revocation only until they restart.
 
-A waiting package is cancelled. A notice with the same payload takes its place, so that a worker still stores the state
-REVOKED, sends the signal and the event, and ends the task's chord. A leased package may be running, so it only gets a
-checkpoint that revokes its later deliveries.
+First, every package gets a Wharf signal that revokes its later deliveries. That needs no payload, so it is quick.
+
+Then each waiting package is downloaded and cancelled, which discards its payload. A notice with the same payload takes
+its place, so that a worker still stores the state REVOKED, sends Celery's signal and event, and ends the task's chord.
+A leased package may be running, so it only gets a checkpoint. That has the signal's effect, and needs no `manage`.
 """
 
 from __future__ import annotations
@@ -15,7 +17,6 @@ from typing import Any
 from kombu.utils.functional import maybe_list
 
 from .. import proto
-from .._transport import status
 from ..errors import AlreadyFinished, Error, LeaseLost, NotFound, PermissionDenied, RevisionMismatch, ValidationFailed
 from ._broker import CANCELLED, LEASED, READY, SCHEDULED, Broker
 from ._message import MAX_PRIORITY, REVOKED, TASK_ID, id_label, stamp_labels
@@ -34,9 +35,15 @@ def apply(broker: Broker, command: Mapping[str, Any]) -> None:
     if not (labels := _labels(command.get("method"), command.get("arguments") or {})):
         return
     try:
-        for package in find(broker, _queues(broker), labels, _UNFINISHED):
-            if _DEAD_LETTER not in package.labels:
+        found = find(broker, _queues(broker), labels, _UNFINISHED)
+        packages = [(package, _signal(broker, package)) for package in found if _DEAD_LETTER not in package.labels]
+        for package, is_signalled in packages:
+            try:
                 _revoke(broker, package)
+            except Error as error:
+                if not is_signalled:
+                    raise
+                log.warning("task %s is revoked, but may stay queued until a worker receives it: %s", package.id, error)
     except PermissionDenied as error:
         log.warning("the revocation lasts only until the workers restart, because no package was cancelled: %s", error)
 
@@ -82,10 +89,20 @@ def _queues(broker: Broker) -> list[str]:
     return [queue.name for queue in queues if queue.stats.scheduled or queue.stats.ready or queue.stats.leased]
 
 
+def _signal(broker: Broker, package: proto.Package) -> bool:
+    """Cancelling can work where this fails, as on a full disk."""
+    with suppress(Error):
+        request = proto.SignalPackageRequest(queue=package.queue, id=package.id, name=REVOKED)
+        broker.write(request, proto.SignalPackageResponse)
+        return True
+    return False
+
+
 def _revoke(broker: Broker, package: proto.Package) -> None:
     with suppress(NotFound):
-        for _ in range(MAX_RACES):
-            package = broker.with_payload(package)
+        for races in range(MAX_RACES):
+            if races or package.state != LEASED:
+                package = broker.with_payload(package)
             with suppress(AlreadyFinished, LeaseLost, RevisionMismatch):
                 if package.state == LEASED:
                     with suppress(PermissionDenied):  # The lease is another principal's, whose worker marks it.
@@ -109,8 +126,6 @@ def _cancel(broker: Broker, package: proto.Package) -> None:
     try:
         _notify(broker, package)
     except Error as error:
-        if status.is_transient(error):
-            raise
         log.warning("task %s is cancelled, but its result may not become REVOKED: %s", package.id, error)
 
 
@@ -125,7 +140,7 @@ def _notify(broker: Broker, package: proto.Package) -> None:
         continuation=True,
     )
     try:
-        broker.write(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
+        broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
     except ValidationFailed:  # The queue allows only the kinds of its tasks.
         notice.kind, notice.labels[REVOKED] = package.kind, "true"
-        broker.write(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
+        broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
