@@ -329,8 +329,8 @@ async fn an_id_never_selects_a_job_that_is_named_like_its_dead_letter() {
     let submits = letters.split(' ').map(|id| format!("wharf submit jobs --id '{id}' --payload 0 --kind other"));
     let script = format!("wharf queue unseal jobs; {}; wharf queue seal jobs", submits.collect::<Vec<_>>().join("; "));
     ctx.sh(&format!("{script}; wharf work jobs --exec 'exit 1'")).await.ok();
-    assert_eq!(ctx.sh("wharf purge jobs --id p-1 --yes").await.ok(), "1");
-    assert_eq!(ctx.sh("wharf retry jobs --id p-2 --yes").await.ok(), "1");
+    fails(ctx.sh("wharf purge jobs --id p-1 --yes").await, 1, "which is another job");
+    fails(ctx.sh("wharf retry jobs --id p-2 --yes").await, 1, "which is another job");
 
     // Nor once its own dead letter is gone.
     let own = letters.split(' ').find(|id| id.starts_with("p-3")).unwrap();

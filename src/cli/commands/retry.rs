@@ -12,7 +12,7 @@ use crate::input::consent::Consent;
 use crate::input::filter::FilterFlags;
 use crate::output::{self, Format, rows};
 use crate::tools::packages;
-use crate::tools::selection::{change, follow, is_narrowed, is_unsupported, of_queue, origin_of};
+use crate::tools::selection::{change, current_copies, is_narrowed, is_unsupported, of_queue, origin_of};
 
 /// Make dead packages READY again and reset their attempts, or end a backoff with --now.
 #[derive(Args, Debug)]
@@ -265,7 +265,7 @@ async fn dead_letter(
     named: Option<&Package>,
 ) -> Result<Option<Package>, client::Error> {
     if named.is_none_or(|package| package.revision == 0 || !package.moved_to.is_empty()) {
-        return Ok(follow(client, queue, &[id.to_owned()]).await?.remove(id));
+        return Ok(current_copies(client, queue, &[id.to_owned()], true).await?.remove(id));
     }
     let found = client.search_packages(&Filter::queue(queue).ids([id]).conditions([Condition::Dead])).page().await?;
     Ok(found.into_iter().flatten().filter(|found| !found.origin_queue.is_empty()).find_map(|found| found.package))

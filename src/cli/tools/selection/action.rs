@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_client::selection::{Action, Condition, Counted, Filter, PackageFilter};
 use wharf_client::{Client, Error, Package, PackageRef};
 
-use super::letters::{current_copies, is_retried_in_bulk, note_dead_letters, note_moved, search};
+use super::letters::{current_copies, is_retried_in_bulk, note_dead_letters, note_moved, origin_of, search};
 use crate::exit::{self, Exit, Failure, usage};
 use crate::input::consent::{self, Consent};
 use crate::output::{self, Format};
@@ -82,23 +82,28 @@ struct Plan<'a> {
     parts: Vec<(BTreeSet<String>, Counted)>,
     /// The named packages that have moved.
     moved: Vec<String>,
-    /// Those among them whose jobs do not match the rest of the filter.
-    excluded: Vec<String>,
 }
 
 impl<'a> Plan<'a> {
-    async fn new(client: &'a Client, filter: &PackageFilter, action: Action) -> Result<Self, Error> {
+    async fn new(client: &'a Client, filter: &PackageFilter, action: Action) -> anyhow::Result<Self> {
         let takes_dead = matches!(action, Action::Retry | Action::Purge);
-        let mut plan =
-            Self { client, action, filter: filter.clone(), parts: Vec::new(), moved: Vec::new(), excluded: Vec::new() };
+        let mut plan = Self { client, action, filter: filter.clone(), parts: Vec::new(), moved: Vec::new() };
         let mut own = filter.clone();
         if !filter.ids.is_empty() && !filter.queue.is_empty() && filter.origin_queue.is_empty() {
             let mut copies = current_copies(client, &filter.queue, &filter.ids, takes_dead).await?;
             if plan.action == Action::Retry {
                 copies.retain(|id, copy| is_retried_in_bulk(&filter.queue, id, copy));
             }
-            own.ids.retain(|id| !copies.contains_key(id));
-            plan.add_copies(copies, takes_dead).await?;
+            own.ids.retain(|id| !copies.contains_key(id) && !is_among(&copies, &filter.queue, id));
+            let mut by_origin = BTreeMap::<String, Vec<String>>::new();
+            for copy in copies.values() {
+                by_origin.entry(origin_of(copy).clone()).or_default().push(copy.id.clone());
+            }
+            for (origin_queue, ids) in by_origin {
+                plan.add(PackageFilter { queue: String::new(), origin_queue, ids, ..filter.clone() }).await?;
+            }
+            plan.check_selects_only(&copies).await?;
+            plan.moved = copies.into_keys().collect();
             // An empty list would select the whole queue.
             if own.ids.is_empty() {
                 return Ok(plan);
@@ -117,30 +122,17 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
-    /// Selects the copies as single records, because in a filter for jobs their ids could also name other jobs.
-    async fn add_copies(&mut self, copies: BTreeMap<String, Package>, are_dead: bool) -> Result<(), Error> {
-        if copies.is_empty() {
-            return Ok(());
-        }
-        let ids = copies.values().map(|copy| copy.id.clone()).collect();
-        let jobs =
-            PackageFilter { queue: String::new(), all_queues: true, ids, max_revision: 0, ..self.filter.clone() };
-        let matches = search(self.client, &jobs.clone().into(), |_| true).await?;
-        let mut by_queue = BTreeMap::<String, Vec<String>>::new();
-        for (id, copy) in copies {
-            match matches.iter().any(|found| found.queue == copy.queue && found.id == copy.id) {
-                true => by_queue.entry(copy.queue).or_default().push(copy.id),
-                false => self.excluded.push(id.clone()),
+    /// A submitter can give a job the id of another's copy, and a filter then matches both.
+    async fn check_selects_only(&self, copies: &BTreeMap<String, Package>) -> anyhow::Result<()> {
+        let is_other = |found: &Package| found.moved_to.is_empty() && !is_among(copies, &found.queue, &found.id);
+        for (_, counted) in self.parts.iter().filter(|(_, counted)| counted.count > 0) {
+            for Package { queue, id, .. } in search(self.client, &counted.filter, is_other).await? {
+                if self.client.preview_change(&Filter::queue(&queue).ids([&id]), &self.action).await?.count > 0 {
+                    let message = format!("the id of a job's copy also selects {queue}/{id}, which is another job");
+                    let next = "find the copy with `wharf explain`, and name it by its own queue and id";
+                    return Err(Failure::new(Exit::Failed, message).next(next).into());
+                }
             }
-            self.moved.push(id);
-        }
-        if by_queue.is_empty() && self.filter.max_revision == 0 {
-            self.filter.max_revision = self.client.count_packages(&jobs.into()).await?.revision;
-        }
-        for (queue, ids) in by_queue {
-            // A dead letter has a state and a creation time of its own.
-            let states = if are_dead { Vec::new() } else { self.filter.states.clone() };
-            self.add(PackageFilter { queue, ids, states, since: None, until: None, ..self.filter.clone() }).await?;
         }
         Ok(())
     }
@@ -164,16 +156,14 @@ impl<'a> Plan<'a> {
 
     /// Returns the number of ids that select nothing.
     async fn note_missing_ids(&self, done: &str) -> Result<u64, Error> {
-        let note = |id: &str| output::note(format_args!("{id}: not a matching package that can be {done}"));
-        self.excluded.iter().take(MAX_IDS_CHECKED).for_each(|id| note(id));
-        let mut total = self.excluded.len() as u64;
+        let mut total = 0;
         for (ids, counted) in &self.parts {
             let missing = (ids.len() as u64).saturating_sub(counted.count + counted.skipped);
             total += missing;
             for id in ids.iter().take(if missing > 0 { MAX_IDS_CHECKED } else { 0 }) {
                 let one = self.client.preview_change(&counted.filter.clone().ids([id]), &self.action).await?;
                 if one.count + one.skipped == 0 {
-                    note(id);
+                    output::note(format_args!("{id}: not a matching package that can be {done}"));
                 }
             }
         }
@@ -192,6 +182,10 @@ impl<'a> Plan<'a> {
         }
         Ok(outcome)
     }
+}
+
+fn is_among(copies: &BTreeMap<String, Package>, queue: &str, id: &str) -> bool {
+    copies.values().any(|copy| copy.queue == queue && copy.id == id)
 }
 
 #[derive(Default)]

@@ -59,7 +59,7 @@ pub async fn note_moved(client: &Client, filter: &PackageFilter) -> Result<(), E
     for Package { id, moved_to, .. } in
         search(client, &filter.clone().into(), |record| !record.moved_to.is_empty()).await?
     {
-        output::note(format_args!("not included: any copy of {id}, which was moved to {moved_to}"));
+        output::note(format_args!("{id} was moved to {moved_to}; its id selects only the record that it left"));
     }
     Ok(())
 }
@@ -112,7 +112,7 @@ fn is_copy_of(id: &str, original: &str) -> bool {
 
 /// The dead letters to which these packages were moved, by the given id. It goes by their labels, for servers and
 /// letters that predate job identities.
-pub async fn follow(client: &Client, queue: &str, ids: &[String]) -> Result<BTreeMap<String, Package>, Error> {
+async fn follow(client: &Client, queue: &str, ids: &[String]) -> Result<BTreeMap<String, Package>, Error> {
     let of_origin = || Filter::all_queues().origin_queue(queue).conditions([Condition::Dead]);
     let letters = search(client, &of_origin().ids(ids), |letter| letter.queue != queue).await?;
     // Each id needs a search of its own, because it can look like that of another job's copy.
