@@ -25,20 +25,10 @@ from .. import _frames, proto
 from .._clock import monotonic, wall_clock_lag
 from .._config import Config
 from .._transport import status
-from .._transport.call import (
-    POLL_SECONDS,
-    WAIT_ATTEMPT_SECONDS,
-    Context,
-    R,
-    Repeat,
-    Retries,
-    find_node,
-    invoke,
-    serialize,
-)
-from .._transport.node import BATCH_BYTES, Lane
+from .._transport.call import Context, R, Repeat, invoke, invoke_transfer, serialize
+from .._transport.node import BATCH_BYTES
 from .._transport.nodes import Nodes, method_of
-from .._transport.operation import Operation, Signal, run
+from .._transport.operation import run
 from ..errors import Error, Unavailable
 from . import frames, process
 
@@ -76,7 +66,8 @@ class Calls:
     def transfer(self, request: Message, response: type[R], repeat: Repeat, timeout: float) -> R:
         """Like `call`, for a payload of any size. The timeout ends the retries, but does not interrupt an attempt."""
         if not self._relays():
-            return run(_transfer(self.nodes, request, response, Retries(self.nodes, timeout, repeat)))
+            rejection = _rejection if isinstance(request, proto.SubmitRequest) else None
+            return run(invoke_transfer(Context(self.nodes, timeout), request, response, repeat, rejection))
         return self._relay(_pack(frames.TRANSFER, request, repeat, timeout), response)
 
     def _relay(self, data: bytes, response: type[R]) -> R:
@@ -187,33 +178,6 @@ def serve(channel: socket.socket) -> None:
         if kind != frames.POST:
             with suppress(OSError):
                 channel.sendall(reply)
-
-
-def _transfer(nodes: Nodes, request: Message, response: type[R], retries: Retries) -> Operation[R]:
-    """As in a long wait, keepalives and probes detect a dead node."""
-    data = serialize(request)
-    lane = Lane.UPLOADS if len(data) > BATCH_BYTES else Lane.CALLS
-    while True:
-        node = yield from find_node(nodes, lane, signal := Signal(), retries)
-        started, call = monotonic(), nodes.start(node, method_of(request), data, WAIT_ATTEMPT_SECONDS)
-        try:
-            call.add_done_callback(signal.set)
-            while not call.done() and not nodes.is_unresponsive(node, started):
-                yield signal, POLL_SECONDS
-        finally:
-            call.cancel()
-        if call.cancelled():
-            nodes.timed_out(node, started)
-            error = status.unresponsive(node.address)
-        elif call.code() is grpc.StatusCode.OK:
-            nodes.succeeded(node, call)
-            result = response.FromString(call.result())
-            if not isinstance(request, proto.SubmitRequest) or not _rejection(result).code:
-                return result
-            nodes.report(node, error := status.from_status(_rejection(result)))
-        else:
-            error = nodes.failed(node, call)
-        yield from retries.pause(error)
 
 
 def _pack(kind: int, request: Message, repeat: Repeat, timeout: float) -> bytes:

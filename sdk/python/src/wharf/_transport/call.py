@@ -144,6 +144,14 @@ def invoke_waiting(
         raise late from None
 
 
+def invoke_transfer(
+    context: Context, request: Message, response: type[R], repeat: Repeat, rejection: Callable[[R], proto.Status] | None
+) -> Operation[R]:
+    """Makes a call with a payload of any size. The timeout ends the retries, but an attempt is like a long wait."""
+    nodes, limit = context.nodes, context.timeout
+    return _retry(nodes, request, response, repeat, limit, WAIT_ATTEMPT_SECONDS, rejection, interrupts=False)
+
+
 def _retry(
     nodes: Nodes,
     request: Message,
@@ -152,6 +160,7 @@ def _retry(
     timeout: float,
     per_attempt: float,
     rejection: Callable[[R], proto.Status] | None = None,
+    interrupts: bool = True,
 ) -> Operation[R]:
     method, data = method_of(request), serialize(request)
     lane = Lane.UPLOADS if len(data) > BATCH_BYTES else Lane.CALLS
@@ -163,7 +172,7 @@ def _retry(
         try:
             node = yield from find_node(nodes, lane, signal, retries)
             node = nodes.for_long_call(node, signal) if waits else node
-            started, allowed = monotonic(), max(min(per_attempt, retries.left()), 0.001)
+            started, allowed = monotonic(), max(min(per_attempt, retries.left()), 0.001) if interrupts else per_attempt
             call = nodes.start(node, method, data, None if allowed == math.inf else allowed)
         except UsageError as closed:
             raise retries.final(closed) from None
