@@ -163,6 +163,17 @@ class Renamed(msgspec.Struct, rename="camel"):
     dry_run: bool = False
 
 
+class Chosen(BaseModel):
+    dry_run: bool = Field(False, validation_alias=pydantic.AliasChoices("id", pydantic.AliasPath("user", "dry")))
+    id: int = Field(0, alias="_id")
+    user: str = Field("", validation_alias=pydantic.AliasPath("user", "name"))
+    plan: Aliased | None = Field(None, validation_alias=pydantic.AliasChoices("p", "q"))
+
+
+class Row(msgspec.Struct, array_like=True):
+    plan: Renamed
+
+
 class Plans(BaseModel):
     by_day: dict[str, list[Aliased]] = Field(alias="byDay")
 
@@ -172,6 +183,8 @@ class Plans(BaseModel):
     [
         *((hint, {"dry_run": True}) for hint in (Aliased, Renamed)),
         (Plans, {"byDay": {"monday": [{"dry_run": True}]}}),
+        (Chosen, {"q": {"dry_run": True}}),
+        (Row, [{"dry_run": True}]),
     ],
 )
 def test_a_dict_that_names_a_field_in_vain_is_refused(hint, value):
@@ -184,6 +197,8 @@ def test_a_dict_that_names_a_field_in_vain_is_refused(hint, value):
     [
         *((hint, {"dryRun": True, "dry_run": False, "other": 1}) for hint in (Aliased, AliasedData, Renamed)),
         *((hint, {"dry_run": "yes"}) for hint in (ByName, AliasedData)),
+        (Chosen, {"id": True}),
+        (Chosen, {"user": {"dry": True}}),
     ],
 )
 def test_a_dict_that_the_model_reads_is_converted(hint, value):

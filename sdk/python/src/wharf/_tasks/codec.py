@@ -17,7 +17,8 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from .. import _encoding
-from .compare import Comparison, check_aliases, is_collection, is_model
+from .aliases import check_aliases
+from .compare import Comparison, is_collection, is_model
 
 _ABSTRACT = (abc.Iterable, abc.Collection, abc.Sequence, abc.MutableSequence, abc.Set, abc.MutableSet)
 

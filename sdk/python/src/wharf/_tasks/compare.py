@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import dataclasses
 import json
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Collection, Iterator, Mapping, Set
 from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum
 from typing import Any
+
+from .aliases import check_aliases
 
 _BINARY = (bytes, bytearray, memoryview)
 SCALARS = frozenset((str, int, float, bool, type(None)))
@@ -108,36 +110,6 @@ def fields_of(value: Any) -> dict[str, Any] | None:
     else:
         return None if _has_equality(value) else getattr(value, "__dict__", None)
     return {name: getattr(value, name, ...) for name in names}
-
-
-def check_aliases(sent: object, received: Any) -> None:
-    """Refuses JSON that sets a field by its name, if the parsed object has ignored that for lack of its alias."""
-    pairs: Iterable[tuple[object, object]] = ()
-    if getattr(received, "__pydantic_root_model__", False):
-        pairs = [(sent, received.root)]
-    elif isinstance(sent, dict) and (fields := fields_of(received)) is not None:
-        aliases = _aliases(type(received))
-        read = received.model_fields_set.difference(received.model_extra or ()) if is_model(type(received)) else set()
-        unread = sent.keys() - read - set(aliases.values())
-        for name, alias in aliases.items():
-            if name in unread and alias not in sent and sent[name] != getattr(received, name):
-                raise TypeError(f"{type(received).__name__} would ignore the key {name!r}; use its alias {alias!r}")
-        pairs = ((sent.get(aliases.get(name), sent.get(name)), value) for name, value in fields.items())
-    elif isinstance(sent, dict) and isinstance(received, Mapping):
-        pairs = zip(sent.values(), received.values(), strict=False)
-        if sent.keys() & received.keys():  # A TypedDict can change the order.
-            pairs = ((sent.get(key), value) for key, value in received.items())
-    elif isinstance(sent, (list, tuple)) and isinstance(received, (list, tuple)):
-        pairs = zip(sent, received, strict=False)
-    for ours, theirs in pairs:
-        check_aliases(ours, theirs)
-
-
-def _aliases(cls: Any) -> dict[str, str]:
-    if hasattr(cls, "__struct_fields__"):
-        return dict(zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True))
-    fields = cls.model_fields if is_model(cls) else {}
-    return {name: str(field.validation_alias) for name, field in fields.items() if field.validation_alias}
 
 
 def _is_computed(cls: Any, name: str) -> bool:
