@@ -10,7 +10,7 @@ from wharf._transport.nodes import Nodes
 from wharf.celery import _revoke
 from wharf.celery._broker import Broker
 from wharf.celery._channel import Channel
-from wharf.errors import DeadlineExceeded
+from wharf.errors import DeadlineExceeded, PermissionDenied
 
 from .test_replies import finished
 
@@ -105,7 +105,7 @@ def test_a_failed_download_does_not_stop_the_other_revocations(app, client, task
     def download(broker, package):
         if not failed:
             failed.append(package.id)
-            raise DeadlineExceeded("too slow")
+            raise PermissionDenied("it needs read-payload")
         return original(broker, package)
 
     ids, failed, original = [app.send_task("echo", countdown=3600).id for _ in range(2)], [], Broker.with_payload
@@ -114,3 +114,14 @@ def test_a_failed_download_does_not_stop_the_other_revocations(app, client, task
         _revoke.apply(connection.connection.broker, {"method": "revoke", "arguments": {"task_id": ids}})
     assert [package.id for package in client.list_packages(tasks, states=["SCHEDULED"])] == failed
     assert failed[0] in caplog.text
+
+
+def test_a_revocation_is_repeated_after_an_outage(app, client, tasks, monkeypatch):
+    def download(broker, package):
+        monkeypatch.setattr(Broker, "with_payload", original)
+        raise DeadlineExceeded("no node responded in time")
+
+    ids, original = [app.send_task("echo", countdown=3600).id for _ in range(2)], Broker.with_payload
+    monkeypatch.setattr(Broker, "with_payload", download)
+    app.control.revoke(ids)
+    assert not list(client.list_packages(tasks, states=["SCHEDULED"]))

@@ -17,6 +17,7 @@ from typing import Any
 from kombu.utils.functional import maybe_list
 
 from .. import proto
+from .._transport import status
 from ..errors import AlreadyFinished, Error, LeaseLost, NotFound, PermissionDenied, RevisionMismatch, ValidationFailed
 from ._broker import CANCELLED, LEASED, READY, SCHEDULED, Broker
 from ._message import MAX_PRIORITY, REVOKED, TASK_ID, id_label, stamp_labels
@@ -41,7 +42,7 @@ def apply(broker: Broker, command: Mapping[str, Any]) -> None:
             try:
                 _revoke(broker, package)
             except Error as error:
-                if not is_signalled:
+                if not is_signalled or status.is_transient(error):  # kombu then repeats the command.
                     raise
                 log.warning("task %s is revoked, but may stay queued until a worker receives it: %s", package.id, error)
     except PermissionDenied as error:
@@ -91,11 +92,14 @@ def _queues(broker: Broker) -> list[str]:
 
 def _signal(broker: Broker, package: proto.Package) -> bool:
     """Cancelling can work where this fails, as on a full disk."""
-    with suppress(Error):
+    try:
         request = proto.SignalPackageRequest(queue=package.queue, id=package.id, name=REVOKED)
         broker.write(request, proto.SignalPackageResponse)
-        return True
-    return False
+    except Error as error:
+        if status.is_transient(error):
+            raise
+        return False
+    return True
 
 
 def _revoke(broker: Broker, package: proto.Package) -> None:
