@@ -193,6 +193,14 @@ async fn packages_that_a_token_cannot_reach_are_reported() {
         let notes = ctx.sh_as("team", &format!("wharf {command} jobs")).await.err;
         assert!(notes.contains("needs `read:dead`"), "{command}: {notes}");
     }
+
+    // A job in another team's queue does not hold up the others.
+    let script = "wharf queue create other; wharf queue redrive dead --to other
+        wharf queue unseal jobs; wharf submit jobs --id new --payload 0";
+    ctx.sh_as("admin", script).await.ok();
+    ctx.sh_as("admin", "wharf token create reader --allow manage:jobs --allow read:other > reader.token").await.ok();
+    fails(ctx.sh_as("reader", "wharf cancel jobs --id p-1 --id new --yes").await, 4, "have moved to other");
+    assert_eq!(ctx.sh_as("reader", "wharf count jobs --state cancelled").await.ok(), "1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -94,14 +94,21 @@ impl<'a> Plan<'a> {
             if plan.action == Action::Retry {
                 copies.retain(|id, copy| is_retried_in_bulk(&filter.queue, id, copy));
             }
-            own.ids.retain(|id| !copies.contains_key(id) && !is_among(&copies, &filter.queue, id));
             let mut by_origin = BTreeMap::<String, Vec<String>>::new();
             for copy in copies.values() {
                 by_origin.entry(origin_of(copy).clone()).or_default().push(copy.id.clone());
             }
-            for (origin_queue, ids) in by_origin {
-                plan.add(PackageFilter { queue: String::new(), origin_queue, ids, ..filter.clone() }).await?;
+            for (origin, ids) in by_origin {
+                let part = PackageFilter { queue: String::new(), origin_queue: origin.clone(), ids, ..filter.clone() };
+                match plan.add(part).await {
+                    Err(error) if origin != filter.queue && exit::of_client(&error) == Exit::Denied => {
+                        output::note(format_args!("not included: the jobs that have moved to {origin}: {error}"));
+                        copies.retain(|_, copy| *origin_of(copy) != origin);
+                    }
+                    result => result?,
+                }
             }
+            own.ids.retain(|id| !copies.contains_key(id) && !is_among(&copies, &filter.queue, id));
             plan.check_selects_only(&copies).await?;
             plan.moved = copies.into_keys().collect();
             // An empty list would select the whole queue.
