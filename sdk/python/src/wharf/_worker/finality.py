@@ -33,7 +33,7 @@ def is_last(delivery: BaseDelivery) -> bool:
 
 
 def failed_by_revocation(calls: Calls, delivery: BaseDelivery, succeeded: bool) -> proto.Package | None:
-    """Returns the package if it died as this lease was revoked, or if that cut its clean-up short or undid its success."""
+    """Returns the package if it died as this lease was revoked, or if that ended its clean-up or its success."""
     request = proto.GetPackageRequest(queue=delivery.queue, id=delivery.id)
     package = calls.read(request, proto.GetPackageResponse, math.inf).package
     if succeeded and state_name(package.state) == "CANCELLED":
