@@ -204,3 +204,29 @@ def test_a_dict_that_names_a_field_in_vain_is_refused(hint, value):
 def test_a_dict_that_the_model_reads_is_converted(hint, value):
     with pytest.warns(wharf.ArgumentConverted):
         assert deliver(hint, value).dry_run is True
+
+
+class Nested(BaseModel):
+    plan: Aliased = Field(validation_alias=pydantic.AliasPath("order", "plan"))
+
+
+class Frozen(msgspec.Struct, frozen=True):
+    dry_run: bool = False
+
+
+class Tagged(msgspec.Struct, tag=True, array_like=True):
+    first: Frozen
+    second: Renamed
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "received"),
+    [
+        (Nested, {"order": {"dry_run": True, "plan": {}}}, Nested.model_construct(plan=Aliased())),
+        (Tagged, ["Tagged", {"dry_run": True}, {}], Tagged(Frozen(True), Renamed())),
+        (frozenset[Frozen], [{"dry_run": True}, {}], {Frozen(True), Frozen()}),
+    ],
+)
+def test_a_key_is_checked_only_against_the_class_that_reads_it(hint, value, received):
+    with pytest.warns(wharf.ArgumentConverted):
+        assert deliver(hint, value) == received

@@ -1,58 +1,76 @@
-"""Refuses JSON that sets a field by its name, where a pydantic model or a msgspec struct reads only its alias."""
+"""Refuses JSON that sets a field by its name, where a pydantic model or a msgspec struct reads only its alias.
+
+It examines only the parts whose class is certain from the declarations. For the rest, the conversion's warning remains.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import reduce
+from operator import getitem
 from typing import Any
 
-_SEQUENCES = (list, tuple, set, frozenset)
+Paths = dict[str, list[list[Any]]]
+"""For each field, the paths in the JSON from which it is read."""
 
 
 def check_aliases(sent: object, received: Any) -> None:
     """`received` has been parsed from `sent`. Raises TypeError."""
-    keys = _keys(type(received))
-    if keys and isinstance(sent, dict) and not _reads_names(type(received)):
-        for name in sorted((sent.keys() & keys.keys()).difference(*keys.values(), _fields_set(received))):
-            if sent.keys().isdisjoint(keys[name]) and sent[name] != getattr(received, name):
-                raise TypeError(f"{type(received).__name__} would ignore the key {name!r}; use {keys[name][0]!r}")
-    for ours, theirs in _parts(sent, received, keys):
-        if isinstance(ours, (dict, list, tuple)):
-            check_aliases(ours, theirs)
+    if not isinstance(sent, (dict, list, tuple)) or _has_own_parser(cls := type(received)):
+        return
+    paths = _paths(cls)
+    keys = {path[0] for own in paths.values() for path in own}
+    for name, own in paths.items():
+        value, found = getattr(received, name, None), list(_follow(sent, own))
+        if found:
+            check_aliases(found[0], value)
+        elif isinstance(sent, dict) and name in sent and name not in keys and _is_ignored(received, name, sent[name]):
+            raise TypeError(f"{cls.__name__} would ignore the key {name!r}; use {'.'.join(map(str, own[0]))!r}")
+    for ours, theirs in _items(sent, received):
+        check_aliases(ours, theirs)
 
 
-def _parts(sent: object, received: Any, keys: dict[str, list[str]]) -> Iterator[tuple[object, object]]:
-    """Pairs the parts of the JSON with those that were parsed from them."""
-    if getattr(received, "__pydantic_root_model__", False):
-        yield sent, received.root
-    elif isinstance(sent, dict) and isinstance(received, Mapping):
+def _is_ignored(received: Any, name: str, sent: object) -> bool:
+    """pydantic can be told to read names as well, as `PydanticCodec` does."""
+    extra = getattr(received, "__pydantic_extra__", None) or ()
+    was_read = name in getattr(received, "__pydantic_fields_set__", ()) and name not in extra
+    return not was_read and bool(sent != getattr(received, name))
+
+
+def _follow(sent: Any, paths: list[list[Any]]) -> Iterator[object]:
+    for path in paths:
+        with suppress(LookupError, TypeError):
+            yield reduce(getitem, path, sent)
+
+
+def _items(sent: Any, received: Any) -> Iterator[tuple[object, object]]:
+    if isinstance(sent, dict) and isinstance(received, Mapping):
         by_text = {str(key): value for key, value in received.items()}
         yield from ((value, by_text.get(str(key))) for key, value in sent.items())
-    elif isinstance(sent, dict):
-        for name, own in keys.items():
-            yield next((sent[key] for key in own if key in sent), sent.get(name)), getattr(received, name, None)
-    elif isinstance(sent, _SEQUENCES):
-        items = received if isinstance(received, _SEQUENCES) else [getattr(received, name, None) for name in keys]
-        yield from zip(sent, items, strict=False)
+    elif getattr(received, "__pydantic_root_model__", False):
+        yield sent, received.root
+    # A set or a validator can change the order.
+    elif isinstance(received, (list, tuple, set, frozenset)) and len(set(map(type, received))) == 1:
+        yield from zip(sent, received, strict=False)
 
 
-def _keys(cls: Any) -> dict[str, list[str]]:
-    """The keys from which each field is read."""
-    if hasattr(cls, "__struct_fields__"):
-        return {name: [key] for name, key in zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True)}
-    keys = {name: [name] for name in getattr(cls, "__dataclass_fields__", ())}
+def _paths(cls: Any) -> Paths:
+    if config := getattr(cls, "__struct_config__", None):
+        fields = enumerate(zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True))
+        return {name: [[at + (config.tag is not None) if config.array_like else key]] for at, (name, key) in fields}
+    paths: Paths = {name: [[name]] for name in getattr(cls, "__dataclass_fields__", ())}
     for name, field in cls.model_fields.items() if hasattr(cls, "model_validate_json") else ():
         alias = field.validation_alias or name
-        keys[name] = [getattr(choice, "path", [choice])[0] for choice in getattr(alias, "choices", [alias])]
-    return keys
+        paths[name] = [getattr(choice, "path", [choice]) for choice in getattr(alias, "choices", [alias])]
+        if cls.model_config.get("populate_by_name") or cls.model_config.get("validate_by_name"):
+            paths[name].append([name])
+    return paths
 
 
-def _reads_names(cls: Any) -> bool:
-    config = cls.model_config if hasattr(cls, "model_validate_json") else {}
-    return bool(config.get("populate_by_name") or config.get("validate_by_name"))
-
-
-def _fields_set(received: Any) -> set[str]:
-    """A validator can have read a field's name."""
-    return set(getattr(received, "__pydantic_fields_set__", ())).difference(
-        getattr(received, "__pydantic_extra__", ()) or ()
-    )
+def _has_own_parser(cls: Any) -> bool:
+    """Whether the class's code sees the JSON, and so can read any key."""
+    if (code := getattr(cls, "__pydantic_decorators__", None)) is None:
+        return False
+    validators = (*code.model_validators.values(), *code.root_validators.values())
+    return getattr(cls, "__pydantic_custom_init__", False) or any(each.info.mode != "after" for each in validators)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Set
+from contextlib import suppress
 from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum
@@ -69,7 +70,10 @@ class Comparison:
             return
         if is_collection(sent) and is_collection(received):
             if isinstance(received, Set):
-                left, right = set(sent) - set(received), set(received) - set(sent)
+                left: Collection[Any] = sent
+                right: Collection[Any] = received
+                with suppress(TypeError):  # The JSON forms of the members may not be hashable.
+                    left, right = set(sent) - set(received), set(received) - set(sent)
                 self._check_items(sorted(left, key=self._sort_key), sorted(right, key=self._sort_key), field, in_model)
             else:
                 self._check_items(sent, received, field, in_model)
