@@ -62,7 +62,8 @@ scripts! { stories:
     paused_queue leader_dies_before_sending atomic_limits bytes_credit capped_queue max_run suspects isolated_leader_clock no_retention
     lease_calls lease_calls_drain lease_calls_failover lists purge_exact validation bounded_renewals bounded_losses completions_at_budget
     batch_suspects group_order group_turns rate_limits rate_and_prefetch unique_keys keys_per_kind handler_attempts debounce batches dependencies cascades attribute_ttl declared_schedules
-    job_identity job_identity_upgrade job_identity_child job_identity_untraced_child steps_no_progress stranded
+    job_identity job_identity_upgrade job_identity_forgotten job_identity_child job_identity_untraced_child
+    steps_no_progress stranded
     redrive_intact undo_purge group_progress callback_queue net_limits schedules_fire_once concurrent_purges
     steps_concurrent steps_deadlock steps_resume steps_dead_child steps_at_quota alerts_at_budget ceilings reservations other_quotas suspended_route shared_webhooks
     shared_results steps_restored kind_limits flow_at_budget paused_reservations

@@ -137,7 +137,15 @@ impl Machine {
             // Unlike a generated id, the submitter's may have been used again.
             (job.id != id || tombstone.is_some()).then_some(job)
         });
-        job.map(|job| self.job_records(job)).unwrap_or_default()
+        let records = job.map(|job| self.job_records(job)).unwrap_or_default();
+        // Older machine versions did not record the reuse of an id. One that they forgot leads only to a dead job.
+        let is_dead = |newest: &Package| newest.job_state() == Phase::Dead && !newest.is_outdated();
+        let is_doubtful = |newest: &Package| newest.has_id().is_none() && !is_dead(newest);
+        let is_forgotten = began_so.is_some() && tombstone.is_none();
+        match records.first() {
+            Some(newest) if is_forgotten && is_doubtful(self.state.packages.at(*newest)) => Vec::new(),
+            _ => records,
+        }
     }
 
     /// The state of a package whose lease has just been settled, even if that has removed it.
