@@ -230,3 +230,55 @@ class Tagged(msgspec.Struct, tag=True, array_like=True):
 def test_a_key_is_checked_only_against_the_class_that_reads_it(hint, value, received):
     with pytest.warns(wharf.ArgumentConverted):
         assert deliver(hint, value) == received
+
+
+class Parsed(Aliased):
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def keep(cls, data):
+        return data
+
+
+class Lenient(Aliased):
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def rename(cls, data):
+        return {"dryRun": data.pop("dry_run")} if "dry_run" in data else data
+
+
+class Sweep(Aliased):
+    kind: Literal["sweep"]
+
+
+class Count(BaseModel):
+    kind: Literal["count"]
+    dry_run: bool = False
+
+
+def reversing(item):
+    items = Annotated[list[item], pydantic.AfterValidator(lambda items: items[::-1])]
+    return pydantic.create_model("Reversed", items=(items, ...))
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (Parsed, {"dry_run": True}),
+        (pydantic.RootModel[list[Aliased | None]], [None, {"dry_run": True}]),
+        (reversing(Aliased | None), {"items": [None, {"dry_run": True}]}),
+        (reversing(Sweep | Count), {"items": [{"kind": "sweep", "dry_run": True}, {"kind": "count"}]}),
+    ],
+)
+def test_validators_and_mixed_lists_do_not_hide_an_ignored_key(hint, value):
+    with pytest.raises(wharf.BadArguments, match="dryRun"):
+        deliver(hint, value)
+
+
+@pytest.mark.parametrize(
+    ("item", "items"),
+    [(Lenient, [{"dry_run": True}, {}]), (Sweep | Count, [{"kind": "count", "dry_run": True}, {"kind": "sweep"}])],
+)
+def test_a_reordered_list_is_not_refused(item, items):
+    with pytest.warns(wharf.ArgumentConverted):
+        assert [each.dry_run for each in deliver(reversing(item), {"items": items}).items] == [False, True]
+    assert "dry_run" in items[0]

@@ -1,15 +1,18 @@
 """Refuses JSON that sets a field by its name, where a pydantic model or a msgspec struct reads only its alias.
 
-It examines only the parts whose class is certain from the declarations. For the rest, the conversion's warning remains.
+A set or a validator can reorder the parts, so the class parses a suspected part again to confirm it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from copy import deepcopy
 from functools import reduce
 from operator import getitem
 from typing import Any
+
+import msgspec
 
 Paths = dict[str, list[list[Any]]]
 """For each field, the paths in the JSON from which it is read."""
@@ -17,16 +20,18 @@ Paths = dict[str, list[list[Any]]]
 
 def check_aliases(sent: object, received: Any) -> None:
     """`received` has been parsed from `sent`. Raises TypeError."""
-    if not isinstance(sent, (dict, list, tuple)) or _has_own_parser(cls := type(received)):
+    if not isinstance(sent, (dict, list, tuple)):
         return
-    paths = _paths(cls)
+    paths = _paths(cls := type(received))
     keys = {path[0] for own in paths.values() for path in own}
     for name, own in paths.items():
         value, found = getattr(received, name, None), list(_follow(sent, own))
         if found:
             check_aliases(found[0], value)
         elif isinstance(sent, dict) and name in sent and name not in keys and _is_ignored(received, name, sent[name]):
-            raise TypeError(f"{cls.__name__} would ignore the key {name!r}; use {'.'.join(map(str, own[0]))!r}")
+            alone = _parse(sent, cls)
+            if alone is None or _is_ignored(alone, name, sent[name]):
+                raise TypeError(f"{cls.__name__} would ignore the key {name!r}; use {'.'.join(map(str, own[0]))!r}")
     for ours, theirs in _items(sent, received):
         check_aliases(ours, theirs)
 
@@ -50,9 +55,20 @@ def _items(sent: Any, received: Any) -> Iterator[tuple[object, object]]:
         yield from ((value, by_text.get(str(key))) for key, value in sent.items())
     elif getattr(received, "__pydantic_root_model__", False):
         yield sent, received.root
-    # A set or a validator can change the order.
-    elif isinstance(received, (list, tuple, set, frozenset)) and len(set(map(type, received))) == 1:
-        yield from zip(sent, received, strict=False)
+    elif isinstance(received, (list, tuple, set, frozenset)):
+        by_class = {type(member): member for member in received}
+        for item, member in zip(sent, received, strict=False):
+            fitting = (each for each in (member, *by_class.values()) if _parse(item, type(each)) is not None)
+            yield item, next(fitting, member) if len(by_class) > 1 else member
+
+
+def _parse(sent: object, cls: Any) -> object:
+    """Returns None if it does not fit."""
+    with suppress(Exception):  # A validator can raise anything, and change its input.
+        if hasattr(cls, "model_validate"):
+            return cls.model_validate(deepcopy(sent), strict=False)
+        return msgspec.convert(sent, cls, str_keys=True)
+    return None
 
 
 def _paths(cls: Any) -> Paths:
@@ -66,11 +82,3 @@ def _paths(cls: Any) -> Paths:
         if cls.model_config.get("populate_by_name") or cls.model_config.get("validate_by_name"):
             paths[name].append([name])
     return paths
-
-
-def _has_own_parser(cls: Any) -> bool:
-    """Whether the class's code sees the JSON, and so can read any key."""
-    if (code := getattr(cls, "__pydantic_decorators__", None)) is None:
-        return False
-    validators = (*code.model_validators.values(), *code.root_validators.values())
-    return getattr(cls, "__pydantic_custom_init__", False) or any(each.info.mode != "after" for each in validators)
