@@ -10,6 +10,7 @@ from celery import Celery, signals
 from celery.exceptions import Reject
 
 import wharf.celery  # noqa: F401
+from wharf.celery._broker import Broker
 
 app = Celery("shop")
 app.conf.update(json.loads(os.environ["SHOP_SETTINGS"]))
@@ -142,3 +143,14 @@ def transform(page):
 @app.task(name="store")
 def store(page):
     note(f"store {page[0]}")
+
+
+@app.task(name="gate_downloads")
+def gate_downloads(gate):
+    def download(*args):
+        note("download")
+        while not Path(gate).exists():
+            time.sleep(0.01)
+        return original(*args)
+
+    original, Broker.with_payload = Broker.with_payload, download

@@ -1,5 +1,7 @@
 """Payloads that take long to arrive, from the cluster or from the connection process."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from celery.exceptions import TaskRevokedError
 
@@ -125,3 +127,16 @@ def test_a_revocation_is_repeated_after_an_outage(app, client, tasks, monkeypatc
     monkeypatch.setattr(Broker, "with_payload", download)
     app.control.revoke(ids)
     assert not list(client.list_packages(tasks, states=["SCHEDULED"]))
+
+
+def test_a_worker_continues_while_it_downloads_for_inspect(app, worker, tmp_path):
+    running, scheduled = worker(app), app.send_task("echo", [1], countdown=3600)
+    app.send_task("gate_downloads", [str(tmp_path / "gate")]).get(SOON)
+    inspect = app.control.inspect(timeout=SOON, limit=1)
+    with ThreadPoolExecutor() as pool:
+        reply = pool.submit(inspect.scheduled)
+        running.expect("<download>")
+        assert app.send_task("echo", [2]).get(SOON) == 2
+        assert inspect.ping()
+        (tmp_path / "gate").touch()
+        assert [entry["request"]["id"] for entry in reply.result()["w@test"]] == [scheduled.id]

@@ -5,37 +5,29 @@ from __future__ import annotations
 import logging
 import os
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import timedelta, timezone
 from functools import cache, partial
-from itertools import islice
 from typing import Any
 
 from celery.concurrency.asynpool import RUN, AsynPool
 from celery.concurrency.base import BasePool
-from celery.exceptions import InvalidTaskError
 from celery.worker import state, strategy
 from celery.worker.consumer import Consumer, Mingle
 from celery.worker.control import Panel
 from celery.worker.request import Request
-from kombu.exceptions import KombuError
 from kombu.utils.functional import maybe_list
 
 from .. import proto
 from .._consumer import process
-from ..errors import Error, NotFound, Redacted
-from . import _continuation, _outcome, _revoke, _slots
-from ._broker import SCHEDULED, Broker, Refused
-from ._channel import Channel
+from ..errors import Error
+from . import _continuation, _inspect, _outcome, _revoke, _slots
+from ._broker import Refused
 from ._connection import Connection
 from ._message import Message
 from ._wrap import wrap
 
-MAX_SCHEDULED = 200
-"""Each task takes one call, and `inspect` waits for one second."""
 _ROUNDING = timedelta(milliseconds=1)
-_ETA_PRIORITY = 6  # Of the entries in Celery's timer.
 
 log = logging.getLogger("wharf")
 
@@ -52,6 +44,7 @@ def install(worker: Any) -> None:
 
 @cache
 def _patch() -> None:
+    _inspect.install()
     _outcome.install()
     Mingle.compatible_transports = {*Mingle.compatible_transports, "wharf"}
     Mingle.sync = wrap(Mingle.sync, _mingle)
@@ -61,14 +54,7 @@ def _patch() -> None:
     Consumer.update_strategies = wrap(Consumer.update_strategies, _update_strategies)
     AsynPool.flush = wrap(AsynPool.flush, _flush)
     BasePool.apply_async = wrap(BasePool.apply_async, _apply_async)
-    commands: dict[str, Callable[..., Any]] = {
-        "scheduled": _scheduled,
-        "dump_schedule": _scheduled,
-        "query_task": _query_task,
-        "revoke": _revoke_held,
-    }
-    for name, wrapper in commands.items():
-        Panel.data[name] = wrap(Panel.data[name], wrapper)
+    Panel.data["revoke"] = wrap(Panel.data["revoke"], _revoke_held)
 
 
 def _stop() -> None:
@@ -224,49 +210,3 @@ def _revoke_held(original: Any, panel: Any, task_id: Any, **kwargs: Any) -> Any:
             with suppress(Error):
                 _revoke.mark(request.message.channel.connection.broker, request.message.held)
     return original(panel, task_id, **kwargs)
-
-
-def _scheduled(original: Any, panel: Any, **kwargs: Any) -> Any:
-    entries = original(panel, **kwargs)
-    for broker, queue in _reported_queues(panel):
-        limit = max(0, MAX_SCHEDULED - len(entries))
-        packages = list(islice(broker.packages(queue, states=[SCHEDULED], page_size=limit + 1), limit + 1))
-        if len(packages) > limit:
-            log.warning("`inspect scheduled` shows only %d tasks; `wharf list %s` shows all", MAX_SCHEDULED, queue)
-        for request in _requests(panel, broker, packages[:limit]):
-            eta = request.eta and request.eta.isoformat()
-            entries.append({"eta": eta, "priority": _ETA_PRIORITY, "request": request.info()})
-    return entries
-
-
-def _query_task(original: Any, panel: Any, ids: Any, **kwargs: Any) -> Any:
-    found = original(panel, ids, **kwargs)
-    if labels := _revoke.id_labels([id for id in maybe_list(ids) if id not in found]):
-        for broker, queue in _reported_queues(panel):
-            for request in _requests(panel, broker, _revoke.find(broker, [queue], labels, [SCHEDULED])):
-                found[request.id] = "scheduled", request.info()
-    return found
-
-
-def _reported_queues(panel: Any) -> Iterator[tuple[Broker, str]]:
-    """Of the workers of a queue, only the first by name reports its scheduled tasks, so that each appears once."""
-    consumer = panel.consumer.task_consumer
-    if consumer is None or not isinstance(consumer.channel, Channel):
-        return
-    broker = consumer.channel.connection.broker
-    for queue in (broker.queue(queue.name) for queue in consumer.queues):
-        pages = broker.pages(proto.ListWorkersRequest(queue=queue), proto.ListWorkersResponse)
-        workers = [worker for page in pages for worker in page.workers if worker.status == proto.Worker.ATTACHED]
-        if not any("@" in other.worker and other.max_in_flight and other.worker < panel.hostname for other in workers):
-            yield broker, queue
-
-
-def _requests(panel: Any, broker: Broker, packages: Iterable[proto.Package]) -> Iterator[Any]:
-    for listed in packages:
-        with suppress(NotFound, KeyError, KombuError, InvalidTaskError):  # It has gone, or is not a known task.
-            if (package := broker.with_payload(listed)).redacted:
-                raise Redacted(f"the worker's token lacks the permission read-payload on {package.queue}")
-            message = Message(None, proto.Delivery(package=package))
-            message.accept = panel.consumer.task_consumer.accept
-            if "task" in message.headers and not message.is_foreign:
-                yield Request(message, app=panel.app, hostname=panel.hostname)
