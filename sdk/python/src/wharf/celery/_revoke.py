@@ -2,15 +2,18 @@
 
 First, every package gets a Wharf signal that revokes its later deliveries. That needs no payload, so it is quick.
 
-Then each waiting package is downloaded and cancelled, which discards its payload. A notice with the same payload takes
-its place, so that a worker still stores the state REVOKED, sends Celery's signal and event, and ends the task's chord.
+Then each waiting package is replaced by a notice with the same payload, for which a worker stores the state REVOKED,
+sends Celery's signal and event, and ends the task's chord. The notice is stored before the package is cancelled, so an
+interruption cannot lose it. A worker that receives a signalled package does the same, and the notice's id makes one of
+the two a duplicate.
+
 A leased package may be running, so it only gets a checkpoint. That has the signal's effect, and needs no `manage`.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -37,10 +40,10 @@ def apply(broker: Broker, command: Mapping[str, Any]) -> None:
         return
     try:
         found = find(broker, _queues(broker), labels, _UNFINISHED)
-        packages = [(package, _signal(broker, package)) for package in found if _DEAD_LETTER not in package.labels]
+        packages = [(each, _is_accepted(_signal, broker, each)) for each in found if _DEAD_LETTER not in each.labels]
         for package, is_signalled in packages:
             try:
-                _revoke(broker, package)
+                _revoke(broker, package, is_signalled)
             except Error as error:
                 if not is_signalled or status.is_transient(error):  # kombu then repeats the command.
                     raise
@@ -90,11 +93,15 @@ def _queues(broker: Broker) -> list[str]:
     return [queue.name for queue in queues if queue.stats.scheduled or queue.stats.ready or queue.stats.leased]
 
 
-def _signal(broker: Broker, package: proto.Package) -> bool:
-    """Cancelling can work where this fails, as on a full disk."""
+def _signal(broker: Broker, package: proto.Package) -> None:
+    request = proto.SignalPackageRequest(queue=package.queue, id=package.id, name=REVOKED)
+    broker.write(request, proto.SignalPackageResponse)
+
+
+def _is_accepted(write: Callable[[Broker, proto.Package], None], broker: Broker, package: proto.Package) -> bool:
+    """Cancelling can work where other writes fail, as on a full disk."""
     try:
-        request = proto.SignalPackageRequest(queue=package.queue, id=package.id, name=REVOKED)
-        broker.write(request, proto.SignalPackageResponse)
+        write(broker, package)
     except Error as error:
         if status.is_transient(error):
             raise
@@ -102,7 +109,7 @@ def _signal(broker: Broker, package: proto.Package) -> bool:
     return True
 
 
-def _revoke(broker: Broker, package: proto.Package) -> None:
+def _revoke(broker: Broker, package: proto.Package, is_signalled: bool) -> None:
     with suppress(NotFound):
         for races in range(MAX_RACES):
             if races or package.state != LEASED:
@@ -112,13 +119,14 @@ def _revoke(broker: Broker, package: proto.Package) -> None:
                     with suppress(PermissionDenied):  # The lease is another principal's, whose worker marks it.
                         mark(broker, package)
                 elif package.state in _UNFINISHED:
-                    _cancel(broker, package)
+                    _cancel(broker, package, is_signalled)
                 return
 
 
-def _cancel(broker: Broker, package: proto.Package) -> None:
+def _cancel(broker: Broker, package: proto.Package, is_signalled: bool) -> None:
     if package.redacted:
         raise PermissionDenied(f"the token lacks the permission read-payload on {package.queue}")
+    has_notice = is_signalled and _is_accepted(notify, broker, package)
     cancel = proto.CancelPackageRequest(
         queue=package.queue, id=package.id, reason="revoked", if_revision=package.revision
     )
@@ -128,12 +136,14 @@ def _cancel(broker: Broker, package: proto.Package) -> None:
         if not error.outcome_unknown or broker.with_payload(package).state != CANCELLED:
             raise
     try:
-        _notify(broker, package)
+        if not has_notice:  # The cancellation may have freed the space for it.
+            notify(broker, package)
     except Error as error:
         log.warning("task %s is cancelled, but its result may not become REVOKED: %s", package.id, error)
 
 
-def _notify(broker: Broker, package: proto.Package) -> None:
+def notify(broker: Broker, package: proto.Package) -> None:
+    """Submits the notice of a package. It is idempotent."""
     notice = proto.NewPackage(
         queue=package.queue,
         id=f"{package.id}.revoked",

@@ -1,0 +1,73 @@
+"""Whatever happens between two calls of `revoke`, the task never runs and is reported once."""
+
+import itertools
+
+import pytest
+
+from support import SOON, until
+from wharf.celery import _revoke
+from wharf.celery._broker import Broker
+from wharf.errors import Unavailable
+
+
+class Killed(BaseException):
+    pass
+
+
+def revoke(app, id):
+    """Does not broadcast, so that the workers learn of it only from the packages."""
+    with app.connection() as connection:
+        _revoke.apply(connection.connection.broker, {"method": "revoke", "arguments": {"task_id": id}})
+
+
+def revoke_with(app, id, interruption, after):
+    """Returns False if there are not that many writes and transfers."""
+    calls, was_interrupted = itertools.count(1), []
+
+    def interrupted(original):
+        def call(*args):
+            response = original(*args)
+            if next(calls) == after:
+                was_interrupted.append(True)
+                interruption()
+            return response
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("write", "transfer"):
+            patch.setattr(Broker, name, interrupted(getattr(Broker, name)))
+        try:
+            revoke(app, id)
+        except Unavailable:
+            revoke(app, id)  # As kombu does.
+        except Killed:
+            pass
+    return bool(was_interrupted)
+
+
+@pytest.mark.parametrize("fault", [Killed, Unavailable, None], ids=["kill", "outage", "delivery"])
+def test_an_interrupted_revocation_is_reported_once(app, worker, client, tasks, fault):
+    def deliver():
+        client.resume_queue(tasks)
+        until(lambda: not list(client.list_packages(tasks, states=["READY", "LEASED"])))
+        app.send_task("total", [[]]).get(SOON)  # Celery sends its signal after the acknowledgement.
+
+    def interrupt():
+        if fault:
+            raise fault("interrupted")
+        deliver()
+
+    running = worker(app)
+    for after in itertools.count(1):
+        client.pause_queue(tasks)
+        result = app.send_task("echo", [after])
+        was_interrupted = revoke_with(app, result.id, interrupt, after)
+        deliver()
+        running.expect("<total>", after if fault else 2 * after - (not was_interrupted))
+        assert running.output.count(f"<revoked {result.id}>") == 1, after
+        assert (client.get(tasks, result.id).state, result.state) == ("CANCELLED", "REVOKED")
+        if not was_interrupted:
+            break
+    assert after > 1
+    assert "<echo" not in running.output
