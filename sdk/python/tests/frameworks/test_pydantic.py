@@ -263,13 +263,12 @@ def reversing(item):
 @pytest.mark.parametrize(
     ("hint", "value"),
     [
-        (Parsed, {"dry_run": True}),
         (pydantic.RootModel[list[Aliased | None]], [None, {"dry_run": True}]),
         (reversing(Aliased | None), {"items": [None, {"dry_run": True}]}),
         (reversing(Sweep | Count), {"items": [{"kind": "sweep", "dry_run": True}, {"kind": "count"}]}),
     ],
 )
-def test_validators_and_mixed_lists_do_not_hide_an_ignored_key(hint, value):
+def test_mixed_lists_do_not_hide_an_ignored_key(hint, value):
     with pytest.raises(wharf.BadArguments, match="dryRun"):
         deliver(hint, value)
 
@@ -282,3 +281,19 @@ def test_a_reordered_list_is_not_refused(item, items):
     with pytest.warns(wharf.ArgumentConverted):
         assert [each.dry_run for each in deliver(reversing(item), {"items": items}).items] == [False, True]
     assert "dry_run" in items[0]
+
+
+class WithoutNone(Aliased):
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def drop(cls, data):
+        return {key: value for key, value in data.items() if value is not None}
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [(Parsed, {"dry_run": True}), (WithoutNone, {"dry_run": None}), (list[Parsed], [{"dry_run": True}, {}])],
+)
+def test_a_key_that_is_left_to_a_validator_is_named_in_the_warning(hint, value):
+    with pytest.warns(wharf.ArgumentConverted, match="may ignore the key 'dry_run', which it reads as 'dryRun'"):
+        assert deliver(hint, value) == pydantic.TypeAdapter(hint).validate_python(value)

@@ -1,6 +1,6 @@
 """Refuses JSON that sets a field by its name, where a pydantic model or a msgspec struct reads only its alias.
 
-A set or a validator can reorder the parts, so the class parses a suspected part again to confirm it.
+A validator can read, drop or move any key. Where that leaves the outcome open, the conversion's warning names the key.
 """
 
 from __future__ import annotations
@@ -20,20 +20,43 @@ Paths = dict[str, list[list[Any]]]
 
 def check_aliases(sent: object, received: Any) -> None:
     """`received` has been parsed from `sent`. Raises TypeError."""
-    if not isinstance(sent, (dict, list, tuple)):
+    if not isinstance(sent, (dict, list, tuple)) or _has_own_parser(cls := type(received)):
         return
-    paths = _paths(cls := type(received))
+    paths = _paths(cls)
     keys = {path[0] for own in paths.values() for path in own}
     for name, own in paths.items():
         value, found = getattr(received, name, None), list(_follow(sent, own))
         if found:
             check_aliases(found[0], value)
         elif isinstance(sent, dict) and name in sent and name not in keys and _is_ignored(received, name, sent[name]):
-            alone = _parse(sent, cls)
-            if alone is None or _is_ignored(alone, name, sent[name]):
-                raise TypeError(f"{cls.__name__} would ignore the key {name!r}; use {'.'.join(map(str, own[0]))!r}")
+            raise TypeError(f"{cls.__name__} would ignore the key {name!r}; use {'.'.join(map(str, own[0]))!r}")
     for ours, theirs in _items(sent, received):
         check_aliases(ours, theirs)
+
+
+def describe_doubts(sent: object, received: object) -> str:
+    """Names each key, at any depth, that is also the name of a field which is read only by its alias."""
+    keys = {key for part in _parts(sent) if isinstance(part, Mapping) for key in part}
+    doubts = (
+        f", and {cls.__name__} may ignore the key {name!r}, which it reads as {'.'.join(map(str, own[0]))!r}"
+        for cls in set(map(type, _parts(received)))
+        for name, own in _paths(cls).items()
+        if name in keys and [name] not in own
+    )
+    return "".join(sorted(doubts))
+
+
+def _parts(value: object) -> Iterator[object]:
+    seen, pending = {}, [value]
+    while pending:
+        if isinstance(part := pending.pop(), (str, int, float)) or id(part) in seen:
+            continue
+        seen[id(part)] = part
+        yield part
+        if isinstance(part, (Mapping, list, tuple, set, frozenset)):
+            pending += part.values() if isinstance(part, Mapping) else part
+        else:
+            pending += (getattr(part, name, None) for name in _paths(type(part)))
 
 
 def _is_ignored(received: Any, name: str, sent: object) -> bool:
@@ -56,19 +79,21 @@ def _items(sent: Any, received: Any) -> Iterator[tuple[object, object]]:
     elif getattr(received, "__pydantic_root_model__", False):
         yield sent, received.root
     elif isinstance(received, (list, tuple, set, frozenset)):
+        # A set or a validator can change the order.
         by_class = {type(member): member for member in received}
         for item, member in zip(sent, received, strict=False):
-            fitting = (each for each in (member, *by_class.values()) if _parse(item, type(each)) is not None)
+            fitting = (each for each in (member, *by_class.values()) if _fits(item, type(each)))
             yield item, next(fitting, member) if len(by_class) > 1 else member
 
 
-def _parse(sent: object, cls: Any) -> object:
-    """Returns None if it does not fit."""
+def _fits(sent: object, cls: Any) -> bool:
     with suppress(Exception):  # A validator can raise anything, and change its input.
         if hasattr(cls, "model_validate"):
-            return cls.model_validate(deepcopy(sent), strict=False)
-        return msgspec.convert(sent, cls, str_keys=True)
-    return None
+            cls.model_validate(deepcopy(sent), strict=False)
+        else:
+            msgspec.convert(sent, cls, str_keys=True)
+        return True
+    return False
 
 
 def _paths(cls: Any) -> Paths:
@@ -82,3 +107,11 @@ def _paths(cls: Any) -> Paths:
         if cls.model_config.get("populate_by_name") or cls.model_config.get("validate_by_name"):
             paths[name].append([name])
     return paths
+
+
+def _has_own_parser(cls: Any) -> bool:
+    """Whether the class's code sees the JSON, and so can read any key."""
+    if (code := getattr(cls, "__pydantic_decorators__", None)) is None:
+        return False
+    validators = (*code.model_validators.values(), *code.root_validators.values())
+    return getattr(cls, "__pydantic_custom_init__", False) or any(each.info.mode != "after" for each in validators)

@@ -17,7 +17,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from .. import _encoding
-from .aliases import check_aliases
+from .aliases import check_aliases, describe_doubts
 from .compare import Comparison, is_collection, is_model
 
 _ABSTRACT = (abc.Iterable, abc.Collection, abc.Sequence, abc.MutableSequence, abc.Set, abc.MutableSet)
@@ -90,7 +90,7 @@ class Codec:
     def _compare(self, expected: object, received: object) -> str | None:
         comparison = Comparison(self._any_collection, _sort_key)
         comparison.check(expected, received)
-        return comparison.conversion
+        return comparison.conversion and comparison.conversion + describe_doubts(expected, received)
 
 
 class PydanticCodec(Codec):
