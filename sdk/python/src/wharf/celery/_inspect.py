@@ -1,6 +1,6 @@
 """Adds the tasks that wait in the cluster to a worker's replies to `inspect scheduled` and `query_task`.
 
-These commands download payloads, so a thread handles them while the worker continues with its tasks and other commands.
+These commands download payloads, so each has a thread, and the worker continues with its tasks and other commands.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from celery.worker.control import Panel
 from celery.worker.request import Request
 from kombu.exceptions import KombuError
 from kombu.pidbox import Node
+from kombu.serialization import prepare_accept_content
 from kombu.utils.functional import maybe_list
 
 from .. import proto
@@ -49,16 +50,16 @@ def _dispatch(original: Any, node: Any, method: str, *args: Any, **kwargs: Any) 
     if method not in _COMMANDS or node.handlers is not Panel.data or not isinstance(node.channel, Channel):
         return handle()
     try:
-        _waiting_commands().put_nowait(handle)
+        _waiting_commands(method).put_nowait(handle)
     except Full:
         log.warning("`inspect %s` gets no reply, because %d commands are waiting", method, MAX_WAITING_COMMANDS)
     return None
 
 
 @cache
-def _waiting_commands() -> Queue[Callable[[], object]]:
+def _waiting_commands(method: str) -> Queue[Callable[[], object]]:
     commands: Queue[Callable[[], object]] = Queue(MAX_WAITING_COMMANDS)
-    threading.Thread(target=_serve, args=[commands], name="wharf-inspect", daemon=True).start()
+    threading.Thread(target=_serve, args=[commands], name=f"wharf-{method}", daemon=True).start()
     return commands
 
 
@@ -111,8 +112,8 @@ def _requests(panel: Any, broker: Broker, packages: Iterable[proto.Package]) -> 
             if (package := broker.with_payload(listed)).redacted:
                 raise Redacted(f"the worker's token lacks the permission read-payload on {package.queue}")
             message = Message(None, proto.Delivery(package=package))
-            message.accept = panel.consumer.task_consumer.accept
-            if "task" in message.headers and not message.is_foreign:
+            message.accept = prepare_accept_content(panel.app.conf.accept_content)
+            if "task" in message.headers and not (message.is_foreign or message.is_notice):
                 yield Request(message, app=panel.app, hostname=panel.hostname)
 
 
