@@ -1,4 +1,4 @@
-"""Whatever happens between two calls of `revoke`, the task never runs and is reported once."""
+"""Whatever happens between two calls of `revoke`, the task never runs and is reported: once, unless its client dies."""
 
 import itertools
 
@@ -47,7 +47,7 @@ def revoke_with(app, id, interruption, after):
 
 
 @pytest.mark.parametrize("fault", [Killed, Unavailable, None], ids=["kill", "outage", "delivery"])
-def test_an_interrupted_revocation_is_reported_once(app, worker, client, tasks, fault):
+def test_an_interrupted_revocation_is_reported(app, worker, node, client, tasks, fault):
     def deliver():
         client.resume_queue(tasks)
         until(lambda: not list(client.list_packages(tasks, states=["READY", "LEASED"])))
@@ -63,9 +63,12 @@ def test_an_interrupted_revocation_is_reported_once(app, worker, client, tasks, 
         client.pause_queue(tasks)
         result = app.send_task("echo", [after])
         was_interrupted = revoke_with(app, result.id, interrupt, after)
+        if fault:  # Skips the delay of a notice that was left behind.
+            node.run("retry", tasks, "--now", "--state", "scheduled", "--kind", "celery.revoked", "--yes")
         deliver()
         running.expect("<total>", after if fault else 2 * after - (not was_interrupted))
-        assert running.output.count(f"<revoked {result.id}>") == 1, after
+        assert running.output.count(f"<revoked {result.id}>") in ((1, 2) if fault is Killed else (1,)), after
+        assert not list(client.list_packages(tasks, states=["SCHEDULED"]))
         assert (client.get(tasks, result.id).state, result.state) == ("CANCELLED", "REVOKED")
         if not was_interrupted:
             break

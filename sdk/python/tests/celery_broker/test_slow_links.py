@@ -83,8 +83,8 @@ def test_a_large_task_is_revoked(app, client, tasks, slow_down):
     result = app.send_task("echo", [LARGE], countdown=3600)
     slow_down()
     result.revoke()
-    states = {package.id: package.state for package in client.list_packages(tasks)}
-    assert states == {result.id: "CANCELLED", f"{result.id}.revoked": "READY"}
+    states = [(package.kind, package.state) for package in client.list_packages(tasks)]
+    assert sorted(states) == [("celery.revoked", "READY"), ("echo", "CANCELLED")]
 
 
 def test_tasks_are_revoked_before_any_payload_arrives(app, worker, client, tasks, monkeypatch):

@@ -125,8 +125,8 @@ class Message(kombu.Message):
         self.held = proto.Held(queue=package.queue, id=package.id, fence=delivery.fence)
         self.is_above_limit = delivery.above_limit
         self.is_notice = package.kind == REVOKED or REVOKED in package.labels
-        self.is_signalled = any(step.name == REVOKED for step in delivery.steps)
-        self.is_revoked = self.is_notice or self.is_signalled or delivery.checkpoint == REVOKED.encode()
+        is_signalled = any(step.name == REVOKED for step in delivery.steps)
+        self.is_revoked = self.is_notice or is_signalled or delivery.checkpoint == REVOKED.encode()
         fields = _open(package)
         self.is_foreign = _names.is_foreign(package.queue, fields.pop("namespace", None), package.labels)
         redelivered = delivery.redeliveries > 0 or delivery.attempt > 1

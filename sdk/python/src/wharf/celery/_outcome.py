@@ -22,8 +22,6 @@ from celery.worker.consumer import Consumer
 from celery.worker.request import Request
 from kombu.utils.encoding import safe_str
 
-from ..errors import Error
-from . import _revoke
 from ._message import Message
 from ._wrap import wrap
 
@@ -139,19 +137,6 @@ def _record(message: Any, code: str, text: str, traceback: str = "") -> None:
 
 
 def _announce_revoked(original: Any, request: Any, reason: str, *args: Any, **kwargs: Any) -> Any:
-    if isinstance(message := request.message, Message):
-        message.revocation = reason
-        if _has_left_notice(message):
-            state.task_ready(request)
-            request._already_revoked = True
-            return request.acknowledge()
+    if isinstance(request.message, Message):
+        request.message.revocation = reason
     return original(request, reason, *args, **kwargs)
-
-
-def _has_left_notice(message: Message) -> bool:
-    """The client may already have submitted the notice, and the task must be reported only once."""
-    if message.is_signalled and message.received and not message.is_notice:
-        with suppress(Error):
-            _revoke.notify(message.channel.connection.broker, message.received._delivery.package)
-            return True
-    return False

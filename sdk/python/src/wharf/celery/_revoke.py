@@ -3,9 +3,9 @@
 First, every package gets a Wharf signal that revokes its later deliveries. That needs no payload, so it is quick.
 
 Then each waiting package is replaced by a notice with the same payload, for which a worker stores the state REVOKED,
-sends Celery's signal and event, and ends the task's chord. The notice is stored before the package is cancelled, so an
-interruption cannot lose it. A worker that receives a signalled package does the same, and the notice's id makes one of
-the two a duplicate.
+sends Celery's signal and event, and ends the task's chord. The notice is stored first, so that an interruption cannot
+lose it, but is delayed for as long as the cancellation may take. It is then made ready, or withdrawn if a worker has
+received the package meanwhile. Only an interruption can therefore cause a second report.
 
 A leased package may be running, so it only gets a checkpoint. That has the signal's effect, and needs no `manage`.
 """
@@ -15,13 +15,23 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from kombu.utils.functional import maybe_list
 
 from .. import proto
 from .._transport import status
-from ..errors import AlreadyFinished, Error, LeaseLost, NotFound, PermissionDenied, RevisionMismatch, ValidationFailed
+from ..errors import (
+    AlreadyFinished,
+    Error,
+    IdConflict,
+    LeaseLost,
+    NotFound,
+    PermissionDenied,
+    RevisionMismatch,
+    ValidationFailed,
+)
 from ._broker import CANCELLED, LEASED, READY, SCHEDULED, Broker
 from ._message import MAX_PRIORITY, REVOKED, TASK_ID, id_label, stamp_labels
 
@@ -126,35 +136,55 @@ def _revoke(broker: Broker, package: proto.Package, is_signalled: bool) -> None:
 def _cancel(broker: Broker, package: proto.Package, is_signalled: bool) -> None:
     if package.redacted:
         raise PermissionDenied(f"the token lacks the permission read-payload on {package.queue}")
-    has_notice = is_signalled and _is_accepted(notify, broker, package)
-    cancel = proto.CancelPackageRequest(
-        queue=package.queue, id=package.id, reason="revoked", if_revision=package.revision
-    )
+    has_notice = is_signalled and _is_accepted(partial(_notify, delay=broker.settings.timeout), broker, package)
+    queue, notice = package.queue, _notice_id(package)
     try:
+        cancel = proto.CancelPackageRequest(queue=queue, id=package.id, reason="revoked", if_revision=package.revision)
         broker.write(cancel, proto.CancelPackageResponse)
-    except RevisionMismatch as error:
-        if not error.outcome_unknown or broker.with_payload(package).state != CANCELLED:
+    except (AlreadyFinished, NotFound, RevisionMismatch):
+        if not _is_cancelled_undelivered(broker, package):
+            if has_notice:
+                broker.write(proto.CancelPackageRequest(queue=queue, id=notice), proto.CancelPackageResponse)
             raise
+    if has_notice:
+        ready = proto.ChangePackagesRequest(filter=proto.PackageFilter(queue=queue, ids=[notice]), action="RUN_NOW")
+        with suppress(Error):  # The delay ends by itself.
+            broker.write(ready, proto.ChangePackagesResponse)
+        return
     try:
-        if not has_notice:  # The cancellation may have freed the space for it.
-            notify(broker, package)
+        _notify(broker, package)  # The cancellation may have freed the space for it.
     except Error as error:
         log.warning("task %s is cancelled, but its result may not become REVOKED: %s", package.id, error)
 
 
-def notify(broker: Broker, package: proto.Package) -> None:
-    """Submits the notice of a package. It is idempotent."""
+def _is_cancelled_undelivered(broker: Broker, package: proto.Package) -> bool:
+    """By another client, or by a call whose response was lost."""
+    with suppress(NotFound):
+        now = broker.read(proto.GetPackageRequest(queue=package.queue, id=package.id), proto.GetPackageResponse).package
+        return bool(now.state == CANCELLED and now.fence == package.fence)
+    return False
+
+
+def _notice_id(package: proto.Package) -> str:
+    """A repeated command finds the same notice, but never a withdrawn one."""
+    return f"{package.id}.{package.revision}.revoked"
+
+
+def _notify(broker: Broker, package: proto.Package, delay: float = 0) -> None:
     notice = proto.NewPackage(
         queue=package.queue,
-        id=f"{package.id}.revoked",
+        id=_notice_id(package),
         kind=REVOKED,
         payload=package.payload,
         content_type=package.content_type,
         priority=MAX_PRIORITY,
         continuation=True,
     )
-    try:
-        broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
-    except ValidationFailed:  # The queue allows only the kinds of its tasks.
-        notice.kind, notice.labels[REVOKED] = package.kind, "true"
-        broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
+    if delay:
+        notice.delay.FromMilliseconds(int(1000 * delay))
+    with suppress(IdConflict):  # It is already stored, with another delay.
+        try:
+            broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
+        except ValidationFailed:  # The queue allows only the kinds of its tasks.
+            notice.kind, notice.labels[REVOKED] = package.kind, "true"
+            broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
