@@ -297,3 +297,8 @@ class WithoutNone(Aliased):
 def test_a_key_that_is_left_to_a_validator_is_named_in_the_warning(hint, value):
     with pytest.warns(wharf.ArgumentConverted, match="may ignore the key 'dry_run', which it reads as 'dryRun'"):
         assert deliver(hint, value) == pydantic.TypeAdapter(hint).validate_python(value)
+
+
+def test_the_alias_check_does_not_use_a_deprecated_field(recwarn):
+    deliver(pydantic.create_model("Old", size=(int, Field(0, deprecated=True))), {})
+    assert [each.category for each in recwarn] == [wharf.ArgumentConverted]

@@ -25,7 +25,7 @@ def check_aliases(sent: object, received: Any) -> None:
     paths = _paths(cls)
     keys = {path[0] for own in paths.values() for path in own}
     for name, own in paths.items():
-        value, found = getattr(received, name, None), list(_follow(sent, own))
+        value, found = _value(received, name), list(_follow(sent, own))
         if found:
             check_aliases(found[0], value)
         elif isinstance(sent, dict) and name in sent and name not in keys and _is_ignored(received, name, sent[name]):
@@ -56,14 +56,20 @@ def _parts(value: object) -> Iterator[object]:
         if isinstance(part, (Mapping, list, tuple, set, frozenset)):
             pending += part.values() if isinstance(part, Mapping) else part
         else:
-            pending += (getattr(part, name, None) for name in _paths(type(part)))
+            pending += (_value(part, name) for name in _paths(type(part)))
 
 
 def _is_ignored(received: Any, name: str, sent: object) -> bool:
     """pydantic can be told to read names as well, as `PydanticCodec` does."""
     extra = getattr(received, "__pydantic_extra__", None) or ()
     was_read = name in getattr(received, "__pydantic_fields_set__", ()) and name not in extra
-    return not was_read and bool(sent != getattr(received, name))
+    return not was_read and bool(sent != _value(received, name))
+
+
+def _value(record: object, name: str) -> object:
+    """The attribute of a deprecated field would warn."""
+    values = getattr(record, "__dict__", {})
+    return values[name] if name in values else getattr(record, name, None)
 
 
 def _follow(sent: Any, paths: list[list[Any]]) -> Iterator[object]:
