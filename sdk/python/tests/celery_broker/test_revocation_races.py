@@ -8,6 +8,7 @@ from support import SOON, until
 from wharf.celery import _revoke
 from wharf.celery._broker import Broker
 from wharf.errors import Unavailable
+from wharf.testing import Cluster
 
 
 class Killed(BaseException):
@@ -74,3 +75,21 @@ def test_an_interrupted_revocation_is_reported(app, worker, node, client, tasks,
             break
     assert after > 1
     assert "<echo" not in running.output
+
+
+def test_a_token_that_cannot_cancel_leaves_no_notice(stack, new_app):
+    secure = stack.enter_context(Cluster(secure=True))
+    secure.run("queue", "create", "shop/celery")
+    token = secure.run("token", "create", "web", "--allow=submit,signal,read-payload:shop/*")
+    app = new_app(broker_url=f"wharfs://:{token}@{secure.addr}/shop?ca={secure.ca}")
+    revoke(app, id := app.send_task("echo", ignore_result=True).id)
+    assert id in (listed := secure.run("list", "shop/celery", "-o", "json"))
+    assert "celery.revoked" not in listed
+
+
+def test_a_queue_with_required_labels_gets_one_notice(app, node, client, tasks):
+    node.run("queue", "create", tasks, "--require-label", "celery.id")
+    result = app.send_task("echo", countdown=3600)
+    for _ in range(2):
+        result.revoke()
+    assert sorted(package.state for package in client.list_packages(tasks)) == ["CANCELLED", "READY"]

@@ -15,7 +15,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from kombu.utils.functional import maybe_list
@@ -50,10 +50,12 @@ def apply(broker: Broker, command: Mapping[str, Any]) -> None:
         return
     try:
         found = find(broker, _queues(broker), labels, _UNFINISHED)
-        packages = [(each, _is_accepted(_signal, broker, each)) for each in found if _DEAD_LETTER not in each.labels]
+        tasks = (each for each in found if _DEAD_LETTER not in each.labels and REVOKED not in each.labels)
+        packages = [(each, _is_accepted(_signal, broker, each)) for each in tasks]
+        may_manage = cache(partial(_is_accepted, _check_manage, broker))
         for package, is_signalled in packages:
             try:
-                _revoke(broker, package, is_signalled)
+                _revoke(broker, package, notice_first=is_signalled and may_manage(package.queue))
             except Error as error:
                 if not is_signalled or status.is_transient(error):  # kombu then repeats the command.
                     raise
@@ -108,10 +110,10 @@ def _signal(broker: Broker, package: proto.Package) -> None:
     broker.write(request, proto.SignalPackageResponse)
 
 
-def _is_accepted(write: Callable[[Broker, proto.Package], None], broker: Broker, package: proto.Package) -> bool:
-    """Cancelling can work where other writes fail, as on a full disk."""
+def _is_accepted(call: Callable[..., None], *args: object) -> bool:
+    """Cancelling can work where other calls fail, as on a full disk."""
     try:
-        write(broker, package)
+        call(*args)
     except Error as error:
         if status.is_transient(error):
             raise
@@ -119,7 +121,14 @@ def _is_accepted(write: Callable[[Broker, proto.Package], None], broker: Broker,
     return True
 
 
-def _revoke(broker: Broker, package: proto.Package, is_signalled: bool) -> None:
+def _check_manage(broker: Broker, queue: str) -> None:
+    """A client that cannot cancel could not withdraw a notice either."""
+    nothing = proto.PackageFilter(queue=queue, ids=[REVOKED])
+    request = proto.ChangePackagesRequest(filter=nothing, action="CANCEL", validate_only=True)
+    broker.read(request, proto.ChangePackagesResponse)
+
+
+def _revoke(broker: Broker, package: proto.Package, notice_first: bool) -> None:
     with suppress(NotFound):
         for races in range(MAX_RACES):
             if races or package.state != LEASED:
@@ -129,14 +138,14 @@ def _revoke(broker: Broker, package: proto.Package, is_signalled: bool) -> None:
                     with suppress(PermissionDenied):  # The lease is another principal's, whose worker marks it.
                         mark(broker, package)
                 elif package.state in _UNFINISHED:
-                    _cancel(broker, package, is_signalled)
+                    _cancel(broker, package, notice_first)
                 return
 
 
-def _cancel(broker: Broker, package: proto.Package, is_signalled: bool) -> None:
+def _cancel(broker: Broker, package: proto.Package, notice_first: bool) -> None:
     if package.redacted:
         raise PermissionDenied(f"the token lacks the permission read-payload on {package.queue}")
-    has_notice = is_signalled and _is_accepted(partial(_notify, delay=broker.settings.timeout), broker, package)
+    has_notice = notice_first and _is_accepted(_notify, broker, package, broker.settings.timeout)
     queue, notice = package.queue, _notice_id(package)
     try:
         cancel = proto.CancelPackageRequest(queue=queue, id=package.id, reason="revoked", if_revision=package.revision)
@@ -185,6 +194,7 @@ def _notify(broker: Broker, package: proto.Package, delay: float = 0) -> None:
     with suppress(IdConflict):  # It is already stored, with another delay.
         try:
             broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
-        except ValidationFailed:  # The queue allows only the kinds of its tasks.
+        except ValidationFailed:  # The queue requires the kinds or labels of its tasks.
+            notice.labels.update({key: value for key, value in package.labels.items() if not key.startswith("wharf.")})
             notice.kind, notice.labels[REVOKED] = package.kind, "true"
             broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
