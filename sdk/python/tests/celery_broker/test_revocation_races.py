@@ -1,6 +1,7 @@
-"""Whatever happens between two calls of `revoke`, the task never runs and is reported: once, unless its client dies."""
+"""Whatever happens between two calls of `revoke`, the task never runs and is reported: once, unless a call fails."""
 
 import itertools
+from functools import partial
 
 import pytest
 
@@ -9,6 +10,8 @@ from wharf.celery import _revoke
 from wharf.celery._broker import Broker
 from wharf.errors import Unavailable
 from wharf.testing import Cluster
+
+RETENTIONS = ["", "--keep-finished 0s", "--keep-finished 0s --dedup-window 0s"]
 
 
 class Killed(BaseException):
@@ -47,8 +50,8 @@ def revoke_with(app, id, interruption, after):
     return bool(was_interrupted)
 
 
-@pytest.mark.parametrize("fault", [Killed, Unavailable, None], ids=["kill", "outage", "delivery"])
-def test_an_interrupted_revocation_is_reported(app, worker, node, client, tasks, fault):
+@pytest.mark.parametrize(("fault", "flags"), [(Killed, ""), (Unavailable, ""), (None, ""), (None, RETENTIONS[1])])
+def test_an_interrupted_revocation_is_reported(app, worker, node, client, tasks, fault, flags):
     def deliver():
         client.resume_queue(tasks)
         until(lambda: not list(client.list_packages(tasks, states=["READY", "LEASED"])))
@@ -59,6 +62,7 @@ def test_an_interrupted_revocation_is_reported(app, worker, node, client, tasks,
             raise fault("interrupted")
         deliver()
 
+    node.run("queue", "create", tasks, *flags.split())
     running = worker(app)
     for after in itertools.count(1):
         client.pause_queue(tasks)
@@ -68,7 +72,7 @@ def test_an_interrupted_revocation_is_reported(app, worker, node, client, tasks,
             node.run("retry", tasks, "--now", "--state", "scheduled", "--kind", "celery.revoked", "--yes")
         deliver()
         running.expect("<total>", after if fault else 2 * after - (not was_interrupted))
-        assert running.output.count(f"<revoked {result.id}>") in ((1, 2) if fault is Killed else (1,)), after
+        assert running.output.count(f"<revoked {result.id}>") in ((1, 2) if fault else (1,)), after
         assert not list(client.list_packages(tasks, states=["SCHEDULED"]))
         assert (client.get(tasks, result.id).state, result.state) == ("CANCELLED", "REVOKED")
         if not was_interrupted:
@@ -93,3 +97,25 @@ def test_a_queue_with_required_labels_gets_one_notice(app, node, client, tasks):
     for _ in range(2):
         result.revoke()
     assert sorted(package.state for package in client.list_packages(tasks)) == ["CANCELLED", "READY"]
+
+
+@pytest.mark.parametrize("flags", RETENTIONS)
+def test_two_clients_leave_one_notice(app, node, client, tasks, flags):
+    node.run("queue", "create", tasks, *flags.split())
+    for after in itertools.count(1):
+        id = app.send_task("echo", countdown=3600).id
+        was_interrupted = revoke_with(app, id, partial(app.control.revoke, id), after)
+        waiting = client.list_packages(tasks, states=["SCHEDULED", "READY"])
+        assert [(each.kind, each.state) for each in waiting] == [("celery.revoked", "READY")] * after
+        if not was_interrupted:
+            break
+
+
+def test_a_read_only_queue_does_not_stop_the_other_revocations(stack, new_app, caplog):
+    secure = stack.enter_context(Cluster(secure=True))
+    secure.run("queue", "create", "shop/a")
+    token = secure.run("token", "create", "web", "--allow=submit,read-payload:shop/*", "--allow=manage:shop/b")
+    app = new_app(broker_url=f"wharfs://:{token}@{secure.addr}/shop?ca={secure.ca}")
+    revoke(app, ids := [app.send_task("echo", queue=queue, ignore_result=True).id for queue in "ab"])
+    assert "CANCELLED" in secure.run("get", "shop/b", ids[1])
+    assert ids[0] in caplog.text

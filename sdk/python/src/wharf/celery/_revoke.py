@@ -4,8 +4,8 @@ First, every package gets a Wharf signal that revokes its later deliveries. That
 
 Then each waiting package is replaced by a notice with the same payload, for which a worker stores the state REVOKED,
 sends Celery's signal and event, and ends the task's chord. The notice is stored first, so that an interruption cannot
-lose it, but is delayed for as long as the cancellation may take. It is then made ready, or withdrawn if a worker has
-received the package meanwhile. Only an interruption can therefore cause a second report.
+lose it, but is delayed for as long as the cancellation may take. It is then made ready, or withdrawn if a worker or
+another client has come first. Only an interruption can therefore cause a second report.
 
 A leased package may be running, so it only gets a checkpoint. That has the signal's effect, and needs no `manage`.
 """
@@ -17,21 +17,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache, partial
 from typing import Any
+from uuid import uuid4
 
 from kombu.utils.functional import maybe_list
 
 from .. import proto
 from .._transport import status
-from ..errors import (
-    AlreadyFinished,
-    Error,
-    IdConflict,
-    LeaseLost,
-    NotFound,
-    PermissionDenied,
-    RevisionMismatch,
-    ValidationFailed,
-)
+from ..errors import AlreadyFinished, Error, LeaseLost, NotFound, PermissionDenied, RevisionMismatch, ValidationFailed
 from ._broker import CANCELLED, LEASED, READY, SCHEDULED, Broker
 from ._message import MAX_PRIORITY, REVOKED, TASK_ID, id_label, stamp_labels
 
@@ -57,9 +49,13 @@ def apply(broker: Broker, command: Mapping[str, Any]) -> None:
             try:
                 _revoke(broker, package, notice_first=is_signalled and may_manage(package.queue))
             except Error as error:
-                if not is_signalled or status.is_transient(error):  # kombu then repeats the command.
-                    raise
-                log.warning("task %s is revoked, but may stay queued until a worker receives it: %s", package.id, error)
+                if is_signalled and not status.is_transient(error):
+                    outcome = "is revoked, but may stay queued until a worker receives it"
+                elif isinstance(error, PermissionDenied):
+                    outcome = "is not cancelled, so its revocation lasts only until the workers restart"
+                else:
+                    raise  # kombu repeats the command after an outage.
+                log.warning("task %s %s: %s", package.id, outcome, error)
     except PermissionDenied as error:
         log.warning("the revocation lasts only until the workers restart, because no package was cancelled: %s", error)
 
@@ -145,13 +141,14 @@ def _revoke(broker: Broker, package: proto.Package, notice_first: bool) -> None:
 def _cancel(broker: Broker, package: proto.Package, notice_first: bool) -> None:
     if package.redacted:
         raise PermissionDenied(f"the token lacks the permission read-payload on {package.queue}")
-    has_notice = notice_first and _is_accepted(_notify, broker, package, broker.settings.timeout)
-    queue, notice = package.queue, _notice_id(package)
+    # No two attempts share a notice, so none can withdraw that of a cancellation which has succeeded.
+    queue, notice = package.queue, f"{package.id[:200]}.{uuid4().hex}.revoked"
+    has_notice = notice_first and _is_accepted(_notify, broker, package, notice, broker.settings.timeout)
     try:
         cancel = proto.CancelPackageRequest(queue=queue, id=package.id, reason="revoked", if_revision=package.revision)
         broker.write(cancel, proto.CancelPackageResponse)
-    except (AlreadyFinished, NotFound, RevisionMismatch):
-        if not _is_cancelled_undelivered(broker, package):
+    except (AlreadyFinished, NotFound, RevisionMismatch) as error:
+        if not (error.outcome_unknown and _may_be_cancelled(broker, package)):
             if has_notice:
                 broker.write(proto.CancelPackageRequest(queue=queue, id=notice), proto.CancelPackageResponse)
             raise
@@ -161,28 +158,21 @@ def _cancel(broker: Broker, package: proto.Package, notice_first: bool) -> None:
             broker.write(ready, proto.ChangePackagesResponse)
         return
     try:
-        _notify(broker, package)  # The cancellation may have freed the space for it.
+        _notify(broker, package, notice)  # The cancellation may have freed the space for it.
     except Error as error:
         log.warning("task %s is cancelled, but its result may not become REVOKED: %s", package.id, error)
 
 
-def _is_cancelled_undelivered(broker: Broker, package: proto.Package) -> bool:
-    """By another client, or by a call whose response was lost."""
+def _may_be_cancelled(broker: Broker, package: proto.Package) -> bool:
     with suppress(NotFound):
-        now = broker.read(proto.GetPackageRequest(queue=package.queue, id=package.id), proto.GetPackageResponse).package
-        return bool(now.state == CANCELLED and now.fence == package.fence)
-    return False
+        return bool(broker.with_payload(package).state == CANCELLED)
+    return True
 
 
-def _notice_id(package: proto.Package) -> str:
-    """A repeated command finds the same notice, but never a withdrawn one."""
-    return f"{package.id}.{package.revision}.revoked"
-
-
-def _notify(broker: Broker, package: proto.Package, delay: float = 0) -> None:
+def _notify(broker: Broker, package: proto.Package, id: str, delay: float = 0) -> None:
     notice = proto.NewPackage(
         queue=package.queue,
-        id=_notice_id(package),
+        id=id,
         kind=REVOKED,
         payload=package.payload,
         content_type=package.content_type,
@@ -191,10 +181,9 @@ def _notify(broker: Broker, package: proto.Package, delay: float = 0) -> None:
     )
     if delay:
         notice.delay.FromMilliseconds(int(1000 * delay))
-    with suppress(IdConflict):  # It is already stored, with another delay.
-        try:
-            broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
-        except ValidationFailed:  # The queue requires the kinds or labels of its tasks.
-            notice.labels.update({key: value for key, value in package.labels.items() if not key.startswith("wharf.")})
-            notice.kind, notice.labels[REVOKED] = package.kind, "true"
-            broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
+    try:
+        broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
+    except ValidationFailed:  # The queue requires the kinds or labels of its tasks.
+        notice.labels.update({key: value for key, value in package.labels.items() if not key.startswith("wharf.")})
+        notice.kind, notice.labels[REVOKED] = package.kind, "true"
+        broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
