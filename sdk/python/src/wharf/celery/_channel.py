@@ -130,8 +130,8 @@ class Channel(StdChannel):
             if is_command and not status.is_transient(refusal):  # Cancelling works on a full disk too.
                 _revoke.apply(self._broker, message.decoded())
             raise
-        if is_command:
-            _revoke.apply(self._broker, message.decoded())
+        if is_command and (held := _revoke.apply(self._broker, message.decoded())):
+            self.basic_publish(_revoke.reminder(message, held), exchange, routing_key)
         if routed:
             return
         error = Unroutable(f"no queue is bound to exchange {exchange!r} for the routing key {routing_key!r}")

@@ -8,6 +8,7 @@ lose it, but is delayed for as long as the cancellation may take. It is then mad
 another client has come first. Only an interruption can therefore cause a second report.
 
 A leased package may be running, so it only gets a checkpoint. That has the signal's effect, and needs no `manage`.
+Its worker may have started after the broadcast, so the workers are notified of such tasks once more.
 """
 
 from __future__ import annotations
@@ -19,13 +20,14 @@ from functools import cache, partial
 from typing import Any
 from uuid import uuid4
 
+from kombu.serialization import dumps, registry
 from kombu.utils.functional import maybe_list
 
 from .. import proto
 from .._transport import status
 from ..errors import AlreadyFinished, Error, LeaseLost, NotFound, PermissionDenied, RevisionMismatch, ValidationFailed
 from ._broker import CANCELLED, LEASED, READY, SCHEDULED, Broker
-from ._message import MAX_PRIORITY, REVOKED, TASK_ID, id_label, stamp_labels
+from ._message import MAX_PRIORITY, REVOKED, TASK_ID, Outgoing, id_label, stamp_labels
 
 MAX_SEARCHES = 20
 """For more labels, it is faster to read the whole queue once."""
@@ -36,10 +38,11 @@ _UNFINISHED = [SCHEDULED, READY, LEASED]
 log = logging.getLogger("wharf")
 
 
-def apply(broker: Broker, command: Mapping[str, Any]) -> None:
-    """Takes any remote control command."""
+def apply(broker: Broker, command: Mapping[str, Any]) -> list[str]:
+    """Takes any remote control command. Returns the id labels of the revoked tasks that workers hold."""
+    held: list[str] = []
     if not (labels := _labels(command.get("method"), command.get("arguments") or {})):
-        return
+        return held
     try:
         found = find(broker, _queues(broker), labels, _UNFINISHED)
         tasks = (each for each in found if _DEAD_LETTER not in each.labels and REVOKED not in each.labels)
@@ -47,7 +50,8 @@ def apply(broker: Broker, command: Mapping[str, Any]) -> None:
         may_manage = cache(partial(_is_accepted, _check_manage, broker))
         for package, is_signalled in packages:
             try:
-                _revoke(broker, package, notice_first=is_signalled and may_manage(package.queue))
+                if _revoke(broker, package, notice_first=is_signalled and may_manage(package.queue)):
+                    held.append(package.labels[TASK_ID])
             except Error as error:
                 if is_signalled and not status.is_transient(error):
                     outcome = "is revoked, but may stay queued until a worker receives it"
@@ -58,6 +62,17 @@ def apply(broker: Broker, command: Mapping[str, Any]) -> None:
                 log.warning("task %s %s: %s", package.id, outcome, error)
     except PermissionDenied as error:
         log.warning("the revocation lasts only until the workers restart, because no package was cancelled: %s", error)
+    return held
+
+
+def reminder(message: Outgoing, held: list[str]) -> Outgoing:
+    """The command with which workers exchange their revocations. Unlike a repeat, it stores and terminates nothing."""
+    command = message.decoded()
+    ids = {id_label(id): id for id in maybe_list(command["arguments"].get("task_id")) or ()}
+    hello = {"method": "hello", "arguments": {"from_node": "revoke", "revoked": [ids.get(id, id) for id in held]}}
+    recipients = {key: command.get(key) for key in ("destination", "pattern", "matcher")}
+    content_type, encoding, body = dumps(hello | recipients, registry.type_to_name[message.content_type])
+    return Outgoing(body, message.priority, content_type, encoding, {}, {})
 
 
 def find(
@@ -124,7 +139,8 @@ def _check_manage(broker: Broker, queue: str) -> None:
     broker.read(request, proto.ChangePackagesResponse)
 
 
-def _revoke(broker: Broker, package: proto.Package, notice_first: bool) -> None:
+def _revoke(broker: Broker, package: proto.Package, notice_first: bool) -> bool:
+    """Returns whether a worker holds the package."""
     with suppress(NotFound):
         for races in range(MAX_RACES):
             if races or package.state != LEASED:
@@ -135,7 +151,8 @@ def _revoke(broker: Broker, package: proto.Package, notice_first: bool) -> None:
                         mark(broker, package)
                 elif package.state in _UNFINISHED:
                     _cancel(broker, package, notice_first)
-                return
+                return bool(package.state == LEASED)
+    return False
 
 
 def _cancel(broker: Broker, package: proto.Package, notice_first: bool) -> None:
