@@ -121,17 +121,21 @@ def test_a_read_only_queue_does_not_stop_the_other_revocations(stack, new_app, c
     assert ids[0] in caplog.text
 
 
-@pytest.mark.parametrize("id", ["plain", "größe"])
-def test_a_worker_that_starts_after_the_broadcast_drops_its_task(app, worker, tmp_path, monkeypatch, id):
+@pytest.mark.parametrize("by", ["id", "stamp"])
+def test_a_worker_that_starts_after_the_broadcast_drops_its_task(app, worker, tmp_path, monkeypatch, by):
     def start_worker(broker):
         workers.append(worker(app, "-l", "INFO", pool="threads"))
         workers[0].expect("] received", 2)
         return original(broker)
 
     app.send_task("gated", [str(tmp_path / "gate"), 1])
-    result, workers, original = app.send_task("echo", [2], task_id=id), [], _revoke._queues
+    result = app.send_task("echo", [2], task_id="größe", stamped_headers=["order"], order="a")
+    workers, original = [], _revoke._queues
     monkeypatch.setattr(_revoke, "_queues", start_worker)
-    result.revoke()
+    if by == "id":
+        result.revoke()
+    else:
+        result.revoke_by_stamped_headers({"order": "a"})
     assert app.control.ping(timeout=SOON, limit=1)
     (tmp_path / "gate").touch()
     until(result.ready)

@@ -130,8 +130,9 @@ class Channel(StdChannel):
             if is_command and not status.is_transient(refusal):  # Cancelling works on a full disk too.
                 _revoke.apply(self._broker, message.decoded())
             raise
-        if is_command and (held := _revoke.apply(self._broker, message.decoded())):
-            self.basic_publish(_revoke.reminder(message, held), exchange, routing_key)
+        if is_command and _revoke.apply(self._broker, message.decoded()):
+            _revoke.reminder(message).fill(package, exchange, routing_key, self._broker.settings)
+            _continuation.waiting_for_space(send)
         if routed:
             return
         error = Unroutable(f"no queue is bound to exchange {exchange!r} for the routing key {routing_key!r}")

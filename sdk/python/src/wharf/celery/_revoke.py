@@ -8,7 +8,7 @@ lose it, but is delayed for as long as the cancellation may take. It is then mad
 another client has come first. Only an interruption can therefore cause a second report.
 
 A leased package may be running, so it only gets a checkpoint. That has the signal's effect, and needs no `manage`.
-Its worker may have started after the broadcast, so the workers are notified of such tasks once more.
+Its worker may have started after the broadcast, so the workers are then notified once more.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ _UNFINISHED = [SCHEDULED, READY, LEASED]
 log = logging.getLogger("wharf")
 
 
-def apply(broker: Broker, command: Mapping[str, Any]) -> list[str]:
-    """Takes any remote control command. Returns the id labels of the revoked tasks that workers hold."""
-    held: list[str] = []
+def apply(broker: Broker, command: Mapping[str, Any]) -> bool:
+    """Takes any remote control command. Returns whether a worker holds a task that it revokes."""
+    is_held = False
     if not (labels := _labels(command.get("method"), command.get("arguments") or {})):
-        return held
+        return False
     try:
         found = find(broker, _queues(broker), labels, _UNFINISHED)
         tasks = (each for each in found if _DEAD_LETTER not in each.labels and REVOKED not in each.labels)
@@ -50,8 +50,7 @@ def apply(broker: Broker, command: Mapping[str, Any]) -> list[str]:
         may_manage = cache(partial(_is_accepted, _check_manage, broker))
         for package, is_signalled in packages:
             try:
-                if _revoke(broker, package, notice_first=is_signalled and may_manage(package.queue)):
-                    held.append(package.labels[TASK_ID])
+                is_held |= _revoke(broker, package, notice_first=is_signalled and may_manage(package.queue))
             except Error as error:
                 if is_signalled and not status.is_transient(error):
                     outcome = "is revoked, but may stay queued until a worker receives it"
@@ -62,16 +61,18 @@ def apply(broker: Broker, command: Mapping[str, Any]) -> list[str]:
                 log.warning("task %s %s: %s", package.id, outcome, error)
     except PermissionDenied as error:
         log.warning("the revocation lasts only until the workers restart, because no package was cancelled: %s", error)
-    return held
+    return is_held
 
 
-def reminder(message: Outgoing, held: list[str]) -> Outgoing:
-    """The command with which workers exchange their revocations. Unlike a repeat, it stores and terminates nothing."""
-    command = message.decoded()
-    ids = {id_label(id): id for id in maybe_list(command["arguments"].get("task_id")) or ()}
-    hello = {"method": "hello", "arguments": {"from_node": "revoke", "revoked": [ids.get(id, id) for id in held]}}
-    recipients = {key: command.get(key) for key in ("destination", "pattern", "matcher")}
-    content_type, encoding, body = dumps(hello | recipients, registry.type_to_name[message.content_type])
+def reminder(message: Outgoing) -> Outgoing:
+    """Makes the workers remember a revocation. Unlike a repeat, it stores no result and terminates nothing."""
+    command = {key: value for key, value in message.decoded().items() if key not in ("reply_to", "ticket")}
+    if ids := maybe_list(command["arguments"].get("task_id")):  # Workers exchange their revoked ids in this way.
+        command.update(method="hello", arguments={"from_node": "revoke", "revoked": [*{*ids, *map(str, ids)}]})
+    else:
+        command["arguments"]["terminate"] = False
+    name = next(name for name, codec in registry._encoders.items() if codec.content_type == message.content_type)
+    content_type, encoding, body = dumps(command, name)
     return Outgoing(body, message.priority, content_type, encoding, {}, {})
 
 
