@@ -4,6 +4,7 @@ import itertools
 from functools import partial
 
 import pytest
+from celery.exceptions import TaskRevokedError
 
 from support import SOON, until
 from wharf.celery import _revoke
@@ -74,7 +75,9 @@ def test_an_interrupted_revocation_is_reported(app, worker, node, client, tasks,
         running.expect("<total>", after if fault else 2 * after - (not was_interrupted))
         assert running.output.count(f"<revoked {result.id}>") in ((1, 2) if fault else (1,)), after
         assert not list(client.list_packages(tasks, states=["SCHEDULED"]))
-        assert (client.get(tasks, result.id).state, result.state) == ("CANCELLED", "REVOKED")
+        assert client.get(tasks, result.id).state == "CANCELLED"
+        with pytest.raises(TaskRevokedError):  # Before Celery 5.7, `state` misses a reply that another `get` has read.
+            result.get(SOON)
         if not was_interrupted:
             break
     assert after > 1
