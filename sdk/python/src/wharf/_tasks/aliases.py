@@ -12,8 +12,6 @@ from functools import reduce
 from operator import getitem
 from typing import Any
 
-import msgspec
-
 Paths = dict[str, list[list[Any]]]
 """For each field, the paths in the JSON from which it is read."""
 
@@ -97,6 +95,8 @@ def _fits(sent: object, cls: Any) -> bool:
         if hasattr(cls, "model_validate"):
             cls.model_validate(deepcopy(sent), strict=False)
         else:
+            import msgspec  # The SDK must be importable without it.
+
             msgspec.convert(sent, cls, str_keys=True)
         return True
     return False
