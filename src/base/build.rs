@@ -58,6 +58,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".wharf.v1.Wait.target.child")
         .boxed(".wharf.internal.v1.NewPackage.flow")
         .boxed(".wharf.internal.v1.DurableStep.child")
+        .boxed(".wharf.internal.v1.Replace.replacement")
         .boxed(".wharf.internal.v1.SendMessage.start")
         .boxed(".wharf.internal.v1.ChangeProvider.provider")
         .boxed(".wharf.internal.v1.SnapshotRare.run")

@@ -31,7 +31,24 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn get_job(&self, queue: &str, id: &str) -> Result<Job, Error> {
-        let request = GetJobRequest { queue: queue.to_owned(), id: id.to_owned(), stale_ok: false, with_payload: true };
+        self.find_job(queue, id, false).await
+    }
+
+    /// Returns the job that [`Client::retry_job`] would find. Unlike [`Client::get_job`], that can be a dead one whose id was
+    /// removed before the upgrade to 0.3, although another job may have had the id since.
+    ///
+    /// ```no_run
+    /// # async fn example(client: wharf_client::Client) -> Result<(), wharf_client::Error> {
+    /// println!("retriable: {}", client.get_job_to_retry("orders", "order-7").await?.retriable);
+    /// # Ok(()) }
+    /// ```
+    pub async fn get_job_to_retry(&self, queue: &str, id: &str) -> Result<Job, Error> {
+        self.find_job(queue, id, true).await
+    }
+
+    async fn find_job(&self, queue: &str, id: &str, for_retry: bool) -> Result<Job, Error> {
+        let (queue, id) = (queue.to_owned(), id.to_owned());
+        let request = GetJobRequest { queue, id, stale_ok: false, with_payload: true, for_retry };
         let GetJobResponse { package, state, original, retriable, stranded, revision: _ } =
             self.call(Repeat::Safe, request).await.map_err(|error| error.needing("following a job"))?;
         let state = State::try_from(state).unwrap_or_default();

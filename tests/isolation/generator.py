@@ -46,7 +46,7 @@ PRESENCE = {
     r"\.(name|queue|id|from|session|subject|fence|packages?|payload|settings|update_mask|above|by|retry_delay)$": 1,
     r"Request\.(route|alert|schedule|callback|topology|selector|completion|failed|extension|held|quota|type)$": 1,
     r"^(Hello|LeasePackagesRequest)\.(queues|max|max_in_flight)$|^(Done|Fail|Extend|Release|RateLimit|Debounce)\.": 1,
-    r"Request\.(filter|action|records|step)$|^StepRecord\.(held|status)$": 1,
+    r"Request\.(filter|action|records|step|replacement)$|^StepRecord\.(held|status)$": 1,
     r"\.(waits|with_values|preview_bytes|wake_on_any)$": 0.8,
     r"^StepRecord\.(order|observation)$|^SendMessageRequest\.(start|key|value)$|\.read_signals$": 0.4,
     r"^StepRecord\.(attempts|backoff)$|^Wait\.(group|timeout)$": 0.15,
@@ -78,7 +78,7 @@ PINNING = ("Route.queue", "Alert.queue", ".dead_letter_queue")
 # These often name one more queue, so that it disappears while packages refer to it.
 TRANSIENT = ("CreateQueueRequest.name", "DeleteQueueRequest.name", ".forward_to", ".reply_to")
 # These need a package with steps, which team A prepares before each call.
-ON_STEPS = ("RequestCancellation", "RetryFromStep", "EndSleep", "RetryJob")
+ON_STEPS = ("RequestCancellation", "RetryFromStep", "EndSleep", "RetryJob", "ReplacePackage")
 RECENT = 12
 
 

@@ -49,6 +49,7 @@ WEIGHTS = {
     "ListGroups": 2,
     "ReleaseAndPause": 2,
     "RetryJob": 2,
+    "ReplacePackage": 2,
     "SearchPackages": 2,
     "ChangePackages": 3,
 }

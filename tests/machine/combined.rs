@@ -171,6 +171,10 @@ impl Run {
             }
             4 => Op::RetryFromStep(NamedStep { queue, id, step: name.into() }),
             5 => Op::EndSleep(NamedStep { queue, id, step: "sleep".into() }),
+            6 if self.rng.random_bool(0.5) => {
+                let cancel = Some(Cancel { queue, id, reason: "r".into(), if_revision: None });
+                Op::Replace(Replace { cancel, replacement: Some(self.package().into()) })
+            }
             6 | 7 => {
                 let deadline_ms = self.pick(&[300, 1 << 30]);
                 Op::RequestCancellation(RequestCancellation { queue, id, reason: "r".into(), deadline_ms })

@@ -21,9 +21,9 @@ use wharf_machine::command::{
     DeleteAlert, DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail,
     Failed, Fingerprint, Heard, LeaderStarted, Lease, MemberSettings, NamedStep, Names, NewPackage, NoteBackup, Op,
     OpenSession, Park, PauseQueue, Publish, Purge, QueueSettings, RaiseVersion, Reclaim, RecordSteps, Redrive, Release,
-    Report, ReportProgress, RequestCancellation, ResolveDead, Restore, Retry, RetryJob, RewindClock, Route, SealQueue,
-    SendMessage, SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit,
-    Suspend, Tick, Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
+    Replace, Report, ReportProgress, RequestCancellation, ResolveDead, Restore, Retry, RetryJob, RewindClock, Route,
+    SealQueue, SendMessage, SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker,
+    Submit, Suspend, Tick, Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
 };
 use wharf_machine::{rows, version};
 
@@ -97,6 +97,7 @@ fn name(op: &Op) -> &'static str {
         Op::Suspend(_) => "suspend",
         Op::Signal(_) => "signal",
         Op::SendMessage(_) => "send_message",
+        Op::Replace(_) => "replace",
         Op::RetryJob(_) => "retry_job",
         Op::ContinueAs(_) => "continue_as",
         Op::RequestCancellation(_) => "request_cancellation",
@@ -110,7 +111,7 @@ fn name(op: &Op) -> &'static str {
 }
 
 /// The number of variants of `Command.op` in stored.proto.
-const COMMANDS: usize = 72;
+const COMMANDS: usize = 73;
 
 fn access(change: Change) -> Op {
     Op::ChangeAccess(ChangeAccess { name: "ci".into(), change: Some(change) })
@@ -349,6 +350,10 @@ fn samples() -> Vec<Op> {
         Op::SendMessage(SendMessage {
             message: Some(Signal { name: "m".into(), key: "k".into(), ..Signal::default() }),
             start: Some(package().into()),
+        }),
+        Op::Replace(Replace {
+            cancel: Some(Cancel { queue: queue(), id: "p".into(), reason: "r".into(), if_revision: Some(7) }),
+            replacement: Some(package().into()),
         }),
         Op::RetryJob(RetryJob {
             queue: queue(),

@@ -44,7 +44,7 @@ fn assert_listed(kind: &str, listed: &[&str]) {
 }
 
 scripts! { commands:
-    continue_as end_sleep request_cancellation retry_from_step retry_job send_message
+    continue_as end_sleep replace request_cancellation retry_from_step retry_job send_message
     submit complete fail extend release set_credit open_session detach_session drain_session
     close_session reclaim heard cancel retry purge redrive create_queue update_queue delete_queue
     pause_queue seal_queue set_cluster raise_version leader_started tick advance fingerprint
@@ -62,7 +62,7 @@ scripts! { stories:
     paused_queue leader_dies_before_sending atomic_limits bytes_credit capped_queue max_run suspects isolated_leader_clock no_retention
     lease_calls lease_calls_drain lease_calls_failover lists purge_exact validation bounded_renewals bounded_losses completions_at_budget
     batch_suspects group_order group_turns rate_limits rate_and_prefetch unique_keys keys_per_kind handler_attempts debounce batches dependencies cascades attribute_ttl declared_schedules
-    job_identity job_identity_upgrade job_identity_forgotten job_identity_child job_identity_untraced_child
+    job_identity job_identity_upgrade job_identity_forgotten job_identity_forgotten_letter job_identity_child job_identity_untraced_child
     steps_no_progress stranded
     redrive_intact undo_purge group_progress callback_queue net_limits schedules_fire_once concurrent_purges
     steps_concurrent steps_deadlock steps_resume steps_dead_child steps_at_quota alerts_at_budget ceilings reservations other_quotas suspended_route shared_webhooks

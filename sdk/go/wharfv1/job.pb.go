@@ -98,7 +98,10 @@ type GetJobRequest struct {
 	// If true, the node that receives the call reads its local state, which may lag behind the leader.
 	StaleOk bool `protobuf:"varint,3,opt,name=stale_ok,json=staleOk,proto3" json:"stale_ok,omitempty"`
 	// If true, include the payload.
-	WithPayload   bool `protobuf:"varint,4,opt,name=with_payload,json=withPayload,proto3" json:"with_payload,omitempty"`
+	WithPayload bool `protobuf:"varint,4,opt,name=with_payload,json=withPayload,proto3" json:"with_payload,omitempty"`
+	// If true, find the job as `RetryJob` does: also a dead one whose id was removed before the upgrade to this service,
+	// although another job may have had that id since.
+	ForRetry      bool `protobuf:"varint,5,opt,name=for_retry,json=forRetry,proto3" json:"for_retry,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -157,6 +160,13 @@ func (x *GetJobRequest) GetStaleOk() bool {
 func (x *GetJobRequest) GetWithPayload() bool {
 	if x != nil {
 		return x.WithPayload
+	}
+	return false
+}
+
+func (x *GetJobRequest) GetForRetry() bool {
+	if x != nil {
+		return x.ForRetry
 	}
 	return false
 }
@@ -383,6 +393,143 @@ func (x *RetryJobResponse) GetRevision() uint64 {
 	return 0
 }
 
+// Request message for `ReplacePackage`.
+type ReplacePackageRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Required. Name of the queue.
+	Queue string `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Required. Id of the package to cancel.
+	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	// Recorded as in `CancelPackage`.
+	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	// Fail unless the package is at this revision.
+	IfRevision *uint64 `protobuf:"varint,4,opt,name=if_revision,json=ifRevision,proto3,oneof" json:"if_revision,omitempty"`
+	// Required. The package to submit. It cannot have `debounce` or `after`.
+	Replacement   *NewPackage `protobuf:"bytes,5,opt,name=replacement,proto3" json:"replacement,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplacePackageRequest) Reset() {
+	*x = ReplacePackageRequest{}
+	mi := &file_wharf_v1_job_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplacePackageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplacePackageRequest) ProtoMessage() {}
+
+func (x *ReplacePackageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_wharf_v1_job_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplacePackageRequest.ProtoReflect.Descriptor instead.
+func (*ReplacePackageRequest) Descriptor() ([]byte, []int) {
+	return file_wharf_v1_job_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ReplacePackageRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ReplacePackageRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ReplacePackageRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *ReplacePackageRequest) GetIfRevision() uint64 {
+	if x != nil && x.IfRevision != nil {
+		return *x.IfRevision
+	}
+	return 0
+}
+
+func (x *ReplacePackageRequest) GetReplacement() *NewPackage {
+	if x != nil {
+		return x.Replacement
+	}
+	return nil
+}
+
+// Response message for `ReplacePackage`.
+type ReplacePackageResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Id of the replacement.
+	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Revision of the change.
+	Revision      uint64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplacePackageResponse) Reset() {
+	*x = ReplacePackageResponse{}
+	mi := &file_wharf_v1_job_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplacePackageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplacePackageResponse) ProtoMessage() {}
+
+func (x *ReplacePackageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_wharf_v1_job_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplacePackageResponse.ProtoReflect.Descriptor instead.
+func (*ReplacePackageResponse) Descriptor() ([]byte, []int) {
+	return file_wharf_v1_job_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ReplacePackageResponse) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ReplacePackageResponse) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 var File_wharf_v1_job_proto protoreflect.FileDescriptor
 
 const file_wharf_v1_job_proto_rawDesc = "" +
@@ -392,12 +539,13 @@ const file_wharf_v1_job_proto_rawDesc = "" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12;\n" +
 	"\vcreate_time\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"createTime\"s\n" +
+	"createTime\"\x90\x01\n" +
 	"\rGetJobRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x19\n" +
 	"\bstale_ok\x18\x03 \x01(\bR\astaleOk\x12!\n" +
-	"\fwith_payload\x18\x04 \x01(\bR\vwithPayload\"\xed\x01\n" +
+	"\fwith_payload\x18\x04 \x01(\bR\vwithPayload\x12\x1b\n" +
+	"\tfor_retry\x18\x05 \x01(\bR\bforRetry\"\xed\x01\n" +
 	"\x0eGetJobResponse\x12+\n" +
 	"\apackage\x18\x01 \x01(\v2\x11.wharf.v1.PackageR\apackage\x121\n" +
 	"\boriginal\x18\x02 \x01(\v2\x15.wharf.v1.JobIdentityR\boriginal\x12\x1c\n" +
@@ -416,11 +564,23 @@ const file_wharf_v1_job_proto_rawDesc = "" +
 	"\f_if_revision\"[\n" +
 	"\x10RetryJobResponse\x12+\n" +
 	"\apackage\x18\x01 \x01(\v2\x11.wharf.v1.PackageR\apackage\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x04R\brevision2\x8c\x01\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision\"\xc3\x01\n" +
+	"\x15ReplacePackageRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12$\n" +
+	"\vif_revision\x18\x04 \x01(\x04H\x00R\n" +
+	"ifRevision\x88\x01\x01\x126\n" +
+	"\vreplacement\x18\x05 \x01(\v2\x14.wharf.v1.NewPackageR\vreplacementB\x0e\n" +
+	"\f_if_revision\"D\n" +
+	"\x16ReplacePackageResponse\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x04R\brevision2\xe1\x01\n" +
 	"\n" +
 	"JobService\x12;\n" +
 	"\x06GetJob\x12\x17.wharf.v1.GetJobRequest\x1a\x18.wharf.v1.GetJobResponse\x12A\n" +
-	"\bRetryJob\x12\x19.wharf.v1.RetryJobRequest\x1a\x1a.wharf.v1.RetryJobResponseB\x1c\n" +
+	"\bRetryJob\x12\x19.wharf.v1.RetryJobRequest\x1a\x1a.wharf.v1.RetryJobResponse\x12S\n" +
+	"\x0eReplacePackage\x12\x1f.wharf.v1.ReplacePackageRequest\x1a .wharf.v1.ReplacePackageResponseB\x1c\n" +
 	"\bwharf.v1Z\x10wharf/v1;wharfv1b\x06proto3"
 
 var (
@@ -435,32 +595,38 @@ func file_wharf_v1_job_proto_rawDescGZIP() []byte {
 	return file_wharf_v1_job_proto_rawDescData
 }
 
-var file_wharf_v1_job_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_wharf_v1_job_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_wharf_v1_job_proto_goTypes = []any{
-	(*JobIdentity)(nil),           // 0: wharf.v1.JobIdentity
-	(*GetJobRequest)(nil),         // 1: wharf.v1.GetJobRequest
-	(*GetJobResponse)(nil),        // 2: wharf.v1.GetJobResponse
-	(*RetryJobRequest)(nil),       // 3: wharf.v1.RetryJobRequest
-	(*RetryJobResponse)(nil),      // 4: wharf.v1.RetryJobResponse
-	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
-	(*Package)(nil),               // 6: wharf.v1.Package
-	(State)(0),                    // 7: wharf.v1.State
+	(*JobIdentity)(nil),            // 0: wharf.v1.JobIdentity
+	(*GetJobRequest)(nil),          // 1: wharf.v1.GetJobRequest
+	(*GetJobResponse)(nil),         // 2: wharf.v1.GetJobResponse
+	(*RetryJobRequest)(nil),        // 3: wharf.v1.RetryJobRequest
+	(*RetryJobResponse)(nil),       // 4: wharf.v1.RetryJobResponse
+	(*ReplacePackageRequest)(nil),  // 5: wharf.v1.ReplacePackageRequest
+	(*ReplacePackageResponse)(nil), // 6: wharf.v1.ReplacePackageResponse
+	(*timestamppb.Timestamp)(nil),  // 7: google.protobuf.Timestamp
+	(*Package)(nil),                // 8: wharf.v1.Package
+	(State)(0),                     // 9: wharf.v1.State
+	(*NewPackage)(nil),             // 10: wharf.v1.NewPackage
 }
 var file_wharf_v1_job_proto_depIdxs = []int32{
-	5, // 0: wharf.v1.JobIdentity.create_time:type_name -> google.protobuf.Timestamp
-	6, // 1: wharf.v1.GetJobResponse.package:type_name -> wharf.v1.Package
-	0, // 2: wharf.v1.GetJobResponse.original:type_name -> wharf.v1.JobIdentity
-	7, // 3: wharf.v1.GetJobResponse.state:type_name -> wharf.v1.State
-	6, // 4: wharf.v1.RetryJobResponse.package:type_name -> wharf.v1.Package
-	1, // 5: wharf.v1.JobService.GetJob:input_type -> wharf.v1.GetJobRequest
-	3, // 6: wharf.v1.JobService.RetryJob:input_type -> wharf.v1.RetryJobRequest
-	2, // 7: wharf.v1.JobService.GetJob:output_type -> wharf.v1.GetJobResponse
-	4, // 8: wharf.v1.JobService.RetryJob:output_type -> wharf.v1.RetryJobResponse
-	7, // [7:9] is the sub-list for method output_type
-	5, // [5:7] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	7,  // 0: wharf.v1.JobIdentity.create_time:type_name -> google.protobuf.Timestamp
+	8,  // 1: wharf.v1.GetJobResponse.package:type_name -> wharf.v1.Package
+	0,  // 2: wharf.v1.GetJobResponse.original:type_name -> wharf.v1.JobIdentity
+	9,  // 3: wharf.v1.GetJobResponse.state:type_name -> wharf.v1.State
+	8,  // 4: wharf.v1.RetryJobResponse.package:type_name -> wharf.v1.Package
+	10, // 5: wharf.v1.ReplacePackageRequest.replacement:type_name -> wharf.v1.NewPackage
+	1,  // 6: wharf.v1.JobService.GetJob:input_type -> wharf.v1.GetJobRequest
+	3,  // 7: wharf.v1.JobService.RetryJob:input_type -> wharf.v1.RetryJobRequest
+	5,  // 8: wharf.v1.JobService.ReplacePackage:input_type -> wharf.v1.ReplacePackageRequest
+	2,  // 9: wharf.v1.JobService.GetJob:output_type -> wharf.v1.GetJobResponse
+	4,  // 10: wharf.v1.JobService.RetryJob:output_type -> wharf.v1.RetryJobResponse
+	6,  // 11: wharf.v1.JobService.ReplacePackage:output_type -> wharf.v1.ReplacePackageResponse
+	9,  // [9:12] is the sub-list for method output_type
+	6,  // [6:9] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_job_proto_init() }
@@ -470,13 +636,14 @@ func file_wharf_v1_job_proto_init() {
 	}
 	file_wharf_v1_package_proto_init()
 	file_wharf_v1_job_proto_msgTypes[3].OneofWrappers = []any{}
+	file_wharf_v1_job_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wharf_v1_job_proto_rawDesc), len(file_wharf_v1_job_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,8 +21,9 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	JobService_GetJob_FullMethodName   = "/wharf.v1.JobService/GetJob"
-	JobService_RetryJob_FullMethodName = "/wharf.v1.JobService/RetryJob"
+	JobService_GetJob_FullMethodName         = "/wharf.v1.JobService/GetJob"
+	JobService_RetryJob_FullMethodName       = "/wharf.v1.JobService/RetryJob"
+	JobService_ReplacePackage_FullMethodName = "/wharf.v1.JobService/ReplacePackage"
 )
 
 // JobServiceClient is the client API for JobService service.
@@ -45,6 +46,15 @@ type JobServiceClient interface {
 	// Errors: those of `RetryPackage`, those of `Submit` for a payload, and `VERSION_TOO_LOW` until an upgrade from a release
 	// without this service is finalized.
 	RetryJob(ctx context.Context, in *RetryJobRequest, opts ...grpc.CallOption) (*RetryJobResponse, error)
+	// Cancels an unfinished package and submits another, atomically. Unlike the other calls, it does not follow copies.
+	//
+	// The replacement is admitted first, so it needs space, an id and a unique key of its own. Dependents of the cancelled
+	// package do not pass to it. A repeat changes nothing and fails, because the package has finished.
+	//
+	// Requires `manage` on `queue`, and the permissions to submit `replacement`.
+	//
+	// Errors: those of `CancelPackage` and `Submit`, `ID_CONFLICT` or `UNIQUE_KEY_HELD` for a duplicate, and `VERSION_TOO_LOW`.
+	ReplacePackage(ctx context.Context, in *ReplacePackageRequest, opts ...grpc.CallOption) (*ReplacePackageResponse, error)
 }
 
 type jobServiceClient struct {
@@ -75,6 +85,16 @@ func (c *jobServiceClient) RetryJob(ctx context.Context, in *RetryJobRequest, op
 	return out, nil
 }
 
+func (c *jobServiceClient) ReplacePackage(ctx context.Context, in *ReplacePackageRequest, opts ...grpc.CallOption) (*ReplacePackageResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReplacePackageResponse)
+	err := c.cc.Invoke(ctx, JobService_ReplacePackage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // JobServiceServer is the server API for JobService service.
 // All implementations must embed UnimplementedJobServiceServer
 // for forward compatibility.
@@ -95,6 +115,15 @@ type JobServiceServer interface {
 	// Errors: those of `RetryPackage`, those of `Submit` for a payload, and `VERSION_TOO_LOW` until an upgrade from a release
 	// without this service is finalized.
 	RetryJob(context.Context, *RetryJobRequest) (*RetryJobResponse, error)
+	// Cancels an unfinished package and submits another, atomically. Unlike the other calls, it does not follow copies.
+	//
+	// The replacement is admitted first, so it needs space, an id and a unique key of its own. Dependents of the cancelled
+	// package do not pass to it. A repeat changes nothing and fails, because the package has finished.
+	//
+	// Requires `manage` on `queue`, and the permissions to submit `replacement`.
+	//
+	// Errors: those of `CancelPackage` and `Submit`, `ID_CONFLICT` or `UNIQUE_KEY_HELD` for a duplicate, and `VERSION_TOO_LOW`.
+	ReplacePackage(context.Context, *ReplacePackageRequest) (*ReplacePackageResponse, error)
 	mustEmbedUnimplementedJobServiceServer()
 }
 
@@ -110,6 +139,9 @@ func (UnimplementedJobServiceServer) GetJob(context.Context, *GetJobRequest) (*G
 }
 func (UnimplementedJobServiceServer) RetryJob(context.Context, *RetryJobRequest) (*RetryJobResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RetryJob not implemented")
+}
+func (UnimplementedJobServiceServer) ReplacePackage(context.Context, *ReplacePackageRequest) (*ReplacePackageResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReplacePackage not implemented")
 }
 func (UnimplementedJobServiceServer) mustEmbedUnimplementedJobServiceServer() {}
 func (UnimplementedJobServiceServer) testEmbeddedByValue()                    {}
@@ -168,6 +200,24 @@ func _JobService_RetryJob_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _JobService_ReplacePackage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReplacePackageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(JobServiceServer).ReplacePackage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: JobService_ReplacePackage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(JobServiceServer).ReplacePackage(ctx, req.(*ReplacePackageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // JobService_ServiceDesc is the grpc.ServiceDesc for JobService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -182,6 +232,10 @@ var JobService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RetryJob",
 			Handler:    _JobService_RetryJob_Handler,
+		},
+		{
+			MethodName: "ReplacePackage",
+			Handler:    _JobService_ReplacePackage_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

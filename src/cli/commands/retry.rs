@@ -140,7 +140,7 @@ async fn change_one(client: &Client, filter: &Filter, action: Action) -> Result<
 }
 
 async fn run_now(client: &Client, queue: &str, id: &str) -> anyhow::Result<Package> {
-    match packages::moved(client, queue, id).await? {
+    match packages::to_retry(client, queue, id).await?.filter(|job| packages::has_moved(job, queue, id)) {
         Some(job) if job.state == State::Dead || job.current.create_time.is_none() => {
             retry(client, queue, id, None).await
         }
@@ -178,11 +178,8 @@ async fn retry(client: &Client, queue: &str, id: &str, if_revision: Option<u64>)
     if if_revision.is_some() && if_revision != named.as_ref().map(|package| package.revision) {
         return Err(refusal.into());
     }
-    let job = match packages::follow(client, queue, id).await {
-        // A dead letter from version 0.1 is found only by its labels.
-        Err(error) if error.is_not_found() => None,
-        result => result?,
-    };
+    // A dead letter from version 0.1 is found only by its labels.
+    let job = packages::to_retry(client, queue, id).await?;
     if let Some(job) = job.clone() {
         if job.stranded {
             let message = format!("{queue}/{id} returns when its dead dependency is retried (NOT_DEAD)");

@@ -61,11 +61,23 @@ pub async fn follow(client: &Client, queue: &str, id: &str) -> Result<Option<cli
     }
 }
 
+/// The job that `retry` and `purge` apply to, if the server finds one.
+pub async fn to_retry(client: &Client, queue: &str, id: &str) -> Result<Option<client::Job>, client::Error> {
+    match client.get_job_to_retry(queue, id).await {
+        Err(error) if error.code() == tonic::Code::Unimplemented || error.is_not_found() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+pub fn has_moved(job: &client::Job, queue: &str, id: &str) -> bool {
+    job.current.queue != queue || job.current.id != id
+}
+
 /// The job, if its current record is another than the named one.
 pub async fn moved(client: &Client, queue: &str, id: &str) -> Result<Option<client::Job>, client::Error> {
     match follow(client, queue, id).await {
         Err(error) if error.is_not_found() => Ok(None),
-        job => Ok(job?.filter(|job| job.current.queue != queue || job.current.id != id)),
+        job => Ok(job?.filter(|job| has_moved(job, queue, id))),
     }
 }
 

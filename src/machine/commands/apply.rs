@@ -138,6 +138,7 @@ impl Machine {
             Op::Reclaim(op) => self.on_reclaim(op),
             Op::Heard(op) => self.on_heard(op),
             Op::Cancel(op) => self.on_cancel(op),
+            Op::Replace(op) => self.on_replace(op),
             Op::Retry(op) => self.on_retry(op),
             Op::RetryJob(op) => self.on_retry_job(op),
             Op::Purge(op) => self.on_purge(op),

@@ -14,6 +14,7 @@ pub mod park;
 pub mod provider;
 pub mod queue;
 pub mod quota;
+mod replace;
 pub mod restart;
 pub mod restore;
 pub mod route;

@@ -224,7 +224,7 @@ impl Machine {
         })
     }
 
-    fn check_revision(&self, slot: Slot, expected: Option<u64>) -> Result<()> {
+    pub(super) fn check_revision(&self, slot: Slot, expected: Option<u64>) -> Result<()> {
         expect(self.state.packages.at(slot).revision(), expected)
     }
 }

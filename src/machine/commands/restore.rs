@@ -81,9 +81,7 @@ impl Machine {
         for (package, details) in packages.iter_mut().zip(details) {
             if let Some(run) = &mut details.run {
                 run.job_end = None;
-                if self.state.has(version::JOBS) {
-                    run.has_id.get_or_insert(true);
-                } else {
+                if !self.state.has(version::JOBS) {
                     (run.identity, run.has_id, run.job_failure, run.is_traced) = Default::default();
                 }
             }

@@ -164,6 +164,7 @@ impl Machine {
             run.id = former.run_id.as_str().into();
             if let Some(job) = job {
                 run.identify(job, &id);
+                run.has_id = Some(true);
             }
         });
         self.index.jobs.set_copy(slot, package, true);

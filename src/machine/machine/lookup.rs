@@ -118,7 +118,18 @@ impl Machine {
     /// The stored records of the job that an id names, newest first, back to the one that has the id. Without that
     /// one, the id names the job that last had it, if it began so. A tombstone ends that job unless it is DEAD, as it
     /// is whenever the job has a newer record (see `lifecycle::tombstones`). The id of a copy leads to its dead letter.
+    ///
+    /// An id that its queue has forgotten names a job only if that is recorded as the last to have had it.
     pub(crate) fn records_of(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
+        self.find_records(queue, id, |newest| newest.has_id().is_some())
+    }
+
+    /// Older machine versions did not record who last had an id. A retry still finds a dead job by it, as it did there.
+    pub(crate) fn records_to_retry(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
+        self.find_records(queue, id, |newest| newest.has_id().is_some() || newest.is_retriable())
+    }
+
+    fn find_records(&self, queue: QueueNo, id: &str, keeps_forgotten_id: fn(&Package) -> bool) -> Vec<Slot> {
         let (named, name) = (id.into(), self.state.queues.at(queue).name.as_str());
         if let Some(slot) = self.find(queue, &named) {
             return self.later_records(slot).into_iter().chain([slot]).collect();
@@ -138,12 +149,9 @@ impl Machine {
             (job.id != id || tombstone.is_some()).then_some(job)
         });
         let records = job.map(|job| self.job_records(job)).unwrap_or_default();
-        // Older machine versions did not record the reuse of an id. One that they forgot leads only to a dead job.
-        let is_dead = |newest: &Package| newest.job_state() == Phase::Dead && !newest.is_outdated();
-        let is_doubtful = |newest: &Package| newest.has_id().is_none() && !is_dead(newest);
         let is_forgotten = began_so.is_some() && tombstone.is_none();
         match records.first() {
-            Some(newest) if is_forgotten && is_doubtful(self.state.packages.at(*newest)) => Vec::new(),
+            Some(newest) if is_forgotten && !keeps_forgotten_id(self.state.packages.at(*newest)) => Vec::new(),
             _ => records,
         }
     }

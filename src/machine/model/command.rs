@@ -12,10 +12,10 @@ pub use wharf_base::proto::internal::{
     Failed, Fingerprint, FireSchedules, Flow, GroupLimits, Heard, KindConcurrency, LeaderStarted, Lease, LimitsByGroup,
     MemberSettings, NamedStep, Names, NewPackage, NoteBackup, OnBehalf, OpenSession, PackageRef, Park, PauseGroup,
     PauseQueue, Principal, Provider, Publish, Purge, QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim,
-    RecordSteps, Redrive, Release, ReleaseAndPause, Report, ReportProgress, RequestCancellation, ResolveDead, Restore,
-    RestoredResult, Retry, RetryJob, RewindClock, Route, Schedule, SealQueue, SendMessage, SetAttribute, SetCluster,
-    SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows, Suspend, Tick, Unpark,
-    UpdateGroup, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
+    RecordSteps, Redrive, Release, ReleaseAndPause, Replace, Report, ReportProgress, RequestCancellation, ResolveDead,
+    Restore, RestoredResult, Retry, RetryJob, RewindClock, Route, Schedule, SealQueue, SendMessage, SetAttribute,
+    SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows, Suspend, Tick,
+    Unpark, UpdateGroup, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
 };
 use wharf_base::types::{PackageId, Revision, State, State as Phase};
 

@@ -88,8 +88,10 @@ impl Package {
         if let Some(job) = &mut run.identity {
             job.is_detached = self.detached_from().is_some();
         }
+        if self.with_identity(|job| (job.queue, job.id) == (self.body.queue().as_str(), &self.body.id().text())) {
+            run.has_id = Some(true);
+        }
         if !(self.is_letter() && run.is_letter) {
-            run.has_id.get_or_insert(true);
             run.is_traced = !(self.may_have_died_as_letter() && place_of_death(self)[0] == queue);
         }
     }

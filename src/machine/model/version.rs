@@ -82,7 +82,7 @@ pub const ALERT_RESERVE: u32 = 6;
 pub const MEMBER_SETTINGS: u32 = 7;
 /// From this version on, accepted work continues up to a ceiling, where it is parked. Quotas have submit rates.
 pub const CEILINGS: u32 = 7;
-/// From this version on, the dependents of a dead job are kept and return with it, and there is the command `RetryJob`.
+/// From this version on, the dependents of a dead job are kept and return with it, and there are `RetryJob` and `Replace`.
 pub const JOBS: u32 = 7;
 /// From this version on there are identity providers.
 pub const PROVIDERS: u32 = 7;
@@ -164,7 +164,7 @@ pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
         Some(Op::Restore(_) | Op::NoteBackup(_)) => Some(BACKUP),
         Some(Op::ResolveDead(_)) => Some(RESOLVE_DEAD),
         Some(Op::ChangePackages(_)) => Some(SELECTION),
-        Some(Op::RetryJob(_)) => Some(JOBS),
+        Some(Op::RetryJob(_) | Op::Replace(_)) => Some(JOBS),
         Some(Op::Signal(signal)) if !signal.key.is_empty() => Some(WORKFLOWS),
         Some(Op::RecordSteps(_) | Op::Suspend(_) | Op::Signal(_) | Op::ReportProgress(_)) => Some(STEPS),
         Some(Op::OnBehalf(_) | Op::ChangeQuota(_) | Op::Adopt(_)) => Some(ISOLATION),

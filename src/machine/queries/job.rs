@@ -32,8 +32,16 @@ pub struct Job<'a> {
 impl Machine {
     /// The current record of a job. If that was removed or the caller may not read it, the job's end as far as it is known.
     pub fn job(&self, queue: &str, id: &str, may_read: &dyn Fn(&str) -> bool) -> Result<Job<'_>> {
+        self.job_with(self.records_of(self.queue_no(queue)?, id), queue, id, may_read)
+    }
+
+    /// Like [`Machine::job`], but also finds a dead job whose id an older machine version has forgotten.
+    pub fn job_to_retry(&self, queue: &str, id: &str, may_read: &dyn Fn(&str) -> bool) -> Result<Job<'_>> {
+        self.job_with(self.records_to_retry(self.queue_no(queue)?, id), queue, id, may_read)
+    }
+
+    fn job_with(&self, records: Vec<Slot>, queue: &str, id: &str, may_read: &dyn Fn(&str) -> bool) -> Result<Job<'_>> {
         let (number, packages) = (self.queue_no(queue)?, &self.state.packages);
-        let records = self.records_of(number, id);
         let readable = records.iter().copied().find(|slot| may_read(packages.at(*slot).body.queue().as_str()));
         let is_named = readable == self.find(number, &id.into());
         let view = |slot| if is_named { self.package_view(slot) } else { self.job_view(slot) };
@@ -70,7 +78,7 @@ impl Machine {
         })
     }
 
-    /// The current record of a dead dependency, if another package has taken its id.
+    /// The current record of a dead dependency, if its id no longer names it.
     pub fn displaced_dependency(&self, input: &Input) -> Option<PackageView> {
         let is_awaited = |slot: &Slot| self.state.packages.at(*slot).create_revision.0 == input.awaits;
         let named = self.records_of(self.index.queue(input.queue.as_str())?, &input.id);

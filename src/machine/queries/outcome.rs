@@ -17,21 +17,12 @@ impl Machine {
         if let Some(letter) = self.locate(queue, id).filter(|slot| self.state.packages.at(*slot).is_letter()) {
             return Ok(self.package_view(letter));
         }
-        let number = self.queue_no(queue)?;
-        let records = self.records_of(number, id);
+        let records = self.records_of(self.queue_no(queue)?, id);
         let letter = records.first().map(|slot| self.state.packages.at(*slot)).filter(|newest| {
             newest.is_letter_of_its_job() && !newest.is_outdated() && may_read(newest.body.queue().as_str())
         });
         let death = letter.and_then(|letter| self.end_view(letter.job_end(Phase::Dead)?, &records, may_read));
-        let end = death.map_or_else(|| self.job(queue, id, may_read).map(|job| job.current), Ok)?;
-        // An older machine version did not record whether another job has had a forgotten id.
-        let is_doubtful = records.first().is_some_and(|newest| self.state.packages.at(*newest).has_id().is_none())
-            && self.content_hash_of(number, &id.into()).is_none();
-        Ok(if is_doubtful && end.state == Phase::Dead && !end.has_unknown_outcome() {
-            self.with_unknown_outcome(end)
-        } else {
-            end
-        })
+        death.map_or_else(|| self.job(queue, id, may_read).map(|job| job.current), Ok)
     }
 
     /// The record as which a job ended, or what is known about it.

@@ -310,7 +310,9 @@ impl Machine {
         let had_id = || {
             let last = label(body, ORIGIN_ID).filter(|_| !origin.is_empty() && died_in().is_some());
             let ids_of_job = original().into_iter().flat_map(|original| [Some(original.id), died_as(package)]);
-            ids_of_job.flatten().chain(last).any(|id| ids.contains(&id.into()))
+            let run = package.detached_from().filter(|_| filter.follows_jobs());
+            let first = run.and_then(|run| Identity::of_run(run, None, &body.id().text())).map(|job| job.id);
+            ids_of_job.flatten().chain(first).chain(last).any(|id| ids.contains(&id.into()))
         };
         wanted.takes(package, if selects_jobs && wanted.states != 0 { package.job_state() } else { package.phase })
             && (conditions.is_empty() || package.condition(conditions).is_some())

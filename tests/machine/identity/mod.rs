@@ -239,7 +239,7 @@ fn every_reader_agrees_on_the_current_record_and_state_of_a_job() {
 }
 
 #[test]
-#[should_panic(expected = "JOB_OUTCOME_UNKNOWN")]
+#[should_panic(expected = "left: None\n right: Some((\"dead/")]
 fn the_model_rejects_a_machine_version_without_job_identity() {
     run(0, version::JOBS - 1);
 }

@@ -8,9 +8,9 @@ use wharf_machine::command::{
     CheckState, CloseSession, Command, Complete, Completion, CreateAlert, CreateQueue, CreateRoute, DeleteAlert,
     DeleteAttribute, DeleteQueue, DeleteRoute, DetachSession, DrainSession, Extend, Extension, Fail, Failed,
     Fingerprint, Heard, LeaderStarted, Lease, MemberSettings, NewPackage, NoteBackup, OnBehalf, Op, OpenSession, Park,
-    PauseQueue, Provider, Publish, Purge, Quota, RaiseVersion, Reclaim, Redrive, Release, Report, ResolveDead, Restore,
-    Retry, RewindClock, SealQueue, SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Speaker,
-    Submit, Tick, Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
+    PauseQueue, Provider, Publish, Purge, Quota, RaiseVersion, Reclaim, Redrive, Release, Replace, Report, ResolveDead,
+    Restore, Retry, RewindClock, SealQueue, SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory,
+    Speaker, Submit, Tick, Unpark, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
 };
 
 use super::{Pending, Result, Runner};
@@ -183,6 +183,12 @@ impl Runner {
                 ids.push(id.clone());
                 let reason = args.text("reason").unwrap_or_default();
                 Op::Cancel(Cancel { queue, id, reason, if_revision: args.number("if_revision")? })
+            }
+            "replace" => {
+                let ((queue, id), if_revision) = (self.package_name(args)?, args.number("if_revision")?);
+                let Op::Submit(mut new) = self.submit(args, &mut ids)? else { unreachable!() };
+                let cancel = Some(Cancel { queue, id, reason: "replaced".into(), if_revision });
+                Op::Replace(Replace { cancel, replacement: new.packages.pop().map(Box::new) })
             }
             "retry" => {
                 let (queue, id) = self.package_name(args)?;

@@ -119,7 +119,7 @@ impl Runner {
     /// Follows the job first, as the server does.
     pub(super) fn retry_job(&self, args: &mut Args) -> Result<Op> {
         let (queue, id) = self.package_name(args)?;
-        let job = self.harness.machine.job(&queue, &id, &|_| true).map_err(|reject| format!("{reject:?}"))?;
+        let job = self.harness.machine.job_to_retry(&queue, &id, &|_| true).map_err(|reject| format!("{reject:?}"))?;
         Ok(Op::RetryJob(RetryJob {
             queue: job.current.queue.to_string(),
             id: job.current.id.to_string(),

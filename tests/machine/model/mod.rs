@@ -360,6 +360,7 @@ impl Model {
             | Op::Signal(_)
             | Op::SendMessage(_)
             | Op::RetryJob(_)
+            | Op::Replace(_)
             | Op::ContinueAs(_)
             | Op::RequestCancellation(_)
             | Op::RetryFromStep(_)

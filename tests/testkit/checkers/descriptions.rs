@@ -78,6 +78,8 @@ pub fn describe(invariant: &str) -> Option<&'static str> {
         scheduling::SELECTION => "An action at the revision of a count changes exactly the counted packages.",
         scheduling::QUEUE_KINDS => "A session receives from each queue exactly the kinds that it named for it.",
         scheduling::DEPTH_FIRST => "No continuation is refused in a pipeline that fits only depth first.",
+        scheduling::REPLACEMENT => "Of a package and its concurrent replacements, exactly one runs.",
+        scheduling::PROGRESS => "A completed wait excuses earlier attempts, unless it is marked `no_progress`.",
         scheduling::CEILING => {
             "A pipeline exceeds its quota's ceiling by at most one command. It ends, or raises the alarm and ends once the ceiling is raised."
         }

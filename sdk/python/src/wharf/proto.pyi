@@ -1492,7 +1492,8 @@ class GetJobRequest(_Message):
     id: _b.str
     stale_ok: _b.bool
     with_payload: _b.bool
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., stale_ok: _t.Any = ..., with_payload: _t.Any = ...) -> None: ...
+    for_retry: _b.bool
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., stale_ok: _t.Any = ..., with_payload: _t.Any = ..., for_retry: _t.Any = ...) -> None: ...
 
 class GetJobResponse(_Message):
     package: Package
@@ -1514,6 +1515,19 @@ class RetryJobResponse(_Message):
     package: Package
     revision: _b.int
     def __init__(self, *, package: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class ReplacePackageRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    reason: _b.str
+    if_revision: _b.int
+    replacement: NewPackage
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., reason: _t.Any = ..., if_revision: _t.Any = ..., replacement: _t.Any = ...) -> None: ...
+
+class ReplacePackageResponse(_Message):
+    id: _b.str
+    revision: _b.int
+    def __init__(self, *, id: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
 class SetPriorityRequest(_Message):
     node: _b.int

@@ -80,10 +80,13 @@ pub async fn current_copies(
     let (copied, others): (Vec<_>, Vec<_>) = ids.iter().cloned().partition(|id| copied.contains(id));
     let mut copies = if dead && !others.is_empty() { follow(client, queue, &others).await? } else { BTreeMap::new() };
     for id in copied {
-        let job = packages::moved(client, queue, &id).await?;
-        let job = job.filter(|job| {
-            if dead { job.retriable } else { job.state != State::Dead && job.current.create_time.is_some() }
-        });
+        let job = if dead {
+            let job = packages::to_retry(client, queue, &id).await?;
+            job.filter(|job| job.retriable && packages::has_moved(job, queue, &id))
+        } else {
+            let job = packages::moved(client, queue, &id).await?;
+            job.filter(|job| job.state != State::Dead && job.current.create_time.is_some())
+        };
         copies.extend(job.map(|job| (id, Package { payload: Default::default(), ..job.current })));
     }
     Ok(copies)

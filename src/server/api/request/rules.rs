@@ -124,6 +124,8 @@ rules! { r, c, m;
     GetWorkerRequest: c.some(Read);
 
     GetJobRequest: c.need(Read, &r.queue), redact |response, grant| payloads(&mut response.package, grant);
+    ReplacePackageRequest: c.need(Manage, &r.queue).and_then(|()| present(&r.replacement, |new| c.package(new))),
+        audit format!("{} {}", r.queue, r.id);
     RetryJobRequest: c.retry(&r.queue, r.payload.is_some()), audit match &r.payload {
         Some(payload) => format!("{} {} with a new payload of {} bytes", r.queue, r.id, payload.len()),
         None => format!("{} {}", r.queue, r.id),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use wharf_base::types::{QueueName, limits};
-use wharf_machine::command::{ChargeQueues, Command, NewPackage, OnBehalf, Op, Restore, Submit};
+use wharf_machine::command::{ChargeQueues, Command, NewPackage, OnBehalf, Op, Replace, Restore, SendMessage, Submit};
 
 use super::{Call, Check};
 use crate::raft::Team;
@@ -18,6 +18,8 @@ impl Call {
             Op::Submit(Submit { packages, .. }) | Op::Restore(Restore { packages, .. }) => {
                 packages.first().map_or("", |package| QueueName::namespace_of(&package.queue))
             }
+            Op::Replace(Replace { replacement: Some(new), .. })
+            | Op::SendMessage(SendMessage { start: Some(new), .. }) => QueueName::namespace_of(&new.queue),
             _ => "",
         })
     }

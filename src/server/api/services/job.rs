@@ -1,31 +1,39 @@
-//! `JobService`: reads and retries the current record of a job.
+//! `JobService`: reads and retries the current record of a job, and replaces a package.
 
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::job_service_server::JobService;
 use wharf_base::types::permission::Action;
 use wharf_base::types::{Revision, State, limits};
-use wharf_machine::command::{NewPackage, Op, RetryJob};
+use wharf_machine::command::{Cancel, NewPackage, Op, Replace, RetryJob};
 use wharf_machine::job::{Identity, Job};
 use wharf_machine::view::PackageView;
 use wharf_machine::{Machine, Reject, Reply, version};
 
 use super::package::key;
+use super::package::submit::admit_one;
+use super::worker::capacity::lane_for;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
 use crate::api::request::{Call, Check, Core, Placement, Rpc, unary_service};
+use crate::api::text::cut;
 use crate::raft::handle::Lane;
 
 unary_service! {
     JobService {
         async fn get_job(GetJobRequest) -> GetJobResponse;
         async fn retry_job(RetryJobRequest) -> RetryJobResponse;
+        async fn replace_package(ReplacePackageRequest) -> ReplacePackageResponse;
     }
 }
 
 /// Follows a job as far as the caller may read.
 pub(super) fn follow<'a>(machine: &'a Machine, call: &Call, queue: &str, id: &str) -> Result<Job<'a>, Reject> {
     machine.job(queue, id, &|queue| call.grant().allows(Action::Read, queue))
+}
+
+fn to_retry<'a>(machine: &'a Machine, call: &Call, queue: &str, id: &str) -> Result<Job<'a>, Reject> {
+    machine.job_to_retry(queue, id, &|queue| call.grant().allows(Action::Read, queue))
 }
 
 /// The record that a wait or a cancellation applies to.
@@ -75,8 +83,9 @@ impl Rpc for v1::GetJobRequest {
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let queue = key(&self.queue, &self.id)?;
+        let find = if self.for_retry { to_retry } else { follow };
         let read = |machine: &Machine| {
-            follow(machine, call, queue.as_str(), &self.id).map(|job| {
+            find(machine, call, queue.as_str(), &self.id).map(|job| {
                 (
                     job.current,
                     job.state as i32,
@@ -104,7 +113,7 @@ impl Rpc for v1::RetryJobRequest {
         problems.check()?;
         core.require_version(version::JOBS)?;
         let read =
-            |machine: &Machine| follow(machine, call, queue.as_str(), &id).map(|job| (job.current, job.retry_in));
+            |machine: &Machine| to_retry(machine, call, queue.as_str(), &id).map(|job| (job.current, job.retry_in));
         let (current, to) = core.read(false, call, read).await?.0?;
         let (from, to) = (current.queue.to_string(), to.ok_or(Reject::NotDead { state: current.state })?.to_string());
 
@@ -130,5 +139,25 @@ impl Rpc for v1::RetryJobRequest {
             }
             _ => Err(Refusal::Internal("unexpected state machine reply to a retry")),
         }
+    }
+}
+
+impl Rpc for v1::ReplacePackageRequest {
+    async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
+        let Self { queue, id, reason, if_revision, replacement } = self.clone();
+        let (queue, mut problems) = (key(&queue, &id)?.to_string(), Problems::default());
+        if replacement.is_none() {
+            problems.bad(At::Top, "replacement", "is required");
+        }
+        problems.check()?;
+        core.require_version(version::JOBS)?;
+
+        let new = admit_one(core, call, &replacement.unwrap_or_default()).await?;
+        let cancel = Some(Cancel { queue, id, reason: cut(reason, limits::MAX_MESSAGE_BYTES), if_revision });
+        let (id, lane) = (new.id.clone(), lane_for(core, std::slice::from_ref(&new)));
+        let op = Op::Replace(Replace { cancel, replacement: Some(new.into()) });
+        core.ready_to_submit(&op, call).await?;
+        let (_, revision) = core.propose(lane, op, call).await?;
+        Ok(v1::ReplacePackageResponse { id, revision: revision.0 })
     }
 }

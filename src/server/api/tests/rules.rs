@@ -69,6 +69,7 @@ fn cases() -> Vec<Case> {
         stream("PackageService/SubmitStream", of!(SubmitStreamRequest, packages: vec![new()]), &["submit"]),
         on_q(of!(GetPackageRequest, queue: q()), &["read"]),
         on_q(of!(GetJobRequest, queue: q()), &["read"]),
+        on_q(of!(ReplacePackageRequest, queue: q(), replacement: Some(new())), &["manage", "submit"]),
         on_q(of!(RetryJobRequest, queue: q()), &["manage"]),
         on_q(of!(ListPackagesRequest, queue: q()), &["read"]),
         on_q(of!(WaitPackageRequest, queue: q()), &["read"]),

@@ -40,6 +40,8 @@ pub const REPAIR: &str = "a retry from a step keeps the earlier ones";
 pub const SUBMIT_RATE: &str = "submit rates hold";
 pub const SELECTION: &str = "an action changes what was counted";
 pub const QUEUE_KINDS: &str = "kinds apply per queue";
+pub const REPLACEMENT: &str = "a replacement is atomic";
+pub const PROGRESS: &str = "only progress earns attempts";
 pub const CEILING: &str = "pipelines follow the ceiling";
 pub const DEPTH_FIRST: &str = "continuations stay below the ceiling";
 
@@ -70,6 +72,8 @@ pub const INVARIANTS: &[&str] = &[
     SUBMIT_RATE,
     SELECTION,
     QUEUE_KINDS,
+    REPLACEMENT,
+    PROGRESS,
     CEILING,
     DEPTH_FIRST,
 ];

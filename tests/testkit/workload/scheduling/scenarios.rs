@@ -2,6 +2,7 @@
 
 mod continuations;
 mod flow;
+mod generated;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::{BoxFuture, pending};
@@ -21,7 +22,7 @@ use crate::checkers::scheduling::{
 /// A name, which its queues also have, and a script.
 pub type Scenario = (&'static str, fn(&mut Trial) -> BoxFuture<'_, Result<()>>);
 
-pub const ALL: [Scenario; 30] = [
+pub const ALL: [Scenario; 33] = [
     ("redrive-in-place", |trial| Box::pin(trial.redrive(false))),
     ("redrive-dead-letters", |trial| Box::pin(trial.redrive(true))),
     ("restore", |trial| Box::pin(trial.restore())),
@@ -54,6 +55,9 @@ pub const ALL: [Scenario; 30] = [
     ("kinds-per-queue", |trial| Box::pin(trial.kinds_per_queue())),
     ("submit-rate", |trial| Box::pin(trial.submit_rate())),
     ("reused-id", |trial| Box::pin(trial.reused_id())),
+    ("replacement", |trial| Box::pin(trial.replacement())),
+    ("wait-with-progress", |trial| Box::pin(trial.wait_in_last_attempt(false))),
+    ("wait-without-progress", |trial| Box::pin(trial.wait_in_last_attempt(true))),
 ];
 
 /// Runs with every seed.
