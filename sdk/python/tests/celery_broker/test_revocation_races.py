@@ -1,4 +1,4 @@
-"""Whatever happens between two calls of `revoke`, the task never runs and is reported: once, unless a call fails."""
+"""Whatever happens between two calls of `revoke`, the task never runs and is reported once."""
 
 import itertools
 from functools import partial
@@ -69,11 +69,9 @@ def test_an_interrupted_revocation_is_reported(app, worker, node, client, tasks,
         client.pause_queue(tasks)
         result = app.send_task("echo", [after])
         was_interrupted = revoke_with(app, result.id, interrupt, after)
-        if fault:  # Skips the delay of a notice that was left behind.
-            node.run("retry", tasks, "--now", "--state", "scheduled", "--kind", "celery.revoked", "--yes")
         deliver()
         running.expect("<total>", after if fault else 2 * after - (not was_interrupted))
-        assert running.output.count(f"<revoked {result.id}>") in ((1, 2) if fault else (1,)), after
+        assert running.output.count(f"<revoked {result.id}>") == 1, after
         assert not list(client.list_packages(tasks, states=["SCHEDULED"]))
         assert client.get(tasks, result.id).state == "CANCELLED"
         with pytest.raises(TaskRevokedError):  # Before Celery 5.7, `state` misses a reply that another `get` has read.
@@ -82,6 +80,18 @@ def test_an_interrupted_revocation_is_reported(app, worker, node, client, tasks,
             break
     assert after > 1
     assert "<echo" not in running.output
+
+
+def test_a_task_and_its_notice_never_wait_together(app, client, tasks):
+    """An older worker ignores the signal. It would run the task and then report it as revoked."""
+
+    def check():
+        assert len(list(client.list_packages(tasks, states=["SCHEDULED", "READY"]))) == after
+
+    for after in itertools.count(1):
+        if not revoke_with(app, app.send_task("echo").id, check, after):
+            break
+    assert after > 3
 
 
 def test_a_token_that_cannot_cancel_leaves_no_notice(stack, new_app):

@@ -3,9 +3,8 @@
 First, every package gets a Wharf signal that revokes its later deliveries. That needs no payload, so it is quick.
 
 Then each waiting package is replaced by a notice with the same payload, for which a worker stores the state REVOKED,
-sends Celery's signal and event, and ends the task's chord. The notice is stored first, so that an interruption cannot
-lose it, but is delayed for as long as the cancellation may take. It is then made ready, or withdrawn if a worker or
-another client has come first. Only an interruption can therefore cause a second report.
+sends Celery's signal and event, and ends the task's chord. That is one atomic call. If the cluster refuses it, for
+example before an upgrade or in a sealed queue, the package is cancelled first and the notice follows.
 
 A leased package may be running, so it only gets a checkpoint. That has the signal's effect, and needs no `manage`.
 Its worker may have started after the broadcast, so the workers are then notified once more.
@@ -16,9 +15,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import cache, partial
 from typing import Any
-from uuid import uuid4
 
 from kombu.serialization import dumps, registry
 from kombu.utils.functional import maybe_list
@@ -34,6 +31,7 @@ MAX_SEARCHES = 20
 MAX_RACES = 10
 _DEAD_LETTER = "wharf.attempts"
 _UNFINISHED = [SCHEDULED, READY, LEASED]
+_CHANGED = (AlreadyFinished, NotFound, RevisionMismatch)
 
 log = logging.getLogger("wharf")
 
@@ -46,11 +44,10 @@ def apply(broker: Broker, command: Mapping[str, Any]) -> bool:
     try:
         found = find(broker, _queues(broker), labels, _UNFINISHED)
         tasks = (each for each in found if _DEAD_LETTER not in each.labels and REVOKED not in each.labels)
-        packages = [(each, _is_accepted(_signal, broker, each)) for each in tasks]
-        may_manage = cache(partial(_is_accepted, _check_manage, broker))
+        packages = [(each, _signal(broker, each)) for each in tasks]
         for package, is_signalled in packages:
             try:
-                is_held |= _revoke(broker, package, notice_first=is_signalled and may_manage(package.queue))
+                is_held |= _revoke(broker, package)
             except Error as error:
                 if is_signalled and not status.is_transient(error):
                     outcome = "is revoked, but may stay queued until a worker receives it"
@@ -117,15 +114,11 @@ def _queues(broker: Broker) -> list[str]:
     return [queue.name for queue in queues if queue.stats.scheduled or queue.stats.ready or queue.stats.leased]
 
 
-def _signal(broker: Broker, package: proto.Package) -> None:
+def _signal(broker: Broker, package: proto.Package) -> bool:
+    """Returns whether it was accepted. Cancelling can work where this fails, as on a full disk."""
     request = proto.SignalPackageRequest(queue=package.queue, id=package.id, name=REVOKED)
-    broker.write(request, proto.SignalPackageResponse)
-
-
-def _is_accepted(call: Callable[..., None], *args: object) -> bool:
-    """Cancelling can work where other calls fail, as on a full disk."""
     try:
-        call(*args)
+        broker.write(request, proto.SignalPackageResponse)
     except Error as error:
         if status.is_transient(error):
             raise
@@ -133,14 +126,7 @@ def _is_accepted(call: Callable[..., None], *args: object) -> bool:
     return True
 
 
-def _check_manage(broker: Broker, queue: str) -> None:
-    """A client that cannot cancel could not withdraw a notice either."""
-    nothing = proto.PackageFilter(queue=queue, ids=[REVOKED])
-    request = proto.ChangePackagesRequest(filter=nothing, action="CANCEL", validate_only=True)
-    broker.read(request, proto.ChangePackagesResponse)
-
-
-def _revoke(broker: Broker, package: proto.Package, notice_first: bool) -> bool:
+def _revoke(broker: Broker, package: proto.Package) -> bool:
     """Returns whether a worker holds the package."""
     with suppress(NotFound):
         for races in range(MAX_RACES):
@@ -151,32 +137,40 @@ def _revoke(broker: Broker, package: proto.Package, notice_first: bool) -> bool:
                     with suppress(PermissionDenied):  # The lease is another principal's, whose worker marks it.
                         mark(broker, package)
                 elif package.state in _UNFINISHED:
-                    _cancel(broker, package, notice_first)
+                    _replace(broker, package)
                 return bool(package.state == LEASED)
     return False
 
 
-def _cancel(broker: Broker, package: proto.Package, notice_first: bool) -> None:
+def _replace(broker: Broker, package: proto.Package) -> None:
     if package.redacted:
         raise PermissionDenied(f"the token lacks the permission read-payload on {package.queue}")
-    # No two attempts share a notice, so none can withdraw that of a cancellation which has succeeded.
-    queue, notice = package.queue, f"{package.id[:200]}.{uuid4().hex}.revoked"
-    has_notice = notice_first and _is_accepted(_notify, broker, package, notice, broker.settings.timeout)
+
+    def replace(notice: proto.NewPackage) -> None:
+        request = proto.ReplacePackageRequest(
+            queue=package.queue, id=package.id, reason="revoked", if_revision=package.revision, replacement=notice
+        )
+        broker.transfer(request, proto.ReplacePackageResponse)
+
     try:
-        cancel = proto.CancelPackageRequest(queue=queue, id=package.id, reason="revoked", if_revision=package.revision)
-        broker.write(cancel, proto.CancelPackageResponse)
-    except (AlreadyFinished, NotFound, RevisionMismatch) as error:
-        if not (error.outcome_unknown and _may_be_cancelled(broker, package)):
-            if has_notice:
-                broker.write(proto.CancelPackageRequest(queue=queue, id=notice), proto.CancelPackageResponse)
+        _send_notice(package, replace)
+    except Error as error:
+        if isinstance(error, _CHANGED) or status.is_transient(error):
             raise
-    if has_notice:
-        ready = proto.ChangePackagesRequest(filter=proto.PackageFilter(queue=queue, ids=[notice]), action="RUN_NOW")
-        with suppress(Error):  # The delay ends by itself.
-            broker.write(ready, proto.ChangePackagesResponse)
-        return
+        _cancel_and_notify(broker, package)
+
+
+def _cancel_and_notify(broker: Broker, package: proto.Package) -> None:
+    request = proto.CancelPackageRequest(
+        queue=package.queue, id=package.id, reason="revoked", if_revision=package.revision
+    )
     try:
-        _notify(broker, package, notice)  # The cancellation may have freed the space for it.
+        broker.write(request, proto.CancelPackageResponse)
+    except _CHANGED as error:
+        if not (error.outcome_unknown and _may_be_cancelled(broker, package)):
+            raise
+    try:
+        _send_notice(package, lambda new: broker.transfer(proto.SubmitRequest(packages=[new]), proto.SubmitResponse))
     except Error as error:
         log.warning("task %s is cancelled, but its result may not become REVOKED: %s", package.id, error)
 
@@ -187,21 +181,19 @@ def _may_be_cancelled(broker: Broker, package: proto.Package) -> bool:
     return True
 
 
-def _notify(broker: Broker, package: proto.Package, id: str, delay: float = 0) -> None:
+def _send_notice(package: proto.Package, send: Callable[[proto.NewPackage], object]) -> None:
     notice = proto.NewPackage(
         queue=package.queue,
-        id=id,
+        id=f"{package.id[:200]}.{package.revision}.revoked",  # A task's id can be used again.
         kind=REVOKED,
         payload=package.payload,
         content_type=package.content_type,
         priority=MAX_PRIORITY,
         continuation=True,
     )
-    if delay:
-        notice.delay.FromMilliseconds(int(1000 * delay))
     try:
-        broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
+        send(notice)
     except ValidationFailed:  # The queue requires the kinds or labels of its tasks.
         notice.labels.update({key: value for key, value in package.labels.items() if not key.startswith("wharf.")})
         notice.kind, notice.labels[REVOKED] = package.kind, "true"
-        broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse)
+        send(notice)
