@@ -155,7 +155,7 @@ def _replace(broker: Broker, package: proto.Package) -> None:
     try:
         _send_notice(package, replace)
     except Error as error:
-        if isinstance(error, _CHANGED) or status.is_transient(error):
+        if isinstance(error, _CHANGED) or (status.is_transient(error) and error.reason != "VERSION_TOO_LOW"):
             raise
         _cancel_and_notify(broker, package)
 
