@@ -91,7 +91,7 @@ impl Machine {
         let slot = match self.package_slot(queue, id) {
             Ok(slot) => self.recipient(slot),
             Err(reject) => {
-                let current = self.records_to_retry(self.queue_no(queue)?, id).first().copied();
+                let current = self.records_to_retry(self.queue_no(queue)?, id, &|_| true).first().copied();
                 current.filter(|slot| self.state.packages.at(*slot).belongs_to(queue)).ok_or(reject)?
             }
         };

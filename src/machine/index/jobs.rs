@@ -21,6 +21,8 @@ pub struct Jobs {
     letters_of_copies: BTreeMap<(u64, u64), Slot>,
     /// By the hash of [`Package::detached_from`] and the creation revision.
     detached: BTreeMap<(u64, u64), Slot>,
+    /// The same records, by the hash of [`Package::detached_id`].
+    detached_ids: BTreeMap<(u64, u64), Slot>,
     /// Unfinished and DEAD dead letters, by origin queue.
     pub letters: BTreeMap<Box<str>, u64>,
     /// The DEAD ones, by origin queue and by the queue that stores them.
@@ -42,6 +44,9 @@ impl Jobs {
         }
         if let Some(run_id) = package.detached_from() {
             toggle(&mut self.detached, (hash_of(run_id), package.create_revision.0), slot, present);
+            if let Some(id) = package.detached_id() {
+                toggle(&mut self.detached_ids, (id_key(id), package.create_revision.0), slot, present);
+            }
         }
     }
 
@@ -75,11 +80,12 @@ impl Jobs {
         std::iter::successors(before(u64::MAX), move |(key, _)| before(key.2)).map(|(_, slot)| *slot)
     }
 
-    /// The copies of the jobs that had this id in any queue.
-    pub fn copies(&self, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
-        let id = id_key(id);
-        let range = (id, 0, 0, 0)..=(id, u64::MAX, u64::MAX, u64::MAX);
-        self.copies.range(range).rev().map(|(_, slot)| *slot)
+    /// The copies of the packages that had this id in any queue.
+    pub fn with_former_id(&self, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
+        let key = id_key(id);
+        let copies = self.copies.range((key, 0, 0, 0)..=(key, u64::MAX, u64::MAX, u64::MAX)).rev();
+        let detached = self.detached_ids.range((key, 0)..=(key, u64::MAX)).map(|(_, slot)| *slot);
+        copies.map(|(_, slot)| *slot).chain(self.letters_of_copy(id)).chain(detached)
     }
 
     /// The copies of one job, newest first.

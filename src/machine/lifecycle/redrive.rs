@@ -120,7 +120,8 @@ impl Machine {
     fn may_take_id_back(&self, package: &Package, queue: QueueNo, id: &str) -> bool {
         let is_own = |record: &Slot| package.with_identity(|job| self.state.packages.at(*record).is_record_of(job));
         self.find(queue, &id.into()).is_none_or(|record| self.state.packages.at(record).moved())
-            && (!self.state.has(version::JOBS) || self.records_to_retry(queue, id).first().is_none_or(is_own))
+            && (!self.state.has(version::JOBS)
+                || self.records_to_retry(queue, id, &|_| true).first().is_none_or(is_own))
     }
 
     /// Retries a DEAD or stranded package in its own queue.

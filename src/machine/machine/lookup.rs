@@ -7,7 +7,7 @@ use wharf_base::types::{Epoch, QueueName, State as Phase, Ticks};
 
 use crate::machine::Machine;
 use crate::model::identity::Identity;
-use crate::model::labels::place_of_death;
+use crate::model::labels::{dead_letter_origin, place_of_death};
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::{QueueNo, SessionNo, Slot, version};
@@ -121,15 +121,6 @@ impl Machine {
     ///
     /// An id that its queue has forgotten names a job only if that is recorded as the last to have had it.
     pub(crate) fn records_of(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
-        self.find_records(queue, id, |newest| newest.has_id().is_some())
-    }
-
-    /// Older machine versions did not record who last had an id. A retry still finds a dead job by it, as it did there.
-    pub(crate) fn records_to_retry(&self, queue: QueueNo, id: &str) -> Vec<Slot> {
-        self.find_records(queue, id, |newest| newest.has_id().is_some() || newest.is_retriable())
-    }
-
-    fn find_records(&self, queue: QueueNo, id: &str, keeps_forgotten_id: fn(&Package) -> bool) -> Vec<Slot> {
         let (named, name) = (id.into(), self.state.queues.at(queue).name.as_str());
         if let Some(slot) = self.find(queue, &named) {
             return self.later_records(slot).into_iter().chain([slot]).collect();
@@ -151,9 +142,25 @@ impl Machine {
         let records = job.map(|job| self.job_records(job)).unwrap_or_default();
         let is_forgotten = began_so.is_some() && tombstone.is_none();
         match records.first() {
-            Some(newest) if is_forgotten && !keeps_forgotten_id(self.state.packages.at(*newest)) => Vec::new(),
+            Some(newest) if is_forgotten && self.state.packages.at(*newest).has_id().is_none() => Vec::new(),
             _ => records,
         }
+    }
+
+    /// Like [`Machine::records_of`], but keeps the rule of older machine versions for an id that they forgot: a retry takes
+    /// the latest job that had the id and waits as a readable dead letter from this queue.
+    pub(crate) fn records_to_retry(&self, queue: QueueNo, id: &str, may_read: &dyn Fn(&str) -> bool) -> Vec<Slot> {
+        let (records, name) = (self.records_of(queue, id), &self.state.queues.at(queue).name);
+        if !records.is_empty() || self.find_tombstone(queue, &id.into()).is_some() {
+            return records;
+        }
+        let copies = self.index.jobs.newest_copies(name.as_str(), id).take(MAX_MOVES);
+        let job = copies
+            .map(|slot| self.state.packages.at(slot))
+            .filter(|copy| copy.has_id().is_none() && copy.is_dead() && may_read(copy.body.queue().as_str()))
+            .filter(|copy| dead_letter_origin(copy).as_ref() == Some(name))
+            .find_map(|letter| letter.original().filter(|job| (job.queue, job.id) == (name.as_str(), id)));
+        job.map(|job| self.job_records(job)).unwrap_or_default()
     }
 
     /// The state of a package whose lease has just been settled, even if that has removed it.

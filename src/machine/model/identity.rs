@@ -72,6 +72,11 @@ impl Package {
         run.identity.as_ref().map_or_else(|| self.original().is_none(), |job| job.is_detached).then_some(&*run.id)
     }
 
+    /// The id in [`Package::detached_from`].
+    pub(crate) fn detached_id(&self) -> Option<&str> {
+        Some(parse(self.detached_from()?, &self.body.id().text())?.id)
+    }
+
     /// Passes the identity of its job to `read`.
     pub(crate) fn with_identity<T>(&self, read: impl FnOnce(Identity<'_>) -> T) -> T {
         let (body, id) = (&self.body, self.body.id().text());

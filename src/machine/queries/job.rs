@@ -35,9 +35,9 @@ impl Machine {
         self.job_with(self.records_of(self.queue_no(queue)?, id), queue, id, may_read)
     }
 
-    /// Like [`Machine::job`], but also finds a dead job whose id an older machine version has forgotten.
+    /// Like [`Machine::job`], but also finds a dead letter whose id an older machine version has forgotten.
     pub fn job_to_retry(&self, queue: &str, id: &str, may_read: &dyn Fn(&str) -> bool) -> Result<Job<'_>> {
-        self.job_with(self.records_to_retry(self.queue_no(queue)?, id), queue, id, may_read)
+        self.job_with(self.records_to_retry(self.queue_no(queue)?, id, may_read), queue, id, may_read)
     }
 
     fn job_with(&self, records: Vec<Slot>, queue: &str, id: &str, may_read: &dyn Fn(&str) -> bool) -> Result<Job<'_>> {

@@ -240,7 +240,7 @@ impl Machine {
             .ids
             .iter()
             .filter(|_| filter.follows_jobs())
-            .flat_map(|id| self.index.jobs.copies(&id.text()).chain(self.index.jobs.letters_of_copy(&id.text())));
+            .flat_map(|id| self.index.jobs.with_former_id(&id.text()));
         let copies: BTreeSet<_> =
             copies.take(MAX_LOOKUPS).map(|slot| (self.state.packages.at(slot).queue, slot)).collect();
         for (name, queue) in queues.iter().filter_map(|name| Some((name, self.queue_no(name.as_str()).ok()?))) {
@@ -310,8 +310,7 @@ impl Machine {
         let had_id = || {
             let last = label(body, ORIGIN_ID).filter(|_| !origin.is_empty() && died_in().is_some());
             let ids_of_job = original().into_iter().flat_map(|original| [Some(original.id), died_as(package)]);
-            let run = package.detached_from().filter(|_| filter.follows_jobs());
-            let first = run.and_then(|run| Identity::of_run(run, None, &body.id().text())).map(|job| job.id);
+            let first = package.detached_id().filter(|_| filter.follows_jobs());
             ids_of_job.flatten().chain(first).chain(last).any(|id| ids.contains(&id.into()))
         };
         wanted.takes(package, if selects_jobs && wanted.states != 0 { package.job_state() } else { package.phase })

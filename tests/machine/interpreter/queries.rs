@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use wharf_machine::Wanted;
 use wharf_machine::command::{ApplyTopology, CreateQueue};
 use wharf_machine::job::Job;
+use wharf_machine::select::Filter;
 
 use super::{Result, Runner};
 use crate::parse::{self, Args};
@@ -84,6 +85,15 @@ impl Runner {
                     let code = end.last_failure.as_ref().map_or("-", |failure| &failure.code);
                     writeln!(out, "{word}: {} {} {code}", end.queue, end.state.as_str())?;
                 }
+            }
+            "with_id" => {
+                let mut filter = Filter::default();
+                filter.ids.extend(args.rest().iter().map(|id| id.as_str().into()));
+                let queues = machine.queues_for(&filter).map_err(|reject| render::reject(&reject))?;
+                let mut scan = machine.begin_scan(&queues, &filter, false, machine.positions(false));
+                machine.select(&mut scan, &filter, usize::MAX, &mut |found| {
+                    writeln!(out, "{}/{}", found.view().queue, found.view().id).is_ok()
+                });
             }
             // Lists the packages that were charged any attempt besides the one that completed them.
             "charged" => {
