@@ -1,16 +1,13 @@
 """Whatever happens between two calls of `revoke`, the task never runs and is reported once."""
 
 import itertools
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-import grpc
 import pytest
 from celery.exceptions import TaskRevokedError
 
 from support import SOON, until
-from wharf import errors
-from wharf._transport import status
+from wharf import proto
 from wharf.celery import _revoke
 from wharf.celery._broker import Broker
 from wharf.errors import Unavailable
@@ -98,29 +95,22 @@ def test_a_task_and_its_notice_never_wait_together(app, client, tasks):
     assert after > 3
 
 
-@pytest.mark.parametrize(("code", "reason"), [("UNAVAILABLE", "VERSION_TOO_LOW"), ("UNIMPLEMENTED", "")])
-def test_a_revocation_does_not_wait_for_an_upgrade(app, new_app, url, node, client, tasks, stack, code, reason):
-    upstream, refusals = stack.enter_context(grpc.insecure_channel(node.addr)), []
+def test_a_revocation_does_not_wait_for_an_upgrade(app, client, tasks, monkeypatch):
+    def before_upgrade(original):
+        def call(broker, request, *args):
+            assert not isinstance(request, proto.ReplacePackageRequest)
+            response = original(broker, request, *args)
+            if isinstance(response, proto.GetStatusResponse):
+                response.machine_version = 6
+            return response
 
-    def forward(method, request, context):
-        if method.endswith("/ReplacePackage"):
-            refusals.append(request)
-            details = status.to_status(errors._create(code, reason, "refused"))
-            context.set_trailing_metadata([("grpc-status-details-bin", details.SerializeToString())])
-            context.abort(grpc.StatusCode[code], "refused")
-        return upstream.unary_unary(method)(request)
+        return call
 
-    class OldNode(grpc.GenericRpcHandler):
-        def service(self, call):
-            return grpc.unary_unary_rpc_method_handler(partial(forward, call.method))
-
-    server = grpc.server(ThreadPoolExecutor(2), [OldNode()])
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    stack.callback(server.stop, None)
-    revoke(new_app(broker_url=url.replace(node.addr, f"127.0.0.1:{port}")), app.send_task("echo").id)
+    for name in ("read", "transfer"):
+        monkeypatch.setattr(Broker, name, before_upgrade(getattr(Broker, name)))
+    revoke(app, app.send_task("echo").id)
     states = [(each.kind, each.state) for each in client.list_packages(tasks)]
-    assert (sorted(states), len(refusals)) == ([("celery.revoked", "READY"), ("echo", "CANCELLED")], 1)
+    assert sorted(states) == [("celery.revoked", "READY"), ("echo", "CANCELLED")]
 
 
 def test_a_token_that_cannot_cancel_leaves_no_notice(stack, new_app):

@@ -147,12 +147,9 @@ def invoke_waiting(
 def invoke_transfer(
     context: Context, request: Message, response: type[R], repeat: Repeat, rejection: Callable[[R], proto.Status] | None
 ) -> Operation[R]:
-    """Makes a call with a payload of any size. The timeout ends the retries, but an attempt is like a long wait.
-
-    It does not wait for an upgrade, because each attempt would send the payload again.
-    """
+    """Makes a call with a payload of any size. The timeout ends the retries, but an attempt is like a long wait."""
     nodes, limit = context.nodes, context.timeout
-    return _retry(nodes, request, response, repeat, limit, WAIT_ATTEMPT_SECONDS, rejection, is_transfer=True)
+    return _retry(nodes, request, response, repeat, limit, WAIT_ATTEMPT_SECONDS, rejection, interrupts=False)
 
 
 def _retry(
@@ -163,7 +160,7 @@ def _retry(
     timeout: float,
     per_attempt: float,
     rejection: Callable[[R], proto.Status] | None = None,
-    is_transfer: bool = False,
+    interrupts: bool = True,
 ) -> Operation[R]:
     method, data = method_of(request), serialize(request)
     lane = Lane.UPLOADS if len(data) > BATCH_BYTES else Lane.CALLS
@@ -175,8 +172,7 @@ def _retry(
         try:
             node = yield from find_node(nodes, lane, signal, retries)
             node = nodes.for_long_call(node, signal) if waits else node
-            started = monotonic()
-            allowed = per_attempt if is_transfer else max(min(per_attempt, retries.left()), 0.001)
+            started, allowed = monotonic(), max(min(per_attempt, retries.left()), 0.001) if interrupts else per_attempt
             call = nodes.start(node, method, data, None if allowed == math.inf else allowed)
         except UsageError as closed:
             raise retries.final(closed) from None
@@ -211,8 +207,6 @@ def _retry(
             error.reason = "DEADLINE"
         else:
             error = nodes.failed(node, call)
-        if is_transfer and error.reason == "VERSION_TOO_LOW":
-            raise retries.final(error)
         if error.reason == "OUTCOME_UNKNOWN" and monotonic() - started >= SLOW_COMMIT_SHARE * allowed:
             per_attempt *= SLOW_COMMIT_FACTOR
         yield from retries.pause(error)
