@@ -21,7 +21,7 @@ pub struct Jobs {
     letters_of_copies: BTreeMap<(u64, u64), Slot>,
     /// By the hash of [`Package::detached_from`] and the creation revision.
     detached: BTreeMap<(u64, u64), Slot>,
-    /// The same records, by the hash of [`Package::detached_id`].
+    /// The same records, by the hash of the id of [`Package::detached_job`].
     detached_ids: BTreeMap<(u64, u64), Slot>,
     /// Unfinished and DEAD dead letters, by origin queue.
     pub letters: BTreeMap<Box<str>, u64>,
@@ -44,7 +44,7 @@ impl Jobs {
         }
         if let Some(run_id) = package.detached_from() {
             toggle(&mut self.detached, (hash_of(run_id), package.create_revision.0), slot, present);
-            if let Some(id) = package.detached_id() {
+            if let Some(Identity { id, .. }) = package.detached_job() {
                 toggle(&mut self.detached_ids, (id_key(id), package.create_revision.0), slot, present);
             }
         }

@@ -148,7 +148,7 @@ impl Machine {
     }
 
     /// Like [`Machine::records_of`], but keeps the rule of older machine versions for an id that they forgot: a retry takes
-    /// the latest job that had the id and waits as a readable dead letter from this queue.
+    /// the newest readable dead letter from this queue whose job had the id.
     pub(crate) fn records_to_retry(&self, queue: QueueNo, id: &str, may_read: &dyn Fn(&str) -> bool) -> Vec<Slot> {
         let (records, name) = (self.records_of(queue, id), &self.state.queues.at(queue).name);
         if !records.is_empty() || self.find_tombstone(queue, &id.into()).is_some() {
@@ -159,7 +159,9 @@ impl Machine {
             .map(|slot| self.state.packages.at(slot))
             .filter(|copy| copy.has_id().is_none() && copy.is_dead() && may_read(copy.body.queue().as_str()))
             .filter(|copy| dead_letter_origin(copy).as_ref() == Some(name))
-            .find_map(|letter| letter.original().filter(|job| (job.queue, job.id) == (name.as_str(), id)));
+            .filter(|letter| letter.original().is_some_and(|job| (job.queue, job.id) == (name.as_str(), id)))
+            .max_by_key(|letter| letter.create_revision)
+            .and_then(Package::original);
         job.map(|job| self.job_records(job)).unwrap_or_default()
     }
 

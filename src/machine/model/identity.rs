@@ -72,9 +72,9 @@ impl Package {
         run.identity.as_ref().map_or_else(|| self.original().is_none(), |job| job.is_detached).then_some(&*run.id)
     }
 
-    /// The id in [`Package::detached_from`].
-    pub(crate) fn detached_id(&self) -> Option<&str> {
-        Some(parse(self.detached_from()?, &self.body.id().text())?.id)
+    /// The job that [`Package::detached_from`] names.
+    pub(crate) fn detached_job(&self) -> Option<Identity<'_>> {
+        parse(self.detached_from()?, &self.body.id().text())
     }
 
     /// Passes the identity of its job to `read`.

@@ -309,9 +309,11 @@ impl Machine {
         let original = || package.original().filter(|_| filter.follows_jobs());
         let had_id = || {
             let last = label(body, ORIGIN_ID).filter(|_| !origin.is_empty() && died_in().is_some());
-            let ids_of_job = original().into_iter().flat_map(|original| [Some(original.id), died_as(package)]);
-            let first = package.detached_id().filter(|_| filter.follows_jobs());
-            ids_of_job.flatten().chain(first).chain(last).any(|id| ids.contains(&id.into()))
+            // With an origin, only the ids in that queue count: elsewhere, the same id is another job's.
+            let jobs = original().into_iter().chain(package.detached_job().filter(|_| filter.follows_jobs()));
+            let first = jobs.filter(|job| origin.is_empty() || job.queue == origin).map(|job| job.id);
+            let at_death = original().filter(|_| origin.is_empty()).and_then(|_| died_as(package));
+            first.chain(at_death).chain(last).any(|id| ids.contains(&id.into()))
         };
         wanted.takes(package, if selects_jobs && wanted.states != 0 { package.job_state() } else { package.phase })
             && (conditions.is_empty() || package.condition(conditions).is_some())

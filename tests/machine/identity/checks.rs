@@ -38,6 +38,12 @@ impl Run {
                 |filter| filter.ids = [id.into()].into(),
                 |record| record.job.0.1 == id || record.name.1 == id,
             );
+            for queue in all {
+                self.check_filter(
+                    |filter| (filter.origin, filter.ids) = (queue.into(), [id.into()].into()),
+                    |record| record.origin() == queue && record.job.0.0 == queue && record.job.0.1 == id,
+                );
+            }
         }
         for state in [State::Ready, State::Leased, State::Completed, State::Cancelled, State::Dead] {
             self.check_filter(|filter| filter.wanted.states = 1 << state as u32, |record| record.job_state() == state);
