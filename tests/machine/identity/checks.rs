@@ -41,7 +41,11 @@ impl Run {
             for queue in all {
                 self.check_filter(
                     |filter| (filter.origin, filter.ids) = (queue.into(), [id.into()].into()),
-                    |record| record.origin() == queue && record.job.0.0 == queue && record.job.0.1 == id,
+                    |record| {
+                        let mut former = record.died_as.iter().chain([&record.job.0]);
+                        record.origin() == queue
+                            && (record.name.1 == id || former.any(|name| name.0 == queue && name.1 == id))
+                    },
                 );
             }
         }
