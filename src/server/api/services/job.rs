@@ -10,7 +10,7 @@ use wharf_machine::view::PackageView;
 use wharf_machine::{Machine, Reject, Reply, version};
 
 use super::package::key;
-use super::package::submit::admit_one;
+use super::package::submit::{admit_one, in_field};
 use super::worker::capacity::lane_for;
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
@@ -152,12 +152,12 @@ impl Rpc for v1::ReplacePackageRequest {
         problems.check()?;
         core.require_version(version::JOBS)?;
 
-        let new = admit_one(core, call, &replacement.unwrap_or_default()).await?;
+        let new = admit_one(core, call, "replacement", &replacement.unwrap_or_default()).await?;
         let cancel = Some(Cancel { queue, id, reason: cut(reason, limits::MAX_MESSAGE_BYTES), if_revision });
         let (id, lane) = (new.id.clone(), lane_for(core, std::slice::from_ref(&new)));
         let op = Op::Replace(Replace { cancel, replacement: Some(new.into()) });
         core.ready_to_submit(&op, call).await?;
-        let (_, revision) = core.propose(lane, op, call).await?;
+        let (_, revision) = core.propose(lane, op, call).await.map_err(|refusal| in_field("replacement", refusal))?;
         Ok(v1::ReplacePackageResponse { id, revision: revision.0 })
     }
 }

@@ -8,7 +8,7 @@ use wharf_machine::steps::ERROR_BYTES;
 use wharf_machine::{Reply, version};
 
 use super::job::{ToCancel, record_to_cancel};
-use super::package::submit::admit_one;
+use super::package::submit::{admit_one, in_field};
 use super::package::{cancelled, key};
 use super::step::{check_name, checked};
 use super::worker::capacity::{Fit, fit_step, park};
@@ -43,7 +43,7 @@ impl Rpc for v1::SendMessageRequest {
             if start.debounce.is_some() {
                 problems.bad(At::In("start"), "debounce", "cannot be combined with a message");
             }
-            let new = admitted.insert(Box::new(admit_one(core, call, start).await?));
+            let new = admitted.insert(Box::new(admit_one(core, call, "start", start).await?));
             (queue, id) = (new.queue.clone(), new.id.clone());
         }
         let message = Some(checked(core, Signal { queue, id, name, value, content_type, key }, problems)?);
@@ -51,8 +51,8 @@ impl Rpc for v1::SendMessageRequest {
         if start.is_some() {
             core.ready_to_submit(&op, call).await?;
         }
-        let (reply, revision) =
-            core.propose(if start.is_some() { Lane::Submit } else { Lane::Settle }, op, call).await?;
+        let lane = if start.is_some() { Lane::Submit } else { Lane::Settle };
+        let (reply, revision) = core.propose(lane, op, call).await.map_err(|refusal| in_field("start", refusal))?;
         if let Reply::Submitted(each) = reply
             && let [Ok(package), Ok(message)] = &each[..]
             && let Some(id) = &package.holder

@@ -2,9 +2,12 @@
 
 use tonic::Code;
 use tonic_types::StatusExt;
+use wharf_base::proto::v1::job_service_client::JobServiceClient;
 use wharf_base::proto::v1::route::Pattern;
 use wharf_base::proto::v1::route_service_client::RouteServiceClient;
+use wharf_base::proto::v1::workflow_service_client::WorkflowServiceClient;
 use wharf_base::types::limits;
+use wharf_machine::version;
 
 use super::*;
 use crate::api::errors::reason;
@@ -249,6 +252,30 @@ async fn a_child_that_breaks_the_schema_refuses_its_completion() {
     assert_eq!(node.get("strict", "x").await.unwrap_err().code(), Code::NotFound);
     client.complete_package(by_call(GOOD)).await.unwrap();
     assert_eq!(node.get("strict", "y").await.unwrap().state(), v1::State::Ready);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn errors_of_a_replacement_or_a_start_name_that_field() {
+    let mut node = nodes_of_version(1, 1, version::CURRENT).await.remove(0);
+    eventually("the current version", async || node.raft.has_version(version::CURRENT)).await;
+    node.create("free", v1::QueueSettings::default()).await.unwrap();
+    node.create("strict", rules(SCHEMA, &[], &[])).await.unwrap();
+    node.create("orders", rules("", &["order"], &[])).await.unwrap();
+    node.submit(vec![package("free", "old")]).await.unwrap();
+    // Refused by the conversion, the schema and the state machine.
+    let refused =
+        [(package("no queue", "a"), "queue"), (with("strict", "a", "{}"), "payload"), (package("orders", "a"), "kind")];
+    for (new, field) in refused {
+        let (queue, id, replacement) = ("free".into(), "old".into(), Some(new.clone()));
+        let request = v1::ReplacePackageRequest { queue, id, replacement, ..Default::default() };
+        let status = JobServiceClient::new(node.channel.clone()).replace_package(request).await.unwrap_err();
+        broken(&status, &[(&format!("replacement.{field}"), "")]);
+
+        let request = v1::SendMessageRequest { start: Some(new), name: "go".into(), ..Default::default() };
+        let status = WorkflowServiceClient::new(node.channel.clone()).send_message(request).await.unwrap_err();
+        broken(&status, &[(&format!("start.{field}"), "")]);
+    }
+    assert_eq!(node.get("free", "old").await.unwrap().state(), v1::State::Ready);
 }
 
 /// Requests beyond `MAX_CONCURRENT_SCHEMA_CHECKS` wait for their turn.

@@ -187,16 +187,36 @@ async fn admit(core: &Core, call: &Call, packages: Cow<'_, [v1::NewPackage]>, at
     admitted
 }
 
-/// Like [`admit`], for the package of another request.
-pub async fn admit_one(core: &Core, call: &Call, package: &v1::NewPackage) -> Result<NewPackage, Refusal> {
+/// Like [`admit`], for the package in the field `field` of another request.
+pub async fn admit_one(core: &Core, call: &Call, field: &str, package: &v1::NewPackage) -> Result<NewPackage, Refusal> {
     let Admitted { mut submit, results, refusal } = admit(core, call, Cow::Owned(vec![package.clone()]), true).await;
     let Some(refusal) = refusal else {
         return submit.packages.pop().ok_or(Refusal::Internal("a package was neither admitted nor refused"));
     };
-    Err(match core.rejections.report_request(&results, refusal).await {
-        Refusal::Reject(Reject::AtomicRefused { cause, .. }) => (*cause).into(),
-        refusal => refusal,
-    })
+    Err(in_field(field, core.rejections.report_request(&results, refusal).await))
+}
+
+/// Rewrites the refusal of a submit of one package, for a request that has this package in the field `field`.
+pub fn in_field(field: &str, mut refusal: Refusal) -> Refusal {
+    if let Refusal::Reject(Reject::AtomicRefused { cause, .. }) = refusal {
+        refusal = (*cause).into();
+    }
+    let rename = |path: &mut String| {
+        if let Some(rest) = path.strip_prefix("packages[0]") {
+            *path = format!("{field}{rest}");
+        }
+    };
+    match &mut refusal {
+        Refusal::BadFields(fields) | Refusal::NotYetSupported(fields) => {
+            fields.iter_mut().for_each(|(path, _)| rename(path));
+        }
+        Refusal::Reject(Reject::BadField { field, .. }) => rename(field),
+        Refusal::Reject(Reject::Invalid { violations, .. }) => {
+            violations.iter_mut().for_each(|violation| rename(&mut violation.field));
+        }
+        _ => {}
+    }
+    refusal
 }
 
 /// Refuses a request that has no packages or too many. It gets a single result.
