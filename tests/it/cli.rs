@@ -459,6 +459,19 @@ async fn listing_and_destructive_commands() {
     assert!(wharf(addrs, &["completion", "bash"]).await.ok().contains("_wharf"));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_letter_queue_can_be_cleared() {
+    let ctx = TestContext::new().await;
+    let addrs = &ctx.cluster.addrs();
+    wharf(addrs, &["queue", "create", "dead"]).await.ok();
+    wharf(addrs, &["queue", "create", QUEUE, "--dead-letter-queue", "dead"]).await.ok();
+    let kept = wharf(addrs, &["queue", "update", QUEUE, "--lease", "5s", "-o", "json"]).await.json();
+    assert_eq!(kept["settings"]["dead_letter_queue"], "dead");
+    wharf(addrs, &["queue", "update", QUEUE, "--no-dead-letter-queue", "--dead-letter-queue", "dead"]).await.fails(2);
+    let cleared = wharf(addrs, &["queue", "update", QUEUE, "--no-dead-letter-queue", "-o", "json"]).await.json();
+    assert_eq!(cleared["settings"].get("dead_letter_queue"), None);
+}
+
 /// Validation rules are set from a file and flags, shown, enforced with clear errors, and removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn queue_validation_rules() {

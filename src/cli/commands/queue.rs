@@ -187,6 +187,9 @@ struct Settings {
     /// Queue that receives a copy of each package that becomes DEAD.
     #[arg(long, value_name = "QUEUE", value_parser = args::queue)]
     dead_letter_queue: Option<String>,
+    /// Clear the dead-letter queue setting. Existing dead letters stay in their queue.
+    #[arg(long, conflicts_with = "dead_letter_queue")]
+    no_dead_letter_queue: bool,
     /// Maximum number of unfinished and dead packages.
     #[arg(long, value_name = "N")]
     max_packages: Option<u64>,
@@ -476,7 +479,7 @@ impl Settings {
             ("max_run", self.max_run.is_some()),
             ("max_attempts", self.max_attempts.is_some()),
             ("backoff", self.has_backoff()),
-            ("dead_letter_queue", self.dead_letter_queue.is_some()),
+            ("dead_letter_queue", self.dead_letter_queue.is_some() || self.no_dead_letter_queue),
             ("max_packages", self.max_packages.is_some()),
             ("max_bytes", self.max_bytes.is_some()),
             ("max_payload", self.max_payload.is_some()),
