@@ -119,8 +119,10 @@ def _checked(name: str, value: object) -> object:
         return None
     if name in _FLAGS:
         return _flag(name, value)
-    if name == "timeout" or name in _KOMBU_NUMBERS:
-        return _number(name, value) if name == "timeout" or isinstance(value, str) else value
+    if name == "timeout":
+        return _timeout(value)
+    if name in _KOMBU_NUMBERS:
+        return _number(name, value) if isinstance(value, str) else value
     if name == "namespace" and type(value) is int:  # Airflow converts digits.
         return str(value)
     if not isinstance(value, str | os.PathLike):
@@ -139,6 +141,16 @@ def _number(name: str, value: object) -> float:
         if 0 <= (number := float(str(value))) < math.inf:
             return number
     raise UsageError(f"the broker option {name} is {value!r}; use a positive number")
+
+
+def _timeout(value: object) -> float | None:
+    if seconds := _number("timeout", value):
+        return seconds
+    problem = f"the broker option timeout is {value!r}; use a positive number"
+    if isinstance(value, str):
+        raise UsageError(problem)
+    _warn(f"{problem}. The default applies")  # Programs for version 0.2 may rely on that.
+    return None
 
 
 @cache
