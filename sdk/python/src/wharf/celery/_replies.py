@@ -68,6 +68,7 @@ def find(queue: str) -> ReplyQueue | None:
 
 def install() -> None:
     RPCBackend.binding = property(wrap(RPCBackend.binding.fget, _binding))
+    RPCBackend.on_task_call = wrap(RPCBackend.on_task_call, _on_task_call)
     RPCBackend.store_result = wrap(RPCBackend.store_result, _store_result)
     RPCBackend._slurp_from_queue = wrap(RPCBackend._slurp_from_queue, _slurp)
 
@@ -78,6 +79,19 @@ def _binding(original: Any, backend: Any) -> Any:
         # Other processes may read a queue whose name was inherited in a fork, or chosen by a subclass.
         owned[name] = _queues.setdefault(name, ReplyQueue()) if name == oid_from(backend.app) else None
     return binding
+
+
+def _on_task_call(original: Any, backend: Any, producer: Any, task_id: str) -> Any:
+    """Celery would declare a queue for each greenlet that retries or continues a chain, whose replies go elsewhere.
+
+    Celery computes the name of a thread's queue on first use. Until then, no message or signature can contain it.
+    """
+    is_named = type(backend) is not RPCBackend or "oid" in vars(backend) or hasattr(backend.app._local, "oid")
+    return (
+        original(backend, producer, task_id)
+        if is_named or producer.connection.transport.driver_type != "wharf"
+        else None
+    )
 
 
 def _store_result(original: Any, backend: Any, *args: Any, **kwargs: Any) -> Any:
