@@ -67,3 +67,10 @@ def worker(celery):
         return started
 
     return start
+
+
+@pytest.fixture
+def pool(request):
+    if request.param == "gevent":
+        pytest.importorskip("gevent")
+    return request.param

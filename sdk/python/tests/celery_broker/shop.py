@@ -1,5 +1,6 @@
 """The application of the tests' workers. Its settings are in the environment."""
 
+import asyncio
 import ctypes
 import json
 import os
@@ -7,7 +8,8 @@ import time
 from pathlib import Path
 
 from celery import Celery, signals
-from celery.exceptions import Reject
+from celery.exceptions import Reject, Retry
+from celery.worker import control, state
 
 import wharf.celery  # noqa: F401
 from wharf.celery._broker import Broker
@@ -25,9 +27,20 @@ def on_ready(**_):
     note("ready")
 
 
+@signals.worker_shutting_down.connect
+def on_shutting_down(how, **_):
+    note(f"{how} stop")
+
+
 @signals.task_revoked.connect
 def on_revoked(request, **_):
     note(f"revoked {request.id}")
+
+
+@control.control_command()
+def forget(_, id):
+    state.revoked.discard(id)
+    return "forgotten"
 
 
 @app.task(name="echo")
@@ -76,9 +89,42 @@ def gated(gate, value):
 
 
 @app.task(name="gated_retry", bind=True)
-def gated_retry(self, gate):
+def gated_retry(self, gate, gate_after_sending=None):
     gated.run(gate, "retry")
-    raise self.retry(countdown=3600)
+    try:
+        self.retry(countdown=3600)
+    except Retry:
+        gated.run(gate_after_sending or gate, "sent")
+        raise
+
+
+@app.task(name="gated_replace", bind=True)
+def gated_replace(self, gate):
+    gated.run(gate, "replace")
+    replacement = echo.s("replacement").set(countdown=3600)
+    replacement.stamp(**self.request.stamps)  # It inherits only the id.
+    return self.replace(replacement)
+
+
+@app.task(name="forward")
+def forward(url, id):
+    """Sends a task to another application, or to this one."""
+    Celery(broker=url, set_as_current=False).send_task("echo", [id], task_id=id, countdown=3600)
+
+
+@app.task(name="wait_for_subtask")
+def wait_for_subtask(as_chain):
+    """The result arrives before this task waits for it."""
+    result = (echo.s(1).set(reply_to="elsewhere") | echo.s()).delay() if as_chain else echo.delay(1)
+    with app.connection() as connection:
+        while not app.backend.binding(connection).queue_declare(passive=True).message_count:
+            time.sleep(0.02)
+    return result.get()
+
+
+@app.task(name="interrupt")
+def interrupt():
+    raise asyncio.CancelledError
 
 
 @app.task(name="hold_gil")

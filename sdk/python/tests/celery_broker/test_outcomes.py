@@ -98,15 +98,82 @@ def test_an_earlier_success_of_its_id_does_not_stop_a_requeue(new_app, worker, c
 
 
 @full
-def test_a_retry_after_the_revocation_is_cancelled(app, worker, client, tasks, tmp_path):
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+@pytest.mark.parametrize("by", ["id", "stamp"])
+def test_what_a_worker_sends_after_a_revocation_is_revoked(app, worker, client, tasks, tmp_path, pool, by):
+    running, gate = worker(app, pool=pool, concurrency=3), str(tmp_path / "gate")
+    chain = app.signature("gated", [gate, 1]) | app.signature("echo", countdown=3600)
+    signatures = [app.signature("gated_retry", [gate]), app.signature("gated_replace", [gate]), chain]
+    for signature in signatures:
+        signature.stamp(order="a")
+    ids = [signature.delay().id for signature in signatures]
+    running.expect("<start", 3)
+    if by == "id":
+        assert app.control.revoke(ids, reply=True, limit=1, timeout=SOON)
+    else:
+        assert app.control.broadcast(
+            "revoke_by_stamped_headers", {"headers": {"order": "a"}}, reply=True, limit=1, timeout=SOON
+        )
+    (tmp_path / "gate").touch()
+    until(lambda: not list(client.list_packages(tasks, states=["READY", "LEASED"])))
+    assert client.get_queue(tasks).stats.scheduled == 0
+    for id in ids:
+        running.expect(f"<revoked {id}>")
+
+
+@full
+@pytest.mark.parametrize("flags", ["", "--allow-kind gated_retry"])
+def test_a_retry_does_not_overwrite_its_revocation(new_app, worker, node, client, tasks, tmp_path, flags):
+    node.run("queue", "create", tasks, *flags.split())
+    app = new_app(result_backend=f"file://{tmp_path}")
     running = worker(app, pool="prefork")
-    result = app.send_task("gated_retry", [str(tmp_path / "gate")])
+    result = app.send_task("gated_retry", [str(tmp_path / "send"), str(tmp_path / "end")])
     running.expect("<start")
     assert app.control.revoke(result.id, reply=True, limit=1, timeout=SOON)
-    (tmp_path / "gate").touch()
-    client.wait(tasks, result.id, timeout=SOON)
-    assert client.get_queue(tasks).stats.scheduled == 0
+    (tmp_path / "send").touch()
     running.expect(f"<revoked {result.id}>")
+    (tmp_path / "end").touch()
+    client.wait(tasks, result.id, timeout=SOON)
+    assert result.state == "REVOKED"
+
+
+@full
+def test_a_worker_revokes_what_it_remembers_for_its_own_application(app, worker, celery, url, client, tasks):
+    def is_scheduled(url, queue, id):
+        app.send_task("forward", [url, id]).get(SOON)
+        return bool(list(client.list_packages(queue, states=["SCHEDULED"], labels={"celery.id": id})))
+
+    first = worker(app, name="first@test")
+    assert app.control.revoke(["a", "b"], reply=True, limit=1, timeout=SOON)
+    celery(app, "worker", "-c", "1").expect("<ready>")  # It learns them from the first.
+    first.close()
+    assert not is_scheduled(url, tasks, "a")
+    assert is_scheduled(f"{url}-other", tasks.replace("/", "-other/"), "a")
+    assert app.control.broadcast("forget", {"id": "a"}, reply=True, limit=1, timeout=SOON)
+    assert is_scheduled(url, tasks, "a") and not is_scheduled(url, tasks, "b")
+
+
+def test_a_revocation_by_stamp_spares_a_later_task_with_the_same_id(app, worker, client, tasks, tmp_path):
+    running = worker(app, pool="threads")
+    app.send_task("gated", [str(tmp_path / "gate"), 1])  # A report needs no free slot.
+    running.expect("<start")
+    app.send_task("echo", ["old"], task_id="report", countdown=3600, stamped_headers=["run"], run="1")
+    app.control.revoke_by_stamped_headers({"run": "1"})
+    running.expect("<revoked report>")
+    (tmp_path / "gate").touch()
+    app.send_task("echo", ["new"], task_id="report", stamped_headers=["run"], run="2")
+    running.expect("<echo new>")
+
+
+@full
+@pytest.mark.parametrize("pool", ["threads", "gevent", "solo"], indirect=True)
+def test_a_base_exception_fails_the_task(app, worker, client, tasks, pool):
+    worker(app, pool=pool)
+    result = app.send_task("interrupt")
+    package = client.wait(tasks, result.id, timeout=SOON)
+    assert (package.state, package.last_failure.code) == ("DEAD", "WorkerLostError")
+    assert "CancelledError" in str(result.get(SOON, propagate=False))
+    assert app.send_task("echo", [1]).get(SOON) == 1
 
 
 @full

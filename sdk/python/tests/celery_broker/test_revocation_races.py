@@ -5,11 +5,13 @@ from functools import partial
 
 import pytest
 from celery.exceptions import TaskRevokedError
+from kombu.serialization import registry
 
 from support import SOON, until
 from wharf import proto
 from wharf.celery import _revoke
 from wharf.celery._broker import Broker
+from wharf.celery._message import Outgoing
 from wharf.errors import Unavailable
 from wharf.testing import Cluster
 
@@ -121,6 +123,24 @@ def test_a_token_that_cannot_cancel_leaves_no_notice(stack, new_app):
     revoke(app, id := app.send_task("echo", ignore_result=True).id)
     assert id in (listed := secure.run("list", "shop/celery", "-o", "json"))
     assert "celery.revoked" not in listed
+
+
+def test_only_a_token_that_may_not_see_the_queues_gets_a_warning(stack, new_app, caplog):
+    revoke(new_app(), "id")
+    assert not caplog.text
+    secure = stack.enter_context(Cluster(secure=True))
+    secure.run("queue", "create", "shop/celery")
+    token = secure.run("token", "create", "web", "--allow=read:other/*")
+    revoke(new_app(broker_url=f"wharfs://:{token}@{secure.addr}/shop?ca={secure.ca}"), "id")
+    assert "no queue that the token may read" in caplog.text
+
+
+def test_a_reminder_skips_a_serializer_that_only_decodes(monkeypatch):
+    for name in ("type_to_name", "name_to_type"):
+        monkeypatch.setattr(registry, name, dict(getattr(registry, name)))
+    registry.register("lenient", None, None, "application/json")
+    command = Outgoing('{"method": "revoke", "arguments": {"task_id": "a"}}', 0, "application/json", "utf-8", {}, {})
+    assert _revoke.reminder(command).decoded()["arguments"]["revoked"] == ["a"]
 
 
 def test_a_queue_with_required_labels_gets_one_notice(app, node, client, tasks):

@@ -21,13 +21,6 @@ full = pytest.mark.full
 POOLS = ["prefork", "solo", "threads", "gevent"]
 
 
-@pytest.fixture
-def pool(request):
-    if request.param == "gevent":
-        pytest.importorskip("gevent")
-    return request.param
-
-
 def inspect(app, workers=1):
     return app.control.inspect(timeout=SOON, limit=workers)
 
@@ -86,6 +79,50 @@ def test_a_warm_shutdown_acknowledges_a_task_that_the_child_had_not_yet_accepted
     assert running.wait() == 0
     assert re.findall(r"<echo (\d)>", running.output) == ["0", "1"]
     assert [client.get(tasks, result.id).state for result in (sent, prefetched)] == ["COMPLETED", "READY"]
+
+
+@pytest.mark.parametrize("pool", [POOLS[0], pytest.param("gevent", marks=full)], indirect=True)
+@pytest.mark.parametrize("how", ["drain", pytest.param("SIGTERM", marks=full)])
+def test_a_warm_shutdown_waits_only_for_running_tasks(app, worker, client, tasks, tmp_path, pool, how):
+    unacknowledged = app.send_task("collect")
+    running = worker(app, "-l", "INFO", pool=pool)
+    started = app.send_task("gated", [str(tmp_path / "gate"), 1])
+    prefetched = [app.send_task("echo", [n]) for n in range(2 if pool == "prefork" else 0)]  # gevent would block.
+    running.expect("<start 1>")
+    running.expect("] received", 1 + len(prefetched))
+    if how == "drain":
+        client.drain_worker(client.list_workers(tasks)[0].session)
+    else:
+        running.process.terminate()
+    running.expect("<Warm stop>")
+    (tmp_path / "gate").touch()
+    assert running.wait() == 0
+    assert client.get(tasks, started.id).state == "COMPLETED"
+    assert {client.get(tasks, each.id).state for each in (unacknowledged, *prefetched)} == {"READY"}
+    assert running.output.count("<Warm stop>") == 1 and "<echo" not in running.output
+
+
+@full
+def test_a_worker_without_queues_is_not_drained(app, worker, client, tasks):
+    """Its session ends by draining itself."""
+    running = worker(app)
+    app.control.cancel_consumer("celery", reply=True, limit=1, timeout=SOON)
+    until(lambda: not client.list_workers(tasks))
+    app.control.add_consumer("celery", reply=True, limit=1, timeout=SOON)
+    assert app.send_task("echo", [1]).get(SOON) == 1
+    assert "drained" not in running.output
+
+
+@full
+@pytest.mark.parametrize("pool", ["gevent"], indirect=True)
+def test_a_greenlet_has_a_reply_queue_only_for_its_own_subtasks(app, worker, client, namespace, pool):
+    worker(app, pool=pool, concurrency=2)
+    assert app.send_task("echo", [1]).get(SOON) == 1
+    before = {queue.name for queue in client.list_queues(f"{namespace}/")}
+    assert (app.signature("echo", [2]) | app.signature("echo")).delay().get(SOON) == 2
+    assert app.send_task("flaky").get(SOON) == 2
+    assert {queue.name for queue in client.list_queues(f"{namespace}/")} == before
+    assert [app.send_task("wait_for_subtask", [as_chain]).get(SOON) for as_chain in (False, True)] == [1, 1]
 
 
 def test_a_revocation_needs_no_running_worker(app, worker, client, tasks):

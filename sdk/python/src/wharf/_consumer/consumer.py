@@ -199,6 +199,8 @@ class Consumer:
         self._generation, self._pid = 0, os.getpid()
         self._syncs = self._synced = 0
         self._ready = self._ended = self._closing = False
+        self._is_draining = False
+        """An operator has drained the consumer, which ends when it has settled its packages."""
         try:
             while not (self._ready or self._errors or self._ended):
                 self._read(math.inf)
@@ -381,6 +383,8 @@ class Consumer:
         elif kind == frames.GIVE_BACK:
             for held in (*self._offered.values(), *self._taken.values()):
                 held._is_recalled = True
+        elif kind == _frames.RECALL:
+            self._is_draining |= not count
         elif kind == frames.CONFIRMED:
             if package := self._taken.get(fence):
                 package._confirmed = bool(count)

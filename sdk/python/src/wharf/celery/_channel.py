@@ -120,7 +120,10 @@ class Channel(StdChannel):
         package.continuation = is_control or _continuation.in_worker()
         if package.continuation and TASK_ID in package.labels:  # States and control messages keep their order.
             package.depth = _continuation.depth(package.kind)
-        send = partial(self._send, package, exchange, routing_key, timeout)
+        store = partial(self._send, exchange, routing_key, timeout)
+        send = partial(store, package)
+        if TASK_ID in package.labels:
+            send = partial(_revoke.send_task, self._broker, message, package, store)
         try:
             routed = _continuation.waiting_for_space(send)
         except IdConflict:  # Celery can use a task id again, for example for a replaced task.
@@ -148,7 +151,7 @@ class Channel(StdChannel):
         subject = self._topology.subject(exchange, routing_key)
         return proto.PublishRequest(subject=subject, package=package, unrouted_ok=True)
 
-    def _send(self, package: proto.NewPackage, exchange: str, routing_key: str, timeout: float | None) -> bool:
+    def _send(self, exchange: str, routing_key: str, timeout: float | None, package: proto.NewPackage) -> bool:
         """Returns whether a queue has received the package."""
         if exchange:
             publication = self._publication(package, exchange, routing_key)

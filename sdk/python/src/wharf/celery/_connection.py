@@ -304,11 +304,14 @@ class Connection:
             self._broken = True
             with translating():
                 raise
-        if feed.consumer.closed and feed in self._feeds:
+        if has_ended := feed.consumer.closed and feed in self._feeds:
             self._close_feed(feed)
             if Connection.on_drained is None:
                 raise Disconnected("an operator has drained the consumer")
+        if Connection.on_drained and (has_ended or feed.consumer._is_draining):
             Connection.on_drained()
+            if not feed.no_ack:
+                return None  # The shutdown releases it.
         return received
 
     def _deliver(self, feed: _Feed, received: Received) -> None:

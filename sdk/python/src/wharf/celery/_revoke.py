@@ -8,6 +8,8 @@ or refuses it, as in a sealed queue, the package is cancelled first and the noti
 
 A leased package may be running, so it only gets a checkpoint. That has the signal's effect, and needs no `manage`.
 Its worker may have started after the broadcast, so the workers are then notified once more.
+
+A task that a worker sends after it has learned of the revocation is a notice from the start.
 """
 
 from __future__ import annotations
@@ -15,25 +17,31 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeVar
 
+from celery._state import get_current_worker_task
+from kombu.exceptions import SerializerNotInstalled
 from kombu.serialization import dumps, registry
 from kombu.utils.functional import maybe_list
 
 from .. import proto
 from .._transport import status
 from ..errors import AlreadyFinished, Error, LeaseLost, NotFound, PermissionDenied, RevisionMismatch, ValidationFailed
+from . import _remembered
 from ._broker import CANCELLED, LEASED, READY, SCHEDULED, Broker
 from ._message import MAX_PRIORITY, REVOKED, TASK_ID, Outgoing, id_label, stamp_labels
 
 MAX_SEARCHES = 20
 """For more labels, it is faster to read the whole queue once."""
 MAX_RACES = 10
+SENT_NOTICE = "wharf_sent_notice"
+"""An attribute of a running task's request: what it has sent under its own id was revoked."""
 _REPLACE_VERSION = 7
 _DEAD_LETTER = "wharf.attempts"
 _UNFINISHED = [SCHEDULED, READY, LEASED]
 _CHANGED = (AlreadyFinished, NotFound, RevisionMismatch)
 
+T = TypeVar("T")
 log = logging.getLogger("wharf")
 
 
@@ -71,9 +79,21 @@ def reminder(message: Outgoing) -> Outgoing:
         command.update(method="hello", arguments={"from_node": "revoke", "revoked": [*{*ids, *map(str, ids)}]})
     else:
         command["arguments"]["terminate"] = False
-    name = next(name for name, codec in registry._encoders.items() if codec.content_type == message.content_type)
-    content_type, encoding, body = dumps(command, name)
-    return Outgoing(body, message.priority, content_type, encoding, {}, {})
+    for name in (name for name, type in registry.name_to_type.items() if type == message.content_type):
+        with suppress(SerializerNotInstalled):  # It only decodes.
+            content_type, encoding, body = dumps(command, name)
+            return Outgoing(body, message.priority, content_type, encoding, {}, {})
+    raise SerializerNotInstalled(f"no encoder is installed for {message.content_type}")
+
+
+def send_task(broker: Broker, message: Outgoing, package: proto.NewPackage, send: Callable[[proto.NewPackage], T]) -> T:
+    """Sends a notice instead if this process belongs to a worker that remembers the task as revoked."""
+    if not (_remembered.revocations and _remembered.revocations.include(broker.settings, task := message.task())):
+        return send(package)
+    sent = _send_notice(package, message.nonce, send)
+    if (running := get_current_worker_task()) and running.request.id == task["id"]:
+        setattr(running.request, SENT_NOTICE, True)
+    return sent
 
 
 def find(
@@ -112,7 +132,7 @@ def _queues(broker: Broker) -> list[str]:
     namespace = broker.settings.namespace
     pages = broker.pages(proto.ListQueuesRequest(prefix=namespace and f"{namespace}/"), proto.ListQueuesResponse)
     queues = [queue for page in pages for queue in page.queues if queue.name.rpartition("/")[0] == namespace]
-    if not queues:
+    if not queues and broker.read(proto.GetAuthRequest(), proto.GetAuthResponse).enabled:
         raise PermissionDenied("there is no queue that the token may read")
     return [queue.name for queue in queues if queue.stats.scheduled or queue.stats.ready or queue.stats.leased]
 
@@ -155,7 +175,7 @@ def _replace(broker: Broker, package: proto.Package) -> None:
         broker.transfer(request, proto.ReplacePackageResponse)
 
     try:
-        _send_notice(package, replace)
+        _send_notice(package, package.revision, replace)
     except Error as error:
         if isinstance(error, _CHANGED) or status.is_transient(error):
             raise
@@ -172,7 +192,11 @@ def _cancel_and_notify(broker: Broker, package: proto.Package) -> None:
         if not (error.outcome_unknown and _may_be_cancelled(broker, package)):
             raise
     try:
-        _send_notice(package, lambda new: broker.transfer(proto.SubmitRequest(packages=[new]), proto.SubmitResponse))
+        _send_notice(
+            package,
+            package.revision,
+            lambda notice: broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse),
+        )
     except Error as error:
         log.warning("task %s is cancelled, but its result may not become REVOKED: %s", package.id, error)
 
@@ -183,10 +207,10 @@ def _may_be_cancelled(broker: Broker, package: proto.Package) -> bool:
     return True
 
 
-def _send_notice(package: proto.Package, send: Callable[[proto.NewPackage], object]) -> None:
+def _send_notice(package: proto.Package | proto.NewPackage, suffix: object, send: Callable[[proto.NewPackage], T]) -> T:
     notice = proto.NewPackage(
         queue=package.queue,
-        id=f"{package.id[:200]}.{package.revision}.revoked",  # A task's id can be used again.
+        id=f"{package.id[:200]}.{suffix}.revoked",  # A task's id can be used again.
         kind=REVOKED,
         payload=package.payload,
         content_type=package.content_type,
@@ -194,8 +218,8 @@ def _send_notice(package: proto.Package, send: Callable[[proto.NewPackage], obje
         continuation=True,
     )
     try:
-        send(notice)
+        return send(notice)
     except ValidationFailed:  # The queue requires the kinds or labels of its tasks.
         notice.labels.update({key: value for key, value in package.labels.items() if not key.startswith("wharf.")})
         notice.kind, notice.labels[REVOKED] = package.kind, "true"
-        send(notice)
+        return send(notice)

@@ -6,28 +6,35 @@ import logging
 import os
 from collections import deque
 from contextlib import suppress
-from datetime import timedelta, timezone
+from datetime import datetime, timedelta, timezone
 from functools import cache, partial
 from typing import Any
 
+from billiard.einfo import ExceptionInfo  # type: ignore[import-untyped]
+from celery.backends.base import Backend
 from celery.concurrency.asynpool import RUN, AsynPool
 from celery.concurrency.base import BasePool
+from celery.signals import worker_shutting_down
 from celery.worker import state, strategy
 from celery.worker.consumer import Consumer, Mingle
 from celery.worker.control import Panel
 from celery.worker.request import Request
+from celery.worker.request import logger as request_log
+from kombu.pidbox import Node
 from kombu.utils.functional import maybe_list
 
 from .. import proto
 from .._consumer import process
 from ..errors import Error
-from . import _continuation, _inspect, _outcome, _revoke, _slots
+from . import _continuation, _inspect, _outcome, _remembered, _revoke, _slots
 from ._broker import Refused
+from ._channel import Channel
 from ._connection import Connection
 from ._message import Message
 from ._wrap import wrap
 
 _ROUNDING = timedelta(milliseconds=1)
+_NEVER = datetime.max.replace(tzinfo=timezone.utc)
 
 log = logging.getLogger("wharf")
 
@@ -35,7 +42,7 @@ log = logging.getLogger("wharf")
 def install(worker: Any) -> None:
     process.relay_calls()
     _continuation.worker_pid = os.getpid()
-    Connection.worker_name, Connection.on_drained = worker.hostname, _stop
+    Connection.worker_name, Connection.on_drained = worker.hostname, partial(_stop, worker)
     Connection.slots, Connection.slot_limit = partial(_slots.count, worker), partial(_slots.limit, worker)
     worker.pool_putlocks = True  # Otherwise a prefork pool gets tasks long before it starts them.
     worker._process_task = partial(_process_task, worker._process_task, worker, deque())
@@ -44,22 +51,27 @@ def install(worker: Any) -> None:
 
 @cache
 def _patch() -> None:
+    _remembered.revocations = _remembered.Revocations()
     _inspect.install()
     _outcome.install()
     Mingle.compatible_transports = {*Mingle.compatible_transports, "wharf"}
     Mingle.sync = wrap(Mingle.sync, _mingle)
     Request.__init__ = wrap(Request.__init__, _init)
     Request.revoked = wrap(Request.revoked, _revoked)
-    Request.on_retry = wrap(Request.on_retry, _on_retry)
+    Backend.mark_as_retry = wrap(Backend.mark_as_retry, _mark_as_retry)
+    Node.handle = wrap(Node.handle, _handle_command)
     Consumer.update_strategies = wrap(Consumer.update_strategies, _update_strategies)
     AsynPool.flush = wrap(AsynPool.flush, _flush)
     BasePool.apply_async = wrap(BasePool.apply_async, _apply_async)
     Panel.data["revoke"] = wrap(Panel.data["revoke"], _revoke_held)
 
 
-def _stop() -> None:
-    log.warning("an operator has drained this worker; shutting down")
-    state.should_stop = os.EX_OK
+def _stop(worker: Any) -> None:
+    """Does what Celery's handler for SIGTERM does. An embedded worker has no such handler."""
+    if state.should_stop is None:
+        log.warning("an operator has drained this worker; shutting down")
+        state.should_stop = os.EX_OK
+        worker_shutting_down.send(sender=worker.hostname, sig="SIGTERM", how="Warm", exitcode=os.EX_OK)
 
 
 def _mingle(original: Any, *args: Any) -> None:
@@ -81,6 +93,8 @@ def _flush(original: Any, pool: Any) -> None:
 
 def _update_strategies(original: Any, consumer: Any) -> None:
     original(consumer)
+    if consumer.connection:  # The worker has just mingled, or read its `statedb`.
+        _share_revocations(consumer.connection.default_channel)
     for name, handler in consumer.strategies.items():
         if getattr(handler, "__module__", None) != strategy.__name__ and name in consumer.app.tasks:
             consumer.strategies[name] = partial(_unless_revoked, handler, consumer, consumer.app.tasks[name])
@@ -100,12 +114,12 @@ def _init(original: Any, request: Any, *args: Any, **kwargs: Any) -> None:
     message = request.message
     if not isinstance(message, Message):
         return
-    if message.is_revoked:
-        state.revoked.add(request.id)
     if message.received:
         _watch_slots(request.__class__)
         if request.eta and (request.utc or "task" in message.headers):  # Otherwise Wharf has not delayed it.
             _advance_eta(request, message.received._delivery.package)
+    if message.is_revoked:  # Celery calls `revoked` on receipt only for a task that can expire, or has a revoked id.
+        request._expires = _NEVER
 
 
 def _advance_eta(request: Any, package: proto.Package) -> None:
@@ -133,19 +147,33 @@ def _update_slots(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any
 
 
 def _revoked(original: Any, request: Any) -> Any:
-    """Celery asks this before it gives a task to the pool."""
-    return _give_up(request) or original(request)
+    """Celery asks this before it gives a task to the pool. A revoked package does not affect others with its id."""
+    if _give_up(request):
+        return True
+    if isinstance(request.message, Message) and request.message.is_revoked and not request._already_revoked:
+        request_log.info("Discarding revoked task: %s[%s]", request.name, request.id)
+        request._announce_revoked("revoked", False, None, False)
+    return original(request)
 
 
-def _on_retry(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
-    """A task that was revoked while it ran has sent a new package, which must stay revoked after a restart."""
-    if isinstance(request.message, Message) and request.id in state.revoked:
-        command = {"method": "revoke", "arguments": {"task_id": request.id}}
-        try:
-            _revoke.apply(request.message.channel.connection.broker, command)
-        except Error as error:
-            log.warning("the retry of task %s is revoked only until the workers restart: %s", request.id, error)
-    return original(request, *args, **kwargs)
+def _handle_command(original: Any, node: Any, *args: Any, **kwargs: Any) -> Any:
+    """Any control command can change the revocations, including the application's own."""
+    try:
+        return original(node, *args, **kwargs)
+    finally:
+        if node.handlers is Panel.data:
+            _share_revocations(node.channel)
+
+
+def _share_revocations(channel: Any) -> None:
+    if isinstance(channel, Channel) and _remembered.revocations:
+        ids = state.revoked._data  # Iterating over the set itself would sort it.
+        _remembered.revocations.update(channel.connection.broker.settings, ids, state.revoked_stamps)
+
+
+def _mark_as_retry(original: Any, backend: Any, *args: Any, **kwargs: Any) -> Any:
+    """If the retry was sent as a notice, a worker may already have stored the state REVOKED."""
+    return None if getattr(kwargs.get("request"), _revoke.SENT_NOTICE, False) else original(backend, *args, **kwargs)
 
 
 def _apply_async(original: Any, pool: Any, target: Any, *args: Any, **options: Any) -> Any:
@@ -172,7 +200,12 @@ def _apply_async(original: Any, pool: Any, target: Any, *args: Any, **options: A
             message.start()
             accept(*args)
 
-    options.update(accept_callback=start, callback=lambda result: started and succeed(result))
+    def finish(result: Any) -> None:
+        """These pools report a `BaseException` to `on_success`, which cannot handle it and would keep the lease."""
+        if started:
+            (request.on_failure if isinstance(result, ExceptionInfo) else succeed)(result)
+
+    options.update(accept_callback=start, callback=finish)
     return original(pool, lambda *args, **kwargs: started and target(*args, **kwargs), *args, **options)
 
 
