@@ -1,6 +1,7 @@
 //! Rejects empty selections, which would widen an action. Unlike protobuf, JSON distinguishes an empty
 //! value from an absent one.
 
+use prost_reflect::MessageDescriptor;
 use serde_json::Value;
 
 use super::error::Error;
@@ -9,10 +10,18 @@ const SCOPE: &[&str] =
     &["queue", "originQueue", "origin_queue", "allQueues", "all_queues", "maxRevision", "max_revision"];
 
 /// Refuses a request with an empty list, or whose filter has conditions, all of which are empty.
-pub fn check_not_empty(request: &[u8]) -> Result<(), Error> {
+pub fn check_not_empty(descriptor: &MessageDescriptor, request: &[u8]) -> Result<(), Error> {
     let request: Value = serde_json::from_slice(request).map_err(|error| Error::bad_field("body", error))?;
-    for (prefix, object) in [("", &request), ("filter.", &request["filter"])] {
-        if let Some((name, _)) = object.as_object().into_iter().flatten().find(|(_, value)| is_empty_list(value)) {
+    let filter = descriptor.get_field_by_name("filter").and_then(|field| field.kind().as_message().cloned());
+    for (prefix, object, message) in
+        [("", &request, Some(descriptor)), ("filter.", &request["filter"], filter.as_ref())]
+    {
+        let field = |name: &str| message?.get_field_by_json_name(name).or_else(|| message?.get_field_by_name(name));
+        // Go writes an empty slice as `null`.
+        let is_empty = |(name, value): &(&String, &Value)| {
+            is_empty_list(value) || (value.is_null() && field(name).is_some_and(|field| field.is_list()))
+        };
+        if let Some((name, _)) = object.as_object().into_iter().flatten().find(is_empty) {
             let problem = "is empty, so it selects nothing. To select regardless of it, omit the field";
             return Err(Error::bad_field(&format!("{prefix}{name}"), problem));
         }
@@ -56,6 +65,9 @@ mod tests {
         let descriptor = json::POOL.get_message_by_name("wharf.v1.ChangePackagesRequest").unwrap();
         for (fields, is_valid) in [
             (r#""ids":[]"#, false),
+            (r#""ids":null"#, false),
+            (r#""states":null,"kind":"k""#, false),
+            (r#""ids":["a"],"kind":null"#, true),
             (r#""kind":"","labels":{},"maxRevision":"7""#, false),
             (r#""maxRevision":"7""#, true),
             (r#""ids":["a"],"kind":"""#, true),

@@ -6,7 +6,9 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::header;
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, ReflectMessage, SerializeOptions,
+};
 use prost_types::FileDescriptorSet;
 use tonic::Code;
 use wharf_base::input::BYTE_ORDER_MARK;
@@ -64,7 +66,7 @@ pub async fn parse(descriptor: MessageDescriptor, body: Bytes) -> Result<Bytes, 
             Error::bad_field(if path == "." { "body" } else { &path }, format!("{error}{form}"))
         })?;
         if is_action {
-            super::filter::check_not_empty(text)?;
+            super::filter::check_not_empty(&message.descriptor(), text)?;
         }
         Ok(message.encode_to_vec().into())
     })
