@@ -30,9 +30,10 @@ const ENDINGS = {
  */
 export function timeline(item, attempts, steps, actionOf) {
   const endsWithAttempt = item.state === "COMPLETED" && attempts.at(-1)?.state === item.state;
+  const arrival = "wharf.attempts" in item.labels ? "Arrived as a dead letter" : "Submitted";
   // The steps of a dead letter or a redriven package can be older than the package.
   const past = [
-    ...(item.createTime ? [entry("submitted", "info", "Submitted", item.createTime)] : []),
+    ...(item.createTime ? [entry("submitted", "info", arrival, item.createTime)] : []),
     ...steps.map((step, index) => stepEntry(step, index, !item.finishTime, actionOf(step))),
     ...attempts.map(attemptEntry),
   ].sort((a, b) => Date.parse(a.time ?? "") - Date.parse(b.time ?? ""));
