@@ -1,6 +1,7 @@
 //! Batch handlers and `pause_group`, in the Rust worker and in `wharf work`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
@@ -10,7 +11,7 @@ use wharf::client::{Delivery, Failure, NewPackage, QueueSettings, State};
 
 use super::cli::shell;
 use super::harness::{QUEUE, SOON};
-use super::steps::{HOUR, outcome, setup};
+use super::steps::{HOUR, outcome, setup, until};
 
 #[tokio::test]
 async fn only_the_poison_package_of_a_batch_dies() {
@@ -60,6 +61,30 @@ async fn a_drain_runs_the_partial_batch_without_its_cancelled_package() {
 
     let too_large = ctx.client.worker([QUEUE]).build().run_batches(1001, HOUR, async |_| Ok::<_, Failure>(()));
     assert!(too_large.await.unwrap_err().to_string().contains("use 1 to 1000"));
+}
+
+#[tokio::test]
+async fn packages_behind_a_partial_batch_move_to_an_idle_worker() {
+    let ctx = setup(&["slow"]).await;
+    let (started, mut batches) = mpsc::unbounded_channel();
+    let slow = ctx.client.worker([QUEUE]).build().run_batches(10, Duration::ZERO, move |jobs| {
+        started.send(jobs.len()).unwrap();
+        std::future::pending::<Result<(), Failure>>()
+    });
+    let _slow = AbortOnDropHandle::new(tokio::spawn(slow));
+    assert_eq!(batches.recv().await, Some(1));
+    for id in ["a", "b", "c"] {
+        ctx.client.submit(NewPackage::new(QUEUE, "").with_id(id)).await.unwrap();
+        until(&ctx, id, |package| package.state() == State::Leased).await;
+    }
+    let idle = ctx.client.worker([QUEUE]).build().run_batches(10, Duration::ZERO, async |jobs: Vec<Delivery>| {
+        Ok::<_, Failure>(jobs.iter().map(|job| Ok::<_, Failure>(job.attempt.to_string())).collect::<Vec<_>>())
+    });
+    let _idle = AbortOnDropHandle::new(tokio::spawn(idle));
+    for id in ["a", "b", "c"] {
+        assert_eq!(outcome(&ctx, id).await, "1");
+    }
+    assert!(batches.is_empty());
 }
 
 #[tokio::test]

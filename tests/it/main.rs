@@ -31,6 +31,7 @@ mod history;
 mod http;
 mod idle_waits;
 mod input;
+mod jobs;
 mod membership;
 mod memory;
 #[cfg(target_os = "linux")]

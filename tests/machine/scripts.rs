@@ -63,7 +63,7 @@ scripts! { stories:
     lease_calls lease_calls_drain lease_calls_failover lists purge_exact validation bounded_renewals bounded_losses completions_at_budget
     batch_suspects group_order group_turns rate_limits rate_and_prefetch unique_keys keys_per_kind handler_attempts debounce batches dependencies cascades attribute_ttl declared_schedules
     job_identity job_identity_upgrade job_identity_forgotten job_identity_forgotten_letter job_identity_child job_identity_untraced_child
-    steps_no_progress stranded
+    steps_no_progress stranded job_identity_messages former_dead_letter_queue batch_starts batch_bisection kind_limits_and_prefetch
     redrive_intact undo_purge group_progress callback_queue net_limits schedules_fire_once concurrent_purges
     steps_concurrent steps_deadlock steps_resume steps_dead_child steps_at_quota alerts_at_budget ceilings reservations other_quotas suspended_route shared_webhooks
     shared_results steps_restored kind_limits flow_at_budget paused_reservations

@@ -6,6 +6,7 @@ use wharf_client::{Client, History, HistoryGap, HistoryQuery};
 use crate::exit::Exit;
 use crate::input::args::{self, Output, Target};
 use crate::output::{self, Format, rows};
+use crate::tools::packages;
 
 /// Show finished packages from a node's history, newest first.
 #[derive(Args, Debug)]
@@ -77,6 +78,14 @@ impl ShowHistory {
         let more = if last.next_page_token.is_empty() { "" } else { "; use --limit 0 to show all entries" };
         output::note(format_args!("history of node {}, up to revision {}{more}", last.node, last.covered_revision));
         last.gaps.iter().for_each(note_gap);
+        if !self.id.is_empty()
+            && let Ok(Some(job)) = packages::moved(&client, &self.queue, &self.id).await
+        {
+            output::note(format_args!(
+                "the job is now stored as {}/{}; its attempts after a redrive are in `wharf history {}` under its copies' ids",
+                job.current.queue, job.current.id, self.queue
+            ));
+        }
         if entries.is_empty() {
             self.explain_empty_result(&client).await;
         }

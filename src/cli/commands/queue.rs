@@ -12,7 +12,7 @@ use crate::input::args::{self, Output};
 use crate::input::consent::{self, Consent};
 use crate::input::{flow, resource};
 use crate::output::{self, rows};
-use crate::tools::selection::Purge;
+use crate::tools::selection::{Purge, note_dead_letters, of_queue};
 use crate::tools::{owners, packages};
 use crate::units::{self, Rate};
 
@@ -329,6 +329,7 @@ impl QueueCommand {
                         .await?,
                 )?;
                 output::note("packages redriven");
+                note_dead_letters(client, &of_queue(&command.from)).await;
                 let failures = client.list_failures(&command.from).await.unwrap_or_default();
                 let left: u64 = failures.groups.iter().map(|group| group.count).sum();
                 let at_least = if failures.partial { "at least " } else { "" };
@@ -387,9 +388,9 @@ impl Update {
 impl Delete {
     async fn run(self, client: &Client) -> anyhow::Result<()> {
         let stats = client.get_queue(&self.name).await?.stats.unwrap_or_default();
-        let open = stats.scheduled + stats.ready + stats.leased + stats.dead;
+        let open = stats.scheduled + stats.ready + stats.leased + stats.dead + stats.stranded;
         let what = format!(
-            "delete queue {} with its {} (unfinished or dead) and all finished ones",
+            "delete queue {} with its {} (unfinished, dead or stranded) and all finished ones",
             self.name,
             consent::packages(open)
         );

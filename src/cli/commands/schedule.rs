@@ -52,7 +52,7 @@ enum Commands {
 #[command(mut_args = |arg| if ["not_before", "batch", "after"].contains(&arg.get_id().as_str()) { arg.hide(true) } else { arg })]
 struct Create {
     /// Name, as `name` or `namespace/name`.
-    #[arg(value_parser = args::queue)]
+    #[arg(value_parser = args::name)]
     name: String,
     /// Queue that receives the packages.
     #[arg(long, value_parser = args::queue)]

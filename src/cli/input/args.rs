@@ -179,6 +179,11 @@ pub fn queue(text: &str) -> Result<String, String> {
     QueueName::parse(text).map(|name| name.as_str().to_owned()).map_err(|error| error.to_string())
 }
 
+/// The name of a batch or a schedule, which has the form of a queue's.
+pub fn name(text: &str) -> Result<String, String> {
+    queue(text).map_err(|error| error.replace("queue name", "name"))
+}
+
 pub fn principal(text: &str) -> Result<String, String> {
     permission::check_name(text).map(|()| text.to_owned())
 }

@@ -49,10 +49,10 @@ pub struct FilterFlags {
     #[arg(long, value_name = "KEY", value_parser = args::key)]
     group: Option<String>,
     /// Only members of this batch.
-    #[arg(long, value_name = "NAME", value_parser = args::queue)]
+    #[arg(long, value_name = "NAME", value_parser = args::name)]
     batch: Option<String>,
     /// Only packages that this schedule submitted.
-    #[arg(long, value_name = "NAME", value_parser = args::queue)]
+    #[arg(long, value_name = "NAME", value_parser = args::name)]
     schedule: Option<String>,
     /// Only packages whose last failure contains this text, ignoring case.
     #[arg(long, value_name = "TEXT", value_parser = args::key)]

@@ -4,11 +4,13 @@ use wharf_client::{self as client, Client};
 
 use crate::exit::{self, Failure};
 use crate::output::{self, rows};
+use crate::tools::packages;
 
 /// Reports that nothing was enqueued, and returns the state of the existing package if it can still be read.
 pub async fn report_duplicate(client: &Client, queue: &str, id: &str) -> Option<&'static str> {
-    let existing =
-        client.get_package(queue, id).await.map(|package| (rows::state(package.state()), package.unique_key));
+    let moved = packages::moved(client, queue, id).await.ok().flatten().map(|job| job.state);
+    let existing = client.get_package(queue, id).await;
+    let existing = existing.map(|package| (rows::state(moved.unwrap_or(package.state())), package.unique_key));
     let detail = match &existing {
         Ok((state, key)) if key.is_empty() => format!("already exists and is {state}"),
         Ok((state, key)) => format!("has the unique key {} and is {state}", wharf_base::input::quote(key)),

@@ -77,8 +77,14 @@ impl Batcher {
         self.filling.len() + self.halves.iter().map(Vec::len).sum::<usize>()
     }
 
+    /// How many packages the slots can take while `running` batches occupy some.
+    pub fn capacity(&self, running: usize) -> usize {
+        self.slots.saturating_sub(running + self.halves.len()) * self.size
+            + self.halves.iter().map(Vec::len).sum::<usize>()
+    }
+
     pub fn add(&mut self, delivery: v1::Delivery, lost: CancellationToken, now: Instant) {
-        // A redelivery has waited before, and nothing joins a suspect.
+        // A redelivery has waited before, and nothing joins a batch of suspects.
         let due = if delivery.redeliveries == 0 { now + self.wait } else { now };
         self.filling.push(Member { delivery, lost, due });
     }

@@ -49,6 +49,8 @@ pub(super) struct Ledger {
     extend: BTreeSet<u64>,
     /// The highest fence received.
     received_fence: u64,
+    /// In a session that runs batches: the highest fence started, which it reports in place of `received_fence`.
+    started_fence: Option<u64>,
     /// See [`Self::take_upload`].
     uploads: Vec<u64>,
     /// The cluster withholds credit until the next Done, Fail or SetCredit.
@@ -147,8 +149,14 @@ impl Ledger {
         self.queued.len()
     }
 
+    /// Makes the ledger that of a session that runs batches.
+    pub fn report_starts(&mut self) {
+        self.started_fence = Some(0);
+    }
+
+    /// The `received_fence` of a request.
     pub fn received_fence(&self) -> u64 {
-        self.received_fence
+        self.started_fence.unwrap_or(self.received_fence)
     }
 
     /// No lease that is held or still to arrive has a lower fence.
@@ -212,6 +220,7 @@ impl Ledger {
         let Stage::Queued(delivery) = stage else { return None };
         let name = entry.name.clone();
         entry.manual = !extend;
+        self.started_fence = self.started_fence.map(|started| started.max(fence));
         self.set_due(fence, now, 3);
         Some((name, delivery, token))
     }
@@ -566,7 +575,7 @@ impl Ledger {
 
     /// Encodes a request together with the highest fence received.
     pub fn message(&self, request: Request) -> Written {
-        Written::of(&WorkRequest { received_fence: self.received_fence, request: Some(request) })
+        Written::of(&WorkRequest { received_fence: self.received_fence(), request: Some(request) })
     }
 
     /// Credit is withheld, and no lease is left whose settlement would restore it.
@@ -641,7 +650,7 @@ impl Ledger {
         self.credit_withheld = kind? == Kind::Release;
         // A `WorkRequest`.
         let mut message = Written::default();
-        write::number(1, self.received_fence, message.fields());
+        write::number(1, self.received_fence(), message.fields());
         message.message(settle::field(kind?), &settlements);
         Some(message)
     }

@@ -136,7 +136,10 @@ impl Runner {
         let now = Instant::now();
         let backoff = Backoff::new(client.nodes.env().random.clone());
         let capacity = options.concurrency.min(limits::MAX_IN_FLIGHT_CEILING) as usize;
-        let ledger = Ledger::new(options.concurrency as usize, options.on_completion_rejected.clone());
+        let mut ledger = Ledger::new(options.concurrency as usize, options.on_completion_rejected.clone());
+        if options.runs_batches {
+            ledger.report_starts();
+        }
         let prefetch = options.max_in_flight.is_none().then(|| Prefetch::new(options.concurrency));
         let (extend_request, extend_requests) = mpsc::channel(capacity.max(1));
         let subscription = Subscription::new(&options);

@@ -15,7 +15,7 @@ use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
 use crate::model::run::{DurableStep, Kind, STEP_BYTES, Status, data_bytes, message_hash};
 use crate::model::scheduling::KeyClaim;
-use crate::model::{Slot, version};
+use crate::model::{QueueNo, Slot, version};
 use crate::tables::ids::{HashedId, hash_of};
 use crate::tables::tombstones::Tombstone;
 
@@ -51,7 +51,7 @@ impl Package {
 
 impl Machine {
     pub(crate) fn on_signal(&mut self, op: &Signal) -> Result<Reply> {
-        let slot = self.recipient(self.package_slot(&op.queue, &op.id)?);
+        let slot = self.recipient(self.addressed(&op.queue, &op.id)?);
         let (package, now, value_hash) = (self.state.packages.at(slot), self.state.wall.0, hash_of(&op.value));
         let has_type =
             |earlier: &DurableStep| earlier.content_type == op.content_type || !self.state.has(version::WORKFLOWS);
@@ -86,6 +86,16 @@ impl Machine {
         Ok(Reply::Count(1))
     }
 
+    /// The record with this id. If that has been removed, its job's current record, under the rule of [`Machine::recipient`].
+    pub(crate) fn addressed(&self, queue: &str, id: &str) -> Result<Slot> {
+        self.package_slot(queue, id).or_else(|reject| {
+            let current = self.records_of(self.queue_no(queue)?, id).first().copied();
+            let follows =
+                |slot: &Slot| self.state.has(version::JOBS) && self.state.packages.at(*slot).belongs_to(queue);
+            current.filter(follows).ok_or(reject)
+        })
+    }
+
     /// A signal or a message follows a package into the dead-letter queue and back, but into no other queue: the sender's permission is for
     /// this one.
     pub(crate) fn recipient(&self, slot: Slot) -> Slot {
@@ -108,13 +118,14 @@ impl Machine {
         }
         let usage =
             Usage { tombstones: receipt.is_some().into(), ..Usage::in_memory(STEP_BYTES + data_bytes(&message)) };
-        let (holder, existed) = match (self.package_slot(&queue, &id), &op.start) {
+        let (holder, id, existed) = match (self.addressed(&queue, &id), &op.start) {
             (Err(Reject::PackageNotFound { .. } | Reject::QueueNotFound { .. }), Some(start)) => {
-                self.find_or_start(start, usage)?
+                let (holder, existed) = self.find_or_start(start, usage)?;
+                (holder, self.state.packages.at(holder).body.id().clone(), existed)
             }
-            (found, _) => (found?, true),
+            (found, _) => (found?, id.as_str().into(), true),
         };
-        let (id, slot) = (self.state.packages.at(holder).body.id().clone(), self.recipient(holder));
+        let slot = self.recipient(holder);
         let package = self.state.packages.at(slot);
         if is_repeat(package.run().and_then(|run| run.sent_with(&key)), &message)? {
             return Ok(sent(id, existed, true));
@@ -124,7 +135,7 @@ impl Machine {
             self.check_message(package, &message, usage)?;
         }
         if let Some(receipt) = receipt {
-            self.remember_receipt(holder, &receipt, &message);
+            self.remember_receipt(self.queue_no(&queue)?, holder, &receipt, &message);
         }
         self.change_run(slot, |run| run.put_with_key(&key, message));
         self.review_waits(slot);
@@ -132,8 +143,8 @@ impl Machine {
     }
 
     /// Adds a tombstone that has the recipient's sequence number in place of a fence.
-    fn remember_receipt(&mut self, holder: Slot, receipt: &HashedId, message: &DurableStep) {
-        let &Package { queue, seq, .. } = self.state.packages.at(holder);
+    fn remember_receipt(&mut self, queue: QueueNo, holder: Slot, receipt: &HashedId, message: &DurableStep) {
+        let seq = self.state.packages.at(holder).seq;
         let tombstone = Tombstone {
             id_hash: receipt.hash,
             content_hash: message_hash(message),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use wharf_base::proto::internal::Suspension;
-use wharf_base::types::QueueName;
+use wharf_base::types::{QueueName, State as Phase};
 
 use crate::index::quotas::Usage;
 use crate::index::{Alarm, rearm};
@@ -113,7 +113,7 @@ impl Machine {
     }
 
     pub(crate) fn on_end_sleep(&mut self, op: &NamedStep) -> Result<Reply> {
-        let slot = self.package_slot(&op.queue, &op.id)?;
+        let slot = self.recipient(self.addressed(&op.queue, &op.id)?);
         let (package, now) = (self.state.packages.at(slot), self.state.wall.0);
         let step = package.run().and_then(|run| run.step(&op.step)).ok_or_else(|| no_such_step(&op.step))?;
         if !matches!(step.kind(), Kind::Sleep | Kind::Run) {
@@ -122,8 +122,10 @@ impl Machine {
         if step.status() != Status::Pending || step.due <= now {
             return Ok(Reply::Count(0));
         }
-        if package.phase.is_finished() {
-            return Err(Reject::AlreadyFinished { state: package.phase });
+        // A handler of the dead-letter queue has steps of its own, which its own id names.
+        let state = if package.body.queue().as_str() == op.queue { package.phase } else { Phase::Dead };
+        if state.is_finished() {
+            return Err(Reject::AlreadyFinished { state });
         }
         let step = DurableStep { due: now, ..step.clone() };
         self.change_run(slot, |run| run.put(step));

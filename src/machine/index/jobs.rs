@@ -25,6 +25,8 @@ pub struct Jobs {
     detached_ids: BTreeMap<(u64, u64), Slot>,
     /// Unfinished and DEAD dead letters, by origin queue.
     pub letters: BTreeMap<Box<str>, u64>,
+    /// The same, by the queue that stores them and by origin queue.
+    sources: BTreeMap<Box<str>, BTreeMap<QueueName, u64>>,
     /// The DEAD ones, by origin queue and by the queue that stores them.
     pub died_again: BTreeMap<[QueueName; 2], u64>,
 }
@@ -60,6 +62,11 @@ impl Jobs {
     pub fn letters_of_copy(&self, id: &str) -> impl Iterator<Item = Slot> + use<'_> {
         let key = id_key(id);
         self.letters_of_copies.range((key, 0)..=(key, u64::MAX)).rev().map(|(_, slot)| *slot)
+    }
+
+    /// Whether `queue` stores dead letters from `origin`.
+    pub fn has_letters(&self, queue: &str, origin: &QueueName) -> bool {
+        self.sources.get(queue).is_some_and(|sources| sources.contains_key(origin))
     }
 
     pub fn has_copies(&self) -> bool {
@@ -102,6 +109,12 @@ impl Jobs {
             && let Some(origin) = dead_letter_origin(package)
         {
             count(&mut self.letters, origin.as_str().into(), present);
+            let queue = package.body.queue().as_str();
+            let sources = self.sources.entry(queue.into()).or_default();
+            count(sources, origin.clone(), present);
+            if sources.is_empty() {
+                self.sources.remove(queue);
+            }
             if package.phase == Phase::Dead {
                 count(&mut self.died_again, [origin, package.body.queue().clone()], present);
             }

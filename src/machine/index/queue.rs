@@ -155,14 +155,14 @@ impl QueueIndex {
 
     /// Recomputes what follows from the queue's rate limits.
     pub fn index_rate_limits(&mut self, queue: &Queue) {
-        self.limited = queue.settings.is_rate_limited();
+        self.limited = queue.settings.prevents_prefetch();
         self.throttled = queue.is_throttled("");
         self.buckets = queue.buckets.iter().map(|(key, bucket)| (bucket.due, key.clone())).collect();
     }
 
     /// Ready packages that only wait for a worker, as far as that is cheap to know.
     pub fn backlog(&self) -> u64 {
-        if self.limited || self.kind_limits.is_some() { 0 } else { self.ready - self.grouped.len() as u64 }
+        if self.limited { 0 } else { self.ready - self.grouped.len() as u64 }
     }
 
     /// The number of unfinished packages, which keep a sealed queue from ending.

@@ -32,7 +32,7 @@ pub struct SessionIndex {
     pub rank: Option<Rank>,
     /// Whether `place` is in [`Class::without_suspect`].
     pub without_suspect: bool,
-    /// It subscribes to a rate-limited queue. It gets no prefetch, which could later start all at once.
+    /// It subscribes to a queue whose limits prevent prefetching.
     pub limited: bool,
 }
 

@@ -45,8 +45,7 @@ impl Machine {
         package.fence = Fence(revision.0);
         package.ticks = Ticks(0);
         package.changed = revision;
-        // A session with spare concurrency has no prefetched leases, so this overtakes none.
-        if self.index.of_session(number).running < session.max_running() {
+        if session.runs(self.index.of_session(number).leases.len(), package.fence) {
             package.start_running(&queue.settings, now.ticks, 1);
         }
         package.phase = Phase::Leased;
@@ -84,12 +83,13 @@ impl Machine {
         }
     }
 
-    /// Starts a session's oldest prefetched leases, up to its concurrency.
+    /// Starts a session's oldest prefetched leases, as far as it runs them.
     #[inline(never)]
-    fn promote(&mut self, number: SessionNo) {
+    pub(crate) fn promote(&mut self, number: SessionNo) {
         while let session_index = self.index.of_session(number)
             && session_index.running < self.state.sessions.at(number).max_running()
             && let Some(slot) = session_index.leases.nth(session_index.running)
+            && self.state.sessions.at(number).runs(session_index.running, self.state.packages.at(slot).fence)
         {
             self.start_running(slot, 1);
             self.index.of_session_mut(number).running += 1;
@@ -238,10 +238,10 @@ impl Machine {
         }
     }
 
-    /// The session's prefetched leases, newest first.
+    /// The session's leases beyond its concurrency, newest first. It may have started any other without a report so far.
     pub(crate) fn prefetch(&self, number: SessionNo) -> Vec<Slot> {
-        let session_index = self.index.of_session(number);
-        session_index.leases.slots().rev().take(session_index.leases.len() - session_index.running).collect()
+        let leases = &self.index.of_session(number).leases;
+        leases.slots().rev().take(leases.len().saturating_sub(self.state.sessions.at(number).max_running())).collect()
     }
 
     /// Requeues up to `count` prefetched leases, newest first, at their original positions and without counting an
@@ -284,7 +284,7 @@ impl Machine {
     /// deliveries until its next message.
     ///
     /// A streaming worker must read its stream, so even an unread delivery counts as an attempt. A delivery that never
-    /// reached a unary caller does not. Any package of a batch can be the cause, so there only a suspect is charged.
+    /// reached a unary caller does not. Any package of a batch can be the cause, so there only a suspect that runs alone is charged.
     pub(crate) fn time_out(&mut self, slot: Slot) {
         let package = self.state.packages.at(slot);
         let (number, fence) = (package.session, package.fence);
@@ -292,14 +292,16 @@ impl Machine {
         // A unary worker's next call shows that it is alive.
         session.silent = !session.unary;
         let undelivered = session.unary && fence > session.received;
-        let is_in_doubt = session.runs_batches && !package.suspect;
-        let worker = session.worker.clone();
-        self.reclaim_prefetch(number, usize::MAX, "a lease of this worker timed out");
+        let is_in_doubt = session.runs_batches && !session.isolates(package);
+        let (worker, session_index) = (session.worker.clone(), self.index.of_session(number));
+        let running = session_index.running;
+        let unstarted: Vec<_> = session_index.leases.slots().rev().take(session_index.leases.len() - running).collect();
+        self.reclaim(number, &unstarted, "a lease of this worker timed out");
         let lease = self.lease_ref(slot);
         self.revoke(number, vec![lease], "the lease timed out");
         self.detach_lease(slot);
         if is_in_doubt {
-            self.mark_suspect(slot);
+            self.state.packages.at_mut(slot).mark_suspect(running);
             self.requeue(slot, Cause::TimedOut);
             return self.after_release(number);
         }
@@ -359,10 +361,5 @@ impl Machine {
             slot,
             &FailedAttempt { cause, message, code: "", worker, permanent: false, retry_delay_ms: None },
         );
-    }
-
-    pub(crate) fn mark_suspect(&mut self, slot: Slot) {
-        let package = self.state.packages.at_mut(slot);
-        package.suspect = true;
     }
 }

@@ -19,6 +19,7 @@ use crate::machine::preload::Lookahead;
 use crate::model::effect::{Delivery, Effect};
 use crate::model::queue::SweepKind;
 use crate::model::{QueueNo, SessionNo, Slot};
+use crate::scheduling::suspects::SuspectBatch;
 use crate::tables::ready::Head;
 
 /// A candidate for the next grant.
@@ -43,8 +44,11 @@ impl Machine {
             self.update_quota_usage();
         }
         let mut continuing = self.continuing_queues();
+        let mut suspects: Option<SuspectBatch> = None;
         while budget > 0 {
-            let out_of_turn = self.next_out_of_turn(&mut continuing);
+            let joining = suspects.and_then(|batch| self.next_suspect(batch));
+            suspects = suspects.filter(|_| joining.is_some());
+            let out_of_turn = suspects.map(|batch| batch.queue).or_else(|| self.next_out_of_turn(&mut continuing));
             let cursor = self.state.cursor;
             let turn = self
                 .index
@@ -54,7 +58,7 @@ impl Machine {
                 .copied()
                 .or_else(|| self.index.candidates.first().copied());
             let Some(queue) = out_of_turn.or(turn) else { break };
-            let choice = self.choose(queue);
+            let choice = joining.or_else(|| self.choose(queue));
             if !self.index.behind_suspects.is_empty()
                 && choice.is_some()
                 && !self.index.of_queue(queue).all.suspects.is_empty()
@@ -76,6 +80,7 @@ impl Machine {
                     }
                     self.preload_next(&mut lookahead);
                     self.lease(slot, session);
+                    suspects = self.suspect_batch(slot, suspects);
                     if self.index.of_queue(queue).limited && !mutant::is(Mutant::IgnoreRateLimit) {
                         self.take_tokens(slot);
                     }
@@ -112,7 +117,7 @@ impl Machine {
 
     /// A purge takes several steps, and what it is about to remove must not start meanwhile.
     #[cold]
-    fn is_being_purged(&self, slot: Slot) -> bool {
+    pub(crate) fn is_being_purged(&self, slot: Slot) -> bool {
         let package = self.state.packages.at(slot);
         self.state.sweeps.values().any(|sweep| {
             sweep.covers(package)

@@ -35,8 +35,8 @@ impl Machine {
             return refused("it is not dead, or waits for other packages");
         }
         let origin = dead_letter_origin(package);
-        // The caller's permissions were checked only for the queues that use this dead-letter queue now.
-        let is_source = |origin: &QueueName| self.dead_letters_to(origin, package.body.queue().as_str());
+        // The caller's permissions were checked only for these queues.
+        let is_source = |origin: &QueueName| self.is_source_of(origin, package.body.queue().as_str());
         if to.is_none() && self.state.access.is_enabled() && origin.as_ref().is_some_and(|origin| !is_source(origin)) {
             return refused("its origin queue no longer uses this dead-letter queue; redrive it with a destination");
         }

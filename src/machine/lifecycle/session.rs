@@ -58,9 +58,13 @@ impl Machine {
             return Err(Reject::EpochOver { current: session.epoch.0 });
         }
         session.received = session.received.max(Fence(speaker.received_fence));
+        let runs_batches = session.runs_batches;
         if session.silent {
             session.silent = false;
             self.refresh(number);
+        }
+        if runs_batches {
+            self.promote(number);
         }
         Ok(number)
     }
@@ -80,20 +84,19 @@ impl Machine {
             self.note_loss(number);
         }
         let session = self.state.sessions.at(number);
-        let (received, worker) = (session.received, session.worker.clone());
+        let (received, worker, max_running) = (session.received, session.worker.clone(), session.max_running());
         let slots: Vec<Slot> = self.index.of_session(number).leases.slots().collect();
-        let held = slots.iter().map(|slot| self.state.packages.at(*slot));
+        let held = || slots.iter().map(|slot| self.state.packages.at(*slot)).enumerate();
         // A worker that dies on receipt never confirms it, so repeated losses count as receipt.
-        let begun = |package: &Package| {
-            package.is_running() && (package.fence <= received || package.losses() >= limits::MAX_UNCOUNTED_LOSSES)
+        let begun = |(older, package): (usize, &Package)| {
+            older < max_running && (package.fence <= received || package.losses() >= limits::MAX_UNCOUNTED_LOSSES)
         };
-        let culprit =
-            slots.iter().zip(held).find(|(_, package)| begun(package) && package.suspect).map(|(slot, _)| *slot);
+        let culprit = held().find(|lease| begun(*lease) && session.isolates(lease.1)).map(|(older, _)| slots[older]);
         // The suspect may be innocent. Unless the others become suspects too, one of them could get each suspect charged in turn.
         let suspects_others = died && (culprit.is_none() || self.state.has(version::ALL_SUSPECTED));
-        let marks: Vec<bool> =
-            slots.iter().map(|slot| suspects_others && begun(self.state.packages.at(*slot))).collect();
-        for (slot, mark) in slots.into_iter().zip(marks) {
+        let marks: Vec<bool> = held().map(|lease| suspects_others && begun(lease)).collect();
+        let batch = if session.runs_batches { marks.iter().filter(|mark| **mark).count() } else { 0 };
+        for (older, (slot, mark)) in slots.into_iter().zip(marks).enumerate() {
             // Not `detach_lease`, which would start prefetched leases.
             let package = self.state.packages.at(slot);
             self.index.candidates.insert(package.queue);
@@ -102,11 +105,11 @@ impl Machine {
                 self.fail_lost_attempt(slot, worker.clone());
                 continue;
             }
-            if died && package.is_running() && package.fence > received {
+            if died && older < max_running && package.fence > received {
                 self.count_loss(slot);
             }
             if mark {
-                self.mark_suspect(slot);
+                self.state.packages.at_mut(slot).mark_suspect(batch);
             }
             self.requeue(slot, cause);
         }
@@ -138,11 +141,11 @@ impl Machine {
     /// Splits a session's leases into running and prefetched after a Hello, which may change `concurrency`. Leases that
     /// keep running are renewed: see [`Machine::renew`].
     pub(crate) fn reassign_running(&mut self, number: SessionNo) {
-        let max_running = self.state.sessions.at(number).max_running();
+        let running = self.running_leases(number);
         let slots: Vec<Slot> = self.index.of_session(number).leases.slots().collect();
-        self.index.of_session_mut(number).running = slots.len().min(max_running);
+        self.index.of_session_mut(number).running = running;
         for (index, slot) in slots.into_iter().enumerate() {
-            if index < max_running {
+            if index < running {
                 match self.state.packages.at(slot).is_running() {
                     true => self.renew(slot),
                     false => self.start_running(slot, 1),
@@ -151,6 +154,12 @@ impl Machine {
                 self.state.packages.at_mut(slot).ticks = Ticks(0);
             }
         }
+    }
+
+    /// How many of the session's leases it runs. They are the oldest.
+    pub(crate) fn running_leases(&self, number: SessionNo) -> usize {
+        let (session, leases) = (self.state.sessions.at(number), self.index.of_session(number).leases.iter());
+        leases.enumerate().take_while(|(older, (fence, _))| session.runs(*older, Fence(*fence))).count()
     }
 
     /// Subscribes a session to its queues.

@@ -216,8 +216,9 @@ impl Machine {
         std::iter::successors(Some(source), next).skip(1).take(MAX_MOVES)
     }
 
-    /// Whether `queue` is the dead-letter queue of `source`.
-    pub(crate) fn dead_letters_to(&self, source: &QueueName, queue: &str) -> bool {
+    /// Whether `queue` is the dead-letter queue of `source`, or still stores dead letters from there.
+    pub(crate) fn is_source_of(&self, source: &QueueName, queue: &str) -> bool {
         self.dead_letter_chain(source.as_str()).next() == Some(queue)
+            || (self.state.has(version::JOBS) && self.index.jobs.has_letters(queue, source))
     }
 }

@@ -122,6 +122,8 @@ pub struct Extra {
     pub renewals: u8,
     /// How often it vanished with a worker, uncounted, since a worker last reported an outcome.
     pub losses: u8,
+    /// For a suspect: the largest batch that it may run in. 0: it runs alone.
+    pub(crate) suspect_batch: u8,
     /// For a dead letter: the revision of the batch that a redrive returns it to. 0: none.
     pub former_batch: u64,
     /// A schedule created it, so its `wharf.schedule` label can be trusted.
@@ -257,8 +259,8 @@ impl Package {
     #[inline(always)]
     pub fn clear_suspicion(&mut self) {
         self.suspect = false;
-        if self.losses() > 0 {
-            self.extra().losses = 0;
+        if self.extra.as_ref().is_some_and(|extra| extra.losses > 0 || extra.suspect_batch > 0) {
+            (self.extra().losses, self.extra().suspect_batch) = (0, 0);
         }
     }
 

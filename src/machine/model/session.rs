@@ -63,6 +63,13 @@ impl Session {
         if self.concurrency == 0 { usize::MAX } else { self.concurrency as usize }
     }
 
+    /// Whether the lease with this fence runs, if `older` of the session's leases are ahead of it. A batch can be partial, so
+    /// a session that runs batches also reports its starts, as `received`.
+    #[inline(always)]
+    pub(crate) fn runs(&self, older: usize, fence: Fence) -> bool {
+        older < self.max_running() && (!self.runs_batches || fence <= self.received)
+    }
+
     /// Whether its subscription matches the package.
     pub fn takes(&self, package: &Package) -> bool {
         self.subscribes(package.queue, package.body.kind())

@@ -77,7 +77,7 @@ impl Machine {
         for (number, session) in state.sessions.iter() {
             let session_index = self.index.of_session(number);
             let held = session_index.leases.len();
-            expect(session_index.running == held.min(session.max_running()), &|| {
+            expect(session_index.running == self.running_leases(number), &|| {
                 format!("session {}: {} running of {held}", session.id, session_index.running)
             });
             let oldest = session_index

@@ -90,13 +90,14 @@ impl Machine {
     /// A package that is not READY has none.
     pub fn restrictions(&self, queue: &str, id: &str) -> Restrictions {
         let package = self.locate(queue, id).map(|slot| self.state.packages.at(slot));
-        let Some(package) = package.filter(|package| package.phase == Phase::Ready) else {
+        let Some(package) = package.filter(|package| matches!(package.phase, Phase::Ready | Phase::Scheduled)) else {
             return Restrictions::default();
         };
         let kind = package.body.kind();
         let keeper = self.slot_keeper(package.queue, kind).map(|(_, keeper)| keeper);
         let limit = self.index.of_queue(package.queue).reached_limit(kind);
-        let limit = limit.filter(|_| keeper.is_none_or(|keeper| keeper.seq != package.seq));
+        let limit =
+            limit.filter(|_| package.phase == Phase::Ready && keeper.is_none_or(|keeper| keeper.seq != package.seq));
         Restrictions {
             kept_for: limit.and(keeper).map(|keeper| keeper.body.id().to_string()),
             queue_resume: self.pauses(queue).resume,

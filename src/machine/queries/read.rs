@@ -269,9 +269,9 @@ impl Machine {
         self.index.of_session(number).leases.slots().take(max).map(|slot| self.package_view(slot)).collect()
     }
 
-    /// The queues whose dead-letter queue has this canonical name.
+    /// The queues to which a redrive can return the dead letters of the queue with this canonical name.
     pub fn dead_letter_sources(&self, queue: &str) -> Vec<QueueName> {
-        self.index.queue_by_name.keys().filter(|source| self.dead_letters_to(source, queue)).cloned().collect()
+        self.index.queue_by_name.keys().filter(|source| self.is_source_of(source, queue)).cloned().collect()
     }
 
     /// Whether the pattern of any route matches a subject.

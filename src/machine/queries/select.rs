@@ -122,6 +122,14 @@ impl<'a> Selected<'a> {
         self.package.last_failure()
     }
 
+    /// For a dead letter that has died again: the message and the code with which its job died.
+    pub fn job_error(self) -> Option<[String; 2]> {
+        let has_died_again = self.package.phase == Phase::Dead || self.package.is_chained_letter();
+        let is_waiting = has_died_again && self.package.is_dead() && self.package.is_letter_of_its_job();
+        let failure = is_waiting.then(|| self.package.failure_of_job())??;
+        Some([failure.message, failure.code])
+    }
+
     pub fn as_dead(self) -> Dead {
         self.package.as_dead()
     }

@@ -86,8 +86,8 @@ impl Machine {
             queue.buckets.retain(|key, _| before.rate_limit_of(key) == settings.rate_limit_of(key));
             self.index.by_queue[number as usize].index_rate_limits(queue);
         }
-        if before.is_rate_limited() != settings.is_rate_limited() {
-            self.index.of_queue_mut(number).limited = settings.is_rate_limited();
+        if before.prevents_prefetch() != settings.prevents_prefetch() {
+            self.index.of_queue_mut(number).limited = settings.prevents_prefetch();
             for (session, stored) in self.state.sessions.iter().filter(|(_, session)| session.queues.contains(&number))
             {
                 self.index.update_limited(session, stored);

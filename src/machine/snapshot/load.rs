@@ -420,7 +420,7 @@ fn load_extra(
         result_evicted: stored.result_evicted,
         renewals: stored.renewals.try_into().map_err(broken)?,
         losses: stored.losses.try_into().map_err(broken)?,
-
+        suspect_batch: stored.suspect_batch.try_into().map_err(broken)?,
         former_batch: stored.former_batch,
         from_schedule: stored.from_schedule,
         authority: stored.authority.map(Into::into),

@@ -189,6 +189,7 @@ fn store_extra(extra: &Extra, finish_seq: u64, turn: u64) -> SnapshotRare {
         finish_seq,
         renewals: extra.renewals.into(),
         losses: extra.losses.into(),
+        suspect_batch: extra.suspect_batch.into(),
         turn,
         former_batch: extra.former_batch,
         from_schedule: extra.from_schedule,

@@ -200,7 +200,7 @@ mod tests {
         for fence in 1..=10 {
             tokio::time::advance(Duration::from_secs(5)).await;
             assert!(check_stream(&stream, Instant::now()).is_none());
-            if fence % 2 == 0 { stream.received(fence) } else { stream.made_progress() }
+            if fence % 2 == 0 { assert!(stream.received(fence)) } else { stream.made_progress() }
         }
         tokio::time::advance(Duration::from_millis(5_400)).await;
         stream.received(10);

@@ -108,12 +108,14 @@ impl Stream {
         }
     }
 
-    /// Records that the worker has received all deliveries up to this fence.
-    pub fn received(&self, fence: u64) {
-        if self.received.fetch_max(fence, Ordering::Relaxed) < fence {
+    /// Records that the worker has received all deliveries up to this fence. Returns whether that is news.
+    pub fn received(&self, fence: u64) -> bool {
+        let has_advanced = self.received.fetch_max(fence, Ordering::Relaxed) < fence;
+        if has_advanced {
             self.in_transit.lock().take_if(|transit| transit.last_fence <= fence);
             self.made_progress();
         }
+        has_advanced
     }
 
     /// The worker has done more than ping, or its pings are held up.

@@ -551,7 +551,10 @@ impl Model {
 
     fn can_take(&self, hello: &OpenSession, package: &Package) -> bool {
         let is_limited = |queue: &String| {
-            ["", "other"].iter().chain(&GROUPS).any(|key| limit(&self.queues[queue].settings, key).count > 0)
+            let has_kind_limits =
+                self.queues[queue].settings.kind_concurrency.as_ref().is_some_and(|kinds| !kinds.limits.is_empty());
+            has_kind_limits
+                || ["", "other"].iter().chain(&GROUPS).any(|key| limit(&self.queues[queue].settings, key).count > 0)
         };
         let most = if hello.queues.iter().any(is_limited) { hello.concurrency } else { hello.max_in_flight };
         hello.queues.contains(&package.key.0)

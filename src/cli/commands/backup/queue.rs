@@ -12,6 +12,7 @@ use wharf_server::api::{restored_package, to_restore};
 use wharf_storage::payloads::PayloadFiles;
 
 use crate::exit::{Exit, Failure};
+use crate::input::consent;
 use crate::output;
 
 /// Packages and payload bytes per request. One package may be larger.
@@ -68,6 +69,14 @@ pub async fn restore(
     }
     report.send(client, to, batch).await?;
     bar.finish_and_clear();
+    if let letters @ 1.. = state.dead_letters_of(from)
+        && dead
+    {
+        output::note(format_args!(
+            "not included: {} in dead-letter queues; restore those with --queue",
+            consent::packages(letters)
+        ));
+    }
     report.print()
 }
 

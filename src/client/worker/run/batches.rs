@@ -9,7 +9,7 @@ use crate::worker::steps::{Ended, Pause};
 use crate::worker::{Delivery, Event, Failure};
 
 impl Runner {
-    /// Gives the batcher the leases that the cluster treats as running.
+    /// Gives the batcher as many leases as its free slots can run. That starts them for the cluster.
     pub(super) fn fill_batches(&mut self, now: Instant) {
         let Handle::Batched(batcher) = &mut self.handle else { return };
         batcher.remove(|member| member.lost.is_cancelled());
@@ -23,7 +23,9 @@ impl Runner {
             return self.ledger.recall(usize::MAX);
         }
         let running = self.signals.values().filter(|signal| !signal.is_cancelled()).count();
-        for _ in running + batcher.waiting()..self.options.concurrency as usize {
+        let capacity =
+            batcher.capacity(self.tasks.len()).min((self.options.concurrency as usize).saturating_sub(running));
+        for _ in batcher.waiting()..capacity {
             let Some((_, delivery, lost)) = self.ledger.start(now, self.options.extend) else { break };
             batcher.add(delivery, lost, now);
         }

@@ -41,6 +41,11 @@ impl Settings {
         self.has_common_rate_limit() || self.groups.values().flat_map(|own| own.rate_limit).any(|limit| limit.count > 0)
     }
 
+    /// Prefetched packages could later start all at once, or keep the slot of a limited kind while they wait for a slow one.
+    pub(crate) fn prevents_prefetch(&self) -> bool {
+        self.is_rate_limited() || !self.kind_concurrency.is_empty()
+    }
+
     fn has_common_rate_limit(&self) -> bool {
         self.rate_limit.count > 0 || self.group_rate_limit.count > 0
     }

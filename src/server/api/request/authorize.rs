@@ -284,7 +284,7 @@ impl<'a> Check<'a> {
         self.transfer(name, settings.map_or("", |settings| &settings.dead_letter_queue))
     }
 
-    /// Without `to`, packages return to the queues whose dead-letter queue `from` is.
+    /// Without `to`, packages return to the queues that use `from` as their dead-letter queue, or have dead letters there.
     pub fn redrive(self, from: &str, to: &str) -> Verdict {
         self.need(Action::Manage, from)?;
         if !to.is_empty() || self.grant().is_admin() {

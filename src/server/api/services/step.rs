@@ -11,7 +11,7 @@ use wharf_base::types::limits;
 use wharf_base::types::permission::Action;
 use wharf_machine::command::{Lease, Op, RecordSteps, ReportProgress, Signal, Suspend};
 use wharf_machine::steps::{DurableStep, ERROR_BYTES, Kind, Status};
-use wharf_machine::{Reject, Reply, version};
+use wharf_machine::{Machine, Reject, Reply, version};
 
 use super::worker::capacity::{Fit, fit_step, fits_step, park};
 use super::worker::settle::{child_id, held, refused_children};
@@ -279,11 +279,13 @@ impl Rpc for v1::ListStepsRequest {
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let queue = super::package::key(&self.queue, &self.id)?;
-        let (view, revision) =
-            core.read(self.stale_ok, call, |machine| machine.package(queue.as_str(), &self.id)).await?;
-        let redacted = !call.grant().allows(Action::ReadPayload, queue.as_str());
+        let read =
+            |machine: &Machine| super::job::follow(machine, call, queue.as_str(), &self.id).map(|job| job.current);
+        let (view, revision) = core.read(self.stale_ok, call, read).await?;
+        let view = view?;
+        let redacted = !call.grant().allows(Action::ReadPayload, view.queue.as_str());
         Ok(v1::ListStepsResponse {
-            steps: convert::steps(view?.run.iter().flat_map(|run| run.steps()), self.with_values && !redacted),
+            steps: convert::steps(view.run.iter().flat_map(|run| run.steps()), self.with_values && !redacted),
             redacted,
             revision: revision.0,
         })

@@ -128,7 +128,9 @@ fn arguments(queue: &str, id: &str) -> String {
 fn all_in_words(queue: &str, id: &str, explained: &Explanation, restrictions: &Restrictions) -> Vec<v1::Reason> {
     let mut reasons = flow::why_restricted(queue, restrictions);
     let is_restricted = !reasons.is_empty();
-    for why in explained.reasons.iter().filter(|why| !is_restricted || **why != Why::Next) {
+    // More workers would not start a restricted package, and neither would its turn.
+    let applies = |why: &&Why| !is_restricted || !matches!(why, Why::Next | Why::Behind { .. } | Why::NoCredit { .. });
+    for why in explained.reasons.iter().filter(applies) {
         reasons.push(
             flow::own_limit(queue, restrictions, why).unwrap_or_else(|| in_words(queue, id, explained.state, why)),
         );
@@ -172,8 +174,8 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
         Why::Prefetched { worker, before } => (
             Code::Prefetched,
             format!("worker `{worker}` has prefetched the package, behind {}", count(*before, "other package")),
-            "lower the worker's `max_in_flight` or raise its `concurrency`; a package that stays prefetched too long \
-             is reassigned automatically"
+            "lower the worker's `max_in_flight` or raise its `concurrency`; the package is reassigned when another worker \
+             is idle"
                 .to_owned(),
         ),
         Why::Backoff { until, attempts } => (
@@ -287,7 +289,7 @@ fn in_words(queue: &str, id: &str, state: State, why: &Why) -> v1::Reason {
             Code::Suspect,
             format!(
                 "{}: a package that was running when a worker died or a batch timed out; a worker runs only one at a \
-                 time, and a batch handler runs it alone",
+                 time, and a batch handler runs such packages in smaller batches",
                 eligible(*workers, "isolating a suspect")
             ),
             "wait for the other package to finish, or start more workers".to_owned(),

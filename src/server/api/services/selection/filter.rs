@@ -123,7 +123,12 @@ impl Selection {
                     || package.failure().is_some_and(|failure| {
                         bytes += failure.error.len();
                         self.matches_error(failure.error, failure.code)
-                    });
+                    })
+                    // A pattern names one group of failures, and a package is in only one.
+                    || (self.error_pattern.is_none() && package.job_error().is_some_and(|[error, code]| {
+                        bytes += error.len();
+                        self.matches_error(&error, &code)
+                    }));
                 (!matches || take(package)) && bytes < ERROR_BYTES_PER_SLICE
             })
         });

@@ -258,6 +258,7 @@ async fn work(
     let (core, stream) = (check.core, attachment.stream());
     stream.received(hello.received_fence);
     let credit = if hello.max_in_flight == 0 { limits::DEFAULT_MAX_IN_FLIGHT } else { hello.max_in_flight };
+    let runs_batches = hello.runs_batches;
     let op = Op::OpenSession(OpenSession { attach: stream.attach, ..hello });
     let wait = Duration::from_millis(limits::COMMIT_DEADLINE_MS);
     let opened = core.raft.propose(Lane::Settle, Command { op: Some(op) }, wait).await?;
@@ -268,7 +269,7 @@ async fn work(
     if timeout_at(Instant::now() + wait, stream.bound()).await.map_err(|_| unbound)?.is_none() {
         return Ok(());
     }
-    let mut reader = Reader::new(check, live, credit);
+    let mut reader = Reader::new(check, live, credit, runs_batches);
     loop {
         stream.reading();
         let next = tokio::select! {

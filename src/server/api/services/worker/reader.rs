@@ -49,10 +49,12 @@ pub struct Reader<'a> {
     released: bool,
     /// Rounds of releases since its last `Done` or `Fail`.
     rounds: Rounds,
+    /// The worker runs batches, so its `received_fence` reports starts, and lags behind what has arrived.
+    reports_starts: bool,
 }
 
 impl<'a> Reader<'a> {
-    pub fn new(check: Check<'a>, live: &'a Arc<LiveStream>, credit: u32) -> Self {
+    pub fn new(check: Check<'a>, live: &'a Arc<LiveStream>, credit: u32, reports_starts: bool) -> Self {
         live.dispatch.pace(&live.stream, credit);
         let permits = Arc::new(Semaphore::new(PERMITS as usize));
         Self {
@@ -65,6 +67,7 @@ impl<'a> Reader<'a> {
             credit_due: None,
             released: false,
             rounds: Rounds::default(),
+            reports_starts,
         }
     }
 
@@ -104,7 +107,7 @@ impl<'a> Reader<'a> {
     pub async fn take(&mut self, request: v1::WorkRequest, others: Vec<v1::WorkRequest>) -> Result<(), Refusal> {
         let stream = &self.live.stream;
         self.note_alive(others.iter().map(|other| other.received_fence).fold(request.received_fence, u64::max)).await;
-        if !matches!(request.request, Some(WorkerRequest::Ping(_))) {
+        if self.reports_starts || !matches!(request.request, Some(WorkerRequest::Ping(_))) {
             stream.made_progress();
         }
         match &request.request {
@@ -137,8 +140,8 @@ impl<'a> Reader<'a> {
     /// Records what every request implies: the worker is alive, and has received all deliveries up to this fence.
     async fn note_alive(&self, received_fence: u64) {
         let stream = &self.live.stream;
-        stream.received(received_fence);
-        if stream.sign_of_life_matters() {
+        let has_started = stream.received(received_fence) && self.reports_starts;
+        if stream.sign_of_life_matters() || has_started {
             let heard = Heard { speaker: Some(stream.speaker()) };
             self.propose(Op::Heard(heard), Responder::Sink(self.live.clone(), HEARD)).await;
         }
