@@ -15,17 +15,18 @@ OLD, NEW = "0 9 29 2 *", "0 10 29 2 *"
 
 @pytest.fixture
 def space(client):
+    """A namespace, and the start of the names of others."""
     yield (space := f"n{uuid.uuid4().hex}/")
-    for schedule in client.list_schedules(space):
+    for schedule in client.list_schedules(space[:-1]):
         client.delete_schedule(schedule.name)
 
 
 @pytest.fixture
 def release(node, space):
-    def define(app_name=None, queue="q", **crons):
-        app = wharf.App(node.addr, name=app_name)
+    def define(app_name=None, queue="/q", **crons):
+        app = wharf.App(node.addr, name=app_name and space + app_name)
         for name, cron in {"plain": None, **crons}.items():
-            app.task(queue=space + queue, name=name, cron=cron)(lambda: None)
+            app.task(queue=space[:-1] + queue, name=name, cron=cron)(lambda: None)
         return app.worker(name=uuid.uuid4().hex)
 
     return define
@@ -57,6 +58,24 @@ def reconciled(client, space):
     return reconcile
 
 
+@pytest.fixture
+def deploy(start, client, space):
+    """Starts a worker, and returns the function that stops it once it has reconciled."""
+
+    def run(worker):
+        stop = start(worker)
+        worker._schedules.reconcile(client)
+        return stop
+
+    return run
+
+
+@pytest.fixture
+def stored(client, space):
+    """The schedules in all of the test's namespaces, by queue."""
+    return lambda: {each.queue.removeprefix(space[:-1]): each for each in client.list_schedules(space[:-1])}
+
+
 def test_a_worker_creates_the_schedule_with_the_options_of_the_task(node, client, space):
     app = wharf.App(node.addr)
     app.task(queue=space + "q", name="daily digest", cron=OLD, tz="Europe/Berlin", max_attempts=1)(lambda n=3: n)
@@ -71,7 +90,7 @@ def test_a_deployment_and_its_rollback(release, start, reconciled, client, space
     stop_old = start(old)
     reconciled(old)
     for name in ("changed", "paused"):
-        client.pause_schedule(f"{space}task.{name}")
+        client.pause_schedule(f"{space}task.q.{name}")
     before = {"changed": (OLD, True), "removed": (OLD, False), "paused": (OLD, True)}
     stop_new = start(new)
     assert reconciled(new) == reconciled(old) == {**before, "added": (NEW, False)}
@@ -87,37 +106,70 @@ def test_only_its_application_removes_a_schedule(release, start, reconciled, cli
     client.create_schedule(f"{space}task.manual", space + "q", kind="manual", cron=OLD)
     reconciled(worker)
     stop()
-    for other in (release("another"), release(queue="other"), release(digest=OLD)):
+    for other in (release("another"), release(queue="/other"), release(digest=OLD)):
         assert reconciled(other).keys() == {"digest", "manual"}
     assert reconciled(release()).keys() == {"manual"}
 
 
-@pytest.mark.full
-def test_a_task_moves_to_another_queue(release, start, reconciled, client, space, caplog):
-    stop = start(old := release("shop", digest=OLD))
-    reconciled(old)
-    stop()
-    stranded = client.trigger_schedule(name := f"{space}task.digest")
-    start(stranger := release("another", "third", digest=NEW))
-    assert reconciled(stranger) == {"digest": (OLD, False)}
-    until(lambda: f"cannot create schedule {name}" in caplog.text)
-    start(new := release("shop", "other", digest=OLD))
-    reconciled(new)
-    assert (client.get_schedule(name).queue, stranded.wait(SOON).state) == (space + "other", "CANCELLED")
+@pytest.mark.parametrize("queue", ["/other", "b/q"])
+@pytest.mark.parametrize("paused", [False, True])
+def test_a_move_keeps_the_pause_and_the_occurrences(release, deploy, stored, client, queue, paused):
+    deploy(release("shop", digest=OLD))()
+    waiting = client.trigger_schedule(name := stored()["/q"].name)
+    if paused:
+        client.pause_schedule(name)
+    deploy(release("shop", queue, digest=OLD))
+    until(lambda: [(key, each.cron, each.paused) for key, each in stored().items()] == [(queue, OLD, paused)])
+    assert waiting.get().state == "READY"
 
 
-@pytest.mark.full
-def test_a_move_survives_an_outage(release, start, reconciled, client, space, monkeypatch):
-    stop = start(old := release("shop", digest=OLD))
-    reconciled(old)
-    stop()
-    stranded = client.trigger_schedule(f"{space}task.digest")
-    with monkeypatch.context() as patch:
-        patch.setattr(wharf.Client, "cancel", cancel := Mock(side_effect=wharf.Unavailable("no leader")))
-        start(new := release("shop", "other", digest=OLD))
-        until(lambda: cancel.called)
-    reconciled(new)
-    assert stranded.get().state == "CANCELLED"
+def test_a_worker_warns_that_a_renamed_task_is_not_paused(release, deploy, stored, client, caplog):
+    deploy(release(digest=OLD))
+    client.pause_schedule(name := stored()["/q"].name)
+    deploy(release(summary=OLD))
+    until(lambda: f"schedule {name} is paused" in caplog.text)
+
+
+def test_environments_with_one_name_get_the_remedy(release, deploy, stored, caplog):
+    deploy(release("shop", "/production", digest=OLD))
+    deploy(release("shop", "/staging", digest=OLD))
+    until(lambda: "give each its own application name" in caplog.text)
+    assert stored().keys() == {"/production"}
+
+
+@pytest.mark.parametrize("names", [(None, None), ("production", "staging")])
+def test_other_environments_both_work(release, deploy, stored, names):
+    deploy(release(names[0], "/production", digest=OLD))()
+    deploy(release(names[1], "/staging", digest=OLD))
+    assert stored().keys() == {"/production", "/staging"}
+
+
+def test_a_worker_only_reports_a_schedule_that_it_could_not_have_declared(release, deploy, stored, caplog):
+    deploy(release("shop", "/mail", digest=OLD))()
+    deploy(release("shop", "/images"))
+    name = stored()["/mail"].name
+    until(lambda: f"`wharf schedule delete {name}`" in caplog.text)
+
+
+def test_queues_and_tasks_with_dots_do_not_share_a_schedule(node, deploy, stored, space):
+    app = wharf.App(node.addr)
+    for queue, name in [("a.b", "c"), ("a", "b.c"), ("a-b", "c-")]:
+        app.task(queue=space + queue, name=name, cron=OLD)(lambda: None)
+    deploy(app.worker(name=uuid.uuid4().hex))
+    assert len(stored()) == 3
+
+
+def test_an_occurrence_waits_for_a_worker_that_has_its_task(node, release, deploy, start, stored, client, space):
+    deploy(release("new", added=OLD))()
+    app = wharf.App(node.addr)
+    for number in range(65):
+        app.task(queue=space + "q", name=f"t{number}")(lambda: None)
+    start(app.worker(name=uuid.uuid4().hex))
+    occurrence = client.trigger_schedule(stored()["/q"].name)
+    until(lambda: occurrence.get().state == "SCHEDULED")
+    assert occurrence.get().last_failure is None
+    start(release("new", added=OLD))
+    assert (occurrence.wait(SOON).state, occurrence.get().attempts) == ("COMPLETED", 1)
 
 
 def test_a_worker_without_periodic_tasks_does_not_repeat_a_denied_call(release):
@@ -127,11 +179,12 @@ def test_a_worker_without_periodic_tasks_does_not_repeat_a_denied_call(release):
     assert denied.call_count == 1
 
 
-def test_a_mistake_stops_the_new_worker_while_the_old_one_runs(release, start, reconciled):
-    start(old := release(digest=OLD))
+@pytest.mark.parametrize("queue", ["/q", "b/q"])
+def test_a_mistake_stops_the_new_worker_while_the_old_one_runs(release, start, reconciled, queue):
+    start(old := release("shop", digest=OLD))
     reconciled(old)
-    with pytest.raises(wharf.UsageError, match=r"task\.digest is invalid"):
-        release(digest="0 25 * * *").run(handle_signals=False)
+    with pytest.raises(wharf.UsageError, match=r"task\.q\.digest is invalid"):
+        release("shop", queue, digest="0 25 * * *").run(handle_signals=False)
     assert reconciled(old) == {"digest": (OLD, False)}
 
 
@@ -149,7 +202,45 @@ def test_permissions(caplog, allow):
         app = wharf.App(cluster.addr, ca=cluster.ca, token=token)
         task = app.task(queue="mail", name="t", cron=OLD)(lambda: None)
         with task.app.worker().background():
-            until(lambda: f"{'created' if 'task' in allow else 'cannot update'} schedule task.t" in caplog.text)
+            until(lambda: f"{'created' if 'task' in allow else 'cannot update'} schedule task.mail.t" in caplog.text)
+
+
+@pytest.fixture
+def secure():
+    """An administrator's client, and a function that runs a release with a new token and the documented permissions."""
+    with Cluster(secure=True) as cluster, wharf.Client(cluster.addr, ca=cluster.ca, token=cluster.token) as admin:
+        for queue in "ab":
+            admin.create_queue(queue)
+
+        def run(principal, queue, readable=""):
+            allow = ["manage:task.*", f"submit,read,work:{queue}", *(f"read:{each}" for each in readable)]
+            token = cluster.run("token", "create", principal, *(f"--allow={each}" for each in allow))
+            app = wharf.App(cluster.addr, name="shop", ca=cluster.ca, token=token)
+            return app.task(queue=queue, name="t", cron=OLD)(lambda: None).app.worker().background()
+
+        with run("old", "a"):
+            until(admin.list_schedules)
+        yield admin, run
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("readable", "queues"), [("a", ["b"]), ("", ["a", "b"])])
+def test_a_move_needs_no_manager_of_the_old_queue(secure, caplog, readable, queues):
+    admin, run = secure
+    admin.trigger_schedule(name := admin.list_schedules()[0].name)
+    with run("new", "b", readable):
+        until(lambda: [each.queue for each in admin.list_schedules()] == queues)
+        until(lambda: readable or f"`wharf schedule delete {name}`" in caplog.text)
+
+
+@pytest.mark.full
+def test_a_worker_takes_over_a_suspended_schedule_before_it_is_due(secure):
+    admin, run = secure
+    admin.rpc(wharf.proto.RevokeTokenRequest(name="old"), wharf.proto.RevokeTokenResponse)
+    assert admin.list_references(orphaned=True)
+    with run("new", "a"):
+        until(lambda: not admin.list_references(orphaned=True))
+        assert admin.trigger_schedule(admin.list_schedules()[0].name).wait(SOON).state == "COMPLETED"
 
 
 def test_the_process_of_the_tasks_keeps_no_channel_for_the_schedules(release, start, client, space, monkeypatch):

@@ -26,7 +26,7 @@ def test_retries_schedules_and_hooks(module, tmp_path, wharf_client):
     first, _, *others = blocks("tasks")
     (tmp_path / "jobs.py").write_text("\n".join([first, *others]))
     module("wharf", "worker", "jobs:app").expect("loading")
-    assert [each.name for each in until(wharf_client.list_schedules)] == ["task.jobs.digest"]
+    assert [each.name for each in until(wharf_client.list_schedules)] == ["task.default.jobs.digest"]
 
 
 def test_testing(module, tmp_path):
@@ -57,6 +57,6 @@ def test_a_new_django_project(module, tmp_path, wharf_client, monkeypatch):
     [package] = wharf_client.list_packages("mail")
     module("manage", "wharf_worker", "--reload")
     assert wharf_client.wait("mail", package.id, timeout=SOON).result()["value"] == "welcomed 7"
-    assert [each.name for each in until(wharf_client.list_schedules)] == ["task.shop.tasks.digest"]
+    assert [each.name for each in until(wharf_client.list_schedules)] == ["task.default.shop.tasks.digest"]
     module("manage", "wharf_relay", "jobs:app")
     until(lambda: wharf_client.list_packages("mail", kind="jobs.welcome"))

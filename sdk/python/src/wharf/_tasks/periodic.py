@@ -1,8 +1,9 @@
 """Keeps the schedules of periodic tasks in line with the code that is running.
 
-A schedule carries its application's name and a digest of its declaration. A worker lists the digests of its own
-declarations in the labels of its session. One rule then covers deployments and rollbacks, without knowing which release
-is newer: a schedule is neither changed nor deleted while a connected worker declares it.
+A schedule is named after its queue and task. It carries its owner, which is a framework and an application's name,
+and a digest of its declaration. A worker lists the digests of its own declarations in the labels of its session. One
+rule then covers deployments and rollbacks, without knowing which release is newer: a worker changes or deletes only
+the schedules that it could have declared, and none that a connected worker declares.
 
 The TypeScript SDK uses the same names and labels.
 """
@@ -12,7 +13,7 @@ from __future__ import annotations
 import hashlib
 import logging
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import cache, partial
 
@@ -23,11 +24,14 @@ from .._transport import status
 from ..errors import BadField, Error, NotFound, PermissionDenied, RevisionMismatch, ScheduleExists, UsageError
 from ..types import NewPackage, Schedule
 
-SCHEDULE_LABEL = "wharf.schedule"
 APP_LABEL = "task.app"
 DIGEST_LABEL = "task.declaration"
+PLACEHOLDER_LABEL = "task.placeholder"
+PLACEHOLDER_CRON = "0 0 29 2 *"
 DIGESTS_PER_LABEL = 64
 MAX_NAME_BYTES = 200
+ROUNDS_PER_FULL_LIST = 30
+"""A cluster can have 50,000 schedules, so the other rounds list only those of tasks, in the namespaces in use."""
 
 Periodic = tuple[proto.Schedule, NewPackage]
 """The timing of a task, and its package."""
@@ -43,13 +47,19 @@ class InvalidSchedule(UsageError):
 
 class Schedules:
     def __init__(
-        self, app: str, named: bool, tasks: Iterable[Periodic], known: Collection[str], served: Collection[str]
+        self, tasks: Mapping[str, Iterable[Periodic]], named: bool, known: Collection[str], served: Collection[str]
     ) -> None:
-        """`known` are all queues of the application, and `served` those of this worker."""
-        self._app, self._named, self._known = app, named, known
-        self._declared = {each.name: each for each in (_declare(app, *task) for task in tasks)}
-        self._own = [each for each in self._declared.values() if each.package.queue in served]
+        """`tasks` are by owner. `known` are all queues of the application, and `served` those of this worker."""
+        self._owners, self._named, self._known = set(tasks), named, known
+        declared = [_declare(owner, *task) for owner, each in tasks.items() for task in each]
+        self._declared = {each.name for each in declared}
+        self._tasks = {(each.package.labels[APP_LABEL], each.package.kind) for each in declared}
+        self._own = [each for each in declared if each.package.queue in served]
         self._prefixes = set(map(_prefix, known))
+        self._rounds = 0
+        # Repeated denials would fill the audit log and raise an alert.
+        self._may_list = True
+        self._unreadable: set[str] = set()
         self._validated: set[str] = set()
         self._reported: set[str] = set()
 
@@ -61,17 +71,16 @@ class Schedules:
     def reconcile(self, client: Client) -> None:
         """Raises `InvalidSchedule` and transient errors. It logs the others once."""
         # Schedules are read before workers, and written only by connected ones, so a new one never looks abandoned.
-        stored: dict[str, Schedule] = {}
-        for prefix in self._prefixes:
-            try:
-                stored.update((each.name, each) for each in client.list_schedules(prefix))
-            except PermissionDenied:
-                if not self._own:  # Repeated denials would fill the audit log and raise an alert.
-                    self._prefixes = self._prefixes - {prefix}
-        live = cache(partial(_live_digests, client))
-        steps = {each.name: partial(self._put, client, live, each, stored.get(each.name)) for each in self._own}
-        for name in sorted(stored.keys() - self._declared.keys()):
-            steps[name] = partial(self._remove, client, live, stored[name])
+        stored = self._list(client)
+        live, suspended = cache(partial(_live_digests, client)), cache(partial(_suspended, client))
+        ours = [each for each in stored.values() if each.labels.get(APP_LABEL) in self._owners]
+        self._prefixes |= {_prefix(each.name) for each in ours}
+        undeclared = [each for each in ours if each.name not in self._declared]
+        steps = {each.name: partial(self._remove, client, live, each) for each in undeclared}
+        for wanted in self._own:
+            task = wanted.package.labels[APP_LABEL], wanted.package.kind
+            former = [each for each in undeclared if _task(each) == task]
+            steps[wanted.name] = partial(self._put, client, live, suspended, wanted, stored.get(wanted.name), former)
         for name, step in steps.items():
             try:
                 step()
@@ -84,35 +93,94 @@ class Schedules:
                     raise
                 self._report(logging.ERROR, f"cannot update schedule {name}: {error}")
 
-    def _put(self, client: Client, live: Live, wanted: proto.Schedule, stored: Schedule | None) -> None:
+    def _list(self, client: Client) -> dict[str, Schedule]:
+        prefixes = self._prefixes if self._rounds % ROUNDS_PER_FULL_LIST else {""}
+        try:
+            stored = {each.name: each for one in prefixes if self._may_list for each in client.list_schedules(one)}
+        except PermissionDenied:
+            self._may_list, stored = bool(self._own), {}
+        self._rounds += 1
+        return stored
+
+    def _put(
+        self,
+        client: Client,
+        live: Live,
+        suspended: Callable[[], set[str]],
+        wanted: proto.Schedule,
+        stored: Schedule | None,
+        former: list[Schedule],
+    ) -> None:
+        """`former` are the schedules of the same task on other queues."""
         name, package = wanted.name, wanted.package
         digest = package.labels[DIGEST_LABEL]
-        if (stored and stored.labels.get(DIGEST_LABEL) == digest) or digest not in live(package.queue):
+        former = [each for each in former if self._owns(live, each)]
+        held = [each for each in former if _is_live(live, each)]
+        paused = [each for each in former if each.paused and each not in held]
+        differs = stored is not None and stored.labels.get(DIGEST_LABEL) != digest
+        is_current = stored and not differs and PLACEHOLDER_LABEL not in stored.labels
+        # Whoever writes a suspended schedule becomes its principal.
+        if (is_current and not paused and name not in suspended()) or digest not in live(package.queue):
             return
-        if stored and not self._owns(stored) and (stored.queue, stored.kind) != (package.queue, package.kind):
+        is_foreign = stored and stored.labels.get(APP_LABEL) not in self._owners
+        if stored and is_foreign and (stored.queue, stored.kind) != (package.queue, package.kind):
             remedy = "rename the task, or delete that schedule"
-            self._report(logging.ERROR, f"cannot create schedule {name}: it exists for queue {stored.queue}; {remedy}")
-        elif stored and stored.labels.get(DIGEST_LABEL) in live(stored.queue):
-            if name not in self._validated:  # A mistake should stop the deployment while the old workers still run.
-                with suppress(ScheduleExists):
-                    _create(client, wanted, replace=False)
-                self._validated.add(name)
+            self._report(logging.ERROR, f"cannot create schedule {name}: it exists for another task; {remedy}")
+        elif stored and differs and _is_live(live, stored):
+            self._validate(client, wanted, name)
             self._report(logging.INFO, f"schedule {name} will be updated once no worker has its current definition")
+        elif held and not stored:
+            problem = f"task {package.kind} is scheduled on queue {held[0].queue}, and moves to {package.queue}"
+            remedy = "if these are separate environments, give each its own application name"
+            self._report(logging.WARNING, f"{problem} once the workers there have gone; {remedy}")
+            self._validate(client, wanted, held[0].name)
         else:
-            _cancel_stranded(client, stored, package.queue)  # After the update, a failure would not be retried.
-            _create(client, wanted, replace=stored is not None)
-            log.info("%s schedule %s", "updated" if stored else "created", name)
-            _cancel_stranded(client, stored, package.queue)  # It may have fired in between.
+            if paused:
+                _start_paused(client, wanted, replace=stored is not None)
+            _create(client, wanted, replace=bool(stored or paused))
+            log.info("%s schedule %s", "took over" if is_current else "updated" if stored else "created", name)
+            for each in paused:
+                client.delete_schedule(each.name, if_revision=each.revision)
+                log.info("schedule %s replaces %s, and keeps its pause", name, each.name)
+
+    def _validate(self, client: Client, wanted: proto.Schedule, taken: str) -> None:
+        """A mistake should stop the deployment while the old workers run. The name is `taken`, so nothing changes."""
+        if wanted.name not in self._validated:
+            with suppress(ScheduleExists):
+                revision = _create(client, _variant(wanted, DIGEST_LABEL, "", name=taken), replace=False)
+                client.delete_schedule(taken, if_revision=revision)  # The name has just become free.
+            self._validated.add(wanted.name)
 
     def _remove(self, client: Client, live: Live, stored: Schedule) -> None:
         """A paused schedule stays, so that a rollback does not resume it."""
-        if self._owns(stored) and not stored.paused and stored.labels.get(DIGEST_LABEL) not in live(stored.queue):
-            client.delete_schedule(stored.name, if_revision=stored.revision)
-            log.info("deleted schedule %s, which no worker declares", stored.name)
+        name, command = stored.name, f"`wharf schedule delete {stored.name}`"
+        if not self._owns(live, stored):
+            if stored.queue in self._unreadable or not _is_live(live, stored):
+                state = "paused schedule" if stored.paused else "schedule"
+                reason = "may not read" if stored.queue in self._unreadable else "does not use"
+                problem = f"leaving {state} {name} alone, because this worker {reason} queue {stored.queue}"
+                self._report(logging.WARNING, f"{problem}; if its task was moved or removed, run {command}")
+        elif not stored.paused:
+            if not _is_live(live, stored):
+                client.delete_schedule(name, if_revision=stored.revision)
+                log.info("deleted schedule %s, which no worker declares", name)
+        elif _task(stored) not in self._tasks:
+            problem = f"schedule {name} is paused, and this worker does not declare it"
+            remedy = f"if its task was renamed, pause the new schedule too; to forget the pause, run {command}"
+            self._report(logging.WARNING, f"{problem}; {remedy}")
 
-    def _owns(self, stored: Schedule) -> bool:
-        """A default name, such as `tasks`, may also be that of an application with other queues."""
-        return stored.labels.get(APP_LABEL) == self._app and (self._named or stored.queue in self._known)
+    def _owns(self, live: Live, stored: Schedule) -> bool:
+        """Whether this worker could have declared one of its owner's schedules.
+
+        Only a named application follows a task to other queues. A default name may be that of another environment.
+        """
+        try:
+            if stored.queue not in self._unreadable:
+                live(stored.queue)
+                return stored.queue in self._known or (self._named and _task(stored) in self._tasks)
+        except PermissionDenied:
+            self._unreadable.add(stored.queue)
+        return False
 
     def _report(self, level: int, message: str) -> None:
         if message not in self._reported:
@@ -120,19 +188,25 @@ class Schedules:
             log.log(level, "%s", message)
 
 
-def _declare(app: str, timing: proto.Schedule, package: NewPackage) -> proto.Schedule:
+def _declare(owner: str, timing: proto.Schedule, package: NewPackage) -> proto.Schedule:
     schedule = proto.Schedule()
     schedule.CopyFrom(timing)
     queue = package.queue.removeprefix("default/")
     fill_package(schedule.package, queue, package.payload, package.options, {})
-    prefix, task = _prefix(queue), schedule.package.kind
-    schedule.name = prefix + re.sub(r"[^A-Za-z0-9._-]+", "-", task)
-    if schedule.name != prefix + task or len(schedule.name) > MAX_NAME_BYTES:
-        suffix = f"-{_digest(task.encode())}"
-        schedule.name = schedule.name[: MAX_NAME_BYTES - len(suffix)] + suffix
-    schedule.package.labels[APP_LABEL] = app
+    schedule.name = _name(queue, schedule.package.kind)
+    schedule.package.labels[APP_LABEL] = owner
     schedule.package.labels[DIGEST_LABEL] = _digest(schedule.SerializeToString(deterministic=True))
     return schedule
+
+
+def _name(queue: str, task: str) -> str:
+    """A name that is shortened, altered or ambiguous ends with a hash."""
+    prefix, base = _prefix(queue), queue.rpartition("/")[2]
+    name = f"{prefix}{base}.{re.sub(r'[^A-Za-z0-9._-]+', '-', task)}"
+    if name == f"{prefix}{base}.{task}" and "." not in base and len(name) <= MAX_NAME_BYTES:
+        return name
+    suffix = "-" + _digest(f"{base}/{task}".encode())
+    return name[: MAX_NAME_BYTES - len(suffix)] + suffix
 
 
 def _prefix(queue: str) -> str:
@@ -150,15 +224,40 @@ def _live_digests(client: Client, queue: str) -> set[str]:
     return {digest for key, value in labels if key.startswith(DIGEST_LABEL) for digest in value.split(",")}
 
 
-def _cancel_stranded(client: Client, old: Schedule | None, queue: str) -> None:
-    """An occurrence that waits in the task's former queue has no worker left to run it."""
-    if old is None or old.queue == queue:
-        return
-    for each in client.list_packages(old.queue, states=["READY", "SCHEDULED"], labels={SCHEDULE_LABEL: old.name}):
-        client.cancel(old.queue, each.id, reason="the task has moved to another queue")
-        log.warning("cancelled package %s/%s, because its task has moved to another queue", old.queue, each.id)
+def _is_live(live: Live, stored: Schedule) -> bool:
+    return stored.labels.get(DIGEST_LABEL) in live(stored.queue)
 
 
-def _create(client: Client, schedule: proto.Schedule, replace: bool) -> None:
+def _task(stored: Schedule) -> tuple[str, str]:
+    return stored.labels[APP_LABEL], stored.kind
+
+
+def _suspended(client: Client) -> set[str]:
+    """The schedules whose principal was revoked, or has lost a permission."""
+    return {each.name for each in client.list_references(orphaned=True) if each.type == "SCHEDULE" and each.suspended}
+
+
+def _start_paused(client: Client, wanted: proto.Schedule, replace: bool) -> None:
+    """A schedule cannot be created paused, so it starts as a placeholder that is not due.
+
+    This also changes its revision, so two workers that move a task in opposite directions cannot delete both schedules.
+    """
+    placeholder = _variant(wanted, PLACEHOLDER_LABEL, "true", cron=PLACEHOLDER_CRON)
+    client.pause_schedule(wanted.name, if_revision=_create(client, placeholder, replace))
+
+
+def _variant(
+    schedule: proto.Schedule, label: str, value: str, *, name: str = "", cron: str | None = None
+) -> proto.Schedule:
+    variant = proto.Schedule()
+    variant.CopyFrom(schedule)
+    variant.MergeFrom(proto.Schedule(name=name, cron=cron, package=proto.NewPackage(labels={label: value})))
+    return variant
+
+
+def _create(client: Client, schedule: proto.Schedule, replace: bool) -> int:
+    """Returns the schedule's revision."""
     request = proto.CreateScheduleRequest(schedule=schedule, replace=replace)
-    log_warnings(client.rpc(request, proto.CreateScheduleResponse, idempotent=True).warnings)
+    response = client.rpc(request, proto.CreateScheduleResponse, idempotent=True)
+    log_warnings(response.warnings)
+    return response.schedule.revision

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import random
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -23,7 +24,7 @@ from .._worker.worker import Worker
 from ..errors import Error, PermissionDenied, UsageError
 from ..types import PackageOptions
 from . import drift
-from .periodic import InvalidSchedule, Periodic, Schedules
+from .periodic import DIGEST_LABEL, InvalidSchedule, Periodic, Schedules
 from .task import BaseTask, module_name
 
 if TYPE_CHECKING:
@@ -31,6 +32,9 @@ if TYPE_CHECKING:
 
 UNKNOWN_TASK_DELAY = 60.0
 """Gives a rolling deployment time to start a worker that has the task."""
+SNOOZE_GROWTH = 1.25
+SHORT_SNOOZES = 32
+"""The snoozes of an unknown occurrence grow from at most 50 ms to at most `UNKNOWN_TASK_DELAY`, over 3 minutes."""
 CREATE_RETRY_SECONDS = 1.0
 FIRST_RECONCILE_PAUSE = 0.25
 MAX_RECONCILE_PAUSE = 10.0
@@ -43,7 +47,7 @@ class Framework:
     """Tasks that are not registered with the application, such as Django's."""
 
     name: str = ""
-    """Stands in for the application's name."""
+    """Identifies the project in the owner of its schedules."""
     handlers: dict[str, Callable[[Delivery], object]] = field(default_factory=dict)
     """By queue, the handler for the kinds that are not tasks of the application."""
     on_ending: dict[str, OnEnding] = field(default_factory=dict)
@@ -60,7 +64,18 @@ def short_name(queue: str) -> str:
 
 
 def reject_unknown(delivery: Delivery) -> NoReturn:
-    raise RetryAfter(UNKNOWN_TASK_DELAY, f"this worker has no task named {delivery.kind!r}", code="UNKNOWN_TASK")
+    """An occurrence of a periodic task waits for a worker that has the task, which may be in another release.
+
+    Any other package fails: its caller is deployed after the workers, so its kind is probably a mistake.
+    """
+    problem = f"this worker has no task named {delivery.kind!r}"
+    if DIGEST_LABEL not in delivery.labels:
+        raise RetryAfter(UNKNOWN_TASK_DELAY, problem, code="UNKNOWN_TASK")
+    if delivery.redeliveries == SHORT_SNOOZES:
+        log.warning("%s; if it was removed, run `wharf cancel %s %s`", problem, delivery.queue, delivery.id)
+    longest = UNKNOWN_TASK_DELAY / SNOOZE_GROWTH ** max(0, SHORT_SNOOZES - delivery.redeliveries)
+    # Workers take turns, so without jitter two packages could each keep reaching the wrong one.
+    delivery.snooze(random.uniform(longest / 2, longest))
 
 
 class AppWorker(Worker):
@@ -71,9 +86,12 @@ class AppWorker(Worker):
         known = {*framework.handlers, *(task.queue for task in app.tasks.values())}
         self._queues = _select(known, queues)
         self._defaults = framework.defaults | {(task.queue, task.name): task._options for task in app.tasks.values()}
-        periodic = [*framework.periodic, *filter(None, map(_periodic, app.tasks.values()))]
-        owner = app.name or framework.name or module_name(app._module)
-        self._schedules = Schedules(owner, bool(app.name), periodic, known | app._queues.keys(), self._queues)
+        periodic = {
+            f"python:{app.name or module_name(app._module)}": [*filter(None, map(_periodic, app.tasks.values()))]
+        }
+        if framework.name:  # A worker of typed tasks alone could not have declared these.
+            periodic[":".join(filter(None, ["django", app.name, framework.name]))] = framework.periodic
+        self._schedules = Schedules(periodic, bool(app.name), known | app._queues.keys(), self._queues)
         merged: dict[str, Any] = {**app._options, **options}
         merged["middleware"] = [*app._handler_middleware, *options.get("middleware", ())]
         merged["labels"] = {**(options.get("labels") or {}), **self._schedules.labels()}
