@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
-import { Client, defineTask, IdConflictError, RetryAfterError, Worker } from "wharf";
+import { defineTask, IdConflictError, RetryAfterError, Worker } from "wharf";
 import { Schedules } from "../dist/worker/periodic.js";
-import { collect, gate, sharedNode, until } from "./support/fixtures.mjs";
+import { collect, gate, ownCluster, sharedNode, until } from "./support/fixtures.mjs";
 
 const node = sharedNode();
 const [OLD, NEW] = ["0 9 29 2 *", "0 10 29 2 *"];
@@ -129,10 +129,10 @@ test("periodic tasks follow a deployment, and keep an operator's pause", async (
   const [old, other] = [release({ changed: OLD, paused: OLD, removed: OLD }), release({ foreign: OLD }, "other")];
   await until(async () => Object.keys(await stored()).length === 4);
   await other.worker.stop();
-  const { queue, id } = await node.client.triggerSchedule("shop/task.changed");
+  const { queue, id } = await node.client.triggerSchedule("shop/task.q.changed");
   assert.equal((await node.client.wait(queue, id)).maxAttempts, 1);
-  for (const name of ["changed", "paused"]) await node.client.pauseSchedule(`shop/task.${name}`);
-  await assert.rejects(release({ changed: "0 25 * * *" }).done, /task.changed is invalid/);
+  for (const name of ["changed", "paused"]) await node.client.pauseSchedule(`shop/task.q.${name}`);
+  await assert.rejects(release({ changed: "0 25 * * *" }).done, /task.q.changed is invalid/);
   release({ changed: NEW, added: NEW });
   await until(async () => (await stored()).added);
   const kept = { added: [NEW, false], foreign: [OLD, false], paused: [OLD, true] };
@@ -142,19 +142,63 @@ test("periodic tasks follow a deployment, and keep an operator's pause", async (
   assert.deepEqual(await stored(), { ...kept, changed: [NEW, true] });
 });
 
-test("a periodic task moves to another queue despite an outage", async (t) => {
-  const release = (queue) =>
-    node.worker(t, (worker) => worker.task(defineTask({ name: "t", queue, cron: OLD }), () => {}), { app: "move" });
-  const schedule = async () => (await collect(node.client.listSchedules({ prefix: "move/" })))[0];
-  const old = release("move/old");
-  await until(schedule);
-  await old.worker.stop();
-  const { queue, id } = await node.client.triggerSchedule("move/task.t");
-  const outage = Object.assign(await node.client.getQueue("missing").catch((error) => error), { code: "UNAVAILABLE" });
-  t.mock.method(Client.prototype, "cancel", () => Promise.reject(outage), { times: 1 });
-  release("move/new");
-  await until(async () => (await schedule()).package.queue === "move/new");
-  assert.equal((await node.client.get(queue, id)).state, "CANCELLED");
+/** Runs a worker with one periodic task. */
+function periodic(t, fixture, queue, { name = "t", ...options }) {
+  return fixture.worker(t, (worker) => worker.task(defineTask({ name, queue, cron: OLD }), () => {}), options);
+}
+const schedulesOf = (fixture, prefix) => collect(fixture.client.listSchedules({ prefix }));
+const logged = ({ logs }, text) => until(() => logs.some((line) => line.includes(text)));
+
+test("a periodic task moves to another namespace with its pause, and leaves its occurrences", async (t) => {
+  const old = periodic(t, node, "move/q", { app: "move" });
+  const { name } = await until(async () => (await schedulesOf(node, "move"))[0]);
+  await node.client.pauseSchedule(name);
+  const early = periodic(t, node, "moved/q", { app: "move" });
+  await logged(early, "give each its own application name");
+  for (const { worker } of [early, old]) await worker.stop();
+  const { queue, id } = await node.client.triggerSchedule(name);
+  periodic(t, node, "moved/q", { app: "move" });
+  await until(async () => (await schedulesOf(node, "move/")).length === 0);
+  const [moved] = await schedulesOf(node, "move");
+  assert.deepEqual([moved.package.queue, moved.cron, moved.paused], ["moved/q", OLD, true]);
+  assert.equal((await node.client.get(queue, id)).state, "READY");
+});
+
+test("a worker warns that a renamed task is not paused", async (t) => {
+  periodic(t, node, "rename/q", { app: "rename" });
+  const { name } = await until(async () => (await schedulesOf(node, "rename"))[0]);
+  await node.client.pauseSchedule(name);
+  await logged(periodic(t, node, "rename/q", { app: "rename", name: "u" }), `schedule ${name} is paused`);
+});
+
+test("a worker leaves the schedules that it could not have declared", async (t) => {
+  const mail = periodic(t, node, "leave/mail", { app: "leave" });
+  const { name } = await until(async () => (await schedulesOf(node, "leave"))[0]);
+  await mail.worker.stop();
+  await logged(periodic(t, node, "leave/images", { app: "leave", name: "u" }), `wharf schedule delete ${name}`);
+  assert.ok(await node.client.getSchedule(name));
+});
+
+test("with the documented permissions, a worker takes over a suspended schedule and moves it", async (t) => {
+  const secure = await ownCluster(t, 1, { secure: true });
+  for (const queue of ["a", "b"]) await secure.client.createQueue(queue);
+  const release = async (queue) => {
+    const { name, options } = await secure.principal("manage:task.*", `submit,read,work:${queue}`, "read:a");
+    return { name, ...periodic(t, secure, queue, { app: "shop", ...options }) };
+  };
+  const first = await release("a");
+  const { name } = await until(async () => (await schedulesOf(secure, ""))[0]);
+  await first.worker.stop();
+  await secure.cluster.run("token", "revoke", first.name);
+  const orphans = async () => (await collect(secure.client.listReferences({ orphaned: true }))).length;
+  assert.equal(await orphans(), 1);
+  const second = await release("a");
+  await until(async () => (await orphans()) === 0);
+  await second.worker.stop();
+  await secure.client.triggerSchedule(name);
+  const third = await release("b");
+  await until(async () => (await schedulesOf(secure, "")).map((one) => one.package.queue).join() === "b");
+  await third.worker.stop();
 });
 
 test("a worker without periodic tasks does not repeat a denied call", async (t) => {
