@@ -29,12 +29,16 @@ func destinationOf(client *wharf.Client, name string) destination {
 	return destination{&name, addrs}
 }
 
+func (d destination) isNamed() bool {
+	return d.name != nil && *d.name != ""
+}
+
 func (d destination) mark() []byte {
 	array, _ := json.Marshal([]any{d.name, d.addrs, nil}) // Strings always encode.
 	return protowire.AppendString([]byte{idTag}, "\x00"+string(array)+"\x00")
 }
 
-// foreign returns the mark of a row that shares neither the name nor an address with d, and its text.
+// foreign returns the mark of another application's row, and its text. Addresses count only if either has no name.
 // A row without a mark belongs to any relay.
 func (d destination) foreign(row []byte) (mark, text []byte, err error) {
 	field, found := bytes.CutPrefix(row, []byte{idTag})
@@ -48,7 +52,8 @@ func (d destination) foreign(row []byte) (mark, text []byte, err error) {
 		return nil, nil, err
 	}
 	sameName := d.name != nil && other.name != nil && *d.name == *other.name
-	if sameName || slices.ContainsFunc(other.addrs, func(addr string) bool { return slices.Contains(d.addrs, addr) }) {
+	sameAddr := slices.ContainsFunc(other.addrs, func(addr string) bool { return slices.Contains(d.addrs, addr) })
+	if sameName || (sameAddr && !(d.isNamed() && other.isNamed())) {
 		return nil, nil, nil
 	}
 	return bytes.Clone(row[:1+size]), text, nil

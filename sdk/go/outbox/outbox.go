@@ -34,8 +34,8 @@ const insert = `INSERT INTO wharf_outbox (queue, package_id, package, created_at
 
 // Config has the optional settings of an [Outbox].
 type Config struct {
-	// Name identifies the application. A relay submits the rows that have its name or one of its addresses, so
-	// applications with different clusters can share a table. Those that have no name and read WHARF_ADDR count as one.
+	// Name identifies the application. A relay submits the rows that have its name or, if either has no name, one of
+	// its addresses. Applications can therefore share a table. Those that have no name and read WHARF_ADDR count as one.
 	Name string
 	// Poll is how often an idle relay looks for rows. Default: 200 ms.
 	Poll time.Duration

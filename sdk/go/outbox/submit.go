@@ -6,7 +6,6 @@ import (
 	"errors"
 	"regexp"
 	"slices"
-	"strconv"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -55,7 +54,7 @@ func (r *relay) decode(row *row) bool {
 	}
 	if !r.foreign[string(mark)] {
 		r.foreign[string(mark)] = true
-		r.log.Warn("leaving the rows of another application to a relay with its name or address", "application", string(text))
+		r.log.Warn("leaving the rows of another application to its own relay", "application", string(text))
 	}
 	return false
 }
@@ -110,9 +109,8 @@ func (r *relay) jobAtFault(row *row, refusal *wharf.Error) bool {
 	switch {
 	case ownQueue && (refusal.Reason == "QUEUE_NOT_FOUND" || refusal.Reason == "QUEUE_SEALED"):
 		return false
-	case refusal.Reason == "QUEUE_FULL" && refusal.Metadata["unit"] == "bytes":
-		limit, err := strconv.Atoi(refusal.Metadata["limit"])
-		return err == nil && len(row.job.Payload) > limit
+	case refusal.Reason == "QUEUE_FULL" || refusal.Reason == "QUOTA_EXCEEDED":
+		return row.neverFits(refusal)
 	case refusal.Code == codes.PermissionDenied:
 		// Only the message names the permission. It can be one for reply_to, forward_to, after or batch.
 		needed := permission.FindStringSubmatch(refusal.Message)

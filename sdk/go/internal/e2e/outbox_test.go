@@ -3,10 +3,12 @@ package e2e
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"sort"
 	"strings"
 	"sync"
 	"testing"
@@ -96,6 +98,56 @@ func TestRejectedRowsAreSetAside(t *testing.T) {
 	must(f.db.Exec("UPDATE wharf_outbox SET error = NULL WHERE package_id = 'large'"))
 	equal(t, f.flush(), 1)
 	equal(t, f.submitted("q"), []string{"taken", "good", "large"})
+}
+
+func TestARowIsSetAsideExactlyIfAnEmptyQueueRefusesIt(t *testing.T) {
+	t.Parallel()
+	for _, limit := range []string{"queue update %s --max-bytes=2000", "quota set default/%s* --bytes=2000"} {
+		t.Run(strings.Fields(limit)[0], func(t *testing.T) {
+			f := setUp(t)
+			f.Run(t, "queue", "create", "other")
+			must(f.Client.Submit(t.Context(), "other", nil, wharf.ID("input")))
+			options := func(id string) []wharf.SubmitOption {
+				return []wharf.SubmitOption{wharf.ID(id), wharf.Group("g"), wharf.After("other", "input"), wharf.ReplyTo("default/other")}
+			}
+			tooLarge := sort.Search(2000, func(size int) bool {
+				queue := fmt.Sprintf("probe%dx", size)
+				f.Run(t, "queue", "create", queue)
+				f.Run(t, strings.Fields(fmt.Sprintf(limit, queue))...)
+				_, err := f.Client.Submit(t.Context(), queue, make([]byte, size), options("probe")...)
+				return err != nil
+			})
+			must(f.Client.Submit(t.Context(), "q", nil))
+			f.Run(t, strings.Fields(fmt.Sprintf(limit, "q"))...)
+			f.commit(job("q", make([]byte, tooLarge), options("never")...))
+			equal(t, f.flush(), 0)
+			f.commit(job("q", make([]byte, tooLarge-1), options("later")...))
+			equal(t, f.flush(), 0)
+			equal(t, f.rows(rejected), []string{"never"})
+		})
+	}
+}
+
+func TestTheLimitOfAnotherQueueSetsNoRowAside(t *testing.T) {
+	t.Parallel()
+	for _, limit := range []string{"queue update team/full --max-bytes=1000", "quota set team/* --bytes=1000"} {
+		t.Run(strings.Fields(limit)[0], func(t *testing.T) {
+			f := setUp(t)
+			f.Run(t, "queue", "create", "team/full")
+			must(f.Client.Submit(t.Context(), "team/full", make([]byte, 1000)))
+			f.Run(t, strings.Fields(limit)...)
+			f.commit(job("team/full", nil, wharf.ID("input")), job("q", make([]byte, 5000), wharf.After("team/full", "input")))
+			equal(t, f.flush(), 0)
+			equal(t, f.rows(rejected), nil)
+		})
+	}
+}
+
+func TestNamesDecideOnOneCluster(t *testing.T) {
+	f := setUp(t)
+	shop, billing := f.as(wharf.Config{Addr: f.Addr}, "shop"), f.as(wharf.Config{Addr: f.Addr}, "billing")
+	billing.commit(job("q", nil))
+	equal(t, []int{shop.flush(), billing.flush()}, []int{0, 1})
 }
 
 func TestAQueueDelaysOnlyItsOwnRowsAndTheirDependents(t *testing.T) {

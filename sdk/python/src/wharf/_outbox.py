@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 
 from google.protobuf.message import DecodeError
 
-from . import _outbox_destination, _tracing, errors, proto
+from . import _outbox_destination, _outbox_limits, _tracing, errors, proto
 from ._api.bulk import rate_delay
 from ._api.messages import fill_package, new_id
 from ._clock import monotonic
@@ -233,7 +233,7 @@ class BaseRelay(ABC):
                     yield _Row(id, queue, proto.NewPackage.FromString(bytes(data)))
                 elif foreign[0] not in self._foreign:
                     self._foreign.add(foreign[0])
-                    log.warning("leaving the rows of %s to a relay with its name or address", foreign[1])
+                    log.warning("leaving the rows of %s to its own relay", foreign[1])
             except (DecodeError, json.JSONDecodeError) as error:
                 self._reject(claim, id, error)
 
@@ -325,8 +325,8 @@ def _requests(rows: Iterable[_Row]) -> Iterator[list[_Row]]:
 
 def _only_this_row(row: _Row, error: errors.Error) -> bool:
     """Whether an error that usually concerns the whole queue is caused by this package."""
-    if isinstance(error, errors.QueueFull) and error.metadata.get("unit") == "bytes":
-        return len(row.package.payload) > float(error.metadata.get("limit", "inf"))
+    if isinstance(error, (errors.QueueFull, errors.QuotaExceeded)):
+        return _outbox_limits.never_fits(row.package, error)
     # Only the message names the permission. It can be one for `reply_to`, `forward_to`, `after` or `batch`.
     if isinstance(error, errors.PermissionDenied) and (needed := _PERMISSION.search(error.message)):
         return (needed[1], short_name(needed[2])) != ("submit", row.queue)

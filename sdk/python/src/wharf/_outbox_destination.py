@@ -24,13 +24,15 @@ def mark(app: App) -> bytes:
 
 
 def foreign(app: App, row: bytes) -> tuple[bytes, str] | None:
-    """Returns the mark and a description, if the row shares no identity, address or import path with `app`."""
+    """Returns the mark and a description, if the row belongs to another application than `app`."""
     if (found := _MARK.match(row)) is None:
         return None
     identity, nodes, path = json.loads(found[1])
-    if (identity is not None and identity == _identity(app)) or not set(nodes).isdisjoint(addresses(app._addr)):
+    if identity is not None and identity == _identity(app):
         return None
-    if not (identity and app.name) and path is not None and path == _import_path(app):
+    if not (identity and app.name) and (
+        not set(nodes).isdisjoint(addresses(app._addr)) or (path is not None and path == _import_path(app))
+    ):
         return None
     return found[0], f"{f'application {identity}' if identity else 'the application'} at {','.join(nodes)}"
 

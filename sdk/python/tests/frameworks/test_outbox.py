@@ -2,8 +2,9 @@
 
 import asyncio
 import signal
+from bisect import bisect_left
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import psycopg
 import pymysql
@@ -308,6 +309,54 @@ def test_rows_that_can_never_be_accepted_do_not_block_their_queue(outbox):
         commit(outbox, NewPackage("q", group="g"), NewPackage("default/denied", reply_to="q"))
         relay = outbox.relay(wharf.App(cluster.addr, ca=cluster.ca, token=token))
         assert (relay.flush() + relay.flush(), outbox.sql(REJECTED)) == (1, bad)
+
+
+@pytest.mark.parametrize("name", ["sqlalchemy-sqlite"])
+@pytest.mark.parametrize(
+    ("limit", "options"),
+    [
+        ("quota set {} --bytes", {}),
+        (
+            "quota set default/{}* --bytes",
+            {"labels": {"ä": "ö"}, "reply_to": "default/other", "forward_to": "default/other"},
+        ),
+        ("quota set *{} --ceiling", {"group": "g", "unique_key": "ü", "after": [("other", "input")]}),
+        ("queue update {} --max-bytes", {"detached": True}),
+    ],
+)
+def test_a_row_is_set_aside_exactly_if_an_empty_queue_refuses_it(outbox, wharf_node, wharf_client, limit, options):
+    def fits(size):
+        wharf_client.create_queue(queue := f"probe{size}x")
+        wharf_node.run(*limit.format(queue).split(), "2000")
+        with suppress(wharf.ResourceExhausted):
+            return bool(wharf_client.submit(queue, "x" * size, id="probe", **options))
+        return False
+
+    wharf_client.submit(wharf_client.create_queue("other").name, id="input")
+    too_large = bisect_left(range(2000), True, key=lambda size: not fits(size))
+    wharf_client.submit(wharf_client.create_queue("q").name)
+    wharf_node.run(*limit.format("q").split(), "2000")
+    never = NewPackage("q", "x" * too_large, id="never", **options)
+    commit(outbox, never, NewPackage("q", "x" * (too_large - 1), id="later", **options))
+    assert (outbox.relay().flush(), outbox.sql(ROWS), outbox.sql(REJECTED)) == (0, ["never", "later"], ["never"])
+
+
+@pytest.mark.parametrize("name", ["sqlalchemy-sqlite"])
+@pytest.mark.parametrize("limit", ["queue update team/full --max-bytes 1000", "quota set team/* --bytes 1000"])
+def test_the_limit_of_another_queue_sets_no_row_aside(outbox, wharf_node, wharf_client, limit):
+    wharf_client.create_queue("q")
+    wharf_client.submit(wharf_client.create_queue("team/full").name, bytes(1000))
+    wharf_node.run(*limit.split())
+    commit(outbox, NewPackage("team/full", id="input"), NewPackage("q", bytes(5000), after=[("team/full", "input")]))
+    assert (outbox.relay().flush(), outbox.sql(REJECTED)) == (0, [])
+
+
+@pytest.mark.parametrize("name", ["sqlalchemy-sqlite"])
+def test_names_decide_on_one_cluster(outbox, wharf_client):
+    billing = wharf.App(name="billing", queues={"q": {"max_attempts": 1}})
+    commit(outbox, billing.task(queue="q")(lambda: None).package())
+    assert [outbox.relay(app).flush() for app in (wharf.App(name="shop"), billing)] == [0, 1]
+    assert wharf_client.get_queue("q").settings["max_attempts"] == 1
 
 
 def test_a_group_stays_behind_a_row_that_waits_for_its_input(outbox, wharf_client):
