@@ -23,6 +23,24 @@ test("a task's worker creates its queue, parses the arguments and fails on inval
   await assert.rejects(year.submit(node.client, [1]), /must be an object/);
 });
 
+test("an integer that a number would round is refused", async () => {
+  const task = defineTask({ name: "t" });
+  const received = (text) => task.arguments({ payload: Buffer.from(text), json: () => JSON.parse(text) });
+  for (const id of ["1234567890123456789", "-9007199254740993", `1${"0".repeat(400)}`]) {
+    for (const text of [`{"id":${id}}`, `{"a":"\\\\","b":["\\"", {"id": ${id}}]}`]) {
+      assert.throws(
+        () => received(text),
+        (error) => error.code === "BadArguments" && error.cause.message.includes("as a string"),
+      );
+    }
+  }
+  const exact = ["1e+300", "1.2345678901234567e+19", "12345678901234567890.0", "0.12345678901234567", 2n ** 70n];
+  for (const text of exact) assert.equal(received(`{"n":${text}}`).n, Number(text));
+  const own = { text: '"1234567890123456789', 9007199254740993n: "\n".repeat(100_000), numbers: [] };
+  for (let n = Math.PI; n < Infinity; n *= 1.7) own.numbers.push(n, -n);
+  assert.deepEqual(received(JSON.stringify(task.package(own).payload)), own);
+});
+
 test("every way to submit can create the queue, and keeps the order of a group", async (t) => {
   const task = (queue) => defineTask({ name: "t", queue });
   assert.equal((await (await task().submit(node.client)).get()).text(), "{}");
