@@ -1,5 +1,6 @@
 """Round trips of pydantic's types."""
 
+import functools
 from datetime import date
 from typing import Annotated, Any, Literal, TypeAliasType
 from uuid import UUID, uuid4
@@ -302,3 +303,28 @@ def test_a_key_that_is_left_to_a_validator_is_named_in_the_warning(hint, value):
 def test_the_alias_check_does_not_use_a_deprecated_field(recwarn):
     deliver(pydantic.create_model("Old", size=(int, Field(0, deprecated=True))), {})
     assert [each.category for each in recwarn] == [wharf.ArgumentConverted]
+
+
+def passing(function):
+    return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
+
+
+@pytest.mark.parametrize("decorate", [lambda function: function, passing, pydantic.validate_call])
+def test_a_field_gives_a_parameter_its_default(decorate):
+    @wharf.App().task
+    @decorate
+    def task(a: int = Field(gt=0), n: int = Field(5), /, *, tags: list[str] = Field(default_factory=list)):  # noqa: B008
+        return [a, n, tags]
+
+    assert (run_task(task, 1), run_task(task, 1, 2, tags=["a"])) == ([1, 5, []], [1, 2, ["a"]])
+    with pytest.raises(wharf.BadArguments, match="missing argument 'a'"):
+        task.package()
+
+
+def test_a_field_gives_its_default_to_a_call_that_is_stored_as_written():
+    @wharf.App().task(decorator_args="tenant")
+    @lambda function: functools.wraps(function)(lambda *args, **kwargs: function(*args, tenant="t", **kwargs))
+    def task(a: int = Field(1), b: int = Field(2), *, tenant: str = Field("none")):
+        return [a, b, tenant]
+
+    assert [run_task(task), run_task(task, 7), run_task(task, b=7)] == [[1, 2, "t"], [7, 2, "t"], [1, 7, "t"]]

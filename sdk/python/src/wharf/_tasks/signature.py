@@ -8,8 +8,9 @@ from __future__ import annotations
 import inspect
 import logging
 import re
+import sys
 import typing
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -55,7 +56,11 @@ class Signature:
         self._result, self._has_lost_zone = self._codec("return"), False
         named = [each for each in parameters if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
         self._rest = next((each.name for each in parameters if each.kind is each.VAR_POSITIONAL), None)
+        fields = {each.name: each.default for each in named if _is_pydantic_field(each.default)}
         self._required = {each.name for each in named if each.default is each.empty}
+        self._required |= {name for name, each in fields.items() if each.is_required()}
+        # `pydantic.validate_call`, which sets this attribute, applies the defaults itself.
+        self._fields = {} if hasattr(function, "raw_function") else fields
         self._by_keyword = sum(each.kind is not each.POSITIONAL_ONLY for each in named) == len(parameters)
         self._prepare()
 
@@ -63,14 +68,16 @@ class Signature:
         call = Call()
         for name, value in self._signature.bind(*args, **kwargs).arguments.items():
             call.payload[name] = self._dump(call, name, list(value) if name == self._rest else value)
+        self._check_complete(call.payload)
         return call
 
     def load_arguments(self, payload: dict[str, Any]) -> Arguments:
-        if missing := self._required - payload.keys():
-            raise TypeError(f"missing argument {min(missing)!r}")
+        self._check_complete(payload)
         if unknown := payload.keys() - self._signature.parameters.keys():
             raise TypeError(f"unexpected argument {min(unknown)!r}")
-        return self._arrange({name: self._load(name, value) for name, value in payload.items()})
+        return self._arrange(
+            {name: self._load(name, value) for name, value in payload.items()} | self._defaults(payload)
+        )
 
     def dump_result(self, value: object) -> object:
         plain = None if value is None else self._result.dump_result(value)
@@ -82,6 +89,15 @@ class Signature:
 
     def load_result(self, value: object) -> Any:
         return self._result.load_result(value)
+
+    def _check_complete(self, given: Mapping[str, object]) -> None:
+        if missing := self._required - given.keys():
+            raise TypeError(f"missing argument {min(missing)!r}")
+
+    def _defaults(self, given: Container[str]) -> dict[str, Any]:
+        """The values for omitted parameters whose default is a `pydantic.Field`."""
+        omitted = {name: each for name, each in self._fields.items() if name not in given and not each.is_required()}
+        return {name: each.get_default(call_default_factory=True) for name, each in omitted.items()}
 
     def _prepare(self) -> None:
         for name in self._signature.parameters:
@@ -190,7 +206,9 @@ class DecoratedSignature(Signature):
     def load_arguments(self, payload: dict[str, Any]) -> Arguments:
         if key := next((name for name in payload if re.fullmatch(r"\*\d+", name)), None):
             written = [self._one(at, each, self._load) for at, each in enumerate(payload[key], int(key[1:]))]
-            return written, {name: self._one(name, each, self._load) for name, each in payload.items() if name != key}
+            named = {name: self._one(name, each, self._load) for name, each in payload.items() if name != key}
+            defaults = self._defaults([*self._positions[: int(key[1:]) + len(written)], *named])
+            return written, named | {name: each for name, each in defaults.items() if name in self._keywords}
         return super().load_arguments(payload)
 
     def _may_be_supplied(self, name: str) -> bool:
@@ -214,8 +232,7 @@ class DecoratedSignature(Signature):
     def _dump_as_written(self, skip: int, args: Sequence[object], kwargs: Mapping[str, object]) -> Call:
         own = _keywords(self._outer) - self._keywords  # The wrapper may name more keywords.
         passed = {name: value for name, value in kwargs.items() if name not in own}
-        if missing := self._required - self._signature.bind_partial(*[None] * skip, *args, **passed).arguments.keys():
-            raise TypeError(f"missing argument {min(missing)!r}")
+        self._check_complete(self._signature.bind_partial(*[None] * skip, *args, **passed).arguments)
         call = Call()
 
         def dump(name: str, value: object) -> Any:
@@ -234,6 +251,10 @@ class DecoratedSignature(Signature):
         if key < len(self._positions):
             return convert(self._positions[key], value)
         return convert(self._rest or "*", [value])[0]
+
+
+def _is_pydantic_field(default: object) -> bool:
+    return isinstance(default, getattr(sys.modules.get("pydantic.fields"), "FieldInfo", ()))
 
 
 def _keywords(signature: inspect.Signature) -> set[str]:
