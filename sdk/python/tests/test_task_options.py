@@ -1,6 +1,12 @@
 """A task's options on every path, its retries, declared queue settings, and hooks."""
 
 import asyncio
+import builtins
+import functools
+import inspect
+import sys
+import threading
+from contextlib import contextmanager
 from datetime import datetime, timedelta, timezone
 from unittest.mock import Mock
 
@@ -177,6 +183,105 @@ def test_only_the_chosen_exceptions_are_retried(app, new_queue):
         jobs = [*map(fail.delay, range(4)), app.client.submit(queue, {}, kind=fail.name, max_attempts=2)]
         outcomes = {(dead := job.wait(SOON)).last_failure.code: dead.attempts for job in jobs}
     assert outcomes == {"ConnectionError": 2, "RetryAfter": 2, "PermissionError": 1, "KeyError": 1, "BadArguments": 2}
+
+
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs exception groups")
+def test_a_group_is_retried_if_each_of_its_exceptions_is():
+    def group(*errors):
+        return builtins.ExceptionGroup("", errors)
+
+    retry = Retry(retry_on=OSError, no_retry_on=PermissionError)
+    errors = [ConnectionError(), wharf.RetryAfter(0), wharf.BadArguments(), PermissionError(), KeyError()]
+    assert [retry.allows(group(OSError(), group(each))) for each in errors] == [True, True, True, False, False]
+    assert not Retry(no_retry_on=PermissionError).allows(group(KeyError(), PermissionError()))
+    assert Retry(retry_on=builtins.ExceptionGroup).allows(group(KeyError()))
+    assert not Retry(no_retry_on=builtins.ExceptionGroup).allows(group(KeyError()))
+
+
+@pytest.mark.parametrize(("error", "tries"), [(PermissionError, 1), (KeyError, 3)])
+def test_only_no_retry_on_ends_the_attempts_of_a_step(app, queue, error, tries):
+    function = Mock(side_effect=error)
+
+    @app.task(queue=queue, retry_on=OSError, no_retry_on=PermissionError)
+    def task():
+        wharf.current_delivery().retrying(max_attempts=3, backoff=0).step("s", function)
+
+    with app.worker().background():
+        assert (task.delay().wait(SOON).state, function.call_count) == ("DEAD", tries)
+
+
+def passing(function):
+    return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
+
+
+def test_an_async_task_under_a_blocking_decorator(app, queue):
+    loops, cancelled = set(), threading.Event()
+
+    @app.task(queue=queue, max_attempts=1)
+    @passing
+    async def double(n: int) -> int:
+        loops.add(asyncio.get_running_loop())
+        await wharf.current_delivery().sleep("nap", 0)
+        return await wharf.current_delivery().step("double", lambda: 2 * n)
+
+    @app.task(queue=queue, max_attempts=1, timeout=0.5)
+    @passing
+    async def hang():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            cancelled.set()
+
+    @app.task(queue=queue, max_attempts=1)
+    @lambda function: functools.wraps(function)(lambda: asyncio.run(function()))
+    async def made_blocking():
+        return wharf.current_delivery().step("one", lambda: 1)
+
+    with app.worker().background():
+        assert [job.result(SOON) for job in (double.delay(2), double.delay(3), made_blocking.delay())] == [4, 6, 1]
+        assert (hang.delay().wait(SOON).last_failure.code, cancelled.wait(SOON)) == ("timeout", True)
+    assert (len(loops), run_task(double, 4)) == (1, 8)
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_decorated_hooks_and_tasks_share_a_loop(node, client, queue, program, pool):
+    source = HOOKS.replace("@app.on_startup\n", "@app.on_startup\n@passing\n").replace(
+        "    async def task", "    @passing\n    async def task"
+    )
+    program(f"import functools\n{inspect.getsource(passing)}{source}", node.addr, QUEUE=queue, POOL=pool)
+    assert client.call(queue, kind="pid", max_attempts=1, timeout=SOON)
+
+
+def test_a_hook_that_yields_is_refused(app):
+    def blocking():
+        yield
+
+    async def asynchronous():
+        yield
+
+    worker = wharf.Worker()
+    for register in (app.on_startup, app.on_shutdown, worker.on_startup, worker.on_shutdown):
+        for hook in (blocking, asynchronous, contextmanager(blocking)):
+            with pytest.raises(wharf.UsageError, match="yield"):
+                register(hook)
+
+
+@pytest.mark.parametrize("method", ["add_child", "call"])
+def test_a_child_cannot_be_on_another_cluster(app, node, client, queue, wharf_node, method):
+    addresses = {"other": wharf_node.addr, "same": node.addr.replace("127.0.0.1", "localhost")}
+    app.task(queue=queue, name="child")(lambda: None)
+
+    @app.task(queue=queue, max_attempts=1)
+    def parent(cluster: str):
+        child = wharf.App(addresses[cluster]).task(queue=queue, name="child")(lambda: None).package()
+        delivery = wharf.current_delivery()
+        delivery.call("child", child) if method == "call" else delivery.add_child(child)
+
+    with app.worker().background():
+        other, same = (parent.delay(cluster).wait(SOON) for cluster in addresses)
+    assert (other.state, same.state) == ("DEAD", "COMPLETED")
+    assert "another cluster" in other.last_failure.message
+    assert [each.kind for each in client.list_packages(queue)].count("child") == 1
 
 
 def test_a_timeout_has_the_backoff_of_its_task(app, queue):

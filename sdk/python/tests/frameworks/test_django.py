@@ -256,6 +256,17 @@ def test_arguments_by_name(tasks, wharf_client):
     assert tasks.echo.get_result(result.id).args == [{"1": "a"}]
 
 
+@pytest.mark.parametrize("payload", [json.dumps({"dry_run": 1, "args": "x" * 6000}), '{"dry_run": 1, "args": NaN}'])
+def test_arguments_that_the_result_cannot_hold_are_omitted(tasks, wharf_client, monkeypatch, payload):
+    monkeypatch.setattr(type(tasks.echo), "call", lambda *args, **kwargs: "done")
+    wharf_client.create_queue("default", max_result=4096, max_attempts=1)
+    id = wharf_client.submit("default", payload, kind="shop.tasks.echo").id
+    with default_task_backend.worker(["default"]).background():
+        wharf_client.wait("default", id, timeout=SOON)
+    result = tasks.echo.get_result(f"default:{id}")
+    assert (result.status, result.return_value, result.kwargs) == ("SUCCESSFUL", "done", {})
+
+
 def test_max_attempts_applies_to_a_schedule_that_sets_none(tasks, wharf_client):
     wharf_client.create_queue("default")
     wharf_client.create_schedule("monthly", "default", kind="shop.tasks.invoice", cron="0 0 29 2 *")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -20,7 +21,8 @@ from .._convert import Duration, seconds
 from .._middleware import submitting
 from .._transport.call import Context
 from .._transport.operation import Operation, run, run_async
-from .._worker.hooks import H, Hooks
+from .._worker import cluster
+from .._worker.hooks import H, Hooks, checked
 from .._worker.worker import Worker
 from ..errors import PermissionDenied, QueueExists, QueueNotFound, UsageError
 from ..types import NewPackage, PackageOptions, QueueSettings, Receipt
@@ -156,17 +158,25 @@ class App:
 
     def on_startup(self, hook: H, /) -> H:
         """Registers the decorated function with the application's workers. See `Worker.on_startup`."""
-        self._hooks.startup.append(hook)
+        self._hooks.startup.append(checked(hook))
         return hook
 
     def on_shutdown(self, hook: H, /) -> H:
         """Registers the decorated function with the application's workers. See `Worker.on_shutdown`."""
-        self._hooks.shutdown.append(hook)
+        self._hooks.shutdown.append(checked(hook))
         return hook
 
     def worker(self, queues: Sequence[str] | None = None, **options: Any) -> Worker:
         """Returns a worker for the tasks of these queues, by default all. `options` are those of `Worker`."""
         return AppWorker(self, queues, None, options)
+
+    def _check_cluster(self, task: object) -> None:
+        """The cluster creates a child itself. An application without an address has no cluster of its own."""
+        if (parent := cluster.current.get()) is None or not (self._addr or os.environ.get("WHARF_ADDR")):
+            return
+        if not parent.is_same(own := cluster.Cluster(self._addr, self._options)):
+            where = f"its application uses another cluster, at {','.join(own.addresses)}"
+            raise UsageError(f"task {task} cannot be a child, because {where}; submit it with delay")
 
     def _submit(self, package: NewPackage) -> Receipt:
         with self._submitting(self.client._context, package) as (queue, submit):

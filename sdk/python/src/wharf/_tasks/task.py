@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import inspect
 import sys
 import warnings
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -21,6 +22,7 @@ from .._convert import Duration
 from .._middleware import submitting
 from .._worker.delivery import AsyncDelivery, Delivery, PermanentFailure
 from .._worker.exceptions import BadArguments
+from .._worker.loops import await_result
 from .._worker.retry import Retry
 from ..types import NewPackage, PackageOptions
 from . import attempts, zones
@@ -60,6 +62,7 @@ class AppPackage(NewPackage):
         return self.payload
 
     def _as_child(self) -> NewPackage:
+        self.app._check_cluster(self.options.get("kind"))
         with submitting(self.app._submit_middleware, [self]) as (package,):
             return package
 
@@ -218,9 +221,12 @@ class Task(BaseTask[P, R]):
         if not attempts.apply_limit(delivery, self._options):
             raise attempts.exhausted(self.app.client, delivery)
         args, kwargs = self._load_arguments(delivery)
+        delivery._retry = self._definition.retry
         token = running.set(delivery)
         try:
-            return self._dump_result(self._function(*args, **kwargs))
+            value = self._function(*args, **kwargs)
+            # A blocking decorator may return the coroutine of an `async def` function.
+            return self._dump_result(await_result(delivery, value) if inspect.iscoroutine(value) else value)
         finally:
             running.reset(token)
 
@@ -237,6 +243,7 @@ class AsyncTask(BaseTask[P, R]):
         if not attempts.apply_limit(delivery, self._options):
             raise await asyncio.to_thread(attempts.exhausted, self.app.client, delivery)
         args, kwargs = self._load_arguments(delivery)
+        delivery._retry = self._definition.retry
         token = running.set(delivery)
         try:
             return self._dump_result(await self._function(*args, **kwargs))

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NoReturn
 from .. import _encoding, _tracing, proto
 from .._frames import CONTINUE, DONE, FAIL, PAUSE, RELEASE, SUSPEND
 from .._transport.node import MAX_MESSAGE_BYTES
-from . import step_errors
+from . import cluster, step_errors
 from .batch import BadResult, BatchDelivery
 from .delivery import CUT_OFF, BaseDelivery, PermanentFailure, RetryAfter
 from .exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY, pause_request
@@ -55,6 +55,7 @@ def run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Outc
 
 def _run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Outcome:
     _tracing.current_package.set(None if handler.batching else delivery._package)
+    cluster.current.set(handler.cluster)
     pid = os.getpid()
     try:
         if tracer is None:
@@ -84,6 +85,7 @@ def _announce(delivery: BaseDelivery, outcome: Outcome, pid: int) -> Outcome:
 
 async def run_async(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Outcome:
     _tracing.current_package.set(None if handler.batching else delivery._package)
+    cluster.current.set(handler.cluster)
     pid = os.getpid()
     try:
         if tracer is None:
@@ -129,7 +131,7 @@ def failure(handler: Handler, delivery: BaseDelivery, code: str, message: str) -
 
 def _failed(handler: Handler, delivery: BaseDelivery, failed: proto.Failed, error: BaseException | None) -> Settlement:
     if handler.retry is not None:
-        handler.retry(delivery.kind).apply(failed, delivery.attempt, error)
+        (delivery._retry or handler.retry(delivery.kind)).apply(failed, delivery.attempt, error)
     return FAIL, 0, failed.SerializeToString()
 
 

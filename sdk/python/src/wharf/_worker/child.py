@@ -24,6 +24,7 @@ from .delivery import AsyncDelivery, BaseDelivery, Delivery
 from .endings import Ending, InThread
 from .handlers import Handlers
 from .reply import Reply
+from .retry import Retry
 
 PROGRESS_SECONDS = 0.25
 _PR_SET_PDEATHSIG = 1
@@ -98,6 +99,7 @@ class Child:
             if handler.is_async:
                 settlement = loop.run_until_complete(self._run_async(delivery))
             else:
+                delivery._loop, delivery._on_retry = loop if handler.uses_loop else None, self._report_backoff
                 settlement = attempt.run(handler, delivery, self._tracer)
             too_large = self._max_memory is not None and _resident_bytes() > self._max_memory
             self._current = None
@@ -115,6 +117,11 @@ class Child:
     def _send(self, kind: str, value: object) -> None:
         with self._send_lock:
             self._pipe.send((kind, value))
+
+    def _report_backoff(self, retry: Retry) -> None:
+        """The parent fails the attempt after a timeout or a crash."""
+        if retry.backoff is not None:
+            self._send("backoff", retry.backoff)
 
     def _store(self, kind: int, fence: int, data: bytes) -> Reply:
         reply = Reply()

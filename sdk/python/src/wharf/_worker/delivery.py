@@ -20,6 +20,7 @@ from ..types import BatchCounts, Input, NewPackage, PackageOptions, _batch_count
 from .exceptions import PermanentFailure as PermanentFailure
 from .exceptions import RetryAfter as RetryAfter
 from .reply import Reply
+from .retry import Retry
 from .steps import waits
 from .steps.asynchronous import AsyncDriver
 from .steps.blocking import BlockingDriver
@@ -52,11 +53,14 @@ class BaseDelivery:
         "_driver",
         "_event",
         "_has_failed",
+        "_loop",
         "_message",
         "_on_cancel",
+        "_on_retry",
         "_on_settlement",
         "_package",
         "_progress",
+        "_retry",
         "_root",
         "_run",
         "_store",
@@ -77,6 +81,9 @@ class BaseDelivery:
         self._on_cancel: Callable[[], object] | None = None
         self._on_settlement: Callable[[int], None] | None = None
         self._event: threading.Event | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None  # See `Handler.uses_loop`.
+        self._retry: Retry | None = None
+        self._on_retry: Callable[[Retry], None] | None = None
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.queue}/{self.id}, attempt {self.attempt}>"
@@ -237,6 +244,12 @@ class BaseDelivery:
             self._package.max_attempts = last
             self._store(_frames.MAX_ATTEMPTS, self.fence, b"%d" % limit)
 
+    def _use_retry(self, retry: Retry) -> None:
+        """Sets the retry options of a task that only the handler may know, because it imports the task."""
+        self._retry = retry
+        if self._on_retry is not None:
+            self._on_retry(retry)
+
     def _describe_failure(self) -> str:
         return f"package {self.queue}/{self.id} failed on attempt {self.attempt}"
 
@@ -318,8 +331,8 @@ class Delivery(BaseDelivery):
     def retrying(self, max_attempts: int = 3, backoff: Duration = 1, max_backoff: Duration = 60) -> Retrying:
         """Gives a step its own attempts: `package.retrying(max_attempts=5).step(name, function)`.
 
-        The package is suspended during the backoff, which doubles. Only the last failure, or a `PermanentFailure`, is
-        raised. Unless the handler catches it, the package is DEAD.
+        The package is suspended during the backoff, which doubles. Only the last failure is raised, or a
+        `PermanentFailure` or one in a task's `no_retry_on`. Unless the handler catches it, the package is DEAD.
         """
         return Retrying(self, _policy(max_attempts, backoff, max_backoff))
 

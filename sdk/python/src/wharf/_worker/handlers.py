@@ -12,8 +12,10 @@ from .. import _django_db, _middleware
 from .._convert import Duration, seconds
 from ..errors import UsageError
 from . import batch
+from .cluster import Cluster
 from .endings import OnEnding
 from .hooks import Hooks
+from .loops import wraps_async
 from .retry import Retry
 from .steps.asynchronous import call_handler_async
 from .steps.blocking import call_handler
@@ -40,6 +42,9 @@ class Handler:
     retry: RetryOf | None
     batching: Batching | None = None
     on_ending: OnEnding | None = None
+    uses_loop: bool = False
+    """A blocking handler gets the worker's event loop, for a coroutine that it may have to run."""
+    cluster: Cluster | None = None
 
 
 class Handlers:
@@ -47,6 +52,7 @@ class Handlers:
         self._middleware = tuple(middleware)
         self.by_key: dict[tuple[str, str | None], Handler] = {}
         self.hooks = Hooks()
+        self.cluster: Cluster | None = None
 
     def add(
         self,
@@ -66,6 +72,8 @@ class Handlers:
             if (batching or other.batching) and other_queue == key[0] and None in (kind, other_kind):
                 raise UsageError(f"queue {queue} has a batch handler and another handler; give each a kind")
         is_async = inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+        # The handler of a task is its method, and the task wraps the application's function.
+        uses_loop = wraps_async(inspect.getattr_static(getattr(function, "__self__", None), "__wrapped__", None))
         if batching:
             if batching.middleware is None and self._middleware:
                 advice = "pass batch_handler its own middleware, which takes the list, or middleware=[]"
@@ -78,15 +86,22 @@ class Handlers:
             function = partial(call_handler_async if is_async else call_handler, function)
             function = partial(_middleware.handle_async if is_async else _middleware.handle, self._middleware, function)
         limit = None if timeout is None else seconds(timeout)
-        self.by_key[key] = Handler(function, is_async, limit, retry, batching, on_ending)
+        self.by_key[key] = Handler(function, is_async, limit, retry, batching, on_ending, uses_loop)
 
     def prepared(self) -> Handlers:
         """Returns a copy for one run in this process, with the hooks of the frameworks that it has imported."""
         copy = Handlers()
         copy.hooks = self.hooks
         for key, handler in self.by_key.items():
-            copy.by_key[key] = replace(handler, function=_django_db.wrap(handler.function, handler.is_async))
+            function, uses_loop = _django_db.wrap(handler.function, handler.is_async), self._uses_loop(handler)
+            copy.by_key[key] = replace(handler, function=function, uses_loop=uses_loop, cluster=self.cluster)
         return copy
+
+    def need_loop(self) -> bool:
+        return any(handler.is_async or self._uses_loop(handler) for handler in self.by_key.values())
+
+    def _uses_loop(self, handler: Handler) -> bool:
+        return handler.uses_loop or self.hooks.any_async
 
     def find(self, queue: str, kind: str) -> Handler:
         return self.by_key.get((queue, kind)) or self.by_key[queue, None]

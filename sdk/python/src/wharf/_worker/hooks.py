@@ -10,6 +10,9 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from ..errors import UsageError
+from .loops import wraps_async
+
 Hook = Callable[[], object]
 H = TypeVar("H", bound=Hook)
 log = logging.getLogger("wharf")
@@ -22,7 +25,7 @@ class Hooks:
 
     @property
     def any_async(self) -> bool:
-        return any(map(inspect.iscoroutinefunction, self.startup + self.shutdown))
+        return any(map(wraps_async, self.startup + self.shutdown))
 
     @contextmanager
     def running(self, loop: asyncio.AbstractEventLoop | None = None) -> Iterator[None]:
@@ -56,6 +59,13 @@ class Hooks:
             for hook in reversed(self.shutdown):
                 with _logging_failure(hook):
                     await call(hook)
+
+
+def checked(hook: Hook) -> Hook:
+    if inspect.isgeneratorfunction(inner := inspect.unwrap(hook)) or inspect.isasyncgenfunction(inner):
+        name = getattr(hook, "__qualname__", hook)
+        raise UsageError(f"hook {name} uses yield; split it into an on_startup and an on_shutdown function")
+    return hook
 
 
 @contextmanager

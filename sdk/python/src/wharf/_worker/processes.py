@@ -20,6 +20,7 @@ from . import attempt, child
 from .batch import BatchDelivery
 from .endings import Ending
 from .handlers import Handlers
+from .retry import Retry
 from .runtime import CANCEL_GRACE_SECONDS, Attempt, Runtime
 
 POLL_SECONDS = 0.05
@@ -164,6 +165,8 @@ class Slot:
                         return settlement
                     if kind == "progress":
                         delivery._progress = value
+                    elif kind == "backoff":
+                        delivery._retry = Retry({"initial": value[0], "max": value[1], "multiplier": value[2]})
                     elif value[0] == SIGNALLED:
                         self._pipe.send(("stored", signalled := True))
                     else:

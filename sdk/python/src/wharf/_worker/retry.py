@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import builtins
 import math
 import random
+import sys
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 
@@ -11,9 +13,11 @@ from .. import proto
 from .._convert import Duration, seconds
 from ..errors import UsageError
 from ..types import Backoff
-from .exceptions import MAX_RETRY_DELAY, BadArguments
+from .exceptions import MAX_RETRY_DELAY, BadArguments, RetryAfter
 
 Exceptions = type[BaseException] | Sequence[type[BaseException]]
+
+_ALWAYS_RETRIED = (RetryAfter, BadArguments)  # A worker of another release may accept the arguments.
 
 
 class Retry:
@@ -27,7 +31,7 @@ class Retry:
         max_attempts: int | None = None,
     ) -> None:
         self.max_attempts = max_attempts
-        self._backoff = None if backoff is None else _backoff(backoff)
+        self.backoff = None if backoff is None else _backoff(backoff)
         self._retry_on = _classes("retry_on", BaseException if retry_on is None else retry_on)
         self._no_retry_on = _classes("no_retry_on", no_retry_on or ())
 
@@ -37,8 +41,8 @@ class Retry:
             return
         if error is not None and not self.allows(error):
             failed.permanent = True
-        elif self._backoff:
-            initial, limit, multiplier = self._backoff
+        elif self.backoff:
+            initial, limit, multiplier = self.backoff
             try:
                 delay = min(initial * math.pow(multiplier, attempt - 1), limit)
             except OverflowError:
@@ -46,9 +50,24 @@ class Retry:
             failed.retry_delay.FromTimedelta(min(timedelta(seconds=delay * random.uniform(0.9, 1.1)), MAX_RETRY_DELAY))
 
     def allows(self, error: BaseException) -> bool:
-        if isinstance(error, BadArguments):  # A worker of another release may accept them.
+        return self._includes(error) and not self.forbids(error)
+
+    def forbids(self, error: BaseException) -> bool:
+        """Whether `no_retry_on` matches the exception, or any in its group."""
+        if isinstance(error, _ALWAYS_RETRIED):
+            return False
+        return isinstance(error, self._no_retry_on) or any(map(self.forbids, _members(error)))
+
+    def _includes(self, error: BaseException) -> bool:
+        if isinstance(error, (_ALWAYS_RETRIED, self._retry_on)):
             return True
-        return isinstance(error, self._retry_on) and not isinstance(error, self._no_retry_on)
+        return bool(members := _members(error)) and all(map(self._includes, members))
+
+
+def _members(error: BaseException) -> Sequence[BaseException]:
+    if sys.version_info >= (3, 11) and isinstance(error, builtins.BaseExceptionGroup):
+        return error.exceptions
+    return ()
 
 
 def _backoff(backoff: Backoff | Duration) -> tuple[float, float, float]:

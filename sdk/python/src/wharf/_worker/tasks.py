@@ -64,6 +64,7 @@ class TaskPool:
                 self._tasks.add(task)
                 task.add_done_callback(partial(self._task_ended, running))
             else:
+                running.delivery._loop = self._loop if running.handler.uses_loop else None
                 self._blocking.put(running)
 
     async def _run(self, running: Attempt) -> None:

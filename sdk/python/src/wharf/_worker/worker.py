@@ -19,8 +19,9 @@ from .._convert import Duration, WrongType, seconds
 from .._middleware import HandlerMiddleware
 from ..errors import UsageError
 from . import processes, signals, threads
+from .cluster import Cluster
 from .handlers import Batching, Handlers
-from .hooks import H, Hooks
+from .hooks import H, Hooks, checked
 from .runtime import Runtime, Shutdown
 from .tasks import TaskPool
 
@@ -108,6 +109,7 @@ class Worker:
             if value is not None and option != "initializer" and not (isinstance(value, int) and value > 0):
                 raise UsageError(f"{option} is {value!r}; use a positive integer")
         # The environment is read again by each run, so that a test can redirect a worker that it has imported.
+        self._addr, self._options = addr, options
         self._resolve = partial(resolve, addr, options)
         self._config = self._resolve()
         self._settings = Settings(
@@ -189,7 +191,7 @@ class Worker:
 
         An `async def` hook runs on the handlers' event loop. An exception prevents the worker from starting.
         """
-        self._handlers.hooks.startup.append(hook)
+        self._handlers.hooks.startup.append(checked(hook))
         return hook
 
     def on_shutdown(self, hook: H, /) -> H:
@@ -197,7 +199,7 @@ class Worker:
 
         It is not called after a failed startup, or in a process that is killed.
         """
-        self._handlers.hooks.shutdown.append(hook)
+        self._handlers.hooks.shutdown.append(checked(hook))
         return hook
 
     def run(self, *, handle_signals: bool = True) -> None:
@@ -263,8 +265,7 @@ class Worker:
                 running.result()
 
     def _uses_tasks(self) -> bool:
-        any_async = any(handler.is_async for handler in self._handlers.by_key.values())
-        return self._pool == "thread" and (any_async or self._handlers.hooks.any_async)
+        return self._pool == "thread" and self._handlers.need_loop()
 
     def _own_hooks(self) -> Hooks:
         """They run while the worker handles no signals, so that Ctrl-C can interrupt one that hangs."""
@@ -301,6 +302,7 @@ class Worker:
         if self._pool == "process":
             processes.check_importable(self._handlers, self._process_options.initializer)
         self._config = self._resolve()
+        self._handlers.cluster = Cluster(self._addr, self._options)
         if not self._active.acquire(blocking=False):
             raise UsageError("the worker is already running")
         runtime = Runtime(self._handlers.prepared(), self._settings, self._shutdown, self._drain_timeout)

@@ -8,12 +8,12 @@ import math
 import os
 import socket
 import warnings
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any
 
-from asgiref.sync import async_to_sync
+from asgiref.sync import SyncToAsync, async_to_sync
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.tasks import Task, TaskContext, TaskResult, task_backends
@@ -34,6 +34,7 @@ from .._tasks.current import running
 from .._tasks.options import override
 from .._tasks.task import AppPackage, ArgumentConverted, P, R
 from .._tasks.worker import AppWorker, Framework, reject_unknown, short_name
+from .._worker import loops
 from .._worker.batch import BadResult
 from .._worker.delivery import Delivery, PermanentFailure
 from .._worker.endings import Ending
@@ -163,6 +164,7 @@ class WharfBackend(BaseTaskBackend):
 
     def _run(self, queue: str, delivery: Delivery) -> object:
         task = self._find(queue, delivery.kind, delivery.labels) or reject_unknown(delivery)
+        delivery._use_retry(definition_of(task.func).retry)
         result = _begin(task, delivery)
         signals = Signals(type(self), delivery, result)
         try:
@@ -198,10 +200,11 @@ class WharfBackend(BaseTaskBackend):
         value = _call(task, delivery, *context, *result.args, **result.kwargs)
         if delivery.suspended:
             return None
-        value, encoded = _encode_result(value, {**kept, "started_at": started.isoformat(), "worker": worker})
+        limit = delivery._message.max_result if delivery._message.HasField("max_result") else math.inf
+        value, encoded = _encode_result(value, {"started_at": started.isoformat(), "worker": worker}, kept, limit)
         if delivery._cancel_reason == "timeout":
             raise TimeoutError("the task exceeded task_timeout")
-        if delivery._message.HasField("max_result") and len(encoded) > (limit := delivery._message.max_result):
+        if len(encoded) > limit:
             raise BadResult("BAD_FIELD", f"the result is {len(encoded)} bytes; the queue's max_result is {limit}")
         signals.returned(value)
         return encoded
@@ -258,17 +261,36 @@ def _check_periodic(task: AnyTask) -> None:
 
 
 def _call(task: AnyTask, delivery: Delivery, /, *args: object, **kwargs: object) -> object:
-    if not inspect.iscoroutinefunction(task.func):
-        return call_handler(lambda _: task.call(*args, **kwargs), delivery)
-    with delivery._as_async():
-        return async_to_sync(call_handler_async)(lambda _: task.acall(*args, **kwargs), delivery)
+    if inspect.iscoroutinefunction(task.func):
+        return _call_async(lambda _: task.acall(*args, **kwargs), delivery)
+    value = call_handler(lambda _: task.call(*args, **kwargs), delivery)
+    # A blocking decorator may return the coroutine of an `async def` function.
+    return _call_async(lambda _: value, delivery) if inspect.iscoroutine(value) else value
 
 
-def _encode_result(value: object, details: Mapping[str, object]) -> tuple[object, bytes]:
+def _call_async(function: Callable[[object], Awaitable[object]], delivery: Delivery) -> object:
+    """Uses the loop of the async hooks, or else a new one. With either, `sync_to_async` returns to this thread."""
+    with delivery._as_async(), ExitStack() as stack:
+        if (loop := delivery._loop) is not None:
+            stack.enter_context(loops.in_another_thread(loop))
+            # This is how `sync_to_async` tells `async_to_sync` which loop to use. The thread's next task may need none.
+            outer = vars(SyncToAsync.threadlocal)
+            outer.update(main_event_loop=loop, main_event_loop_pid=os.getpid())
+            stack.callback(outer.update, main_event_loop=None)
+        return async_to_sync(call_handler_async)(function, delivery)
+
+
+def _encode_result(
+    value: object, details: Mapping[str, object], arguments: Mapping[str, object], limit: float
+) -> tuple[object, bytes]:
     """Returns the normalized value and the package's result. Django accepts NaN and lone surrogates, unlike JSON."""
     try:
         plain = normalize_json(value)
-        return plain, _encoding.EncodedJson(_encoding.encode({"value": plain, **details})[0])
+        result = {"value": plain, **details}
+        with suppress(ValueError):  # The task has succeeded, so its arguments are omitted if they cannot be stored.
+            if len(encoded := _encoding.encode({**result, **arguments})[0]) <= limit:
+                return plain, _encoding.EncodedJson(encoded)
+        return plain, _encoding.EncodedJson(_encoding.encode(result)[0])
     except (TypeError, ValueError) as error:
         raise PermanentFailure(f"the result is not JSON: {error}", code="RESULT_NOT_SERIALIZABLE") from None
 

@@ -106,7 +106,8 @@ class FunctionCall(Call):
         record = self.run.last_tries[self.name] = step_errors.record(self.name, _PENDING, error)
         if self._policy is not None:
             record.attempts = self._attempts = self._attempts + 1
-            if (delay := self._policy.delay(self._attempts, error)) is not None:
+            delay, retry = self._policy.delay(self._attempts, error), self.run.delivery._retry
+            if delay is not None and not (retry and retry.forbids(error)):
                 record.backoff.FromTimedelta(delay)
                 return record
         self._outcome, self._error, self.has_run = record, error, True
