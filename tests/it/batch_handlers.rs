@@ -66,9 +66,9 @@ async fn a_drain_runs_the_partial_batch_without_its_cancelled_package() {
 #[tokio::test]
 async fn packages_behind_a_partial_batch_move_to_an_idle_worker() {
     let ctx = setup(&["slow"]).await;
-    let (started, mut batches) = mpsc::unbounded_channel();
+    let (started, mut batches) = mpsc::channel(4);
     let slow = ctx.client.worker([QUEUE]).build().run_batches(10, Duration::ZERO, move |jobs| {
-        started.send(jobs.len()).unwrap();
+        started.try_send(jobs.len()).unwrap();
         std::future::pending::<Result<(), Failure>>()
     });
     let _slow = AbortOnDropHandle::new(tokio::spawn(slow));
