@@ -317,6 +317,11 @@ impl Run {
                 fence: view.fence.0,
                 ..Completion::default()
             })),
+            // A worker that runs batches reports the start.
+            Why::Prefetched { before: 0, .. } => {
+                let (session, epoch) = ("w".to_owned(), self.harness.machine.session("w").ok()?.epoch.0);
+                Some(Op::Heard(Heard { speaker: Some(Speaker { session, epoch, received_fence: view.fence.0 }) }))
+            }
             Why::GroupBlocked { by, state: State::Dead, .. } => {
                 Some(Op::Retry(Retry { queue: queue.clone(), id: by.to_string(), if_revision: None }))
             }
