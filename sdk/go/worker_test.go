@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -284,4 +285,76 @@ func TestACancelledHalfThatHangsDoesNotHoldTheOtherHalf(t *testing.T) {
 	ok(t, first.Cancel(f.ctx, "it hangs"))
 	serve(f, sum)
 	resultIs(f, second, 3)
+}
+
+func TestOnlyJobsWithoutAFreeSlotMoveToAnIdleWorker(t *testing.T) {
+	f := setup(t, Config{})
+	filling, calls := f.queue+"-filling", make(chan string, 100)
+	f.create(filling)
+	finished, finish := context.WithCancel(f.ctx)
+	defer finish()
+	start := func(name string, wait time.Duration, queues ...string) {
+		w := f.worker(WorkerConfig{})
+		for _, queue := range queues {
+			HandleBatch(w, queue, BatchConfig{Size: 10, Wait: wait}, func(_ context.Context, jobs []*Job[any]) error {
+				for _, job := range jobs {
+					calls <- job.ID + " " + name
+				}
+				if jobs[0].ID == "slow" {
+					<-finished.Done()
+				}
+				return nil
+			})
+		}
+		f.start(w)
+	}
+	lease := func(queue string, ids ...string) (jobs []*JobHandle) {
+		for _, id := range ids {
+			job, err := f.Submit(f.ctx, queue, nil, ID(id))
+			ok(t, err)
+			for f.get(job).State != wharfv1.State_LEASED {
+			}
+			jobs = append(jobs, job)
+		}
+		return jobs
+	}
+	complete := func(jobs []*JobHandle) {
+		for _, job := range jobs {
+			ok(t, job.Result(f.ctx, nil))
+		}
+	}
+	start("busy", time.Millisecond, f.queue)
+	start("filling", time.Hour, filling)
+	slow := lease(f.queue, "slow")
+	equal(t, <-calls, "slow busy")
+	behind, joined := lease(f.queue, "a", "b", "c"), lease(filling, "x", "y")
+	start("idle", time.Millisecond, f.queue, filling)
+	complete(behind)
+	finish()
+	f.node.Run(t, "queue", "seal", filling)
+	complete(append(slow, joined...))
+	var ran []string
+	for range len(calls) {
+		ran = append(ran, <-calls)
+	}
+	slices.Sort(ran)
+	equal(t, ran, []string{"a idle", "b idle", "c idle", "x filling", "y filling"})
+}
+
+func TestAPauseReleasesTheWholeBatchWithoutAnAttempt(t *testing.T) {
+	f := setup(t, Config{})
+	handles, w := []*JobHandle{f.submit(nil), f.submit(nil), f.submit(nil)}, f.worker(WorkerConfig{})
+	HandleBatch(w, f.queue, BatchConfig{Size: 3, Wait: time.Hour}, func(_ context.Context, jobs []*Job[any]) error {
+		if jobs[0].Redeliveries == 0 {
+			return PauseGroup(0)
+		}
+		for _, job := range jobs {
+			job.Fail(job.SetResult(job.Attempt))
+		}
+		return nil
+	})
+	f.start(w)
+	for _, handle := range handles {
+		resultIs(f, handle, 1)
+	}
 }

@@ -64,6 +64,7 @@ type StepServiceClient interface {
 	// `STEP_CONFLICT` if the signal has another value or content type.
 	SignalPackage(ctx context.Context, in *SignalPackageRequest, opts ...grpc.CallOption) (*SignalPackageResponse, error)
 	// Returns a package's steps, signals and unread messages. A completion discards the values, except those of unread messages.
+	// Like `GetJob`, it follows a job to its current record.
 	//
 	// Errors: NOT_FOUND `QUEUE_NOT_FOUND` or `PACKAGE_NOT_FOUND`.
 	ListSteps(ctx context.Context, in *ListStepsRequest, opts ...grpc.CallOption) (*ListStepsResponse, error)
@@ -165,6 +166,7 @@ type StepServiceServer interface {
 	// `STEP_CONFLICT` if the signal has another value or content type.
 	SignalPackage(context.Context, *SignalPackageRequest) (*SignalPackageResponse, error)
 	// Returns a package's steps, signals and unread messages. A completion discards the values, except those of unread messages.
+	// Like `GetJob`, it follows a job to its current record.
 	//
 	// Errors: NOT_FOUND `QUEUE_NOT_FOUND` or `PACKAGE_NOT_FOUND`.
 	ListSteps(context.Context, *ListStepsRequest) (*ListStepsResponse, error)

@@ -91,6 +91,8 @@ type WorkRequest struct {
 	// With `Hello`, it also controls redelivery. Leases with a higher fence that are not in `held` are delivered again
 	// with the same fences, if they still match the session's queues and kinds. All other leases missing from `held` are
 	// released.
+	//
+	// A session that runs batches sets it to the highest fence that it has started; see `Hello.runs_batches`.
 	ReceivedFence uint64 `protobuf:"varint,1,opt,name=received_fence,json=receivedFence,proto3" json:"received_fence,omitempty"`
 	// Required. An empty request ends the stream with `BAD_FIELD`.
 	//
@@ -326,10 +328,16 @@ type Hello struct {
 	// A node of version 0.1 rejects the request with `BAD_FIELD`, because `queues` is empty. A cluster whose upgrade is not
 	// finalized rejects it with `VERSION_TOO_LOW`.
 	Subscriptions []*QueueKinds `protobuf:"bytes,11,rep,name=subscriptions,proto3" json:"subscriptions,omitempty"`
-	// The worker runs several packages in one call, so one package can crash or delay the others. An expired lease then
-	// counts as an attempt only for a suspect (see `Delivery.suspect`), and makes any other package a suspect. The session
-	// holds a suspect alone, and gets no other package while a suspect that it could take is ready. Start a suspect at
-	// once, or release it. Ignored below machine version 7.
+	// The worker runs several packages in one call. Ignored below machine version 7.
+	//
+	// A batch can be partial, so `concurrency` is only an upper bound: a lease also stays prefetched until
+	// `WorkRequest.received_fence` reaches it. Report a package once it has joined a batch that runs or has a free slot,
+	// and send `Ping`. A `Recall` applies only to packages that have not.
+	//
+	// One package can crash or delay the others. The packages of a lost or expired batch therefore become suspects (see
+	// `Delivery.suspect`), and are delivered again in batches of at most a tenth of its size. Only a suspect that is
+	// limited to a batch of one is charged. The session holds one such batch and nothing else, and gets no other package
+	// while a suspect that it could take is ready. Start suspects at once, or release them.
 	RunsBatches   bool `protobuf:"varint,12,opt,name=runs_batches,json=runsBatches,proto3" json:"runs_batches,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

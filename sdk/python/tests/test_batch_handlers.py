@@ -1,10 +1,17 @@
+import math
+import signal
 import threading
 from contextlib import contextmanager
+from unittest.mock import Mock
 
 import pytest
 
 import wharf
 from support import SOON, until
+from wharf import _frames, proto
+from wharf._connection.session import Settings
+from wharf._worker.handlers import Batching, Handlers
+from wharf._worker.runtime import Runtime, Shutdown
 from wharf.testing import run_batch_handler
 
 HOUR = 3600
@@ -169,3 +176,87 @@ def test_an_operators_drain_runs_the_partial_batch(node, client, queue):
         until(lambda: handle.get().state == "LEASED")
         client.drain_worker(client.list_workers(queue)[0].session)
         assert handle.result(SOON) == 1
+
+
+def test_only_packages_without_a_free_slot_move_to_an_idle_worker(node, client, new_queue, stack):
+    blocked, filling, calls, finish = new_queue(), new_queue(), [], threading.Event()
+
+    def start(name, waits):
+        def handle(packages):
+            calls.extend((package.id, name) for package in packages)
+            if packages[0].id == "slow":
+                finish.wait()
+
+        worker = wharf.Worker(node.addr, concurrency=len(waits))
+        for queue, wait in waits.items():
+            worker.batch_handler(queue, size=10, wait=wait)(handle)
+        stack.enter_context(worker.background())
+
+    start("busy", {blocked: 0})
+    stack.callback(finish.set)
+    start("filling", {filling: HOUR})
+    slow = client.submit(blocked, id="slow")
+    until(lambda: calls)
+    behind, joined = submit(client, blocked, "abc"), submit(client, filling, "xy")
+    until(lambda: all(each.get().state == "LEASED" for each in (*behind, *joined)))
+    start("idle", {blocked: 0, filling: 0})
+    for each in behind:
+        each.result(SOON)
+    finish.set()
+    client.seal_queue(filling)
+    for each in (slow, *joined):
+        each.result(SOON)
+    assert sorted(calls) == [*((id, "idle") for id in "abc"), ("slow", "busy"), *((id, "filling") for id in "xy")]
+
+
+CRASH = """
+    import os, signal, wharf
+
+    worker = wharf.Worker()
+    worker.batch_handler(os.environ["QUEUE"], size=100, wait=3600)(lambda _: os.kill(os.getpid(), signal.SIGKILL))
+    worker.run()
+"""
+
+
+def test_the_batch_of_a_killed_worker_runs_again_in_tenths(node, client, new_queue, program):
+    queue, worker, batches = new_queue(max_attempts=1), wharf.Worker(node.addr), []
+    worker.batch_handler(queue, size=100, wait=HOUR)(lambda packages: batches.append([each.id for each in packages]))
+    ids = [f"{number:03}" for number in range(100)]
+    submit(client, queue, ids)
+    client.seal_queue(queue)
+    assert program(CRASH, node.addr, QUEUE=queue).wait() == -signal.SIGKILL
+    worker.run()
+    assert batches == [ids[first : first + 10] for first in range(0, 100, 10)]
+
+
+def offline_runtime(concurrency, groups):
+    """Batches of 3, a delivery for each group, and a function that passes a frame and returns those sent since."""
+    handlers, sent = Handlers(), []
+    handlers.add("q", None, print, None, batching=Batching(3, HOUR, None))
+    runtime = Runtime(handlers, Settings("w", {}, concurrency, None, None, 300, None, True), Shutdown(), math.inf)
+    runtime._channel = Mock(sendall=sent.append)
+
+    def exchange(kind, fence=0, count=0, value=0, body=b""):
+        runtime._handle([(kind, fence, count, value, body)])
+        frames = _frames.Reader(Mock(recv=Mock(side_effect=[b"".join(sent), b""]))).read()
+        sent.clear()
+        return [frame[:2] for frame in frames if frame[0] != _frames.ALIVE]
+
+    deliveries = [{"package": {"queue": "q", "group_key": key}, "fence": n} for n, key in enumerate(groups, 1)]
+    exchange(_frames.DELIVER, body=proto.WorkResponse(deliver={"deliveries": deliveries}).SerializeToString())
+    return runtime, exchange
+
+
+def test_a_recall_spares_the_batches_that_have_a_free_slot():
+    _, exchange = offline_runtime(2, "a" * 7)
+    assert exchange(_frames.RECALL, count=7) == [(_frames.RELEASE, 7)]
+    assert exchange(_frames.TICK) == [(_frames.STARTED, 6)]
+
+
+@pytest.mark.parametrize(("revision", "then"), [(9, _frames.RELEASE), (0, _frames.PAUSE)])
+def test_a_batch_pauses_each_group_once_unless_that_is_refused(revision, then):
+    runtime, exchange = offline_runtime(1, "aba")
+    exchange(_frames.TICK, value=math.inf)
+    runtime.finish(runtime.take(wait=False), (_frames.PAUSE, 0, b""))
+    assert exchange(_frames.TICK) == [(_frames.STARTED, 3), (_frames.PAUSE, 1), (_frames.PAUSE, 2)]
+    assert exchange(_frames.PAUSED, 1, value=revision) == [(then, 3)]

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
 import { PauseGroupError, PermanentError, Worker } from "wharf";
+import { Pauses } from "../dist/worker/pauses.js";
 import { collect, gate, sharedNode, until } from "./support/fixtures.mjs";
 
 const node = sharedNode();
@@ -111,4 +112,40 @@ test("an operator's drain runs the partial batch", async (t) => {
   await until(async () => (await a.get()).state === "LEASED");
   await node.client.drainWorker((await collect(node.client.listWorkers({ queue })))[0].session);
   await until(async () => (await a.get()).state === "COMPLETED");
+});
+
+test("only packages without a free slot move to an idle worker", async (t) => {
+  const [blocked, filling, started, finish, calls] = [await node.queue(), await node.queue(), gate(), gate(), []];
+  const start = (name, waits) => {
+    const handle = async (packages) => {
+      calls.push(...packages.map(({ id }) => `${id} ${name}`));
+      if (packages[0].id === "slow") await (started.open(), finish.opened);
+    };
+    const entries = Object.entries(waits);
+    const register = (worker) =>
+      entries.forEach(([queue, wait]) => worker.batchHandler(queue, { size: 10, wait }, handle));
+    node.worker(t, register, { concurrency: entries.length });
+  };
+  const reach = (state, handles) =>
+    Promise.all(handles.map((one) => until(async () => (await one.get()).state === state)));
+  start("busy", { [blocked]: 0 });
+  start("filling", { [filling]: HOUR });
+  const [slow] = await submit(blocked, ["slow"]);
+  await started.opened;
+  const [behind, joined] = [await submit(blocked, "abc"), await submit(filling, "xy")];
+  await reach("LEASED", [...behind, ...joined]);
+  start("idle", { [blocked]: 0, [filling]: 0 });
+  await reach("COMPLETED", behind).finally(() => finish.open());
+  await node.client.sealQueue(filling);
+  await reach("COMPLETED", [slow, ...joined]);
+  assert.deepEqual(calls.sort(), ["a idle", "b idle", "c idle", "slow busy", "x filling", "y filling"]);
+});
+
+test("a batch pauses each group once, unless that is refused", () => {
+  const pauses = new Pauses();
+  const pause = (group) => ({ kind: "suspend", waits: [], snooze: 1, pauses: { queue: "q", group }, sharesPause: true });
+  const sent = [..."abab"].map((group, index) => pauses.request(index + 1, pause(group)));
+  assert.deepEqual(sent, [true, true, false, false]);
+  assert.deepEqual(pauses.answered(1, 9), [[3, { kind: "release" }]]);
+  assert.deepEqual(pauses.answered(2, 0), [[4, { ...pause("b"), sharesPause: false }]]);
 });

@@ -39,7 +39,8 @@ func (s *session) dispatch() {
 		if limit == 0 {
 			limit = s.startLimit()
 		}
-		if next[len(next)-1].delivery.Fence > limit || !s.mayStart(next[0]) {
+		last := next[len(next)-1].delivery.Fence
+		if last > limit || !s.mayStart(next[0]) {
 			return
 		}
 		s.start(slices.Clone(next))
@@ -48,7 +49,16 @@ func (s *session) dispatch() {
 		} else {
 			s.waiting = s.waiting[len(next):]
 		}
+		if last > s.receivedFence { // The batch may crash the worker, so the cluster must learn of its start at once.
+			s.receivedFence = last
+			s.ping()
+		}
 	}
+}
+
+// filling returns how many of the waiting packages are in a batch that has a free slot. They count as started.
+func (s *session) filling() int {
+	return min(max(s.Slots-len(s.calls)-len(s.halves), 0)*s.BatchSize, len(s.waiting))
 }
 
 // backlogged reports whether a result waits for the window, or the uploads have fallen behind the handlers.
@@ -154,13 +164,14 @@ func (s *session) finish(c *call, outcomes []attempt.Outcome, busy time.Duration
 	delete(s.calls, c)
 	s.credit.record(busy, s.now)
 	var again []*lease
+	leaders := map[pause]*lease{}
 	for i, l := range c.leases {
 		o := outcomes[i]
 		affordable := l.delivery.Attempt == 1 && cmp.Or(l.attempts.Load(), l.delivery.Package.MaxAttempts) > 1 && !o.Fail.GetPermanent()
 		if o.Shared && o.Fail != nil && len(c.leases) > 1 && !affordable && l.outcome == nil {
 			again = append(again, l)
 			s.warn("a batch has failed; running it again in halves", "queue", l.delivery.Package.Queue, "error", o.Fail.Message)
-		} else {
+		} else if !follow(leaders, l, o) {
 			s.settle(l, o)
 		}
 	}

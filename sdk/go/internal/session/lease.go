@@ -22,6 +22,7 @@ type lease struct {
 
 	arrivedAt   time.Time
 	startBy     time.Time // When a partial batch stops waiting.
+	followers   []*lease  // Of its batch. They are released after its pause.
 	call        *call
 	outcome     *attempt.Outcome
 	outstanding request // Outcomes do not name their request, so there is at most one.
@@ -44,7 +45,9 @@ func (l *lease) interval() time.Duration { return l.delivery.Lease.AsDuration() 
 
 // add takes a delivery. On a slow link, its lease may have been running since the previous response.
 func (s *session) add(delivery *wharfv1.Delivery, previous time.Time) {
-	s.receivedFence = max(s.receivedFence, delivery.Fence)
+	if s.BatchSize == 0 {
+		s.receivedFence = max(s.receivedFence, delivery.Fence)
+	}
 	if s.leases[delivery.Fence] != nil || delivery.Package == nil {
 		return
 	}

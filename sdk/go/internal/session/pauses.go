@@ -3,7 +3,9 @@ package session
 import (
 	"sync"
 	"sync/atomic"
+	"time"
 
+	"wharf.example/wharf/internal/attempt"
 	"wharf.example/wharf/wharfv1"
 )
 
@@ -21,6 +23,27 @@ type Pauses struct {
 
 // scope without a group stands for the whole queue.
 type scope struct{ queue, group string }
+
+// pause identifies the equal requests of a batch.
+type pause struct {
+	group    string
+	duration time.Duration
+}
+
+// follow reports whether the lease shares an earlier request of its batch, because each request would extend the
+// pause. A suspect needs its own, because a release does not clear it.
+func follow(leaders map[pause]*lease, l *lease, o attempt.Outcome) bool {
+	if o.Pause == nil || l.delivery.Suspect || l.outcome != nil || l.ended.Load() {
+		return false
+	}
+	key := pause{l.delivery.Package.GroupKey, o.Pause.Duration.AsDuration()}
+	if leader := leaders[key]; leader != nil {
+		leader.followers = append(leader.followers, l)
+		return true
+	}
+	leaders[key] = l
+	return false
+}
 
 func (p *Pauses) begin() { p.requests.Add(1) }
 

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"wharf.example/wharf/internal/attempt"
 	"wharf.example/wharf/internal/transport"
 	"wharf.example/wharf/wharfv1"
 )
@@ -23,6 +24,31 @@ func TestAfterAPauseOnlyANewOutcomeLetsAPackageStart(t *testing.T) {
 	s.flush()
 	if s.receive(extended); !s.mayStart(l) {
 		t.Fatal("the new extension has not confirmed the lease")
+	}
+}
+
+func TestARecallSparesTheBatchThatHasAFreeSlot(t *testing.T) {
+	s := &session{Config: Config{Slots: 2, BatchSize: 2}, leases: map[uint64]*lease{}, calls: map[*call]struct{}{{}: {}}}
+	s.stream, s.attached = &stream{requests: make(chan *wharfv1.WorkRequest, 9)}, true
+	for fence := range uint64(3) {
+		s.add(&wharfv1.Delivery{Fence: fence + 1, Package: &wharfv1.Package{}}, s.now)
+	}
+	s.receive(&wharfv1.WorkResponse{Response: &wharfv1.WorkResponse_Recall{Recall: &wharfv1.Recall{Count: 3}}})
+	s.flush()
+	request := <-s.stream.requests
+	if held := request.GetRelease().GetHeld(); request.ReceivedFence != 2 || len(held) != 1 || held[0].Fence != 3 {
+		t.Fatalf("got %v, want the release of fence 3, with fence 2 started", request)
+	}
+}
+
+func TestABatchPausesEachGroupOnce(t *testing.T) {
+	leaders, got := map[pause]*lease{}, ""
+	for i, group := range []string{"a", "b", "a", "a"} {
+		l := &lease{delivery: &wharfv1.Delivery{Package: &wharfv1.Package{GroupKey: group}, Suspect: i == 3}}
+		got += fmt.Sprint(follow(leaders, l, attempt.Outcome{Pause: &wharfv1.ReleaseAndPauseRequest{}}), " ")
+	}
+	if want := "false false true false "; got != want {
+		t.Fatalf("got %s, want %s", got, want)
 	}
 }
 

@@ -30,9 +30,9 @@ const (
 type connection struct {
 	liveness
 	stream        *stream
-	attached      bool // The stream has had its Welcome.
-	closed        bool // The cluster has ended the drained session.
-	receivedFence uint64
+	attached      bool   // The stream has had its Welcome.
+	closed        bool   // The cluster has ended the drained session.
+	receivedFence uint64 // For a batch handler, the highest fence that has started.
 	backoff       transport.Backoff
 	reconnectAt   time.Time
 	grace         time.Duration
@@ -108,6 +108,9 @@ func (s *session) send(request *wharfv1.WorkRequest) {
 	if s.stream == nil {
 		return
 	}
+	if filling := s.filling(); filling > 0 {
+		s.receivedFence = max(s.receivedFence, s.waiting[filling-1].delivery.Fence)
+	}
 	request.ReceivedFence = s.receivedFence
 	select {
 	case s.stream.requests <- request:
@@ -146,7 +149,7 @@ func (s *session) receive(response *wharfv1.WorkResponse) {
 			s.answer(outcome.Fence, fault.Item(outcome.Status))
 		}
 	case *wharfv1.WorkResponse_Recall:
-		if s.releaseWaiting(int(r.Recall.Count)); r.Recall.Count == 0 {
+		if s.releaseWaiting(min(int(r.Recall.Count), len(s.waiting)-s.filling())); r.Recall.Count == 0 {
 			s.hurry()
 		}
 	case *wharfv1.WorkResponse_Revoke:

@@ -55,6 +55,14 @@ func (s *session) upload(l *lease) {
 		}
 		s.post(func() {
 			arrived()
+			for _, follower := range l.followers {
+				if err == nil {
+					s.settle(follower, attempt.Outcome{})
+				} else {
+					s.settle(follower, attempt.Outcome{Pause: &wharfv1.ReleaseAndPauseRequest{Duration: outcome.Pause.Duration}})
+				}
+			}
+			l.followers = nil
 			// After an unknown outcome, the request itself is what most likely ended the lease.
 			if l.uploading = false; err == nil || fault.LeaseEnded(err) && fault.From(err).OutcomeUnknown {
 				s.forget(l)

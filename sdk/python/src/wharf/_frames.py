@@ -27,6 +27,7 @@ SIGNALLED = 30  # fence. The handler has signalled its failure, which needs no E
 CALL = 32  # count: a Repeat; value: the time limit; fence: its number; body: the request's type, a space, the request
 GOODBYE = 34  # answers FINISHED
 SUCCEEDED = 36  # fence. The handler signals its success, which an ENDED must mention. The frame is sent back.
+STARTED = 38  # fence: the highest started; count: the index of a batch handler's session; value: 1 if its batch runs
 
 # From the connection process.
 DELIVER = 9  # fence: session index; body: a WorkResponse

@@ -47,6 +47,10 @@ export class Leases {
     return [...this.byFence.values()].filter((lease) => !lease.settlement && this.tickets.isClaimed(lease.ticket));
   }
 
+  unclaimed(): Lease[] {
+    return [...this.byFence.values()].filter((lease) => !this.tickets.isClaimed(lease.ticket));
+  }
+
   /** The longest time for which one of the `concurrency` oldest packages has been seen waiting for a slot. */
   longestWait(concurrency: number, now: number): number {
     const oldest = [...this.byFence.values()].filter((lease) => !lease.settlement).slice(0, concurrency);
@@ -81,9 +85,9 @@ export class Leases {
   }
 
   /** Releases up to `count` of the newest packages that have not started. */
-  recall(count: number): void {
+  recall(count: number, startedFence = 0): void {
     for (const lease of [...this.byFence.values()].reverse()) {
-      if (count <= 0) return;
+      if (count <= 0 || lease.fence <= startedFence) return;
       if (!this.tickets.claim(lease.ticket)) continue;
       this.settle(lease, { kind: "release" });
       count--;

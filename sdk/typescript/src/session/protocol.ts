@@ -38,7 +38,7 @@ export interface ThreadData {
   settings: Settings;
   subscriptions: Subscription[];
   batches: Batching[];
-  /** One counter, of the slots that batches occupy. */
+  /** Two counters: the slots that batches occupy, and the halves of failed batches that wait for one. */
   runningBatches: Int32Array;
   /** The memory of `Tickets`. */
   tickets: SharedArrayBuffer;
@@ -53,6 +53,8 @@ export interface Suspension {
   snooze: number | undefined;
   /** Set if the package is released instead, and this group is paused for `snooze`. */
   pauses?: { queue: string; group: string };
+  /** The package is in a batch, and can be released after another's equal pause. */
+  sharesPause?: boolean;
   continuation?: Omit<ContinuePackageRequestInit, "held">;
 }
 
@@ -79,6 +81,8 @@ export type Command =
   | { type: "checkpoint"; fence: number; serial: number; data: Uint8Array }
   | { type: "record"; fence: number; serial: number; records: StepRecord[] }
   | { type: "progress"; fence: number; report: Report }
+  /** A batch of this entry of `batches` runs. `fence` is its highest. */
+  | { type: "started"; batch: number; fence: number }
   /** While `paused`, no handler can start, so the sessions take no packages. */
   | { type: "pause"; paused: boolean }
   /** A slot is free, but the tickets have expired. */

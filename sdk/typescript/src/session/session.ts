@@ -49,6 +49,8 @@ export interface SessionContext {
   readonly upload: Upload;
   readonly missing: MissingQueues;
   addSession(subscription: Subscription): void;
+  /** How many more batches could run now. */
+  spareSlots(): number;
   /** Asks for `flush` to be called soon. */
   changed(): void;
   /** The worker cannot continue. */
@@ -73,6 +75,10 @@ export class Session {
   #expectedEnds = new Set<string>();
   /** A queue has ended, and only a new `Hello` shows whether it was sealed or deleted. */
   #unverifiedEnd = false;
+  /** The highest fence of a batch that has run. */
+  #runFence = 0;
+  /** The `receivedFence` of the latest request. */
+  #sentFence = 0;
   #cutOff = false;
   readonly #spread = new Spread();
   #stream: { connection: Connection; call: Call } | undefined;
@@ -126,6 +132,11 @@ export class Session {
     this.#credit.record(busyMs);
     this.#progressAt = performance.now();
     this.#credit.settling(lease.fence, this.#progressAt);
+  }
+
+  /** A batch runs. The next flush reports that, because it may crash the worker. */
+  started(fence: number): void {
+    this.#runFence = Math.max(this.#runFence, fence);
   }
 
   drain(): void {
@@ -187,6 +198,7 @@ export class Session {
       this.leases.limitStarts(this.#concurrency); // before the encoding, during which handlers go on starting
       if (this.leases.announcesResults(now)) this.#send({ done: {} });
       for (const request of requests) this.#request(request);
+      if (this.#runFence > this.#sentFence) this.#ping(now);
     } else if (!this.#stream) {
       this.finished = this.draining && this.leases.byFence.size === 0;
       // The cluster can end a drained stream before it has answered the last suspension.
@@ -243,8 +255,17 @@ export class Session {
     });
   }
 
+  /** The highest fence in a batch that has run, or that is filling and has a free slot. */
+  #startedFence(): number {
+    if (!this.batch) return 0;
+    // A batch takes its slot before its tickets, so the slots are read last.
+    const filling = this.leases.unclaimed().slice(0, this.context.spareSlots() * this.batch.size);
+    return Math.max(this.#sentFence, this.#runFence, filling.at(-1)?.fence ?? 0);
+  }
+
   #send(request: WorkRequestInit): void {
-    this.#stream?.call.write(encodeRequest("WorkerService/Work", { ...request, receivedFence: this.receivedFence }));
+    this.#sentFence = this.batch ? this.#startedFence() : this.receivedFence;
+    this.#stream?.call.write(encodeRequest("WorkerService/Work", { ...request, receivedFence: this.#sentFence }));
   }
 
   /** Sends a message that the cluster answers. */
@@ -278,7 +299,7 @@ export class Session {
         this.leases.answer(fence, itemError(status), now);
       }
     else if (recall?.count === 0) this.batch?.flush();
-    else if (recall) this.leases.recall(recall.count);
+    else if (recall) this.leases.recall(recall.count, this.#startedFence());
     else if (revoke) for (const { fence } of revoke.held) this.leases.revoke(fence, revoke.reason);
     else if (endOfWork) this.#endOfWork(endOfWork.queue);
     else if (pong) this.#fleetReported(pong.workers);

@@ -30,6 +30,7 @@ class ConnectionThread implements SessionContext {
   readonly #uploadNodes: Nodes;
   readonly #steps: StepCalls;
   readonly #sessions: Session[] = [];
+  readonly #batchSessions: Session[];
   readonly #turns: Turns;
   readonly #timer = setInterval(() => this.#tick(), TICK_MS);
   #flushQueued = false;
@@ -50,10 +51,15 @@ class ConnectionThread implements SessionContext {
     this.tickets = new Tickets(data.tickets);
     this.#turns = new Turns(this.#sessions, data.settings.concurrency, data.runningBatches);
     for (const subscription of data.subscriptions) this.addSession(subscription);
-    for (const [batch, { queue, kind, size, wait }] of data.batches.entries()) {
+    this.#batchSessions = data.batches.map(({ queue, kind, size, wait }, batch) => {
       const flush = (): void => this.notify({ type: "flush", batch });
-      this.#sessions.push(new Session([{ queue, kinds: kind === undefined ? [] : [kind] }], this, { size, wait, flush }));
-    }
+      return new Session([{ queue, kinds: kind === undefined ? [] : [kind] }], this, { size, wait, flush });
+    });
+    this.#sessions.push(...this.#batchSessions);
+  }
+
+  spareSlots(): number {
+    return this.#turns.spareSlots();
   }
 
   addSession(subscription: Subscription): void {
@@ -97,6 +103,7 @@ class ConnectionThread implements SessionContext {
   #execute(command: Command): void {
     if (command.type === "drain") return this.#sessions.forEach((session) => session.drain());
     if (command.type === "confirm") return this.#sessions.forEach((session) => session.confirm(performance.now()));
+    if (command.type === "started") return this.#batchSessions[command.batch]!.started(command.fence);
     if (command.type === "pause") {
       this.#paused = command.paused;
       return;

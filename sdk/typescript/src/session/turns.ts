@@ -37,7 +37,7 @@ export class Turns {
 
   /** Looks for packages that wait although the cluster treats them as running. */
   tick(now: number): void {
-    if (this.sessions.length === 1 || this.#hasFreeSlot()) return this.slotFreed(now);
+    if (this.sessions.length === 1 || this.#freeSlots() > 0) return this.slotFreed(now);
     for (const session of this.sessions) {
       // A batch goes on filling only beside fast handlers.
       const filling = now - this.#freeAt < MAX_WAIT_MS ? (session.batch?.wait ?? 0) : 0;
@@ -51,14 +51,19 @@ export class Turns {
     const turn = this.#turn;
     if (turn && (now >= turn.until || turn.session.receivedFence > turn.fence)) this.#turn = undefined;
     const [session] = this.#waiting;
-    if (!this.#full || !session || !this.#hasFreeSlot()) return;
+    if (!this.#full || !session || this.#freeSlots() <= 0) return;
     this.#full = false;
     this.#waiting.delete(session);
     this.#turn = { session, fence: session.receivedFence, until: now + HEAD_START_MS };
   }
 
-  #hasFreeSlot(): boolean {
+  /** The free slots that no half of a failed batch waits for. */
+  spareSlots(): number {
+    return Math.max(0, this.#freeSlots() - Atomics.load(this.runningBatches, 1));
+  }
+
+  #freeSlots(): number {
     const plain = this.sessions.reduce((sum, { leases, batch }) => sum + (batch ? 0 : leases.running().length), 0);
-    return plain + Atomics.load(this.runningBatches, 0) < this.concurrency;
+    return this.concurrency - plain - Atomics.load(this.runningBatches, 0);
   }
 }

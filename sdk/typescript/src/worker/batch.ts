@@ -81,7 +81,9 @@ export class Member implements DeliveryOwner {
   /** The settlement for this package's entry in the handler's array. */
   settlement(outcome: unknown): Settlement {
     const { queue, id, attempt } = this.delivery;
-    if (outcome instanceof PauseGroupError) return paused(outcome, this.delivery);
+    // A suspect needs its own request, because a release does not clear it.
+    const sharesPause = !this.message.suspect;
+    if (outcome instanceof PauseGroupError) return { ...paused(outcome, this.delivery), sharesPause };
     const onLoss = (loss: string): void =>
       this.owner.log("warn", `a value was omitted from the result of package ${queue}/${id}: ${loss}`);
     const settlement = isError(outcome) ? thrown(outcome) : completed(outcome, this.#children, onLoss);

@@ -19,8 +19,12 @@ export class Batcher {
     return (this.#halves[0]?.[0] ?? this.#filling[0]?.message)?.fence ?? Infinity;
   }
 
+  get halves(): number {
+    return this.#halves.length;
+  }
+
   add(message: Delivery, ticket: number, now: number): void {
-    // A redelivery has waited before, and nothing joins a suspect.
+    // A redelivery has waited before, and nothing joins a batch of suspects.
     this.#filling.push({ message, ticket, due: message.redeliveries > 0 ? now : now + this.registration.wait });
   }
 

@@ -54,7 +54,7 @@ export class Runtime implements AttemptOwner {
   readonly #prefetched: { message: Delivery; ticket: number }[] = [];
   readonly #running = new Set<Attempt | BatchAttempt>();
   readonly #batchers: Batcher[];
-  readonly #runningBatches = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+  readonly #runningBatches = new Int32Array(new SharedArrayBuffer(2 * Int32Array.BYTES_PER_ELEMENT));
   readonly #pauses = new Pauses();
   readonly #checkpoints = new Set<PendingCheckpoint>();
   readonly #records = new Map<number, (notice: Extract<Notice, { type: "recorded" }>) => void>();
@@ -127,7 +127,7 @@ export class Runtime implements AttemptOwner {
   }
 
   settle(fence: number, settlement: Settlement, busyMs: number, maxAttempts?: number): void {
-    if (settlement.kind === "suspend" && settlement.pauses) this.#pauses.request(fence, settlement.pauses);
+    if (settlement.kind === "suspend" && settlement.pauses && !this.#pauses.request(fence, settlement)) return;
     // Not batched here: the next handler may block this thread for minutes.
     this.#send({ type: "settle", fence, settlement, busyMs, maxAttempts });
   }
@@ -183,7 +183,7 @@ export class Runtime implements AttemptOwner {
         for (const attempt of this.#running) attempt.setCutOff(notice.fences, notice.cutOff);
         return;
       case "paused":
-        this.#pauses.answered(notice.fence, notice.revision);
+        for (const follower of this.#pauses.answered(notice.fence, notice.revision)) this.settle(...follower, 0);
         if (!this.#pauses.pending) this.#releaseUnstarted((message) => this.#pauses.covers(message));
         return;
       case "flush":
@@ -233,6 +233,12 @@ export class Runtime implements AttemptOwner {
       }
     }
     this.#starting = false;
+    this.#countHalves();
+  }
+
+  #countHalves(): void {
+    const halves = this.#batchers.reduce((sum, batcher) => sum + batcher.halves, 0);
+    Atomics.store(this.#runningBatches, 1, halves);
   }
 
   /** Finds the oldest batch before this fence that can run, and sets the timer for those that wait. */
@@ -250,14 +256,17 @@ export class Runtime implements AttemptOwner {
   }
 
   #startBatch(batcher: Batcher): void {
+    // The connection thread must not see a free slot once the tickets are claimed.
+    Atomics.add(this.#runningBatches, 0, 1);
     const messages = batcher.take();
-    if (messages.length === 0) return;
+    if (messages.length === 0) return void Atomics.sub(this.#runningBatches, 0, 1);
+    this.#send({ type: "started", batch: this.#batchers.indexOf(batcher), fence: messages.at(-1)!.fence });
     const batch = new BatchAttempt(messages, batcher.registration, this, (again) => {
       batcher.split(again);
+      this.#countHalves();
       this.#releaseUnstarted((message) => this.#pauses.covers(message));
     });
     this.#running.add(batch);
-    Atomics.add(this.#runningBatches, 0, 1);
     void batch.run();
   }
 

@@ -88,7 +88,7 @@ class Connection:
                         os.killpg(self._groups.pop(), signal.SIGKILL)
                 self._exit_at = self._exit_at or now + GOODBYE_SECONDS
                 # Deliver the finished work, but release nothing: the cluster must see that the worker was lost.
-                if not any(self._has_settlements(session) for session in self._sessions):
+                if not any(self._has_settlements(each) or each.has_unconfirmed_start() for each in self._sessions):
                     return
             if self._exit_at is not None and now >= self._exit_at:
                 return
@@ -186,6 +186,8 @@ class Connection:
                 threading.Thread(target=self._call, args=(fence, Repeat(count), value, body), daemon=True).start()
             elif kind == _frames.GOODBYE:
                 self._exit_at = now
+            elif kind == _frames.STARTED:
+                self._sessions[count].started(fence, runs=bool(value))
             elif fence:
                 if kind == _frames.PAUSE and not any(fence in each.leases.by_fence for each in self._sessions):
                     self._link.send(_frames.PAUSED, fence)

@@ -112,6 +112,8 @@ class Session:
         self._uploads: list[tuple[Lease, Node, Any]] = []
         self._backoff = Backoff()
         self._received_fence = self._epoch = self._workers = self._hello_credit = self._start_limit = 0
+        # Of a batch handler: the highest fence that has started, has run, was sent, and was sent before a `Pong`.
+        self._started_fence = self._run_fence = self._sent_fence = self._ponged_fence = 0
         self._session_grace = 0.0
         self._link_silence = LINK_SILENCE_SECONDS
         self._slow_welcome = SLOW_WELCOME_SECONDS
@@ -132,6 +134,15 @@ class Session:
         if kind != _frames.RELEASE:
             self._credit.record(seconds)
             self._progress_at = self.served_at = now
+
+    def started(self, fence: int, runs: bool) -> None:
+        """A batch that runs is reported at once, because it may crash the worker. One that fills waits for a ping."""
+        self._started_fence = max(self._started_fence, fence)
+        if runs:
+            self._run_fence = max(self._run_fence, fence)
+
+    def has_unconfirmed_start(self) -> bool:
+        return self.attached and self._run_fence > self._ponged_fence
 
     def drain(self) -> None:
         if not self._draining:
@@ -237,11 +248,11 @@ class Session:
 
     def _send(self, request: proto.WorkRequest) -> None:
         assert self._stream is not None
-        request.received_fence = self._confirmed_fence()
+        request.received_fence = self._sent_fence = self._confirmed_fence()
         self._stream.send(request.SerializeToString())
 
     def _confirmed_fence(self) -> int:
-        return self._received_fence
+        return self._started_fence if self._batch_size else self._received_fence
 
     def _exchange(self, stream: Stream, now: float) -> None:
         while (data := stream.receive(response_due=not self.attached)) is not None:
@@ -257,6 +268,8 @@ class Session:
         self._protect_results(now)
         for request in requests:
             self._send(request)
+        if self._run_fence > self._sent_fence:
+            self._send(proto.WorkRequest(ping={}))
         if self._credit.adjust(self.leases.round_trip.seconds):
             self._set_credit()
 
@@ -310,6 +323,7 @@ class Session:
                 self._workers = max(response.pong.workers, self._workers - self._workers // 16)
                 self._nodes.fleet_window = fleet_window(self._workers, self._session_grace)
                 self._subscription.repeats.clear()
+                self._ponged_fence = self._sent_fence
                 if not self._large_deliveries and now - self._welcomed_at > WELCOME_SECONDS:
                     self._link_silence = LINK_SILENCE_SECONDS
             case "welcome":

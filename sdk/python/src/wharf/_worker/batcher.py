@@ -24,11 +24,12 @@ class Batcher:
         self._halves: deque[list[proto.Delivery]] = deque()
         self._due = self._poll_at = math.inf
         self._is_polling = False
+        self._started_fence = 0
 
     def add(self, messages: list[proto.Delivery], now: float) -> None:
         if not self._filling:
             self._poll_at = now + SEAL_POLL_SECONDS
-        # A redelivery has waited before, and nothing joins a suspect.
+        # A redelivery has waited before, and nothing joins a batch of suspects.
         added = [(now if message.redeliveries else now + self._wait, message) for message in messages]
         self._filling += added
         self._due = min([self._due, *(due for due, _ in added)])
@@ -39,6 +40,18 @@ class Batcher:
 
     def waiting(self) -> int:
         return len(self._filling) + sum(map(len, self._halves))
+
+    def unstarted(self, free_slots: int) -> int:
+        """How many packages have no slot. Halves take theirs first."""
+        return max(0, len(self._filling) - max(0, free_slots - len(self._halves)) * self.size)
+
+    def start(self, free_slots: int) -> int:
+        """Returns the highest fence that has a slot, or 0 if it was returned before."""
+        started = len(self._filling) - self.unstarted(free_slots)
+        if not started or (fence := self._filling[started - 1][1].fence) <= self._started_fence:
+            return 0
+        self._started_fence = fence
+        return fence
 
     def next_fence(self) -> int:
         return (self._halves[0][0] if self._halves else self._filling[0][1]).fence

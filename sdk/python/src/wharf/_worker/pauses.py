@@ -16,6 +16,8 @@ class Pauses:
         self.pending: dict[int, tuple[str, str]] = {}
         """The queue and the group, by the fence of the request. The empty group stands for the whole queue."""
         self.revisions: dict[tuple[str, str], int] = {}
+        self.followers: dict[int, list[tuple[proto.Delivery, bytes]]] = {}
+        """The packages that share a request of their batch, each with its own in case that is refused."""
 
     def request(self, message: proto.Delivery) -> None:
         self.pending[message.fence] = message.package.queue, message.package.group_key

@@ -210,8 +210,21 @@ class Runtime:
         number = self._batch_number = self._batch_number - 1
         started = self._running[number] = Attempt(batcher.handler, batch, batcher.session, number, now)
         self._members.update({member.fence: (started, member) for member in batch.members})
+        self._send(_frames.pack(_frames.STARTED, batch.members[-1].fence, batcher.session, 1))
         self._available.notify()
         return started
+
+    def _free_slots(self) -> int:
+        """The caller holds the lock. A batch keeps its slot until it is settled, because it may run again in halves."""
+        busy = {*self._running.values(), *(batch for batch, _ in self._members.values())}
+        return self._settings.concurrency - len(busy) - len(self._unavailable_since)
+
+    def _start_filling_batches(self) -> None:
+        """Reports the packages whose batch has a free slot. The cluster treats them as running."""
+        with self._lock:
+            for batcher in self._batchers:
+                if batcher.waiting() and (fence := batcher.start(self._free_slots())):
+                    self._send(_frames.pack(_frames.STARTED, fence, batcher.session))
 
     def _settle_batch(self, running: Attempt, outcome: attempt.Outcome) -> None:
         assert isinstance(running.delivery, BatchDelivery)
@@ -219,7 +232,14 @@ class Runtime:
         with self._lock:
             held = {message.fence for message in messages if self._members.pop(message.fence, None)}
             batcher = self._batchers[running.session]
+            leaders: dict[tuple[str, bytes], int] = {}
             for message, (kind, count, body) in batcher.finish(messages, outcome, held):
+                # Each request would extend the pause. A suspect needs its own, because a release does not clear it.
+                if kind == _frames.PAUSE and not message.suspect:
+                    leader = leaders.setdefault((message.package.group_key, body), message.fence)
+                    if leader != message.fence:
+                        self._pauses.followers.setdefault(leader, []).append((message, body))
+                        continue
                 frames.append(_frames.pack(kind, message.fence, count, body=body))
                 if kind == _frames.PAUSE:
                     self._pauses.request(message)
@@ -383,6 +403,7 @@ class Runtime:
         if ticked:
             self._check_attempts()
             self._poll_seals()
+            self._start_filling_batches()
         self._check_shutdown()
         return True
 
@@ -399,7 +420,15 @@ class Runtime:
     def _paused(self, fence: int, revision: int) -> None:
         with self._lock:
             self._pauses.answered(fence, revision)
-            fences = [] if self._pauses.pending else self._remove_unstarted(self._pauses.covers)
+            fences = []
+            for message, body in self._pauses.followers.pop(fence, ()):
+                if revision:
+                    fences.append(message.fence)
+                else:
+                    self._pauses.request(message)
+                    self._send(_frames.pack(_frames.PAUSE, message.fence, body=body))
+            if not self._pauses.pending:
+                fences += self._remove_unstarted(self._pauses.covers)
         self._send_releases(fences)
 
     def _remove_unstarted(self, matches: Callable[[proto.Delivery], bool]) -> list[int]:
@@ -419,7 +448,7 @@ class Runtime:
             self._send(_frames.pack(_frames.POLL_SEAL, count=session))
 
     def _drain_batches(self) -> None:
-        """Makes the batches due that the cluster treats as running, and releases the prefetched ones."""
+        """Makes the batches within the concurrency due, and releases the others."""
         fences = []
         with self._lock:
             running = Counter(batch.session for batch, _ in self._members.values())
@@ -435,9 +464,10 @@ class Runtime:
         released: list[int] = []
         with self._lock:
             if session is not None and session < len(self._batchers):
-                released = self._batchers[session].recall(int(count))
+                batcher = self._batchers[session]
+                released = batcher.recall(min(int(count), batcher.unstarted(self._free_slots())))
                 if count == 0:  # The batch cannot fill.
-                    self._batchers[session].flush()
+                    batcher.flush()
             kept: deque[tuple[int, proto.Delivery]] = deque()
             for index, message in reversed(self._prefetched):
                 if len(released) < count and session in (None, index):
