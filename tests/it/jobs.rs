@@ -5,7 +5,7 @@ use wharf_testkit::wait;
 
 use super::cli::{CommandOutput, shell};
 use super::harness::{SOON, TestContext};
-use super::steps::{HOUR, setup, until, work};
+use super::steps::{HOUR, outcome, setup, until, work};
 
 async fn run(ctx: &TestContext, script: &str) -> CommandOutput {
     shell(&ctx.cluster.addrs(), ctx.cluster.dir(), &format!("set -e\n{script}")).await
@@ -18,7 +18,7 @@ async fn outage() -> TestContext {
         wharf queue create orders --max-attempts 1 --dead-letter-queue dead
         wharf queue create after
         wharf submit orders --id a x
-        wharf submit after --id b x --after orders/a
+        wharf submit after --id b x --after orders=a
         wharf queue seal orders
         wharf work orders --exec 'echo HTTP 503 >&2; exit 1'
         wharf queue unseal orders";
@@ -67,5 +67,6 @@ async fn a_redriven_job_is_inspected_and_woken_by_its_first_id() {
     assert_eq!(run(&ctx, "wharf steps jobs a -o json").await.json()[0]["name"], "nap");
     assert!(run(&ctx, "wharf history jobs --id a").await.err.contains("now stored as jobs/a#"));
     assert!(run(&ctx, "wharf submit jobs --id a --group a ''").await.err.contains("is SCHEDULED"));
-    assert_eq!(run(&ctx, "wharf wake jobs a nap >&2; wharf wait jobs a").await.ok(), "rested");
+    run(&ctx, "wharf wake jobs a nap").await.ok();
+    assert_eq!(outcome(&ctx, "a").await, "rested");
 }

@@ -194,6 +194,7 @@ def test_a_group_is_retried_if_each_of_its_exceptions_is():
     errors = [ConnectionError(), wharf.RetryAfter(0), wharf.BadArguments(), PermissionError(), KeyError()]
     assert [retry.allows(group(OSError(), group(each))) for each in errors] == [True, True, True, False, False]
     assert not Retry(no_retry_on=PermissionError).allows(group(KeyError(), PermissionError()))
+    assert not Retry().allows(group(KeyError(), group(wharf.PermanentFailure("declined"))))
     assert Retry(retry_on=builtins.ExceptionGroup).allows(group(KeyError()))
     assert not Retry(no_retry_on=builtins.ExceptionGroup).allows(group(KeyError()))
 
@@ -267,21 +268,21 @@ def test_a_hook_that_yields_is_refused(app):
 
 
 @pytest.mark.parametrize("method", ["add_child", "call"])
-def test_a_child_cannot_be_on_another_cluster(app, node, client, queue, wharf_node, method):
-    addresses = {"other": wharf_node.addr, "same": node.addr.replace("127.0.0.1", "localhost")}
+def test_a_child_of_an_application_with_other_addresses_gets_a_warning(app, node, client, queue, method, caplog):
     app.task(queue=queue, name="child")(lambda: None)
 
     @app.task(queue=queue, max_attempts=1)
-    def parent(cluster: str):
-        child = wharf.App(addresses[cluster]).task(queue=queue, name="child")(lambda: None).package()
+    def parent(address: str):
+        child = wharf.App(address).task(queue=queue, name="child")(lambda: None)
         delivery = wharf.current_delivery()
-        delivery.call("child", child) if method == "call" else delivery.add_child(child)
+        delivery.call("child", child.package()) if method == "call" else delivery.add_child(child.package())
 
     with app.worker().background():
-        other, same = (parent.delay(cluster).wait(SOON) for cluster in addresses)
-    assert (other.state, same.state) == ("DEAD", "COMPLETED")
-    assert "another cluster" in other.last_failure.message
-    assert [each.kind for each in client.list_packages(queue)].count("child") == 1
+        assert parent.delay(node.addr).wait(SOON).state == "COMPLETED"
+        assert "parent's cluster" not in caplog.text
+        assert [parent.delay("127.0.0.1:1").wait(SOON).state for _ in range(2)] == ["COMPLETED"] * 2
+    assert caplog.text.count("parent's cluster") == 1
+    assert [each.kind for each in client.list_packages(queue)].count("child") == 3
 
 
 def test_a_timeout_has_the_backoff_of_its_task(app, queue):

@@ -122,6 +122,18 @@ def test_what_a_worker_sends_after_a_revocation_is_revoked(app, worker, client, 
 
 
 @full
+def test_a_revocation_applies_to_what_is_sent_to_the_write_url(new_app, worker, url, client, tasks, tmp_path):
+    app = new_app(broker_read_url=url.replace("127.0.0.1", "localhost"), broker_write_url=url)
+    running = worker(app, pool="prefork")
+    result = app.send_task("gated_retry", [str(tmp_path / "gate")])
+    running.expect("<start")
+    assert app.control.revoke(result.id, reply=True, limit=1, timeout=SOON)
+    (tmp_path / "gate").touch()
+    client.wait(tasks, result.id, timeout=SOON)
+    assert client.get_queue(tasks).stats.scheduled == 0
+
+
+@full
 @pytest.mark.parametrize("flags", ["", "--allow-kind gated_retry"])
 def test_a_retry_does_not_overwrite_its_revocation(new_app, worker, node, client, tasks, tmp_path, flags):
     node.run("queue", "create", tasks, *flags.split())

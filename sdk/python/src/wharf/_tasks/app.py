@@ -172,11 +172,8 @@ class App:
 
     def _check_cluster(self, task: object) -> None:
         """The cluster creates a child itself. An application without an address has no cluster of its own."""
-        if (parent := cluster.current.get()) is None or not (self._addr or os.environ.get("WHARF_ADDR")):
-            return
-        if not parent.is_same(own := cluster.Cluster(self._addr, self._options)):
-            where = f"its application uses another cluster, at {','.join(own.addresses)}"
-            raise UsageError(f"task {task} cannot be a child, because {where}; submit it with delay")
+        if (parent := cluster.current.get()) and (self._addr or os.environ.get("WHARF_ADDR")):
+            parent.check_child(task, self._addr)
 
     def _submit(self, package: NewPackage) -> Receipt:
         with self._submitting(self.client._context, package) as (queue, submit):

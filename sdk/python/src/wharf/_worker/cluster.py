@@ -2,30 +2,25 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from contextvars import ContextVar
 
-from .. import proto
-from .._client import Client
-from .._config import ConnectOptions, addresses
+from .._config import addresses
 
 current: ContextVar[Cluster | None] = ContextVar("wharf.cluster", default=None)
 
+log = logging.getLogger("wharf")
+
 
 class Cluster:
-    def __init__(self, addr: str | Sequence[str] | None, options: ConnectOptions) -> None:
-        self.addresses = addresses(addr)
-        self._addr, self._options = addr, options
-        self._known: dict[tuple[str, ...], bool] = {}
+    def __init__(self, addr: str | Sequence[str] | None) -> None:
+        self._addresses = set(addresses(addr))
+        self._reported: set[object] = set()
 
-    def is_same(self, other: Cluster) -> bool:
-        """One cluster can have many addresses, so if the two share none, it asks both for their ids, once."""
-        if not set(self.addresses).isdisjoint(key := tuple(other.addresses)):
-            return True
-        if key not in self._known:
-            self._known[key] = self._id() == other._id()
-        return self._known[key]
-
-    def _id(self) -> str:
-        with Client(self._addr, **self._options) as client:
-            return client.rpc(proto.GetStatusRequest(), proto.GetStatusResponse, idempotent=True).cluster_id
+    def check_child(self, task: object, addr: str | Sequence[str] | None) -> None:
+        """One cluster can have many addresses, and the worker may not reach them all, so this only warns."""
+        if self._addresses.isdisjoint(other := addresses(addr)) and task not in self._reported:
+            self._reported.add(task)
+            problem = f"task {task} is created on its parent's cluster, but its application uses {','.join(other)}"
+            log.warning("%s; if that is another cluster, submit the task with delay", problem)

@@ -13,7 +13,7 @@ from .. import proto
 from .._convert import Duration, seconds
 from ..errors import UsageError
 from ..types import Backoff
-from .exceptions import MAX_RETRY_DELAY, BadArguments, RetryAfter
+from .exceptions import MAX_RETRY_DELAY, BadArguments, PermanentFailure, RetryAfter
 
 Exceptions = type[BaseException] | Sequence[type[BaseException]]
 
@@ -53,10 +53,10 @@ class Retry:
         return self._includes(error) and not self.forbids(error)
 
     def forbids(self, error: BaseException) -> bool:
-        """Whether `no_retry_on` matches the exception, or any in its group."""
+        """Whether the exception, or any in its group, is permanent or matches `no_retry_on`."""
         if isinstance(error, _ALWAYS_RETRIED):
             return False
-        return isinstance(error, self._no_retry_on) or any(map(self.forbids, _members(error)))
+        return isinstance(error, (PermanentFailure, self._no_retry_on)) or any(map(self.forbids, _members(error)))
 
     def _includes(self, error: BaseException) -> bool:
         if isinstance(error, (_ALWAYS_RETRIED, self._retry_on)):

@@ -54,6 +54,8 @@ class Revocations:
 
 revocations: Revocations | None = None
 """None outside a worker."""
+destination: Settings | None = None
+"""Where the worker's own application sends tasks, which can differ from where it reads them."""
 
 
 def _stamp_keys(stamps: Mapping[str, Any]) -> list[tuple[str, str]]:

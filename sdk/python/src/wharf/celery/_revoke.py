@@ -87,10 +87,22 @@ def reminder(message: Outgoing) -> Outgoing:
 
 
 def send_task(broker: Broker, message: Outgoing, package: proto.NewPackage, send: Callable[[proto.NewPackage], T]) -> T:
-    """Sends a notice instead if this process belongs to a worker that remembers the task as revoked."""
-    if not (_remembered.revocations and _remembered.revocations.include(broker.settings, task := message.task())):
+    """Sends a notice instead if this process belongs to a worker that remembers the task as revoked.
+
+    A revocation that arrives meanwhile may have searched the queues too early, so the sender then repeats it.
+    """
+    if not (revocations := _remembered.revocations):
         return send(package)
-    sent = _send_notice(package, message.nonce, send)
+    if revocations.include(broker.settings, task := message.task()):
+        sent = _send_notice(package, message.nonce, send)
+    else:
+        sent = send(package)
+        if not revocations.include(broker.settings, task):
+            return sent
+        try:
+            apply(broker, {"method": "revoke", "arguments": {"task_id": task["id"]}})
+        except Error as error:
+            log.warning("task %s is revoked only until the workers restart: %s", task["id"], error)
     if (running := get_current_worker_task()) and running.request.id == task["id"]:
         setattr(running.request, SENT_NOTICE, True)
     return sent

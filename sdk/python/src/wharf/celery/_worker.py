@@ -26,9 +26,8 @@ from kombu.utils.functional import maybe_list
 from .. import proto
 from .._consumer import process
 from ..errors import Error
-from . import _continuation, _inspect, _outcome, _remembered, _revoke, _slots
+from . import _continuation, _inspect, _outcome, _remembered, _revoke, _settings, _slots
 from ._broker import Refused
-from ._channel import Channel
 from ._connection import Connection
 from ._message import Message
 from ._wrap import wrap
@@ -42,6 +41,9 @@ log = logging.getLogger("wharf")
 def install(worker: Any) -> None:
     process.relay_calls()
     _continuation.worker_pid = os.getpid()
+    with worker.app.connection_for_write() as connection:  # It does not connect.
+        is_wharf = connection.transport.driver_type == "wharf"
+        _remembered.destination = _settings.read(connection) if is_wharf else None
     Connection.worker_name, Connection.on_drained = worker.hostname, partial(_stop, worker)
     Connection.slots, Connection.slot_limit = partial(_slots.count, worker), partial(_slots.limit, worker)
     worker.pool_putlocks = True  # Otherwise a prefork pool gets tasks long before it starts them.
@@ -93,8 +95,7 @@ def _flush(original: Any, pool: Any) -> None:
 
 def _update_strategies(original: Any, consumer: Any) -> None:
     original(consumer)
-    if consumer.connection:  # The worker has just mingled, or read its `statedb`.
-        _share_revocations(consumer.connection.default_channel)
+    _share_revocations()  # The worker has just mingled, or read its `statedb`.
     for name, handler in consumer.strategies.items():
         if getattr(handler, "__module__", None) != strategy.__name__ and name in consumer.app.tasks:
             consumer.strategies[name] = partial(_unless_revoked, handler, consumer, consumer.app.tasks[name])
@@ -162,13 +163,13 @@ def _handle_command(original: Any, node: Any, *args: Any, **kwargs: Any) -> Any:
         return original(node, *args, **kwargs)
     finally:
         if node.handlers is Panel.data:
-            _share_revocations(node.channel)
+            _share_revocations()
 
 
-def _share_revocations(channel: Any) -> None:
-    if isinstance(channel, Channel) and _remembered.revocations:
+def _share_revocations() -> None:
+    if _remembered.revocations and _remembered.destination:
         ids = state.revoked._data  # Iterating over the set itself would sort it.
-        _remembered.revocations.update(channel.connection.broker.settings, ids, state.revoked_stamps)
+        _remembered.revocations.update(_remembered.destination, ids, state.revoked_stamps)
 
 
 def _mark_as_retry(original: Any, backend: Any, *args: Any, **kwargs: Any) -> Any:
