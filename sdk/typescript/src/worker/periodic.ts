@@ -173,7 +173,7 @@ export class Schedules {
     }
     const differs = stored && digestOf(stored) !== digestOf(wanted);
     const isCurrent = old && !differs && !old.labels[PLACEHOLDER_LABEL];
-    // Whoever writes a suspended schedule becomes its principal.
+    // The worker that writes a suspended schedule becomes its principal.
     if (isCurrent && paused.length === 0 && !(await round.isSuspended(name))) return;
     if (!(await round.isLive(wanted))) return;
     if (old && old.labels[APP_LABEL] !== this.#owner && (old.queue !== pkg.queue || old.kind !== pkg.kind)) {

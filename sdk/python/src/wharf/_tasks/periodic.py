@@ -119,7 +119,7 @@ class Schedules:
         paused = [each for each in former if each.paused and each not in held]
         differs = stored is not None and stored.labels.get(DIGEST_LABEL) != digest
         is_current = stored and not differs and PLACEHOLDER_LABEL not in stored.labels
-        # Whoever writes a suspended schedule becomes its principal.
+        # The worker that writes a suspended schedule becomes its principal.
         if (is_current and not paused and name not in suspended()) or digest not in live(package.queue):
             return
         is_foreign = stored and stored.labels.get(APP_LABEL) not in self._owners

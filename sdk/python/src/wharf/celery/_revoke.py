@@ -99,13 +99,18 @@ def send_task(broker: Broker, message: Outgoing, package: proto.NewPackage, send
         sent = send(package)
         if not revocations.include(broker.settings, task):
             return sent
-        try:
-            apply(broker, {"method": "revoke", "arguments": {"task_id": task["id"]}})
-        except Error as error:
-            log.warning("task %s is revoked only until the workers restart: %s", task["id"], error)
+        repeat(broker, task["id"])
     if (running := get_current_worker_task()) and running.request.id == task["id"]:
         setattr(running.request, SENT_NOTICE, True)
     return sent
+
+
+def repeat(broker: Broker, id: str) -> None:
+    """Revokes the packages that were stored after the revocation had searched the queues."""
+    try:
+        apply(broker, {"method": "revoke", "arguments": {"task_id": id}})
+    except Error as error:
+        log.warning("task %s is revoked only until the workers restart: %s", id, error)
 
 
 def find(

@@ -60,6 +60,7 @@ def _patch() -> None:
     Mingle.sync = wrap(Mingle.sync, _mingle)
     Request.__init__ = wrap(Request.__init__, _init)
     Request.revoked = wrap(Request.revoked, _revoked)
+    Request.on_retry = wrap(Request.on_retry, _on_retry)
     Backend.mark_as_retry = wrap(Backend.mark_as_retry, _mark_as_retry)
     Node.handle = wrap(Node.handle, _handle_command)
     Consumer.update_strategies = wrap(Consumer.update_strategies, _update_strategies)
@@ -155,6 +156,13 @@ def _revoked(original: Any, request: Any) -> Any:
         request_log.info("Discarding revoked task: %s[%s]", request.name, request.id)
         request._announce_revoked("revoked", False, None, False)
     return original(request)
+
+
+def _on_retry(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
+    """The revocation may have reached this worker only after the task had sent its retry."""
+    if isinstance(request.message, Message) and request.id in state.revoked:
+        _revoke.repeat(request.message.channel.connection.broker, request.id)
+    return original(request, *args, **kwargs)
 
 
 def _handle_command(original: Any, node: Any, *args: Any, **kwargs: Any) -> Any:
