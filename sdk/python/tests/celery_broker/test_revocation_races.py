@@ -151,6 +151,33 @@ def test_a_task_that_is_revoked_while_a_worker_sends_it_is_cancelled(app, client
     assert [each.kind for each in client.list_packages(tasks, states=["READY"])] == ["celery.revoked"]
 
 
+@pytest.mark.parametrize(("task", "by"), [("gated_retry", "id"), ("gated_replace", "stamp")])
+def test_a_task_that_a_worker_sends_before_it_reads_the_revocation_is_cancelled(
+    new_app, worker, client, tasks, tmp_path, task, by
+):
+    app = new_app(result_backend=f"file://{tmp_path}")
+    running = worker(app)  # A solo worker reads commands only between tasks.
+    result = app.send_task(task, [str(tmp_path / "gate")], stamped_headers=["order"], order="a")
+    running.expect("<start")
+    if by == "id":
+        result.revoke()
+    else:
+        result.revoke_by_stamped_headers({"order": "a"})
+    (tmp_path / "gate").touch()
+    running.expect(f"<revoked {result.id}>")
+    assert not list(client.list_packages(tasks, states=["SCHEDULED"]))
+    with pytest.raises(TaskRevokedError):
+        result.get(SOON)
+
+
+def test_only_the_worker_that_has_sent_a_task_since_the_broadcast_searches_again():
+    revocations, labels = _remembered.Revocations(), [("celery.id", "a")]
+    for revision in (7, 5):
+        revocations.note_stored(labels, revision)
+    assert [revocations.stored_after(labels, revision) for revision in (6, 7)] == [True, False]
+    assert not _remembered.Revocations().stored_after(labels, 6)
+
+
 def test_a_reminder_skips_a_serializer_that_only_decodes(monkeypatch):
     for name in ("type_to_name", "name_to_type"):
         monkeypatch.setattr(registry, name, dict(getattr(registry, name)))

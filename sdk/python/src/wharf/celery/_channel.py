@@ -151,24 +151,24 @@ class Channel(StdChannel):
         subject = self._topology.subject(exchange, routing_key)
         return proto.PublishRequest(subject=subject, package=package, unrouted_ok=True)
 
-    def _send(self, exchange: str, routing_key: str, timeout: float | None, package: proto.NewPackage) -> bool:
-        """Returns whether a queue has received the package."""
+    def _send(self, exchange: str, routing_key: str, timeout: float | None, package: proto.NewPackage) -> int:
+        """Returns the revision, or 0 if no queue has received the package."""
         if exchange:
             publication = self._publication(package, exchange, routing_key)
-            return bool(self._broker.write(publication, proto.PublishResponse, timeout).results)
+            response = self._broker.write(publication, proto.PublishResponse, timeout)
+            return response.revision if response.results else 0
         package.queue = self._broker.queue(routing_key)
         declared = self._topology.queues.get(package.queue)
         if declared and declared.message_ttl and not package.HasField("ttl") and not package.HasField("not_before"):
             package.ttl.FromMilliseconds(round(1000 * declared.message_ttl))
         request = proto.SubmitRequest(packages=[package])
         try:
-            self._broker.write(request, proto.SubmitResponse, timeout)
+            return self._broker.write(request, proto.SubmitResponse, timeout).revision
         except QueueNotFound:
             if not declared and TASK_ID not in package.labels:  # For example, the result for a client that has exited.
-                return False
+                return 0
             self._topology.restore(package.queue)
-            self._broker.write(request, proto.SubmitResponse, timeout)
-        return True
+            return self._broker.write(request, proto.SubmitResponse, timeout).revision
 
     @translating()
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any, **__: Any) -> None:

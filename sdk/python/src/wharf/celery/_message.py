@@ -123,7 +123,7 @@ class Message(kombu.Message):
     def __init__(self, channel: Any, delivery: proto.Delivery, consumer_tag: str | None = None) -> None:
         package = delivery.package
         self.held = proto.Held(queue=package.queue, id=package.id, fence=delivery.fence)
-        self.is_above_limit = delivery.above_limit
+        self.create_revision, self.is_above_limit = package.create_revision, delivery.above_limit
         self.is_notice = package.kind == REVOKED or REVOKED in package.labels
         is_signalled = any(step.name == REVOKED for step in delivery.steps)
         self.is_revoked = self.is_notice or is_signalled or delivery.checkpoint == REVOKED.encode()

@@ -9,7 +9,7 @@ or refuses it, as in a sealed queue, the package is cancelled first and the noti
 A leased package may be running, so it only gets a checkpoint. That has the signal's effect, and needs no `manage`.
 Its worker may have started after the broadcast, so the workers are then notified once more.
 
-A task that a worker sends after it has learned of the revocation is a notice from the start.
+A task that a worker sends after the broadcast is that worker's responsibility. See `_remembered`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from celery._state import get_current_worker_task
 from kombu.exceptions import SerializerNotInstalled
 from kombu.serialization import dumps, registry
 from kombu.utils.functional import maybe_list
@@ -29,13 +28,11 @@ from .._transport import status
 from ..errors import AlreadyFinished, Error, LeaseLost, NotFound, PermissionDenied, RevisionMismatch, ValidationFailed
 from . import _remembered
 from ._broker import CANCELLED, LEASED, READY, SCHEDULED, Broker
-from ._message import MAX_PRIORITY, REVOKED, TASK_ID, Outgoing, id_label, stamp_labels
+from ._message import MAX_PRIORITY, REVOKED, TASK_ID, Message, Outgoing, id_label, stamp_labels
 
 MAX_SEARCHES = 20
 """For more labels, it is faster to read the whole queue once."""
 MAX_RACES = 10
-SENT_NOTICE = "wharf_sent_notice"
-"""An attribute of a running task's request: what it has sent under its own id was revoked."""
 _REPLACE_VERSION = 7
 _DEAD_LETTER = "wharf.attempts"
 _UNFINISHED = [SCHEDULED, READY, LEASED]
@@ -48,7 +45,7 @@ log = logging.getLogger("wharf")
 def apply(broker: Broker, command: Mapping[str, Any]) -> bool:
     """Takes any remote control command. Returns whether a worker holds a task that it revokes."""
     is_held = False
-    if not (labels := _labels(command.get("method"), command.get("arguments") or {})):
+    if not (labels := _labels(command)):
         return False
     try:
         found = find(broker, _queues(broker), labels, _UNFINISHED)
@@ -86,31 +83,34 @@ def reminder(message: Outgoing) -> Outgoing:
     raise SerializerNotInstalled(f"no encoder is installed for {message.content_type}")
 
 
-def send_task(broker: Broker, message: Outgoing, package: proto.NewPackage, send: Callable[[proto.NewPackage], T]) -> T:
+def send_task(
+    broker: Broker, message: Outgoing, package: proto.NewPackage, send: Callable[[proto.NewPackage], int]
+) -> int:
     """Sends a notice instead if this process belongs to a worker that remembers the task as revoked.
 
-    A revocation that arrives meanwhile may have searched the queues too early, so the sender then repeats it.
+    Returns the revision from `send`.
     """
     if not (revocations := _remembered.revocations):
         return send(package)
     if revocations.include(broker.settings, task := message.task()):
-        sent = _send_notice(package, message.nonce, send)
-    else:
-        sent = send(package)
-        if not revocations.include(broker.settings, task):
-            return sent
-        repeat(broker, task["id"])
-    if (running := get_current_worker_task()) and running.request.id == task["id"]:
-        setattr(running.request, SENT_NOTICE, True)
-    return sent
+        return _send_notice(package, message.nonce, send)
+    revocations.note_stored(package.labels.items(), revision := send(package))
+    if revocations.include(broker.settings, task):
+        _repeat(broker, {"method": "revoke", "arguments": {"task_id": task["id"]}})
+    return revision
 
 
-def repeat(broker: Broker, id: str) -> None:
-    """Revokes the packages that were stored after the revocation had searched the queues."""
+def catch_up(command: Mapping[str, Any], message: Message) -> None:
+    """Applies a command that this worker has just handled to the tasks that it has sent since the broadcast."""
+    if _remembered.revocations and _remembered.revocations.stored_after(_labels(command), message.create_revision):
+        _repeat(message.channel.connection.broker, command)
+
+
+def _repeat(broker: Broker, command: Mapping[str, Any]) -> None:
     try:
-        apply(broker, {"method": "revoke", "arguments": {"task_id": id}})
+        apply(broker, command)
     except Error as error:
-        log.warning("task %s is revoked only until the workers restart: %s", id, error)
+        log.warning("the revocation of %s lasts only until the workers restart: %s", command["arguments"], error)
 
 
 def find(
@@ -134,7 +134,8 @@ def mark(broker: Broker, held: proto.Held | proto.Package) -> None:
     broker.write(proto.ExtendPackageRequest(extension=extension), proto.ExtendPackageResponse)
 
 
-def _labels(method: object, arguments: Mapping[str, Any]) -> set[tuple[str, str]]:
+def _labels(command: Mapping[str, Any]) -> set[tuple[str, str]]:
+    method, arguments = command.get("method"), command.get("arguments") or {}
     if method in ("revoke", "terminate"):
         return id_labels(arguments.get("task_id"))
     if method != "revoke_by_stamped_headers":

@@ -60,9 +60,9 @@ def _patch() -> None:
     Mingle.sync = wrap(Mingle.sync, _mingle)
     Request.__init__ = wrap(Request.__init__, _init)
     Request.revoked = wrap(Request.revoked, _revoked)
-    Request.on_retry = wrap(Request.on_retry, _on_retry)
     Backend.mark_as_retry = wrap(Backend.mark_as_retry, _mark_as_retry)
     Node.handle = wrap(Node.handle, _handle_command)
+    Node.handle_message = wrap(Node.handle_message, _handle_message)
     Consumer.update_strategies = wrap(Consumer.update_strategies, _update_strategies)
     AsynPool.flush = wrap(AsynPool.flush, _flush)
     BasePool.apply_async = wrap(BasePool.apply_async, _apply_async)
@@ -158,11 +158,12 @@ def _revoked(original: Any, request: Any) -> Any:
     return original(request)
 
 
-def _on_retry(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
-    """The revocation may have reached this worker only after the task had sent its retry."""
-    if isinstance(request.message, Message) and request.id in state.revoked:
-        _revoke.repeat(request.message.channel.connection.broker, request.id)
-    return original(request, *args, **kwargs)
+def _handle_message(original: Any, node: Any, body: Any, message: Any = None) -> Any:
+    try:
+        return original(node, body, message)
+    finally:
+        if node.handlers is Panel.data and isinstance(message, Message):
+            _revoke.catch_up(body, message)
 
 
 def _handle_command(original: Any, node: Any, *args: Any, **kwargs: Any) -> Any:
@@ -180,9 +181,13 @@ def _share_revocations() -> None:
         _remembered.revocations.update(_remembered.destination, ids, state.revoked_stamps)
 
 
-def _mark_as_retry(original: Any, backend: Any, *args: Any, **kwargs: Any) -> Any:
-    """If the retry was sent as a notice, a worker may already have stored the state REVOKED."""
-    return None if getattr(kwargs.get("request"), _revoke.SENT_NOTICE, False) else original(backend, *args, **kwargs)
+def _mark_as_retry(original: Any, backend: Any, task_id: Any, *args: Any, **kwargs: Any) -> Any:
+    """The retry of a revoked task is a notice, for which a worker may already have stored the state REVOKED."""
+    revocations, settings = _remembered.revocations, _remembered.destination
+    task = {"id": task_id, "stamps": getattr(kwargs.get("request"), "stamps", None)}
+    if revocations and settings and revocations.include(settings, task):
+        return None
+    return original(backend, task_id, *args, **kwargs)
 
 
 def _apply_async(original: Any, pool: Any, target: Any, *args: Any, **options: Any) -> Any:
