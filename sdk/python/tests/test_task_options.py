@@ -199,6 +199,24 @@ def test_a_group_is_retried_if_each_of_its_exceptions_is():
     assert not Retry(no_retry_on=builtins.ExceptionGroup).allows(group(KeyError()))
 
 
+@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs exception groups")
+@pytest.mark.parametrize("in_step", [False, True])
+def test_a_group_waits_for_its_longest_retry_after(app, queue, in_step):
+    inner = builtins.ExceptionGroup("", [wharf.RetryAfter(7200), OSError()])
+    function = Mock(side_effect=builtins.ExceptionGroup("", [wharf.RetryAfter(60), inner]))
+
+    @app.task(queue=queue, backoff=0)
+    def task():
+        wharf.current_delivery().retrying(backoff=0).step("s", function) if in_step else function()
+
+    with app.worker().background():
+        job = task.delay()
+        until(lambda: function.called and job.get().state not in ("READY", "LEASED"))
+    assert function.call_count == 1
+    due = app.client.steps(queue, job.id)[0].due_time if in_step else job.get().not_before
+    assert 7200 <= (due - job.get().create_time).total_seconds() < 7200 + SOON
+
+
 @pytest.mark.parametrize(("error", "tries"), [(PermissionError, 1), (KeyError, 3)])
 def test_only_no_retry_on_ends_the_attempts_of_a_step(app, queue, error, tries):
     function = Mock(side_effect=error)

@@ -1,6 +1,7 @@
 """The helpers for applications' tests."""
 
 import asyncio
+import functools
 import os
 import subprocess
 import sys
@@ -59,6 +60,19 @@ def test_run_handler():
     assert [(child.queue, child.json(), child.group) for child in outcome.children] == [("next", {"n": 1}, "g")]
     with pytest.raises(wharf.LeaseLost):
         run_handler(handler, checkpoint=7, cancelled=True)
+
+
+def test_an_async_task_under_a_blocking_decorator_runs_on_the_current_loop():
+    async def main():
+        @wharf.App().task
+        @lambda function: functools.wraps(function)(lambda: function())
+        async def uses_my_loop() -> bool:
+            return asyncio.get_running_loop() is loop
+
+        loop = asyncio.get_running_loop()
+        return await run_task_async(uses_my_loop)
+
+    assert asyncio.run(main()) is True
 
 
 def test_async_handlers_and_tasks():

@@ -121,8 +121,22 @@ def run_task(task: Task[P, R] | AsyncTask[P, R], /, *args: P.args, **kwargs: P.k
 async def run_task_async(task: AsyncTask[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
     """Like `run_task`, on the current event loop."""
     package = task.package(*args, **kwargs)
-    outcome = await run_handler_async(task.handle, package.payload, queue=task.queue, **package.options)
+    run = run_handler_async if inspect.iscoroutinefunction(task.handle) else _run_in_thread
+    outcome = await run(task.handle, package.payload, queue=task.queue, **package.options)
     return _result(task, outcome)
+
+
+async def _run_in_thread(
+    handler: Callable[[Any], Any], payload: object = None, **options: Unpack[AttemptOptions]
+) -> Outcome:
+    """As in a worker, a blocking decorator runs in a thread, and the coroutine that it returns on the event loop."""
+    loop = asyncio.get_running_loop()
+
+    def handle(delivery: Delivery) -> Any:
+        delivery._loop = loop
+        return handler(delivery)
+
+    return await asyncio.to_thread(run_handler, handle, payload, **options)
 
 
 def _result(task: Task[P, R] | AsyncTask[P, R], outcome: Outcome) -> R:

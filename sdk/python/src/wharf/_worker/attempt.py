@@ -9,7 +9,6 @@ import sys
 import traceback
 from contextlib import AbstractContextManager
 from contextvars import copy_context
-from datetime import timedelta
 from typing import TYPE_CHECKING, NoReturn
 
 from .. import _encoding, _tracing, proto
@@ -18,7 +17,7 @@ from .._transport.node import MAX_MESSAGE_BYTES
 from . import cluster, step_errors
 from .batch import BadResult, BatchDelivery
 from .delivery import CUT_OFF, BaseDelivery, PermanentFailure, RetryAfter
-from .exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY, pause_request
+from .exceptions import CANCEL_REQUESTED, pause_request, retry_delay
 from .handlers import Handler
 from .steps.asynchronous import call_handler_async
 from .steps.blocking import call_handler
@@ -197,8 +196,8 @@ def _raised(
     try:
         if delivery._run is not None and (final_code := delivery._run.final_code(error)):
             failed.permanent, code = True, final_code
-        elif isinstance(error, RetryAfter):
-            failed.retry_delay.FromTimedelta(timedelta(seconds=min(error.delay, MAX_RETRY_DELAY.total_seconds())))
+        elif (delay := retry_delay(error)) is not None:
+            failed.retry_delay.FromTimedelta(delay)
         frames = error.__traceback__
         for _ in range(sdk_frames):
             frames = frames and frames.tb_next

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import sys
+from collections.abc import Sequence
 from datetime import timedelta
 
 from .. import proto
@@ -49,12 +50,25 @@ def _seconds(delay: Duration | str) -> float:
     return float(delay if isinstance(delay, str | bytes) else seconds(delay, "delay"))
 
 
+def members(error: BaseException) -> Sequence[BaseException]:
+    """The exceptions of an exception group."""
+    if sys.version_info >= (3, 11) and isinstance(error, builtins.BaseExceptionGroup):
+        return error.exceptions
+    return ()
+
+
+def retry_delay(error: BaseException) -> timedelta | None:
+    """The delay of a `RetryAfter`, or of the longest in an exception group."""
+    if isinstance(error, RetryAfter):
+        return timedelta(seconds=min(error.delay, MAX_RETRY_DELAY.total_seconds()))
+    return max((delay for delay in map(retry_delay, members(error)) if delay is not None), default=None)
+
+
 def pause_request(error: BaseException) -> proto.ReleaseAndPauseRequest | None:
     """The request for a `PauseGroup`, or for the longest in an exception group that holds nothing else."""
-    if sys.version_info >= (3, 11) and isinstance(error, builtins.BaseExceptionGroup):
-        requests = [request for each in error.exceptions if (request := pause_request(each)) is not None]
-        if len(requests) == len(error.exceptions):
-            return max(requests, key=lambda request: request.duration.ToNanoseconds())
+    requests = [request for each in members(error) if (request := pause_request(each)) is not None]
+    if requests and len(requests) == len(members(error)):
+        return max(requests, key=lambda request: request.duration.ToNanoseconds())
     if not isinstance(error, PauseGroup):
         return None
     fill(pause := proto.ReleaseAndPauseRequest(), {"duration": error.duration})

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import builtins
 import math
 import random
-import sys
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 
@@ -13,7 +11,7 @@ from .. import proto
 from .._convert import Duration, seconds
 from ..errors import UsageError
 from ..types import Backoff
-from .exceptions import MAX_RETRY_DELAY, BadArguments, PermanentFailure, RetryAfter
+from .exceptions import MAX_RETRY_DELAY, BadArguments, PermanentFailure, RetryAfter, members
 
 Exceptions = type[BaseException] | Sequence[type[BaseException]]
 
@@ -37,11 +35,12 @@ class Retry:
 
     def apply(self, failed: proto.Failed, attempt: int, error: BaseException | None) -> None:
         """Decides what the failure itself has left open. `error` is None after a timeout or a crash."""
-        if failed.permanent or failed.HasField("retry_delay"):
+        if failed.permanent:
             return
         if error is not None and not self.allows(error):
             failed.permanent = True
-        elif self.backoff:
+            failed.ClearField("retry_delay")
+        elif self.backoff and not failed.HasField("retry_delay"):
             initial, limit, multiplier = self.backoff
             try:
                 delay = min(initial * math.pow(multiplier, attempt - 1), limit)
@@ -56,18 +55,12 @@ class Retry:
         """Whether the exception, or any in its group, is permanent or matches `no_retry_on`."""
         if isinstance(error, _ALWAYS_RETRIED):
             return False
-        return isinstance(error, (PermanentFailure, self._no_retry_on)) or any(map(self.forbids, _members(error)))
+        return isinstance(error, (PermanentFailure, self._no_retry_on)) or any(map(self.forbids, members(error)))
 
     def _includes(self, error: BaseException) -> bool:
         if isinstance(error, (_ALWAYS_RETRIED, self._retry_on)):
             return True
-        return bool(members := _members(error)) and all(map(self._includes, members))
-
-
-def _members(error: BaseException) -> Sequence[BaseException]:
-    if sys.version_info >= (3, 11) and isinstance(error, builtins.BaseExceptionGroup):
-        return error.exceptions
-    return ()
+        return bool(members(error)) and all(map(self._includes, members(error)))
 
 
 def _backoff(backoff: Backoff | Duration) -> tuple[float, float, float]:

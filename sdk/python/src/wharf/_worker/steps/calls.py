@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ... import proto
+from ..exceptions import members
 from .history import Arrival
 
 if TYPE_CHECKING:
@@ -80,6 +80,4 @@ class Call(ABC):
 
 def contains(error: BaseException | None, wanted: BaseException) -> bool:
     """Looks into exception groups too."""
-    if sys.version_info >= (3, 11) and isinstance(error, BaseExceptionGroup):  # noqa: F821
-        return error is wanted or any(contains(each, wanted) for each in error.exceptions)
-    return error is wanted
+    return error is wanted or (error is not None and any(contains(each, wanted) for each in members(error)))

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from ... import _django_db, _encoding, proto
 from .. import step_errors
-from ..exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY, Cancelled, PermanentFailure, RetryAfter, pause_request
+from ..exceptions import CANCEL_REQUESTED, MAX_RETRY_DELAY, Cancelled, PermanentFailure, pause_request, retry_delay
 from .calls import Call
 from .history import Arrival
 
@@ -32,9 +32,10 @@ class RetryPolicy:
         """Returns None if this failure is the last."""
         if attempts >= self.max_attempts or isinstance(error, PermanentFailure):
             return None
+        if (wanted := retry_delay(error)) is not None:
+            return wanted
         doubled = min(self.backoff * 2 ** min(attempts - 1, _MAX_DOUBLINGS), self.max_backoff)
-        wanted = error.delay if isinstance(error, RetryAfter) else doubled
-        return timedelta(seconds=min(wanted, MAX_RETRY_DELAY.total_seconds()))
+        return timedelta(seconds=min(doubled, MAX_RETRY_DELAY.total_seconds()))
 
 
 class FunctionCall(Call):
