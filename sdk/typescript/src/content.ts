@@ -55,10 +55,38 @@ export function toBytes(data: string | Uint8Array): Buffer {
 /** JSON is parsed, text becomes a string, and anything else stays a Buffer. Empty untyped content is `undefined`. */
 export function decodeContent(bytes: Buffer, contentType: string): unknown {
   if (/^\s*[^;]*[/+]json\s*(;|$)/i.test(contentType))
-    return bytes.length > 0 ? JSON.parse(bytes.toString()) : undefined;
+    return bytes.length > 0 ? parseJson(bytes.toString()) : undefined;
   if (/^\s*text\//i.test(contentType)) {
     const charset = /;\s*charset="?([\w-]+)/i.exec(contentType)?.[1]?.toLowerCase() ?? "utf-8";
     return charset === "utf-8" ? bytes.toString() : new TextDecoder(charset).decode(bytes);
   }
   return bytes.length === 0 && contentType === "" ? undefined : bytes;
+}
+
+export const ROUNDED = "an integer is too large for a JavaScript number; pass it as a string";
+let hasWarnedOfRounding = false;
+
+function parseJson(json: string): unknown {
+  if (!hasWarnedOfRounding && isRounded(json)) {
+    hasWarnedOfRounding = true;
+    process.emitWarning(`a result or payload was rounded: ${ROUNDED}`, "WharfWarning");
+  }
+  return JSON.parse(json);
+}
+
+/**
+ * Whether `JSON.parse` rounds an integer, such as a 64-bit id from another language. It scans the text, because a
+ * reviver cannot see the source before Node 21.
+ */
+export function isRounded(json: string): boolean {
+  if (!/(?<![\d.])\d{16}/.test(json)) return false;
+  let inString = false;
+  for (const [token] of json.matchAll(/\\.|"|\d[\d.eE+-]*/g)) {
+    if (token === '"') inString = !inString;
+    if (inString || !/^\d{16,}$/.test(token)) continue;
+    const parsed = Number(token);
+    // JavaScript writes its own large numbers with the fewest digits that restore them.
+    if (String(parsed) !== token && !(Number.isFinite(parsed) && BigInt(parsed) === BigInt(token))) return true;
+  }
+  return false;
 }

@@ -4,6 +4,7 @@ import { isDate, isNativeError, isRegExp } from "node:util/types";
 import type { Client } from "./client/client";
 import type { Submitted } from "./client/submitted";
 import type { SubmitOneOptions, SubmitOptions } from "./client/types";
+import { isRounded, ROUNDED } from "./content";
 import { clientError } from "./errors";
 import type { NewPackage, PackageOptions } from "./package";
 import type { ChildOptions } from "./steps/steps";
@@ -131,7 +132,7 @@ export class Task<Args extends object | void, Result = void, Received = Jsonifie
     try {
       const json = pkg.payload.length > 0 ? pkg.json<unknown>() : {};
       if (!isRecord(json)) throw new TypeError("the payload is not a JSON object");
-      rejectRounding(pkg.payload.toString());
+      if (isRounded(pkg.payload.toString())) throw new RangeError(ROUNDED);
       return this.#parse ? this.#parse(json) : (json as Received);
     } catch (cause) {
       throw Object.assign(new TypeError(`invalid arguments for task ${this.name}`, { cause }), {
@@ -156,23 +157,6 @@ export function defineTask<Args extends object, Result = void>(
 export function defineTask<Args extends object | void = void, Result = void>(options: TaskOptions): Task<Args, Result>;
 export function defineTask(options: TaskOptions): unknown {
   return new Task(options);
-}
-
-/**
- * Throws for an integer, such as a 64-bit id from another language, that `JSON.parse` rounds. It scans the text, because
- * a reviver cannot see the source before Node 21.
- */
-function rejectRounding(json: string): void {
-  if (!/(?<![\d.])\d{16}/.test(json)) return;
-  let inString = false;
-  for (const [token] of json.matchAll(/\\.|"|\d[\d.eE+-]*/g)) {
-    if (token === '"') inString = !inString;
-    if (inString || !/^\d{16,}$/.test(token)) continue;
-    const parsed = Number(token);
-    // JavaScript writes its own large numbers with the fewest digits that restore them.
-    if (String(parsed) === token || (Number.isFinite(parsed) && BigInt(parsed) === BigInt(token))) continue;
-    throw new RangeError("an integer is too large for a JavaScript number; pass it as a string");
-  }
 }
 
 /** A replacer that throws where JSON would deliver something else than `Jsonified` promises. */

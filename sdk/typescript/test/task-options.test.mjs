@@ -108,6 +108,21 @@ test("a task has its own backoff, and retries only the chosen errors", async (t)
   assert.deepEqual(await Promise.all(jobs.map(async (job) => (await job.wait()).attempts)), [2, 2, 1, 1, 2]);
 });
 
+test("only noRetryOn ends the attempts of a step", async (t) => {
+  const queue = await node.queue();
+  const [errors, tries] = [[new RangeError(), new TypeError()], [0, 0]];
+  const task = defineTask({ name: "t", queue, retryOn: [RangeError], noRetryOn: [RangeError] });
+  const fail = (index) => {
+    tries[index]++;
+    throw errors[index];
+  };
+  const handler = ({ index }, pkg) => pkg.retrying({ backoff: 0 }).step("s", () => fail(index));
+  node.worker(t, (worker) => worker.task(task, handler));
+  const jobs = await node.client.submitMany(errors.map((_, index) => task.package({ index })));
+  assert.deepEqual(await Promise.all(jobs.map(async (job) => (await job.wait()).state)), ["DEAD", "DEAD"]);
+  assert.deepEqual(tries, [1, 3]);
+});
+
 test("mistakes in a definition", () => {
   for (const options of [{ backoff: "1s" }, { retryOn: TypeError }, { timeZone: "UTC" }, { cron: OLD, every: 1 }]) {
     assert.throws(() => defineTask({ name: "t", ...options }), new RegExp(Object.keys(options)[0]));

@@ -41,6 +41,17 @@ test("an integer that a number would round is refused", async () => {
   assert.deepEqual(received(JSON.stringify(task.package(own).payload)), own);
 });
 
+test("decoding an integer that a number rounds causes one warning", async (t) => {
+  const warn = t.mock.method(process, "emitWarning", () => {});
+  const contentType = "application/json";
+  const decode = async (text) => (await (await node.client.submit(queue, text, { contentType })).get()).decode();
+  const queue = await node.queue();
+  assert.deepEqual(await decode('["9007199254740993", 9007199254740992]'), ["9007199254740993", 2 ** 53]);
+  assert.equal(warn.mock.callCount(), 0);
+  for (const text of ["9007199254740993", "-9007199254740993"]) assert.equal(await decode(text), Number(text));
+  assert.equal(warn.mock.callCount(), 1);
+});
+
 test("every way to submit can create the queue, and keeps the order of a group", async (t) => {
   const task = (queue) => defineTask({ name: "t", queue });
   assert.equal((await (await task().submit(node.client)).get()).text(), "{}");

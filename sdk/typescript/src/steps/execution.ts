@@ -27,6 +27,8 @@ export interface StepsOwner extends JournalOwner {
   readonly delivery: { queue: string; group: string };
   readonly hasChildren: boolean;
   isCancelled(): boolean;
+  /** Whether the task's options allow another attempt after this error. */
+  mayRetry(error: unknown, isStep: boolean): boolean;
   abort(reason: Error): void;
   encodeChild(child: NewPackage): Uint8Array;
   /** Continues as if the handler had thrown `error`. */

@@ -197,7 +197,7 @@ export class Steps extends Execution {
         throw this.pause(error);
       }
       const record = { ...errorRecord(name, "PENDING", error), attempts: policy && attempts };
-      const backoff = policy && backoffAfter(policy, attempts, error);
+      const backoff = policy && this.owner.mayRetry(error, true) ? backoffAfter(policy, attempts, error) : undefined;
       return backoff === undefined ? failure(record, error, policy) : { record: { ...record, backoff } };
     }
     const content = this.#validate(name, () => encodeValue(value));

@@ -231,13 +231,13 @@ export class Attempt implements DeliveryOwner, StepsOwner {
     if (!this.#returned) this.exception = error;
     if (!this.#returned && error instanceof PauseGroupError) error = this.steps.pause(error);
     const settlement = thrown(error);
-    if (settlement.kind === "fail") settlement.failure.permanent ||= !this.#mayRetry(error);
+    if (settlement.kind === "fail") settlement.failure.permanent ||= !this.mayRetry(error, false);
     this.#close(settlement, error instanceof RetryAfterError ? "warn" : "error");
   }
 
-  #mayRetry(error: unknown): boolean {
+  mayRetry(error: unknown, isStep: boolean): boolean {
     try {
-      return !this.#retry || error instanceof Suspended || this.#retry.allows(error);
+      return !this.#retry || error instanceof Suspended || this.#retry.allows(error, isStep);
     } catch (problem) {
       this.warn(`retrying, because retryOn or noRetryOn has thrown ${describe(problem)}`);
       return true;

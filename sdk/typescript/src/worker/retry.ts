@@ -35,10 +35,11 @@ export class Retry {
     this.#backoff = { initial, max, multiplier };
   }
 
-  /** Throws what a filter throws. A worker of another release may accept bad arguments. */
-  allows(error: unknown): boolean {
+  /** Throws what a filter throws. Only `noRetryOn` applies to the attempts of a step. */
+  allows(error: unknown, isStep: boolean): boolean {
+    // A worker of another release may accept bad arguments.
     if (error instanceof RetryAfterError || codeOf(error) === "BadArguments") return true;
-    return this.#retryOn(error) && !this.#noRetryOn(error);
+    return (isStep || this.#retryOn(error)) && !this.#noRetryOn(error);
   }
 
   /** Milliseconds to wait after this attempt, or `undefined` for the queue's backoff. */
