@@ -52,7 +52,8 @@ def celery(program, node):
     """Starts Celery's command line."""
 
     def start(app, *args):
-        source = f"import sys, celery.__main__; sys.argv[1:] = {['-A', 'shop', *args]}; celery.__main__.main()"
+        source = f"import sys, celery.__main__; sys.argv[1:] = {['-A', 'shop', *args]}\n"
+        source += "if __name__ == '__main__': celery.__main__.main()"  # A spawned pool process imports this program.
         path = os.pathsep.join(filter(None, [str(Path(__file__).parent), os.environ.get("PYTHONPATH")]))
         return program(source, node.addr, SHOP_SETTINGS=json.dumps(app.settings), PYTHONPATH=path)
 

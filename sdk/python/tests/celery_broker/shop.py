@@ -106,12 +106,6 @@ def gated_replace(self, gate):
     return self.replace(replacement)
 
 
-@app.task(name="forward")
-def forward(url, id):
-    """Sends a task to another application, or to this one."""
-    Celery(broker=url, set_as_current=False).send_task("echo", [id], task_id=id, countdown=3600)
-
-
 @app.task(name="wait_for_subtask")
 def wait_for_subtask(as_chain):
     """The result arrives before this task waits for it."""

@@ -9,6 +9,7 @@ from celery.exceptions import TaskRevokedError
 
 import wharf
 from support import SOON, children_of, until
+from wharf.celery import _revoke
 
 full = pytest.mark.full
 
@@ -67,8 +68,9 @@ def test_a_task_that_is_retried_after_a_crash_is_not_dead(app, worker, client, t
 
 
 @full
-def test_a_task_that_crashes_after_its_success_is_not_dead(new_app, worker, client, tasks, tmp_path):
-    app = new_app(result_backend=f"file://{tmp_path}")
+@pytest.mark.parametrize("start", ["fork", "spawn"])
+def test_a_task_that_crashes_after_its_success_is_not_dead(new_app, worker, client, tasks, tmp_path, start):
+    app = new_app(result_backend=f"file://{tmp_path}", worker_pool_start_method=start)
     worker(app, pool="prefork")
     result = app.send_task("crash_afterwards")
     assert (client.wait(tasks, result.id, timeout=SOON).state, result.state) == ("COMPLETED", "SUCCESS")
@@ -98,9 +100,10 @@ def test_an_earlier_success_of_its_id_does_not_stop_a_requeue(new_app, worker, c
 
 
 @full
-@pytest.mark.parametrize("pool", ["prefork", "threads"])
+@pytest.mark.parametrize(("pool", "start"), [("prefork", "fork"), ("prefork", "spawn"), ("threads", "fork")])
 @pytest.mark.parametrize("by", ["id", "stamp"])
-def test_what_a_worker_sends_after_a_revocation_is_revoked(app, worker, client, tasks, tmp_path, pool, by):
+def test_what_a_worker_sends_after_a_revocation_is_revoked(new_app, worker, client, tasks, tmp_path, pool, start, by):
+    app = new_app(worker_pool_start_method=start)
     running, gate = worker(app, pool=pool, concurrency=3), str(tmp_path / "gate")
     chain = app.signature("gated", [gate, 1]) | app.signature("echo", countdown=3600)
     signatures = [app.signature("gated_retry", [gate]), app.signature("gated_replace", [gate]), chain]
@@ -143,26 +146,39 @@ def test_a_retry_does_not_overwrite_its_revocation(new_app, worker, node, client
     running.expect("<start")
     assert app.control.revoke(result.id, reply=True, limit=1, timeout=SOON)
     (tmp_path / "send").touch()
-    running.expect(f"<revoked {result.id}>")
+    running.expect("<start sent")
     (tmp_path / "end").touch()
+    running.expect(f"<revoked {result.id}>")
     client.wait(tasks, result.id, timeout=SOON)
     assert result.state == "REVOKED"
 
 
 @full
-def test_a_worker_revokes_what_it_remembers_for_its_own_application(app, worker, celery, url, client, tasks):
-    def is_scheduled(url, queue, id):
-        app.send_task("forward", [url, id]).get(SOON)
-        return bool(list(client.list_packages(queue, states=["SCHEDULED"], labels={"celery.id": id})))
+@pytest.mark.parametrize("pool", ["prefork", "gevent"], indirect=True)
+def test_the_retry_of_a_terminated_task_is_revoked(app, worker, client, tasks, tmp_path, monkeypatch, pool):
+    monkeypatch.setattr(_revoke, "apply", lambda *_: False)  # As if the retry were stored after the search.
+    running = worker(app, pool=pool)
+    (tmp_path / "send").touch()
+    result = app.send_task("gated_retry", [str(tmp_path / "send"), str(tmp_path / "never")])
+    running.expect("<start sent")
+    result.revoke(terminate=True)
+    until(lambda: client.get_queue(tasks).stats.scheduled == 0)
+
+
+@full
+def test_a_worker_revokes_the_next_steps_that_it_remembers(app, worker, celery, client, tasks):
+    def is_scheduled(id):
+        chain = app.signature("echo", [1]) | app.signature("echo", task_id=id, countdown=3600)
+        client.wait(tasks, chain.delay().parent.id, timeout=SOON)
+        return bool(list(client.list_packages(tasks, states=["SCHEDULED"], labels={"celery.id": id})))
 
     first = worker(app, name="first@test")
     assert app.control.revoke(["a", "b"], reply=True, limit=1, timeout=SOON)
     celery(app, "worker", "-c", "1").expect("<ready>")  # It learns them from the first.
     first.close()
-    assert not is_scheduled(url, tasks, "a")
-    assert is_scheduled(f"{url}-other", tasks.replace("/", "-other/"), "a")
+    assert not is_scheduled("a")
     assert app.control.broadcast("forget", {"id": "a"}, reply=True, limit=1, timeout=SOON)
-    assert is_scheduled(url, tasks, "a") and not is_scheduled(url, tasks, "b")
+    assert is_scheduled("a") and not is_scheduled("b")
 
 
 def test_a_revocation_by_stamp_spares_a_later_task_with_the_same_id(app, worker, client, tasks, tmp_path):

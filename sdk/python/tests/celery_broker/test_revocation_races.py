@@ -9,7 +9,7 @@ from kombu.serialization import registry
 
 from support import SOON, until
 from wharf import proto
-from wharf.celery import _remembered, _revoke
+from wharf.celery import _revoke
 from wharf.celery._broker import Broker
 from wharf.celery._message import Outgoing
 from wharf.errors import Unavailable
@@ -135,22 +135,6 @@ def test_only_a_token_that_may_not_see_the_queues_gets_a_warning(stack, new_app,
     assert "no queue that the token may read" in caplog.text
 
 
-def test_a_task_that_is_revoked_while_a_worker_sends_it_is_cancelled(app, client, tasks, monkeypatch):
-    revocations, write = _remembered.Revocations(), Broker.write
-
-    def write_and_learn(broker, request, *args, **kwargs):
-        response = write(broker, request, *args, **kwargs)
-        if isinstance(request, proto.SubmitRequest) and request.packages[0].id == "late":
-            revocations.update(broker.settings, ["late"], {})
-        return response
-
-    monkeypatch.setattr(_remembered, "revocations", revocations)
-    monkeypatch.setattr(Broker, "write", write_and_learn)
-    app.send_task("echo", task_id="late", countdown=3600)
-    assert client.get(tasks, "late").state == "CANCELLED"
-    assert [each.kind for each in client.list_packages(tasks, states=["READY"])] == ["celery.revoked"]
-
-
 @pytest.mark.parametrize(("task", "by"), [("gated_retry", "id"), ("gated_replace", "stamp")])
 def test_a_task_that_a_worker_sends_before_it_reads_the_revocation_is_cancelled(
     new_app, worker, client, tasks, tmp_path, task, by
@@ -168,14 +152,6 @@ def test_a_task_that_a_worker_sends_before_it_reads_the_revocation_is_cancelled(
     assert not list(client.list_packages(tasks, states=["SCHEDULED"]))
     with pytest.raises(TaskRevokedError):
         result.get(SOON)
-
-
-def test_only_the_worker_that_has_sent_a_task_since_the_broadcast_searches_again():
-    revocations, labels = _remembered.Revocations(), [("celery.id", "a")]
-    for revision in (7, 5):
-        revocations.note_stored(labels, revision)
-    assert [revocations.stored_after(labels, revision) for revision in (6, 7)] == [True, False]
-    assert not _remembered.Revocations().stored_after(labels, 6)
 
 
 def test_a_reminder_skips_a_serializer_that_only_decodes(monkeypatch):

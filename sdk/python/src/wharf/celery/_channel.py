@@ -120,10 +120,7 @@ class Channel(StdChannel):
         package.continuation = is_control or _continuation.in_worker()
         if package.continuation and TASK_ID in package.labels:  # States and control messages keep their order.
             package.depth = _continuation.depth(package.kind)
-        store = partial(self._send, exchange, routing_key, timeout)
-        send = partial(store, package)
-        if TASK_ID in package.labels:
-            send = partial(_revoke.send_task, self._broker, message, package, store)
+        send = partial(self._send, exchange, routing_key, timeout, package)
         try:
             routed = _continuation.waiting_for_space(send)
         except IdConflict:  # Celery can use a task id again, for example for a replaced task.
@@ -151,24 +148,24 @@ class Channel(StdChannel):
         subject = self._topology.subject(exchange, routing_key)
         return proto.PublishRequest(subject=subject, package=package, unrouted_ok=True)
 
-    def _send(self, exchange: str, routing_key: str, timeout: float | None, package: proto.NewPackage) -> int:
-        """Returns the revision, or 0 if no queue has received the package."""
+    def _send(self, exchange: str, routing_key: str, timeout: float | None, package: proto.NewPackage) -> bool:
+        """Returns whether a queue has received the package."""
         if exchange:
             publication = self._publication(package, exchange, routing_key)
-            response = self._broker.write(publication, proto.PublishResponse, timeout)
-            return response.revision if response.results else 0
+            return bool(self._broker.write(publication, proto.PublishResponse, timeout).results)
         package.queue = self._broker.queue(routing_key)
         declared = self._topology.queues.get(package.queue)
         if declared and declared.message_ttl and not package.HasField("ttl") and not package.HasField("not_before"):
             package.ttl.FromMilliseconds(round(1000 * declared.message_ttl))
         request = proto.SubmitRequest(packages=[package])
         try:
-            return self._broker.write(request, proto.SubmitResponse, timeout).revision
+            self._broker.write(request, proto.SubmitResponse, timeout)
         except QueueNotFound:
             if not declared and TASK_ID not in package.labels:  # For example, the result for a client that has exited.
-                return 0
+                return False
             self._topology.restore(package.queue)
-            return self._broker.write(request, proto.SubmitResponse, timeout).revision
+            self._broker.write(request, proto.SubmitResponse, timeout)
+        return True
 
     @translating()
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any, **__: Any) -> None:

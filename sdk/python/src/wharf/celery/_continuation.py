@@ -44,7 +44,7 @@ def depth(name: str) -> int:
     return 0 if above >= MAX_LOOP_DEPTH and name == parent.name else above + 1
 
 
-def waiting_for_space(send: Callable[[], int]) -> int:
+def waiting_for_space(send: Callable[[], bool]) -> bool:
     """Only a running task waits. It cannot be parked, because Celery has usually acknowledged it already."""
     warn_at = 0.0
     while True:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
+import billiard  # type: ignore[import-untyped]
 from celery import states
 from celery.backends.base import Backend
 from celery.backends.rpc import RPCBackend
@@ -122,7 +123,9 @@ def _mark_as_done(
 
 
 def _has_returned(request: Any) -> bool:
-    """If not, a stored success is that of an earlier task with the same id."""
+    """If not, a stored success is that of an earlier task with the same id. A spawned process cannot report that."""
+    if billiard.get_start_method() != "fork":
+        return True
     return bool(_last_returned[(request.worker_pid or 0) % _SLOTS] == request.request_dict["properties"].get(_RUN))
 
 

@@ -9,7 +9,7 @@ or refuses it, as in a sealed queue, the package is cancelled first and the noti
 A leased package may be running, so it only gets a checkpoint. That has the signal's effect, and needs no `manage`.
 Its worker may have started after the broadcast, so the workers are then notified once more.
 
-A task that a worker sends after the broadcast is that worker's responsibility. See `_remembered`.
+A task that a worker sends after the broadcast is that worker's responsibility. See `_follow_ups`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from kombu.exceptions import SerializerNotInstalled
 from kombu.serialization import dumps, registry
@@ -26,9 +26,8 @@ from kombu.utils.functional import maybe_list
 from .. import proto
 from .._transport import status
 from ..errors import AlreadyFinished, Error, LeaseLost, NotFound, PermissionDenied, RevisionMismatch, ValidationFailed
-from . import _remembered
 from ._broker import CANCELLED, LEASED, READY, SCHEDULED, Broker
-from ._message import MAX_PRIORITY, REVOKED, TASK_ID, Message, Outgoing, id_label, stamp_labels
+from ._message import MAX_PRIORITY, REVOKED, TASK_ID, Outgoing, id_label, stamp_labels
 
 MAX_SEARCHES = 20
 """For more labels, it is faster to read the whole queue once."""
@@ -38,17 +37,22 @@ _DEAD_LETTER = "wharf.attempts"
 _UNFINISHED = [SCHEDULED, READY, LEASED]
 _CHANGED = (AlreadyFinished, NotFound, RevisionMismatch)
 
-T = TypeVar("T")
+Label = tuple[str, str]
 log = logging.getLogger("wharf")
 
 
 def apply(broker: Broker, command: Mapping[str, Any]) -> bool:
     """Takes any remote control command. Returns whether a worker holds a task that it revokes."""
+    return revoke_packages(broker, revoked_labels(command))
+
+
+def revoke_packages(broker: Broker, labels: set[Label], wanted: Callable[[proto.Package], bool] | None = None) -> bool:
+    """Revokes the tasks that have any of the labels."""
     is_held = False
-    if not (labels := _labels(command)):
+    if not labels:
         return False
     try:
-        found = find(broker, _queues(broker), labels, _UNFINISHED)
+        found = filter(wanted, find(broker, _queues(broker), labels, _UNFINISHED))
         tasks = (each for each in found if _DEAD_LETTER not in each.labels and REVOKED not in each.labels)
         packages = [(each, _signal(broker, each)) for each in tasks]
         version = broker.read(proto.GetStatusRequest(), proto.GetStatusResponse).machine_version if packages else 0
@@ -83,39 +87,7 @@ def reminder(message: Outgoing) -> Outgoing:
     raise SerializerNotInstalled(f"no encoder is installed for {message.content_type}")
 
 
-def send_task(
-    broker: Broker, message: Outgoing, package: proto.NewPackage, send: Callable[[proto.NewPackage], int]
-) -> int:
-    """Sends a notice instead if this process belongs to a worker that remembers the task as revoked.
-
-    Returns the revision from `send`.
-    """
-    if not (revocations := _remembered.revocations):
-        return send(package)
-    if revocations.include(broker.settings, task := message.task()):
-        return _send_notice(package, message.nonce, send)
-    revocations.note_stored(package.labels.items(), revision := send(package))
-    if revocations.include(broker.settings, task):
-        _repeat(broker, {"method": "revoke", "arguments": {"task_id": task["id"]}})
-    return revision
-
-
-def catch_up(command: Mapping[str, Any], message: Message) -> None:
-    """Applies a command that this worker has just handled to the tasks that it has sent since the broadcast."""
-    if _remembered.revocations and _remembered.revocations.stored_after(_labels(command), message.create_revision):
-        _repeat(message.channel.connection.broker, command)
-
-
-def _repeat(broker: Broker, command: Mapping[str, Any]) -> None:
-    try:
-        apply(broker, command)
-    except Error as error:
-        log.warning("the revocation of %s lasts only until the workers restart: %s", command["arguments"], error)
-
-
-def find(
-    broker: Broker, queues: Iterable[str], labels: set[tuple[str, str]], states: list[Any]
-) -> Iterator[proto.Package]:
+def find(broker: Broker, queues: Iterable[str], labels: set[Label], states: list[Any]) -> Iterator[proto.Package]:
     """Yields the packages that have any of the labels."""
     searches = [dict([label]) for label in labels] if len(labels) <= MAX_SEARCHES else [{}]
     for queue in queues:
@@ -125,7 +97,7 @@ def find(
                 yield from (package for package in found if not labels.isdisjoint(package.labels.items()))
 
 
-def id_labels(ids: object) -> set[tuple[str, str]]:
+def id_labels(ids: object) -> set[Label]:
     return {(TASK_ID, id_label(id)) for id in maybe_list(ids) or ()}
 
 
@@ -134,7 +106,7 @@ def mark(broker: Broker, held: proto.Held | proto.Package) -> None:
     broker.write(proto.ExtendPackageRequest(extension=extension), proto.ExtendPackageResponse)
 
 
-def _labels(command: Mapping[str, Any]) -> set[tuple[str, str]]:
+def revoked_labels(command: Mapping[str, Any]) -> set[Label]:
     method, arguments = command.get("method"), command.get("arguments") or {}
     if method in ("revoke", "terminate"):
         return id_labels(arguments.get("task_id"))
@@ -193,7 +165,7 @@ def _replace(broker: Broker, package: proto.Package) -> None:
         broker.transfer(request, proto.ReplacePackageResponse)
 
     try:
-        _send_notice(package, package.revision, replace)
+        _send_notice(package, replace)
     except Error as error:
         if isinstance(error, _CHANGED) or status.is_transient(error):
             raise
@@ -212,7 +184,6 @@ def _cancel_and_notify(broker: Broker, package: proto.Package) -> None:
     try:
         _send_notice(
             package,
-            package.revision,
             lambda notice: broker.transfer(proto.SubmitRequest(packages=[notice]), proto.SubmitResponse),
         )
     except Error as error:
@@ -225,10 +196,10 @@ def _may_be_cancelled(broker: Broker, package: proto.Package) -> bool:
     return True
 
 
-def _send_notice(package: proto.Package | proto.NewPackage, suffix: object, send: Callable[[proto.NewPackage], T]) -> T:
+def _send_notice(package: proto.Package, send: Callable[[proto.NewPackage], object]) -> None:
     notice = proto.NewPackage(
         queue=package.queue,
-        id=f"{package.id[:200]}.{suffix}.revoked",  # A task's id can be used again.
+        id=f"{package.id[:200]}.{package.revision}.revoked",  # A task's id can be used again.
         kind=REVOKED,
         payload=package.payload,
         content_type=package.content_type,
@@ -236,8 +207,8 @@ def _send_notice(package: proto.Package | proto.NewPackage, suffix: object, send
         continuation=True,
     )
     try:
-        return send(notice)
+        send(notice)
     except ValidationFailed:  # The queue requires the kinds or labels of its tasks.
         notice.labels.update({key: value for key, value in package.labels.items() if not key.startswith("wharf.")})
         notice.kind, notice.labels[REVOKED] = package.kind, "true"
-        return send(notice)
+        send(notice)

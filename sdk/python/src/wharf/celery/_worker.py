@@ -11,7 +11,6 @@ from functools import cache, partial
 from typing import Any
 
 from billiard.einfo import ExceptionInfo  # type: ignore[import-untyped]
-from celery.backends.base import Backend
 from celery.concurrency.asynpool import RUN, AsynPool
 from celery.concurrency.base import BasePool
 from celery.signals import worker_shutting_down
@@ -26,7 +25,7 @@ from kombu.utils.functional import maybe_list
 from .. import proto
 from .._consumer import process
 from ..errors import Error
-from . import _continuation, _inspect, _outcome, _remembered, _revoke, _settings, _slots
+from . import _continuation, _follow_ups, _inspect, _outcome, _revoke, _slots
 from ._broker import Refused
 from ._connection import Connection
 from ._message import Message
@@ -41,9 +40,6 @@ log = logging.getLogger("wharf")
 def install(worker: Any) -> None:
     process.relay_calls()
     _continuation.worker_pid = os.getpid()
-    with worker.app.connection_for_write() as connection:  # It does not connect.
-        is_wharf = connection.transport.driver_type == "wharf"
-        _remembered.destination = _settings.read(connection) if is_wharf else None
     Connection.worker_name, Connection.on_drained = worker.hostname, partial(_stop, worker)
     Connection.slots, Connection.slot_limit = partial(_slots.count, worker), partial(_slots.limit, worker)
     worker.pool_putlocks = True  # Otherwise a prefork pool gets tasks long before it starts them.
@@ -53,15 +49,12 @@ def install(worker: Any) -> None:
 
 @cache
 def _patch() -> None:
-    _remembered.revocations = _remembered.Revocations()
     _inspect.install()
     _outcome.install()
     Mingle.compatible_transports = {*Mingle.compatible_transports, "wharf"}
     Mingle.sync = wrap(Mingle.sync, _mingle)
     Request.__init__ = wrap(Request.__init__, _init)
     Request.revoked = wrap(Request.revoked, _revoked)
-    Backend.mark_as_retry = wrap(Backend.mark_as_retry, _mark_as_retry)
-    Node.handle = wrap(Node.handle, _handle_command)
     Node.handle_message = wrap(Node.handle_message, _handle_message)
     Consumer.update_strategies = wrap(Consumer.update_strategies, _update_strategies)
     AsynPool.flush = wrap(AsynPool.flush, _flush)
@@ -96,7 +89,6 @@ def _flush(original: Any, pool: Any) -> None:
 
 def _update_strategies(original: Any, consumer: Any) -> None:
     original(consumer)
-    _share_revocations()  # The worker has just mingled, or read its `statedb`.
     for name, handler in consumer.strategies.items():
         if getattr(handler, "__module__", None) != strategy.__name__ and name in consumer.app.tasks:
             consumer.strategies[name] = partial(_unless_revoked, handler, consumer, consumer.app.tasks[name])
@@ -117,7 +109,7 @@ def _init(original: Any, request: Any, *args: Any, **kwargs: Any) -> None:
     if not isinstance(message, Message):
         return
     if message.received:
-        _watch_slots(request.__class__)
+        _watch(request.__class__)
         if request.eta and (request.utc or "task" in message.headers):  # Otherwise Wharf has not delayed it.
             _advance_eta(request, message.received._delivery.package)
     if message.is_revoked:  # Celery calls `revoked` on receipt only for a task that can expire, or has a revoked id.
@@ -131,13 +123,24 @@ def _advance_eta(request: Any, package: proto.Package) -> None:
         request._eta = start
 
 
-def _watch_slots(requests: Any) -> None:
+def _watch(requests: Any) -> None:
     """Celery creates a request class for each task, whose `on_success` does not call that of `Request`."""
-    if "_watches_slots" in vars(requests):
+    if "_is_watched" in vars(requests):
         return
-    requests._watches_slots = True
+    requests._is_watched = True
+    for name in ("on_success", "on_failure", "_announce_revoked"):
+        setattr(requests, name, wrap(getattr(requests, name), partial(_task_ended, name != "on_success")))
     for name in ("on_accepted", "on_success", "on_failure", "on_timeout", "_announce_revoked"):
         setattr(requests, name, wrap(getattr(requests, name), _update_slots))
+
+
+def _task_ended(may_repeat: bool, original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
+    try:
+        if isinstance(request.message, Message) and request.time_start:
+            _follow_ups.task_ended(request, may_repeat)
+    except Exception:  # A malformed canvas must not prevent the acknowledgement.
+        log.exception("could not check whether the follow-ups of task %s are revoked", request.id)
+    return original(request, *args, **kwargs)
 
 
 def _update_slots(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
@@ -163,31 +166,7 @@ def _handle_message(original: Any, node: Any, body: Any, message: Any = None) ->
         return original(node, body, message)
     finally:
         if node.handlers is Panel.data and isinstance(message, Message):
-            _revoke.catch_up(body, message)
-
-
-def _handle_command(original: Any, node: Any, *args: Any, **kwargs: Any) -> Any:
-    """Any control command can change the revocations, including the application's own."""
-    try:
-        return original(node, *args, **kwargs)
-    finally:
-        if node.handlers is Panel.data:
-            _share_revocations()
-
-
-def _share_revocations() -> None:
-    if _remembered.revocations and _remembered.destination:
-        ids = state.revoked._data  # Iterating over the set itself would sort it.
-        _remembered.revocations.update(_remembered.destination, ids, state.revoked_stamps)
-
-
-def _mark_as_retry(original: Any, backend: Any, task_id: Any, *args: Any, **kwargs: Any) -> Any:
-    """The retry of a revoked task is a notice, for which a worker may already have stored the state REVOKED."""
-    revocations, settings = _remembered.revocations, _remembered.destination
-    task = {"id": task_id, "stamps": getattr(kwargs.get("request"), "stamps", None)}
-    if revocations and settings and revocations.include(settings, task):
-        return None
-    return original(backend, task_id, *args, **kwargs)
+            _follow_ups.command_handled(body, message)
 
 
 def _apply_async(original: Any, pool: Any, target: Any, *args: Any, **options: Any) -> Any:

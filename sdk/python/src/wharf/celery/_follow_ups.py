@@ -1,0 +1,84 @@
+"""Revokes a task's follow-ups: its retry or replacement, its chain's next step, its callbacks and its chord's body.
+
+`revoke` searches the queues once, after its broadcast, so it misses a follow-up that is sent later. On other brokers, a
+worker receives a task with a countdown at once, and discards it. Wharf delivers it when it is due, perhaps after a
+restart. So a worker searches again once a task has ended and one of its follow-ups is revoked, in either order.
+
+All of this runs in the worker's main process, so it needs nothing from the pool.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections import OrderedDict
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from celery.worker import state
+from kombu.utils.functional import maybe_list
+
+from ..errors import Error
+from . import _revoke
+from ._message import Message, stamp_labels
+
+MAX_RECENT = 50_000
+"""Only those of the tasks that have ended since a broadcast are needed."""
+
+_recent: OrderedDict[_revoke.Label, None] = OrderedDict()
+_lock = threading.Lock()
+log = logging.getLogger("wharf")
+
+
+def task_ended(request: Any, may_repeat: bool) -> None:
+    """`may_repeat` means that it has not simply returned, so it may have sent a retry or a replacement."""
+    follow_ups = [(request.id, request.request_dict.get("stamps") or {})] if may_repeat else []
+    if embedded := request._payload[2]:
+        follow_ups += _tasks(
+            [(embedded.get("chain") or [])[-1:], *map(embedded.get, ("callbacks", "errbacks", "chord"))]
+        )
+    if not follow_ups:
+        return
+    ids = [id for id, _ in follow_ups if id]
+    stamps = {label for _, stamps in follow_ups for label in _stamps(stamps)}
+    with _lock:
+        for label in _revoke.id_labels(ids) | stamps:
+            _recent[label] = None
+            _recent.move_to_end(label)
+        while len(_recent) > MAX_RECENT:
+            _recent.popitem(last=False)
+    revoked = _revoke.id_labels([id for id in ids if id in state.revoked])
+    if stamps:
+        revoked |= stamps & _stamps(dict(state.revoked_stamps))
+    _search(request.message, revoked)
+
+
+def command_handled(command: Mapping[str, Any], message: Message) -> None:
+    labels = _revoke.revoked_labels(command)
+    with _lock:
+        labels &= _recent.keys()
+    _search(message, labels)
+
+
+def _search(message: Message, labels: set[_revoke.Label]) -> None:
+    """`revoke` itself takes care of the packages from before its broadcast."""
+    try:
+        _revoke.revoke_packages(message.channel.connection.broker, labels, message.precedes)
+    except Error as error:
+        log.warning("a revoked task's retry or next step stays revoked only until the workers restart: %s", error)
+
+
+def _stamps(stamps: Mapping[str, Any]) -> set[_revoke.Label]:
+    return {(label, "true") for label in stamp_labels(stamps)}
+
+
+def _tasks(canvas: object) -> Iterator[tuple[Any, Mapping[str, Any]]]:
+    """Yields the id and the stamps of each signature."""
+    for each in maybe_list(canvas) or ():
+        if isinstance(each, list | tuple):
+            yield from _tasks(each)
+        elif isinstance(each, Mapping):
+            options = each.get("options") or {}
+            yield options.get("task_id"), {name: options.get(name) for name in options.get("stamped_headers") or ()}
+            if each.get("subtask_type"):
+                yield from _tasks([*map((each.get("kwargs") or {}).get, ("tasks", "header", "body"))])
