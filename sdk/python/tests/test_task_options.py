@@ -195,14 +195,18 @@ def test_a_group_is_retried_if_each_of_its_exceptions_is():
     assert [retry.allows(group(OSError(), group(each))) for each in errors] == [True, True, True, False, False]
     assert not Retry(no_retry_on=PermissionError).allows(group(KeyError(), PermissionError()))
     assert not Retry().allows(group(KeyError(), group(wharf.PermanentFailure("declined"))))
+    for waits in (group(wharf.RetryAfter(1)), group(wharf.PauseGroup(1), group(wharf.RetryAfter(1)))):
+        assert Retry(retry_on=(), no_retry_on=Exception).allows(waits)
+        assert retry.allows(group(waits, OSError()))
     assert Retry(retry_on=builtins.ExceptionGroup).allows(group(KeyError()))
     assert not Retry(no_retry_on=builtins.ExceptionGroup).allows(group(KeyError()))
 
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="needs exception groups")
 @pytest.mark.parametrize("in_step", [False, True])
-def test_a_group_waits_for_its_longest_retry_after(app, queue, in_step):
-    inner = builtins.ExceptionGroup("", [wharf.RetryAfter(7200), OSError()])
+@pytest.mark.parametrize("wait", [wharf.RetryAfter, wharf.PauseGroup])
+def test_a_group_waits_for_its_longest_delay(app, queue, in_step, wait):
+    inner = builtins.ExceptionGroup("", [wait(7200), OSError()])
     function = Mock(side_effect=builtins.ExceptionGroup("", [wharf.RetryAfter(60), inner]))
 
     @app.task(queue=queue, backoff=0)

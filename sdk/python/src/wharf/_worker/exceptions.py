@@ -58,7 +58,9 @@ def members(error: BaseException) -> Sequence[BaseException]:
 
 
 def retry_delay(error: BaseException) -> timedelta | None:
-    """The delay of a `RetryAfter`, or of the longest in an exception group."""
+    """The delay of a `RetryAfter`. An exception group waits for its longest `RetryAfter` or `PauseGroup`."""
+    if isinstance(error, PauseGroup):
+        return timedelta(seconds=error.duration)
     if isinstance(error, RetryAfter):
         return timedelta(seconds=min(error.delay, MAX_RETRY_DELAY.total_seconds()))
     return max((delay for delay in map(retry_delay, members(error)) if delay is not None), default=None)

@@ -11,11 +11,11 @@ from .. import proto
 from .._convert import Duration, seconds
 from ..errors import UsageError
 from ..types import Backoff
-from .exceptions import MAX_RETRY_DELAY, BadArguments, PermanentFailure, RetryAfter, members
+from .exceptions import MAX_RETRY_DELAY, BadArguments, PauseGroup, PermanentFailure, RetryAfter, members
 
 Exceptions = type[BaseException] | Sequence[type[BaseException]]
 
-_ALWAYS_RETRIED = (RetryAfter, BadArguments)  # A worker of another release may accept the arguments.
+_ALWAYS_RETRIED = (RetryAfter, PauseGroup, BadArguments)  # A worker of another release may accept the arguments.
 
 
 class Retry:
@@ -53,7 +53,7 @@ class Retry:
 
     def forbids(self, error: BaseException) -> bool:
         """Whether the exception, or any in its group, is permanent or matches `no_retry_on`."""
-        if isinstance(error, _ALWAYS_RETRIED):
+        if _is_always_retried(error):
             return False
         return isinstance(error, (PermanentFailure, self._no_retry_on)) or any(map(self.forbids, members(error)))
 
@@ -61,6 +61,10 @@ class Retry:
         if isinstance(error, (_ALWAYS_RETRIED, self._retry_on)):
             return True
         return bool(members(error)) and all(map(self._includes, members(error)))
+
+
+def _is_always_retried(error: BaseException) -> bool:
+    return all(map(_is_always_retried, members(error))) if members(error) else isinstance(error, _ALWAYS_RETRIED)
 
 
 def _backoff(backoff: Backoff | Duration) -> tuple[float, float, float]:
