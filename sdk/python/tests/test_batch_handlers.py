@@ -1,4 +1,5 @@
 import math
+import os
 import signal
 import threading
 from contextlib import contextmanager
@@ -207,6 +208,38 @@ def test_only_packages_without_a_free_slot_move_to_an_idle_worker(node, client, 
     for each in (slow, *joined):
         each.result(SOON)
     assert sorted(calls) == [*((id, "idle") for id in "abc"), ("slow", "busy"), *((id, "filling") for id in "xy")]
+
+
+HOLD_GIL = """
+    import ctypes, os, wharf
+
+    worker = wharf.Worker()
+
+    @worker.batch_handler(os.environ["QUEUE"], size=10, wait=0)
+    def handle(packages):
+        print("started", [package.id for package in packages], flush=True)
+        if packages[0].id == "slow":  # PyDLL keeps the GIL, and a FIFO opens only once it has a writer.
+            ctypes.PyDLL(None).open(os.environ["GATE"].encode(), os.O_RDONLY)
+
+    worker.run()
+"""
+
+
+def test_packages_behind_a_batch_that_holds_the_gil_move_to_an_idle_worker(node, client, new_queue, program, tmp_path):
+    queue, idle = new_queue(), wharf.Worker(node.addr)
+    os.mkfifo(gate := tmp_path / "gate")
+    slow, blocked = client.submit(queue, id="slow"), program(HOLD_GIL, node.addr, QUEUE=queue, GATE=str(gate))
+    blocked.expect("started")
+    behind = submit(client, queue, "abc")
+    until(lambda: all(each.get().state == "LEASED" for each in behind))
+    idle.batch_handler(queue, wait=0)(lambda packages: ["idle"] * len(packages))
+    with idle.background():
+        assert [each.result(SOON) for each in behind] == ["idle"] * 3
+    gate.write_bytes(b"")
+    slow.result(SOON)
+    client.submit(queue, id="later").result(SOON)
+    blocked.expect("later")
+    assert blocked.output.count("started") == 2
 
 
 CRASH = """

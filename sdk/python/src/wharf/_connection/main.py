@@ -140,6 +140,7 @@ class Connection:
         # One session resumes per tick, starting with the one that has waited longest, so that none starves.
         resumed = False
         for session in sorted(self._sessions, key=lambda session: session.served_at):
+            session.worker_has_free_slot = free > 0
             if shared and not free:
                 session.set_limit(0)
             elif session.limit != 0 or not resumed:
@@ -251,6 +252,8 @@ class Connection:
         """Lets the worker start prefetched packages for as long as the cluster cannot have taken them back."""
         heard = (session.heard_at if session.attached else 0 for session in self._sessions if session.leases.by_fence)
         until = min(heard, default=now) + START_WINDOW_SECONDS
+        if self._batch_queues:  # See `Session._recall`.
+            until = min(until, self._link.last_heard + START_WINDOW_SECONDS)
         due = now == (self._checked_at if self._suspended else self._ticked_at)
         if due or (not self._suspended and abs(until - self._may_start_until) > START_WINDOW_SECONDS / 2):
             self._may_start_until = until

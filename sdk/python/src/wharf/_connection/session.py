@@ -38,6 +38,8 @@ MAX_WELCOME_SECONDS = 48.0
 VERSION_WAIT_SECONDS = 3.0
 """A new cluster reports `VERSION_TOO_LOW` only briefly, and the fallback to several sessions is permanent."""
 STALL_SECONDS = 0.25
+BLOCKED_SECONDS = 1.0
+"""A worker that has been silent for this long holds the GIL. Its start window has closed by then."""
 WARN_AFTER_SECONDS = 2.0
 WARN_EVERY_SECONDS = 30.0
 LINK_SILENCE_SECONDS = 10
@@ -101,6 +103,7 @@ class Session:
         self.wake_at = math.inf
         self.index = index
         self.limit: int | None = None
+        self.worker_has_free_slot = True
         self.heard_at = self.served_at = 0.0
         self._subscription = Subscription(kinds)
         self._ping_seconds = SHARED_PING_SECONDS if shared or batch_size else PING_SECONDS
@@ -185,7 +188,8 @@ class Session:
             self._progress_at = now
         elif now - self._progress_at > STALL_SECONDS:
             self._credit.stalled(now - self._progress_at)
-        if self.leases.credit_withheld and unsettled < self._settings.concurrency and self.limit != 0:
+        has_free_slot = self.worker_has_free_slot if self._batch_size else unsettled < self._settings.concurrency
+        if self.leases.credit_withheld and has_free_slot and self.limit != 0:
             self._set_credit()
         elif self.limit is not None:
             self._recall_surplus()  # A delivery can cross the request that lowers the credit.
@@ -312,7 +316,7 @@ class Session:
                     elif status.from_status(outcome.status).reason in _QUEUE_EXISTS:
                         self._subscription.found(outcome.queue)
             case "recall":
-                self._link.send(_frames.RECALL, self.index, response.recall.count)
+                self._recall(response.recall.count, now)
             case "revoke":
                 for held in response.revoke.held:
                     self.leases.revoke(held.fence, response.revoke.reason)
@@ -333,6 +337,17 @@ class Session:
                 self._nodes.report(stream.node, error)
                 self._nodes.follow(response.goaway.leader)
                 raise error
+
+    def _recall(self, count: int, now: float) -> None:
+        """The cluster never takes a batch's packages by force, so this process answers for a worker that is blocked."""
+        if not (self._batch_size and count and now - self._link.last_heard > BLOCKED_SECONDS):
+            self._link.send(_frames.RECALL, self.index, count)
+            return
+        self.set_limit(0)  # Until the worker reports its slots again.
+        for lease in self.leases.by_fence.values():
+            if lease.fence > self._started_fence and not lease.settlement:
+                self._link.send(_frames.REVOKE, lease.fence, body=b"the worker was blocked")
+                self.leases.settle(lease, _frames.RELEASE, 0, b"")
 
     def _welcome(self, stream: Stream, welcome: proto.Welcome, now: float) -> None:
         self.attached, self._epoch, self._detached_at, self._backoff = True, welcome.epoch, None, Backoff()
