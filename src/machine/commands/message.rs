@@ -91,16 +91,19 @@ impl Machine {
         self.package_slot(queue, id).or_else(|reject| {
             let current = self.records_of(self.queue_no(queue)?, id).first().copied();
             let follows =
-                |slot: &Slot| self.state.has(version::JOBS) && self.state.packages.at(*slot).belongs_to(queue);
+                |slot: &Slot| self.state.has(version::JOBS) && self.state.packages.at(*slot).stands_for_job_in(queue);
             current.filter(follows).ok_or(reject)
         })
     }
 
-    /// A signal or a message follows a package into the dead-letter queue and back, but into no other queue: the sender's permission is for
+    /// A signal or a message follows a package into its dead-letter queues and back, but into no other queue: the sender's permission is for
     /// this one.
     pub(crate) fn recipient(&self, slot: Slot) -> Slot {
         let (queue, latest) = (self.state.packages.at(slot).body.queue(), self.latest_copy(slot));
-        if self.state.packages.at(latest).belongs_to(queue.as_str()) { latest } else { slot }
+        let (package, queue) = (self.state.packages.at(latest), queue.as_str());
+        let follows =
+            if self.state.has(version::JOBS) { package.stands_for_job_in(queue) } else { package.belongs_to(queue) };
+        if follows { latest } else { slot }
     }
 
     pub(crate) fn on_send_message(&mut self, op: &SendMessage) -> Result<Reply> {

@@ -88,11 +88,13 @@ impl Machine {
 
     /// The queue and id of the copy that now stands for a package: itself, its dead letter or their redriven copy.
     pub fn current_copy(&self, queue: &str, id: &str) -> Result<(QueueName, String)> {
+        // A retry goes back by only one queue.
+        let belongs = |slot: &Slot| self.state.packages.at(*slot).belongs_to(queue);
         let slot = match self.package_slot(queue, id) {
-            Ok(slot) => self.recipient(slot),
+            Ok(slot) => Some(self.latest_copy(slot)).filter(belongs).unwrap_or(slot),
             Err(reject) => {
                 let current = self.records_to_retry(self.queue_no(queue)?, id, &|_| true).first().copied();
-                current.filter(|slot| self.state.packages.at(*slot).belongs_to(queue)).ok_or(reject)?
+                current.filter(belongs).ok_or(reject)?
             }
         };
         let body = &self.state.packages.at(slot).body;

@@ -60,6 +60,12 @@ impl Package {
         self.body.queue().as_str() == queue || dead_letter_origin(self).is_some_and(|origin| origin.as_str() == queue)
     }
 
+    /// Like [`Package::belongs_to`], through any number of dead-letter queues.
+    pub(crate) fn stands_for_job_in(&self, queue: &str) -> bool {
+        let [(_, first_queue), _] = FIRST_ORIGIN;
+        self.belongs_to(queue) || (self.is_letter_of_its_job() && label(&self.body, first_queue) == Some(queue))
+    }
+
     /// Whether it is the dead letter of a dead letter.
     pub(crate) fn is_chained_letter(&self) -> bool {
         let [(_, first_queue), _] = FIRST_ORIGIN;
