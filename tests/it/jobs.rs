@@ -40,6 +40,28 @@ async fn queue_commands_report_dead_letters_and_stranded_packages() {
 }
 
 #[tokio::test]
+async fn a_purge_of_dead_jobs_warns_of_stranded_packages() {
+    let ctx = outage().await;
+    for command in ["purge --origin orders --dead --dry-run", "purge dead --all --yes"] {
+        let done = run(&ctx, &format!("wharf {command}")).await;
+        assert_eq!(done.ok(), "1");
+        assert!(done.err.contains("1 package stranded"), "{}", done.err);
+    }
+    let done = run(&ctx, "wharf purge after --all --dry-run").await;
+    assert!(done.ok() == "1" && !done.err.contains("stranded"), "{}", done.err);
+}
+
+#[tokio::test]
+async fn wait_shows_the_original_time_of_a_redriven_job() {
+    let ctx = outage().await;
+    let created = |command: &str| format!("wharf {command} orders a | grep '^ *created' | awk '{{print $2}}'");
+    let original = run(&ctx, &created("get")).await.ok().to_owned();
+    run(&ctx, "wharf retry orders a; wharf queue seal orders; wharf work orders --exec true").await.ok();
+    assert!(!original.is_empty());
+    assert_eq!(run(&ctx, &created("wait")).await.ok(), original);
+}
+
+#[tokio::test]
 async fn a_job_is_found_by_its_error_after_its_dead_letter_has_died() {
     let ctx = outage().await;
     run(&ctx, "wharf queue seal dead; wharf work dead --exec 'echo chat is down >&2; exit 1'").await.ok();

@@ -10,7 +10,9 @@ use crate::input::args::Output;
 use crate::input::consent::{self, Consent};
 use crate::input::filter::FilterFlags;
 use crate::output::{self, Format, Row};
-use crate::tools::selection::{change, dead_letters, is_unsupported, note_dead_letters, note_retrying, of_queue};
+use crate::tools::selection::{
+    change, dead_letters, is_unsupported, note_dead_letters, note_retrying, note_stranded, of_queue,
+};
 
 /// Group failed packages by error, and retry or purge a group.
 #[derive(Args, Debug)]
@@ -157,6 +159,9 @@ impl FailuresCommand {
         let selector =
             FailureSelector { queue: filter.queue.clone(), pattern: filter.error_pattern.clone(), max_revision: 0 };
         let (mut count, selector) = client.count_failures(selector).await?;
+        if count > 0 && purge {
+            note_stranded(client, &filter).await;
+        }
         if count == 0 && filter.error_pattern.is_some() {
             check_same_patterns(client, filter).await?;
         }

@@ -5,12 +5,12 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use wharf_base::proto::v1::JobIdentity;
-use wharf_client::{Client, State};
+use wharf_client::{Client, Package, State};
 
 use crate::exit::{Exit, Failure};
 use crate::input::args::{self, Output};
 use crate::input::resource::PackageId;
-use crate::output::{self, Row, rows};
+use crate::output::{self, Format, Row, rows};
 use crate::tools::packages;
 
 /// Show a package, following it to its dead letter and back.
@@ -104,16 +104,28 @@ impl Wait {
         let package = packages::wait(client, queue, id, self.within).await.map_err(packages::explain_timeout)?;
         if let Some(failure) = packages::not_completed(&package) {
             if !self.result {
-                output::one(self.output.output, &rows::Package::by_id(package))?;
+                show_ending(client, self.output.output, package).await?;
             }
             return Err(failure.into());
         }
         match self.result {
             true => output::raw(packages::result(&package)?)?,
-            false => output::one(self.output.output, &rows::Package::by_id(package))?,
+            false => show_ending(client, self.output.output, package).await?,
         }
         Ok(Exit::Ok)
     }
+}
+
+/// As for `get`, a table has the original id and time of a job that has moved.
+async fn show_ending(client: &Client, format: Format, package: Package) -> std::io::Result<()> {
+    let job = match format {
+        Format::Table => client.get_job(&package.queue, &package.id).await.ok(),
+        _ => None,
+    };
+    let original =
+        job.filter(|job| job.current.create_revision == package.create_revision).and_then(|job| job.original);
+    let (named, original) = (rows::Package::by_id(package), original.map(Original::from));
+    output::one(format, &Shown { named, current: None, original, stranded: false, died_after: None, letter: None })
 }
 
 /// In JSON, the named record has the top level while it is stored. A table shows the current one.

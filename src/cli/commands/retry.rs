@@ -208,8 +208,9 @@ async fn retry(client: &Client, queue: &str, id: &str, if_revision: Option<u64>)
             Err(Failure::new(Exit::Failed, refusal.to_string()).next(next).into())
         }
         None if named.as_ref().is_some_and(|package| !package.moved_to.is_empty()) => {
-            let message =
-                format!("{queue}/{id} was moved, and its copy is no longer a dead letter that you can read (NOT_DEAD)");
+            let message = format!(
+                "{queue}/{id} was moved, and its copy is no longer a dead letter, or you may not read it (NOT_DEAD)"
+            );
             Err(Failure::new(Exit::Failed, message).next(format!("wharf list --origin {queue} --newest-first")).into())
         }
         // The refusal was about a removed record, not about its job.

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharf_client::selection::{Action, Condition, Counted, Filter, PackageFilter};
 use wharf_client::{Client, Error, Package, PackageRef};
 
-use super::letters::{current_copies, is_retried_in_bulk, note_dead_letters, note_moved, origin_of, search};
+use super::letters::{
+    current_copies, is_retried_in_bulk, note_dead_letters, note_moved, note_stranded, origin_of, search,
+};
 use crate::exit::{self, Exit, Failure, usage};
 use crate::input::consent::{self, Consent};
 use crate::output::{self, Format};
@@ -47,6 +49,9 @@ pub async fn change(
         return Err(Failure::new(Exit::NotFound, message).into());
     }
     let missing = plan.note_missing_ids(done).await?;
+    if plan.action == Action::Purge && outcome.count > 0 {
+        note_stranded(client, filter).await;
+    }
     if !consent.dry_run && outcome.count > 0 {
         consent.ask(&format!("{verb} {} {place}{effects}", consent::packages(outcome.count)))?;
         outcome = plan.apply().await?;

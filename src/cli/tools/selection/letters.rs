@@ -9,11 +9,28 @@ use crate::input::consent;
 use crate::output;
 use crate::tools::packages;
 
+fn can_match_dead(filter: &PackageFilter) -> bool {
+    let allows = |values: &[i32], dead: i32| values.is_empty() || values.contains(&dead);
+    allows(&filter.conditions, Condition::Dead.into()) && allows(&filter.states, State::Dead.into())
+}
+
+/// Warns that a purge of dead jobs also affects their dependents, which can be in any queue.
+pub async fn note_stranded(client: &Client, filter: &PackageFilter) {
+    if can_match_dead(filter)
+        && let Ok(queues) = client.list_queues("").await
+        && let count @ 1.. =
+            queues.iter().filter_map(|queue| queue.stats.as_ref()).map(|stats| stats.stranded).sum::<u64>()
+    {
+        output::note(format_args!(
+            "{} stranded: any that depend on a purged job lose their payloads; see `wharf list --all-queues --stranded`",
+            consent::packages(count)
+        ));
+    }
+}
+
 /// The dead-letter queue of `origin`, if the filter can match dead packages.
 async fn dead_letter_queue(client: &Client, origin: &str, filter: &PackageFilter) -> Option<String> {
-    let allows = |values: &[i32], dead: i32| values.is_empty() || values.contains(&dead);
-    let wants_dead = allows(&filter.conditions, Condition::Dead.into()) && allows(&filter.states, State::Dead.into());
-    if origin.is_empty() || !wants_dead {
+    if origin.is_empty() || !can_match_dead(filter) {
         return None;
     }
     Some(client.get_queue(origin).await.ok()?.settings?.dead_letter_queue).filter(|queue| !queue.is_empty())

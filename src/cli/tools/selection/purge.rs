@@ -4,7 +4,7 @@ use clap::Args;
 use wharf_client::selection::{Action, PackageFilter};
 use wharf_client::{Client, State};
 
-use super::{change, is_narrowed, is_unsupported, note_dead_letters, of_queue};
+use super::{change, is_narrowed, is_unsupported, note_dead_letters, note_stranded, of_queue};
 use crate::exit::{Exit, usage};
 use crate::input::args::{self, Output};
 use crate::input::consent::{self, Consent};
@@ -61,6 +61,9 @@ impl Purge {
 async fn sweep(client: &Client, filter: &PackageFilter, consent: Consent) -> anyhow::Result<Exit> {
     let (queue, states) = (&filter.queue, filter.states().collect::<Vec<_>>());
     let mut count = client.purge_packages(queue, &states, true).await?;
+    if count > 0 {
+        note_stranded(client, filter).await;
+    }
     if count > 0 && !consent.dry_run {
         consent.ask(&format!(
             "permanently delete {} in queue {queue}, and any that match by then",

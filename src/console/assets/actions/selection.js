@@ -42,7 +42,11 @@ export const ACTIONS = {
     effect: "A cancelled package does not run again, and its payload is discarded. This cannot be undone.",
     done: "Cancelled",
   },
-  PURGE: { verb: "Purge", effect: "Each is deleted with its payload. This cannot be undone.", done: "Purged" },
+  PURGE: {
+    verb: "Purge",
+    effect: "Each is deleted with its payload, and its stranded dependents never return. This cannot be undone.",
+    done: "Purged",
+  },
 };
 
 /** @type {(action: Action, object?: string) => string} Such as `Retry all` or `Run 3 packages now`. */
