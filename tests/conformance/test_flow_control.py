@@ -3,6 +3,8 @@
 import pytest
 from adapter import SOON, until
 
+from wharf import proto
+
 pytestmark = pytest.mark.needs("flow_control")
 
 
@@ -65,6 +67,26 @@ def test_a_suspect_starts_the_partial_batch_and_then_runs_alone(connect, node, p
     until(lambda: node.client.get_queue(queue).stats.leased == 3, "the partial batch")
     crashing.close()
     assert [int(node.client.wait(queue, id, timeout=SOON).result()) for id in [*ids, "suspect"]] == [2, 2, 1]
+
+
+@pytest.mark.full
+def test_a_worker_that_runs_a_partial_batch_keeps_no_slot_of_a_limited_kind(connect, node, producer, queue):
+    node.client.update_queue(queue, kind_concurrency={"export": 1})
+    producer.submit(queue, "slow", seconds=6)
+    # A redelivery does not wait for its batch to fill.
+    leased = node.client.rpc(proto.LeasePackagesRequest(session=queue, queues=[queue]), proto.LeasePackagesResponse)
+    held = proto.Held(queue=queue, id="slow", fence=leased.deliveries[0].fence)
+    node.client.rpc(proto.ReleasePackageRequest(held=held), proto.ReleasePackageResponse)
+    connect(node).begin("work_batches", queue=queue, count=3)
+    get = proto.GetPackageRequest(queue=queue, id="slow")
+    until(lambda: node.client.rpc(get, proto.GetPackageResponse).package.HasField("lease_expire_time"), "the start")
+    node.client.submit(queue, {}, id="next", kind="export")
+    seen = set()
+    until(
+        lambda: seen.add(node.client.get(queue, "next").fence) or node.client.get(queue, "slow").finish_time, "the end"
+    )
+    assert len(seen) <= 5, "the package keeps returning to the busy worker"
+    assert node.client.wait(queue, "next", timeout=SOON).state == "COMPLETED"
 
 
 @pytest.mark.full

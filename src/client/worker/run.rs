@@ -721,6 +721,8 @@ impl Runner {
             let _ = up.requests.try_send(self.ledger.message(Request::Ping(Ping {})));
         }
         self.blocked = false;
+        // The ledger counts packages, but a partial batch occupies a whole slot.
+        let has_free_slot = !matches!(&self.handle, Handle::Batched(batcher) if self.tasks.len() >= batcher.slots);
         let credit = if self.is_stuck { 0 } else { credit(&self.options, self.prefetch.as_ref()) };
         loop {
             let must_send_drain = self.draining.as_ref().is_some_and(|draining| !draining.drain_sent);
@@ -748,7 +750,7 @@ impl Runner {
                 self.ledger.message(Request::Drain(Drain {}))
             } else if self.next_ping > now {
                 return;
-            } else if let Some(request) = self.ledger.credit_for_idle_slots(credit) {
+            } else if has_free_slot && let Some(request) = self.ledger.credit_for_idle_slots(credit) {
                 self.ledger.message(request)
             } else {
                 self.next_ping =

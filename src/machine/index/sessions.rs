@@ -234,12 +234,15 @@ impl Index {
         // Withheld credit counts as used, or reclaimed packages would return to the same session.
         let used = (session_index.leases.len() as u32).saturating_add(session.withheld);
         let runs_suspect_alone = session.runs_batches && session_index.suspects > 0;
+        // Partial batches can occupy every slot. Their worker shows that by a release, until it asks for credit again.
+        let is_busy =
+            || session_index.leases.len() >= session.max_running() || (session.runs_batches && session.withheld > 0);
         let has_credit = session.is_attached(leader_index)
             && !session.draining
             && !session.silent
             && !runs_suspect_alone
             && (used < session.max_in_flight || mutant::is(Mutant::CreditWithoutEnd))
-            && !(session_index.limited && session_index.leases.len() >= session.max_running())
+            && !(session_index.limited && is_busy())
             && session_index.bytes < session.max_in_flight_bytes;
         let place = has_credit.then(|| Rank {
             share: ((u64::from(used) << 16) / u64::from(session.max_in_flight)) as u32,

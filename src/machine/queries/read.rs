@@ -307,14 +307,21 @@ impl Machine {
         Ok(selected.map(count).sum())
     }
 
-    /// Sessions with prefetched leases that an idle session could run, and how many to reclaim from each. Dispatch uses
-    /// this for best-effort rebalancing.
+    /// Sessions with prefetched leases that an idle session could run, or that may keep the slots of a limited kind, and how
+    /// many to reclaim from each. Dispatch uses this for best-effort rebalancing.
     pub fn recallable(&self) -> Vec<(SessionId, Epoch, u32)> {
         let mut found = Vec::new();
         for (number, session) in self.state.sessions.iter() {
             let session_index = self.index.of_session(number);
             let prefetched = session_index.leases.len() - session_index.running;
             if prefetched == 0 || !session.is_attached(self.state.leader_index) {
+                continue;
+            }
+            // Only the worker knows whether its batches leave a slot free.
+            if session.runs_batches
+                && session.queues.iter().any(|queue| self.index.of_queue(*queue).kind_limits.is_some())
+            {
+                found.push((session.id.clone(), session.epoch, prefetched as u32));
                 continue;
             }
             let Some((_, slot)) = session_index.leases.last() else { continue };

@@ -178,7 +178,8 @@ export class Session {
     const unsettled = this.leases.unsettled();
     if (unsettled === 0) this.#progressAt = now;
     else if (now - this.#progressAt > STALL_MS) this.#credit.stalled(now - this.#progressAt);
-    if (this.leases.creditWithheld && unsettled < this.#concurrency && !this.#paused) this.#setCredit();
+    const hasFreeSlot = this.batch ? this.context.spareSlots() > 0 : unsettled < this.#concurrency;
+    if (this.leases.creditWithheld && hasFreeSlot && !this.#paused) this.#setCredit();
     if (now - this.#pingedAt >= PING_MS) this.#ping(now);
   }
 
