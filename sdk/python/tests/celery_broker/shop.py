@@ -98,6 +98,12 @@ def gated_retry(self, gate, gate_after_sending=None):
         raise
 
 
+@app.task(name="gated_quiet_retry", bind=True)
+def gated_quiet_retry(self, gate):
+    gated.run(gate, "quiet retry")
+    self.retry(countdown=3600, throw=False)
+
+
 @app.task(name="gated_replace", bind=True)
 def gated_replace(self, gate):
     gated.run(gate, "replace")

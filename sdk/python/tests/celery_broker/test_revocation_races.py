@@ -4,6 +4,7 @@ import itertools
 from functools import partial
 
 import pytest
+from celery import chord
 from celery.exceptions import TaskRevokedError
 from kombu.serialization import registry
 
@@ -135,7 +136,19 @@ def test_only_a_token_that_may_not_see_the_queues_gets_a_warning(stack, new_app,
     assert "no queue that the token may read" in caplog.text
 
 
-@pytest.mark.parametrize(("task", "by"), [("gated_retry", "id"), ("gated_replace", "stamp")])
+def test_a_revoked_body_is_cancelled_if_the_backend_polls_for_chords(new_app, worker, client, tasks, tmp_path):
+    app = new_app(result_backend=f"file://{tmp_path}")
+    running = worker(app, pool="threads", concurrency=2)
+    result = chord([app.signature("gated", [str(tmp_path / "gate"), 1])], app.signature("echo", countdown=3600))()
+    assert app.control.revoke(result.id, reply=True, limit=1, timeout=SOON)
+    (tmp_path / "gate").touch()
+    running.expect(f"<revoked {result.id}>")
+    assert client.get(tasks, result.id).state == "CANCELLED"
+
+
+@pytest.mark.parametrize(
+    ("task", "by"), [("gated_retry", "id"), ("gated_quiet_retry", "id"), ("gated_replace", "stamp")]
+)
 def test_a_task_that_a_worker_sends_before_it_reads_the_revocation_is_cancelled(
     new_app, worker, client, tasks, tmp_path, task, by
 ):
@@ -150,8 +163,7 @@ def test_a_task_that_a_worker_sends_before_it_reads_the_revocation_is_cancelled(
     (tmp_path / "gate").touch()
     running.expect(f"<revoked {result.id}>")
     assert not list(client.list_packages(tasks, states=["SCHEDULED"]))
-    with pytest.raises(TaskRevokedError):
-        result.get(SOON)
+    assert result.state == ("SUCCESS" if task == "gated_quiet_retry" else "REVOKED")  # Celery keeps a success.
 
 
 def test_a_reminder_skips_a_serializer_that_only_decodes(monkeypatch):

@@ -12,11 +12,10 @@ from __future__ import annotations
 import logging
 import threading
 from collections import OrderedDict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from celery.worker import state
-from kombu.utils.functional import maybe_list
 
 from ..errors import Error
 from . import _revoke
@@ -30,15 +29,12 @@ _lock = threading.Lock()
 log = logging.getLogger("wharf")
 
 
-def task_ended(request: Any, may_repeat: bool) -> None:
-    """`may_repeat` means that it has not simply returned, so it may have sent a retry or a replacement."""
-    follow_ups = [(request.id, request.request_dict.get("stamps") or {})] if may_repeat else []
-    if embedded := request._payload[2]:
-        follow_ups += _tasks(
-            [(embedded.get("chain") or [])[-1:], *map(embedded.get, ("callbacks", "errbacks", "chord"))]
-        )
-    if not follow_ups:
-        return
+def task_ended(request: Any) -> None:
+    embedded = request._payload[2] or {}
+    canvas = [(embedded.get("chain") or [])[-1:], *map(embedded.get, ("callbacks", "errbacks", "chord"))]
+    if request.name == "celery.chord_unlock":  # It sends a chord's body, unless the result backend does that.
+        canvas.append(request.args)
+    follow_ups = [(request.id, request.request_dict.get("stamps") or {}), *_tasks([each for each in canvas if each])]
     ids = [id for id, _ in follow_ups if id]
     stamps = {label for _, stamps in follow_ups for label in _stamps(stamps)}
     with _lock:
@@ -72,9 +68,9 @@ def _stamps(stamps: Mapping[str, Any]) -> set[_revoke.Label]:
     return {(label, "true") for label in stamp_labels(stamps)}
 
 
-def _tasks(canvas: object) -> Iterator[tuple[Any, Mapping[str, Any]]]:
+def _tasks(canvas: Iterable[object]) -> Iterator[tuple[Any, Mapping[str, Any]]]:
     """Yields the id and the stamps of each signature."""
-    for each in maybe_list(canvas) or ():
+    for each in canvas:
         if isinstance(each, list | tuple):
             yield from _tasks(each)
         elif isinstance(each, Mapping):

@@ -129,15 +129,15 @@ def _watch(requests: Any) -> None:
         return
     requests._is_watched = True
     for name in ("on_success", "on_failure", "_announce_revoked"):
-        setattr(requests, name, wrap(getattr(requests, name), partial(_task_ended, name != "on_success")))
+        setattr(requests, name, wrap(getattr(requests, name), _task_ended))
     for name in ("on_accepted", "on_success", "on_failure", "on_timeout", "_announce_revoked"):
         setattr(requests, name, wrap(getattr(requests, name), _update_slots))
 
 
-def _task_ended(may_repeat: bool, original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
+def _task_ended(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
     try:
         if isinstance(request.message, Message) and request.time_start:
-            _follow_ups.task_ended(request, may_repeat)
+            _follow_ups.task_ended(request)
     except Exception:  # A malformed canvas must not prevent the acknowledgement.
         log.exception("could not check whether the follow-ups of task %s are revoked", request.id)
     return original(request, *args, **kwargs)
