@@ -72,9 +72,11 @@ def test_a_suspect_starts_the_partial_batch_and_then_runs_alone(connect, node, p
 @pytest.mark.full
 def test_a_worker_that_runs_a_partial_batch_keeps_no_slot_of_a_limited_kind(connect, node, producer, queue):
     node.client.update_queue(queue, kind_concurrency={"export": 1})
+    connect(node).work(node.client.create_queue(f"{queue}-other").name)  # A cluster with one worker recalls nothing.
     producer.submit(queue, "slow", seconds=6)
     # A redelivery does not wait for its batch to fill.
-    leased = node.client.rpc(proto.LeasePackagesRequest(session=queue, queues=[queue]), proto.LeasePackagesResponse)
+    lease = proto.LeasePackagesRequest(session=queue, queues=[queue], max=1)
+    leased = node.client.rpc(lease, proto.LeasePackagesResponse)
     held = proto.Held(queue=queue, id="slow", fence=leased.deliveries[0].fence)
     node.client.rpc(proto.ReleasePackageRequest(held=held), proto.ReleasePackageResponse)
     connect(node).begin("work_batches", queue=queue, count=3)
