@@ -1,8 +1,8 @@
 """Revokes a task's follow-ups: its retry or replacement, its chain's next step, its callbacks and its chord's body.
 
-`revoke` searches the queues once, after its broadcast, so it misses a follow-up that is sent later. On other brokers, a
-worker receives a task with a countdown at once, and discards it. Wharf delivers it when it is due, perhaps after a
-restart. So a worker searches again once a task has ended and one of its follow-ups is revoked, in either order.
+`revoke` searches the queues once, after its broadcast, so it misses a follow-up that is sent later. That one may
+wait until every worker has restarted and forgotten the revocation. So a worker searches again once a task has ended
+and one of its follow-ups is revoked, in either order.
 
 All of this runs in the worker's main process, so it needs nothing from the pool.
 """
@@ -15,11 +15,12 @@ from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
+from celery.app.task import Context
 from celery.worker import state
 
 from ..errors import Error
 from . import _revoke
-from ._message import Message, stamp_labels
+from ._message import Message
 
 MAX_RECENT = 50_000
 """Only those of the tasks that have ended since a broadcast are needed."""
@@ -36,7 +37,7 @@ def task_ended(request: Any) -> None:
         canvas.append(request.args)
     follow_ups = [(request.id, request.request_dict.get("stamps") or {}), *_tasks([each for each in canvas if each])]
     ids = [id for id, _ in follow_ups if id]
-    stamps = {label for _, stamps in follow_ups for label in _stamps(stamps)}
+    stamps = {label for _, stamps in follow_ups for label in _revoke.stamp_set(stamps)}
     with _lock:
         for label in _revoke.id_labels(ids) | stamps:
             _recent[label] = None
@@ -45,12 +46,20 @@ def task_ended(request: Any) -> None:
             _recent.popitem(last=False)
     revoked = _revoke.id_labels([id for id in ids if id in state.revoked])
     if stamps:
-        revoked |= stamps & _stamps(dict(state.revoked_stamps))
+        revoked |= stamps & _revoke.stamp_set(dict(state.revoked_stamps))
     _search(request.message, revoked)
 
 
-def command_handled(command: Mapping[str, Any], message: Message) -> None:
-    labels = _revoke.revoked_labels(command)
+def task_retried(request: Any) -> None:
+    """Celery stores RETRY after it has sent the retry, which may already have been reported as REVOKED."""
+    stamps = _revoke.stamp_set(request.request_dict.get("stamps") or {})
+    if request.id in state.revoked or (stamps and stamps & _revoke.stamp_set(dict(state.revoked_stamps))):
+        # The retry's own report ends the chord.
+        context = Context(vars(request._context), chord=None)
+        request.task.backend.mark_as_revoked(request.id, "revoked", context, request.store_errors)
+
+
+def command_handled(labels: set[_revoke.Label], message: Message) -> None:
     with _lock:
         labels &= _recent.keys()
     _search(message, labels)
@@ -62,10 +71,6 @@ def _search(message: Message, labels: set[_revoke.Label]) -> None:
         _revoke.revoke_packages(message.channel.connection.broker, labels, message.precedes)
     except Error as error:
         log.warning("a revoked task's retry or next step stays revoked only until the workers restart: %s", error)
-
-
-def _stamps(stamps: Mapping[str, Any]) -> set[_revoke.Label]:
-    return {(label, "true") for label in stamp_labels(stamps)}
 
 
 def _tasks(canvas: Iterable[object]) -> Iterator[tuple[Any, Mapping[str, Any]]]:

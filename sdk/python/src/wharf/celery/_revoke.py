@@ -9,7 +9,7 @@ or refuses it, as in a sealed queue, the package is cancelled first and the noti
 A leased package may be running, so it only gets a checkpoint. That has the signal's effect, and needs no `manage`.
 Its worker may have started after the broadcast, so the workers are then notified once more.
 
-A task that a worker sends after the broadcast is that worker's responsibility. See `_follow_ups`.
+The workers are responsible for the tasks that are sent after the broadcast. See `_follow_ups` and `_countdowns`.
 """
 
 from __future__ import annotations
@@ -48,11 +48,13 @@ def apply(broker: Broker, command: Mapping[str, Any]) -> bool:
 
 def revoke_packages(broker: Broker, labels: set[Label], wanted: Callable[[proto.Package], bool] | None = None) -> bool:
     """Revokes the tasks that have any of the labels."""
+    return bool(labels) and revoke_found(broker, filter(wanted, find(broker, _queues(broker), labels, _UNFINISHED)))
+
+
+def revoke_found(broker: Broker, found: Iterable[proto.Package]) -> bool:
+    """Returns whether a worker holds one of the tasks."""
     is_held = False
-    if not labels:
-        return False
     try:
-        found = filter(wanted, find(broker, _queues(broker), labels, _UNFINISHED))
         tasks = (each for each in found if _DEAD_LETTER not in each.labels and REVOKED not in each.labels)
         packages = [(each, _signal(broker, each)) for each in tasks]
         version = broker.read(proto.GetStatusRequest(), proto.GetStatusResponse).machine_version if packages else 0
@@ -101,6 +103,10 @@ def id_labels(ids: object) -> set[Label]:
     return {(TASK_ID, id_label(id)) for id in maybe_list(ids) or ()}
 
 
+def stamp_set(stamps: Mapping[str, Any]) -> set[Label]:
+    return {(label, "true") for label in stamp_labels(stamps)}
+
+
 def mark(broker: Broker, held: proto.Held | proto.Package) -> None:
     extension = proto.Extension(queue=held.queue, id=held.id, fence=held.fence, checkpoint=REVOKED.encode())
     broker.write(proto.ExtendPackageRequest(extension=extension), proto.ExtendPackageResponse)
@@ -115,16 +121,16 @@ def revoked_labels(command: Mapping[str, Any]) -> set[Label]:
     headers = arguments.get("headers") or {}
     if not isinstance(headers, dict):  # From the command line.
         headers = dict(header.partition("=")[::2] for header in headers)
-    return {(label, "true") for label in stamp_labels(headers)}
+    return stamp_set(headers)
 
 
-def _queues(broker: Broker) -> list[str]:
+def _queues(broker: Broker) -> Iterator[str]:
     namespace = broker.settings.namespace
     pages = broker.pages(proto.ListQueuesRequest(prefix=namespace and f"{namespace}/"), proto.ListQueuesResponse)
     queues = [queue for page in pages for queue in page.queues if queue.name.rpartition("/")[0] == namespace]
     if not queues and broker.read(proto.GetAuthRequest(), proto.GetAuthResponse).enabled:
         raise PermissionDenied("there is no queue that the token may read")
-    return [queue.name for queue in queues if queue.stats.scheduled or queue.stats.ready or queue.stats.leased]
+    yield from (queue.name for queue in queues if queue.stats.scheduled or queue.stats.ready or queue.stats.leased)
 
 
 def _signal(broker: Broker, package: proto.Package) -> bool:

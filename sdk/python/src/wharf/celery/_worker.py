@@ -29,6 +29,7 @@ from . import _continuation, _follow_ups, _inspect, _outcome, _revoke, _slots
 from ._broker import Refused
 from ._connection import Connection
 from ._message import Message
+from ._revocation_step import Revocations
 from ._wrap import wrap
 
 _ROUNDING = timedelta(milliseconds=1)
@@ -44,6 +45,7 @@ def install(worker: Any) -> None:
     Connection.slots, Connection.slot_limit = partial(_slots.count, worker), partial(_slots.limit, worker)
     worker.pool_putlocks = True  # Otherwise a prefork pool gets tasks long before it starts them.
     worker._process_task = partial(_process_task, worker._process_task, worker, deque())
+    worker.app.steps["consumer"].add(Revocations)
     _patch()
 
 
@@ -55,6 +57,7 @@ def _patch() -> None:
     Mingle.sync = wrap(Mingle.sync, _mingle)
     Request.__init__ = wrap(Request.__init__, _init)
     Request.revoked = wrap(Request.revoked, _revoked)
+    Request.on_retry = wrap(Request.on_retry, _on_retry)
     Node.handle_message = wrap(Node.handle_message, _handle_message)
     Consumer.update_strategies = wrap(Consumer.update_strategies, _update_strategies)
     AsynPool.flush = wrap(AsynPool.flush, _flush)
@@ -143,6 +146,15 @@ def _task_ended(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
     return original(request, *args, **kwargs)
 
 
+def _on_retry(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
+    try:
+        if isinstance(request.message, Message):
+            _follow_ups.task_retried(request)
+    except Exception:  # An outage of the result backend must not prevent the acknowledgement.
+        log.exception("could not report task %s as revoked", request.id)
+    return original(request, *args, **kwargs)
+
+
 def _update_slots(original: Any, request: Any, *args: Any, **kwargs: Any) -> Any:
     try:
         return original(request, *args, **kwargs)
@@ -166,7 +178,7 @@ def _handle_message(original: Any, node: Any, body: Any, message: Any = None) ->
         return original(node, body, message)
     finally:
         if node.handlers is Panel.data and isinstance(message, Message):
-            _follow_ups.command_handled(body, message)
+            node.state.consumer.wharf_revocations.command_handled(body, message)
 
 
 def _apply_async(original: Any, pool: Any, target: Any, *args: Any, **options: Any) -> Any:
