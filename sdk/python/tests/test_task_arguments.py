@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
@@ -55,6 +56,10 @@ def echo(hint):
         (dict[int, tuple[date, set[str]]], {1: (NOW.date(), {"a"})}),
         (Part, Part(Decimal("1.50"), [Part(Decimal(2), [], NOW.date())])),
         (Iterable[date], [NOW.date()]),
+        (OrderedDict[str, date], OrderedDict(b=NOW.date(), a=date.min)),
+        (deque[date] | None, deque([NOW.date()])),
+        (deque, deque([1])),
+        (Counter[int], Counter([1, 1, 2])),
         (Any, {"a": [1, None]}),
     ],
 )
@@ -139,3 +144,10 @@ def test_mistakes_in_definitions():
         wharf.App(queues={"mail": {"retries": 1}})
     with pytest.raises(wharf.UsageError, match="the queues are default"):
         app.worker(["mail"])
+
+
+def test_a_collection_does_not_lose_its_behaviour_silently():
+    with pytest.warns(wharf.ArgumentConverted, match="maxlen"):
+        run_task(echo(deque[int]), deque([1], 5))
+    with pytest.raises(wharf.BadArguments, match="default_factory"):
+        run_task(echo(defaultdict[str, int]), defaultdict(int))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import json
-from collections import abc
+from collections import Counter, OrderedDict, abc, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -257,4 +257,13 @@ def _load_other(cls: Any, value: Any) -> Any:
             return cls(value)
     if get_origin(cls) is Iterable and get_args(cls):
         return _load(value, GenericAlias(list, get_args(cls)))
+    collection, items = get_origin(cls) or cls, get_args(cls)
+    if collection is deque:
+        return deque(_load(value, GenericAlias(list, items or (Any,))))
+    if collection is OrderedDict:
+        return OrderedDict(_load(value, GenericAlias(dict, items or (Any, Any))))
+    if collection is Counter:
+        return Counter(_load(value, GenericAlias(dict, (*(items or (Any,)), int))))
+    if collection is defaultdict:
+        raise TypeError("a defaultdict would lose its default_factory; annotate it as a dict")
     return value  # msgspec rejects it unless it is an instance of the class.

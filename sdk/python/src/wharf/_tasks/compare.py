@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Set
 from contextlib import suppress
 from datetime import datetime, time
@@ -68,6 +69,8 @@ class Comparison:
                 self._check_items(sent, keys, field, in_model)
             self._check_items(sent.values(), [received[key] for key in keys], field, in_model)
             return
+        if same_type and isinstance(sent, deque) and sent.maxlen != received.maxlen:
+            self.conversion = "a deque would arrive without its maxlen"
         if is_collection(sent) and is_collection(received):
             if isinstance(received, Set):
                 left: Collection[Any] = sent
