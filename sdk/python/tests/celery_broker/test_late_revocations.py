@@ -50,6 +50,21 @@ def test_a_worker_applies_the_revocations_of_its_state_file(app, worker, client,
     assert not scheduled(client, tasks)
 
 
+@full
+@pytest.mark.parametrize("through", ["mingle", "add_consumer"])
+def test_the_first_worker_of_a_queue_cancels_its_earlier_countdowns(app, worker, celery, through):
+    running = worker(app)
+    revoke(app, "id", ["late", "swept"])
+    app.send_task("echo", [1], task_id="late", countdown=3600, queue="other")
+    app.send_task("echo", [2], task_id="swept", countdown=3600)
+    running.expect("<revoked swept>")
+    if through == "mingle":
+        running = celery(app, "worker", "-P", "solo", "-Q", "other")
+    else:
+        app.control.add_consumer("other")
+    running.expect("<revoked late>")
+
+
 @pytest.mark.parametrize("pool", POOLS, indirect=True)
 @pytest.mark.parametrize(("by", "acks_late"), [("id", False), pytest.param("stamp", True, marks=full)])
 def test_a_revocation_during_a_shutdown_lasts(new_app, worker, client, namespace, tasks, tmp_path, pool, by, acks_late):
@@ -81,6 +96,34 @@ def test_a_revocation_does_not_wait_for_the_end_of_a_shutdown(app, worker, clien
     result.revoke()
     (tmp_path / "gate").touch()
     until(lambda: [each.id for each in client.list_packages(tasks, states=["CANCELLED"])] == [result.id])
+
+
+@full
+def test_a_shutdown_needs_no_further_queue(new_app, worker, node, client, namespace, tasks, tmp_path):
+    node.run("quota", "set", f"{namespace}/*", "--queues", "2")
+    app = new_app(result_backend=f"file://{tmp_path}", control_queue_expires=3600)
+    running = worker(app, pool="threads")
+    result = app.send_task("gated_retry", [str(tmp_path / "gate")])
+    running.expect("<start")
+    running.process.terminate()
+    until(lambda: any(queue.stats.workers for queue in client.list_queues(prefix=f"{namespace}/shutdown")))
+    result.revoke()
+    (tmp_path / "gate").touch()
+    assert running.wait() == 0
+    assert not scheduled(client, tasks)
+
+
+@full
+def test_a_sweep_that_hangs_does_not_prevent_the_exit(new_app, worker, tmp_path):
+    app = new_app(broker_transport_options={"timeout": 3})
+    running = worker(app, pool="threads")
+    revoke(app, "id", "late")
+    app.send_task("gate_downloads", [str(tmp_path / "never")]).get(SOON)
+    app.send_task("echo", [1], task_id="late", countdown=3600)
+    running.expect("<download>")
+    running.process.terminate()
+    assert running.wait() == 0
+    assert "may still run" in running.output
 
 
 @pytest.mark.parametrize("by", ["id", "stamp"])
@@ -123,7 +166,7 @@ def test_sweeps_cancel_exactly_the_revoked_countdowns(app, client, tasks, monkey
         return read(*args)
 
     monkeypatch.setattr("celery.worker.state.revoked", remembered)
-    monkeypatch.setattr(_countdowns, "PAGE_SIZE", 2)
+    monkeypatch.setattr(_countdowns, "FIRST_PAGE_SIZE", 2)
     with app.connection() as connection:
         broker, read = connection.connection.broker, Broker.read
         sweep = partial(sweeper.sweep, broker, [f"{tasks}-deleted", tasks])

@@ -205,6 +205,31 @@ def test_a_base_exception_fails_the_task(app, worker, client, tasks, pool):
 
 
 @full
+@pytest.mark.parametrize("pool", ["prefork", "gevent"], indirect=True)
+def test_a_cold_shutdown_returns_the_running_tasks(app, worker, client, tasks, tmp_path, pool):
+    running = worker(app, pool=pool, concurrency=2)
+    results = [app.send_task("gated", [str(tmp_path / "gate"), number]) for number in range(2)]
+    running.expect("<start", 2)
+    running.process.send_signal(signal.SIGQUIT)
+    running.wait()
+    assert client.get_queue(tasks).stats.completed == 0
+    (tmp_path / "gate").touch()
+    worker(app)
+    assert [result.get(SOON) for result in results] == [0, 1]
+
+
+def test_a_deduplicated_redelivery_is_completed(new_app, worker, node, client, tasks, tmp_path):
+    app = new_app(result_backend=f"file://{tmp_path}", worker_deduplicate_successful_tasks=True)
+    id = app.send_task("echo", [1]).id
+    with wharf.Consumer(tasks, node.addr) as consumer:
+        assert consumer.get(SOON)
+    app.backend.mark_as_done(id, 1)
+    running = worker(app)
+    assert client.wait(tasks, id, timeout=SOON).state == "COMPLETED"
+    assert "<echo" not in running.output
+
+
+@full
 def test_a_thread_settles_a_revoked_task_while_the_backend_is_down(new_app, worker, client, tasks, tmp_path):
     (results := tmp_path / "results").mkdir()
     app = new_app(result_backend=f"file://{results}")

@@ -6,64 +6,65 @@ delivers it when it is due, by when the worker may have restarted. So the worker
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import takewhile
 
 from celery.worker import state
 
 from .. import proto
+from .._api.messages import MAX_PAGE
 from .._clock import monotonic
 from ..errors import NotFound
 from . import _revoke
 from ._broker import SCHEDULED, Broker
 
-PAGE_SIZE = 100
+FIRST_PAGE_SIZE = 100
 
 
 class Sweeper:
     def __init__(self) -> None:
-        self._starts: deque[int] = deque()
-        """The next sweep reads the tasks that were created after the lowest of these revisions."""
+        self._swept: dict[str, float] = {}
+        """By queue: no task that was created up to this revision needs to be read again."""
+        self._rewinds: deque[int] = deque()
 
     def rewind(self, revision: int) -> None:
         """Any thread may call this, once the worker remembers a revocation that was broadcast at that revision."""
-        self._starts.append(revision)
+        self._rewinds.append(revision)
 
     def sweep(self, broker: Broker, queues: Iterable[str]) -> float:
-        """Returns the seconds spent on searching. After an error, the next sweep reads the same tasks."""
-        since = min((self._starts.popleft() for _ in range(len(self._starts))), default=None)
+        """Returns the seconds spent on searching. A queue that the last sweep did not have is read in full."""
+        rewound = min((self._rewinds.popleft() for _ in range(len(self._rewinds))), default=math.inf)
         if not (state.revoked or state.revoked_stamps):
+            self._swept = dict.fromkeys(queues, math.inf)
             return 0
-        try:
-            reads = list(_read_queues(broker, queues))
-            started = monotonic()
-            revoked = [] if since is None else list(_revoked(_scheduled_after(broker, reads, since)))
-            seconds = monotonic() - started
-            _revoke.revoke_found(broker, revoked)
-            since = reads[0].revision if reads else since
-            return seconds
-        finally:
-            if since is not None:
-                self.rewind(since)
+        self._swept = {queue: min(self._swept.get(queue, 0), rewound) for queue in queues}
+        seconds = 0.0
+        for queue, since in self._swept.items():
+            with suppress(NotFound):
+                read = broker.read(proto.GetQueueRequest(name=queue), proto.GetQueueResponse)
+                if read.queue.stats.scheduled and read.revision > since:
+                    started = monotonic()
+                    revoked = list(_revoked(_scheduled_after(broker, read.queue, since)))
+                    seconds += monotonic() - started
+                    _revoke.revoke_found(broker, revoked)
+                self._swept[queue] = read.revision
+        return seconds
 
 
-def _read_queues(broker: Broker, queues: Iterable[str]) -> Iterator[proto.GetQueueResponse]:
-    for queue in queues:
-        with suppress(NotFound):
-            yield broker.read(proto.GetQueueRequest(name=queue), proto.GetQueueResponse)
-
-
-def _scheduled_after(broker: Broker, reads: list[proto.GetQueueResponse], revision: int) -> Iterator[proto.Package]:
-    for queue in (read.queue for read in reads if read.queue.stats.scheduled and read.revision > revision):
-        request = proto.SearchPackagesRequest(
-            filter=proto.PackageFilter(queue=queue.name, states=[SCHEDULED]),
-            newest_first=True,
-            page_size=min(queue.stats.scheduled, PAGE_SIZE),  # The server reads the queue until the page is full.
-        )
-        found = (each.package for page in broker.pages(request, proto.SearchPackagesResponse) for each in page.packages)
-        yield from takewhile(lambda package: package.create_revision > revision, found)
+def _scheduled_after(broker: Broker, queue: proto.Queue, revision: float) -> Iterator[proto.Package]:
+    request = proto.SearchPackagesRequest(
+        filter=proto.PackageFilter(queue=queue.name, states=[SCHEDULED]),
+        newest_first=True,
+        page_size=min(queue.stats.scheduled, FIRST_PAGE_SIZE),  # The server reads the queue until the page is full.
+    )
+    for page in broker.pages(request, proto.SearchPackagesResponse):
+        for found in page.packages:
+            if found.package.create_revision <= revision:
+                return
+            yield found.package
+        request.page_size = MAX_PAGE
 
 
 def _revoked(packages: Iterable[proto.Package]) -> Iterator[proto.Package]:

@@ -57,6 +57,19 @@ def _on_failure(original: Any, request: Any, exc_info: Any, *args: Any, **kwargs
         return original(request, exc_info, *args, **kwargs)
 
 
+def was_killed(result: object) -> bool:
+    """The gevent and eventlet pools report a killed greenlet as a success. A real one begins with 0, not False."""
+    return isinstance(result, tuple) and result[0] is False and result[1:] == (None, None)
+
+
+def requeue_killed(request: Any) -> None:
+    """Unless Celery has cancelled the task, as in a cold shutdown, this counts as an attempt."""
+    _record(request.message, "GreenletExit", "the task's greenlet was killed")
+    request.message.killed_process = request in state.active_requests
+    state.task_ready(request)
+    request.reject(requeue=True)
+
+
 def _on_timeout(original: Any, request: Any, soft: bool, timeout: float) -> Any:
     if soft or not _is_unsettled(request):
         return original(request, soft, timeout)

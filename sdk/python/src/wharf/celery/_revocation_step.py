@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 from celery import bootsteps
-from kombu.exceptions import OperationalError
 
+from .._clock import monotonic
 from . import _follow_ups, _revoke, _shutdown
+from ._broker import Broker
 from ._countdowns import Sweeper
 from ._message import Message
 
@@ -22,6 +24,8 @@ MIN_PAUSE_SECONDS = 1
 MAX_PAUSE_SECONDS = 30
 SEARCH_SHARE = 0.01
 """The share of its time for which a worker keeps the cluster searching."""
+_WARNING = "could not %s, so a task that is sent after its revocation may still run: %s"
+_RECEIVE, _SWEEP = "receive commands during the shutdown", "check the new countdowns"
 
 log = logging.getLogger("wharf")
 
@@ -35,32 +39,37 @@ class Revocations(bootsteps.StartStopStep):
         self._sweeper, self._is_ending = Sweeper(), threading.Event()
         self._thread = threading.Thread(target=self._run, name="wharf-revocations", daemon=True)
         self._listener: _shutdown.Listener | None = None
-        if consumer.controller.statedb:  # Tasks may have been sent while no worker was running.
-            self._sweeper.rewind(0)
+        self._failing: set[str] = set()
 
     def include_if(self, consumer: Any) -> bool:
         is_wharf = consumer.conninfo.transport.driver_type == "wharf"
         return bool(is_wharf and consumer.app.conf.worker_enable_remote_control)
 
     def start(self, consumer: Any) -> None:
-        """Celery calls this after each reconnect too."""
+        """Celery calls this after each reconnect too, when mingle may have brought revocations of any age."""
         self._tasks = consumer.task_consumer
+        self._broker: Broker = self._tasks.channel.connection.broker
+        self._sweeper.rewind(0)
         if self._thread.ident is None:
             self._thread.start()
 
     def close(self, consumer: Any) -> None:
         """The shutdown begins."""
-        try:
-            self._listener = _shutdown.Listener(consumer, self.command_handled)
-        except OperationalError as error:
-            log.warning(_shutdown.UNREAD_WARNING, error)
+        listener = _shutdown.Listener(consumer, self.command_handled)
+        with self._attempt(_RECEIVE):
+            listener.read()
+        self._listener = listener
 
-    def shutdown(self, consumer: Any) -> None:
-        """The pool has stopped. Without a listener the cluster is unreachable, which must not delay the exit."""
+    @contextmanager
+    def ending(self) -> Iterator[None]:
+        """Runs the last sweep while the worker disconnects, so that it holds no tasks back."""
+        started = monotonic()
         self._is_ending.set()
-        if self._listener:
-            self._thread.join()
-            self._listener.close()
+        yield
+        if self._thread.is_alive():
+            self._thread.join(started + self._broker.settings.timeout - monotonic())
+            if self._thread.is_alive():
+                log.warning(_WARNING, _SWEEP, "the transport's `timeout` has passed, and the worker is exiting")
 
     def command_handled(self, command: Mapping[str, Any], message: Message) -> None:
         if labels := _revoke.revoked_labels(command):
@@ -68,16 +77,25 @@ class Revocations(bootsteps.StartStopStep):
             _follow_ups.command_handled(labels, message)
 
     def _run(self) -> None:
-        is_last = is_failing = False
+        is_last = False
         while not is_last:
-            is_last, seconds, broker = self._is_ending.is_set(), 0.0, self._tasks.channel.connection.broker
-            try:
-                if self._listener:
+            is_last, seconds, broker = self._is_ending.is_set(), 0.0, self._broker
+            if self._listener:
+                with self._attempt(_RECEIVE):
                     self._listener.read(is_last)
+            with self._attempt(_SWEEP):
                 seconds = self._sweeper.sweep(broker, [broker.queue(queue.name) for queue in self._tasks.queues])
-                is_failing = False
-            except Exception as error:
-                if is_last or not is_failing:
-                    log.warning("could not check whether new tasks are revoked: %s", error)
-                is_failing = True
             self._is_ending.wait(min(max(seconds / SEARCH_SHARE, MIN_PAUSE_SECONDS), MAX_PAUSE_SECONDS))
+        if self._listener:
+            self._listener.close()
+
+    @contextmanager
+    def _attempt(self, action: str) -> Iterator[None]:
+        """Logs only the first of a series of errors."""
+        try:
+            yield
+            self._failing.discard(action)
+        except Exception as error:
+            if action not in self._failing:
+                log.warning(_WARNING, action, error)
+            self._failing.add(action)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections import deque
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import datetime, timedelta, timezone
 from functools import cache, partial
 from typing import Any
@@ -60,6 +60,7 @@ def _patch() -> None:
     Request.on_retry = wrap(Request.on_retry, _on_retry)
     Node.handle_message = wrap(Node.handle_message, _handle_message)
     Consumer.update_strategies = wrap(Consumer.update_strategies, _update_strategies)
+    Consumer.shutdown = wrap(Consumer.shutdown, _shutdown)
     AsynPool.flush = wrap(AsynPool.flush, _flush)
     BasePool.apply_async = wrap(BasePool.apply_async, _apply_async)
     Panel.data["revoke"] = wrap(Panel.data["revoke"], _revoke_held)
@@ -71,6 +72,12 @@ def _stop(worker: Any) -> None:
         log.warning("an operator has drained this worker; shutting down")
         state.should_stop = os.EX_OK
         worker_shutting_down.send(sender=worker.hostname, sig="SIGTERM", how="Warm", exitcode=os.EX_OK)
+
+
+def _shutdown(original: Any, consumer: Any) -> None:
+    """The pool has stopped."""
+    with step.ending() if (step := getattr(consumer, "wharf_revocations", None)) else nullcontext():
+        original(consumer)
 
 
 def _mingle(original: Any, *args: Any) -> None:
@@ -207,7 +214,9 @@ def _apply_async(original: Any, pool: Any, target: Any, *args: Any, **options: A
 
     def finish(result: Any) -> None:
         """These pools report a `BaseException` to `on_success`, which cannot handle it and would keep the lease."""
-        if started:
+        if started and _outcome.was_killed(result) and not message.revocation:
+            _outcome.requeue_killed(request)
+        elif started:
             (request.on_failure if isinstance(result, ExceptionInfo) else succeed)(result)
 
     options.update(accept_callback=start, callback=finish)
