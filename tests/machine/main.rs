@@ -13,6 +13,7 @@
 //! - `alerts`: their limits, and that every event is reported.
 //! - `fairness`: equal workers get equal shares.
 //! - `starvation`: every kind and group makes progress under a load that never ends.
+//! - `rate_refunds`: only the leases that a batch worker starts count against a rate limit.
 //! - `memory`: the memory budget covers what packages allocate.
 //! - `fixtures`: stored bytes must always decode.
 //! - `logs`: recorded logs must always replay to the same states.
@@ -37,6 +38,7 @@ mod model;
 mod parse;
 mod pipelines;
 mod random;
+mod rate_refunds;
 mod render;
 mod scheduling;
 mod scripts;

@@ -292,6 +292,10 @@ impl Machine {
         {
             return Err(Reject::LeaseLost { current: self.state.packages.at(slot).fence });
         }
+        // Only the worker's own message shows whether it has started the package.
+        if session.is_some() {
+            self.refund_tokens(slot);
+        }
         self.detach_lease(slot);
         self.settle(slot, Settlement::Released);
         let holder = self.state.sessions.at_mut(number);

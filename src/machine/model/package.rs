@@ -130,7 +130,8 @@ pub struct Extra {
     pub from_schedule: bool,
     /// Dead letters and redriven copies inherit it.
     pub(crate) authority: Option<KeptAuthority>,
-    /// When the current lease started to count against `max_run`, if it has.
+    /// When the current lease started to count against `max_run`, if it has. For a lease that waits for a batch's slot: when
+    /// it took its rate limit tokens.
     pub leased: Option<LeaseStart>,
     pub finish: Wall,
     /// The last holder's name, kept once it is finished.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use wharf_base::proto::v1::Cause;
 use wharf_client::{GroupLimits, Package, Queue, RateLimit};
 
 use super::Key;
@@ -17,6 +18,8 @@ pub const DEBOUNCED: &str = "debounced";
 pub const PER_KIND: &str = "per-kind";
 /// Label: the package was restored from a backup.
 pub const RESTORED: &str = "restored";
+/// The name of the worker with a batch handler.
+pub const BATCH_WORKER: &str = "batches";
 
 /// A package after a state change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,19 +37,25 @@ pub struct Transition {
     pub batch: String,
     /// It was moved to another queue.
     pub moved: bool,
+    /// The holder of its lease.
+    pub worker: String,
+    /// Its worker has released it.
+    pub released: bool,
     pub after: Vec<Key>,
     pub labels: BTreeMap<String, String>,
 }
 
-impl From<Package> for Transition {
-    fn from(package: Package) -> Self {
+impl Transition {
+    pub fn new(package: Package, cause: Cause) -> Self {
         Self {
+            released: matches!(cause, Cause::Released | Cause::Drained),
             state: package.state().as_str_name().to_owned(),
             queue: package.queue,
             id: package.id,
             revision: package.revision,
             create_revision: package.create_revision,
             fence: package.fence,
+            worker: package.worker,
             kind: package.kind,
             group: package.group_key,
             unique_key: package.unique_key,

@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 use wharf_client::{Attribute, AttributeEvent, Client, Watch};
 
 use super::scheduling;
+use crate::history::scheduling::Transition;
 use crate::history::{Event, Key, Recorder};
 
 /// How often an idle watch checks whether it has reached its goal.
@@ -67,7 +68,7 @@ async fn follow(client: Client, recorder: Recorder, wanted: watch::Receiver<Opti
                 // These packages can be reordered and can finish twice, so they have their own checkers.
                 if package.queue.starts_with(scheduling::NAMESPACE) {
                     if package.queue.starts_with(scheduling::MIXED) {
-                        named.record(Event::Changed(Box::new(package.into())));
+                        named.record(Event::Changed(Box::new(Transition::new(package, event.cause()))));
                     }
                     continue;
                 }

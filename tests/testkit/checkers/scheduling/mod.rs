@@ -11,7 +11,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Violation, is_terminal};
-use crate::history::scheduling::{DEBOUNCED, FlowSettings, PER_KIND, RESTORED, SENT_US, SEQUENCE, Transition};
+use crate::history::scheduling::{
+    BATCH_WORKER, DEBOUNCED, FlowSettings, PER_KIND, RESTORED, SENT_US, SEQUENCE, Transition,
+};
 use crate::history::{Event, History};
 
 pub const GROUP_ORDER: &str = "groups run in order";
@@ -153,8 +155,8 @@ struct Replay<'a> {
     entered: BTreeMap<u64, u64>,
     /// No later change can have happened before this time.
     earliest_us: u64,
-    /// The earliest possible time of each lease, by revision of the settings and by group.
-    starts: BTreeMap<(u64, Option<&'a str>), Vec<u64>>,
+    /// The earliest possible time of each lease, by revision of the settings, by group and by its own revision.
+    starts: BTreeMap<(u64, Option<&'a str>), BTreeMap<u64, u64>>,
 }
 
 impl<'a> Replay<'a> {
@@ -164,7 +166,14 @@ impl<'a> Replay<'a> {
         settings: Option<&FlowSettings>,
         seen_us: u64,
     ) -> Vec<(&'static str, String)> {
-        if self.packages.remove(&package.create_revision).is_none_or(|before| before.state == "CANCELLED") {
+        let before = self.packages.remove(&package.create_revision);
+        // A watch does not show whether the batch had started it.
+        if let Some(lease) = before.filter(|lease| package.released && lease.worker == BATCH_WORKER) {
+            for starts in self.starts.values_mut() {
+                starts.remove(&lease.revision);
+            }
+        }
+        if before.is_none_or(|before| before.state == "CANCELLED") {
             self.entered.insert(package.create_revision, package.revision);
         }
         self.earliest_us = self.earliest_us.max(package.number(SENT_US).unwrap_or_default());
@@ -173,10 +182,16 @@ impl<'a> Replay<'a> {
             found.extend([(UNIQUE_KEY, self.concurrent_key(package)), (DEPENDENCIES, self.early_start(package))]);
             if let Some(settings) = settings {
                 found.push((KIND_LIMIT, self.excess_of_kind(package, settings)));
-                found.push((RATE_LIMIT, self.excess_start((settings.revision, None), settings.rate, seen_us)));
+                found.push((
+                    RATE_LIMIT,
+                    self.excess_start(package.revision, (settings.revision, None), settings.rate, seen_us),
+                ));
                 if !package.group.is_empty() {
                     let bucket = (settings.revision, Some(package.group.as_str()));
-                    found.push((RATE_LIMIT, self.excess_start(bucket, settings.of_group(&package.group).1, seen_us)));
+                    found.push((
+                        RATE_LIMIT,
+                        self.excess_start(package.revision, bucket, settings.of_group(&package.group).1, seen_us),
+                    ));
                     found.push((GROUP_ORDER, self.out_of_order(package, settings)));
                 }
             }
@@ -246,6 +261,7 @@ impl<'a> Replay<'a> {
     /// that interval.
     fn excess_start(
         &mut self,
+        revision: u64,
         bucket: (u64, Option<&'a str>),
         (rate, burst): (u32, u32),
         seen_us: u64,
@@ -254,8 +270,8 @@ impl<'a> Replay<'a> {
             return None;
         }
         let starts = self.starts.entry(bucket).or_default();
-        starts.push(self.earliest_us);
-        starts.iter().rev().zip(1..).find_map(|(from_us, count): (_, u64)| {
+        starts.insert(revision, self.earliest_us);
+        starts.values().rev().zip(1..).find_map(|(from_us, count): (_, u64)| {
             let span_us = seen_us.saturating_sub(*from_us) + MARGIN_US;
             (count > u64::from(burst) + (span_us * u64::from(rate)).div_ceil(1_000_000))
                 .then(|| format!("{count} starts in {} ms exceed {rate}/s with a burst of {burst}", span_us / 1_000))

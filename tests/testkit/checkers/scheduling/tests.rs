@@ -17,6 +17,8 @@ fn violated(settings: &FlowSettings, changes: &str) -> Vec<&'static str> {
             match word.split_once('=').unwrap() {
                 ("group", value) => package.group = value.into(),
                 ("kind", value) => package.kind = value.into(),
+                ("worker", value) => package.worker = value.into(),
+                ("released", _) => package.released = true,
                 ("key", value) => package.unique_key = value.into(),
                 ("batch", value) => package.batch = value.into(),
                 ("after", value) => package.after.push(Key::new("", value)),
@@ -55,6 +57,9 @@ fn each_rule_rejects_a_violation_and_accepts_its_exceptions() {
         (unordered, "a READY group=g, b LEASED group=g", Some(GROUP_ORDER)),
         (unordered, "a READY group=g kind=other, b LEASED group=g", None),
         (limited, "a LEASED, b LEASED, c LEASED", Some(RATE_LIMIT)),
+        (limited, "a LEASED worker=batches, a READY released=, b LEASED, c LEASED", None),
+        (limited, "a LEASED worker=batches, a READY, b LEASED, c LEASED", Some(RATE_LIMIT)),
+        (limited, "a LEASED, a READY released=, b LEASED, c LEASED", Some(RATE_LIMIT)),
         (per_group, "a LEASED group=g, b LEASED group=g, c LEASED group=g", Some(RATE_LIMIT)),
         (per_group, "a LEASED group=g, b LEASED group=g, c LEASED group=h", None),
         (strict, "a LEASED key=k, b READY key=k", Some(UNIQUE_KEY)),

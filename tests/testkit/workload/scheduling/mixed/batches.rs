@@ -7,6 +7,7 @@ use wharf_client::{Completion, Delivery, Error, Failure, QueueSettings};
 
 use super::{Feature, Mixed};
 use crate::checkers::scheduling::INNOCENT;
+use crate::history::scheduling::BATCH_WORKER;
 use crate::workload::scheduling::{KIND, LIMITED_KIND, MIXED, POLL_EVERY, SECOND, compared, job};
 
 pub(super) const BATCHED: &str = "scheduling/mixed-batched";
@@ -29,7 +30,7 @@ impl Mixed {
 
     pub(super) async fn work_in_batches(self: Arc<Self>) {
         while self.has(Feature::BatchHandler) {
-            let worker = self.shared.client.worker([MIXED, BATCHED]).name("batches").kind(KIND).kind(LIMITED_KIND);
+            let worker = self.shared.client.worker([MIXED, BATCHED]).name(BATCH_WORKER).kind(KIND).kind(LIMITED_KIND);
             let mixed = self.clone();
             drop(worker.build().run_batches(3, POLL_EVERY, move |batch| mixed.clone().handle_batch(batch)).await);
             sleep(POLL_EVERY).await;
