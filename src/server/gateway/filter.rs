@@ -9,7 +9,11 @@ use super::error::Error;
 const SCOPE: &[&str] =
     &["queue", "originQueue", "origin_queue", "allQueues", "all_queues", "maxRevision", "max_revision"];
 
-/// Refuses a request with an empty list, or whose filter has conditions, all of which are empty.
+/// These fields come from an earlier list, count or group of failures, whose filter the caller may repeat unchanged.
+const REVIEWED: &[&str] = &["ids", "errorPattern", "error_pattern", "maxRevision", "max_revision"];
+
+/// Refuses a request with an empty list, or with an empty or null condition. Beside a [`REVIEWED`] field, some conditions
+/// may be empty, but not all.
 pub fn check_not_empty(descriptor: &MessageDescriptor, request: &[u8]) -> Result<(), Error> {
     let request: Value = serde_json::from_slice(request).map_err(|error| Error::bad_field("body", error))?;
     let filter = descriptor.get_field_by_name("filter").and_then(|field| field.kind().as_message().cloned());
@@ -26,19 +30,28 @@ pub fn check_not_empty(descriptor: &MessageDescriptor, request: &[u8]) -> Result
             return Err(Error::bad_field(&format!("{prefix}{name}"), problem));
         }
     }
-    let fields = request["filter"].as_object().into_iter().flatten();
-    let given: Vec<_> = fields.filter(|(name, value)| !SCOPE.contains(&name.as_str()) && !value.is_null()).collect();
-    let is_empty = |(name, value): &(&String, &Value)| match value {
+    let fields = || request["filter"].as_object().into_iter().flatten();
+    let is_reviewed = fields().any(|field @ (name, value)| {
+        REVIEWED.contains(&name.as_str()) && !is_unset(field) && value != "0" && value != 0
+    });
+    let conditions = || fields().filter(|(name, value)| !SCOPE.contains(&name.as_str()) && !value.is_null());
+    let refused = match is_reviewed {
+        true => conditions().next().filter(|_| conditions().all(is_unset)),
+        // Without a queue, the service requires another scope.
+        false => fields().find(|field| is_unset(*field) && field.0 != "queue"),
+    };
+    refused.map_or(Ok(()), |(name, _)| {
+        let problem = "is empty, so the action would apply regardless of it. If you want that, omit the empty fields";
+        Err(Error::bad_field(&format!("filter.{name}"), problem))
+    })
+}
+
+fn is_unset((name, value): (&String, &Value)) -> bool {
+    match value {
+        Value::Null => true,
         Value::Object(entries) => entries.is_empty(),
         // The empty pattern selects the failures without a message.
-        _ => value.as_str() == Some("") && !matches!(name.as_str(), "errorPattern" | "error_pattern"),
-    };
-    match given.first() {
-        Some((name, _)) if given.iter().all(is_empty) => Err(Error::bad_field(
-            &format!("filter.{name}"),
-            "is empty, so the action would apply to every package. If you want that, omit the empty fields",
-        )),
-        _ => Ok(()),
+        _ => value == "" && !matches!(name.as_str(), "errorPattern" | "error_pattern"),
     }
 }
 
@@ -72,6 +85,13 @@ mod tests {
             (r#""maxRevision":"7""#, true),
             (r#""ids":["a"],"kind":"""#, true),
             (r#""errorPattern":"""#, true),
+            (r#""errorPattern":null"#, false),
+            (r#""groupKey":null"#, false),
+            (r#""originQueue":"""#, false),
+            (r#""states":["DEAD"],"groupKey":"""#, false),
+            (r#""states":["DEAD"],"labels":{},"maxRevision":"0""#, false),
+            (r#""states":["DEAD"],"groupKey":"","maxRevision":"7""#, true),
+            (r#""errorPattern":"e","originQueue":"","labels":{},"maxRevision":"0""#, true),
             (r#""ids":[],"conditions":["DEAD"]"#, false),
             (r#""states":[],"kind":"k""#, false),
         ] {
