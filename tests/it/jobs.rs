@@ -52,11 +52,42 @@ async fn a_purge_of_dead_jobs_warns_of_stranded_packages() {
 }
 
 #[tokio::test]
-async fn wait_shows_the_original_time_of_a_redriven_job() {
+async fn other_ways_to_remove_a_dead_letter_warn_of_stranded_packages() {
+    let ctx = outage().await;
+    run(&ctx, "wharf submit orders --id live x").await.ok();
+    for (command, warns) in [
+        ("cancel dead --state ready", true),
+        ("cancel dead --all", true),
+        ("purge dead --state ready", true),
+        ("queue delete dead", true),
+        ("cancel orders --all", false),
+        ("purge orders --id live", false),
+    ] {
+        let done = run(&ctx, &format!("wharf {command} --dry-run")).await;
+        done.ok();
+        assert_eq!(done.err.contains("1 package stranded"), warns, "{command}: {}", done.err);
+    }
+}
+
+#[tokio::test]
+async fn a_restore_reports_that_the_queue_was_paused() {
+    let ctx = setup(&[]).await;
+    let script = "wharf queue create held
+        wharf queue pause held
+        wharf backup create saved
+        wharf backup restore saved --queue held --to new";
+    let done = run(&ctx, script).await;
+    done.ok();
+    assert!(done.err.contains("queue held was paused in the backup, but new is not"), "{}", done.err);
+}
+
+#[tokio::test]
+async fn retry_and_wait_show_the_original_time_of_a_redriven_job() {
     let ctx = outage().await;
     let created = |command: &str| format!("wharf {command} orders a | grep '^ *created' | awk '{{print $2}}'");
     let original = run(&ctx, &created("get")).await.ok().to_owned();
-    run(&ctx, "wharf retry orders a; wharf queue seal orders; wharf work orders --exec true").await.ok();
+    assert_eq!(run(&ctx, &created("retry")).await.ok(), original);
+    run(&ctx, "wharf queue seal orders; wharf work orders --exec true").await.ok();
     assert!(!original.is_empty());
     assert_eq!(run(&ctx, &created("wait")).await.ok(), original);
 }

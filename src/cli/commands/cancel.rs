@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use wharf_client::selection::Action;
+use wharf_client::selection::{Action, PackageFilter};
 use wharf_client::{Client, Error, Package, State};
 
 use crate::exit::{self, Exit, Failure, usage};
@@ -12,7 +12,7 @@ use crate::input::consent::{self, Consent};
 use crate::input::filter::FilterFlags;
 use crate::output::{self, rows};
 use crate::tools::packages;
-use crate::tools::selection::{ALSO_CANCELS, change, is_narrowed, of_queue};
+use crate::tools::selection::{ALSO_CANCELS, change, is_narrowed, note_stranded_by_cancel, of_queue};
 
 /// Cancel unfinished packages. A worker that is running one is asked to stop.
 #[derive(Args, Debug)]
@@ -71,6 +71,7 @@ impl Cancel {
         if if_revision.is_some() {
             return Err(usage("--if-revision needs an ID and no filters; use --max-revision").into());
         }
+        note_stranded_by_cancel(client, filter.clone()).await;
         change(client, &filter, Action::Cancel(reason), consent, output.output).await
     }
 }
@@ -89,6 +90,9 @@ struct ById {
 
 impl ById {
     async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        if self.consent.dry_run || self.ids.len() > 1 {
+            note_stranded_by_cancel(client, PackageFilter { ids: self.ids.clone(), ..of_queue(&self.queue) }).await;
+        }
         if self.consent.dry_run {
             return self.show(client).await;
         }

@@ -12,7 +12,7 @@ use crate::input::args::{self, Output};
 use crate::input::consent::{self, Consent};
 use crate::input::{flow, resource};
 use crate::output::{self, rows};
-use crate::tools::selection::{Purge, note_dead_letters, of_queue};
+use crate::tools::selection::{Purge, note_dead_letters, note_stranded, of_queue};
 use crate::tools::{owners, packages};
 use crate::units::{self, Rate};
 
@@ -394,6 +394,9 @@ impl Delete {
             self.name,
             consent::packages(open)
         );
+        if open > 0 {
+            note_stranded(client, &of_queue(&self.name)).await;
+        }
         if self.consent.dry_run {
             output::note(format_args!("this would {what}"));
             if open > 0 && !self.force {

@@ -11,6 +11,7 @@ use crate::input::args::{self, Output};
 use crate::input::consent::Consent;
 use crate::input::filter::FilterFlags;
 use crate::output::{self, Format, rows};
+use crate::tools::job_record::show_record;
 use crate::tools::packages;
 use crate::tools::selection::{change, current_copies, is_narrowed, is_unsupported, of_queue, origin_of};
 
@@ -74,7 +75,7 @@ impl Retry {
                 None if self.now => run_now(client, &filter.queue, id).await?,
                 None => retry(client, &filter.queue, id, self.if_revision).await?,
             };
-            output::one(self.output.output, &rows::Package::from(package))?;
+            show_record(client, self.output.output, package, rows::Package::from).await?;
             return Ok(Exit::Ok);
         }
         if self.from_step.is_some() {

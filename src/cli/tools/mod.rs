@@ -4,6 +4,7 @@ pub mod authority;
 pub mod components;
 pub mod damage;
 pub mod http;
+pub mod job_record;
 pub mod local;
 pub mod nodes;
 pub mod owners;

@@ -82,6 +82,9 @@ pub async fn restore(
 
 /// Pauses the groups before their packages arrive, for the time that each had left.
 async fn restore_pauses(client: &Client, state: &Machine, from: &str, to: &str) -> anyhow::Result<()> {
+    if state.queue(from).is_ok_and(|queue| queue.paused) || state.pauses(from).resume.is_some() {
+        output::note(format_args!("queue {from} was paused in the backup, but {to} is not; see `wharf queue pause`"));
+    }
     let (groups, _) = state.groups(from, "", true, usize::MAX).unwrap_or_default();
     for group in groups {
         let left = group.resume.map(|end| Duration::from_millis(end.0.saturating_sub(state.wall().0).max(1)));

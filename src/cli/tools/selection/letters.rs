@@ -14,17 +14,29 @@ fn can_match_dead(filter: &PackageFilter) -> bool {
     allows(&filter.conditions, Condition::Dead.into()) && allows(&filter.states, State::Dead.into())
 }
 
-/// Warns that a purge of dead jobs also affects their dependents, which can be in any queue.
+/// Warns that removing dead jobs also affects their dependents, which can be in any queue.
 pub async fn note_stranded(client: &Client, filter: &PackageFilter) {
-    if can_match_dead(filter)
+    let dead = PackageFilter { conditions: vec![Condition::Dead.into()], ..filter.clone() };
+    if (filter.conditions.is_empty() || filter.conditions.contains(&Condition::Dead.into()))
+        && client.count_packages(&dead.into()).await.is_ok_and(|counted| counted.count > 0)
         && let Ok(queues) = client.list_queues("").await
         && let count @ 1.. =
             queues.iter().filter_map(|queue| queue.stats.as_ref()).map(|stats| stats.stranded).sum::<u64>()
     {
         output::note(format_args!(
-            "{} stranded: any that depend on a purged job lose their payloads; see `wharf list --all-queues --stranded`",
+            "{} stranded in all queues: any that depend on these dead jobs lose their payloads; see `wharf list \
+             --all-queues --stranded`",
             consent::packages(count)
         ));
+    }
+}
+
+/// As [`note_stranded`]. Of the dead jobs, a cancellation takes only the dead letters that wait in the named queue.
+pub async fn note_stranded_by_cancel(client: &Client, mut filter: PackageFilter) {
+    let waiting = [State::Scheduled, State::Ready].map(i32::from).into_iter();
+    filter.states = waiting.filter(|state| filter.states.is_empty() || filter.states.contains(state)).collect();
+    if !filter.queue.is_empty() && !filter.states.is_empty() {
+        note_stranded(client, &filter).await;
     }
 }
 

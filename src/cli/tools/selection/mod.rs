@@ -11,7 +11,9 @@ use wharf_client as client;
 use wharf_client::selection::PackageFilter;
 
 pub use self::action::{ALSO_CANCELS, change, note_retrying};
-pub use self::letters::{current_copies, dead_letters, note_dead_letters, note_stranded, origin_of};
+pub use self::letters::{
+    current_copies, dead_letters, note_dead_letters, note_stranded, note_stranded_by_cancel, origin_of,
+};
 pub use self::purge::Purge;
 
 /// A filter that selects a whole queue.

@@ -33,7 +33,10 @@ fn of_quota(quota: &str, limit: u64, unit: &str) -> Parts {
     let (what, remedy) = match unit {
         "ceiling" => ("bytes of accepted work", "Let workers catch up, purge packages, or raise `--ceiling`"),
         "queues" => ("queues", "Use fewer queues"),
-        "memory" => ("bytes of the cluster's memory budget now", "Retry when workers have caught up"),
+        "memory" => (
+            "bytes of the cluster's memory budget now",
+            "Retry when workers have caught up, or remove unused limits and pauses of groups",
+        ),
         "ids" => ("ids of the cluster's deduplication budget now", "Retry later, or shorten `dedup_window`"),
         _ => (unit, "This request and all unfinished and DEAD packages count. Let workers catch up, or purge packages"),
     };
