@@ -17,7 +17,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from networks import NODES, Cluster, delay
+from networks import NODES, ROUND_TRIP_SECONDS, Cluster, delay
 from support import REPOSITORY, eventually, free_addresses
 
 PAGE = (REPOSITORY / "docs/operations/standby.md").read_text()
@@ -123,6 +123,7 @@ class Drill:
 
     def replace(self) -> None:
         self.stop(STANDBY)
+        time.sleep(ROUND_TRIP_SECONDS)  # Until then, the leader may use its connection to the old process.
         self.start_empty(STANDBY)
         self.cluster.wharf(f"cluster replace {STANDBY} --peer {self.cluster.public_peers[STANDBY]}")
         assert self.status(STANDBY)["role"] == "standby"
