@@ -147,6 +147,10 @@ def test_mistakes_in_definitions():
 
 
 def test_a_collection_does_not_lose_its_behaviour_silently():
+    (moved := OrderedDict(a=1, b=2)).move_to_end("a")
+    with pytest.raises(wharf.BadArguments, match="order"):
+        run_task(echo(list[OrderedDict[str, int]]), [moved])
+    assert list(run_task(echo(OrderedDict[str, int]), moved.copy())) == ["b", "a"]
     with pytest.warns(wharf.ArgumentConverted, match="maxlen"):
         run_task(echo(deque[int]), deque([1], 5))
     with pytest.raises(wharf.BadArguments, match="default_factory"):

@@ -83,7 +83,7 @@ class Codec:
     def _round_trip(self, value: object) -> tuple[object, str | None]:
         received = self.load(plain := self._dump(value))
         # Plain JSON needs no walk in Python.
-        if type(value) is type(plain) and value == plain == received:
+        if type(value) is type(plain) and value == plain == received == value:  # OrderedDicts compare their order.
             return plain, None
         return plain, self._compare(value, received)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Set
 from contextlib import suppress
 from datetime import datetime, time
@@ -63,6 +63,8 @@ class Comparison:
             received = list(received)
         if isinstance(sent, Mapping) and isinstance(received, Mapping):
             keys = sent if sent.keys() == received.keys() else received
+            if same_type and isinstance(sent, OrderedDict) and keys is sent and list(sent) != list(received):
+                raise TypeError("an OrderedDict would lose the order that move_to_end has set; pass its copy()")
             if keys is received and not in_model and _json_keys(sent) == _json_keys(received):
                 self.conversion = "keys would arrive as another type"
             else:
