@@ -11,7 +11,7 @@ from support import SOON, until
 from wharf import proto
 from wharf.celery import _countdowns
 from wharf.celery._broker import Broker
-from wharf.errors import Unavailable
+from wharf.errors import PermissionDenied, Unavailable
 
 full = pytest.mark.full
 STAMP = {"stamped_headers": ["order"], "order": "a"}
@@ -137,6 +137,20 @@ def test_a_retry_that_is_reported_before_its_task_ends_stays_revoked(new_app, wo
     (tmp_path / "end").touch()
     client.wait(tasks, result.id, timeout=SOON)
     assert result.state == "REVOKED"
+
+
+def test_an_unreadable_queue_does_not_stop_the_sweep(app, client, tasks, monkeypatch):
+    def read(broker, request, *args):
+        if request == proto.GetQueueRequest(name="secret"):
+            raise PermissionDenied("secret")
+        return original(broker, request, *args)
+
+    original = Broker.read
+    monkeypatch.setattr("celery.worker.state.revoked", {app.send_task("echo", countdown=3600).id})
+    monkeypatch.setattr(Broker, "read", read)
+    with app.connection() as connection, pytest.raises(PermissionDenied):
+        _countdowns.Sweeper().sweep(connection.connection.broker, ["secret", tasks])
+    assert not scheduled(client, tasks)
 
 
 @pytest.mark.parametrize("seed", range(3))

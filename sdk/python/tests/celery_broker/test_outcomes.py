@@ -210,12 +210,27 @@ def test_a_cold_shutdown_returns_the_running_tasks(app, worker, client, tasks, t
     running = worker(app, pool=pool, concurrency=2)
     results = [app.send_task("gated", [str(tmp_path / "gate"), number]) for number in range(2)]
     running.expect("<start", 2)
+    # Celery cancels only the tasks whose start it has read.
+    until(lambda: len((app.control.inspect(limit=1).active() or {}).get("w@test", ())) == 2)
     running.process.send_signal(signal.SIGQUIT)
     running.wait()
     assert client.get_queue(tasks).stats.completed == 0
     (tmp_path / "gate").touch()
     worker(app)
     assert [result.get(SOON) for result in results] == [0, 1]
+
+
+@full
+@pytest.mark.parametrize("pool", ["prefork", "gevent"], indirect=True)
+def test_a_terminated_task_is_not_delivered_again(app, worker, client, tasks, tmp_path, pool):
+    running = worker(app, pool=pool)
+    result = app.send_task("gated", [str(tmp_path / "never"), 1])
+    running.expect("<start")
+    until(lambda: app.control.ping(limit=1))
+    fence = client.get(tasks, result.id).fence
+    result.revoke(terminate=True)
+    package = client.wait(tasks, result.id, timeout=SOON)
+    assert (package.state, package.fence) == ("CANCELLED", fence)
 
 
 def test_a_deduplicated_redelivery_is_completed(new_app, worker, node, client, tasks, tmp_path):

@@ -16,7 +16,7 @@ from celery.worker import state
 from .. import proto
 from .._api.messages import MAX_PAGE
 from .._clock import monotonic
-from ..errors import NotFound
+from ..errors import Error, NotFound
 from . import _revoke
 from ._broker import SCHEDULED, Broker
 
@@ -40,16 +40,25 @@ class Sweeper:
             self._swept = dict.fromkeys(queues, math.inf)
             return 0
         self._swept = {queue: min(self._swept.get(queue, 0), rewound) for queue in queues}
-        seconds = 0.0
-        for queue, since in self._swept.items():
-            with suppress(NotFound):
-                read = broker.read(proto.GetQueueRequest(name=queue), proto.GetQueueResponse)
-                if read.queue.stats.scheduled and read.revision > since:
-                    started = monotonic()
-                    revoked = list(_revoked(_scheduled_after(broker, read.queue, since)))
-                    seconds += monotonic() - started
-                    _revoke.revoke_found(broker, revoked)
-                self._swept[queue] = read.revision
+        seconds, errors = 0.0, []
+        for queue in self._swept:
+            try:
+                with suppress(NotFound):
+                    seconds += self._sweep_queue(broker, queue)
+            except Error as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
+        return seconds
+
+    def _sweep_queue(self, broker: Broker, queue: str) -> float:
+        read, seconds = broker.read(proto.GetQueueRequest(name=queue), proto.GetQueueResponse), 0.0
+        if read.queue.stats.scheduled and read.revision > self._swept[queue]:
+            started = monotonic()
+            revoked = list(_revoked(_scheduled_after(broker, read.queue, self._swept[queue])))
+            seconds = monotonic() - started
+            _revoke.revoke_found(broker, revoked)
+        self._swept[queue] = read.revision
         return seconds
 
 

@@ -39,6 +39,7 @@ def install() -> None:
     Request.on_failure = wrap(Request.on_failure, _on_failure)
     Request.on_timeout = wrap(Request.on_timeout, _on_timeout)
     Request._announce_revoked = wrap(Request._announce_revoked, _announce_revoked)
+    Request.terminate = wrap(Request.terminate, _terminate)
     Consumer.on_unknown_task = wrap(Consumer.on_unknown_task, _on_unknown_task)
     if hasattr(Request, "_success_was_stored"):  # Celery 5.7
         Request._success_was_stored = wrap(Request._success_was_stored, _success_was_stored)
@@ -150,6 +151,13 @@ def _on_unknown_task(original: Any, consumer: Any, body: Any, message: Any, exc:
 def _record(message: Any, code: str, text: str, traceback: str = "") -> None:
     if isinstance(message, Message) and message.failure is None:
         message.failure = code, f"{code}: {text[:1000]}\n{traceback}".rstrip()
+
+
+def _terminate(original: Any, request: Any, pool: Any, *args: Any, **kwargs: Any) -> Any:
+    """A killed greenlet can end before Celery announces the revocation."""
+    if isinstance(request.message, Message) and pool.is_green:
+        request.message.revocation = "terminated"
+    return original(request, pool, *args, **kwargs)
 
 
 def _announce_revoked(original: Any, request: Any, reason: str, *args: Any, **kwargs: Any) -> Any:

@@ -40,6 +40,7 @@ class Listener:
             if channel is not self._subscribed_channel:
                 self._own(channel).declare()
                 self._own(channel).consume(callback=self._remember, no_ack=True)
+                channel.connection.stay_open_at_exit()
                 self._subscribed_channel = channel
         finally:  # A quota may allow the new queue only once the old one is gone.
             self._retire_old(channel)
