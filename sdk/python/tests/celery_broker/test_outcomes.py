@@ -206,7 +206,9 @@ def test_a_base_exception_fails_the_task(app, worker, client, tasks, pool):
 
 @full
 @pytest.mark.parametrize("pool", ["prefork", "gevent"], indirect=True)
-def test_a_cold_shutdown_returns_the_running_tasks(app, worker, client, tasks, tmp_path, pool):
+def test_a_cold_shutdown_returns_the_running_tasks(new_app, worker, client, tasks, tmp_path, pool):
+    # Celery 5.5 stores RETRY in its signal handler, where gevent allows no network calls.
+    app = new_app(result_backend=f"file://{tmp_path}")
     running = worker(app, pool=pool, concurrency=2)
     results = [app.send_task("gated", [str(tmp_path / "gate"), number]) for number in range(2)]
     running.expect("<start", 2)
