@@ -67,6 +67,9 @@ async fn other_ways_to_remove_a_dead_letter_warn_of_stranded_packages() {
         done.ok();
         assert_eq!(done.err.contains("1 package stranded"), warns, "{command}: {}", done.err);
     }
+    let letters = run(&ctx, "wharf list dead -o json").await.json();
+    let done = run(&ctx, &format!("wharf cancel dead {}", letters[0]["id"])).await;
+    assert!(done.err.contains("stranded"), "{}", done.err);
 }
 
 #[tokio::test]

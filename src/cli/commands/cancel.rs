@@ -71,7 +71,6 @@ impl Cancel {
         if if_revision.is_some() {
             return Err(usage("--if-revision needs an ID and no filters; use --max-revision").into());
         }
-        note_stranded_by_cancel(client, filter.clone()).await;
         change(client, &filter, Action::Cancel(reason), consent, output.output).await
     }
 }
@@ -98,6 +97,11 @@ impl ById {
         }
         let [id] = self.ids.as_slice() else { return self.many(client).await };
         let package = self.cancel(client, id).await?;
+        if package.state() == State::Cancelled && package.labels.contains_key("wharf.attempts") {
+            output::note(
+                "this was a dead letter: any stranded packages that depend on its job have lost their payloads",
+            );
+        }
         output::one(self.output.output, &rows::Package::by_id(package))?;
         Ok(Exit::Ok)
     }

@@ -34,12 +34,9 @@ pub fn check_not_empty(descriptor: &MessageDescriptor, request: &[u8]) -> Result
     let is_reviewed = fields().any(|field @ (name, value)| {
         REVIEWED.contains(&name.as_str()) && !is_unset(field) && value != "0" && value != 0
     });
-    let conditions = || fields().filter(|(name, value)| !SCOPE.contains(&name.as_str()) && !value.is_null());
-    let refused = match is_reviewed {
-        true => conditions().next().filter(|_| conditions().all(is_unset)),
-        // Without a queue, the service requires another scope.
-        false => fields().find(|field| is_unset(*field) && field.0 != "queue"),
-    };
+    let has_condition = fields().any(|field| !SCOPE.contains(&field.0.as_str()) && !is_unset(field));
+    // Without a queue, the service requires another scope.
+    let refused = fields().find(|field| is_unset(*field) && field.0 != "queue" && !(is_reviewed && has_condition));
     refused.map_or(Ok(()), |(name, _)| {
         let problem = "is empty, so the action would apply regardless of it. If you want that, omit the empty fields";
         Err(Error::bad_field(&format!("filter.{name}"), problem))
@@ -87,6 +84,8 @@ mod tests {
             (r#""errorPattern":"""#, true),
             (r#""errorPattern":null"#, false),
             (r#""groupKey":null"#, false),
+            (r#""groupKey":null,"maxRevision":"7""#, false),
+            (r#""originQueue":"","maxRevision":"7""#, false),
             (r#""originQueue":"""#, false),
             (r#""states":["DEAD"],"groupKey":"""#, false),
             (r#""states":["DEAD"],"labels":{},"maxRevision":"0""#, false),

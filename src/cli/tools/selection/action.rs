@@ -6,7 +6,8 @@ use wharf_client::selection::{Action, Condition, Counted, Filter, PackageFilter}
 use wharf_client::{Client, Error, Package, PackageRef};
 
 use super::letters::{
-    current_copies, is_retried_in_bulk, note_dead_letters, note_moved, note_stranded, origin_of, search,
+    current_copies, is_retried_in_bulk, note_dead_letters, note_moved, note_stranded, note_stranded_by_cancel,
+    origin_of, search,
 };
 use crate::exit::{self, Exit, Failure, usage};
 use crate::input::consent::{self, Consent};
@@ -49,8 +50,10 @@ pub async fn change(
         return Err(Failure::new(Exit::NotFound, message).into());
     }
     let missing = plan.note_missing_ids(done).await?;
-    if plan.action == Action::Purge && outcome.count > 0 {
-        note_stranded(client, filter).await;
+    match plan.action {
+        Action::Purge if outcome.count > 0 => note_stranded(client, filter).await,
+        Action::Cancel(_) if outcome.count > 0 => note_stranded_by_cancel(client, filter.clone()).await,
+        _ => {}
     }
     if !consent.dry_run && outcome.count > 0 {
         consent.ask(&format!("{verb} {} {place}{effects}", consent::packages(outcome.count)))?;
