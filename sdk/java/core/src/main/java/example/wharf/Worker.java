@@ -1,0 +1,305 @@
+package example.wharf;
+
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
+
+import example.wharf.internal.Codec;
+import example.wharf.internal.JobEncoder;
+import example.wharf.internal.Protos;
+import example.wharf.internal.execution.JobRunner;
+import example.wharf.internal.execution.Route;
+import example.wharf.internal.execution.SessionPlan;
+import example.wharf.internal.schedules.Declarations;
+import example.wharf.internal.schedules.Keeper;
+import example.wharf.internal.session.Session;
+import example.wharf.internal.session.SessionConfig;
+import example.wharf.internal.transport.Connection;
+import example.wharf.internal.transport.Limits;
+import example.wharf.v1.NewPackage;
+import example.wharf.v1.Schedule;
+import java.lang.management.ManagementFactory;
+import java.lang.reflect.Type;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicReference;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+
+/**
+ * Runs handlers in its own threads, and keeps its jobs through failovers. It waits for a cluster that is down and for
+ * queues that do not exist. It keeps the JVM running until it is closed.
+ */
+public final class Worker implements AutoCloseable {
+    private static final Logger LOG = LoggerFactory.getLogger(Worker.class);
+
+    private final List<Session> sessions;
+    private final Duration drainTimeout;
+    private final AtomicInteger running;
+    private final AtomicReference<Throwable> failure = new AtomicReference<>();
+    private final CompletableFuture<Void> ended = new CompletableFuture<>();
+    private final Thread schedules;
+
+    private Worker(List<Session> sessions, Keeper keeper, Duration drainTimeout) {
+        this.sessions = sessions;
+        this.drainTimeout = drainTimeout;
+        this.running = new AtomicInteger(sessions.size());
+        this.schedules = keeper == null ? null : Connection.daemons("wharf-schedules").newThread(() -> keep(keeper));
+    }
+
+    private void start() {
+        if (schedules != null) {
+            schedules.start();
+        }
+        for (Session session : sessions) {
+            Thread thread = new Thread(() -> serve(session), "wharf-worker");
+            thread.setDaemon(false);
+            thread.start();
+        }
+    }
+
+    private void serve(Session session) {
+        try {
+            session.run();
+        } catch (Throwable e) {
+            fail(e);
+        } finally {
+            drain(); // An operator who drains one session means the whole worker.
+            if (running.decrementAndGet() == 0) {
+                var unused = failure.get() == null ? ended.complete(null) : ended.completeExceptionally(failure.get());
+            }
+        }
+    }
+
+    private void keep(Keeper keeper) {
+        try {
+            keeper.run();
+        } catch (RuntimeException e) {
+            fail(e);
+            drain();
+        }
+    }
+
+    private void fail(Throwable error) {
+        if (failure.compareAndSet(null, error)) {
+            LOG.error("the worker is stopping", error);
+        }
+    }
+
+    /** Returns whether the cluster has accepted the worker, and the connection is up. */
+    public boolean isConnected() {
+        return sessions.stream().allMatch(Session::isConnected);
+    }
+
+    /**
+     * Returns a future that completes once the worker has stopped. It fails if the worker has stopped by itself with an error,
+     * such as a revoked token.
+     */
+    public CompletableFuture<Void> termination() {
+        return ended.copy();
+    }
+
+    /**
+     * Starts to stop without waiting. The worker releases its prefetched jobs and finishes the running ones. After the drain
+     * timeout it interrupts their handlers, waits up to 5 seconds more, and releases those jobs without counting an attempt.
+     */
+    public void drain() {
+        if (schedules != null) {
+            schedules.interrupt();
+        }
+        sessions.forEach(Session::requestDrain);
+        var unused = ended.copy().orTimeout(NANOSECONDS.convert(drainTimeout), NANOSECONDS).whenComplete((nothing, error) -> {
+            if (error instanceof TimeoutException) {
+                sessions.forEach(Session::requestAbort);
+            }
+        });
+    }
+
+    /** Drains the worker and waits for it, so a handler must not call it. An interruption cuts the drain timeout short. */
+    @Override
+    public void close() {
+        drain();
+        CompletableFuture<Void> stopped = ended.exceptionally(logged -> null);
+        try {
+            stopped.get();
+        } catch (InterruptedException e) {
+            sessions.forEach(Session::requestAbort);
+            stopped.join();
+            Thread.currentThread().interrupt();
+        } catch (ExecutionException e) {
+            throw new IllegalStateException(e);
+        }
+    }
+
+    /** The handlers and the settings of a worker. */
+    public static final class Builder {
+        private final Connection connection;
+        private final JobEncoder encoder;
+        private final List<Route> routes = new ArrayList<>();
+        private final List<JobInterceptor> interceptors = new ArrayList<>();
+        private final List<Schedule> recurring = new ArrayList<>();
+        private final Map<String, Integer> ownConcurrency = new HashMap<>();
+        private final Map<String, String> labels = new HashMap<>();
+        private String name;
+        private String application = "";
+        private int concurrency = 1;
+        private int maxInFlight;
+        private Duration maxSilence = Duration.ofMinutes(5);
+        private Duration drainTimeout = Duration.ofMinutes(5);
+        private Duration jobTimeout;
+
+        Builder(Connection connection, JobEncoder encoder) {
+            this.connection = connection;
+            this.encoder = encoder;
+        }
+
+        /**
+         * Adds a handler that returns a result. If the type has a {@link JobKind}, it gets the jobs of that kind, and
+         * otherwise those that no other handler of the queue matches.
+         */
+        public <T> Builder handle(String queue, Class<T> type, JobHandler<? super T> handler) {
+            return this.<T>handle(queue, Codec.kindOf(type), type, handler::handle);
+        }
+
+        /** Adds a handler without a result. */
+        public <T> Builder consume(String queue, Class<T> type, JobConsumer<? super T> consumer) {
+            return handle(queue, type, (payload, context) -> {
+                consumer.accept(payload, context);
+                return null;
+            });
+        }
+
+        /** Adds a handler for a kind, or with an empty one for all other jobs. The type can be generic, and must be T. */
+        @SuppressWarnings("unchecked")
+        public <T> Builder handle(String queue, String kind, Type type, JobHandler<T> handler) {
+            String canonical = Protos.canonical(queue);
+            if (canonical.isEmpty()) {
+                throw new IllegalArgumentException("a handler needs the name of a queue");
+            }
+            if (routes.stream().anyMatch(route -> route.queue().equals(canonical) && route.kind().equals(kind))) {
+                throw new IllegalArgumentException("queue " + queue + " already has a handler "
+                        + (kind.isEmpty() ? "without a kind; annotate the payload classes with @JobKind" : "for the kind " + kind));
+            }
+            routes.add(new Route(canonical, Objects.requireNonNull(kind, "kind"), encoder.codec().type(type), (JobHandler<Object>) Objects.requireNonNull(handler, "handler")));
+            return this;
+        }
+
+        /** Sets how many handlers run at once, across the queues without a limit of their own. Default: 1. */
+        public Builder concurrency(int concurrency) {
+            this.concurrency = count("concurrency", concurrency);
+            return this;
+        }
+
+        /** Gives a queue its own threads. */
+        public Builder concurrency(String queue, int concurrency) {
+            ownConcurrency.put(Protos.canonical(queue), count("concurrency", concurrency));
+            return this;
+        }
+
+        /** Sets the name that {@code wharf worker list} shows. Default: the host name and the process id. */
+        public Builder name(String name) {
+            this.name = name;
+            return this;
+        }
+
+        /** Adds a label that {@code wharf worker list} shows. */
+        public Builder label(String key, String value) {
+            labels.put(key, value);
+            return this;
+        }
+
+        /** Fixes the number of running and prefetched jobs. Default: the work of 100 ms plus two round trips. */
+        public Builder maxInFlight(int maxInFlight) {
+            this.maxInFlight = count("maxInFlight", maxInFlight);
+            return this;
+        }
+
+        /**
+         * Sets how long the JVM may pause, as in a garbage collection, before the worker loses its jobs. Two thirds of the
+         * queue's lease must cover the pause too. From 4 seconds to 1 hour. Default: 5 minutes.
+         */
+        public Builder maxSilence(Duration maxSilence) {
+            if (maxSilence.compareTo(Duration.ofSeconds(4)) < 0 || maxSilence.compareTo(Duration.ofHours(1)) > 0) {
+                throw new IllegalArgumentException("maxSilence must be from 4 seconds to 1 hour, not " + maxSilence);
+            }
+            this.maxSilence = maxSilence;
+            return this;
+        }
+
+        /** Sets how long a stopping worker waits before it interrupts its handlers. Default: 5 minutes. */
+        public Builder drainTimeout(Duration drainTimeout) {
+            if (drainTimeout.isNegative()) {
+                throw new IllegalArgumentException("drainTimeout must not be negative, but is " + drainTimeout);
+            }
+            this.drainTimeout = drainTimeout;
+            return this;
+        }
+
+        /** Interrupts a handler that runs for longer. Its exception then fails the attempt. Default: no limit. */
+        public Builder jobTimeout(Duration jobTimeout) {
+            if (jobTimeout.isNegative() || jobTimeout.isZero()) {
+                throw new IllegalArgumentException("jobTimeout must be positive, not " + jobTimeout);
+            }
+            this.jobTimeout = jobTimeout;
+            return this;
+        }
+
+        /** Adds an interceptor. The first one is the outermost. */
+        public Builder interceptor(JobInterceptor interceptor) {
+            interceptors.add(Objects.requireNonNull(interceptor, "interceptor"));
+            return this;
+        }
+
+        /** Names the application that owns the schedules of recurring jobs. */
+        public Builder application(String application) {
+            this.application = Objects.requireNonNull(application, "application");
+            return this;
+        }
+
+        /**
+         * Declares a job that the cluster submits on a schedule, however many workers declare it. The job needs a kind and a
+         * handler. The application's workers update or delete the schedule once no connected worker declares it any more.
+         */
+        public Builder recurring(Recurrence recurrence, NewJob job) {
+            NewPackage.Builder template = encoder.template(job);
+            recurring.add(recurrence.schedule.toBuilder().setPackage(template.setQueue(Protos.canonical(template.getQueue()))).build());
+            return this;
+        }
+
+        /**
+         * Starts the worker, and returns without waiting for the cluster.
+         *
+         * @throws IllegalArgumentException if the handlers and the settings do not fit together
+         */
+        public Worker start() {
+            if (routes.isEmpty()) {
+                throw new IllegalArgumentException("a worker needs at least one handler");
+            }
+            Keeper keeper = application.isEmpty() && recurring.isEmpty() ? null : new Keeper(connection, new Declarations(application, routes, recurring));
+            Map<String, String> allLabels = new HashMap<>(labels);
+            allLabels.putAll(keeper == null ? Map.of() : keeper.labels());
+            String workerName = name != null ? name : ManagementFactory.getRuntimeMXBean().getName();
+            JobRunner runner = new JobRunner(encoder, routes, interceptors);
+            List<Session> sessions = SessionPlan.of(routes, concurrency, ownConcurrency).stream()
+                    .map(plan -> new Session(new SessionConfig(connection, workerName, allLabels, plan.subscriptions(),
+                            attempt -> runner.run(attempt).request(), plan.slots(), maxInFlight, maxSilence, jobTimeout)))
+                    .toList();
+            Worker worker = new Worker(sessions, keeper, drainTimeout);
+            worker.start();
+            return worker;
+        }
+
+        private static int count(String option, int value) {
+            if (value < 1 || value > Limits.ITEMS) {
+                throw new IllegalArgumentException(option + " must be from 1 to " + Limits.ITEMS + ", not " + value);
+            }
+            return value;
+        }
+    }
+}

@@ -1,0 +1,102 @@
+package example.wharf.internal;
+
+import com.fasterxml.jackson.core.JsonParseException;
+import com.fasterxml.jackson.core.JsonProcessingException;
+import com.fasterxml.jackson.databind.DeserializationFeature;
+import com.fasterxml.jackson.databind.JavaType;
+import com.fasterxml.jackson.databind.ObjectMapper;
+import com.fasterxml.jackson.databind.ObjectReader;
+import com.fasterxml.jackson.databind.SerializationFeature;
+import com.fasterxml.jackson.databind.introspect.BeanPropertyDefinition;
+import com.fasterxml.jackson.databind.json.JsonMapper;
+import com.fasterxml.jackson.databind.node.TextNode;
+import com.fasterxml.jackson.datatype.jdk8.Jdk8Module;
+import com.fasterxml.jackson.datatype.jsr310.JavaTimeModule;
+import com.google.protobuf.ByteString;
+import com.google.protobuf.UnsafeByteOperations;
+import example.wharf.JobKind;
+import java.io.IOException;
+import java.lang.reflect.Type;
+import java.util.Collection;
+import java.util.List;
+
+/**
+ * Converts values as the other SDKs do: a byte array stays as it is, a string is text, null is empty, and anything else is
+ * JSON. The type of a decoded value comes only from the caller.
+ */
+public final class Codec {
+    private final ObjectMapper mapper;
+    private final ObjectReader lenient;
+    private final ObjectReader strict;
+
+    public Codec(ObjectMapper mapper) {
+        this.mapper = mapper;
+        this.lenient = mapper.reader().with(DeserializationFeature.FAIL_ON_TRAILING_TOKENS).without(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES);
+        this.strict = lenient.with(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES);
+    }
+
+    /** Returns a mapper that writes times as ISO 8601, and does not round a fraction to an integer. */
+    public static ObjectMapper newMapper() {
+        return JsonMapper.builder()
+                .addModules(new JavaTimeModule(), new Jdk8Module())
+                .disable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS)
+                .disable(DeserializationFeature.ACCEPT_FLOAT_AS_INT, DeserializationFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
+                .build();
+    }
+
+    public JavaType type(Type type) {
+        return mapper.constructType(type);
+    }
+
+    /** Returns the kind of the jobs whose payload has this class, or an empty string. */
+    public static String kindOf(Class<?> type) {
+        JobKind kind = type.getAnnotation(JobKind.class);
+        return kind == null ? "" : kind.value();
+    }
+
+    public Content encode(Object value) {
+        if (value == null) {
+            return Content.EMPTY;
+        } else if (value instanceof byte[] bytes) {
+            return new Content(ByteString.copyFrom(bytes), "");
+        } else if (value instanceof String text) {
+            return new Content(ByteString.copyFromUtf8(text), "text/plain; charset=utf-8");
+        }
+        try {
+            return new Content(UnsafeByteOperations.unsafeWrap(mapper.writeValueAsBytes(value)), Content.JSON);
+        } catch (JsonProcessingException e) {
+            throw new IllegalArgumentException("cannot encode a " + value.getClass().getName() + " as JSON: " + e.getOriginalMessage(), e);
+        }
+    }
+
+    /** Decodes content of any type as JSON if the type needs that. Empty content is then null. */
+    @SuppressWarnings({"unchecked", "TypeParameterUnusedInFormals"})
+    public <T> T decode(Content content, JavaType type, boolean rejectUnknownKeys) throws IOException {
+        ByteString data = content.data();
+        boolean untyped = type.isJavaLangObject() && !content.isJson();
+        if (type.hasRawClass(byte[].class) || (untyped && !content.isText() && !data.isEmpty())) {
+            return (T) data.toByteArray();
+        } else if (type.hasRawClass(Void.class) || (data.isEmpty() && !content.isText())) {
+            return null;
+        } else if (untyped || (type.hasRawClass(String.class) && !content.isJson())) {
+            return (T) data.toStringUtf8();
+        }
+        ObjectReader reader = (rejectUnknownKeys ? strict : lenient).forType(type);
+        try {
+            return reader.readValue(data.toByteArray());
+        } catch (JsonParseException e) {
+            if (!content.isText() || type.isRecordType() || type.isContainerType()) {
+                throw e;
+            }
+            return reader.readValue(TextNode.valueOf(data.toStringUtf8())); // An enum or a time takes plain text too.
+        }
+    }
+
+    /** Returns those of the keys for which the type has a primitive property, which cannot show that its key is missing. */
+    public List<String> primitiveProperties(JavaType type, Collection<String> keys) {
+        return mapper.getDeserializationConfig().introspect(type).findProperties().stream()
+                .filter(property -> property.getRawPrimaryType().isPrimitive() && keys.contains(property.getName()))
+                .map(BeanPropertyDefinition::getName)
+                .toList();
+    }
+}

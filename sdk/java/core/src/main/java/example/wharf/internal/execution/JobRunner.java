@@ -1,0 +1,101 @@
+package example.wharf.internal.execution;
+
+import com.google.protobuf.Message;
+import example.wharf.JobContext;
+import example.wharf.JobInterceptor;
+import example.wharf.internal.Attempt;
+import example.wharf.internal.Attempt.Interruption;
+import example.wharf.internal.Classification;
+import example.wharf.internal.JobEncoder;
+import example.wharf.internal.Protos;
+import example.wharf.internal.Suspension;
+import example.wharf.internal.steps.StepRun;
+import example.wharf.v1.Completion;
+import example.wharf.v1.Delivery;
+import example.wharf.v1.Failed;
+import example.wharf.v1.Package;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.Callable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+import org.slf4j.MDC;
+
+/** Runs one delivery with its handler, and returns the request that ends the lease. */
+public final class JobRunner {
+    private static final Logger LOG = LoggerFactory.getLogger("example.wharf.Worker");
+
+    private final JobEncoder encoder;
+    private final List<JobInterceptor> interceptors;
+    private final Map<String, Map<String, Route>> routes = new HashMap<>();
+    private final Arguments arguments;
+
+    public JobRunner(JobEncoder encoder, List<Route> routes, List<JobInterceptor> interceptors) {
+        this.encoder = encoder;
+        this.interceptors = List.copyOf(interceptors);
+        this.arguments = new Arguments(encoder.codec());
+        routes.forEach(route -> this.routes.computeIfAbsent(route.queue(), queue -> new HashMap<>()).put(route.kind(), route));
+    }
+
+    /** The outcome of a delivery. The error is null unless the request fails the attempt. */
+    public record Result(Message request, Throwable error) {}
+
+    public Result run(Attempt attempt) {
+        Package job = attempt.delivery().getPackage();
+        MDC.put("wharf.queue", job.getQueue());
+        MDC.put("wharf.job.id", job.getId());
+        try {
+            return runInContext(attempt);
+        } finally {
+            MDC.remove("wharf.queue");
+            MDC.remove("wharf.job.id");
+        }
+    }
+
+    private Result runInContext(Attempt attempt) {
+        Delivery delivery = attempt.delivery();
+        StepRun steps = new StepRun(attempt);
+        RunningJob context = new RunningJob(attempt, steps, encoder);
+        Completion completion = null;
+        Throwable thrown = null;
+        try {
+            completion = context.completion(intercept(0, context, () -> handle(delivery, context, steps)));
+        } catch (Throwable e) {
+            thrown = e;
+        }
+        Throwable error = steps.close(thrown);
+        if (error == null) {
+            return new Result(completion, null);
+        } else if (error instanceof Suspension suspension) {
+            return new Result(suspension.request(), null);
+        }
+        Interruption interruption = attempt.interruption();
+        if (interruption != null && interruption != Interruption.TIMEOUT) {
+            return new Result(Protos.held(delivery), null); // The worker has interrupted it, which is not the job's fault.
+        }
+        LOG.error("job {}/{} failed in attempt {}", context.queue(), context.id(), context.attempt(), error);
+        Failed failed = Classification.failed(delivery, error);
+        return new Result(interruption == null ? failed : failed.toBuilder().setCode("timeout").build(), error);
+    }
+
+    private Object intercept(int index, JobContext context, Callable<Object> handler) throws Exception {
+        return index == interceptors.size() ? handler.call() : interceptors.get(index).intercept(context, () -> intercept(index + 1, context, handler));
+    }
+
+    private Object handle(Delivery delivery, JobContext context, StepRun steps) throws Exception {
+        Map<String, Route> byKind = routes.getOrDefault(context.queue(), Map.of());
+        Route route = byKind.getOrDefault(context.kind(), byKind.get(""));
+        if (route == null) {
+            throw arguments.unknownKind(delivery);
+        }
+        Object payload = arguments.decode(delivery, route);
+        if (steps.isRollingBack()) {
+            steps.rollBack(() -> route.handler().handle(payload, context));
+            return null;
+        }
+        Object result = route.handler().handle(payload, context);
+        steps.rethrowStop();
+        return result;
+    }
+}

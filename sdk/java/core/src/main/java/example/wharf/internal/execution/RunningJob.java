@@ -1,0 +1,240 @@
+package example.wharf.internal.execution;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.fasterxml.jackson.core.type.TypeReference;
+import com.google.protobuf.ByteString;
+import example.wharf.JobContext;
+import example.wharf.NewJob;
+import example.wharf.StepRetry;
+import example.wharf.internal.Attempt;
+import example.wharf.internal.Codec;
+import example.wharf.internal.Content;
+import example.wharf.internal.JobEncoder;
+import example.wharf.internal.Protos;
+import example.wharf.internal.steps.StepRun;
+import example.wharf.internal.steps.Value;
+import example.wharf.internal.transport.Limits;
+import example.wharf.v1.Completion;
+import example.wharf.v1.Delivery;
+import example.wharf.v1.Input;
+import example.wharf.v1.NewPackage;
+import example.wharf.v1.Step;
+import example.wharf.v1.Wait;
+import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.lang.reflect.Type;
+import java.time.Duration;
+import java.time.Instant;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.concurrent.Callable;
+
+/** The context of one call of a handler. It converts values, and leaves the rules of steps to {@link StepRun}. */
+final class RunningJob implements JobContext {
+    private static final int MAX_CHECKPOINT_BYTES = 64 << 10;
+    private static final int KEY_BYTES = 16;
+
+    private final Attempt attempt;
+    private final Delivery delivery;
+    private final StepRun steps;
+    private final JobEncoder encoder;
+    private final Codec codec;
+    private final List<NewPackage> children = Collections.synchronizedList(new ArrayList<>(0));
+    private volatile ByteString checkpoint;
+
+    RunningJob(Attempt attempt, StepRun steps, JobEncoder encoder) {
+        this.attempt = attempt;
+        this.delivery = attempt.delivery();
+        this.steps = steps;
+        this.encoder = encoder;
+        this.codec = encoder.codec();
+        this.checkpoint = delivery.getCheckpoint();
+    }
+
+    /** Returns the request that completes the job. A rollback has no result and no children. */
+    Completion completion(Object result) {
+        Completion.Builder completion = Completion.newBuilder().setQueue(queue()).setId(id()).setFence(fence());
+        if (steps.isRollingBack()) {
+            return completion.build();
+        }
+        Content content = codec.encode(result);
+        return completion.setResult(content.data()).setResultContentType(content.contentType()).addAllChildren(children).build();
+    }
+
+    @Override
+    public Delivery delivery() {
+        return delivery;
+    }
+
+    @Override
+    public boolean isCancelled() {
+        return attempt.interruption() != null;
+    }
+
+    @Override
+    public <T> List<T> inputs(Class<T> type) {
+        List<T> results = new ArrayList<>();
+        for (Input input : delivery.getPackage().getInputsList()) {
+            String what = "the result of job " + input.getQueue() + "/" + input.getId();
+            if (input.getResultOmitted()) {
+                throw new IllegalStateException(what + " is missing, because it was too large or no longer stored");
+            }
+            results.add(type.cast(decode(what, new Content(input.getResult(), input.getResultContentType()), type)));
+        }
+        return Collections.unmodifiableList(results);
+    }
+
+    @Override
+    public void addChild(NewJob child) {
+        steps.checkNotNested("addChild");
+        if (children.size() == Limits.ITEMS) {
+            throw new IllegalStateException("a job can have at most " + Limits.ITEMS + " children");
+        }
+        children.add(encoder.child(child).build());
+    }
+
+    @Override
+    public void progress(double fraction, String message) {
+        if (!(fraction >= 0 && fraction <= 1)) {
+            throw new IllegalArgumentException("the progress must be from 0 to 1, not " + fraction);
+        }
+        attempt.progress(fraction, Objects.requireNonNull(message, "message"));
+    }
+
+    @Override
+    public void saveCheckpoint(Object value) {
+        ByteString data = codec.encode(value).data();
+        if (data.isEmpty() || data.size() > MAX_CHECKPOINT_BYTES) {
+            throw new IllegalArgumentException("a checkpoint must have 1 to " + MAX_CHECKPOINT_BYTES + " bytes, not " + data.size());
+        }
+        attempt.checkpoint(data);
+        checkpoint = data;
+    }
+
+    @Override
+    public <T> Optional<T> checkpoint(Class<T> type) {
+        return checkpoint.isEmpty() ? Optional.empty() : Optional.ofNullable(decode("the checkpoint", new Content(checkpoint, ""), type));
+    }
+
+    @Override
+    public void snooze(Duration delay) {
+        throw steps.snooze(delay);
+    }
+
+    @Override
+    public <T> T step(String name, StepRetry retry, Class<T> type, Callable<? extends T> function) {
+        return value(name, run(name, retry, function), type);
+    }
+
+    @Override
+    public <T> T step(String name, StepRetry retry, TypeReference<T> type, Callable<? extends T> function) {
+        return value(name, run(name, retry, function), type.getType());
+    }
+
+    private Value run(String name, StepRetry retry, Callable<?> function) {
+        return steps.step(name, retry, () -> encodeValue(name, function.call()));
+    }
+
+    @Override
+    public void undo(String name, StepRetry retry, Action action) {
+        Objects.requireNonNull(action, "action");
+        steps.undo(name, retry, () -> {
+            action.run();
+            return Content.EMPTY;
+        });
+    }
+
+    @Override
+    public void sleep(String name, Duration duration) {
+        await(Step.Type.SLEEP, wait(name, null).setSleep(Protos.delay(duration))).get();
+    }
+
+    @Override
+    public void sleepUntil(String name, Instant time) {
+        await(Step.Type.SLEEP, wait(name, null).setSleepUntil(Protos.timestamp(time))).get();
+    }
+
+    @Override
+    public <T> T waitSignal(String step, String signal, Class<T> type, Duration timeout) {
+        return value(step, await(Step.Type.WAIT, wait(step, timeout).setSignal(signal)), type);
+    }
+
+    @Override
+    public <T> T receive(String step, String message, Class<T> type, Duration timeout) {
+        return value(step, await(Step.Type.RECEIVE, wait(step, timeout).setMessage(message)), type);
+    }
+
+    @Override
+    public <T> T call(String name, NewJob child, Class<T> type, Duration timeout) {
+        return value(name, await(Step.Type.CALL, wait(name, timeout).setChild(encoder.child(child))), type);
+    }
+
+    @Override
+    public <T> List<T> callAll(String name, List<NewJob> jobs, Class<T> type, Duration timeout) {
+        List<Wait> waits = new ArrayList<>();
+        for (NewJob child : jobs) {
+            waits.add(wait(name + "/" + waits.size(), timeout).setChild(encoder.child(child)).build());
+        }
+        List<T> results = new ArrayList<>();
+        for (Value value : steps.await(Step.Type.CALL, waits)) {
+            results.add(value(name, value, type));
+        }
+        return Collections.unmodifiableList(results);
+    }
+
+    @Override
+    public void continueAs(Object payload) {
+        if (!children.isEmpty()) {
+            throw steps.misuse("STEP_INVALID", "continueAs would discard the children of addChild; use call instead");
+        }
+        throw steps.continueAs(encodeValue("continueAs", payload));
+    }
+
+    @Override
+    public String idempotencyKey(String name) {
+        String run = delivery.getStepsList().stream()
+                .filter(step -> step.getName().equals(name) && !step.getRunId().isEmpty())
+                .map(Step::getRunId)
+                .findFirst()
+                .orElse(delivery.getRunId());
+        if (run.isEmpty()) {
+            run = queue() + "/" + id() + "@" + Protos.instant(delivery.getPackage().getCreateTime()).toEpochMilli();
+        }
+        return Protos.hash((run + "\n" + name).getBytes(UTF_8), KEY_BYTES);
+    }
+
+    private static Wait.Builder wait(String name, Duration timeout) {
+        Wait.Builder wait = Wait.newBuilder().setName(name);
+        return timeout == null ? wait : wait.setTimeout(Protos.delay(timeout));
+    }
+
+    private Value await(Step.Type type, Wait.Builder wait) {
+        return steps.await(type, List.of(wait.build())).get(0);
+    }
+
+    private Content encodeValue(String name, Object value) {
+        try {
+            return codec.encode(value);
+        } catch (IllegalArgumentException e) {
+            throw steps.misuse("STEP_INVALID", "the value of \"" + name + "\" cannot be stored: " + e.getMessage());
+        }
+    }
+
+    @SuppressWarnings("TypeParameterUnusedInFormals")
+    private <T> T value(String name, Value value, Type type) {
+        return decode("the value of step \"" + name + "\"", value.get(), type);
+    }
+
+    @SuppressWarnings("TypeParameterUnusedInFormals")
+    private <T> T decode(String what, Content content, Type type) {
+        try {
+            return codec.decode(content, codec.type(type), false);
+        } catch (IOException e) {
+            throw new UncheckedIOException(what + " is not a " + type.getTypeName() + ": " + e.getMessage(), e);
+        }
+    }
+}

@@ -1,0 +1,2 @@
+/** The SDK's implementation. Nothing in this package or below it is supported API. */
+package example.wharf.internal;

@@ -1,0 +1,149 @@
+package example.wharf.internal.session;
+
+import static java.util.concurrent.TimeUnit.NANOSECONDS;
+
+import com.google.protobuf.Message;
+import example.wharf.internal.Attempt.Interruption;
+import example.wharf.internal.transport.Connection;
+import example.wharf.v1.Completion;
+import example.wharf.v1.SetCredit;
+import example.wharf.v1.WorkRequest;
+import java.time.Duration;
+import java.util.ArrayDeque;
+import java.util.Deque;
+import java.util.HashSet;
+import java.util.Set;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.ThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
+
+/** Starts leases in fence order, and keeps the session's credit in line with its handlers. */
+final class Dispatcher {
+    /** Not started, in fence order. */
+    final Deque<Lease> waiting = new ArrayDeque<>();
+    /** Their handlers have not returned, even if the lease has ended. */
+    final Set<Lease> running = new HashSet<>();
+
+    private final Session session;
+    private final int slots;
+    private final ThreadPoolExecutor pool;
+
+    Dispatcher(Session session) {
+        this.session = session;
+        this.slots = session.config.slots();
+        this.pool = new ThreadPoolExecutor(slots, slots, 1, TimeUnit.MINUTES, new LinkedBlockingQueue<>(), Connection.daemons("wharf-handler"));
+        pool.allowCoreThreadTimeOut(true);
+    }
+
+    /** Fills the free slots. */
+    void dispatch() {
+        long limit = running.size() < slots && !waiting.isEmpty() ? startLimit() : 0;
+        while (running.size() < slots && !waiting.isEmpty() && waiting.peek().fence <= limit && mayStart(waiting.peek())) {
+            start(waiting.remove());
+        }
+    }
+
+    /**
+     * Returns the highest fence that may start. The cluster treats the leases beyond the concurrency as unstarted, and
+     * would reclaim them while their results wait.
+     */
+    private long startLimit() {
+        if (!session.settlements.isBacklogged()) {
+            return Long.MAX_VALUE;
+        }
+        // A refused result may wait for capacity that only the prefetched jobs can free.
+        return session.leases.values().stream().filter(lease -> !lease.refused).skip(session.credit.concurrency - 1L)
+                .mapToLong(lease -> lease.fence).findFirst().orElse(Long.MAX_VALUE);
+    }
+
+    /** Returns whether the lease is certainly still valid. Otherwise it asks the cluster. */
+    private boolean mayStart(Lease lease) {
+        Liveness liveness = session.liveness;
+        if (!session.stream.attached) {
+            return false;
+        }
+        if (liveness.doubtAt != 0) {
+            session.settlements.extendNow(lease);
+            return false;
+        }
+        boolean fresh = liveness.isFresh(session.now);
+        if (!fresh && liveness.askedAt == 0) {
+            session.stream.ping();
+        }
+        return fresh;
+    }
+
+    private void start(Lease lease) {
+        lease.startedAt = session.now;
+        running.add(lease);
+        pool.execute(() -> {
+            long start = Session.clock();
+            Message outcome = lease.run();
+            long busy = Session.clock() - start;
+            if (!(outcome instanceof Completion)) {
+                lease.sendProgress(); // The last report stays visible.
+            }
+            session.post(() -> {
+                running.remove(lease);
+                session.credit.record(busy, session.now);
+                session.settlements.settle(lease, outcome);
+            });
+        });
+    }
+
+    /** Gives back up to this many of the newest jobs that have not started. */
+    void releaseWaiting(int count) {
+        for (int i = 0; i < count && !waiting.isEmpty(); i++) {
+            session.settlements.release(waiting.removeLast());
+        }
+    }
+
+    void interruptAll(Interruption reason) {
+        running.forEach(lease -> lease.interrupt(reason));
+    }
+
+    void tick() {
+        running.forEach(this::check);
+        Credit credit = session.credit;
+        credit.checkStall(!running.isEmpty() || session.settlements.isBacklogged(), session.now);
+        boolean blocked = running.size() == slots && running.stream().allMatch(lease -> lease.ended);
+        if (session.stream.attached && (blocked != credit.blocked || (credit.withheld && running.size() < slots))) {
+            credit.blocked = blocked;
+            sendCredit();
+        }
+    }
+
+    private void check(Lease lease) {
+        Duration timeout = session.config.timeout();
+        // The handler keeps its lease until it returns, so that no retry overlaps it.
+        if (timeout != null && lease.interruption() == null && session.now - lease.startedAt > NANOSECONDS.convert(timeout)) {
+            Session.LOG.warn("interrupting the handler of job {} after its timeout of {}", lease, timeout);
+            lease.interrupt(Interruption.TIMEOUT);
+        }
+        if (lease.hasUnsentProgress() && session.stream.attached && session.now >= lease.reportAt) {
+            lease.reportAt = session.now + Session.SECOND;
+            var unused = session.config.connection().background(lease::sendProgress);
+        }
+    }
+
+    void sendCredit() {
+        Credit credit = session.credit;
+        int value = credit.blocked ? 0 : credit.value;
+        credit.withheld = false;
+        if (credit.blocked) {
+            session.warn("taking no jobs", "all handlers were cancelled, and none has returned");
+        }
+        if (!session.draining) {
+            session.stream.send(WorkRequest.newBuilder().setSetCredit(SetCredit.newBuilder().setMaxInFlight(value)));
+        }
+        releaseWaiting(running.size() + waiting.size() - value);
+    }
+
+    void close() {
+        if (!running.isEmpty()) {
+            Session.LOG.warn("the handlers of these jobs are still running: {}", running);
+        }
+        interruptAll(Interruption.LEASE_LOST);
+        pool.shutdown();
+    }
+}

@@ -1,0 +1,29 @@
+package example.wharf.internal.session;
+
+import com.google.protobuf.Message;
+import example.wharf.internal.Attempt;
+import example.wharf.internal.transport.Connection;
+import example.wharf.v1.QueueKinds;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.function.Function;
+
+/**
+ * Describes a session.
+ *
+ * @param handler runs a job, and returns the request that ends its lease
+ * @param slots the number of handlers that run at once
+ * @param maxInFlight 0 to follow the speed of the handlers
+ * @param timeout null for no limit on a handler
+ */
+public record SessionConfig(
+        Connection connection,
+        String name,
+        Map<String, String> labels,
+        List<QueueKinds> subscriptions,
+        Function<Attempt, Message> handler,
+        int slots,
+        int maxInFlight,
+        Duration maxSilence,
+        Duration timeout) {}

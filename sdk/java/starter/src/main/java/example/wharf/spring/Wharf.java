@@ -1,0 +1,21 @@
+package example.wharf.spring;
+
+import example.wharf.JobHandle;
+import example.wharf.NewJob;
+import example.wharf.WharfClient;
+
+/** Submits jobs in step with Spring's transactions. To submit at once, whatever the transaction does, use {@link WharfClient}. */
+public interface Wharf {
+    /** Enqueues a job without options. {@link NewJob#of} describes the payload. */
+    default JobHandle enqueue(String queue, Object payload) {
+        return enqueue(NewJob.of(queue, payload));
+    }
+
+    /**
+     * Inside a transaction, adds the job to the outbox, so that it runs only if the transaction commits. The cluster then
+     * knows the handle's id only once the relay has submitted it. Outside a transaction, submits the job at once.
+     *
+     * @throws IllegalStateException inside a transaction, if the outbox is not enabled or not part of that transaction
+     */
+    JobHandle enqueue(NewJob job);
+}

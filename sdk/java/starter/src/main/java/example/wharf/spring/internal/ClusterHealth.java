@@ -1,0 +1,41 @@
+package example.wharf.spring.internal;
+
+import static java.util.concurrent.TimeUnit.SECONDS;
+
+import example.wharf.WharfClient;
+import example.wharf.v1.ClusterServiceGrpc;
+import example.wharf.v1.GetStatusRequest;
+import example.wharf.v1.GetStatusResponse;
+import io.grpc.StatusRuntimeException;
+import java.util.LinkedHashMap;
+import java.util.Map;
+import org.springframework.core.NestedExceptionUtils;
+
+/** The health of the connection and the worker, in a form that suits Spring Boot 3 and 4. */
+record ClusterHealth(WharfClient client, WorkerLifecycle lifecycle) {
+    private static final long TIMEOUT_SECONDS = 3;
+
+    record Report(String status, Map<String, Object> details) {}
+
+    /** Reports DOWN without a leader, and after the worker has stopped with an error. */
+    Report check() {
+        Map<String, Object> details = new LinkedHashMap<>();
+        try {
+            GetStatusResponse status = ClusterServiceGrpc.newBlockingStub(client.channel()).withDeadlineAfter(TIMEOUT_SECONDS, SECONDS).getStatus(GetStatusRequest.getDefaultInstance());
+            details.put("version", status.getVersion());
+            if (status.getLeader() == 0) {
+                details.put("error", "the cluster has no leader");
+            }
+        } catch (StatusRuntimeException e) {
+            details.put("error", String.valueOf(e.getStatus().getDescription()));
+        }
+        lifecycle.worker().ifPresent(worker -> {
+            Throwable failure = worker.termination().handle((nothing, error) -> error).getNow(null);
+            details.put("worker", worker.termination().isDone() ? "stopped" : worker.isConnected() ? "connected" : "connecting");
+            if (failure != null) {
+                details.put("error", String.valueOf(NestedExceptionUtils.getMostSpecificCause(failure).getMessage()));
+            }
+        });
+        return new Report(details.containsKey("error") ? "DOWN" : "UP", details);
+    }
+}

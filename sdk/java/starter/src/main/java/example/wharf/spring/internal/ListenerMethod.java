@@ -1,0 +1,156 @@
+package example.wharf.spring.internal;
+
+import example.wharf.JobContext;
+import example.wharf.NewJob;
+import example.wharf.Recurrence;
+import example.wharf.Worker;
+import example.wharf.internal.Codec;
+import example.wharf.internal.Protos;
+import example.wharf.spring.Recurring;
+import example.wharf.spring.WharfListener;
+import java.lang.reflect.InvocationTargetException;
+import java.lang.reflect.Method;
+import java.lang.reflect.Type;
+import java.time.DateTimeException;
+import java.time.ZoneId;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.Future;
+import java.util.stream.Stream;
+import org.springframework.aop.framework.autoproxy.AutoProxyUtils;
+import org.springframework.aop.scope.ScopedProxyUtils;
+import org.springframework.aop.support.AopUtils;
+import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
+import org.springframework.boot.convert.DurationStyle;
+import org.springframework.core.GenericTypeResolver;
+import org.springframework.core.MethodIntrospector;
+import org.springframework.core.ResolvableType;
+import org.springframework.core.annotation.AnnotatedElementUtils;
+import org.springframework.core.annotation.AnnotationUtils;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
+
+/** A bean's method with {@link WharfListener}. */
+final class ListenerMethod {
+    private final ConfigurableListableBeanFactory beans;
+    private final String beanName;
+    private final Class<?> beanType;
+    private final Method method;
+    private final WharfListener listener;
+    private final Recurring recurring;
+
+    private ListenerMethod(ConfigurableListableBeanFactory beans, String beanName, Class<?> beanType, Method method, WharfListener listener) {
+        this.beans = beans;
+        this.beanName = beanName;
+        this.beanType = beanType;
+        this.method = method;
+        this.listener = listener;
+        this.recurring = AnnotatedElementUtils.findMergedAnnotation(method, Recurring.class);
+    }
+
+    /** Looks at the types of the beans, so it also finds those that are initialized lazily. */
+    static List<ListenerMethod> findAll(ConfigurableListableBeanFactory beans) {
+        List<ListenerMethod> found = new ArrayList<>();
+        for (String name : beans.getBeanNamesForType(Object.class)) {
+            Class<?> type = ScopedProxyUtils.isScopedTarget(name) ? null : AutoProxyUtils.determineTargetClass(beans, name);
+            if (type == null || type.getName().startsWith("org.springframework.") || !AnnotationUtils.isCandidateClass(type, WharfListener.class)) {
+                continue;
+            }
+            ReflectionUtils.MethodFilter annotated = method -> AnnotatedElementUtils.hasAnnotation(method, WharfListener.class) || AnnotatedElementUtils.hasAnnotation(method, Recurring.class);
+            for (Method method : MethodIntrospector.selectMethods(type, annotated)) {
+                WharfListener listener = AnnotatedElementUtils.findMergedAnnotation(method, WharfListener.class);
+                if (listener == null) {
+                    throw new IllegalStateException(ClassUtils.getQualifiedMethodName(method) + " has @Recurring, which also needs @WharfListener to name its queue");
+                }
+                found.add(new ListenerMethod(beans, name, type, method, listener));
+            }
+        }
+        return found;
+    }
+
+    String queue() {
+        return Protos.canonical(resolve(listener.queue()));
+    }
+
+    int concurrency() {
+        return listener.concurrency();
+    }
+
+    boolean isRecurring() {
+        return recurring != null;
+    }
+
+    /** Adds the handler and its schedule. An error names the method. */
+    void register(Worker.Builder worker) {
+        try {
+            Type payload = payloadType();
+            String kind = kind(payload);
+            Method invocable = AopUtils.selectInvocableMethod(method, beans.getBean(beanName).getClass());
+            ReflectionUtils.makeAccessible(invocable);
+            worker.handle(queue(), kind, payload, (arguments, context) -> invoke(invocable, arguments, context));
+            if (recurring != null) {
+                recurrence(payload).ifPresent(recurrence -> worker.recurring(recurrence, NewJob.of(queue(), Map.of()).kind(kind)));
+            }
+        } catch (IllegalArgumentException | IllegalStateException | DateTimeException e) {
+            throw new IllegalStateException("cannot use the listener " + this + ": " + e.getMessage(), e);
+        }
+    }
+
+    /** Returns Void if the method takes no payload. */
+    private Type payloadType() {
+        List<Type> payloads = Stream.of(method.getGenericParameterTypes()).filter(type -> !type.equals(JobContext.class)).toList();
+        if (payloads.size() > 1) {
+            throw new IllegalArgumentException("it can take only one payload and a JobContext; put the values into a record");
+        }
+        Class<?> result = method.getReturnType();
+        boolean reactive = ClassUtils.getAllInterfacesForClassAsSet(result).stream().anyMatch(type -> type.getSimpleName().endsWith("Publisher"));
+        if (Future.class.isAssignableFrom(result) || CompletionStage.class.isAssignableFrom(result) || reactive || AnnotatedElementUtils.hasAnnotation(method, Async.class)) {
+            throw new IllegalArgumentException("it is asynchronous, so its job would be completed before its work; wait for the result in the method");
+        }
+        return payloads.isEmpty() ? Void.class : GenericTypeResolver.resolveType(payloads.get(0), beanType);
+    }
+
+    private String kind(Type payload) {
+        if (!listener.kind().isEmpty()) {
+            return resolve(listener.kind());
+        }
+        return recurring != null ? method.getName() : Codec.kindOf(ResolvableType.forType(payload).toClass());
+    }
+
+    private Optional<Recurrence> recurrence(Type payload) {
+        String cron = resolve(recurring.cron());
+        String every = resolve(recurring.every());
+        if (cron.isEmpty() == every.isEmpty() || !payload.equals(Void.class)) {
+            throw new IllegalArgumentException("@Recurring needs either cron or every, and a method without a payload");
+        }
+        if (cron.equals("-")) {
+            return Optional.empty();
+        }
+        Recurrence recurrence = cron.isEmpty() ? Recurrence.every(DurationStyle.detectAndParse(every)) : Recurrence.cron(SpringCron.toCrontab(cron), ZoneId.of(resolve(recurring.zone())));
+        return Optional.of(recurring.allowOverlap() ? recurrence.allowingOverlap() : recurrence);
+    }
+
+    private Object invoke(Method invocable, Object payload, JobContext context) throws Exception {
+        Object[] arguments = Stream.of(method.getParameterTypes()).map(type -> type == JobContext.class ? context : payload).toArray();
+        try {
+            return invocable.invoke(beans.getBean(beanName), arguments);
+        } catch (InvocationTargetException e) {
+            ReflectionUtils.rethrowException(e.getCause());
+            throw e;
+        }
+    }
+
+    private String resolve(String text) {
+        return Objects.requireNonNullElse(beans.resolveEmbeddedValue(text), "").strip();
+    }
+
+    @Override
+    public String toString() {
+        return ClassUtils.getQualifiedMethodName(method, ClassUtils.getUserClass(beanType));
+    }
+}

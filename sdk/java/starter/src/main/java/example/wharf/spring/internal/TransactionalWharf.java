@@ -1,0 +1,23 @@
+package example.wharf.spring.internal;
+
+import example.wharf.JobHandle;
+import example.wharf.NewJob;
+import example.wharf.WharfClient;
+import example.wharf.spring.Wharf;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+
+/** Chooses between the outbox, which is null unless it is enabled, and a submit. */
+record TransactionalWharf(WharfClient client, TransactionalOutbox outbox) implements Wharf {
+    @Override
+    public JobHandle enqueue(NewJob job) {
+        // In a listener for the end of a transaction, that still counts as active, but its synchronization no longer does.
+        if (!TransactionSynchronizationManager.isActualTransactionActive() || !TransactionSynchronizationManager.isSynchronizationActive()) {
+            return client.submit(job);
+        }
+        if (outbox == null) {
+            throw new IllegalStateException("enqueue was called in a transaction, but the job would run even if that rolls back;"
+                    + " set wharf.outbox.enabled=true, or call WharfClient.submit to submit it at once");
+        }
+        return client.job(job.options().getQueue(), outbox.enqueue(job));
+    }
+}

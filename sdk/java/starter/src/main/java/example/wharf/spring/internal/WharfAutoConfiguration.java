@@ -1,0 +1,113 @@
+package example.wharf.spring.internal;
+
+import example.wharf.JobInterceptor;
+import example.wharf.SubmitInterceptor;
+import example.wharf.WharfClient;
+import example.wharf.outbox.Outbox;
+import example.wharf.spring.Wharf;
+import example.wharf.spring.WharfClientCustomizer;
+import io.micrometer.observation.ObservationRegistry;
+import io.micrometer.tracing.Tracer;
+import io.micrometer.tracing.propagation.Propagator;
+import java.sql.SQLException;
+import javax.sql.DataSource;
+import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.boot.autoconfigure.AutoConfiguration;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
+import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Configuration;
+import org.springframework.core.env.Environment;
+
+/** Creates the client, the worker and the outbox. None of them needs the cluster at startup. */
+@AutoConfiguration
+@EnableConfigurationProperties(WharfProperties.class)
+public class WharfAutoConfiguration {
+    @Bean
+    @ConditionalOnMissingBean
+    WharfClient wharfClient(WharfProperties properties, ObjectProvider<SubmitInterceptor> interceptors, ObjectProvider<WharfClientCustomizer> customizers) {
+        WharfClient.Builder client = properties.newClient();
+        interceptors.orderedStream().forEach(client::interceptor);
+        customizers.orderedStream().forEach(customizer -> customizer.customize(client));
+        return client.build();
+    }
+
+    @Bean
+    @ConditionalOnMissingBean
+    Wharf wharf(WharfClient client, WharfProperties properties, ObjectProvider<TransactionalOutbox> outbox) {
+        TransactionalOutbox enabled = outbox.getIfAvailable();
+        if (properties.outbox().enabled() && enabled == null) {
+            throw new IllegalStateException("wharf.outbox.enabled needs spring-jdbc and a DataSource; add spring-boot-starter-jdbc");
+        }
+        return new TransactionalWharf(client, enabled);
+    }
+
+    @Bean
+    WorkerLifecycle wharfWorker(ConfigurableApplicationContext context, WharfClient client, WharfProperties properties, ObjectProvider<JobInterceptor> interceptors) {
+        return new WorkerLifecycle(context, client, properties, interceptors);
+    }
+
+    @Bean
+    JobObserver wharfJobObserver(ObjectProvider<ObservationRegistry> registry) {
+        return new JobObserver(registry.getIfUnique(() -> ObservationRegistry.NOOP));
+    }
+
+    @Bean
+    ClusterHealth wharfClusterHealth(WharfClient client, WorkerLifecycle worker) {
+        return new ClusterHealth(client, worker);
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "org.springframework.jdbc.datasource.DataSourceUtils")
+    @ConditionalOnProperty("wharf.outbox.enabled")
+    static class OutboxConfiguration {
+        @Bean
+        TransactionalOutbox wharfOutbox(WharfClient client, DataSource dataSource, WharfProperties properties, Environment environment) throws SQLException {
+            var outbox = new TransactionalOutbox(new Outbox(client, properties.applicationName(environment)), dataSource, properties.outbox());
+            if (properties.outbox().createTable()) {
+                outbox.createTable();
+            }
+            return outbox;
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "io.micrometer.tracing.Tracer")
+    static class TracingConfiguration {
+        @Bean
+        TraceInjector wharfTraceInjector(ObjectProvider<Tracer> tracer, ObjectProvider<Propagator> propagator) {
+            return new TraceInjector(tracer, propagator);
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "org.springframework.boot.actuate.health.HealthIndicator")
+    @ConditionalOnProperty(name = "management.health.wharf.enabled", matchIfMissing = true)
+    static class Boot3HealthConfiguration {
+        @Bean
+        @ConditionalOnMissingBean(name = "wharfHealthIndicator")
+        org.springframework.boot.actuate.health.HealthIndicator wharfHealthIndicator(ClusterHealth health) {
+            return () -> {
+                ClusterHealth.Report report = health.check();
+                return org.springframework.boot.actuate.health.Health.status(report.status()).withDetails(report.details()).build();
+            };
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(name = "org.springframework.boot.health.contributor.HealthIndicator")
+    @ConditionalOnProperty(name = "management.health.wharf.enabled", matchIfMissing = true)
+    static class Boot4HealthConfiguration {
+        @Bean
+        @ConditionalOnMissingBean(name = "wharfHealthIndicator")
+        org.springframework.boot.health.contributor.HealthIndicator wharfHealthIndicator(ClusterHealth health) {
+            return () -> {
+                ClusterHealth.Report report = health.check();
+                return org.springframework.boot.health.contributor.Health.status(report.status()).withDetails(report.details()).build();
+            };
+        }
+    }
+}

@@ -1,0 +1,175 @@
+package example.wharf.spring;
+
+import static example.wharf.support.Conditions.until;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import example.wharf.JobContext;
+import example.wharf.JobHandle;
+import example.wharf.JobKind;
+import example.wharf.NewJob;
+import example.wharf.support.Database;
+import example.wharf.testing.WharfExtension;
+import example.wharf.testing.WharfNode;
+import example.wharf.v1.ListSchedulesRequest;
+import example.wharf.v1.ListWorkersRequest;
+import example.wharf.v1.QueueServiceGrpc;
+import example.wharf.v1.Schedule;
+import example.wharf.v1.ScheduleServiceGrpc;
+import example.wharf.v1.State;
+import jakarta.annotation.PreDestroy;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.slf4j.MDC;
+import org.springframework.context.ApplicationContext;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
+
+@ExtendWith(WharfExtension.class)
+class ListenerTest {
+    @JobKind("welcome")
+    record Welcome(long userId) {}
+
+    static class Mail {
+        final CountDownLatch started = new CountDownLatch(1);
+        final CountDownLatch gate = new CountDownLatch(1);
+        volatile boolean destroyed;
+
+        @WharfListener(queue = "${queue}", concurrency = 2)
+        String welcome(Welcome job, JobContext context) {
+            return job.userId() + " " + MDC.get("wharf.job.id").equals(context.id());
+        }
+
+        @WharfListener(queue = "${queue}", kind = "many")
+        long many(List<Welcome> jobs) {
+            return jobs.stream().mapToLong(Welcome::userId).sum();
+        }
+
+        @WharfListener(queue = "${queue}", kind = "slow")
+        boolean slow() throws InterruptedException {
+            started.countDown();
+            gate.await();
+            return destroyed;
+        }
+
+        @PreDestroy
+        void destroy() {
+            destroyed = true;
+        }
+    }
+
+    static class Reports {
+        @WharfListener(queue = "${queue}")
+        @Recurring(cron = "0 30 9 ? * MON-FRI", zone = "Europe/Berlin")
+        void daily() {}
+    }
+
+    static class Unsupported {
+        @WharfListener(queue = "q")
+        @Recurring(cron = "*/10 * * * * *")
+        void often() {}
+    }
+
+    static class Asynchronous {
+        @WharfListener(queue = "q")
+        CompletableFuture<Void> later() {
+            return new CompletableFuture<>();
+        }
+    }
+
+    private static WharfNode node;
+    private final String queue = "q-" + UUID.randomUUID();
+
+    @BeforeAll
+    static void start(WharfNode shared) {
+        node = shared;
+    }
+
+    private List<example.wharf.v1.Worker> workers() {
+        return QueueServiceGrpc.newBlockingStub(node.client().channel()).listWorkers(ListWorkersRequest.newBuilder().setQueue(queue).build()).getWorkersList();
+    }
+
+    /** The type of the indicator depends on the version of Spring Boot. */
+    private static String health(ApplicationContext context) {
+        Object indicator = context.getBean("wharfHealthIndicator");
+        return String.valueOf(ReflectionUtils.invokeMethod(ClassUtils.getMethod(indicator.getClass().getInterfaces()[0], "health"), indicator));
+    }
+
+    @Test
+    void listenersGetTheTypesOfTheirParametersEvenInLazyBeans() {
+        try (var context = Applications.run(node.addr(), List.of(Mail.class), "queue=" + queue, "spring.main.lazy-initialization=true")) {
+            Wharf wharf = context.getBean(Wharf.class);
+            assertThat(wharf.enqueue(queue, new Welcome(7)).result(String.class)).isEqualTo("7 true");
+            assertThat(wharf.enqueue(NewJob.of(queue, List.of(new Welcome(1), new Welcome(2))).kind("many")).result(Long.class)).isEqualTo(3);
+            assertThat(workers()).extracting(example.wharf.v1.Worker::getConcurrency).containsExactly(2);
+        }
+    }
+
+    @Test
+    void runningJobsFinishBeforeBeansAreDestroyed() throws Exception {
+        var context = Applications.run(node.addr(), List.of(Mail.class), "queue=" + queue);
+        Mail mail = context.getBean(Mail.class);
+        JobHandle job = node.client().submit(NewJob.of(queue, null).kind("slow"));
+        mail.started.await();
+        CompletableFuture<Void> closing = CompletableFuture.runAsync(context::close);
+        until(() -> workers().toString().contains("DRAINING"));
+        mail.gate.countDown();
+        closing.join();
+        assertThat(job.result(Boolean.class)).isFalse();
+        assertThat(mail.destroyed).isTrue();
+    }
+
+    @Test
+    void theApplicationStartsWhileTheClusterIsDown() throws Exception {
+        String addr = "127.0.0.1:" + Database.freePort();
+        try (var context = Applications.run(addr, List.of(Mail.class), "queue=" + queue)) {
+            assertThat(health(context)).startsWith("DOWN").contains("connecting");
+            try (WharfNode late = WharfNode.start("--listen-client=" + addr)) {
+                assertThat(late.client().submit(queue, new Welcome(1)).result(String.class)).isEqualTo("1 true");
+                until(() -> health(context).startsWith("UP"));
+                assertThat(health(context)).contains("worker=connected");
+            }
+        }
+    }
+
+    @Test
+    void theWorkerCanBeTurnedOff() throws Exception {
+        try (var context = Applications.run(node.addr(), List.of(Mail.class), "queue=" + queue, "wharf.worker.enabled=false")) {
+            until(() -> health(context).startsWith("UP"));
+            assertThat(health(context)).doesNotContain("worker");
+        }
+    }
+
+    @Test
+    void recurringDeclaresASchedule() throws Exception {
+        node.client().ensureQueue(queue);
+        var schedules = ScheduleServiceGrpc.newBlockingStub(node.client().channel());
+        var request = ListSchedulesRequest.newBuilder().setPrefix("task." + queue + ".daily").build();
+        try (var context = Applications.run(node.addr(), List.of(Reports.class), "queue=" + queue)) {
+            until(() -> schedules.listSchedules(request).getSchedulesCount() > 0);
+            Schedule schedule = schedules.listSchedules(request).getSchedules(0);
+            assertThat(schedule).extracting(Schedule::getCron, Schedule::getTimeZone).containsExactly("30 9 * * 1,2,3,4,5", "Europe/Berlin");
+            node.run("schedule", "trigger", schedule.getName());
+            assertThat(node.client().job(queue, schedules.listSchedules(request).getSchedules(0).getLastId()).await().getState()).isEqualTo(State.COMPLETED);
+        }
+    }
+
+    @Test
+    void aMistakeInAListenerStopsTheStart() {
+        assertThatThrownBy(() -> Applications.run(node.addr(), List.of(Unsupported.class))).hasStackTraceContaining("Unsupported.often").hasStackTraceContaining("set `every`");
+        assertThatThrownBy(() -> Applications.run(node.addr(), List.of(Asynchronous.class))).hasStackTraceContaining("it is asynchronous");
+    }
+
+    @Test
+    void thePropertiesHaveMetadata() throws IOException {
+        assertThat(Files.readString(Path.of("target/classes/META-INF/spring-configuration-metadata.json"))).contains("wharf.worker.drain-timeout", "How long a shutdown waits");
+    }
+}

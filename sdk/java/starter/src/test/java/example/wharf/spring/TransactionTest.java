@@ -1,0 +1,133 @@
+package example.wharf.spring;
+
+import static example.wharf.support.Conditions.until;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import com.zaxxer.hikari.HikariDataSource;
+import example.wharf.NewJob;
+import example.wharf.support.Database;
+import example.wharf.testing.WharfExtension;
+import example.wharf.testing.WharfNode;
+import example.wharf.v1.State;
+import java.io.IOException;
+import java.util.List;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Tag;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Bean;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.annotation.EnableTransactionManagement;
+import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionTemplate;
+
+@Tag("full")
+@ExtendWith(WharfExtension.class)
+class TransactionTest {
+    private static final String[] OUTBOX = {"wharf.outbox.enabled=true", "wharf.outbox.create-table=true"};
+
+    @EnableTransactionManagement
+    static class Storage {
+        @Bean
+        HikariDataSource dataSource() {
+            HikariDataSource source = new HikariDataSource();
+            source.setJdbcUrl(database.url());
+            return source;
+        }
+
+        @Bean
+        PlatformTransactionManager transactionManager(DataSource source) {
+            return new DataSourceTransactionManager(source);
+        }
+    }
+
+    static class Users {
+        private final Wharf wharf;
+
+        Users(Wharf wharf) {
+            this.wharf = wharf;
+        }
+
+        @Transactional
+        public void signUp(String id, boolean fails) {
+            wharf.enqueue(NewJob.of("mail", null).id(id));
+            if (fails) {
+                throw new IllegalArgumentException("rolled back");
+            }
+        }
+
+        @Transactional
+        @WharfListener(queue = "mail")
+        public boolean welcome() {
+            return TransactionSynchronizationManager.isActualTransactionActive();
+        }
+    }
+
+    private static Database database;
+    private static WharfNode node;
+
+    @BeforeAll
+    static void start(WharfNode shared) throws Exception {
+        node = shared;
+        node.client().ensureQueue("mail");
+        database = Database.postgresql();
+    }
+
+    @AfterAll
+    static void stop() throws IOException {
+        database.close();
+    }
+
+    private static ConfigurableApplicationContext run(String... properties) {
+        return Applications.run(node.addr(), List.of(Storage.class, Users.class), properties);
+    }
+
+    @Test
+    void aJobRunsOnlyIfItsTransactionCommits() throws Exception {
+        try (var context = run(OUTBOX)) {
+            Users users = context.getBean(Users.class);
+            assertThatThrownBy(() -> users.signUp("rolled-back", true)).hasMessage("rolled back");
+            users.signUp("committed", false);
+            until(() -> database.query("SELECT id FROM wharf_outbox").isEmpty());
+            assertThat(node.client().job("mail", "committed").result(Boolean.class)).as("the listener's transaction").isTrue();
+            assertThatThrownBy(() -> node.client().job("mail", "rolled-back").get()).hasMessageContaining("PACKAGE_NOT_FOUND");
+        }
+    }
+
+    @Test
+    void enqueueDoesNotPretendWithoutAnOutbox() {
+        try (var context = run()) {
+            assertThatThrownBy(() -> context.getBean(Users.class).signUp("refused", false)).hasMessageContaining("wharf.outbox.enabled=true");
+        }
+    }
+
+    @Test
+    void enqueueDoesNotPretendInAnotherDataSourcesTransaction() {
+        try (var context = run(OUTBOX);
+                HikariDataSource other = new Storage().dataSource()) {
+            var transaction = new TransactionTemplate(new DataSourceTransactionManager(other));
+            assertThatThrownBy(() -> transaction.execute(status -> context.getBean(Wharf.class).enqueue("mail", null))).hasMessageContaining("does not include the outbox's DataSource");
+        }
+    }
+
+    @Test
+    void aListenerForTheEndOfATransactionSubmitsAtOnce() {
+        try (var context = run()) {
+            new TransactionTemplate(context.getBean(PlatformTransactionManager.class)).executeWithoutResult(status ->
+                    TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+                        @Override
+                        public void afterCompletion(int outcome) {
+                            context.getBean(Wharf.class).enqueue(NewJob.of("mail", null).id("afterwards"));
+                        }
+                    }));
+            assertThat(node.client().job("mail", "afterwards").await().getState()).isEqualTo(State.COMPLETED);
+        }
+    }
+}
