@@ -13,7 +13,7 @@ import readme
 # Not the default port, so that the guides cannot change a cluster that the developer is running.
 PORT = 7511
 # The SDKs' own test suites run these.
-SDK_GUIDES = {"go.md", "python.md", "typescript.md"}
+SDK_GUIDES = {"go.md", "java.md", "python.md", "typescript.md"}
 
 
 def main() -> int:

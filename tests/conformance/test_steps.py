@@ -51,6 +51,8 @@ def withholds(worker):
 
 def test_a_random_program_does_what_the_model_does(request, worker, adapter, seed, tmp_path):
     joins, full = JOINS[seed % len(JOINS)], request.config.getoption("full")
+    if "first" in worker.adapter.unsupported:
+        joins = ["seq"]
     if missing := worker.adapter.unsupported.intersection(joins):
         pytest.skip(f"unsupported: {', '.join(sorted(missing))}")
     has_rollbacks, random = "rollbacks" not in worker.adapter.unsupported, Random(seed)
@@ -284,7 +286,7 @@ def test_no_undo_runs_while_the_code_lacks_one(worker, tmp_path):
     assert job.ended().state == "CANCELLED"
 
 
-@pytest.mark.needs("rollbacks")
+@pytest.mark.needs("first", "rollbacks")
 def test_a_race_keeps_a_winner_that_now_starts_with_a_new_step(worker, tmp_path):
     def program(*added):
         race = block("first", leaf("signal", "stop"), block("seq", *added, step("work")), then=[step("a"), step("b")])
@@ -302,7 +304,7 @@ def test_a_race_keeps_a_winner_that_now_starts_with_a_new_step(worker, tmp_path)
     assert job.result() == [[["added", "work"], "b"], None]
 
 
-@pytest.mark.needs("rollbacks")
+@pytest.mark.needs("first", "rollbacks")
 @pytest.mark.parametrize("op", ["signal", "receive"])
 def test_a_race_notices_a_signal_or_a_message_between_steps(worker, op):
     work = block("seq", *(step(f"turn-{number}") for number in range(8)))

@@ -83,7 +83,9 @@
       <!-- Generated code is not linted. -->
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
-        <configuration combine.self="override"/>
+        <configuration combine.self="override">
+          <failOnWarning>false</failOnWarning>
+        </configuration>
       </plugin>
     </plugins>
   </build>

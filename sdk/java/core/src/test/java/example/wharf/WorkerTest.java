@@ -26,7 +26,6 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
-import org.slf4j.MDC;
 
 @ExtendWith(WharfExtension.class)
 class WorkerTest {
@@ -52,7 +51,7 @@ class WorkerTest {
     void theKindSelectsTheHandlerAndItsParameterTheType() {
         try (Worker worker = client.newWorker()
                 .handle(queue, Add.class, (add, context) -> new Sum(add.a() + add.b(), Instant.EPOCH))
-                .handle(queue, Object.class, (other, context) -> other instanceof Map<?, ?> ? MDC.get("wharf.job.id") : "not a map")
+                .handle(queue, Object.class, (other, context) -> other instanceof Map<?, ?> ? context.id() : "not a map")
                 .start()) {
             assertThat(client.submit(queue, new Add(1, 2)).result(Sum.class)).isEqualTo(new Sum(3, Instant.EPOCH));
             assertThat(client.submit(NewJob.of(queue, Map.of("@class", Add.class.getName())).id("plain")).result(String.class)).isEqualTo("plain");

@@ -1,0 +1,6 @@
+package com.example.shop;
+
+import example.wharf.JobKind;
+
+@JobKind("welcome")
+public record Welcome(long userId) {}
