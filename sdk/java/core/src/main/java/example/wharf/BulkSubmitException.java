@@ -9,8 +9,11 @@ public final class BulkSubmitException extends RuntimeException {
     private final transient SortedMap<Integer, WharfException> failures;
 
     BulkSubmitException(SortedMap<Integer, JobHandle> accepted, SortedMap<Integer, WharfException> failures) {
-        super(failures.size() + " of " + (accepted.size() + failures.size()) + " jobs have failed; job " + failures.firstKey() + ": "
-                + failures.get(failures.firstKey()).getMessage(), failures.get(failures.firstKey()));
+        super(
+                failures.size() + " of " + (accepted.size() + failures.size()) + " jobs have failed; job "
+                        + failures.firstKey() + ": "
+                        + failures.get(failures.firstKey()).getMessage(),
+                failures.get(failures.firstKey()));
         this.accepted = Collections.unmodifiableSortedMap(accepted);
         this.failures = Collections.unmodifiableSortedMap(failures);
     }

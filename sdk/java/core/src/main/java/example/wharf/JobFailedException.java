@@ -8,7 +8,12 @@ public final class JobFailedException extends RuntimeException {
 
     JobFailedException(Package job) {
         super("job " + job.getQueue() + "/" + job.getId() + " is " + job.getState()
-                + job.getLastFailure().getMessage().lines().findFirst().map(line -> ": " + line).orElse(""));
+                + job.getLastFailure()
+                        .getMessage()
+                        .lines()
+                        .findFirst()
+                        .map(line -> ": " + line)
+                        .orElse(""));
         this.job = job;
     }
 

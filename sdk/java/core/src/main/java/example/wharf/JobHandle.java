@@ -60,8 +60,14 @@ public final class JobHandle {
 
     /** Returns the job's current state, with its payload. */
     public Package get() {
-        var request = GetPackageRequest.newBuilder().setQueue(queue).setId(id).setWithPayload(true).build();
-        return connection.call(PackageServiceGrpc.getGetPackageMethod(), request).getPackage();
+        var request = GetPackageRequest.newBuilder()
+                .setQueue(queue)
+                .setId(id)
+                .setWithPayload(true)
+                .build();
+        return connection
+                .call(PackageServiceGrpc.getGetPackageMethod(), request)
+                .getPackage();
     }
 
     /** Waits until the job has finished in any state. Interrupting the thread ends the wait, but not the job. */
@@ -71,9 +77,12 @@ public final class JobHandle {
 
     /** Waits at most for the timeout, unless that is null, and then fails with the reason {@code DEADLINE}. */
     public Package await(Duration timeout) {
-        Deadline deadline = timeout == null ? Connection.never() : Deadline.after(NANOSECONDS.convert(timeout), NANOSECONDS);
+        Deadline deadline =
+                timeout == null ? Connection.never() : Deadline.after(NANOSECONDS.convert(timeout), NANOSECONDS);
         var request = WaitPackageRequest.newBuilder().setQueue(queue).setId(id).build();
-        return connection.call(PackageServiceGrpc.getWaitPackageMethod(), request, deadline).getPackage();
+        return connection
+                .call(PackageServiceGrpc.getWaitPackageMethod(), request, deadline)
+                .getPackage();
     }
 
     /** Waits for the job, and returns its result. Throws {@link JobFailedException} if it was not completed. */
@@ -98,20 +107,33 @@ public final class JobHandle {
         } else if (type.equals(Void.class)) {
             return null;
         } else if (job.getRedacted()) {
-            throw RpcException.of(Code.PERMISSION_DENIED, "DENIED", "the result of job " + this + " needs the permission read-payload");
+            throw RpcException.of(
+                    Code.PERMISSION_DENIED,
+                    "DENIED",
+                    "the result of job " + this + " needs the permission read-payload");
         } else if (job.getResultEvicted()) {
-            throw RpcException.of(Code.NOT_FOUND, "RESULT_EVICTED", "the result of job " + this + " is no longer stored; raise the queue's keep_finished");
+            throw RpcException.of(
+                    Code.NOT_FOUND,
+                    "RESULT_EVICTED",
+                    "the result of job " + this + " is no longer stored; raise the queue's keep_finished");
         }
         try {
             return codec.decode(new Content(job.getResult(), job.getResultContentType()), codec.type(type), false);
         } catch (IOException e) {
-            throw new UncheckedIOException("the result of job " + this + " is not a " + type.getTypeName() + ": " + e.getMessage(), e);
+            throw new UncheckedIOException(
+                    "the result of job " + this + " is not a " + type.getTypeName() + ": " + e.getMessage(), e);
         }
     }
 
     /** Ends an unfinished job, and interrupts its handler. No undo runs. */
     public void cancel(String reason) {
-        connection.call(PackageServiceGrpc.getCancelPackageMethod(), CancelPackageRequest.newBuilder().setQueue(queue).setId(id).setReason(reason).build());
+        connection.call(
+                PackageServiceGrpc.getCancelPackageMethod(),
+                CancelPackageRequest.newBuilder()
+                        .setQueue(queue)
+                        .setId(id)
+                        .setReason(reason)
+                        .build());
     }
 
     /**
@@ -119,7 +141,10 @@ public final class JobHandle {
      * later ones run as usual. The deadline for that can be null for 10 minutes.
      */
     public void cancelGracefully(String reason, Duration deadline) {
-        var request = RequestCancellationRequest.newBuilder().setQueue(queue).setId(id).setReason(reason);
+        var request = RequestCancellationRequest.newBuilder()
+                .setQueue(queue)
+                .setId(id)
+                .setReason(reason);
         if (deadline != null) {
             request.setDeadline(Protos.duration(deadline));
         }
@@ -129,7 +154,13 @@ public final class JobHandle {
     /** Stores a value for {@link JobContext#waitSignal}. A name has one value. */
     public void signal(String name, Object value) {
         Content content = codec.encode(value);
-        var request = SignalPackageRequest.newBuilder().setQueue(queue).setId(id).setName(name).setValue(content.data()).setContentType(content.contentType()).setKey(UUID.randomUUID().toString());
+        var request = SignalPackageRequest.newBuilder()
+                .setQueue(queue)
+                .setId(id)
+                .setName(name)
+                .setValue(content.data())
+                .setContentType(content.contentType())
+                .setKey(UUID.randomUUID().toString());
         connection.call(StepServiceGrpc.getSignalPackageMethod(), request.build());
     }
 
@@ -141,7 +172,13 @@ public final class JobHandle {
     /** Appends a message, unless one with this key was sent recently. */
     public void send(String name, Object value, String key) {
         Content content = codec.encode(value);
-        var request = SendMessageRequest.newBuilder().setQueue(queue).setId(id).setName(name).setValue(content.data()).setContentType(content.contentType()).setKey(key);
+        var request = SendMessageRequest.newBuilder()
+                .setQueue(queue)
+                .setId(id)
+                .setName(name)
+                .setValue(content.data())
+                .setContentType(content.contentType())
+                .setKey(key);
         connection.call(WorkflowServiceGrpc.getSendMessageMethod(), request.build());
     }
 

@@ -36,7 +36,8 @@ public final class NewJob {
             throw new IllegalArgumentException("the payload is a NewJob, which has its own queue; pass only that");
         }
         String kind = payload == null ? "" : Codec.kindOf(payload.getClass());
-        return new NewJob(payload, NewPackage.newBuilder().setQueue(queue).setKind(kind).setUniquePerKind(!kind.isEmpty()));
+        return new NewJob(
+                payload, NewPackage.newBuilder().setQueue(queue).setKind(kind).setUniquePerKind(!kind.isEmpty()));
     }
 
     public Object payload() {

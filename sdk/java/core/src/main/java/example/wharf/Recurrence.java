@@ -26,11 +26,13 @@ public final class Recurrence {
     /** Takes a cron expression in an IANA time zone, such as Europe/Berlin. */
     public static Recurrence cron(String expression, ZoneId zone) {
         if (!expression.startsWith("@") && new StringTokenizer(expression).countTokens() != CRON_FIELDS) {
-            throw new IllegalArgumentException("the cron expression \"" + expression + "\" needs five fields: minute, hour, day of month, month and day of week");
+            throw new IllegalArgumentException("the cron expression \"" + expression
+                    + "\" needs five fields: minute, hour, day of month, month and day of week");
         }
         boolean utc = zone.normalized().equals(ZoneOffset.UTC);
         if (!utc && !ZoneId.getAvailableZoneIds().contains(zone.getId())) {
-            throw new IllegalArgumentException("the time zone " + zone + " is an offset; use a region such as Europe/Berlin");
+            throw new IllegalArgumentException(
+                    "the time zone " + zone + " is an offset; use a region such as Europe/Berlin");
         }
         return new Recurrence(Schedule.newBuilder().setCron(expression).setTimeZone(utc ? "" : zone.getId()));
     }

@@ -77,7 +77,8 @@ public final class WharfClient implements AutoCloseable {
      * @throws BulkSubmitException if some jobs have failed
      */
     public List<JobHandle> submitAll(List<NewJob> jobs) {
-        List<Entry> entries = BulkSubmit.run(connection, jobs.stream().map(encoder::withId).toList());
+        List<Entry> entries =
+                BulkSubmit.run(connection, jobs.stream().map(encoder::withId).toList());
         if (entries.stream().allMatch(entry -> entry.error() == null)) {
             return entries.stream().map(entry -> handle(entry.result())).toList();
         }
@@ -96,9 +97,16 @@ public final class WharfClient implements AutoCloseable {
     /** Submits up to 1,000 jobs, which are accepted or rejected together. */
     public List<JobHandle> submitAtomically(List<NewJob> jobs) {
         if (jobs.size() > Limits.ITEMS) {
-            throw new IllegalArgumentException("an atomic submit has at most " + Limits.ITEMS + " jobs, not " + jobs.size());
+            throw new IllegalArgumentException(
+                    "an atomic submit has at most " + Limits.ITEMS + " jobs, not " + jobs.size());
         }
-        return jobs.isEmpty() ? List.of() : UnarySubmit.atomic(connection, jobs.stream().map(encoder::withId).toList()).stream().map(this::handle).toList();
+        return jobs.isEmpty()
+                ? List.of()
+                : UnarySubmit.atomic(
+                                connection, jobs.stream().map(encoder::withId).toList())
+                        .stream()
+                        .map(this::handle)
+                        .toList();
     }
 
     /** Returns the handle of an earlier submit, without contacting the cluster. */
@@ -116,7 +124,9 @@ public final class WharfClient implements AutoCloseable {
             throw new IllegalArgumentException("a queue needs a name");
         }
         try {
-            connection.call(QueueServiceGrpc.getCreateQueueMethod(), CreateQueueRequest.newBuilder().setName(name).build());
+            connection.call(
+                    QueueServiceGrpc.getCreateQueueMethod(),
+                    CreateQueueRequest.newBuilder().setName(name).build());
         } catch (RpcException e) {
             if (!e.hasCode(Code.ALREADY_EXISTS)) {
                 throw e;
@@ -273,7 +283,10 @@ public final class WharfClient implements AutoCloseable {
             boolean ownToken = token != null || tokenFile != null;
             Path caFile = path(ca, "WHARF_CA");
             Path certFile = path(cert, "WHARF_CERT");
-            boolean secure = flag(tls, "WHARF_TLS") || caFile != null || certFile != null || addresses.toLowerCase(Locale.ROOT).contains("https://");
+            boolean secure = flag(tls, "WHARF_TLS")
+                    || caFile != null
+                    || certFile != null
+                    || addresses.toLowerCase(Locale.ROOT).contains("https://");
             var settings = new Settings(
                     Settings.parseAddresses(addresses),
                     ownToken ? token : variable("WHARF_TOKEN"),
@@ -285,7 +298,10 @@ public final class WharfClient implements AutoCloseable {
                     flag(insecureToken, "WHARF_INSECURE_TOKEN"),
                     followLeader,
                     timeout);
-            return new WharfClient(settings, new JobEncoder(new Codec(mapper != null ? mapper : newObjectMapper()), interceptors), addr == null);
+            return new WharfClient(
+                    settings,
+                    new JobEncoder(new Codec(mapper != null ? mapper : newObjectMapper()), interceptors),
+                    addr == null);
         }
 
         private String variable(String name) {

@@ -14,8 +14,15 @@ public class WharfException extends RuntimeException {
 
     /** Creates an exception. The accessors describe the parameters. */
     public WharfException(
-            Status.Code code, String reason, String message, Map<String, String> metadata, Duration retryAfter, boolean outcomeUnknown) {
-        super(message + (reason.isEmpty() ? "" : " (" + reason + ")") + (outcomeUnknown ? "; the request may have taken effect" : ""));
+            Status.Code code,
+            String reason,
+            String message,
+            Map<String, String> metadata,
+            Duration retryAfter,
+            boolean outcomeUnknown) {
+        super(message
+                + (reason.isEmpty() ? "" : " (" + reason + ")")
+                + (outcomeUnknown ? "; the request may have taken effect" : ""));
         this.code = code;
         this.reason = reason;
         this.metadata = Map.copyOf(metadata);

@@ -50,7 +50,8 @@ public final class Worker implements AutoCloseable {
         this.sessions = sessions;
         this.drainTimeout = drainTimeout;
         this.running = new AtomicInteger(sessions.size());
-        this.schedules = keeper == null ? null : Connection.daemons("wharf-schedules").newThread(() -> keep(keeper));
+        this.schedules =
+                keeper == null ? null : Connection.daemons("wharf-schedules").newThread(() -> keep(keeper));
     }
 
     private void start() {
@@ -114,11 +115,13 @@ public final class Worker implements AutoCloseable {
             schedules.interrupt();
         }
         sessions.forEach(Session::requestDrain);
-        var unused = ended.copy().orTimeout(NANOSECONDS.convert(drainTimeout), NANOSECONDS).whenComplete((nothing, error) -> {
-            if (error instanceof TimeoutException) {
-                sessions.forEach(Session::requestAbort);
-            }
-        });
+        var unused = ended.copy()
+                .orTimeout(NANOSECONDS.convert(drainTimeout), NANOSECONDS)
+                .whenComplete((nothing, error) -> {
+                    if (error instanceof TimeoutException) {
+                        sessions.forEach(Session::requestAbort);
+                    }
+                });
     }
 
     /** Drains the worker and waits for it, so a handler must not call it. An interruption cuts the drain timeout short. */
@@ -182,11 +185,19 @@ public final class Worker implements AutoCloseable {
             if (canonical.isEmpty()) {
                 throw new IllegalArgumentException("a handler needs the name of a queue");
             }
-            if (routes.stream().anyMatch(route -> route.queue().equals(canonical) && route.kind().equals(kind))) {
+            if (routes.stream()
+                    .anyMatch(route ->
+                            route.queue().equals(canonical) && route.kind().equals(kind))) {
                 throw new IllegalArgumentException("queue " + queue + " already has a handler "
-                        + (kind.isEmpty() ? "without a kind; annotate the payload classes with @JobKind" : "for the kind " + kind));
+                        + (kind.isEmpty()
+                                ? "without a kind; annotate the payload classes with @JobKind"
+                                : "for the kind " + kind));
             }
-            routes.add(new Route(canonical, Objects.requireNonNull(kind, "kind"), encoder.codec().type(type), (JobHandler<Object>) Objects.requireNonNull(handler, "handler")));
+            routes.add(new Route(
+                    canonical,
+                    Objects.requireNonNull(kind, "kind"),
+                    encoder.codec().type(type),
+                    (JobHandler<Object>) Objects.requireNonNull(handler, "handler")));
             return this;
         }
 
@@ -268,7 +279,9 @@ public final class Worker implements AutoCloseable {
          */
         public Builder recurring(Recurrence recurrence, NewJob job) {
             NewPackage.Builder template = encoder.template(job);
-            recurring.add(recurrence.schedule.toBuilder().setPackage(template.setQueue(Protos.canonical(template.getQueue()))).build());
+            recurring.add(recurrence.schedule.toBuilder()
+                    .setPackage(template.setQueue(Protos.canonical(template.getQueue())))
+                    .build());
             return this;
         }
 
@@ -281,14 +294,25 @@ public final class Worker implements AutoCloseable {
             if (routes.isEmpty()) {
                 throw new IllegalArgumentException("a worker needs at least one handler");
             }
-            Keeper keeper = application.isEmpty() && recurring.isEmpty() ? null : new Keeper(connection, new Declarations(application, routes, recurring));
+            Keeper keeper = application.isEmpty() && recurring.isEmpty()
+                    ? null
+                    : new Keeper(connection, new Declarations(application, routes, recurring));
             Map<String, String> allLabels = new HashMap<>(labels);
             allLabels.putAll(keeper == null ? Map.of() : keeper.labels());
-            String workerName = name != null ? name : ManagementFactory.getRuntimeMXBean().getName();
+            String workerName =
+                    name != null ? name : ManagementFactory.getRuntimeMXBean().getName();
             JobRunner runner = new JobRunner(encoder, routes, interceptors);
             List<Session> sessions = SessionPlan.of(routes, concurrency, ownConcurrency).stream()
-                    .map(plan -> new Session(new SessionConfig(connection, workerName, allLabels, plan.subscriptions(),
-                            attempt -> runner.run(attempt).request(), plan.slots(), maxInFlight, maxSilence, jobTimeout)))
+                    .map(plan -> new Session(new SessionConfig(
+                            connection,
+                            workerName,
+                            allLabels,
+                            plan.subscriptions(),
+                            attempt -> runner.run(attempt).request(),
+                            plan.slots(),
+                            maxInFlight,
+                            maxSilence,
+                            jobTimeout)))
                     .toList();
             Worker worker = new Worker(sessions, keeper, drainTimeout);
             worker.start();

@@ -38,21 +38,43 @@ class ClientTest {
     void optionsReachTheCluster() {
         JobHandle first = client.submit(queue, new byte[] {1});
         Instant later = Instant.parse("2100-01-01T00:00:00Z");
-        NewJob job = NewJob.of(queue, "text").id("a").kind("k").label("x", "y").priority(7).group("g").maxAttempts(2).uniqueKey("u")
-                .notBefore(later).expireAt(later.plusSeconds(5)).replyTo(queue).after(queue, first.id());
+        NewJob job = NewJob.of(queue, "text")
+                .id("a")
+                .kind("k")
+                .label("x", "y")
+                .priority(7)
+                .group("g")
+                .maxAttempts(2)
+                .uniqueKey("u")
+                .notBefore(later)
+                .expireAt(later.plusSeconds(5))
+                .replyTo(queue)
+                .after(queue, first.id());
         Package stored = client.submit(job).get();
         assertThat(stored)
-                .extracting(Package::getId, Package::getKind, Package::getLabelsMap, Package::getPriority, Package::getGroupKey, Package::getMaxAttempts, Package::getReplyTo)
+                .extracting(
+                        Package::getId,
+                        Package::getKind,
+                        Package::getLabelsMap,
+                        Package::getPriority,
+                        Package::getGroupKey,
+                        Package::getMaxAttempts,
+                        Package::getReplyTo)
                 .containsExactly("a", "k", Map.of("x", "y"), 7, "g", 2, queue);
         assertThat(stored.getExpireTime().getSeconds()).isEqualTo(later.getEpochSecond() + 5);
         assertThat(stored.getInputs(0).getId()).isEqualTo(first.id());
         assertThat(stored.getContentType()).startsWith("text/plain");
-        assertThat(client.submit(NewJob.of(queue, null).uniqueKey("u"))).extracting(JobHandle::id, JobHandle::duplicate).containsExactly("a", true);
+        assertThat(client.submit(NewJob.of(queue, null).uniqueKey("u")))
+                .extracting(JobHandle::id, JobHandle::duplicate)
+                .containsExactly("a", true);
     }
 
     @Test
     void aBulkSubmitReportsEachFailureAndAnAtomicOneAcceptsNothing() {
-        List<NewJob> jobs = List.of(NewJob.of(queue, 1).id("a"), NewJob.of(queue, 2).id("a"), NewJob.of(queue, 3).id("c"));
+        List<NewJob> jobs = List.of(
+                NewJob.of(queue, 1).id("a"),
+                NewJob.of(queue, 2).id("a"),
+                NewJob.of(queue, 3).id("c"));
         client.ensureQueue(queue);
         assertThatThrownBy(() -> client.submitAtomically(jobs)).isInstanceOf(WharfException.class);
         assertThatThrownBy(() -> client.job(queue, "c").get()).hasMessageContaining("PACKAGE_NOT_FOUND");
@@ -64,30 +86,53 @@ class ClientTest {
     @Test
     void aWaitEndsAtItsTimeoutAndAResultReportsTheFinalState() {
         JobHandle job = client.submit(queue, null);
-        assertThat(catchThrowableOfType(WharfException.class, () -> job.await(Duration.ofMillis(200))).reason()).isEqualTo("DEADLINE");
+        assertThat(catchThrowableOfType(WharfException.class, () -> job.await(Duration.ofMillis(200)))
+                        .reason())
+                .isEqualTo("DEADLINE");
         job.cancel("not needed");
-        assertThatThrownBy(() -> job.result(String.class)).isInstanceOf(JobFailedException.class).hasMessageContaining("CANCELLED: not needed");
+        assertThatThrownBy(() -> job.result(String.class))
+                .isInstanceOf(JobFailedException.class)
+                .hasMessageContaining("CANCELLED: not needed");
     }
 
     @Test
     void generatedClientsFailOverAndKeepTheReason() throws IOException {
-        String addresses = "127.0.0.1:" + Database.freePort() + "," + client.addresses().get(0);
-        try (WharfClient second = WharfClient.builder().environment(Map.of()).addr(addresses).build()) {
+        String addresses =
+                "127.0.0.1:" + Database.freePort() + "," + client.addresses().get(0);
+        try (WharfClient second =
+                WharfClient.builder().environment(Map.of()).addr(addresses).build()) {
             var queues = QueueServiceGrpc.newBlockingStub(second.channel());
             var request = GetQueueRequest.newBuilder().setName(queue).build();
             var missing = catchThrowableOfType(StatusRuntimeException.class, () -> queues.getQueue(request));
             assertThat(((WharfException) missing.getCause()).reason()).isEqualTo("QUEUE_NOT_FOUND");
             second.submit(queue, null);
-            assertThat(queues.getQueue(request).getQueue().getStats().getReady()).isEqualTo(1);
-            var events = PackageServiceGrpc.newBlockingStub(second.channel()).watch(WatchRequest.newBuilder().setQueue(queue).setStartRevision(1).build());
-            assertThat(Stream.generate(events::next).filter(WatchResponse::hasEvent).findFirst().orElseThrow().getEvent().getPackage().getQueue()).isEqualTo(queue);
+            assertThat(queues.getQueue(request).getQueue().getStats().getReady())
+                    .isEqualTo(1);
+            var events = PackageServiceGrpc.newBlockingStub(second.channel())
+                    .watch(WatchRequest.newBuilder()
+                            .setQueue(queue)
+                            .setStartRevision(1)
+                            .build());
+            assertThat(Stream.generate(events::next)
+                            .filter(WatchResponse::hasEvent)
+                            .findFirst()
+                            .orElseThrow()
+                            .getEvent()
+                            .getPackage()
+                            .getQueue())
+                    .isEqualTo(queue);
         }
     }
 
     @Test
     void aClosedClientSaysSo() {
-        WharfClient closed = WharfClient.builder().environment(Map.of()).addr(client.addresses().get(0)).build();
+        WharfClient closed = WharfClient.builder()
+                .environment(Map.of())
+                .addr(client.addresses().get(0))
+                .build();
         closed.close();
-        assertThat(catchThrowableOfType(WharfException.class, () -> closed.submit(queue, null)).reason()).isEqualTo("CLOSED");
+        assertThat(catchThrowableOfType(WharfException.class, () -> closed.submit(queue, null))
+                        .reason())
+                .isEqualTo("CLOSED");
     }
 }

@@ -26,28 +26,46 @@ class GuideTest {
     @Test
     @Timeout(value = 20, unit = TimeUnit.MINUTES)
     void theExampleRunsOnSpringBoot3And4(WharfNode node, @TempDir Path directory) throws Exception {
-        List<String> blocks = Pattern.compile("```sh\n(.*?)```", Pattern.DOTALL).matcher(Files.readString(ROOT.resolve("docs/guides/java.md"))).results().map(match -> match.group(1)).toList();
+        List<String> blocks = Pattern.compile("```sh\n(.*?)```", Pattern.DOTALL)
+                .matcher(Files.readString(ROOT.resolve("docs/guides/java.md")))
+                .results()
+                .map(match -> match.group(1))
+                .toList();
         assertThat(blocks).as("the installation and the example").hasSize(2);
         Path log = directory.resolve("log");
-        var shell = new ProcessBuilder().directory(directory.toFile()).redirectErrorStream(true).redirectOutput(log.toFile());
+        var shell = new ProcessBuilder()
+                .directory(directory.toFile())
+                .redirectErrorStream(true)
+                .redirectOutput(log.toFile());
         shell.environment().keySet().removeIf(name -> name.startsWith("WHARF_"));
         shell.environment().put("WHARF_REPOSITORY", "file://" + ROOT);
         shell.environment().put("WHARF_ADDR", node.addr());
-        shell.environment().merge("PATH", Path.of(System.getenv("WHARF_BIN")).getParent().toString(), (path, own) -> own + ":" + path);
-        assertThat(shell.command("bash", "-ec", blocks.get(0)).start().waitFor()).as(Files.readString(log)).isZero();
+        shell.environment()
+                .merge(
+                        "PATH",
+                        Path.of(System.getenv("WHARF_BIN")).getParent().toString(),
+                        (path, own) -> own + ":" + path);
+        assertThat(shell.command("bash", "-ec", blocks.get(0)).start().waitFor())
+                .as(Files.readString(log))
+                .isZero();
 
         for (String version : List.of("3.5.7", "4.0.0")) {
-            String commands = blocks.get(1).replace("mvn ", "mvn -Dspring-boot.version=" + version + " ").replace("\njava ", "\nexec java ");
+            String commands = blocks.get(1)
+                    .replace("mvn ", "mvn -Dspring-boot.version=" + version + " ")
+                    .replace("\njava ", "\nexec java ");
             try (Database database = Database.postgresql()) {
                 shell.environment().put("SPRING_DATASOURCE_URL", database.url());
-                Process shop = shell.command("bash", "-ec", "rm -rf shop\n" + commands).start();
+                Process shop =
+                        shell.command("bash", "-ec", "rm -rf shop\n" + commands).start();
                 try {
                     until(() -> !shop.isAlive() || Files.readString(log).contains("welcomed user 2"));
                 } finally {
                     shop.destroy();
                     shop.waitFor();
                 }
-                assertThat(Files.readString(log)).contains("(v" + version + ")", "rolled back", "welcomed user 2").doesNotContain("welcomed user 1");
+                assertThat(Files.readString(log))
+                        .contains("(v" + version + ")", "rolled back", "welcomed user 2")
+                        .doesNotContain("welcomed user 1");
             }
         }
     }

@@ -28,12 +28,24 @@ class PauseTest {
     void aLongPauseRepeatsNoJob(WharfNode node, @TempDir Path directory) throws Exception {
         Path gate = directory.resolve("gate");
         Path events = directory.resolve("events");
-        JobHandle job = node.client().submit(NewJob.of("jobs", Map.of("seconds", 0, "gate", gate.toString(), "follow_up", "")).kind("order"));
+        JobHandle job = node.client()
+                .submit(NewJob.of("jobs", Map.of("seconds", 0, "gate", gate.toString(), "follow_up", ""))
+                        .kind("order"));
         String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
-        var command = new ProcessBuilder(java, "-XX:TieredStopAtLevel=1", "-cp", System.getProperty("java.class.path"), Application.class.getName(), "1", "paused", "60");
+        var command = new ProcessBuilder(
+                java,
+                "-XX:TieredStopAtLevel=1",
+                "-cp",
+                System.getProperty("java.class.path"),
+                Application.class.getName(),
+                "1",
+                "paused",
+                "60");
         command.environment().keySet().removeIf(name -> name.startsWith("WHARF_"));
         command.environment().put("WHARF_ADDR", node.addr());
-        Process worker = command.redirectErrorStream(true).redirectOutput(events.toFile()).start();
+        Process worker = command.redirectErrorStream(true)
+                .redirectOutput(events.toFile())
+                .start();
         try {
             until(() -> Files.readString(events).contains("\"started\""));
             long fence = job.get().getFence();
@@ -41,13 +53,18 @@ class PauseTest {
             Thread.sleep(PAUSE.toMillis());
             signal("CONT", worker);
             Files.createFile(gate);
-            assertThat(job.await()).extracting(Package::getState, Package::getFence).containsExactly(State.COMPLETED, fence);
+            assertThat(job.await())
+                    .extracting(Package::getState, Package::getFence)
+                    .containsExactly(State.COMPLETED, fence);
         } finally {
             worker.destroyForcibly();
         }
     }
 
     private static void signal(String name, Process process) throws Exception {
-        assertThat(new ProcessBuilder("sh", "-c", "kill -" + name + " " + process.pid()).start().waitFor()).isZero();
+        assertThat(new ProcessBuilder("sh", "-c", "kill -" + name + " " + process.pid())
+                        .start()
+                        .waitFor())
+                .isZero();
     }
 }

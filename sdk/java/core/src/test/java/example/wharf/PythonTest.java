@@ -47,7 +47,8 @@ class PythonTest {
 
     @Test
     void pythonCallsJava(WharfNode node) throws Exception {
-        try (Worker worker = node.client().newWorker()
+        try (Worker worker = node.client()
+                .newWorker()
                 .handle("q", Bill.class, (bill, context) -> bill(bill))
                 .handle("q", Purge.class, (purge, context) -> purge.dryRun() + " " + purge.limit())
                 .start()) {

@@ -51,19 +51,32 @@ class WorkerTest {
     void theKindSelectsTheHandlerAndItsParameterTheType() {
         try (Worker worker = client.newWorker()
                 .handle(queue, Add.class, (add, context) -> new Sum(add.a() + add.b(), Instant.EPOCH))
-                .handle(queue, Object.class, (other, context) -> other instanceof Map<?, ?> ? context.id() : "not a map")
+                .handle(
+                        queue,
+                        Object.class,
+                        (other, context) -> other instanceof Map<?, ?> ? context.id() : "not a map")
                 .start()) {
             assertThat(client.submit(queue, new Add(1, 2)).result(Sum.class)).isEqualTo(new Sum(3, Instant.EPOCH));
-            assertThat(client.submit(NewJob.of(queue, Map.of("@class", Add.class.getName())).id("plain")).result(String.class)).isEqualTo("plain");
+            assertThat(client.submit(NewJob.of(queue, Map.of("@class", Add.class.getName()))
+                                    .id("plain"))
+                            .result(String.class))
+                    .isEqualTo("plain");
         }
     }
 
     @Test
     void aWrongValueFailsTheAttemptAndAnUnknownKeyDoesNot() throws Exception {
-        try (Worker worker = client.newWorker().consume(queue, Add.class, (add, context) -> {}).start()) {
-            JobHandle unknown = client.submit(NewJob.of(queue, Map.of("a", 1, "c", 2)).kind("add").maxAttempts(1));
+        try (Worker worker = client.newWorker()
+                .consume(queue, Add.class, (add, context) -> {})
+                .start()) {
+            JobHandle unknown = client.submit(
+                    NewJob.of(queue, Map.of("a", 1, "c", 2)).kind("add").maxAttempts(1));
             for (Object wrong : Arrays.asList(Map.of("a", "one"), Map.of("a", 1.5), null)) {
-                assertThat(client.submit(NewJob.of(queue, wrong).kind("add").maxAttempts(1)).await().getLastFailure().getCode()).isEqualTo("BAD_ARGUMENTS");
+                assertThat(client.submit(NewJob.of(queue, wrong).kind("add").maxAttempts(1))
+                                .await()
+                                .getLastFailure()
+                                .getCode())
+                        .isEqualTo("BAD_ARGUMENTS");
             }
             until(() -> unknown.get().getSuspended());
             assertThat(unknown.get().getAttempts()).isZero();
@@ -76,16 +89,19 @@ class WorkerTest {
             if (text.equals("child")) {
                 return context.inputs(String.class);
             }
-            context.addChild(NewJob.of(queue, "child").id("child-" + context.attempt()).after(queue, context.id()));
+            context.addChild(
+                    NewJob.of(queue, "child").id("child-" + context.attempt()).after(queue, context.id()));
             if (context.attempt() == 1) {
                 context.saveCheckpoint(41);
                 throw new RetryAfterException(Duration.ZERO, "again");
             }
             return "page " + (context.checkpoint(Integer.class).orElseThrow() + 1);
         };
-        try (Worker worker = client.newWorker().handle(queue, String.class, handler).start()) {
+        try (Worker worker =
+                client.newWorker().handle(queue, String.class, handler).start()) {
             assertThat(client.submit(queue, "parent").result(String.class)).isEqualTo("page 42");
-            assertThat(client.job(queue, "child-2").result(new TypeReference<List<String>>() {}, null)).containsExactly("page 42");
+            assertThat(client.job(queue, "child-2").result(new TypeReference<List<String>>() {}, null))
+                    .containsExactly("page 42");
             assertThatThrownBy(() -> client.job(queue, "child-1").get()).hasMessageContaining("PACKAGE_NOT_FOUND");
         }
     }
@@ -101,7 +117,8 @@ class WorkerTest {
             cancelled.complete(context.isCancelled());
             return Thread.currentThread().isInterrupted();
         };
-        try (Worker worker = client.newWorker().handle(queue, Boolean.class, handler).start()) {
+        try (Worker worker =
+                client.newWorker().handle(queue, Boolean.class, handler).start()) {
             JobHandle job = client.submit(queue, true);
             until(() -> job.get().getProgress().getMessage().equals("half"));
             job.cancel("");
@@ -118,35 +135,57 @@ class WorkerTest {
             }
             throw new StackOverflowError("too deep \ud800");
         };
-        try (Worker timed = client.newWorker().jobTimeout(Duration.ofMillis(100)).consume(queue, String.class, handler).start()) {
-            assertThat(client.submit(NewJob.of(queue, "hang").maxAttempts(1)).await().getLastFailure().getCode()).isEqualTo("timeout");
-            assertThat(client.submit(NewJob.of(queue, "crash").maxAttempts(1)).await().getLastFailure().getMessage()).startsWith("too deep").contains("WorkerTest");
+        try (Worker timed = client.newWorker()
+                .jobTimeout(Duration.ofMillis(100))
+                .consume(queue, String.class, handler)
+                .start()) {
+            assertThat(client.submit(NewJob.of(queue, "hang").maxAttempts(1))
+                            .await()
+                            .getLastFailure()
+                            .getCode())
+                    .isEqualTo("timeout");
+            assertThat(client.submit(NewJob.of(queue, "crash").maxAttempts(1))
+                            .await()
+                            .getLastFailure()
+                            .getMessage())
+                    .startsWith("too deep")
+                    .contains("WorkerTest");
         }
     }
 
     @Test
     void aJobThatOutlastsTheDrainKeepsItsCheckpointAndItsAttempts() throws Exception {
         CountDownLatch started = new CountDownLatch(1);
-        Worker worker = client.newWorker().drainTimeout(Duration.ZERO).consume(queue, Void.class, (nothing, context) -> {
-            started.countDown();
-            while (!Thread.currentThread().isInterrupted()) {
-                LockSupport.park();
-            }
-            context.saveCheckpoint("saved");
-            throw new InterruptedException();
-        }).start();
+        Worker worker = client.newWorker()
+                .drainTimeout(Duration.ZERO)
+                .consume(queue, Void.class, (nothing, context) -> {
+                    started.countDown();
+                    while (!Thread.currentThread().isInterrupted()) {
+                        LockSupport.park();
+                    }
+                    context.saveCheckpoint("saved");
+                    throw new InterruptedException();
+                })
+                .start();
         JobHandle job = client.submit(queue, null);
         started.await();
         worker.close();
-        assertThat(job.get()).extracting(Package::getState, Package::getAttempts, stored -> stored.getCheckpoint().toStringUtf8()).containsExactly(State.READY, 0, "saved");
+        assertThat(job.get())
+                .extracting(Package::getState, Package::getAttempts, stored -> stored.getCheckpoint()
+                        .toStringUtf8())
+                .containsExactly(State.READY, 0, "saved");
     }
 
     @Test
     void aWorkerServesTheQueuesThatExistAndAddsTheOthers() {
         JobHandler<Void> handler = (nothing, context) -> context.queue();
-        try (Worker worker = client.newWorker().handle(queue, Void.class, handler).handle(queue + "-late", Void.class, handler).start()) {
+        try (Worker worker = client.newWorker()
+                .handle(queue, Void.class, handler)
+                .handle(queue + "-late", Void.class, handler)
+                .start()) {
             assertThat(client.submit(queue, null).result(String.class)).isEqualTo(queue);
-            assertThat(client.submit(queue + "-late", null).result(String.class)).isEqualTo(queue + "-late");
+            assertThat(client.submit(queue + "-late", null).result(String.class))
+                    .isEqualTo(queue + "-late");
         }
     }
 
@@ -161,17 +200,25 @@ class WorkerTest {
             context.undo("subtract", () -> calls.add("subtract " + sum));
             throw new RollBackException(context.waitSignal("verdict", String.class));
         };
-        try (Worker worker = client.newWorker().consume(queue, Void.class, handler).handle(queue, Add.class, (add, context) -> add.a() + add.b()).start()) {
+        try (Worker worker = client.newWorker()
+                .consume(queue, Void.class, handler)
+                .handle(queue, Add.class, (add, context) -> add.a() + add.b())
+                .start()) {
             JobHandle job = client.submit(queue, null);
             job.signal("verdict", "refused");
-            assertThat(job.await().getLastFailure()).extracting(Failure::getCode).isEqualTo("ROLLED_BACK");
+            assertThat(job.await().getLastFailure())
+                    .extracting(Failure::getCode)
+                    .isEqualTo("ROLLED_BACK");
             assertThat(calls).containsExactly("charge", "subtract 3", "refund");
         }
     }
 
     private List<Schedule> schedules() {
-        var request = ListSchedulesRequest.newBuilder().setPrefix("task." + queue).build();
-        return ScheduleServiceGrpc.newBlockingStub(client.channel()).listSchedules(request).getSchedulesList();
+        var request =
+                ListSchedulesRequest.newBuilder().setPrefix("task." + queue).build();
+        return ScheduleServiceGrpc.newBlockingStub(client.channel())
+                .listSchedules(request)
+                .getSchedulesList();
     }
 
     private Worker.Builder release() {
@@ -183,11 +230,15 @@ class WorkerTest {
         NewJob job = NewJob.of(queue, new Add(1, 2));
         try (Worker old = release().recurring(Recurrence.cron("@daily"), job).start()) {
             until(() -> !schedules().isEmpty());
-            Worker invalid = release().recurring(Recurrence.cron("61 * * * *"), job).start();
-            assertThatThrownBy(() -> invalid.termination().join()).hasMessageContaining("schedule task." + queue + ".add is invalid");
+            Worker invalid =
+                    release().recurring(Recurrence.cron("61 * * * *"), job).start();
+            assertThatThrownBy(() -> invalid.termination().join())
+                    .hasMessageContaining("schedule task." + queue + ".add is invalid");
             assertThat(schedules()).extracting(Schedule::getCron).containsExactly("@daily");
         }
-        try (Worker next = release().recurring(Recurrence.every(Duration.ofSeconds(1)), job).start()) {
+        try (Worker next = release()
+                .recurring(Recurrence.every(Duration.ofSeconds(1)), job)
+                .start()) {
             until(() -> schedules().get(0).hasEvery() && schedules().get(0).getFired() > 0);
         }
         try (Worker without = release().start()) {

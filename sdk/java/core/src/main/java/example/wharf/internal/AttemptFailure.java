@@ -16,7 +16,10 @@ public final class AttemptFailure extends RuntimeException {
     /** Returns the failure for a request that the cluster has refused. */
     public static AttemptFailure rejected(String what, RpcException error) {
         String code = error.reason().isEmpty() ? error.code().name() : error.reason();
-        return new AttemptFailure(code, error.is("STEP_LIMIT", "STEP_CONFLICT", "WOULD_DEADLOCK"), what + " was rejected: " + error.getMessage());
+        return new AttemptFailure(
+                code,
+                error.is("STEP_LIMIT", "STEP_CONFLICT", "WOULD_DEADLOCK"),
+                what + " was rejected: " + error.getMessage());
     }
 
     Classification classification() {

@@ -55,10 +55,13 @@ public record Classification(String code, boolean permanent, boolean rollBack, D
         if (!(error instanceof AttemptFailure)) {
             error.printStackTrace(new PrintWriter(text.append("\n\n")));
         }
-        return failed.setMessage(Protos.truncate(text.toString(), MAX_MESSAGE_BYTES)).build();
+        return failed.setMessage(Protos.truncate(text.toString(), MAX_MESSAGE_BYTES))
+                .build();
     }
 
     public static String messageOf(Throwable error) {
-        return error.getMessage() != null ? error.getMessage() : error.getClass().getName();
+        return error.getMessage() != null
+                ? error.getMessage()
+                : error.getClass().getName();
     }
 }

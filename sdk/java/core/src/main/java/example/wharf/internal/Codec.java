@@ -31,7 +31,9 @@ public final class Codec {
 
     public Codec(ObjectMapper mapper) {
         this.mapper = mapper;
-        this.lenient = mapper.reader().with(DeserializationFeature.FAIL_ON_TRAILING_TOKENS).without(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES);
+        this.lenient = mapper.reader()
+                .with(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
+                .without(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES);
         this.strict = lenient.with(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES);
     }
 
@@ -40,7 +42,9 @@ public final class Codec {
         return JsonMapper.builder()
                 .addModules(new JavaTimeModule(), new Jdk8Module())
                 .disable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS)
-                .disable(DeserializationFeature.ACCEPT_FLOAT_AS_INT, DeserializationFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
+                .disable(
+                        DeserializationFeature.ACCEPT_FLOAT_AS_INT,
+                        DeserializationFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
                 .build();
     }
 
@@ -65,7 +69,8 @@ public final class Codec {
         try {
             return new Content(UnsafeByteOperations.unsafeWrap(mapper.writeValueAsBytes(value)), Content.JSON);
         } catch (JsonProcessingException e) {
-            throw new IllegalArgumentException("cannot encode a " + value.getClass().getName() + " as JSON: " + e.getOriginalMessage(), e);
+            throw new IllegalArgumentException(
+                    "cannot encode a " + value.getClass().getName() + " as JSON: " + e.getOriginalMessage(), e);
         }
     }
 

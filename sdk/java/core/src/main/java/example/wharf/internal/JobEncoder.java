@@ -26,7 +26,8 @@ public final class JobEncoder {
     public NewPackage.Builder template(NewJob job) {
         Content content = codec.encode(job.payload());
         if (content.data().size() > MAX_PAYLOAD_BYTES) {
-            throw new IllegalArgumentException("the payload has " + content.data().size() + " bytes; the limit is " + MAX_PAYLOAD_BYTES);
+            throw new IllegalArgumentException(
+                    "the payload has " + content.data().size() + " bytes; the limit is " + MAX_PAYLOAD_BYTES);
         }
         NewPackage.Builder message = job.options().toBuilder().setPayload(content.data());
         return message.getContentType().isEmpty() ? message.setContentType(content.contentType()) : message;

@@ -25,7 +25,10 @@ public final class Protos {
     public static com.google.protobuf.Duration duration(Duration duration) {
         Duration size = duration.abs();
         int sign = duration.isNegative() ? -1 : 1;
-        return com.google.protobuf.Duration.newBuilder().setSeconds(sign * size.toSeconds()).setNanos(sign * size.toNanosPart()).build();
+        return com.google.protobuf.Duration.newBuilder()
+                .setSeconds(sign * size.toSeconds())
+                .setNanos(sign * size.toNanosPart())
+                .build();
     }
 
     /** Treats a delay that was computed from a past time as zero. */
@@ -34,7 +37,10 @@ public final class Protos {
     }
 
     public static Timestamp timestamp(Instant time) {
-        return Timestamp.newBuilder().setSeconds(time.getEpochSecond()).setNanos(time.getNano()).build();
+        return Timestamp.newBuilder()
+                .setSeconds(time.getEpochSecond())
+                .setNanos(time.getNano())
+                .build();
     }
 
     public static Instant instant(Timestamp time) {
@@ -42,7 +48,11 @@ public final class Protos {
     }
 
     public static Held held(Delivery delivery) {
-        return Held.newBuilder().setQueue(delivery.getPackage().getQueue()).setId(delivery.getPackage().getId()).setFence(delivery.getFence()).build();
+        return Held.newBuilder()
+                .setQueue(delivery.getPackage().getQueue())
+                .setId(delivery.getPackage().getId())
+                .setFence(delivery.getFence())
+                .build();
     }
 
     /** Returns a queue's name as responses have it. */

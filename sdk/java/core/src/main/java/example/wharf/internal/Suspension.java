@@ -16,7 +16,11 @@ public final class Suspension extends JobSuspended {
 
     /** Returns the suspension that delivers the job again later. */
     public static Suspension snooze(Delivery delivery, Duration delay) {
-        return new Suspension(SuspendPackageRequest.newBuilder().setHeld(Protos.held(delivery)).setSnooze(Protos.delay(delay)).setWakeOnAny(true).build());
+        return new Suspension(SuspendPackageRequest.newBuilder()
+                .setHeld(Protos.held(delivery))
+                .setSnooze(Protos.delay(delay))
+                .setWakeOnAny(true)
+                .build());
     }
 
     public Message request() {

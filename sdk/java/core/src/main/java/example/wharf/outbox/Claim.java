@@ -69,7 +69,8 @@ final class Claim implements AutoCloseable {
         Map<Long, Row> byId = rows.stream().collect(Collectors.toMap(row -> row.id, row -> row));
         String ids = byId.keySet().stream().map(String::valueOf).collect(Collectors.joining(","));
         try (Statement select = connection.createStatement();
-                ResultSet found = select.executeQuery("SELECT id, package FROM wharf_outbox WHERE id IN (" + ids + ")")) {
+                ResultSet found =
+                        select.executeQuery("SELECT id, package FROM wharf_outbox WHERE id IN (" + ids + ")")) {
             while (found.next()) {
                 byId.get(found.getLong(1)).data = UnsafeByteOperations.unsafeWrap(found.getBytes(2));
             }
@@ -84,13 +85,16 @@ final class Claim implements AutoCloseable {
         Set<Long> locked = new HashSet<>();
         for (String ids : dialect.idLists(rows)) {
             try (Statement select = connection.createStatement();
-                    ResultSet found = select.executeQuery("SELECT id FROM wharf_outbox WHERE error IS NULL AND id IN (" + ids + ") ORDER BY id FOR UPDATE")) {
+                    ResultSet found = select.executeQuery("SELECT id FROM wharf_outbox WHERE error IS NULL AND id IN ("
+                            + ids + ") ORDER BY id FOR UPDATE")) {
                 while (found.next()) {
                     locked.add(found.getLong(1));
                 }
             }
         }
-        return rows.stream().filter(row -> locked.contains(row.id) && row.data != null).toList();
+        return rows.stream()
+                .filter(row -> locked.contains(row.id) && row.data != null)
+                .toList();
     }
 
     /** Any statement restarts the limit on the locks. */
@@ -102,8 +106,12 @@ final class Claim implements AutoCloseable {
     void settle(List<Row> rows) throws SQLException {
         for (Row row : rows) {
             if (row.rejection != null) {
-                Relay.LOG.error("row {} of wharf_outbox was rejected; set its error to NULL to retry it: {}", row.id, row.rejection);
-                try (PreparedStatement update = connection.prepareStatement("UPDATE wharf_outbox SET error = ? WHERE id = ?")) {
+                Relay.LOG.error(
+                        "row {} of wharf_outbox was rejected; set its error to NULL to retry it: {}",
+                        row.id,
+                        row.rejection);
+                try (PreparedStatement update =
+                        connection.prepareStatement("UPDATE wharf_outbox SET error = ? WHERE id = ?")) {
                     update.setString(1, row.rejection.replace("\0", ""));
                     update.setLong(2, row.id);
                     update.executeUpdate();

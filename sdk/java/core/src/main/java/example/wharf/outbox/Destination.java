@@ -47,7 +47,8 @@ record Destination(String name, List<String> addresses) {
         for (JsonNode address : other.path(1)) {
             sameAddress |= addresses.contains(address.asText());
         }
-        boolean own = (name != null && name.equals(otherName)) || (sameAddress && !(isNamed(name) && isNamed(otherName)));
+        boolean own =
+                (name != null && name.equals(otherName)) || (sameAddress && !(isNamed(name) && isNamed(otherName)));
         return own ? null : row.substring(0, input.getTotalBytesRead());
     }
 

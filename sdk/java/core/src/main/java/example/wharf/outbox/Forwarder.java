@@ -38,6 +38,7 @@ final class Forwarder {
 
     /** The queues that have recently refused a job. Their later rows wait. */
     final Map<String, WharfException> blocked = new HashMap<>();
+
     long sent;
 
     private final WharfClient client;
@@ -83,7 +84,9 @@ final class Forwarder {
             if (mark == null) {
                 row.job = NewPackage.parseFrom(row.data);
             } else if (foreign.add(mark)) {
-                Relay.LOG.warn("leaving the rows of {} to its own relay", NewPackage.parseFrom(mark).getId().replace("\0", ""));
+                Relay.LOG.warn(
+                        "leaving the rows of {} to its own relay",
+                        NewPackage.parseFrom(mark).getId().replace("\0", ""));
             }
         } catch (IOException e) {
             row.rejection = "the row cannot be decoded: " + e.getMessage();
@@ -101,7 +104,8 @@ final class Forwarder {
             boolean ends = false;
             while (!ends && !rest.isEmpty() && weight.add(1, rest.peek().data.size())) {
                 NewPackage job = rest.peek().job;
-                // The cluster lets a group continue past a job whose input is missing, but the relay may retry that job.
+                // The cluster lets a group continue past a job whose input is missing, but the relay may retry that
+                // job.
                 ends = job.getAfterCount() > 0 && !(job.getGroupKey() + job.getUniqueKey()).isEmpty();
                 request.add(rest.remove());
             }
@@ -110,13 +114,19 @@ final class Forwarder {
     }
 
     private void submit(Claim claim, List<Row> candidates) throws SQLException {
-        List<Row> rows = candidates.stream().filter(row -> !blocked.containsKey(row.queue)).toList();
+        List<Row> rows = candidates.stream()
+                .filter(row -> !blocked.containsKey(row.queue))
+                .toList();
         if (rows.isEmpty()) {
             return;
         }
         SubmitResponse response;
         try {
-            response = send(claim, SubmitRequest.newBuilder().addAllPackages(rows.stream().map(row -> row.job).toList()).build());
+            response = send(
+                    claim,
+                    SubmitRequest.newBuilder()
+                            .addAllPackages(rows.stream().map(row -> row.job).toList())
+                            .build());
         } catch (WharfException e) {
             if (e.code() != Code.PERMISSION_DENIED && !Refusals.isRejection(e)) {
                 throw e;
@@ -141,14 +151,17 @@ final class Forwarder {
     /** Renews the locks until the response arrives. */
     private SubmitResponse send(Claim claim, SubmitRequest request) throws SQLException {
         long timeout = SUBMIT_MS + Limits.transferMs(request.getSerializedSize());
-        Future<SubmitResponse> response = PackageServiceGrpc.newFutureStub(client.channel()).withDeadlineAfter(timeout, MILLISECONDS).submit(request);
+        Future<SubmitResponse> response = PackageServiceGrpc.newFutureStub(client.channel())
+                .withDeadlineAfter(timeout, MILLISECONDS)
+                .submit(request);
         try {
             while (true) {
                 claim.renew();
                 try {
                     return response.get(SUBMIT_MS, MILLISECONDS);
                 } catch (TimeoutException e) {
-                    Relay.LOG.debug("still waiting for the response to a request of {} bytes", request.getSerializedSize());
+                    Relay.LOG.debug(
+                            "still waiting for the response to a request of {} bytes", request.getSerializedSize());
                 }
             }
         } catch (InterruptedException e) {

@@ -13,7 +13,8 @@ import javax.sql.DataSource;
 
 /** Stores and relays the jobs for one cluster. It is thread-safe. */
 public final class Outbox {
-    private static final String INSERT = "INSERT INTO wharf_outbox (queue, package_id, package, created_at) VALUES (?, ?, ?, CURRENT_TIMESTAMP)";
+    private static final String INSERT =
+            "INSERT INTO wharf_outbox (queue, package_id, package, created_at) VALUES (?, ?, ?, CURRENT_TIMESTAMP)";
     private static final int MAX_QUEUE_LENGTH = 401;
     private static final int MAX_ID_BYTES = 256;
 
@@ -42,11 +43,14 @@ public final class Outbox {
      */
     public String enqueue(Connection connection, NewJob job) throws SQLException {
         if (connection.getAutoCommit()) {
-            throw new IllegalStateException("the connection is in auto-commit mode, so the job would not be part of a transaction");
+            throw new IllegalStateException(
+                    "the connection is in auto-commit mode, so the job would not be part of a transaction");
         }
         NewPackage message = client.encode(job);
-        if (message.getQueue().length() > MAX_QUEUE_LENGTH || message.getIdBytes().size() > MAX_ID_BYTES) {
-            throw new IllegalArgumentException("a job's id has at most " + MAX_ID_BYTES + " bytes, and its queue's name " + MAX_QUEUE_LENGTH);
+        if (message.getQueue().length() > MAX_QUEUE_LENGTH
+                || message.getIdBytes().size() > MAX_ID_BYTES) {
+            throw new IllegalArgumentException(
+                    "a job's id has at most " + MAX_ID_BYTES + " bytes, and its queue's name " + MAX_QUEUE_LENGTH);
         }
         try (PreparedStatement insert = connection.prepareStatement(INSERT)) {
             insert.setString(1, Protos.canonical(message.getQueue()));

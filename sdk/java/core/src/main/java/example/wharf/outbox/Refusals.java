@@ -14,7 +14,8 @@ import java.util.regex.Pattern;
 
 /** Decides whether a row that the cluster has refused can succeed later. */
 final class Refusals {
-    private static final Set<Code> REJECTIONS = Set.of(Code.INVALID_ARGUMENT, Code.ALREADY_EXISTS, Code.NOT_FOUND, Code.FAILED_PRECONDITION);
+    private static final Set<Code> REJECTIONS =
+            Set.of(Code.INVALID_ARGUMENT, Code.ALREADY_EXISTS, Code.NOT_FOUND, Code.FAILED_PRECONDITION);
     private static final Pattern PERMISSION = Pattern.compile("needs the permission `([\\w-]+):([^`]+)`");
 
     // What the cluster counts besides a job's own data.
@@ -30,7 +31,8 @@ final class Refusals {
     }
 
     static boolean jobIsAtFault(Row row, WharfException refusal, Set<String> blockedQueues) {
-        boolean ownQueue = Protos.canonical(refusal.metadata().getOrDefault("queue", row.queue)).equals(row.queue);
+        boolean ownQueue = Protos.canonical(refusal.metadata().getOrDefault("queue", row.queue))
+                .equals(row.queue);
         if (ownQueue && Set.of("QUEUE_NOT_FOUND", "QUEUE_SEALED").contains(refusal.reason())) {
             return false;
         }
@@ -40,10 +42,14 @@ final class Refusals {
         if (refusal.code() == Code.PERMISSION_DENIED) {
             // Only the message names the permission. It can be one for reply_to, forward_to, after or batch.
             Matcher needed = PERMISSION.matcher(refusal.getMessage());
-            return needed.find() && !(needed.group(1).equals("submit") && Protos.canonical(needed.group(2)).equals(row.queue));
+            return needed.find()
+                    && !(needed.group(1).equals("submit")
+                            && Protos.canonical(needed.group(2)).equals(row.queue));
         }
         return isRejection(refusal)
-                && row.job.getAfterList().stream().noneMatch(input -> blockedQueues.contains(input.getQueue().isEmpty() ? row.queue : Protos.canonical(input.getQueue())));
+                && row.job.getAfterList().stream()
+                        .noneMatch(input -> blockedQueues.contains(
+                                input.getQueue().isEmpty() ? row.queue : Protos.canonical(input.getQueue())));
     }
 
     /**
@@ -61,7 +67,13 @@ final class Refusals {
     }
 
     private static long countedBytes(NewPackage job) {
-        long size = JOB_BYTES + job.getPayload().size() + bytes(job.getId(), job.getContentType(), Protos.canonical(job.getReplyTo()), Protos.canonical(job.getForwardTo()));
+        long size = JOB_BYTES
+                + job.getPayload().size()
+                + bytes(
+                        job.getId(),
+                        job.getContentType(),
+                        Protos.canonical(job.getReplyTo()),
+                        Protos.canonical(job.getForwardTo()));
         for (Map.Entry<String, String> label : job.getLabelsMap().entrySet()) {
             size += LABEL_BYTES + bytes(label.getKey(), label.getValue());
         }

@@ -54,8 +54,10 @@ public final class Relay implements AutoCloseable {
                 }
                 pause = pass();
                 for (WharfException refusal : forwarder.blocked.values()) {
-                    if ("rate".equals(refusal.metadata().get("unit")) && !refusal.retryAfter().isZero()) {
-                        unblockAt = unblockAt.minimum(Deadline.after(refusal.retryAfter().toMillis(), MILLISECONDS));
+                    if ("rate".equals(refusal.metadata().get("unit"))
+                            && !refusal.retryAfter().isZero()) {
+                        unblockAt = unblockAt.minimum(
+                                Deadline.after(refusal.retryAfter().toMillis(), MILLISECONDS));
                         pause = Math.min(pause, refusal.retryAfter().toMillis());
                     }
                 }

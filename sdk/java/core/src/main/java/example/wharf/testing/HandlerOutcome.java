@@ -55,7 +55,8 @@ public final class HandlerOutcome {
     public <T> T result(Class<T> type) {
         Completion completion = completion();
         try {
-            return codec.decode(new Content(completion.getResult(), completion.getResultContentType()), codec.type(type), false);
+            return codec.decode(
+                    new Content(completion.getResult(), completion.getResultContentType()), codec.type(type), false);
         } catch (IOException e) {
             throw new AssertionError("the result is not a " + type.getName(), e);
         }
@@ -80,7 +81,10 @@ public final class HandlerOutcome {
 
     /** Returns the names of the completed steps and waits, in order. */
     public List<String> steps() {
-        return job.steps.values().stream().filter(step -> step.getStatus() == Step.Status.COMPLETED && !step.getUndo()).map(Step::getName).toList();
+        return job.steps.values().stream()
+                .filter(step -> step.getStatus() == Step.Status.COMPLETED && !step.getUndo())
+                .map(Step::getName)
+                .toList();
     }
 
     /** Returns the names of the undos that have run, in that order. */

@@ -29,6 +29,7 @@ final class OfflineJob implements Attempt {
     final Map<String, Step> steps = new LinkedHashMap<>();
     /** The completed undos, in the order in which they ran. */
     final List<String> undone = new ArrayList<>();
+
     String rollbackCause;
 
     private final Delivery.Builder delivery;
@@ -39,21 +40,24 @@ final class OfflineJob implements Attempt {
     OfflineJob(NewPackage job, Codec codec, Map<String, Object> children) {
         this.codec = codec;
         this.children = children;
-        this.delivery = Delivery.newBuilder().setAttempt(1).setPackage(Package.newBuilder()
-                .setQueue(job.getQueue())
-                .setId(job.getId())
-                .setKind(job.getKind())
-                .setPayload(job.getPayload())
-                .setContentType(job.getContentType())
-                .putAllLabels(job.getLabelsMap())
-                .setGroupKey(job.getGroupKey())
-                .setPriority(job.getPriority())
-                .setMaxAttempts(Math.max(job.getMaxAttempts(), 1))
-                .setState(State.LEASED));
+        this.delivery = Delivery.newBuilder()
+                .setAttempt(1)
+                .setPackage(Package.newBuilder()
+                        .setQueue(job.getQueue())
+                        .setId(job.getId())
+                        .setKind(job.getKind())
+                        .setPayload(job.getPayload())
+                        .setContentType(job.getContentType())
+                        .putAllLabels(job.getLabelsMap())
+                        .setGroupKey(job.getGroupKey())
+                        .setPriority(job.getPriority())
+                        .setMaxAttempts(Math.max(job.getMaxAttempts(), 1))
+                        .setState(State.LEASED));
     }
 
     void receive(Step.Type type, String name, Object value) {
-        inbox.add(completed(Step.newBuilder().setType(type).setName(name), value).build());
+        inbox.add(
+                completed(Step.newBuilder().setType(type).setName(name), value).build());
     }
 
     /** Prepares the next delivery. */
@@ -61,9 +65,16 @@ final class OfflineJob implements Attempt {
         if (delivery.getFence() == MAX_DELIVERIES) {
             throw new IllegalStateException("the handler has not ended after " + MAX_DELIVERIES + " waits");
         }
-        delivery.setRedeliveries((int) delivery.getFence()).setFence(delivery.getFence() + 1).clearSteps().addAllSteps(steps.values()).addAllSteps(inbox);
+        delivery.setRedeliveries((int) delivery.getFence())
+                .setFence(delivery.getFence() + 1)
+                .clearSteps()
+                .addAllSteps(steps.values())
+                .addAllSteps(inbox);
         if (rollbackCause != null) {
-            delivery.addSteps(Step.newBuilder().setType(Step.Type.ROLLBACK).setStatus(Step.Status.PENDING).setError(rollbackCause));
+            delivery.addSteps(Step.newBuilder()
+                    .setType(Step.Type.ROLLBACK)
+                    .setStatus(Step.Status.PENDING)
+                    .setError(rollbackCause));
         }
         return this;
     }
@@ -74,7 +85,9 @@ final class OfflineJob implements Attempt {
             rollbackCause = rollback.getCause();
             return true;
         }
-        return request instanceof SuspendPackageRequest suspension && suspension.getWaitsCount() > 0 && suspension.getWaitsList().stream().allMatch(this::finish);
+        return request instanceof SuspendPackageRequest suspension
+                && suspension.getWaitsCount() > 0
+                && suspension.getWaitsList().stream().allMatch(this::finish);
     }
 
     /** Returns false if nothing ends the wait. */
@@ -84,13 +97,17 @@ final class OfflineJob implements Attempt {
             case RESUME -> {
                 return true;
             }
-            case SIGNAL -> step.setType(Step.Type.WAIT).setSignal(wait.getSignal()).setErrorCode("SIGNAL_TIMEOUT");
-            case MESSAGE -> step.setType(Step.Type.RECEIVE).setSignal(wait.getMessage()).setErrorCode("MESSAGE_TIMEOUT");
+            case SIGNAL ->
+                step.setType(Step.Type.WAIT).setSignal(wait.getSignal()).setErrorCode("SIGNAL_TIMEOUT");
+            case MESSAGE ->
+                step.setType(Step.Type.RECEIVE).setSignal(wait.getMessage()).setErrorCode("MESSAGE_TIMEOUT");
             case CHILD -> step.setType(Step.Type.CALL).setErrorCode("CHILD_TIMEOUT");
             default -> step.setType(Step.Type.SLEEP).setStatus(Step.Status.COMPLETED);
         }
         if (wait.hasChild() && children.get(wait.getName()) instanceof Exception failure) {
-            step.setErrorCode("CHILD_FAILED").setError(Classification.messageOf(failure)).setChildCode(Classification.of(failure).code());
+            step.setErrorCode("CHILD_FAILED")
+                    .setError(Classification.messageOf(failure))
+                    .setChildCode(Classification.of(failure).code());
         } else if (wait.hasChild() && children.containsKey(wait.getName())) {
             completed(step.clearErrorCode(), children.get(wait.getName()));
         } else if (step.getStatus() == Step.Status.FAILED && !wait.hasTimeout()) {
@@ -108,19 +125,26 @@ final class OfflineJob implements Attempt {
     @Override
     public boolean record(List<StepRecord> records) {
         for (StepRecord record : records) {
-            Step.Builder step = steps.getOrDefault(record.getName(), Step.getDefaultInstance()).toBuilder().setName(record.getName()).setOrder(record.getOrder());
+            Step.Builder step = steps.getOrDefault(record.getName(), Step.getDefaultInstance()).toBuilder()
+                    .setName(record.getName())
+                    .setOrder(record.getOrder());
             Observation observation = record.getObservation();
             switch (observation.getActionCase()) {
-                case UNDO -> step.setType(Step.Type.RUN).setStatus(Step.Status.PENDING).setUndo(true);
-                case SIGNAL -> step.setType(Step.Type.WAIT).setStatus(Step.Status.COMPLETED).setSignal(observation.getSignal());
+                case UNDO ->
+                    step.setType(Step.Type.RUN).setStatus(Step.Status.PENDING).setUndo(true);
+                case SIGNAL ->
+                    step.setType(Step.Type.WAIT)
+                            .setStatus(Step.Status.COMPLETED)
+                            .setSignal(observation.getSignal());
                 case MESSAGE -> take(step, observation.getMessage());
-                case ACTION_NOT_SET -> step.setType(Step.Type.RUN)
-                        .setStatus(record.getStatus())
-                        .setValue(record.getValue())
-                        .setContentType(record.getContentType())
-                        .setError(record.getError())
-                        .setErrorCode(record.getErrorCode())
-                        .setAttempts(record.getAttempts());
+                case ACTION_NOT_SET ->
+                    step.setType(Step.Type.RUN)
+                            .setStatus(record.getStatus())
+                            .setValue(record.getValue())
+                            .setContentType(record.getContentType())
+                            .setError(record.getError())
+                            .setErrorCode(record.getErrorCode())
+                            .setAttempts(record.getAttempts());
                 default -> step.setHandled(step.getHandled() || observation.getHandled());
             }
             steps.put(record.getName(), step.build());
@@ -132,9 +156,17 @@ final class OfflineJob implements Attempt {
     }
 
     private void take(Step.Builder step, String name) {
-        Step message = inbox.stream().filter(each -> each.getType() == Step.Type.MESSAGE && each.getName().equals(name)).findFirst().orElseThrow();
+        Step message = inbox.stream()
+                .filter(each ->
+                        each.getType() == Step.Type.MESSAGE && each.getName().equals(name))
+                .findFirst()
+                .orElseThrow();
         inbox.remove(message);
-        step.setType(Step.Type.RECEIVE).setStatus(Step.Status.COMPLETED).setSignal(name).setValue(message.getValue()).setContentType(message.getContentType());
+        step.setType(Step.Type.RECEIVE)
+                .setStatus(Step.Status.COMPLETED)
+                .setSignal(name)
+                .setValue(message.getValue())
+                .setContentType(message.getContentType());
     }
 
     @Override

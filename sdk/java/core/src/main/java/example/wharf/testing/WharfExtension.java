@@ -16,7 +16,8 @@ public final class WharfExtension implements ParameterResolver {
 
     @Override
     public boolean supportsParameter(ParameterContext parameter, ExtensionContext context) {
-        return List.of(HandlerRunner.class, WharfNode.class, WharfClient.class).contains(parameter.getParameter().getType());
+        return List.of(HandlerRunner.class, WharfNode.class, WharfClient.class)
+                .contains(parameter.getParameter().getType());
     }
 
     @Override
@@ -25,7 +26,9 @@ public final class WharfExtension implements ParameterResolver {
         if (type == HandlerRunner.class) {
             return new HandlerRunner();
         }
-        WharfNode node = context.getStore(NAMESPACE).getOrComputeIfAbsent(Started.class, key -> new Started(WharfNode.start()), Started.class).node();
+        WharfNode node = context.getStore(NAMESPACE)
+                .getOrComputeIfAbsent(Started.class, key -> new Started(WharfNode.start()), Started.class)
+                .node();
         return type == WharfNode.class ? node : node.client();
     }
 

@@ -38,8 +38,13 @@ public final class WharfNode implements AutoCloseable {
     private WharfNode(List<String> flags) throws IOException {
         directory = Files.createTempDirectory("wharf-node-");
         Path config = Files.createFile(directory.resolve("wharf.toml"));
-        List<String> arguments = new ArrayList<>(List.of("serve", "--standalone", "--log-format=json", "--log-level=info"));
-        arguments.addAll(List.of("--config", config.toString(), "--data-dir", directory.resolve("data").toString()));
+        List<String> arguments =
+                new ArrayList<>(List.of("serve", "--standalone", "--log-format=json", "--log-level=info"));
+        arguments.addAll(List.of(
+                "--config",
+                config.toString(),
+                "--data-dir",
+                directory.resolve("data").toString()));
         Stream.of("client", "peer", "admin")
                 .map(port -> "--listen-" + port + "=")
                 .filter(flag -> flags.stream().noneMatch(own -> own.startsWith(flag)))
@@ -65,7 +70,8 @@ public final class WharfNode implements AutoCloseable {
         Connection.daemons("wharf-node-log").newThread(node::readLog).start();
         try {
             String started = node.address.orTimeout(START_SECONDS, SECONDS).join();
-            node.client = WharfClient.builder().environment(Map.of()).addr(started).build();
+            node.client =
+                    WharfClient.builder().environment(Map.of()).addr(started).build();
             node.run("cluster", "set", "--auto-create-queues=true");
             return node;
         } catch (RuntimeException e) {
@@ -76,7 +82,8 @@ public final class WharfNode implements AutoCloseable {
 
     /** Leaves out Wharf's environment variables, which may belong to a real cluster. */
     private static ProcessBuilder command(List<String> arguments) {
-        ProcessBuilder builder = new ProcessBuilder(System.getenv().getOrDefault("WHARF_BIN", "wharf")).redirectErrorStream(true);
+        ProcessBuilder builder =
+                new ProcessBuilder(System.getenv().getOrDefault("WHARF_BIN", "wharf")).redirectErrorStream(true);
         builder.command().addAll(arguments);
         builder.environment().keySet().removeIf(name -> name.startsWith("WHARF_"));
         return builder;

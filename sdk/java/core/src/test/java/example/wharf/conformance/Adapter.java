@@ -42,7 +42,11 @@ public final class Adapter {
         if (timeout.compareTo(SHORT_TIMEOUT) < 0) {
             WarmUp.run();
         }
-        var adapter = new Adapter(WharfClient.builder().addr(settings.get("addr").asText()).followLeader(settings.get("follow_leader").asBoolean()).timeout(timeout).build());
+        var adapter = new Adapter(WharfClient.builder()
+                .addr(settings.get("addr").asText())
+                .followLeader(settings.get("follow_leader").asBoolean())
+                .timeout(timeout)
+                .build());
         for (String line = input.readLine(); line != null; line = input.readLine()) {
             JsonNode command = JSON.readTree(line);
             new Thread(() -> adapter.reply(command)).start();
@@ -85,20 +89,35 @@ public final class Adapter {
         String id = command.path("id").asText();
         return switch (command.get("command").asText()) {
             case "submit" -> client.submit(job(command)).duplicate();
-            case "submit_many" -> client.submitAll(IntStream.range(0, command.get("count").asInt()).mapToObj(number -> job(command).id(id + number)).toList()).size();
+            case "submit_many" ->
+                client.submitAll(IntStream.range(0, command.get("count").asInt())
+                                .mapToObj(number -> job(command).id(id + number))
+                                .toList())
+                        .size();
             case "submit_each" -> submitEach(command);
             case "wait" -> client.job(queue, id).await().getState().name();
             case "watch" -> watch(queue);
-            case "work" -> work(command, builder -> builder.handle(queue, JsonNode.class, new Instructions(command.get("name").asText())));
+            case "work" ->
+                work(
+                        command,
+                        builder -> builder.handle(
+                                queue,
+                                JsonNode.class,
+                                new Instructions(command.get("name").asText())));
             case "interpret" -> work(command, builder -> builder.handle(queue, JsonNode.class, Interpreter::interpret));
-            case "finish" -> Interpreter.finish(command.get("name").asText(), command.get("fails").asBoolean());
+            case "finish" ->
+                Interpreter.finish(
+                        command.get("name").asText(), command.get("fails").asBoolean());
             default -> throw new IllegalArgumentException("unknown command " + command);
         };
     }
 
     private static NewJob job(JsonNode description) {
         String queue = description.get("queue").asText();
-        NewJob job = NewJob.of(queue, description.get("job")).id(description.get("id").asText()).group(description.path("group").asText()).uniqueKey(description.path("unique_key").asText());
+        NewJob job = NewJob.of(queue, description.get("job"))
+                .id(description.get("id").asText())
+                .group(description.path("group").asText())
+                .uniqueKey(description.path("unique_key").asText());
         for (JsonNode input : description.path("after")) {
             job = job.after(queue, input.asText());
         }
@@ -106,7 +125,8 @@ public final class Adapter {
     }
 
     private Object[] submitEach(JsonNode command) {
-        List<NewJob> jobs = command.get("packages").valueStream().map(Adapter::job).toList();
+        List<NewJob> jobs =
+                command.get("packages").valueStream().map(Adapter::job).toList();
         Object[] outcomes = new Object[jobs.size()];
         try {
             var unused = command.get("atomic").asBoolean() ? client.submitAtomically(jobs) : client.submitAll(jobs);
@@ -117,16 +137,25 @@ public final class Adapter {
     }
 
     private Object watch(String queue) {
-        client.watch(WatchRequest.newBuilder().setQueue(queue).addStates(State.COMPLETED).setStartRevision(1).build(), event -> {
-            send("event", "completed", "id", event.getPackage().getId());
-            return true;
-        });
+        client.watch(
+                WatchRequest.newBuilder()
+                        .setQueue(queue)
+                        .addStates(State.COMPLETED)
+                        .setStartRevision(1)
+                        .build(),
+                event -> {
+                    send("event", "completed", "id", event.getPackage().getId());
+                    return true;
+                });
         return null;
     }
 
     /** SIGTERM drains the worker, after which the JVM must stay up until the reply is written. */
     private Object work(JsonNode command, UnaryOperator<Worker.Builder> handlers) {
-        Worker worker = handlers.apply(client.newWorker()).name(command.path("name").asText()).concurrency(command.get("concurrency").asInt()).start();
+        Worker worker = handlers.apply(client.newWorker())
+                .name(command.path("name").asText())
+                .concurrency(command.get("concurrency").asInt())
+                .start();
         Thread replier = Thread.currentThread();
         Runtime.getRuntime().addShutdownHook(new Thread(() -> {
             worker.close();

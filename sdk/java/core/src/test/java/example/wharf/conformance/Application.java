@@ -27,18 +27,25 @@ public record Application(WharfClient client, String name) {
     record Order(double seconds, String gate, @JsonProperty("follow_up") String followUp) implements Task {}
 
     @JobKind("order")
-    record OrderWithCoupon(double seconds, String gate, @JsonProperty("follow_up") String followUp, String coupon) implements Task {}
+    record OrderWithCoupon(double seconds, String gate, @JsonProperty("follow_up") String followUp, String coupon)
+            implements Task {}
 
     @JobKind("refund")
     record Refund(double seconds, String gate, @JsonProperty("follow_up") String followUp) implements Task {}
 
     public static void main(String[] args) {
         var application = new Application(WharfClient.create(), args[1]);
-        Worker.Builder builder = application.client.newWorker().name(args[1]).concurrency(4).drainTimeout(Duration.ofSeconds(Long.parseLong(args[2])));
+        Worker.Builder builder = application
+                .client
+                .newWorker()
+                .name(args[1])
+                .concurrency(4)
+                .drainTimeout(Duration.ofSeconds(Long.parseLong(args[2])));
         if (args[0].equals("1")) {
             builder.handle("jobs", Order.class, application::run);
         } else {
-            builder.handle("jobs", OrderWithCoupon.class, application::run).handle("jobs", Refund.class, application::run);
+            builder.handle("jobs", OrderWithCoupon.class, application::run)
+                    .handle("jobs", Refund.class, application::run);
         }
         for (int number = 0; number < UNUSED_TASKS; number++) {
             builder.<Order>handle("jobs", "unused-" + number, Order.class, application::run);
@@ -46,7 +53,8 @@ public record Application(WharfClient client, String name) {
         Worker worker = builder.start();
         Runtime.getRuntime().addShutdownHook(new Thread(() -> {
             worker.close();
-            Runtime.getRuntime().halt(worker.termination().isCompletedExceptionally() ? 1 : 0); // The JVM's own status is 143.
+            Runtime.getRuntime()
+                    .halt(worker.termination().isCompletedExceptionally() ? 1 : 0); // The JVM's own status is 143.
         }));
     }
 

@@ -26,12 +26,14 @@ record Interpreter(JsonNode job, JobContext context) {
     private static final Map<String, CompletableFuture<Boolean>> FUNCTIONS = new ConcurrentHashMap<>();
 
     static Object interpret(JsonNode job, JobContext context) {
-        boolean deployed = job.has("deploy") && Files.exists(Path.of(job.at("/deploy/gate").asText()));
+        boolean deployed =
+                job.has("deploy") && Files.exists(Path.of(job.at("/deploy/gate").asText()));
         return new Interpreter(job, context).evaluate(job.at(deployed ? "/deploy/program" : "/program"));
     }
 
     static Object finish(String name, boolean fails) {
-        Objects.requireNonNull(FUNCTIONS.remove(name), name + " has not started").complete(fails);
+        Objects.requireNonNull(FUNCTIONS.remove(name), name + " has not started")
+                .complete(fails);
         return null;
     }
 
@@ -85,7 +87,14 @@ record Interpreter(JsonNode job, JobContext context) {
         Duration duration = program.has("seconds") ? Adapter.seconds(program.get("seconds")) : null;
         JsonNode parts = program.path("of");
         return switch (program.get("op").asText()) {
-            case "step" -> context.step(name, program.has("attempts") ? new StepRetry(program.get("attempts").asInt(), duration, duration) : null, String.class, () -> function(name));
+            case "step" ->
+                context.step(
+                        name,
+                        program.has("attempts")
+                                ? new StepRetry(program.get("attempts").asInt(), duration, duration)
+                                : null,
+                        String.class,
+                        () -> function(name));
             case "sleep" -> {
                 context.sleep(name, duration);
                 yield null;
@@ -93,19 +102,37 @@ record Interpreter(JsonNode job, JobContext context) {
             case "signal" -> context.waitSignal(name, String.class, duration);
             case "receive" -> context.receive(name, program.get("message").asText(), String.class, duration);
             case "call" -> context.call(name, child(name, parts.get(0)), Object.class, duration);
-            case "call_all" -> context.callAll(name, IntStream.range(0, parts.size()).mapToObj(i -> child(name + "." + i, parts.get(i))).toList(), Object.class);
+            case "call_all" ->
+                context.callAll(
+                        name,
+                        IntStream.range(0, parts.size())
+                                .mapToObj(i -> child(name + "." + i, parts.get(i)))
+                                .toList(),
+                        Object.class);
             default -> throw new PermanentFailureException("unknown operation in " + program);
         };
     }
 
     private NewJob child(String name, JsonNode program) {
-        return NewJob.of(context.queue(), Map.of("program", program)).id(context.id() + "." + name).maxAttempts(1);
+        return NewJob.of(context.queue(), Map.of("program", program))
+                .id(context.id() + "." + name)
+                .maxAttempts(1);
     }
 
     private String function(String name) throws ExecutionException, InterruptedException {
         CompletableFuture<Boolean> fails = new CompletableFuture<>();
         FUNCTIONS.put(context.id() + " " + context.fence() + " " + name, fails);
-        Adapter.send("event", "function", "id", context.id(), "fence", context.fence(), "name", name, "key", context.idempotencyKey(name));
+        Adapter.send(
+                "event",
+                "function",
+                "id",
+                context.id(),
+                "fence",
+                context.fence(),
+                "name",
+                name,
+                "key",
+                context.idempotencyKey(name));
         if (fails.get()) {
             throw new IllegalStateException(name + " failed");
         }

@@ -17,8 +17,13 @@ final class WarmUp {
     private WarmUp() {}
 
     static void run() throws IOException {
-        Server server = NettyServerBuilder.forAddress(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0)).build().start();
-        try (WharfClient client = WharfClient.builder().environment(Map.of()).addr("localhost:" + server.getPort()).build()) {
+        Server server = NettyServerBuilder.forAddress(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0))
+                .build()
+                .start();
+        try (WharfClient client = WharfClient.builder()
+                .environment(Map.of())
+                .addr("localhost:" + server.getPort())
+                .build()) {
             NewJob job = NewJob.of("warm-up", Map.of());
             for (Runnable call : List.<Runnable>of(() -> client.submit(job), () -> client.submitAll(List.of(job)))) {
                 try {

@@ -87,8 +87,16 @@ abstract class OutboxCases {
     }
 
     List<String> submitted() {
-        var request = ListPackagesRequest.newBuilder().setQueue(queue).setPageSize(1000).build();
-        return PackageServiceGrpc.newBlockingStub(node.client().channel()).listPackages(request).getPackagesList().stream().map(Package::getId).toList();
+        var request = ListPackagesRequest.newBuilder()
+                .setQueue(queue)
+                .setPageSize(1000)
+                .build();
+        return PackageServiceGrpc.newBlockingStub(node.client().channel())
+                .listPackages(request)
+                .getPackagesList()
+                .stream()
+                .map(Package::getId)
+                .toList();
     }
 
     List<String> rows(String condition) throws SQLException {
@@ -134,7 +142,13 @@ abstract class OutboxCases {
         String sealed = queue + "-sealed";
         node.client().ensureQueue(sealed);
         node.run("queue", "seal", sealed);
-        commit(outbox, List.of(NewJob.of(sealed, null).id("waits"), NewJob.of(queue, new byte[2 << 20]).id("large"), job("a"), job("corrupt")));
+        commit(
+                outbox,
+                List.of(
+                        NewJob.of(sealed, null).id("waits"),
+                        NewJob.of(queue, new byte[2 << 20]).id("large"),
+                        job("a"),
+                        job("corrupt")));
         database.query("UPDATE wharf_outbox SET package = 'garbage' WHERE package_id = 'corrupt'");
         assertThat(outbox.flush(source)).isEqualTo(1);
         assertThat(rows("error IS NOT NULL")).containsExactly("large", "corrupt");
@@ -155,7 +169,10 @@ abstract class OutboxCases {
 
     @Test
     void rowsSurviveAnOutageOfTheCluster() throws Exception {
-        try (WharfClient down = WharfClient.builder().environment(Map.of()).addr("127.0.0.1:" + Database.freePort()).build()) {
+        try (WharfClient down = WharfClient.builder()
+                .environment(Map.of())
+                .addr("127.0.0.1:" + Database.freePort())
+                .build()) {
             Outbox cutOff = new Outbox(down, "shop");
             commit(cutOff, List.of(job("a")));
             assertThatThrownBy(() -> cutOff.flush(source)).hasMessageContaining("UNREACHABLE");

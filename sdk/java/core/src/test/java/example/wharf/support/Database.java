@@ -38,20 +38,33 @@ public final class Database implements AutoCloseable {
     public static Database postgresql(String... flags) throws Exception {
         Path directory = Files.createTempDirectory("wharf-postgresql-");
         Files.setPosixFilePermissions(directory, PosixFilePermissions.fromString("rwxrwxrwx"));
-        Process initdb = launch(directory, postgres("initdb", "--username=postgres", "--auth=trust", "--no-sync", "--no-locale", "--encoding=UTF8"));
+        Process initdb = launch(
+                directory,
+                postgres(
+                        "initdb",
+                        "--username=postgres",
+                        "--auth=trust",
+                        "--no-sync",
+                        "--no-locale",
+                        "--encoding=UTF8"));
         if (initdb.waitFor() != 0) {
             throw new IOException(Files.readString(directory.resolve("log")));
         }
         int port = freePort();
-        List<String> server = postgres("postgres", "--port=" + port, "--listen_addresses=127.0.0.1", "--unix_socket_directories=");
+        List<String> server =
+                postgres("postgres", "--port=" + port, "--listen_addresses=127.0.0.1", "--unix_socket_directories=");
         server.addAll(List.of(flags));
         return new Database(directory, server, "jdbc:postgresql://127.0.0.1:" + port + "/postgres?user=postgres");
     }
 
     /** PostgreSQL refuses to run as root. */
     private static List<String> postgres(String program, String... flags) {
-        List<String> command = new ArrayList<>(ROOT ? List.of("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups") : List.of());
-        command.addAll(List.of(Path.of(System.getenv().getOrDefault("POSTGRES_BIN", ""), program).toString(), "-Ddata"));
+        List<String> command = new ArrayList<>(
+                ROOT ? List.of("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups") : List.of());
+        command.addAll(List.of(
+                Path.of(System.getenv().getOrDefault("POSTGRES_BIN", ""), program)
+                        .toString(),
+                "-Ddata"));
         command.addAll(List.of(flags));
         return command;
     }
@@ -62,9 +75,19 @@ public final class Database implements AutoCloseable {
         Files.createDirectories(directory.resolve("data/test"));
         String base = System.getenv().getOrDefault("MARIADB_BASE", "/usr");
         int port = freePort();
-        List<String> server = List.of(base + "/sbin/mariadbd", "--no-defaults", "--basedir=" + base, "--datadir=" + directory.resolve("data"),
-                "--socket=" + directory.resolve("socket"), "--user=" + System.getProperty("user.name"), "--bind-address=127.0.0.1", "--port=" + port,
-                "--skip-grant-tables", "--innodb-log-file-size=32M", "--innodb-flush-log-at-trx-commit=0", "--innodb-use-native-aio=0");
+        List<String> server = List.of(
+                base + "/sbin/mariadbd",
+                "--no-defaults",
+                "--basedir=" + base,
+                "--datadir=" + directory.resolve("data"),
+                "--socket=" + directory.resolve("socket"),
+                "--user=" + System.getProperty("user.name"),
+                "--bind-address=127.0.0.1",
+                "--port=" + port,
+                "--skip-grant-tables",
+                "--innodb-log-file-size=32M",
+                "--innodb-flush-log-at-trx-commit=0",
+                "--innodb-use-native-aio=0");
         return new Database(directory, server, "jdbc:mariadb://127.0.0.1:" + port + "/test?user=root");
     }
 
@@ -75,7 +98,11 @@ public final class Database implements AutoCloseable {
     }
 
     private static Process launch(Path directory, List<String> command) throws IOException {
-        return new ProcessBuilder(command).directory(directory.toFile()).redirectErrorStream(true).redirectOutput(directory.resolve("log").toFile()).start();
+        return new ProcessBuilder(command)
+                .directory(directory.toFile())
+                .redirectErrorStream(true)
+                .redirectOutput(directory.resolve("log").toFile())
+                .start();
     }
 
     private boolean accepts() throws IOException {

@@ -12,7 +12,9 @@ public final class Python {
     private Python() {}
 
     public static Process start(WharfNode node, String... arguments) throws IOException {
-        var builder = new ProcessBuilder(System.getenv().getOrDefault("WHARF_PYTHON", "python3"), "src/test/python/jobs.py").redirectErrorStream(true);
+        var builder = new ProcessBuilder(
+                        System.getenv().getOrDefault("WHARF_PYTHON", "python3"), "src/test/python/jobs.py")
+                .redirectErrorStream(true);
         builder.command().addAll(List.of(arguments));
         builder.environment().keySet().removeIf(name -> name.startsWith("WHARF_"));
         builder.environment().put("WHARF_ADDR", node.addr());

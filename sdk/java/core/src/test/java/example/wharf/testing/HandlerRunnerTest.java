@@ -33,13 +33,18 @@ class HandlerRunnerTest {
 
     @Test
     void aHandlerIsReplayedAfterEachWaitButItsStepsAreNot(HandlerRunner runner) {
-        HandlerOutcome outcome = runner.signal("go", 2).message("item", "x").child("child", 3).handle(1, (number, context) -> {
-            calls.add("run");
-            context.step("first", () -> calls.add("first"));
-            context.sleep("nap", Duration.ofDays(1));
-            int sum = number + context.waitSignal("go", Integer.class) + context.call("child", NewJob.of("q", null), Integer.class);
-            return context.receive("next", "item", String.class, null) + sum;
-        });
+        HandlerOutcome outcome = runner.signal("go", 2)
+                .message("item", "x")
+                .child("child", 3)
+                .handle(1, (number, context) -> {
+                    calls.add("run");
+                    context.step("first", () -> calls.add("first"));
+                    context.sleep("nap", Duration.ofDays(1));
+                    int sum = number
+                            + context.waitSignal("go", Integer.class)
+                            + context.call("child", NewJob.of("q", null), Integer.class);
+                    return context.receive("next", "item", String.class, null) + sum;
+                });
         assertThat(outcome.result(String.class)).isEqualTo("x6");
         assertThat(outcome.steps()).containsExactly("first", "nap", "child", "next");
         assertThat(calls).containsExactly("run", "first", "run", "run");
@@ -69,7 +74,9 @@ class HandlerRunnerTest {
             });
         };
         assertThat(runner.consume(false, handler).ending()).isEqualTo(Ending.FAILED);
-        assertThat(runner.consume(true, handler)).extracting(HandlerOutcome::ending, HandlerOutcome::undone).containsExactly(Ending.ROLLED_BACK, List.of("newer", "older"));
+        assertThat(runner.consume(true, handler))
+                .extracting(HandlerOutcome::ending, HandlerOutcome::undone)
+                .containsExactly(Ending.ROLLED_BACK, List.of("newer", "older"));
         assertThat(calls).containsExactly("newer", "older");
     }
 
@@ -77,7 +84,8 @@ class HandlerRunnerTest {
     void catchingASuspensionChangesNothing(HandlerRunner runner) {
         HandlerOutcome outcome = runner.handle(null, (nothing, context) -> {
             assertThatThrownBy(() -> context.waitSignal("never", Void.class)).isInstanceOf(JobSuspended.class);
-            assertThatThrownBy(() -> context.step("later", () -> calls.add("later"))).isInstanceOf(JobSuspended.class);
+            assertThatThrownBy(() -> context.step("later", () -> calls.add("later")))
+                    .isInstanceOf(JobSuspended.class);
             return "ignored";
         });
         assertThat(outcome.ending()).isEqualTo(Ending.WAITING);
@@ -87,9 +95,13 @@ class HandlerRunnerTest {
 
     @Test
     void otherEndings(HandlerRunner runner) {
-        assertThat(runner.consume(1, (number, context) -> context.snooze(Duration.ZERO)).ending()).isEqualTo(Ending.SNOOZED);
-        assertThat(runner.consume(1, (number, context) -> context.continueAs(2)).ending()).isEqualTo(Ending.CONTINUED);
-        HandlerOutcome late = runner.consume(1, (number, context) -> context.waitSignal("go", Void.class, Duration.ofDays(1)));
+        assertThat(runner.consume(1, (number, context) -> context.snooze(Duration.ZERO))
+                        .ending())
+                .isEqualTo(Ending.SNOOZED);
+        assertThat(runner.consume(1, (number, context) -> context.continueAs(2)).ending())
+                .isEqualTo(Ending.CONTINUED);
+        HandlerOutcome late =
+                runner.consume(1, (number, context) -> context.waitSignal("go", Void.class, Duration.ofDays(1)));
         assertThat(late.ending()).isEqualTo(Ending.DEAD);
         assertThat(late.failure().orElseThrow()).hasMessageContaining("did not arrive in time");
     }
@@ -101,9 +113,12 @@ class HandlerRunnerTest {
                 "inside step", context -> context.step("outer", () -> context.sleep("inner", Duration.ZERO)),
                 "invalid name", context -> context.step("", () -> {}),
                 "cannot be stored", context -> context.step("a", Object.class, Object::new),
-                "another thread", context -> CompletableFuture.runAsync(() -> context.step("a", () -> {})).join());
+                "another thread",
+                        context -> CompletableFuture.runAsync(() -> context.step("a", () -> {}))
+                                .join());
         mistakes.forEach((message, mistake) -> {
-            HandlerOutcome outcome = runner.consume(null, (nothing, context) -> assertThatThrownBy(() -> mistake.accept(context)));
+            HandlerOutcome outcome =
+                    runner.consume(null, (nothing, context) -> assertThatThrownBy(() -> mistake.accept(context)));
             assertThat(outcome.ending()).as(message).isEqualTo(Ending.DEAD);
             assertThat(outcome.failure().orElseThrow()).hasMessageContaining(message);
         });

@@ -21,7 +21,8 @@ final class Applications {
                 .web(WebApplicationType.NONE)
                 .registerShutdownHook(false)
                 .properties("spring.main.banner-mode=off", "spring.application.name=shop")
-                .properties("spring.autoconfigure.exclude=org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration")
+                .properties(
+                        "spring.autoconfigure.exclude=org.springframework.boot.autoconfigure.jdbc.DataSourceAutoConfiguration")
                 .properties(properties)
                 .run("--wharf.addr=" + addr);
     }

@@ -94,22 +94,32 @@ class ListenerTest {
     }
 
     private List<example.wharf.v1.Worker> workers() {
-        return QueueServiceGrpc.newBlockingStub(node.client().channel()).listWorkers(ListWorkersRequest.newBuilder().setQueue(queue).build()).getWorkersList();
+        return QueueServiceGrpc.newBlockingStub(node.client().channel())
+                .listWorkers(ListWorkersRequest.newBuilder().setQueue(queue).build())
+                .getWorkersList();
     }
 
     /** The type of the indicator depends on the version of Spring Boot. */
     private static String health(ApplicationContext context) {
         Object indicator = context.getBean("wharfHealthIndicator");
-        return String.valueOf(ReflectionUtils.invokeMethod(ClassUtils.getMethod(indicator.getClass().getInterfaces()[0], "health"), indicator));
+        return String.valueOf(ReflectionUtils.invokeMethod(
+                ClassUtils.getMethod(indicator.getClass().getInterfaces()[0], "health"), indicator));
     }
 
     @Test
     void listenersGetTheTypesOfTheirParametersEvenInLazyBeans() {
-        try (var context = Applications.run(node.addr(), List.of(Mail.class), "queue=" + queue, "spring.main.lazy-initialization=true")) {
+        try (var context = Applications.run(
+                node.addr(), List.of(Mail.class), "queue=" + queue, "spring.main.lazy-initialization=true")) {
             Wharf wharf = context.getBean(Wharf.class);
-            assertThat(wharf.enqueue(queue, new Welcome(7)).result(String.class)).isEqualTo("7 true");
-            assertThat(wharf.enqueue(NewJob.of(queue, List.of(new Welcome(1), new Welcome(2))).kind("many")).result(Long.class)).isEqualTo(3);
-            assertThat(workers()).extracting(example.wharf.v1.Worker::getConcurrency).containsExactly(2);
+            assertThat(wharf.enqueue(queue, new Welcome(7)).result(String.class))
+                    .isEqualTo("7 true");
+            assertThat(wharf.enqueue(NewJob.of(queue, List.of(new Welcome(1), new Welcome(2)))
+                                    .kind("many"))
+                            .result(Long.class))
+                    .isEqualTo(3);
+            assertThat(workers())
+                    .extracting(example.wharf.v1.Worker::getConcurrency)
+                    .containsExactly(2);
         }
     }
 
@@ -133,7 +143,8 @@ class ListenerTest {
         try (var context = Applications.run(addr, List.of(Mail.class), "queue=" + queue)) {
             assertThat(health(context)).startsWith("DOWN").contains("connecting");
             try (WharfNode late = WharfNode.start("--listen-client=" + addr)) {
-                assertThat(late.client().submit(queue, new Welcome(1)).result(String.class)).isEqualTo("1 true");
+                assertThat(late.client().submit(queue, new Welcome(1)).result(String.class))
+                        .isEqualTo("1 true");
                 until(() -> health(context).startsWith("UP"));
                 assertThat(health(context)).contains("worker=connected");
             }
@@ -142,7 +153,8 @@ class ListenerTest {
 
     @Test
     void theWorkerCanBeTurnedOff() throws Exception {
-        try (var context = Applications.run(node.addr(), List.of(Mail.class), "queue=" + queue, "wharf.worker.enabled=false")) {
+        try (var context =
+                Applications.run(node.addr(), List.of(Mail.class), "queue=" + queue, "wharf.worker.enabled=false")) {
             until(() -> health(context).startsWith("UP"));
             assertThat(health(context)).doesNotContain("worker");
         }
@@ -152,24 +164,41 @@ class ListenerTest {
     void recurringDeclaresASchedule() throws Exception {
         node.client().ensureQueue(queue);
         var schedules = ScheduleServiceGrpc.newBlockingStub(node.client().channel());
-        var request = ListSchedulesRequest.newBuilder().setPrefix("task." + queue + ".daily").build();
+        var request = ListSchedulesRequest.newBuilder()
+                .setPrefix("task." + queue + ".daily")
+                .build();
         try (var context = Applications.run(node.addr(), List.of(Reports.class), "queue=" + queue)) {
             until(() -> schedules.listSchedules(request).getSchedulesCount() > 0);
             Schedule schedule = schedules.listSchedules(request).getSchedules(0);
-            assertThat(schedule).extracting(Schedule::getCron, Schedule::getTimeZone).containsExactly("30 9 * * 1,2,3,4,5", "Europe/Berlin");
+            assertThat(schedule)
+                    .extracting(Schedule::getCron, Schedule::getTimeZone)
+                    .containsExactly("30 9 * * 1,2,3,4,5", "Europe/Berlin");
             node.run("schedule", "trigger", schedule.getName());
-            assertThat(node.client().job(queue, schedules.listSchedules(request).getSchedules(0).getLastId()).await().getState()).isEqualTo(State.COMPLETED);
+            assertThat(node.client()
+                            .job(
+                                    queue,
+                                    schedules
+                                            .listSchedules(request)
+                                            .getSchedules(0)
+                                            .getLastId())
+                            .await()
+                            .getState())
+                    .isEqualTo(State.COMPLETED);
         }
     }
 
     @Test
     void aMistakeInAListenerStopsTheStart() {
-        assertThatThrownBy(() -> Applications.run(node.addr(), List.of(Unsupported.class))).hasStackTraceContaining("Unsupported.often").hasStackTraceContaining("set `every`");
-        assertThatThrownBy(() -> Applications.run(node.addr(), List.of(Asynchronous.class))).hasStackTraceContaining("it is asynchronous");
+        assertThatThrownBy(() -> Applications.run(node.addr(), List.of(Unsupported.class)))
+                .hasStackTraceContaining("Unsupported.often")
+                .hasStackTraceContaining("set `every`");
+        assertThatThrownBy(() -> Applications.run(node.addr(), List.of(Asynchronous.class)))
+                .hasStackTraceContaining("it is asynchronous");
     }
 
     @Test
     void thePropertiesHaveMetadata() throws IOException {
-        assertThat(Files.readString(Path.of("target/classes/META-INF/spring-configuration-metadata.json"))).contains("wharf.worker.drain-timeout", "How long a shutdown waits");
+        assertThat(Files.readString(Path.of("target/classes/META-INF/spring-configuration-metadata.json")))
+                .contains("wharf.worker.drain-timeout", "How long a shutdown waits");
     }
 }

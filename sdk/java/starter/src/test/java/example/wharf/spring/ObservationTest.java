@@ -27,7 +27,8 @@ import org.springframework.context.annotation.Bean;
 @ExtendWith(WharfExtension.class)
 class ObservationTest {
     static class Observed {
-        private final io.opentelemetry.api.trace.Tracer otel = SdkTracerProvider.builder().build().get("test");
+        private final io.opentelemetry.api.trace.Tracer otel =
+                SdkTracerProvider.builder().build().get("test");
         private final Tracer tracer = new OtelTracer(otel, new OtelCurrentTraceContext(), event -> {});
 
         @Bean
@@ -56,7 +57,9 @@ class ObservationTest {
 
         @WharfListener(queue = "q")
         String traceId(boolean parent, JobContext context) {
-            return parent ? context.call("child", NewJob.of("q", false), String.class) : tracer.currentSpan().context().traceId();
+            return parent
+                    ? context.call("child", NewJob.of("q", false), String.class)
+                    : tracer.currentSpan().context().traceId();
         }
     }
 
@@ -66,11 +69,20 @@ class ObservationTest {
             Tracer tracer = context.getBean(Tracer.class);
             Span request = tracer.nextSpan().start();
             try (Tracer.SpanInScope scope = tracer.withSpan(request)) {
-                assertThat(context.getBean(Wharf.class).enqueue("q", true).result(String.class)).isEqualTo(request.context().traceId());
+                assertThat(context.getBean(Wharf.class).enqueue("q", true).result(String.class))
+                        .isEqualTo(request.context().traceId());
             }
             SimpleMeterRegistry meters = context.getBean(SimpleMeterRegistry.class);
-            assertThat(meters.get("wharf.job").tags("queue", "q", "outcome", "completed").timer().count()).isEqualTo(2);
-            assertThat(meters.get("wharf.job").tags("queue", "q", "outcome", "suspended").timer().count()).isEqualTo(1);
+            assertThat(meters.get("wharf.job")
+                            .tags("queue", "q", "outcome", "completed")
+                            .timer()
+                            .count())
+                    .isEqualTo(2);
+            assertThat(meters.get("wharf.job")
+                            .tags("queue", "q", "outcome", "suspended")
+                            .timer()
+                            .count())
+                    .isEqualTo(1);
         }
     }
 }

@@ -96,15 +96,19 @@ class TransactionTest {
             assertThatThrownBy(() -> users.signUp("rolled-back", true)).hasMessage("rolled back");
             users.signUp("committed", false);
             until(() -> database.query("SELECT id FROM wharf_outbox").isEmpty());
-            assertThat(node.client().job("mail", "committed").result(Boolean.class)).as("the listener's transaction").isTrue();
-            assertThatThrownBy(() -> node.client().job("mail", "rolled-back").get()).hasMessageContaining("PACKAGE_NOT_FOUND");
+            assertThat(node.client().job("mail", "committed").result(Boolean.class))
+                    .as("the listener's transaction")
+                    .isTrue();
+            assertThatThrownBy(() -> node.client().job("mail", "rolled-back").get())
+                    .hasMessageContaining("PACKAGE_NOT_FOUND");
         }
     }
 
     @Test
     void enqueueDoesNotPretendWithoutAnOutbox() {
         try (var context = run()) {
-            assertThatThrownBy(() -> context.getBean(Users.class).signUp("refused", false)).hasMessageContaining("wharf.outbox.enabled=true");
+            assertThatThrownBy(() -> context.getBean(Users.class).signUp("refused", false))
+                    .hasMessageContaining("wharf.outbox.enabled=true");
         }
     }
 
@@ -113,21 +117,26 @@ class TransactionTest {
         try (var context = run(OUTBOX);
                 HikariDataSource other = new Storage().dataSource()) {
             var transaction = new TransactionTemplate(new DataSourceTransactionManager(other));
-            assertThatThrownBy(() -> transaction.execute(status -> context.getBean(Wharf.class).enqueue("mail", null))).hasMessageContaining("does not include the outbox's DataSource");
+            assertThatThrownBy(() -> transaction.execute(
+                            status -> context.getBean(Wharf.class).enqueue("mail", null)))
+                    .hasMessageContaining("does not include the outbox's DataSource");
         }
     }
 
     @Test
     void aListenerForTheEndOfATransactionSubmitsAtOnce() {
         try (var context = run()) {
-            new TransactionTemplate(context.getBean(PlatformTransactionManager.class)).executeWithoutResult(status ->
-                    TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
-                        @Override
-                        public void afterCompletion(int outcome) {
-                            context.getBean(Wharf.class).enqueue(NewJob.of("mail", null).id("afterwards"));
-                        }
-                    }));
-            assertThat(node.client().job("mail", "afterwards").await().getState()).isEqualTo(State.COMPLETED);
+            new TransactionTemplate(context.getBean(PlatformTransactionManager.class))
+                    .executeWithoutResult(status ->
+                            TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+                                @Override
+                                public void afterCompletion(int outcome) {
+                                    context.getBean(Wharf.class)
+                                            .enqueue(NewJob.of("mail", null).id("afterwards"));
+                                }
+                            }));
+            assertThat(node.client().job("mail", "afterwards").await().getState())
+                    .isEqualTo(State.COMPLETED);
         }
     }
 }

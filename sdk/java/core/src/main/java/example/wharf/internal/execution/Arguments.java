@@ -35,6 +35,7 @@ final class Arguments {
     private static final int GROWING_SNOOZES = 32;
     /** They take about an hour. */
     private static final int MAX_SNOOZES = 120;
+
     private static final int MAX_PROBLEMS = 256;
     /** Lists the parameters that a Python caller has left to a default other than zero. */
     private static final String DEFAULTS_LABEL = "task.zones";
@@ -51,20 +52,32 @@ final class Arguments {
         JavaType type = route.payloadType();
         Object payload;
         try {
-            payload = codec.decode(new Content(job.getPayload(), job.getContentType()), type, !route.kind().isEmpty());
+            payload = codec.decode(
+                    new Content(job.getPayload(), job.getContentType()),
+                    type,
+                    !route.kind().isEmpty());
         } catch (UnrecognizedPropertyException e) {
-            String problem = "the payload has the key \"" + e.getPropertyName() + "\", which " + e.getReferringClass().getName() + " lacks";
+            String problem = "the payload has the key \"" + e.getPropertyName() + "\", which "
+                    + e.getReferringClass().getName() + " lacks";
             throw leaveToAnotherRelease(delivery, new AttemptFailure("BAD_ARGUMENTS", false, problem), MAX_SNOOZES);
         } catch (IOException e) {
-            throw new AttemptFailure("BAD_ARGUMENTS", false, "the payload is not a " + type.toCanonical() + ": " + e.getMessage());
+            throw new AttemptFailure(
+                    "BAD_ARGUMENTS", false, "the payload is not a " + type.toCanonical() + ": " + e.getMessage());
         }
         if (payload == null && (type.isRecordType() || type.isPrimitive())) {
-            throw new AttemptFailure("BAD_ARGUMENTS", false, "the payload is empty or null, but the handler needs a " + type.toCanonical());
+            throw new AttemptFailure(
+                    "BAD_ARGUMENTS",
+                    false,
+                    "the payload is empty or null, but the handler needs a " + type.toCanonical());
         }
         List<String> defaults = omittedDefaults(job);
         List<String> missing = defaults.isEmpty() ? defaults : codec.primitiveProperties(type, defaults);
         if (!missing.isEmpty()) {
-            throw new AttemptFailure("BAD_ARGUMENTS", false, "the caller has left " + missing + " to a default that is not zero; pass the argument, or use a boxed type");
+            throw new AttemptFailure(
+                    "BAD_ARGUMENTS",
+                    false,
+                    "the caller has left " + missing
+                            + " to a default that is not zero; pass the argument, or use a boxed type");
         }
         return payload;
     }
@@ -73,8 +86,12 @@ final class Arguments {
         List<String> keys = new ArrayList<>();
         if (job.containsLabels(DEFAULTS_LABEL)) {
             try {
-                JsonNode label = codec.decode(new Content(ByteString.copyFromUtf8(job.getLabelsOrThrow(DEFAULTS_LABEL)), Content.JSON), codec.type(JsonNode.class), false);
-                Optional.ofNullable(label).ifPresent(found -> found.path("defaults").forEach(key -> keys.add(key.asText())));
+                JsonNode label = codec.decode(
+                        new Content(ByteString.copyFromUtf8(job.getLabelsOrThrow(DEFAULTS_LABEL)), Content.JSON),
+                        codec.type(JsonNode.class),
+                        false);
+                Optional.ofNullable(label)
+                        .ifPresent(found -> found.path("defaults").forEach(key -> keys.add(key.asText())));
             } catch (IOException e) {
                 LOG.debug("ignoring the label {}, which is not JSON", DEFAULTS_LABEL);
             }
@@ -87,23 +104,36 @@ final class Arguments {
         Package job = delivery.getPackage();
         // An occurrence of a schedule waits for its handler, as it does if no worker takes its kind.
         int limit = job.containsLabels(Declarations.DIGEST_LABEL) ? Integer.MAX_VALUE : MAX_SNOOZES;
-        return leaveToAnotherRelease(delivery, new AttemptFailure("UNKNOWN_TASK", false, "this worker has no handler for the kind \"" + job.getKind() + "\""), limit);
+        return leaveToAnotherRelease(
+                delivery,
+                new AttemptFailure(
+                        "UNKNOWN_TASK", false, "this worker has no handler for the kind \"" + job.getKind() + "\""),
+                limit);
     }
 
     /** Snoozes the job, or returns the failure once it has had this many snoozes. */
     private AttemptFailure leaveToAnotherRelease(Delivery delivery, AttemptFailure failure, int limit) {
-        int snoozes = Math.max(delivery.getRedeliveries() - delivery.getStepsCount(), 0); // Its own suspensions do not count.
+        int snoozes =
+                Math.max(delivery.getRedeliveries() - delivery.getStepsCount(), 0); // Its own suspensions do not count.
         if (snoozes >= limit) {
             return failure;
         }
         Package job = delivery.getPackage();
         if (logged.size() < MAX_PROBLEMS && logged.add(job.getQueue() + " " + failure.getMessage())) {
-            LOG.warn("{}; snoozing such jobs in queue {} for a worker of another release", failure.getMessage(), job.getQueue());
+            LOG.warn(
+                    "{}; snoozing such jobs in queue {} for a worker of another release",
+                    failure.getMessage(),
+                    job.getQueue());
         }
         if (snoozes == GROWING_SNOOZES) {
-            LOG.warn("{}; if no release can run the job, run `wharf cancel {} {}`", failure.getMessage(), job.getQueue(), job.getId());
+            LOG.warn(
+                    "{}; if no release can run the job, run `wharf cancel {} {}`",
+                    failure.getMessage(),
+                    job.getQueue(),
+                    job.getId());
         }
         double longest = LONGEST_SNOOZE_MS / Math.pow(SNOOZE_GROWTH, Math.max(GROWING_SNOOZES - snoozes, 0));
-        throw Suspension.snooze(delivery, Duration.ofMillis((long) ThreadLocalRandom.current().nextDouble(longest / 2, longest)));
+        throw Suspension.snooze(
+                delivery, Duration.ofMillis((long) ThreadLocalRandom.current().nextDouble(longest / 2, longest)));
     }
 }

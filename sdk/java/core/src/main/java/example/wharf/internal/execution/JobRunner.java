@@ -35,7 +35,9 @@ public final class JobRunner {
         this.encoder = encoder;
         this.interceptors = List.copyOf(interceptors);
         this.arguments = new Arguments(encoder.codec());
-        routes.forEach(route -> this.routes.computeIfAbsent(route.queue(), queue -> new HashMap<>()).put(route.kind(), route));
+        routes.forEach(route -> this.routes
+                .computeIfAbsent(route.queue(), queue -> new HashMap<>())
+                .put(route.kind(), route));
     }
 
     /** The outcome of a delivery. The error is null unless the request fails the attempt. */
@@ -72,15 +74,22 @@ public final class JobRunner {
         }
         Interruption interruption = attempt.interruption();
         if (interruption != null && interruption != Interruption.TIMEOUT) {
-            return new Result(Protos.held(delivery), null); // The worker has interrupted it, which is not the job's fault.
+            return new Result(
+                    Protos.held(delivery), null); // The worker has interrupted it, which is not the job's fault.
         }
         LOG.error("job {}/{} failed in attempt {}", context.queue(), context.id(), context.attempt(), error);
         Failed failed = Classification.failed(delivery, error);
-        return new Result(interruption == null ? failed : failed.toBuilder().setCode("timeout").build(), error);
+        return new Result(
+                interruption == null
+                        ? failed
+                        : failed.toBuilder().setCode("timeout").build(),
+                error);
     }
 
     private Object intercept(int index, JobContext context, Callable<Object> handler) throws Exception {
-        return index == interceptors.size() ? handler.call() : interceptors.get(index).intercept(context, () -> intercept(index + 1, context, handler));
+        return index == interceptors.size()
+                ? handler.call()
+                : interceptors.get(index).intercept(context, () -> intercept(index + 1, context, handler));
     }
 
     private Object handle(Delivery delivery, JobContext context, StepRun steps) throws Exception {

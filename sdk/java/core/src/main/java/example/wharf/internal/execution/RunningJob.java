@@ -57,12 +57,17 @@ final class RunningJob implements JobContext {
 
     /** Returns the request that completes the job. A rollback has no result and no children. */
     Completion completion(Object result) {
-        Completion.Builder completion = Completion.newBuilder().setQueue(queue()).setId(id()).setFence(fence());
+        Completion.Builder completion =
+                Completion.newBuilder().setQueue(queue()).setId(id()).setFence(fence());
         if (steps.isRollingBack()) {
             return completion.build();
         }
         Content content = codec.encode(result);
-        return completion.setResult(content.data()).setResultContentType(content.contentType()).addAllChildren(children).build();
+        return completion
+                .setResult(content.data())
+                .setResultContentType(content.contentType())
+                .addAllChildren(children)
+                .build();
     }
 
     @Override
@@ -109,7 +114,8 @@ final class RunningJob implements JobContext {
     public void saveCheckpoint(Object value) {
         ByteString data = codec.encode(value).data();
         if (data.isEmpty() || data.size() > MAX_CHECKPOINT_BYTES) {
-            throw new IllegalArgumentException("a checkpoint must have 1 to " + MAX_CHECKPOINT_BYTES + " bytes, not " + data.size());
+            throw new IllegalArgumentException(
+                    "a checkpoint must have 1 to " + MAX_CHECKPOINT_BYTES + " bytes, not " + data.size());
         }
         attempt.checkpoint(data);
         checkpoint = data;
@@ -117,7 +123,9 @@ final class RunningJob implements JobContext {
 
     @Override
     public <T> Optional<T> checkpoint(Class<T> type) {
-        return checkpoint.isEmpty() ? Optional.empty() : Optional.ofNullable(decode("the checkpoint", new Content(checkpoint, ""), type));
+        return checkpoint.isEmpty()
+                ? Optional.empty()
+                : Optional.ofNullable(decode("the checkpoint", new Content(checkpoint, ""), type));
     }
 
     @Override
@@ -150,12 +158,14 @@ final class RunningJob implements JobContext {
 
     @Override
     public void sleep(String name, Duration duration) {
-        await(Step.Type.SLEEP, wait(name, null).setSleep(Protos.delay(duration))).get();
+        await(Step.Type.SLEEP, wait(name, null).setSleep(Protos.delay(duration)))
+                .get();
     }
 
     @Override
     public void sleepUntil(String name, Instant time) {
-        await(Step.Type.SLEEP, wait(name, null).setSleepUntil(Protos.timestamp(time))).get();
+        await(Step.Type.SLEEP, wait(name, null).setSleepUntil(Protos.timestamp(time)))
+                .get();
     }
 
     @Override
@@ -177,7 +187,9 @@ final class RunningJob implements JobContext {
     public <T> List<T> callAll(String name, List<NewJob> jobs, Class<T> type, Duration timeout) {
         List<Wait> waits = new ArrayList<>();
         for (NewJob child : jobs) {
-            waits.add(wait(name + "/" + waits.size(), timeout).setChild(encoder.child(child)).build());
+            waits.add(wait(name + "/" + waits.size(), timeout)
+                    .setChild(encoder.child(child))
+                    .build());
         }
         List<T> results = new ArrayList<>();
         for (Value value : steps.await(Step.Type.CALL, waits)) {
@@ -202,7 +214,8 @@ final class RunningJob implements JobContext {
                 .findFirst()
                 .orElse(delivery.getRunId());
         if (run.isEmpty()) {
-            run = queue() + "/" + id() + "@" + Protos.instant(delivery.getPackage().getCreateTime()).toEpochMilli();
+            run = queue() + "/" + id() + "@"
+                    + Protos.instant(delivery.getPackage().getCreateTime()).toEpochMilli();
         }
         return Protos.hash((run + "\n" + name).getBytes(UTF_8), KEY_BYTES);
     }

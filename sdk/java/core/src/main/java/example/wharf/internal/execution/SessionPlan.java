@@ -16,7 +16,8 @@ public record SessionPlan(List<QueueKinds> subscriptions, int slots) {
     /** Gives each queue with its own concurrency a session, and the others one that they share. */
     public static List<SessionPlan> of(List<Route> routes, int concurrency, Map<String, Integer> ownConcurrency) {
         Map<String, List<String>> shared = new TreeMap<>();
-        routes.forEach(route -> shared.computeIfAbsent(route.queue(), queue -> new ArrayList<>()).add(route.kind()));
+        routes.forEach(route -> shared.computeIfAbsent(route.queue(), queue -> new ArrayList<>())
+                .add(route.kind()));
         List<SessionPlan> plans = new ArrayList<>();
         ownConcurrency.forEach((queue, slots) -> {
             if (!shared.containsKey(queue)) {
@@ -33,12 +34,15 @@ public record SessionPlan(List<QueueKinds> subscriptions, int slots) {
     /** If there are too many kinds to list, the session takes whole queues, starting with those that have the most. */
     private static List<QueueKinds> subscribe(Map<String, List<String>> kinds) {
         if (kinds.size() > MAX_PAIRS) {
-            throw new IllegalArgumentException("at most " + MAX_PAIRS + " queues can share a concurrency; give the others their own");
+            throw new IllegalArgumentException(
+                    "at most " + MAX_PAIRS + " queues can share a concurrency; give the others their own");
         }
         List<QueueKinds.Builder> all = new ArrayList<>();
-        kinds.forEach((queue, names) -> all.add(QueueKinds.newBuilder().setQueue(queue).addAllKinds(names.contains("") ? List.of() : names)));
+        kinds.forEach((queue, names) ->
+                all.add(QueueKinds.newBuilder().setQueue(queue).addAllKinds(names.contains("") ? List.of() : names)));
         while (all.stream().mapToInt(each -> Math.max(each.getKindsCount(), 1)).sum() > MAX_PAIRS) {
-            Collections.max(all, Comparator.comparingInt(QueueKinds.Builder::getKindsCount)).clearKinds();
+            Collections.max(all, Comparator.comparingInt(QueueKinds.Builder::getKindsCount))
+                    .clearKinds();
         }
         return all.stream().map(QueueKinds.Builder::build).toList();
     }

@@ -32,19 +32,27 @@ public final class Declarations {
 
     public Declarations(String application, List<Route> routes, List<Schedule> schedules) {
         if (application.isEmpty()) {
-            throw new IllegalArgumentException("a worker with recurring jobs needs the name of the application that owns their schedules");
+            throw new IllegalArgumentException(
+                    "a worker with recurring jobs needs the name of the application that owns their schedules");
         }
         this.owner = "java:" + application;
         this.queues = routes.stream().map(Route::queue).collect(Collectors.toSet());
         for (Schedule schedule : schedules) {
             String queue = schedule.getPackage().getQueue();
             String kind = schedule.getPackage().getKind();
-            if (kind.isEmpty() || routes.stream().noneMatch(route -> route.queue().equals(queue) && List.of("", kind).contains(route.kind()))) {
-                throw new IllegalArgumentException("the recurring job \"" + kind + "\" needs a kind, and a handler in queue " + queue);
+            if (kind.isEmpty()
+                    || routes.stream()
+                            .noneMatch(route -> route.queue().equals(queue)
+                                    && List.of("", kind).contains(route.kind()))) {
+                throw new IllegalArgumentException(
+                        "the recurring job \"" + kind + "\" needs a kind, and a handler in queue " + queue);
             }
-            Schedule named = withLabel(schedule, APP_LABEL, owner).toBuilder().setName(nameOf(queue, kind)).build();
+            Schedule named = withLabel(schedule, APP_LABEL, owner).toBuilder()
+                    .setName(nameOf(queue, kind))
+                    .build();
             if (byName.put(named.getName(), withLabel(named, DIGEST_LABEL, digest(named))) != null) {
-                throw new IllegalArgumentException("queue " + queue + " already has a recurring job of the kind " + kind);
+                throw new IllegalArgumentException(
+                        "queue " + queue + " already has a recurring job of the kind " + kind);
             }
         }
     }
@@ -63,10 +71,13 @@ public final class Declarations {
 
     /** Returns the labels that the worker's sessions must have. */
     Map<String, String> labels() {
-        List<String> digests = byName.values().stream().map(Declarations::digestOf).toList();
+        List<String> digests =
+                byName.values().stream().map(Declarations::digestOf).toList();
         Map<String, String> labels = new HashMap<>();
         for (int i = 0; i < digests.size(); i += DIGESTS_PER_LABEL) {
-            labels.put(DIGEST_LABEL + "." + i, String.join(",", digests.subList(i, Math.min(i + DIGESTS_PER_LABEL, digests.size()))));
+            labels.put(
+                    DIGEST_LABEL + "." + i,
+                    String.join(",", digests.subList(i, Math.min(i + DIGESTS_PER_LABEL, digests.size()))));
         }
         return labels;
     }
@@ -77,12 +88,14 @@ public final class Declarations {
 
     /** Returns whether this worker could have declared one of its application's schedules. */
     boolean couldDeclare(Schedule stored) {
-        return queues.contains(stored.getPackage().getQueue()) || byName.values().stream().anyMatch(own -> isSameTask(own, stored));
+        return queues.contains(stored.getPackage().getQueue())
+                || byName.values().stream().anyMatch(own -> isSameTask(own, stored));
     }
 
     /** A task stays the same when it moves to another queue of its namespace. */
     static boolean isSameTask(Schedule a, Schedule b) {
-        return a.getPackage().getKind().equals(b.getPackage().getKind()) && prefixOf(a.getName()).equals(prefixOf(b.getName()));
+        return a.getPackage().getKind().equals(b.getPackage().getKind())
+                && prefixOf(a.getName()).equals(prefixOf(b.getName()));
     }
 
     static String digestOf(Schedule schedule) {
@@ -90,7 +103,9 @@ public final class Declarations {
     }
 
     static Schedule withLabel(Schedule schedule, String key, String value) {
-        return schedule.toBuilder().setPackage(schedule.getPackage().toBuilder().putLabels(key, value)).build();
+        return schedule.toBuilder()
+                .setPackage(schedule.getPackage().toBuilder().putLabels(key, value))
+                .build();
     }
 
     /** Returns the start of the names of a queue's schedules, which are in its namespace. */

@@ -19,6 +19,7 @@ public final class Keeper {
     final Declarations declarations;
     /** The declarations that the cluster has found valid. */
     final Set<String> validated = new HashSet<>();
+
     private final Set<String> reported = new HashSet<>();
 
     public Keeper(Connection connection, Declarations declarations) {
@@ -69,7 +70,9 @@ public final class Keeper {
                 throw new IllegalArgumentException("schedule " + name + " is invalid: " + e.detail(), e);
             }
             // These pass by themselves: the queue does not exist yet, or another worker was faster.
-            if (!connection.isOutage(e) && !e.hasCode(Code.NOT_FOUND, Code.ABORTED, Code.ALREADY_EXISTS, Code.UNAUTHENTICATED, Code.CANCELLED)) {
+            if (!connection.isOutage(e)
+                    && !e.hasCode(
+                            Code.NOT_FOUND, Code.ABORTED, Code.ALREADY_EXISTS, Code.UNAUTHENTICATED, Code.CANCELLED)) {
                 report("cannot update schedule " + name + ": " + e.detail());
             }
         }

@@ -37,6 +37,7 @@ final class Round {
     private final Map<String, Schedule> stored = new TreeMap<>();
     /** The digests of the connected workers, by queue. */
     private final Map<String, Set<String>> digests = new HashMap<>();
+
     private Set<String> suspended;
 
     /** Schedules are read before workers, and written only by connected ones, so a new one never looks abandoned. */
@@ -44,12 +45,22 @@ final class Round {
         this.keeper = keeper;
         this.connection = keeper.connection;
         Declarations own = keeper.declarations;
-        own.queues.stream().map(Declarations::prefixOf).distinct().forEach(prefix -> pages(token -> {
-            var page = connection.call(ScheduleServiceGrpc.getListSchedulesMethod(), ListSchedulesRequest.newBuilder().setPrefix(prefix).setPageToken(token).build());
-            page.getSchedulesList().forEach(schedule -> stored.put(schedule.getName(), schedule));
-            return page.getNextPageToken();
-        }));
-        undeclared = stored.values().stream().filter(each -> own.owns(each) && own.couldDeclare(each) && !own.byName.containsKey(each.getName())).toList();
+        own.queues.stream()
+                .map(Declarations::prefixOf)
+                .distinct()
+                .forEach(prefix -> pages(token -> {
+                    var page = connection.call(
+                            ScheduleServiceGrpc.getListSchedulesMethod(),
+                            ListSchedulesRequest.newBuilder()
+                                    .setPrefix(prefix)
+                                    .setPageToken(token)
+                                    .build());
+                    page.getSchedulesList().forEach(schedule -> stored.put(schedule.getName(), schedule));
+                    return page.getNextPageToken();
+                }));
+        undeclared = stored.values().stream()
+                .filter(each -> own.owns(each) && own.couldDeclare(each) && !own.byName.containsKey(each.getName()))
+                .toList();
     }
 
     /** Deletes a schedule that no worker declares any more. A paused one stays, so that a rollback does not resume it. */
@@ -64,18 +75,31 @@ final class Round {
         String name = wanted.getName();
         Schedule existing = stored.get(name);
         if (existing != null && !keeper.declarations.owns(existing)) {
-            keeper.report("leaving schedule " + name + " alone, because another application owns it; to replace it, run `wharf schedule delete " + name + "`");
+            keeper.report("leaving schedule " + name
+                    + " alone, because another application owns it; to replace it, run `wharf schedule delete " + name
+                    + "`");
             return;
         }
-        List<Schedule> former = undeclared.stream().filter(old -> Declarations.isSameTask(old, wanted)).toList();
-        List<Schedule> paused = former.stream().filter(old -> old.getPaused() && !isLive(old)).toList();
+        List<Schedule> former = undeclared.stream()
+                .filter(old -> Declarations.isSameTask(old, wanted))
+                .toList();
+        List<Schedule> paused =
+                former.stream().filter(old -> old.getPaused() && !isLive(old)).toList();
         boolean differs = existing != null && !Declarations.digestOf(existing).equals(Declarations.digestOf(wanted));
         // The worker that writes a suspended schedule becomes its principal.
-        boolean current = existing != null && !differs && !existing.getPackage().containsLabels(PLACEHOLDER_LABEL) && paused.isEmpty() && !isSuspended(name);
+        boolean current = existing != null
+                && !differs
+                && !existing.getPackage().containsLabels(PLACEHOLDER_LABEL)
+                && paused.isEmpty()
+                && !isSuspended(name);
         if (current || !isLive(wanted)) {
             return;
         }
-        Optional<Schedule> held = (existing == null ? former.stream() : differs ? Stream.of(existing) : Stream.<Schedule>empty()).filter(this::isLive).findFirst();
+        Optional<Schedule> held = (existing == null
+                        ? former.stream()
+                        : differs ? Stream.of(existing) : Stream.<Schedule>empty())
+                .filter(this::isLive)
+                .findFirst();
         if (held.isPresent()) {
             validate(wanted, held.get().getName());
             return;
@@ -90,8 +114,17 @@ final class Round {
 
     /** A moved task inherits its pause. A schedule cannot be created paused, so this writes a placeholder that is not due. */
     private void startPaused(Schedule wanted, boolean replace) {
-        long revision = create(Declarations.withLabel(wanted, PLACEHOLDER_LABEL, "true").toBuilder().setCron(PLACEHOLDER_CRON).build(), replace);
-        connection.call(ScheduleServiceGrpc.getPauseScheduleMethod(), PauseScheduleRequest.newBuilder().setName(wanted.getName()).setIfRevision(revision).build());
+        long revision = create(
+                Declarations.withLabel(wanted, PLACEHOLDER_LABEL, "true").toBuilder()
+                        .setCron(PLACEHOLDER_CRON)
+                        .build(),
+                replace);
+        connection.call(
+                ScheduleServiceGrpc.getPauseScheduleMethod(),
+                PauseScheduleRequest.newBuilder()
+                        .setName(wanted.getName())
+                        .setIfRevision(revision)
+                        .build());
     }
 
     /** Lets a mistake stop the deployment while the old workers still run. The name is taken, so nothing changes. */
@@ -99,7 +132,8 @@ final class Round {
         if (keeper.validated.contains(wanted.getName())) {
             return;
         }
-        Schedule.Builder trial = Declarations.withLabel(wanted, Declarations.DIGEST_LABEL, "").toBuilder().setName(taken);
+        Schedule.Builder trial = Declarations.withLabel(wanted, Declarations.DIGEST_LABEL, "").toBuilder()
+                .setName(taken);
         try {
             delete(trial.setRevision(create(trial.build(), false)).build()); // The name has just become free.
         } catch (RpcException e) {
@@ -112,27 +146,45 @@ final class Round {
     }
 
     private long create(Schedule schedule, boolean replace) {
-        var response = connection.call(ScheduleServiceGrpc.getCreateScheduleMethod(), CreateScheduleRequest.newBuilder().setSchedule(schedule).setReplace(replace).build());
+        var response = connection.call(
+                ScheduleServiceGrpc.getCreateScheduleMethod(),
+                CreateScheduleRequest.newBuilder()
+                        .setSchedule(schedule)
+                        .setReplace(replace)
+                        .build());
         response.getWarningsList().forEach(warning -> keeper.report("schedule " + schedule.getName() + ": " + warning));
         return response.getSchedule().getRevision();
     }
 
     private void delete(Schedule old) {
-        connection.call(ScheduleServiceGrpc.getDeleteScheduleMethod(), DeleteScheduleRequest.newBuilder().setName(old.getName()).setIfRevision(old.getRevision()).build());
+        connection.call(
+                ScheduleServiceGrpc.getDeleteScheduleMethod(),
+                DeleteScheduleRequest.newBuilder()
+                        .setName(old.getName())
+                        .setIfRevision(old.getRevision())
+                        .build());
         Keeper.LOG.info("deleted schedule {}, which no worker declares", old.getName());
     }
 
     /** Returns whether a connected worker has this declaration. */
     private boolean isLive(Schedule schedule) {
-        return digests.computeIfAbsent(schedule.getPackage().getQueue(), this::readDigests).contains(Declarations.digestOf(schedule));
+        return digests.computeIfAbsent(schedule.getPackage().getQueue(), this::readDigests)
+                .contains(Declarations.digestOf(schedule));
     }
 
     private Set<String> readDigests(String queue) {
         // Without the permission, the list would merely be empty.
-        connection.call(QueueServiceGrpc.getGetQueueMethod(), GetQueueRequest.newBuilder().setName(queue).build());
+        connection.call(
+                QueueServiceGrpc.getGetQueueMethod(),
+                GetQueueRequest.newBuilder().setName(queue).build());
         Set<String> found = new HashSet<>();
         pages(token -> {
-            var page = connection.call(QueueServiceGrpc.getListWorkersMethod(), ListWorkersRequest.newBuilder().setQueue(queue).setPageToken(token).build());
+            var page = connection.call(
+                    QueueServiceGrpc.getListWorkersMethod(),
+                    ListWorkersRequest.newBuilder()
+                            .setQueue(queue)
+                            .setPageToken(token)
+                            .build());
             page.getWorkersList().stream()
                     .flatMap(worker -> worker.getLabelsMap().entrySet().stream())
                     .filter(label -> label.getKey().startsWith(Declarations.DIGEST_LABEL))
@@ -147,8 +199,15 @@ final class Round {
         if (suspended == null) {
             Set<String> found = new HashSet<>();
             pages(token -> {
-                var page = connection.call(AccessServiceGrpc.getListReferencesMethod(), ListReferencesRequest.newBuilder().setOrphaned(true).setPageToken(token).build());
-                page.getReferencesList().stream().filter(each -> each.getType() == Reference.Type.SCHEDULE && each.getSuspended()).forEach(each -> found.add(each.getName()));
+                var page = connection.call(
+                        AccessServiceGrpc.getListReferencesMethod(),
+                        ListReferencesRequest.newBuilder()
+                                .setOrphaned(true)
+                                .setPageToken(token)
+                                .build());
+                page.getReferencesList().stream()
+                        .filter(each -> each.getType() == Reference.Type.SCHEDULE && each.getSuspended())
+                        .forEach(each -> found.add(each.getName()));
                 return page.getNextPageToken();
             });
             suspended = found;

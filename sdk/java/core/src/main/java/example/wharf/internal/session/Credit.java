@@ -6,6 +6,7 @@ import example.wharf.internal.transport.Limits;
 final class Credit {
     /** A session prefetches what it finishes in this time plus two round trips, so urgent jobs wait little. */
     private static final long PREFETCH_TIME = 100 * Session.MS;
+
     private static final long MAX_PREFETCH_TIME = 2 * Session.SECOND;
     private static final int MAX_GROWTH = 4;
     /** Without a finished job for this long, the prefetch shrinks. */
@@ -24,6 +25,7 @@ final class Credit {
     private double jobs;
     /** The factor that the latest measurement allows, or 0 once that has been used. */
     private int growth;
+
     private long roundTrip;
     private long timedAt;
     private long progressAt;

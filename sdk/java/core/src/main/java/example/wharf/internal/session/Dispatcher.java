@@ -31,14 +31,18 @@ final class Dispatcher {
     Dispatcher(Session session) {
         this.session = session;
         this.slots = session.config.slots();
-        this.pool = new ThreadPoolExecutor(slots, slots, 1, TimeUnit.MINUTES, new LinkedBlockingQueue<>(), Connection.daemons("wharf-handler"));
+        this.pool = new ThreadPoolExecutor(
+                slots, slots, 1, TimeUnit.MINUTES, new LinkedBlockingQueue<>(), Connection.daemons("wharf-handler"));
         pool.allowCoreThreadTimeOut(true);
     }
 
     /** Fills the free slots. */
     void dispatch() {
         long limit = running.size() < slots && !waiting.isEmpty() ? startLimit() : 0;
-        while (running.size() < slots && !waiting.isEmpty() && waiting.peek().fence <= limit && mayStart(waiting.peek())) {
+        while (running.size() < slots
+                && !waiting.isEmpty()
+                && waiting.peek().fence <= limit
+                && mayStart(waiting.peek())) {
             start(waiting.remove());
         }
     }
@@ -52,8 +56,12 @@ final class Dispatcher {
             return Long.MAX_VALUE;
         }
         // A refused result may wait for capacity that only the prefetched jobs can free.
-        return session.leases.values().stream().filter(lease -> !lease.refused).skip(session.credit.concurrency - 1L)
-                .mapToLong(lease -> lease.fence).findFirst().orElse(Long.MAX_VALUE);
+        return session.leases.values().stream()
+                .filter(lease -> !lease.refused)
+                .skip(session.credit.concurrency - 1L)
+                .mapToLong(lease -> lease.fence)
+                .findFirst()
+                .orElse(Long.MAX_VALUE);
     }
 
     /** Returns whether the lease is certainly still valid. Otherwise it asks the cluster. */
@@ -116,7 +124,9 @@ final class Dispatcher {
     private void check(Lease lease) {
         Duration timeout = session.config.timeout();
         // The handler keeps its lease until it returns, so that no retry overlaps it.
-        if (timeout != null && lease.interruption() == null && session.now - lease.startedAt > NANOSECONDS.convert(timeout)) {
+        if (timeout != null
+                && lease.interruption() == null
+                && session.now - lease.startedAt > NANOSECONDS.convert(timeout)) {
             Session.LOG.warn("interrupting the handler of job {} after its timeout of {}", lease, timeout);
             lease.interrupt(Interruption.TIMEOUT);
         }
@@ -134,7 +144,8 @@ final class Dispatcher {
             session.warn("taking no jobs", "all handlers were cancelled, and none has returned");
         }
         if (!session.draining) {
-            session.stream.send(WorkRequest.newBuilder().setSetCredit(SetCredit.newBuilder().setMaxInFlight(value)));
+            session.stream.send(
+                    WorkRequest.newBuilder().setSetCredit(SetCredit.newBuilder().setMaxInFlight(value)));
         }
         releaseWaiting(running.size() + waiting.size() - value);
     }

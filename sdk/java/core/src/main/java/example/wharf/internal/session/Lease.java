@@ -38,6 +38,7 @@ final class Lease implements Attempt {
     boolean refused;
     /** Its share of the window. */
     int sentBytes;
+
     long sentAt;
     long extendAt;
     long resendAt;
@@ -88,7 +89,11 @@ final class Lease implements Attempt {
     }
 
     Extension extension() {
-        return Extension.newBuilder().setQueue(delivery.getPackage().getQueue()).setId(delivery.getPackage().getId()).setFence(fence).build();
+        return Extension.newBuilder()
+                .setQueue(delivery.getPackage().getQueue())
+                .setId(delivery.getPackage().getId())
+                .setFence(fence)
+                .build();
     }
 
     @Override
@@ -113,7 +118,11 @@ final class Lease implements Attempt {
 
     @Override
     public void progress(double fraction, String message) {
-        unsentProgress.set(ReportProgressRequest.newBuilder().setHeld(held()).setFraction(fraction).setMessage(Protos.truncate(message, MAX_PROGRESS_BYTES)).build());
+        unsentProgress.set(ReportProgressRequest.newBuilder()
+                .setHeld(held())
+                .setFraction(fraction)
+                .setMessage(Protos.truncate(message, MAX_PROGRESS_BYTES))
+                .build());
     }
 
     boolean hasUnsentProgress() {

@@ -44,8 +44,15 @@ record LeaseCalls(Session session, Lease lease) {
     /** Returns whether the lease is still valid, and the same request can succeed later. */
     static boolean isTemporary(RpcException error) {
         return !error.is("VERSION_TOO_LOW")
-                && (error.is("EPOCH_OVER") || error.fromProxy()
-                        || error.hasCode(Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.RESOURCE_EXHAUSTED, Code.ABORTED, Code.INTERNAL, Code.UNAUTHENTICATED));
+                && (error.is("EPOCH_OVER")
+                        || error.fromProxy()
+                        || error.hasCode(
+                                Code.UNAVAILABLE,
+                                Code.DEADLINE_EXCEEDED,
+                                Code.RESOURCE_EXHAUSTED,
+                                Code.ABORTED,
+                                Code.INTERNAL,
+                                Code.UNAUTHENTICATED));
     }
 
     private Connection connection() {
@@ -72,7 +79,9 @@ record LeaseCalls(Session session, Lease lease) {
     private void send(Message outcome) {
         if (outcome instanceof Completion completion) {
             // Uploads share a link, so only its own timeout, which allows for all of them, may end this one.
-            var request = CompletePackageRequest.newBuilder().setCompletion(completion).build();
+            var request = CompletePackageRequest.newBuilder()
+                    .setCompletion(completion)
+                    .build();
             connection().call(WorkerServiceGrpc.getCompletePackageMethod(), request, Deadline.after(1, TimeUnit.HOURS));
         } else if (outcome instanceof SuspendPackageRequest request) {
             connection().call(StepServiceGrpc.getSuspendPackageMethod(), request);
@@ -117,7 +126,9 @@ record LeaseCalls(Session session, Lease lease) {
     }
 
     void checkpoint(ByteString data) {
-        var request = ExtendPackageRequest.newBuilder().setExtension(lease.extension().toBuilder().setCheckpoint(data)).build();
+        var request = ExtendPackageRequest.newBuilder()
+                .setExtension(lease.extension().toBuilder().setCheckpoint(data))
+                .build();
         forHandler(() -> connection().call(WorkerServiceGrpc.getExtendPackageMethod(), request));
     }
 
@@ -133,7 +144,8 @@ record LeaseCalls(Session session, Lease lease) {
             while (true) {
                 interrupted |= Thread.interrupted();
                 if (lease.ended || lease.interruption() == Interruption.LEASE_LOST || session.hasEnded()) {
-                    throw RpcException.of(Code.FAILED_PRECONDITION, "LEASE_LOST", "the lease of job " + lease + " has ended");
+                    throw RpcException.of(
+                            Code.FAILED_PRECONDITION, "LEASE_LOST", "the lease of job " + lease + " has ended");
                 }
                 try {
                     return call.get();
@@ -159,7 +171,11 @@ record LeaseCalls(Session session, Lease lease) {
     void report(ReportProgressRequest request) {
         long patience = new Backoff().patienceMs();
         try {
-            connection().once(new Call<>(StepServiceGrpc.getReportProgressMethod(), patience), request, Deadline.after(patience, MILLISECONDS));
+            connection()
+                    .once(
+                            new Call<>(StepServiceGrpc.getReportProgressMethod(), patience),
+                            request,
+                            Deadline.after(patience, MILLISECONDS));
         } catch (RpcException e) {
             Session.LOG.debug("cannot report the progress of job {}: {}", lease, e.getMessage());
         }

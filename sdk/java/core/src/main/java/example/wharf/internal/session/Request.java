@@ -20,13 +20,17 @@ enum Request {
 
     /** Returns the type that carries an outcome, or null if that needs a unary call. */
     static Request of(Message outcome) {
-        return outcome instanceof Completion ? DONE : outcome instanceof Failed ? FAIL : outcome instanceof Held ? RELEASE : null;
+        return outcome instanceof Completion
+                ? DONE
+                : outcome instanceof Failed ? FAIL : outcome instanceof Held ? RELEASE : null;
     }
 
     WorkRequest.Builder encode(List<Lease> leases) {
         WorkRequest.Builder request = WorkRequest.newBuilder();
         return switch (this) {
-            case EXTEND -> request.setExtend(Extend.newBuilder().addAllExtensions(leases.stream().map(Lease::extension).toList()));
+            case EXTEND ->
+                request.setExtend(Extend.newBuilder()
+                        .addAllExtensions(leases.stream().map(Lease::extension).toList()));
             case DONE -> request.setDone(Done.newBuilder().addAllCompletions(outcomes(leases, Completion.class)));
             case FAIL -> request.setFail(Fail.newBuilder().addAllFailed(outcomes(leases, Failed.class)));
             case RELEASE -> request.setRelease(Release.newBuilder().addAllHeld(outcomes(leases, Held.class)));

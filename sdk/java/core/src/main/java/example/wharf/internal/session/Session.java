@@ -29,11 +29,13 @@ public final class Session {
     private static final long HANDLER_WAIT = 5 * SECOND;
     /** After that, for the cluster to confirm the releases. */
     private static final long RELEASE_WAIT = 2 * SECOND;
+
     private static final long WARN_INTERVAL = 30 * SECOND;
 
     final SessionConfig config;
     /** In fence order. */
     final NavigableMap<Long, Lease> leases = new TreeMap<>();
+
     final Credit credit;
     final Liveness liveness = new Liveness();
     final Dispatcher dispatcher;

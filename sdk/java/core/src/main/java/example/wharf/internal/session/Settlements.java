@@ -26,6 +26,7 @@ final class Settlements {
     private final Session session;
     /** The leases that may need a request. */
     private final List<Lease> due = new ArrayList<>();
+
     private final Map<Request, Batch> batches = new EnumMap<>(Request.class);
     /** Completions in unary calls, apart from those that the cluster has refused for lack of capacity. */
     private final Set<Lease> uploads = new HashSet<>();
@@ -118,7 +119,8 @@ final class Settlements {
         if (lease.outcome != null && !lease.uploading && session.now >= lease.resendAt) {
             Request request = Request.of(lease.outcome);
             int bytes = lease.outcome.getSerializedSize();
-            // A large completion would hold up extensions, and a proxy can report only for a unary call that it is too large.
+            // A large completion would hold up extensions, and a proxy can report only for a unary call that it is too
+            // large.
             if (request == Request.DONE && (bytes > Limits.BATCH_BYTES || lease.breaks >= 2)) {
                 upload(lease);
             } else if (request == Request.RELEASE || window.admit(lease, bytes, session.now)) {
@@ -149,7 +151,8 @@ final class Settlements {
             uploads.add(lease);
         }
         var unused = session.config.connection().background(() -> {
-            RpcException error = new LeaseCalls(session, lease).settle(outcome, delay -> session.post(() -> delayed(lease, delay)));
+            RpcException error =
+                    new LeaseCalls(session, lease).settle(outcome, delay -> session.post(() -> delayed(lease, delay)));
             session.post(() -> uploaded(lease, error));
         });
     }
@@ -185,7 +188,8 @@ final class Settlements {
                 session.forget(lease);
             }
         } else if (LeaseCalls.isTemporary(error)) {
-            lease.resendAt = session.now + Math.max(RESEND_DELAY, error.retryAfter().toNanos());
+            lease.resendAt =
+                    session.now + Math.max(RESEND_DELAY, error.retryAfter().toNanos());
             delayed(lease, error);
         } else if (request == Request.DONE) {
             rejected(lease, error);
@@ -211,7 +215,8 @@ final class Settlements {
             session.lose(lease, error.detail());
             return;
         }
-        var failure = AttemptFailure.rejected(lease.outcome instanceof Completion ? "the completion" : "the suspension", error);
+        var failure = AttemptFailure.rejected(
+                lease.outcome instanceof Completion ? "the completion" : "the suspension", error);
         Session.LOG.error("job {} failed: {}", lease, failure.getMessage());
         lease.outcome = null;
         settle(lease, Classification.failed(lease.delivery(), failure));

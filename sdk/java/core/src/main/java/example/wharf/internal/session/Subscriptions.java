@@ -22,6 +22,7 @@ final class Subscriptions {
     private final Set<String> expectedEnds = new HashSet<>();
     /** The subscription needs a new Hello. */
     private boolean outdated;
+
     private long pollAt;
 
     Subscriptions(Session session) {
@@ -62,7 +63,8 @@ final class Subscriptions {
                 session.lose(lease, "the queue was deleted");
             }
         }
-        return missing.add(queue) && missing.size() < session.config.subscriptions().size();
+        return missing.add(queue)
+                && missing.size() < session.config.subscriptions().size();
     }
 
     void tick() {
@@ -83,7 +85,11 @@ final class Subscriptions {
         long interval = POLL_INTERVAL;
         for (String name : names) {
             try {
-                session.config.connection().call(QueueServiceGrpc.getGetQueueMethod(), GetQueueRequest.newBuilder().setName(name).build());
+                session.config
+                        .connection()
+                        .call(
+                                QueueServiceGrpc.getGetQueueMethod(),
+                                GetQueueRequest.newBuilder().setName(name).build());
             } catch (RpcException e) {
                 if (!e.hasCode(Code.PERMISSION_DENIED)) {
                     continue;

@@ -17,6 +17,7 @@ final class Window {
 
     /** Oldest first. */
     private final List<Lease> waiting = new ArrayList<>();
+
     private long horizon = MAX_HORIZON;
     private long unanswered;
     /** A result of this flush did not fit, and later ones must not overtake it. */
@@ -28,6 +29,7 @@ final class Window {
     private long carried;
     /** Its length, without the time in which nothing was unanswered. */
     private long busy;
+
     private long since;
 
     void cover(long lease) {
@@ -61,7 +63,9 @@ final class Window {
     boolean admit(Lease lease, int bytes, long now) {
         if (unanswered == 0) {
             since = now;
-        } else if (full || unanswered + bytes > Math.max(carried, (long) (Math.max(rate, Limits.SLOWEST_RATE) * horizon / Session.SECOND))) {
+        } else if (full
+                || unanswered + bytes
+                        > Math.max(carried, (long) (Math.max(rate, Limits.SLOWEST_RATE) * horizon / Session.SECOND))) {
             full = true;
             if (!lease.backlogged) {
                 lease.backlogged = true;

@@ -29,6 +29,7 @@ final class WorkStream {
     private static final long QUIET_OUTAGE = 2 * Session.SECOND;
     /** A fleet above this size spreads its reconnects. */
     private static final int LARGE_FLEET = 250;
+
     private static final long SPREAD_PER_WORKER = 300_000;
     private static final long MAX_SPREAD = 3 * Session.SECOND;
     private static final int READ_AHEAD = 256;
@@ -43,6 +44,7 @@ final class WorkStream {
     private boolean welcomed;
     /** The cluster has ended the drained session. */
     private boolean closed;
+
     private long receivedFence;
     private Backoff backoff = new Backoff();
     private long reconnectAt;
@@ -163,9 +165,15 @@ final class WorkStream {
                 }
             }
             case SETTLED -> response.getSettled().getOutcomesList().forEach(session.settlements::answer);
-            case RECALL -> session.dispatcher.releaseWaiting(response.getRecall().getCount());
-            case REVOKE -> response.getRevoke().getHeldList().forEach(held -> session.revoke(held.getFence(), response.getRevoke().getReason()));
-            case END_OF_WORK -> session.subscriptions.end(response.getEndOfWork().getQueue());
+            case RECALL ->
+                session.dispatcher.releaseWaiting(response.getRecall().getCount());
+            case REVOKE ->
+                response.getRevoke()
+                        .getHeldList()
+                        .forEach(held -> session.revoke(
+                                held.getFence(), response.getRevoke().getReason()));
+            case END_OF_WORK ->
+                session.subscriptions.end(response.getEndOfWork().getQueue());
             case PONG -> {
                 session.subscriptions.pong();
                 // After a failover, the fleet looks small until it has reconnected.
@@ -206,15 +214,21 @@ final class WorkStream {
         } else {
             Session.LOG.debug("disconnected from the cluster: {}", error.detail());
         }
-        reconnectAt = session.now + Math.max(backoff.nextMs(error) * Session.MS, ThreadLocalRandom.current().nextLong(spread() + 1));
+        reconnectAt = session.now
+                + Math.max(
+                        backoff.nextMs(error) * Session.MS,
+                        ThreadLocalRandom.current().nextLong(spread() + 1));
     }
 
     /** Returns whether another stream would end in the same way. */
     private boolean isFatal(RpcException error) {
-        if (error.is("MESSAGE_TOO_LARGE") || (welcomed && session.config.connection().isOutage(error))) {
+        if (error.is("MESSAGE_TOO_LARGE")
+                || (welcomed && session.config.connection().isOutage(error))) {
             return false;
         }
-        return error.is("CLOSED", "TLS_FAILED") || error.hasCode(Code.INVALID_ARGUMENT, Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.UNIMPLEMENTED);
+        return error.is("CLOSED", "TLS_FAILED")
+                || error.hasCode(
+                        Code.INVALID_ARGUMENT, Code.PERMISSION_DENIED, Code.UNAUTHENTICATED, Code.UNIMPLEMENTED);
     }
 
     private long spread() {
@@ -231,7 +245,9 @@ final class WorkStream {
         /** Blocks until a node is found. */
         void open(long patienceMs) {
             try {
-                exchange = session.config.connection().open(new Call<>(WorkerServiceGrpc.getWorkMethod(), patienceMs), Connection.never());
+                exchange = session.config
+                        .connection()
+                        .open(new Call<>(WorkerServiceGrpc.getWorkMethod(), patienceMs), Connection.never());
             } catch (RpcException e) {
                 onClose(e);
                 return;

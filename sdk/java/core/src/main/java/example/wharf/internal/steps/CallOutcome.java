@@ -31,6 +31,8 @@ final class CallOutcome {
     }
 
     boolean isCancelled() {
-        return values.stream().anyMatch(value -> value.failure() != null && value.failure().kind() == StepFailedException.Kind.CANCELLED);
+        return values.stream()
+                .anyMatch(value ->
+                        value.failure() != null && value.failure().kind() == StepFailedException.Kind.CANCELLED);
     }
 }

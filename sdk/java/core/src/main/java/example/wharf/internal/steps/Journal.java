@@ -90,7 +90,8 @@ final class Journal {
         try {
             history.cancelling |= attempt.record(records);
         } catch (RpcException e) {
-            throw AttemptFailure.rejected("the record of step \"" + records.get(records.size() - 1).getName() + "\"", e);
+            throw AttemptFailure.rejected(
+                    "the record of step \"" + records.get(records.size() - 1).getName() + "\"", e);
         }
     }
 }

@@ -29,7 +29,9 @@ final class StepErrors {
     /** Returns the PENDING record of a function that has thrown. The keys of its value are those of the Go SDK. */
     static StepRecord.Builder store(String name, Throwable error) {
         Classification classification = Classification.of(error);
-        var details = JSON.createObjectNode().put("permanent", classification.permanent()).put("roll_back", classification.rollBack());
+        var details = JSON.createObjectNode()
+                .put("permanent", classification.permanent())
+                .put("roll_back", classification.rollBack());
         if (classification.retryDelay() != null) {
             details.put("retry_after_ns", NANOSECONDS.convert(classification.retryDelay()));
         }
@@ -49,9 +51,16 @@ final class StepErrors {
         } catch (IOException e) {
             details = JSON.missingNode(); // Another SDK has recorded the step.
         }
-        Duration delay = details.has("retry_after_ns") ? Duration.ofNanos(details.get("retry_after_ns").asLong()) : null;
-        var classification = new Classification(record.getErrorCode(), details.path("permanent").asBoolean(), details.path("roll_back").asBoolean(), delay);
-        return new StepFailure(StepFailedException.Kind.FUNCTION, record.getName(), record.getError(), "", classification);
+        Duration delay = details.has("retry_after_ns")
+                ? Duration.ofNanos(details.get("retry_after_ns").asLong())
+                : null;
+        var classification = new Classification(
+                record.getErrorCode(),
+                details.path("permanent").asBoolean(),
+                details.path("roll_back").asBoolean(),
+                delay);
+        return new StepFailure(
+                StepFailedException.Kind.FUNCTION, record.getName(), record.getError(), "", classification);
     }
 
     /** Returns the record that has stored the last failure of a step. */
@@ -79,13 +88,25 @@ final class StepErrors {
         }
         var classification = new Classification(step.getErrorCode(), true, false, null);
         if (step.getType() == Step.Type.CALL && !step.getErrorCode().equals("CHILD_TIMEOUT")) {
-            return new StepFailure(StepFailedException.Kind.CHILD_FAILED, step.getName(), step.getError(), step.getChildCode(), classification);
+            return new StepFailure(
+                    StepFailedException.Kind.CHILD_FAILED,
+                    step.getName(),
+                    step.getError(),
+                    step.getChildCode(),
+                    classification);
         }
-        String message = step.getType() == Step.Type.CALL ? "the child did not finish in time" : "\"" + step.getSignal() + "\" did not arrive in time";
+        String message = step.getType() == Step.Type.CALL
+                ? "the child did not finish in time"
+                : "\"" + step.getSignal() + "\" did not arrive in time";
         return new StepFailure(StepFailedException.Kind.TIMEOUT, step.getName(), message, "", classification);
     }
 
     static StepFailure cancelled(String step, String reason) {
-        return new StepFailure(StepFailedException.Kind.CANCELLED, step, reason, "", new Classification(CANCEL_REQUESTED, true, false, null));
+        return new StepFailure(
+                StepFailedException.Kind.CANCELLED,
+                step,
+                reason,
+                "",
+                new Classification(CANCEL_REQUESTED, true, false, null));
     }
 }

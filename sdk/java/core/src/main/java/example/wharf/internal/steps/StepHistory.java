@@ -18,6 +18,7 @@ final class StepHistory {
     boolean cancelling;
     /** An undo is stored, or was registered in this run. */
     boolean hasUndo;
+
     int lastOrder;
 
     private final Map<String, Step> signals = new HashMap<>();
@@ -68,7 +69,8 @@ final class StepHistory {
                 failed.add(step);
                 outcome.values.add(new Value(null, StepErrors.of(step, cancellationReason())));
                 if (step.getType() != Step.Type.RUN && !step.getHandled()) {
-                    outcome.handled.add(observation(step.getName(), Observation.newBuilder().setHandled(true)));
+                    outcome.handled.add(
+                            observation(step.getName(), Observation.newBuilder().setHandled(true)));
                 }
             } else if (step.getType() == Step.Type.WAIT && signals.containsKey(step.getSignal())) {
                 outcome.signal = step.getSignal();
@@ -79,7 +81,8 @@ final class StepHistory {
         }
         for (Step step : failed.isEmpty() ? finished.subList(finished.size() - 1, finished.size()) : failed) {
             outcome.order = Math.max(outcome.order, step.getOrder());
-            outcome.seen.add(observation(step.getName(), Observation.newBuilder().setSeen(true)));
+            outcome.seen.add(
+                    observation(step.getName(), Observation.newBuilder().setSeen(true)));
         }
         return outcome;
     }
@@ -90,23 +93,30 @@ final class StepHistory {
         if (signal == null || isLate(step, signal)) {
             return null;
         }
-        CallOutcome outcome = CallOutcome.of(Value.of(signal), observation(step, Observation.newBuilder().setSignal(name)));
+        CallOutcome outcome = CallOutcome.of(
+                Value.of(signal), observation(step, Observation.newBuilder().setSignal(name)));
         outcome.signal = name;
         return outcome;
     }
 
     /** Takes the oldest message with this name for an unfinished step. Returns null if there is none. */
     CallOutcome takeMessage(String step, String name) {
-        Step message = messages.stream().filter(each -> each.getName().equals(name)).findFirst().orElse(null);
+        Step message = messages.stream()
+                .filter(each -> each.getName().equals(name))
+                .findFirst()
+                .orElse(null);
         if (message == null || isLate(step, message)) {
             return null;
         }
         messages.remove(message);
-        return CallOutcome.of(Value.of(message), observation(step, Observation.newBuilder().setMessage(name)));
+        return CallOutcome.of(
+                Value.of(message), observation(step, Observation.newBuilder().setMessage(name)));
     }
 
     private boolean isLate(String name, Step entry) {
         Step step = steps.get(name);
-        return step != null && step.hasDueTime() && Protos.instant(entry.getCreateTime()).isAfter(Protos.instant(step.getDueTime()));
+        return step != null
+                && step.hasDueTime()
+                && Protos.instant(entry.getCreateTime()).isAfter(Protos.instant(step.getDueTime()));
     }
 }

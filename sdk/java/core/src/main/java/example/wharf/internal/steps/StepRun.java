@@ -50,6 +50,7 @@ public final class StepRun {
     private final Map<String, CallOutcome> failures = new HashMap<>();
     /** The failures that the handler has got since its last new call. */
     private final List<CallOutcome> caught = new ArrayList<>();
+
     private final Set<String> readSignals = new TreeSet<>();
     private final Map<String, Body> undos = new LinkedHashMap<>();
 
@@ -103,7 +104,8 @@ public final class StepRun {
             return observe(name, history.joint(List.of(stored)));
         }
         Step step = stored != null ? stored : Step.getDefaultInstance();
-        if ((step.getOrder() > 0 && !body.undo()) || (body.policy() != null && step.getAttempts() >= body.policy().maxAttempts())) {
+        if ((step.getOrder() > 0 && !body.undo())
+                || (body.policy() != null && step.getAttempts() >= body.policy().maxAttempts())) {
             CallOutcome outcome = failure(StepErrors.recordOf(step), body);
             outcome.order = step.getOrder();
             return observe(name, outcome);
@@ -138,9 +140,16 @@ public final class StepRun {
         }
         rethrowStop();
         if (content.data().size() > MAX_VALUE_BYTES) {
-            throw misuse("STEP_LIMIT", "step \"" + name + "\" returned " + content.data().size() + " bytes; the limit is " + MAX_VALUE_BYTES);
+            throw misuse(
+                    "STEP_LIMIT",
+                    "step \"" + name + "\" returned " + content.data().size() + " bytes; the limit is "
+                            + MAX_VALUE_BYTES);
         }
-        var record = StepRecord.newBuilder().setName(name).setStatus(Step.Status.COMPLETED).setValue(content.data()).setContentType(content.contentType());
+        var record = StepRecord.newBuilder()
+                .setName(name)
+                .setStatus(Step.Status.COMPLETED)
+                .setValue(content.data())
+                .setContentType(content.contentType());
         CallOutcome outcome = CallOutcome.of(new Value(content, null), record.build());
         journal.number(outcome);
         return outcome;
@@ -152,7 +161,8 @@ public final class StepRun {
             record.setAttempts(attempts);
             Classification classification = Classification.of(original);
             if (attempts < policy.maxAttempts() && !classification.permanent()) {
-                Duration delay = classification.retryDelay() != null ? classification.retryDelay() : backoff(policy, attempts);
+                Duration delay =
+                        classification.retryDelay() != null ? classification.retryDelay() : backoff(policy, attempts);
                 journal.queue(0, List.of(record.setBackoff(Protos.delay(delay)).build()));
                 return null;
             }
@@ -199,12 +209,16 @@ public final class StepRun {
         }
         proceed();
         if (pending.isEmpty()) {
-            return observe(first.getName(), history.joint(names.stream().map(history.steps::get).toList())).values;
+            return observe(
+                            first.getName(),
+                            history.joint(names.stream().map(history.steps::get).toList()))
+                    .values;
         }
         if (isRollingBack()) {
             return interrupt(names).values;
         }
-        CallOutcome arrived = type == Step.Type.WAIT ? signal(first) : type == Step.Type.RECEIVE ? message(first) : null;
+        CallOutcome arrived =
+                type == Step.Type.WAIT ? signal(first) : type == Step.Type.RECEIVE ? message(first) : null;
         if (arrived != null) {
             return arrived.values;
         }
@@ -259,11 +273,14 @@ public final class StepRun {
 
     /** Suspends with the waits that fit into one request. A later suspension starts the others. */
     private RuntimeException suspend(List<Wait> waits) {
-        var request = SuspendPackageRequest.newBuilder().setHeld(Protos.held(attempt.delivery())).setWakeOnAny(true);
+        var request = SuspendPackageRequest.newBuilder()
+                .setHeld(Protos.held(attempt.delivery()))
+                .setWakeOnAny(true);
         long bytes = 0;
         for (Wait wait : waits) {
             bytes += wait.getSerializedSize();
-            if (request.getWaitsCount() == 0 || (request.getWaitsCount() < Limits.ITEMS && bytes <= Limits.MESSAGE_BYTES / 2)) {
+            if (request.getWaitsCount() == 0
+                    || (request.getWaitsCount() < Limits.ITEMS && bytes <= Limits.MESSAGE_BYTES / 2)) {
                 request.addWaits(wait);
             }
         }
@@ -278,7 +295,11 @@ public final class StepRun {
     /** Ends the run, and starts the job again with a new payload. The caller throws the result. */
     public RuntimeException continueAs(Content payload) {
         enter("continueAs");
-        var request = ContinuePackageRequest.newBuilder().setHeld(Protos.held(attempt.delivery())).setPayload(payload.data()).setContentType(payload.contentType()).addAllReadSignals(readSignals);
+        var request = ContinuePackageRequest.newBuilder()
+                .setHeld(Protos.held(attempt.delivery()))
+                .setPayload(payload.data())
+                .setContentType(payload.contentType())
+                .addAllReadSignals(readSignals);
         return leave(new Suspension(request.build()));
     }
 
@@ -299,7 +320,10 @@ public final class StepRun {
         history.hasUndo = true;
         journal.queueUnrecorded();
         if (step == null) {
-            journal.queue(0, List.of(StepHistory.observation(name, Observation.newBuilder().setUndo(true))));
+            journal.queue(
+                    0,
+                    List.of(StepHistory.observation(
+                            name, Observation.newBuilder().setUndo(true))));
         }
     }
 
@@ -315,14 +339,20 @@ public final class StepRun {
         stopIfHandlerIsInterrupted(null); // That may have ended the replay early.
         for (Step step : attempt.delivery().getStepsList()) {
             if (step.getUndo() && step.getStatus() != Step.Status.COMPLETED && !undos.containsKey(step.getName())) {
-                throw misuse("UNDO_MISSING", "the handler no longer registers the undo \"" + step.getName() + "\"; restore that code, and retry the job."
-                        + (ending == null ? "" : " Its replay threw " + ending));
+                throw misuse(
+                        "UNDO_MISSING",
+                        "the handler no longer registers the undo \"" + step.getName()
+                                + "\"; restore that code, and retry the job."
+                                + (ending == null ? "" : " Its replay threw " + ending));
             }
         }
         List<String> names = new ArrayList<>(undos.keySet());
         Collections.reverse(names);
         for (String name : names) {
-            StepFailure failure = run(name, history.steps.get(name), undos.get(name)).values.get(0).failure();
+            StepFailure failure = run(name, history.steps.get(name), undos.get(name))
+                    .values
+                    .get(0)
+                    .failure();
             if (failure != null) {
                 throw halt(failure);
             }
@@ -335,7 +365,10 @@ public final class StepRun {
         CallOutcome outcome = new CallOutcome();
         for (String name : names) {
             Step step = history.steps.get(name);
-            outcome.values.add(StepHistory.isFinished(step) ? history.joint(List.of(step)).values.get(0) : interruption(name));
+            outcome.values.add(
+                    StepHistory.isFinished(step)
+                            ? history.joint(List.of(step)).values.get(0)
+                            : interruption(name));
         }
         return resume(outcome);
     }
@@ -361,7 +394,10 @@ public final class StepRun {
     }
 
     private Suspension startRollback(String cause) {
-        return new Suspension(StartRollbackRequest.newBuilder().setHeld(Protos.held(attempt.delivery())).setCause(Protos.truncate(cause, StepErrors.MAX_ERROR_BYTES)).build());
+        return new Suspension(StartRollbackRequest.newBuilder()
+                .setHeld(Protos.held(attempt.delivery()))
+                .setCause(Protos.truncate(cause, StepErrors.MAX_ERROR_BYTES))
+                .build());
     }
 
     /**
@@ -375,8 +411,11 @@ public final class StepRun {
             return error;
         }
         // If the worker has interrupted the handler, the request for a rollback may only be a result of that.
-        boolean asked = error != null && Classification.of(error).rollBack() && (attempt.interruption() == null || attempt.interruption() == Interruption.TIMEOUT);
-        boolean continues = error instanceof Suspension suspension && suspension.request() instanceof ContinuePackageRequest;
+        boolean asked = error != null
+                && Classification.of(error).rollBack()
+                && (attempt.interruption() == null || attempt.interruption() == Interruption.TIMEOUT);
+        boolean continues =
+                error instanceof Suspension suspension && suspension.request() instanceof ContinuePackageRequest;
         try {
             if (asked || cancellationRollsBack()) {
                 proceed();
@@ -397,14 +436,19 @@ public final class StepRun {
     public void enter(String name) {
         rethrowStop();
         if (!Thread.currentThread().equals(owner)) {
-            throw misuse("STEP_INVALID", "\"" + name + "\" was called from another thread; the Java SDK runs steps only in the handler's thread");
+            throw misuse(
+                    "STEP_INVALID",
+                    "\"" + name
+                            + "\" was called from another thread; the Java SDK runs steps only in the handler's thread");
         }
         checkNotNested(name);
     }
 
     public void checkNotNested(String name) {
         if (inside != null) {
-            throw misuse("STEP_NESTED", "\"" + name + "\" was called inside step \"" + inside + "\", where a later run would skip it");
+            throw misuse(
+                    "STEP_NESTED",
+                    "\"" + name + "\" was called inside step \"" + inside + "\", where a later run would skip it");
         }
     }
 
@@ -415,20 +459,32 @@ public final class StepRun {
         if (!used.add(name)) {
             throw misuse("STEP_REPEATED", "the step name \"" + name + "\" is used twice; in a loop, add a number");
         } else if (step != null && step.getType() != type) {
-            throw misuse("STEP_CONFLICT", "step \"" + name + "\" was recorded as " + step.getType() + ", not " + type + "; rename it");
+            throw misuse(
+                    "STEP_CONFLICT",
+                    "step \"" + name + "\" was recorded as " + step.getType() + ", not " + type + "; rename it");
         } else if (step != null && step.getUndo() != undo) {
-            throw misuse("STEP_CONFLICT", "the name \"" + name + "\" belongs to both a step and an undo; rename the new one");
-        } else if (type == Step.Type.CALL && StepHistory.isFinished(step) && step.getErrorCode().equals("STEP_LIMIT")) {
+            throw misuse(
+                    "STEP_CONFLICT",
+                    "the name \"" + name + "\" belongs to both a step and an undo; rename the new one");
+        } else if (type == Step.Type.CALL
+                && StepHistory.isFinished(step)
+                && step.getErrorCode().equals("STEP_LIMIT")) {
             throw misuse("STEP_LIMIT", "step \"" + name + "\": " + step.getError());
         }
         return step;
     }
 
     private void checkName(String name) {
-        boolean valid = name != null && !name.isEmpty() && name.getBytes(UTF_8).length <= MAX_NAME_BYTES
-                && name.codePoints().noneMatch(c -> c < ' ' || c == 0x7f || Character.getType(c) == Character.SURROGATE);
+        boolean valid = name != null
+                && !name.isEmpty()
+                && name.getBytes(UTF_8).length <= MAX_NAME_BYTES
+                && name.codePoints()
+                        .noneMatch(c -> c < ' ' || c == 0x7f || Character.getType(c) == Character.SURROGATE);
         if (!valid) {
-            throw misuse("STEP_INVALID", "invalid name \"" + name + "\": use 1 to " + MAX_NAME_BYTES + " bytes of UTF-8 without control characters");
+            throw misuse(
+                    "STEP_INVALID",
+                    "invalid name \"" + name + "\": use 1 to " + MAX_NAME_BYTES
+                            + " bytes of UTF-8 without control characters");
         }
     }
 
@@ -442,7 +498,8 @@ public final class StepRun {
 
     private void stopIfHandlerIsInterrupted(Exception cause) {
         if (attempt.interruption() != null) {
-            throw halt(new CancellationException("the handler was interrupted: " + attempt.interruption()).initCause(cause));
+            throw halt(new CancellationException("the handler was interrupted: " + attempt.interruption())
+                    .initCause(cause));
         }
     }
 

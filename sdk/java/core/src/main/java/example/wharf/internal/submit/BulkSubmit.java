@@ -52,14 +52,17 @@ public final class BulkSubmit {
     private Deadline deadline;
     /** When the round began, or last had a package confirmed. */
     private long sinceNanos;
+
     private int window = WINDOW_REQUESTS;
     private int maxItems = Limits.ITEMS;
     /** Streams in a row that have broken before their first response. */
     private int breaks;
+
     private long seq;
 
     private BulkSubmit(Connection connection, List<NewPackage> jobs) {
-        long largest = jobs.stream().mapToLong(NewPackage::getSerializedSize).max().orElse(0);
+        long largest =
+                jobs.stream().mapToLong(NewPackage::getSerializedSize).max().orElse(0);
         this.connection = connection;
         this.requestBytes = Math.min(largest * jobs.size(), Math.max(largest, Limits.BATCH_BYTES));
         this.deadline = connection.deadline(requestBytes);
@@ -88,7 +91,8 @@ public final class BulkSubmit {
             }
             last = RpcException.latest(last, error);
             long pause = backoff.nextMs(last);
-            if (last.callerGaveUp() || (!last.isRateLimit() && (!connection.isRetryable(last) || isTooLate(last, pause)))) {
+            if (last.callerGaveUp()
+                    || (!last.isRateLimit() && (!connection.isRetryable(last) || isTooLate(last, pause)))) {
                 for (Entry entry : pending) {
                     entry.fail(last);
                 }
@@ -101,7 +105,9 @@ public final class BulkSubmit {
     /** Returns whether the deadline could interrupt the retry of a refusal, and so leave its outcome unknown. */
     private boolean isTooLate(RpcException error, long pauseMs) {
         long margin = Math.max(Backoff.RETRY_MARGIN_MS, 2 * NANOSECONDS.toMillis(System.nanoTime() - sinceNanos));
-        return !error.retryAfter().isZero() && !error.outcomeUnknown() && deadline.timeRemaining(MILLISECONDS) < pauseMs + margin;
+        return !error.retryAfter().isZero()
+                && !error.outcomeUnknown()
+                && deadline.timeRemaining(MILLISECONDS) < pauseMs + margin;
     }
 
     /** Returns the next request, which is empty if it must wait for an earlier one. */
@@ -162,8 +168,10 @@ public final class BulkSubmit {
             return null;
         }
         try {
-            SubmitRequest request = SubmitRequest.newBuilder().addAllPackages(next.jobs()).build();
-            SubmitResponse response = connection.once(new Call<>(PackageServiceGrpc.getSubmitMethod(), backoff.patienceMs()), request, deadline);
+            SubmitRequest request =
+                    SubmitRequest.newBuilder().addAllPackages(next.jobs()).build();
+            SubmitResponse response = connection.once(
+                    new Call<>(PackageServiceGrpc.getSubmitMethod(), backoff.patienceMs()), request, deadline);
             RpcException.checkCount(response.getResultsCount(), next.entries().size());
             breaks = 0;
             return answer(next, response.getResultsList());
@@ -199,7 +207,10 @@ public final class BulkSubmit {
                     }
                     inFlight.put(seq, next);
                     bytes += next.bytes();
-                    stream.send(SubmitStreamRequest.newBuilder().setSeq(seq).addAllPackages(next.jobs()).build());
+                    stream.send(SubmitStreamRequest.newBuilder()
+                            .setSeq(seq)
+                            .addAllPackages(next.jobs())
+                            .build());
                 }
                 if (inFlight.isEmpty()) {
                     return temporary;
@@ -207,7 +218,9 @@ public final class BulkSubmit {
                 try {
                     SubmitStreamResponse response = stream.receive(deadline);
                     Batch sent = inFlight.get(response.getSeq());
-                    RpcException.checkCount(response.getResultsCount(), sent == null ? -1 : sent.entries().size());
+                    RpcException.checkCount(
+                            response.getResultsCount(),
+                            sent == null ? -1 : sent.entries().size());
                     inFlight.remove(response.getSeq());
                     bytes -= sent.bytes();
                     window = Math.min(window + 1, WINDOW_REQUESTS);
@@ -224,7 +237,8 @@ public final class BulkSubmit {
 
     /** Starts the next stream slowly, because a proxy may limit its size. */
     private RpcException broken(Collection<Batch> inFlight, boolean answered, RpcException error) {
-        boolean refused = !answered && (error.hasCode(Code.UNAUTHENTICATED, Code.PERMISSION_DENIED) || error.is("UNREACHABLE"));
+        boolean refused =
+                !answered && (error.hasCode(Code.UNAUTHENTICATED, Code.PERMISSION_DENIED) || error.is("UNREACHABLE"));
         inFlight.forEach(batch -> batch.lose(!refused));
         window = 1;
         breaks++;

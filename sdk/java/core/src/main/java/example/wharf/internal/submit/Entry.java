@@ -57,7 +57,8 @@ public final class Entry {
                     Entry earlier = entries.get(indexed);
                     latest.put(new Key("id", earlier.job.getQueue(), earlier.job.getId()), earlier);
                 }
-                entry.follow(latest.get(new Key("id", input.getQueue().isEmpty() ? job.getQueue() : input.getQueue(), input.getId())));
+                entry.follow(latest.get(
+                        new Key("id", input.getQueue().isEmpty() ? job.getQueue() : input.getQueue(), input.getId())));
             }
             entries.add(entry);
         }
@@ -88,9 +89,13 @@ public final class Entry {
     boolean mayJoin(long next) {
         for (Entry earlier : follows) {
             if (earlier.blocker != null) {
-                fail(earlier.blocker.outcomeUnknown()
-                        ? RpcException.of(Code.UNAVAILABLE, "", "an earlier job that this one must follow was not confirmed")
-                        : earlier.blocker);
+                fail(
+                        earlier.blocker.outcomeUnknown()
+                                ? RpcException.of(
+                                        Code.UNAVAILABLE,
+                                        "",
+                                        "an earlier job that this one must follow was not confirmed")
+                                : earlier.blocker);
                 return true;
             }
             if (!earlier.hasEnded() && earlier.request != next) {

@@ -19,7 +19,8 @@ public final class UnarySubmit {
     /** Submits one package. A refusal that is not transient, including that of a submit rate, is reported at once. */
     public static SubmitResult single(Connection connection, NewPackage job) {
         try {
-            return send(connection, SubmitRequest.newBuilder().addPackages(job).build()).get(0);
+            return send(connection, SubmitRequest.newBuilder().addPackages(job).build())
+                    .get(0);
         } catch (RpcException e) {
             throw e.withId(job.getId());
         }
@@ -27,7 +28,9 @@ public final class UnarySubmit {
 
     /** Submits all packages or none. Like a bulk submit, it waits for a quota's submit rate. */
     public static List<SubmitResult> atomic(Connection connection, List<NewPackage> jobs) {
-        return send(connection, SubmitRequest.newBuilder().addAllPackages(jobs).setAtomic(true).build());
+        return send(
+                connection,
+                SubmitRequest.newBuilder().addAllPackages(jobs).setAtomic(true).build());
     }
 
     private static List<SubmitResult> send(Connection connection, SubmitRequest request) {
@@ -38,7 +41,9 @@ public final class UnarySubmit {
             RpcException error;
             boolean again;
             try {
-                List<SubmitResult> results = connection.call(PackageServiceGrpc.getSubmitMethod(), request, deadline).getResultsList();
+                List<SubmitResult> results = connection
+                        .call(PackageServiceGrpc.getSubmitMethod(), request, deadline)
+                        .getResultsList();
                 RpcException.checkCount(results.size(), request.getPackagesCount());
                 error = RpcException.ofItem(results.get(0).getError());
                 if (error == null) {
@@ -60,6 +65,7 @@ public final class UnarySubmit {
 
     /** Returns whether a quota's submit rate allows another attempt in time. */
     static boolean canWait(RpcException error, Deadline deadline) {
-        return error.isRateLimit() && error.retryAfter().toMillis() + Backoff.RETRY_MARGIN_MS < deadline.timeRemaining(MILLISECONDS);
+        return error.isRateLimit()
+                && error.retryAfter().toMillis() + Backoff.RETRY_MARGIN_MS < deadline.timeRemaining(MILLISECONDS);
     }
 }

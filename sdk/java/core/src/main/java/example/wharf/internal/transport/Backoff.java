@@ -29,7 +29,9 @@ public final class Backoff {
             timeouts++;
         }
         pause = Math.min(Math.max(2 * pause, FIRST_PAUSE_MS), LONGEST_PAUSE_MS);
-        return Math.max(ThreadLocalRandom.current().nextLong(pause / 2, pause), error.retryAfter().toMillis());
+        return Math.max(
+                ThreadLocalRandom.current().nextLong(pause / 2, pause),
+                error.retryAfter().toMillis());
     }
 
     /** Sleeps, but not beyond the deadline. An interruption stays set, and ends the next attempt. */

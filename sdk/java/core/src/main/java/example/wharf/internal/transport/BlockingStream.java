@@ -28,7 +28,12 @@ public final class BlockingStream<Q, R> implements AutoCloseable {
 
             @Override
             public void onClose(RpcException error) {
-                events.add(new Event<>(null, error != null ? error : RpcException.of(Code.UNAVAILABLE, "", "the stream has ended").unknown(true)));
+                events.add(new Event<>(
+                        null,
+                        error != null
+                                ? error
+                                : RpcException.of(Code.UNAVAILABLE, "", "the stream has ended")
+                                        .unknown(true)));
             }
         });
         exchange.request(READ_AHEAD);

@@ -31,7 +31,8 @@ public final class Connection implements AutoCloseable {
     volatile boolean accepted;
 
     private final ExecutorService background = Executors.newCachedThreadPool(daemons("wharf-call"));
-    private final ScheduledExecutorService timer = new ScheduledThreadPoolExecutor(1, daemons("wharf-connection"), new ThreadPoolExecutor.DiscardPolicy());
+    private final ScheduledExecutorService timer =
+            new ScheduledThreadPoolExecutor(1, daemons("wharf-connection"), new ThreadPoolExecutor.DiscardPolicy());
 
     /** Validates the settings, and reads their files. */
     @SuppressWarnings("FutureReturnValueIgnored")
@@ -81,7 +82,8 @@ public final class Connection implements AutoCloseable {
 
     /** Makes one attempt at a unary call. */
     public <Q, R> R once(Call<Q, R> call, Q request, Deadline deadline) {
-        Exchange<Q, R> exchange = open(new Call<>(call.method(), call.options().withDeadline(deadline), call.patienceMs()), deadline);
+        Exchange<Q, R> exchange =
+                open(new Call<>(call.method(), call.options().withDeadline(deadline), call.patienceMs()), deadline);
         try {
             return exchange.unary(request).get();
         } catch (ExecutionException e) {
@@ -130,13 +132,19 @@ public final class Connection implements AutoCloseable {
             try {
                 return attempt.apply(backoff.patienceMs());
             } catch (RpcException e) {
-                boolean unknown = effect != Effect.READ && (e.outcomeUnknown() || (last != null && last.outcomeUnknown()));
+                boolean unknown =
+                        effect != Effect.READ && (e.outcomeUnknown() || (last != null && last.outcomeUnknown()));
                 last = RpcException.latest(last, e).unknown(unknown);
             }
             long pause = backoff.nextMs(last);
             boolean tooOld = last.is("VERSION_TOO_LOW") && versionWait.isExpired();
-            boolean tooLate = !last.retryAfter().isZero() && deadline.timeRemaining(MILLISECONDS) < pause + Backoff.RETRY_MARGIN_MS;
-            if (last.callerGaveUp() || !isRetryable(last) || tooOld || tooLate || (effect == Effect.ONCE && last.outcomeUnknown())) {
+            boolean tooLate = !last.retryAfter().isZero()
+                    && deadline.timeRemaining(MILLISECONDS) < pause + Backoff.RETRY_MARGIN_MS;
+            if (last.callerGaveUp()
+                    || !isRetryable(last)
+                    || tooOld
+                    || tooLate
+                    || (effect == Effect.ONCE && last.outcomeUnknown())) {
                 throw last;
             }
             Backoff.sleep(pause, deadline);

@@ -12,15 +12,18 @@ enum Effect {
     IDEMPOTENT,
     READ;
 
-    private static final Pattern READS = Pattern.compile("(Get|List|Search|Find|Count|Explain|Wait).*|GroupFailures|SafeToStop");
-    private static final Pattern IDEMPOTENT_WRITES = Pattern.compile("(Complete|Fail|Extend|Release|Suspend|Continue|Signal|Cancel)Package|"
-            + "(Pause|Resume|Seal|Unseal)Queue|RecordSteps|ReportProgress|ReleaseAndPause|RequestCancellation|EndSleep|StartRollback|SealBatch");
+    private static final Pattern READS =
+            Pattern.compile("(Get|List|Search|Find|Count|Explain|Wait).*|GroupFailures|SafeToStop");
+    private static final Pattern IDEMPOTENT_WRITES = Pattern.compile(
+            "(Complete|Fail|Extend|Release|Suspend|Continue|Signal|Cancel)Package|"
+                    + "(Pause|Resume|Seal|Unseal)Queue|RecordSteps|ReportProgress|ReleaseAndPause|RequestCancellation|EndSleep|StartRollback|SealBatch");
 
     /** Treats an unfamiliar method as unsafe to repeat. */
     static Effect of(String method, Object request) {
         boolean safe;
         if (request instanceof SubmitRequest submit) {
-            safe = submit.getPackagesList().stream().noneMatch(job -> job.getId().isEmpty());
+            safe = submit.getPackagesList().stream()
+                    .noneMatch(job -> job.getId().isEmpty());
         } else if (request instanceof SendMessageRequest send) {
             safe = !send.getKey().isEmpty();
         } else if (request instanceof CreateQueueRequest create) {

@@ -15,7 +15,8 @@ import java.util.concurrent.CompletableFuture;
 
 /** One attempt at an RPC, on one link. One thread at a time may send on it, and any thread may cancel it. */
 public final class Exchange<Q, R> {
-    private static final Metadata.Key<String> AUTHORIZATION = Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
+    private static final Metadata.Key<String> AUTHORIZATION =
+            Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
 
     /** Receives the responses, on a network thread unless the call's options have an executor. */
     public interface Listener<R> {
@@ -33,6 +34,7 @@ public final class Exchange<Q, R> {
     // Guarded by the connection's monitor.
     /** The size of the largest unanswered request. */
     int largest;
+
     long stalledMs;
     long connectingMs;
     private int unanswered;
@@ -43,6 +45,7 @@ public final class Exchange<Q, R> {
     private final Metadata headers = new Metadata();
     /** Unlike a ClientCall, a context can be cancelled while another thread sends. */
     private final Context.CancellableContext context = Context.ROOT.withCancellation();
+
     private ClientCall<Q, R> grpc;
 
     /** Needs the connection's monitor. */
@@ -85,7 +88,10 @@ public final class Exchange<Q, R> {
         int size = sizeOf(request);
         synchronized (connection) {
             if (size > Limits.MESSAGE_BYTES) {
-                abort(RpcException.of(Code.INVALID_ARGUMENT, "MESSAGE_TOO_LARGE", "the request has " + size + " bytes; the limit is " + Limits.MESSAGE_BYTES));
+                abort(RpcException.of(
+                        Code.INVALID_ARGUMENT,
+                        "MESSAGE_TOO_LARGE",
+                        "the request has " + size + " bytes; the limit is " + Limits.MESSAGE_BYTES));
                 return;
             }
             unanswered++;
@@ -119,7 +125,11 @@ public final class Exchange<Q, R> {
                 if (error == null && response != null) {
                     result.complete(response);
                 } else {
-                    result.completeExceptionally(error != null ? error : RpcException.of(Code.UNAVAILABLE, "", link.address + " sent no response").unknown(true));
+                    result.completeExceptionally(
+                            error != null
+                                    ? error
+                                    : RpcException.of(Code.UNAVAILABLE, "", link.address + " sent no response")
+                                            .unknown(true));
                 }
             }
         });
@@ -200,7 +210,9 @@ public final class Exchange<Q, R> {
             error = RpcException.closed().unknown(sent);
         } else if (aborted != null) {
             error = aborted.unknown(sent && !aborted.is("MESSAGE_TOO_LARGE"));
-        } else if (status.getCode() == Code.DEADLINE_EXCEEDED && deadline != null && deadline.timeRemaining(MILLISECONDS) < Limits.TICK_MS) {
+        } else if (status.getCode() == Code.DEADLINE_EXCEEDED
+                && deadline != null
+                && deadline.timeRemaining(MILLISECONDS) < Limits.TICK_MS) {
             error = RpcException.deadline(sent); // The node can report the deadline just before it has passed here.
         } else {
             error = Statuses.explain(status, trailers, link.address, call.method(), sent);

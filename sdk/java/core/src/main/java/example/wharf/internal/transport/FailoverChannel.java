@@ -30,7 +30,9 @@ public final class FailoverChannel extends Channel {
 
     @Override
     public <Q, R> ClientCall<Q, R> newCall(MethodDescriptor<Q, R> method, CallOptions options) {
-        return method.getType() == MethodDescriptor.MethodType.UNARY ? new Unary<>(method, options) : new Streaming<>(method, options);
+        return method.getType() == MethodDescriptor.MethodType.UNARY
+                ? new Unary<>(method, options)
+                : new Streaming<>(method, options);
     }
 
     private static void close(ClientCall.Listener<?> listener, RpcException error) {
@@ -85,7 +87,11 @@ public final class FailoverChannel extends Channel {
         private void run() {
             try {
                 Deadline deadline = options.getDeadline();
-                end(deadline == null ? connection.call(method, request) : connection.call(method, request, deadline), null);
+                end(
+                        deadline == null
+                                ? connection.call(method, request)
+                                : connection.call(method, request, deadline),
+                        null);
             } catch (RuntimeException e) {
                 end(null, e instanceof RpcException known ? known : RpcException.of(Code.INTERNAL, "", e.toString()));
             }
@@ -124,7 +130,9 @@ public final class FailoverChannel extends Channel {
         @Override
         public void start(Listener<R> listener, Metadata headers) {
             Deadline limit = connection.deadline(0);
-            Deadline deadline = call.options().getDeadline() == null ? limit : limit.minimum(call.options().getDeadline());
+            Deadline deadline = call.options().getDeadline() == null
+                    ? limit
+                    : limit.minimum(call.options().getDeadline());
             try {
                 exchange = connection.retry(Effect.READ, deadline, patience -> connection.open(call, deadline));
             } catch (RpcException e) {

@@ -44,7 +44,8 @@ final class Identity {
         if (token.chars().anyMatch(c -> c <= ' ' || c > '~')) {
             throw new IllegalArgumentException("the token must be printable ASCII without spaces");
         }
-        return new Identity(files, token, settings.tls() ? tls(settings, ca, cert, key) : InsecureChannelCredentials.create());
+        return new Identity(
+                files, token, settings.tls() ? tls(settings, ca, cert, key) : InsecureChannelCredentials.create());
     }
 
     private static ChannelCredentials tls(Settings settings, String ca, String cert, String key) {
@@ -60,8 +61,13 @@ final class Identity {
             Grpc.newChannelBuilder("localhost", tls.build());
             return tls.build();
         } catch (IOException | RuntimeException e) {
-            List<Path> paths = Stream.of(settings.ca(), settings.cert(), settings.key()).filter(Objects::nonNull).toList();
-            throw new IllegalArgumentException("cannot use the TLS files " + paths + ": they must be in PEM format, and a key must be unencrypted PKCS #8", e);
+            List<Path> paths = Stream.of(settings.ca(), settings.cert(), settings.key())
+                    .filter(Objects::nonNull)
+                    .toList();
+            throw new IllegalArgumentException(
+                    "cannot use the TLS files " + paths
+                            + ": they must be in PEM format, and a key must be unencrypted PKCS #8",
+                    e);
         }
     }
 

@@ -27,7 +27,8 @@ final class Link {
     /** A package with the largest payload, result and inputs. */
     private static final int MAX_RESPONSE_BYTES = 24 << 20;
     /** The addresses of a name can be different nodes, so connections must not all start with the same one. */
-    private static final Map<String, ?> SHUFFLE = Map.of("loadBalancingConfig", List.of(Map.of("pick_first", Map.of("shuffleAddressList", true))));
+    private static final Map<String, ?> SHUFFLE =
+            Map.of("loadBalancingConfig", List.of(Map.of("pick_first", Map.of("shuffleAddressList", true))));
 
     final Connection connection;
     final String address;
@@ -61,7 +62,8 @@ final class Link {
         this.identity = connection.nodes.identity;
         this.trusted = connection.settings.seeds().contains(address);
         this.hinted = !trusted;
-        this.channel = Grpc.newChannelBuilder("dns:///" + address.replace("[", "%5B").replace("]", "%5D"), identity.credentials)
+        this.channel = Grpc.newChannelBuilder(
+                        "dns:///" + address.replace("[", "%5B").replace("]", "%5D"), identity.credentials)
                 .directExecutor()
                 .disableRetry()
                 .disableServiceConfigLookUp()
@@ -100,7 +102,8 @@ final class Link {
     void probe(Consumer<Answer> then) {
         if (probers == null) {
             probers = new ArrayList<>();
-            var exchange = new Exchange<>(this, new Call<>(ClusterServiceGrpc.getGetStatusMethod(), Backoff.BASE_PATIENCE_MS), true);
+            var exchange = new Exchange<>(
+                    this, new Call<>(ClusterServiceGrpc.getGetStatusMethod(), Backoff.BASE_PATIENCE_MS), true);
             connection.later(0, () -> {
                 var unused = exchange.unary(GetStatusRequest.getDefaultInstance())
                         .whenComplete((status, error) -> probed(new Answer(address, status, (RpcException) error)));
@@ -127,7 +130,9 @@ final class Link {
         boolean progressed = received.getAndSet(0) > PROGRESS_BYTES;
         progress += progressed ? 1 : 0;
         quietMs = progressed ? 0 : quietMs + Limits.TICK_MS;
-        long uploadMs = exchanges.stream().mapToLong(exchange -> Limits.transferMs(exchange.largest)).sum();
+        long uploadMs = exchanges.stream()
+                .mapToLong(exchange -> Limits.transferMs(exchange.largest))
+                .sum();
         boolean unlimited = false;
         for (Exchange<?, ?> exchange : List.copyOf(exchanges)) {
             unlimited |= exchange.call.patienceMs() == 0;
@@ -135,7 +140,8 @@ final class Link {
                 exchange.stalledMs = progressed || !exchange.isDue() ? 0 : exchange.stalledMs + Limits.TICK_MS;
                 checkStall(exchange, uploadMs);
             } else if ((exchange.connectingMs += Limits.TICK_MS) > HANDSHAKE_LIMIT_MS) {
-                exchange.abort(RpcException.of(Code.UNAVAILABLE, "UNREACHABLE", address + " did not accept the connection"));
+                exchange.abort(
+                        RpcException.of(Code.UNAVAILABLE, "UNREACHABLE", address + " did not accept the connection"));
             }
         }
         if (unlimited && quietMs >= PROBE_INTERVAL_MS) {
@@ -150,13 +156,17 @@ final class Link {
             return;
         }
         if (stalled > exchange.call.patienceMs() + uploadMs) {
-            var error = RpcException.of(Code.DEADLINE_EXCEEDED, "DEADLINE", address + " did not respond for " + stalled + " ms");
-            for (Exchange<?, ?> other : exchanges) { // A probe stands for the exchanges that have no limit of their own.
+            var error = RpcException.of(
+                    Code.DEADLINE_EXCEEDED, "DEADLINE", address + " did not respond for " + stalled + " ms");
+            for (Exchange<?, ?> other :
+                    exchanges) { // A probe stands for the exchanges that have no limit of their own.
                 if (other == exchange || (exchange.probe && other.call.patienceMs() == 0)) {
                     other.abort(error);
                 }
             }
-        } else if (!exchange.probe && connection.nodes.isSuperseded(this) && stalled > Limits.transferMs(exchange.largest)) {
+        } else if (!exchange.probe
+                && connection.nodes.isSuperseded(this)
+                && stalled > Limits.transferMs(exchange.largest)) {
             exchange.abort(RpcException.of(Code.UNAVAILABLE, "", address + " is silent, and another node leads"));
         } else if (!exchange.probe && stalled % OVERDUE_MS == 0) {
             connection.nodes.askOthers(this);

@@ -15,7 +15,8 @@ import java.util.concurrent.Future;
 /** Owns the links, and chooses the current node. Every method needs the connection's monitor. */
 final class Nodes {
     static final Metadata.Key<String> CLUSTER = Metadata.Key.of("wharf-cluster", Metadata.ASCII_STRING_MARSHALLER);
-    private static final Metadata.Key<String> LEADER = Metadata.Key.of("wharf-leader", Metadata.ASCII_STRING_MARSHALLER);
+    private static final Metadata.Key<String> LEADER =
+            Metadata.Key.of("wharf-leader", Metadata.ASCII_STRING_MARSHALLER);
     private static final long RELOAD_MS = 1000;
     private static final long FIRST_HINT_PAUSE_MS = 1000;
     private static final long LONGEST_HINT_PAUSE_MS = 30_000;
@@ -28,6 +29,7 @@ final class Nodes {
     private final List<String> seeds;
     /** The main link of each address, unless it is retired. */
     private final Map<String, Link> byAddress = new HashMap<>();
+
     private final List<Link> open = new ArrayList<>();
     private Deadline reloadAt = Deadline.after(RELOAD_MS, MILLISECONDS);
     private Link current;
@@ -35,10 +37,12 @@ final class Nodes {
     private Link doubted;
     /** The seed at which the next search starts. */
     private int cursor;
+
     private Search search;
 
     /** The address that a node last named as the leader's. */
     private String hint = "";
+
     private boolean checkingHint;
     private long hintPauseMs;
     private Deadline hintRetryAt;
@@ -170,7 +174,12 @@ final class Nodes {
 
     /** Checks the hint in the background, if that is due, and adopts the node once it has answered. */
     private void follow() {
-        if (hint.isEmpty() || cluster.isEmpty() || atLeader() || checkingHint || closed || (hintPauseMs > 0 && !hintRetryAt.isExpired())) {
+        if (hint.isEmpty()
+                || cluster.isEmpty()
+                || atLeader()
+                || checkingHint
+                || closed
+                || (hintPauseMs > 0 && !hintRetryAt.isExpired())) {
             return;
         }
         checkingHint = true;

@@ -30,7 +30,14 @@ public final class RpcException extends WharfException {
         CALLER
     }
 
-    private RpcException(Code code, String reason, String detail, Map<String, String> metadata, Duration retryAfter, boolean unknown, Origin origin) {
+    private RpcException(
+            Code code,
+            String reason,
+            String detail,
+            Map<String, String> metadata,
+            Duration retryAfter,
+            boolean unknown,
+            Origin origin) {
         super(code, reason, detail, metadata, retryAfter, unknown);
         this.detail = detail;
         this.origin = origin;
@@ -56,7 +63,10 @@ public final class RpcException extends WharfException {
                 } else if (any.is(BadRequest.class)) {
                     for (var violation : any.unpack(BadRequest.class).getFieldViolationsList()) {
                         if (detail.indexOf(violation.getDescription()) < 0) {
-                            detail.append("; ").append(violation.getField()).append(": ").append(violation.getDescription());
+                            detail.append("; ")
+                                    .append(violation.getField())
+                                    .append(": ")
+                                    .append(violation.getDescription());
                         }
                     }
                 }
@@ -64,12 +74,16 @@ public final class RpcException extends WharfException {
                 detail.append("; cannot decode ").append(any.getTypeUrl());
             }
         }
-        boolean unknown = switch (code) {
-            case DEADLINE_EXCEEDED, CANCELLED, UNKNOWN, INTERNAL, DATA_LOSS -> true;
-            case UNAVAILABLE -> !Set.of("NO_LEADER", "SHUTTING_DOWN", "WRONG_CLUSTER", "VERSION_TOO_LOW").contains(info.getReason());
-            default -> false;
-        };
-        return new RpcException(code, info.getReason(), detail.toString(), info.getMetadataMap(), retryAfter, unknown, Origin.OTHER);
+        boolean unknown =
+                switch (code) {
+                    case DEADLINE_EXCEEDED, CANCELLED, UNKNOWN, INTERNAL, DATA_LOSS -> true;
+                    case UNAVAILABLE ->
+                        !Set.of("NO_LEADER", "SHUTTING_DOWN", "WRONG_CLUSTER", "VERSION_TOO_LOW")
+                                .contains(info.getReason());
+                    default -> false;
+                };
+        return new RpcException(
+                code, info.getReason(), detail.toString(), info.getMetadataMap(), retryAfter, unknown, Origin.OTHER);
     }
 
     /** Converts the status of one item in a response. Returns null for success. */
@@ -79,7 +93,9 @@ public final class RpcException extends WharfException {
 
     /** Returns the error of a caller whose deadline has passed. */
     public static RpcException deadline(boolean sent) {
-        return of(Code.DEADLINE_EXCEEDED, "DEADLINE", "the call did not finish in time").from(Origin.CALLER).unknown(sent);
+        return of(Code.DEADLINE_EXCEEDED, "DEADLINE", "the call did not finish in time")
+                .from(Origin.CALLER)
+                .unknown(sent);
     }
 
     /** Returns the error of a caller that was interrupted, and restores its thread's flag. */
@@ -89,7 +105,9 @@ public final class RpcException extends WharfException {
     }
 
     static RpcException cancelled(boolean sent) {
-        return of(Code.CANCELLED, "", "the call was interrupted").from(Origin.CALLER).unknown(sent);
+        return of(Code.CANCELLED, "", "the call was interrupted")
+                .from(Origin.CALLER)
+                .unknown(sent);
     }
 
     static RpcException closed() {
@@ -99,7 +117,8 @@ public final class RpcException extends WharfException {
     /** Throws unless a response has one result for each item of its request. */
     public static void checkCount(int results, int items) {
         if (results != items) {
-            throw of(Code.INTERNAL, "", "the response has " + results + " results for " + items + " items").unknown(true);
+            throw of(Code.INTERNAL, "", "the response has " + results + " results for " + items + " items")
+                    .unknown(true);
         }
     }
 
@@ -108,7 +127,8 @@ public final class RpcException extends WharfException {
      * first explains more.
      */
     public static RpcException latest(RpcException previous, RpcException next) {
-        boolean keep = previous != null && next.callerGaveUp() && !next.outcomeUnknown() && next.code() != Code.CANCELLED;
+        boolean keep =
+                previous != null && next.callerGaveUp() && !next.outcomeUnknown() && next.code() != Code.CANCELLED;
         return keep ? previous.from(Origin.CALLER) : next;
     }
 
@@ -156,7 +176,9 @@ public final class RpcException extends WharfException {
 
     /** Returns whether a quota's submit rate has refused the request for a known time. */
     public boolean isRateLimit() {
-        return is("QUOTA_EXCEEDED") && "rate".equals(metadata().get("unit")) && !retryAfter().isZero();
+        return is("QUOTA_EXCEEDED")
+                && "rate".equals(metadata().get("unit"))
+                && !retryAfter().isZero();
     }
 
     /** Returns whether a worker's request failed because its lease is no longer valid. */

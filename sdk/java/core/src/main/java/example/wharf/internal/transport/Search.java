@@ -78,19 +78,26 @@ final class Search {
      * calls go to a proxy that rejects the client, so that they report why.
      */
     private void conclude() {
-        List<Answer> seeds = answers.stream().filter(answer -> connection.settings.seeds().contains(answer.address())).toList();
-        Optional<Answer> usable = Stream.concat(seeds.stream().filter(Answer::isLeaderless), seeds.stream().filter(Answer::rejects)).findFirst();
+        List<Answer> seeds = answers.stream()
+                .filter(answer -> connection.settings.seeds().contains(answer.address()))
+                .toList();
+        Optional<Answer> usable = Stream.concat(
+                        seeds.stream().filter(Answer::isLeaderless),
+                        seeds.stream().filter(Answer::rejects))
+                .findFirst();
         if (usable.isPresent()) {
             connection.nodes.adopt(connection.nodes.linkTo(usable.get().address()));
             return;
         }
-        List<RpcException> errors = answers.stream().map(Answer::error).filter(Objects::nonNull).toList();
+        List<RpcException> errors =
+                answers.stream().map(Answer::error).filter(Objects::nonNull).toList();
         // One node with a bad certificate is an outage, but all are a misconfiguration.
         if (errors.stream().filter(error -> error.is("TLS_FAILED")).count() == addresses.size()) {
             end.complete(errors.get(0));
         } else {
             String causes = errors.stream().map(error -> "; " + error.detail()).collect(Collectors.joining());
-            end.complete(RpcException.of(Code.UNAVAILABLE, "UNREACHABLE", "no node answers at " + String.join(", ", addresses) + causes));
+            end.complete(RpcException.of(
+                    Code.UNAVAILABLE, "UNREACHABLE", "no node answers at " + String.join(", ", addresses) + causes));
         }
     }
 }

@@ -9,14 +9,28 @@ import java.util.regex.Pattern;
 
 /** How to reach a cluster. {@code WharfClient.Builder} describes the fields. An absent token or file is null. */
 public record Settings(
-        List<String> seeds, String token, Path tokenFile, Path ca, Path cert, Path key, boolean tls, boolean insecureToken, boolean followLeader, Duration timeout) {
-    private static final Pattern ADDRESS = Pattern.compile("(?i:https?://)?(\\[[\\da-fA-F:.]+]|[\\w.-]+)(?::(\\d{1,5}))?/*");
+        List<String> seeds,
+        String token,
+        Path tokenFile,
+        Path ca,
+        Path cert,
+        Path key,
+        boolean tls,
+        boolean insecureToken,
+        boolean followLeader,
+        Duration timeout) {
+    private static final Pattern ADDRESS =
+            Pattern.compile("(?i:https?://)?(\\[[\\da-fA-F:.]+]|[\\w.-]+)(?::(\\d{1,5}))?/*");
     private static final Pattern LOOPBACK = Pattern.compile("(?i)(localhost|127(\\.\\d+){3}|\\[::1]):\\d+");
     private static final int DEFAULT_PORT = 7411;
 
     /** Converts a list of addresses, separated by commas, to the form host:port. */
     public static List<String> parseAddresses(String list) {
-        List<String> seeds = Arrays.stream(list.split("[,\\s]+")).filter(entry -> !entry.isEmpty()).map(Settings::parseAddress).distinct().toList();
+        List<String> seeds = Arrays.stream(list.split("[,\\s]+"))
+                .filter(entry -> !entry.isEmpty())
+                .map(Settings::parseAddress)
+                .distinct()
+                .toList();
         return seeds.isEmpty() ? List.of("127.0.0.1:" + DEFAULT_PORT) : seeds;
     }
 
@@ -24,7 +38,8 @@ public record Settings(
         Matcher match = ADDRESS.matcher(entry);
         int port = !match.matches() ? 0 : match.group(2) == null ? DEFAULT_PORT : Integer.parseInt(match.group(2));
         if (port < 1 || port > 65535) {
-            throw new IllegalArgumentException("invalid address \"" + entry + "\": use host:port, with a port from 1 to 65535");
+            throw new IllegalArgumentException(
+                    "invalid address \"" + entry + "\": use host:port, with a port from 1 to 65535");
         }
         return match.group(1) + ":" + port;
     }
@@ -35,7 +50,8 @@ public record Settings(
         }
         for (String seed : seeds) {
             if (exposesToken(seed)) {
-                throw new IllegalArgumentException("the token would be sent to " + seed + " in plaintext; use TLS, or set insecureToken (WHARF_INSECURE_TOKEN=true)");
+                throw new IllegalArgumentException("the token would be sent to " + seed
+                        + " in plaintext; use TLS, or set insecureToken (WHARF_INSECURE_TOKEN=true)");
             }
         }
     }
@@ -46,7 +62,10 @@ public record Settings(
     }
 
     private boolean exposesToken(String address) {
-        return (token != null || tokenFile != null) && !tls && !insecureToken && !LOOPBACK.matcher(address).matches();
+        return (token != null || tokenFile != null)
+                && !tls
+                && !insecureToken
+                && !LOOPBACK.matcher(address).matches();
     }
 
     boolean credentialIsInFile() {

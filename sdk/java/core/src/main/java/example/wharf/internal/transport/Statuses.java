@@ -19,7 +19,8 @@ final class Statuses {
 
     private Statuses() {}
 
-    static RpcException explain(Status status, Metadata trailers, String address, MethodDescriptor<?, ?> method, boolean sent) {
+    static RpcException explain(
+            Status status, Metadata trailers, String address, MethodDescriptor<?, ?> method, boolean sent) {
         RpcException parsed = RpcException.of(details(status, trailers));
         if (!parsed.reason().isEmpty()) {
             return parsed;
@@ -27,18 +28,30 @@ final class Statuses {
         Matcher http = HTTP_STATUS.matcher(parsed.detail());
         if (http.lookingAt()) {
             return http.group(1).equals("413")
-                    ? RpcException.of(Code.INVALID_ARGUMENT, "MESSAGE_TOO_LARGE", address + ": a proxy returned HTTP 413; raise its limit on the size of a request")
-                    : RpcException.of(code(parsed), "", address + ": a proxy returned HTTP " + http.group(1)).unknown(parsed.outcomeUnknown()).from(RpcException.Origin.PROXY);
+                    ? RpcException.of(
+                            Code.INVALID_ARGUMENT,
+                            "MESSAGE_TOO_LARGE",
+                            address + ": a proxy returned HTTP 413; raise its limit on the size of a request")
+                    : RpcException.of(code(parsed), "", address + ": a proxy returned HTTP " + http.group(1))
+                            .unknown(parsed.outcomeUnknown())
+                            .from(RpcException.Origin.PROXY);
         }
         if (parsed.hasCode(Code.UNIMPLEMENTED) && parsed.detail().isEmpty()) {
-            return RpcException.of(Code.UNIMPLEMENTED, "", address + " does not support " + method.getFullMethodName() + "; upgrade the cluster");
+            return RpcException.of(
+                    Code.UNIMPLEMENTED,
+                    "",
+                    address + " does not support " + method.getFullMethodName() + "; upgrade the cluster");
         }
-        String detail = address + ": " + (status.getCause() == null ? parsed.detail() : status.getCause().toString());
+        String detail = address + ": "
+                + (status.getCause() == null
+                        ? parsed.detail()
+                        : status.getCause().toString());
         if (!sent && isRejectedHandshake(status.getCause())) {
             return RpcException.of(Code.UNAVAILABLE, "TLS_FAILED", detail);
         }
         Code code = code(parsed);
-        return RpcException.of(code, !sent && code == Code.UNAVAILABLE ? "UNREACHABLE" : "", detail).unknown(sent && parsed.outcomeUnknown());
+        return RpcException.of(code, !sent && code == Code.UNAVAILABLE ? "UNREACHABLE" : "", detail)
+                .unknown(sent && parsed.outcomeUnknown());
     }
 
     /** Without a reason, these codes mean that a proxy or the node has reset the stream. */
@@ -65,8 +78,13 @@ final class Statuses {
 
     /** Returns the error as a generated client reports it. Its cause is the SDK's. */
     static StatusRuntimeException toGrpc(RpcException error) {
-        var status = com.google.rpc.Status.newBuilder().setCode(error.code().value()).setMessage(error.getMessage());
-        status.addDetails(Any.pack(ErrorInfo.newBuilder().setDomain("wharf").setReason(error.reason()).putAllMetadata(error.metadata()).build()));
+        var status =
+                com.google.rpc.Status.newBuilder().setCode(error.code().value()).setMessage(error.getMessage());
+        status.addDetails(Any.pack(ErrorInfo.newBuilder()
+                .setDomain("wharf")
+                .setReason(error.reason())
+                .putAllMetadata(error.metadata())
+                .build()));
         StatusRuntimeException converted = StatusProto.toStatusRuntimeException(status.build());
         return converted.getStatus().withCause(error).asRuntimeException(converted.getTrailers());
     }

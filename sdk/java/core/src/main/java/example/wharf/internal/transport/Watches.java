@@ -16,7 +16,8 @@ public final class Watches {
         long next = filter.getStartRevision();
         while (true) {
             boolean listening = false;
-            try (var stream = new BlockingStream<>(connection, new Call<>(PackageServiceGrpc.getWatchMethod(), 0), Connection.never())) {
+            try (var stream = new BlockingStream<>(
+                    connection, new Call<>(PackageServiceGrpc.getWatchMethod(), 0), Connection.never())) {
                 stream.send(filter.toBuilder().setStartRevision(next).build());
                 stream.halfClose();
                 while (true) {

@@ -21,7 +21,9 @@ record ClusterHealth(WharfClient client, WorkerLifecycle lifecycle) {
     Report check() {
         Map<String, Object> details = new LinkedHashMap<>();
         try {
-            GetStatusResponse status = ClusterServiceGrpc.newBlockingStub(client.channel()).withDeadlineAfter(TIMEOUT_SECONDS, SECONDS).getStatus(GetStatusRequest.getDefaultInstance());
+            GetStatusResponse status = ClusterServiceGrpc.newBlockingStub(client.channel())
+                    .withDeadlineAfter(TIMEOUT_SECONDS, SECONDS)
+                    .getStatus(GetStatusRequest.getDefaultInstance());
             details.put("version", status.getVersion());
             if (status.getLeader() == 0) {
                 details.put("error", "the cluster has no leader");
@@ -30,10 +32,16 @@ record ClusterHealth(WharfClient client, WorkerLifecycle lifecycle) {
             details.put("error", String.valueOf(e.getStatus().getDescription()));
         }
         lifecycle.worker().ifPresent(worker -> {
-            Throwable failure = worker.termination().handle((nothing, error) -> error).getNow(null);
-            details.put("worker", worker.termination().isDone() ? "stopped" : worker.isConnected() ? "connected" : "connecting");
+            Throwable failure =
+                    worker.termination().handle((nothing, error) -> error).getNow(null);
+            details.put(
+                    "worker",
+                    worker.termination().isDone() ? "stopped" : worker.isConnected() ? "connected" : "connecting");
             if (failure != null) {
-                details.put("error", String.valueOf(NestedExceptionUtils.getMostSpecificCause(failure).getMessage()));
+                details.put(
+                        "error",
+                        String.valueOf(NestedExceptionUtils.getMostSpecificCause(failure)
+                                .getMessage()));
             }
         });
         return new Report(details.containsKey("error") ? "DOWN" : "UP", details);

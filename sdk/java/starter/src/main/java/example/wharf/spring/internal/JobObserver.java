@@ -16,7 +16,8 @@ record JobObserver(ObservationRegistry registry) implements JobInterceptor, Orde
         if (registry.isNoop()) {
             return next.call();
         }
-        ReceiverContext<JobContext> context = new ReceiverContext<>((carrier, key) -> carrier.labels().get("wharf." + key));
+        ReceiverContext<JobContext> context =
+                new ReceiverContext<>((carrier, key) -> carrier.labels().get("wharf." + key));
         context.setCarrier(job);
         context.setRemoteServiceName("wharf");
         Observation observation = Observation.createNotStarted("wharf.job", () -> context, registry)

@@ -44,7 +44,12 @@ final class ListenerMethod {
     private final WharfListener listener;
     private final Recurring recurring;
 
-    private ListenerMethod(ConfigurableListableBeanFactory beans, String beanName, Class<?> beanType, Method method, WharfListener listener) {
+    private ListenerMethod(
+            ConfigurableListableBeanFactory beans,
+            String beanName,
+            Class<?> beanType,
+            Method method,
+            WharfListener listener) {
         this.beans = beans;
         this.beanName = beanName;
         this.beanType = beanType;
@@ -57,15 +62,21 @@ final class ListenerMethod {
     static List<ListenerMethod> findAll(ConfigurableListableBeanFactory beans) {
         List<ListenerMethod> found = new ArrayList<>();
         for (String name : beans.getBeanNamesForType(Object.class)) {
-            Class<?> type = ScopedProxyUtils.isScopedTarget(name) ? null : AutoProxyUtils.determineTargetClass(beans, name);
-            if (type == null || type.getName().startsWith("org.springframework.") || !AnnotationUtils.isCandidateClass(type, WharfListener.class)) {
+            Class<?> type =
+                    ScopedProxyUtils.isScopedTarget(name) ? null : AutoProxyUtils.determineTargetClass(beans, name);
+            if (type == null
+                    || type.getName().startsWith("org.springframework.")
+                    || !AnnotationUtils.isCandidateClass(type, WharfListener.class)) {
                 continue;
             }
-            ReflectionUtils.MethodFilter annotated = method -> AnnotatedElementUtils.hasAnnotation(method, WharfListener.class) || AnnotatedElementUtils.hasAnnotation(method, Recurring.class);
+            ReflectionUtils.MethodFilter annotated =
+                    method -> AnnotatedElementUtils.hasAnnotation(method, WharfListener.class)
+                            || AnnotatedElementUtils.hasAnnotation(method, Recurring.class);
             for (Method method : MethodIntrospector.selectMethods(type, annotated)) {
                 WharfListener listener = AnnotatedElementUtils.findMergedAnnotation(method, WharfListener.class);
                 if (listener == null) {
-                    throw new IllegalStateException(ClassUtils.getQualifiedMethodName(method) + " has @Recurring, which also needs @WharfListener to name its queue");
+                    throw new IllegalStateException(ClassUtils.getQualifiedMethodName(method)
+                            + " has @Recurring, which also needs @WharfListener to name its queue");
                 }
                 found.add(new ListenerMethod(beans, name, type, method, listener));
             }
@@ -90,11 +101,14 @@ final class ListenerMethod {
         try {
             Type payload = payloadType();
             String kind = kind(payload);
-            Method invocable = AopUtils.selectInvocableMethod(method, beans.getBean(beanName).getClass());
+            Method invocable = AopUtils.selectInvocableMethod(
+                    method, beans.getBean(beanName).getClass());
             ReflectionUtils.makeAccessible(invocable);
             worker.handle(queue(), kind, payload, (arguments, context) -> invoke(invocable, arguments, context));
             if (recurring != null) {
-                recurrence(payload).ifPresent(recurrence -> worker.recurring(recurrence, NewJob.of(queue(), Map.of()).kind(kind)));
+                recurrence(payload)
+                        .ifPresent(recurrence -> worker.recurring(
+                                recurrence, NewJob.of(queue(), Map.of()).kind(kind)));
             }
         } catch (IllegalArgumentException | IllegalStateException | DateTimeException e) {
             throw new IllegalStateException("cannot use the listener " + this + ": " + e.getMessage(), e);
@@ -103,14 +117,22 @@ final class ListenerMethod {
 
     /** Returns Void if the method takes no payload. */
     private Type payloadType() {
-        List<Type> payloads = Stream.of(method.getGenericParameterTypes()).filter(type -> !type.equals(JobContext.class)).toList();
+        List<Type> payloads = Stream.of(method.getGenericParameterTypes())
+                .filter(type -> !type.equals(JobContext.class))
+                .toList();
         if (payloads.size() > 1) {
-            throw new IllegalArgumentException("it can take only one payload and a JobContext; put the values into a record");
+            throw new IllegalArgumentException(
+                    "it can take only one payload and a JobContext; put the values into a record");
         }
         Class<?> result = method.getReturnType();
-        boolean reactive = ClassUtils.getAllInterfacesForClassAsSet(result).stream().anyMatch(type -> type.getSimpleName().endsWith("Publisher"));
-        if (Future.class.isAssignableFrom(result) || CompletionStage.class.isAssignableFrom(result) || reactive || AnnotatedElementUtils.hasAnnotation(method, Async.class)) {
-            throw new IllegalArgumentException("it is asynchronous, so its job would be completed before its work; wait for the result in the method");
+        boolean reactive = ClassUtils.getAllInterfacesForClassAsSet(result).stream()
+                .anyMatch(type -> type.getSimpleName().endsWith("Publisher"));
+        if (Future.class.isAssignableFrom(result)
+                || CompletionStage.class.isAssignableFrom(result)
+                || reactive
+                || AnnotatedElementUtils.hasAnnotation(method, Async.class)) {
+            throw new IllegalArgumentException(
+                    "it is asynchronous, so its job would be completed before its work; wait for the result in the method");
         }
         return payloads.isEmpty() ? Void.class : GenericTypeResolver.resolveType(payloads.get(0), beanType);
     }
@@ -119,7 +141,9 @@ final class ListenerMethod {
         if (!listener.kind().isEmpty()) {
             return resolve(listener.kind());
         }
-        return recurring != null ? method.getName() : Codec.kindOf(ResolvableType.forType(payload).toClass());
+        return recurring != null
+                ? method.getName()
+                : Codec.kindOf(ResolvableType.forType(payload).toClass());
     }
 
     private Optional<Recurrence> recurrence(Type payload) {
@@ -131,12 +155,16 @@ final class ListenerMethod {
         if (cron.equals("-")) {
             return Optional.empty();
         }
-        Recurrence recurrence = cron.isEmpty() ? Recurrence.every(DurationStyle.detectAndParse(every)) : Recurrence.cron(SpringCron.toCrontab(cron), ZoneId.of(resolve(recurring.zone())));
+        Recurrence recurrence = cron.isEmpty()
+                ? Recurrence.every(DurationStyle.detectAndParse(every))
+                : Recurrence.cron(SpringCron.toCrontab(cron), ZoneId.of(resolve(recurring.zone())));
         return Optional.of(recurring.allowOverlap() ? recurrence.allowingOverlap() : recurrence);
     }
 
     private Object invoke(Method invocable, Object payload, JobContext context) throws Exception {
-        Object[] arguments = Stream.of(method.getParameterTypes()).map(type -> type == JobContext.class ? context : payload).toArray();
+        Object[] arguments = Stream.of(method.getParameterTypes())
+                .map(type -> type == JobContext.class ? context : payload)
+                .toArray();
         try {
             return invocable.invoke(beans.getBean(beanName), arguments);
         } catch (InvocationTargetException e) {

@@ -60,18 +60,23 @@ final class SpringCron {
             return expression.toLowerCase(Locale.ROOT); // The macros are the same.
         }
         if (fields[3].matches("(?i).*[LW].*") || fields[5].matches("(?i).*[L#].*")) {
-            throw unsupported(expression, "the cluster's schedules have no L, W or #; run the job daily, and check the date in it");
+            throw unsupported(
+                    expression,
+                    "the cluster's schedules have no L, W or #; run the job daily, and check the date in it");
         }
         List<String> translated = new ArrayList<>();
         for (Field field : Field.values()) {
             translated.add(translate(field, fields, translated.size()));
         }
         if (!translated.get(0).equals("0")) {
-            throw unsupported(expression, "the cluster's cron schedules run at second 0; for a shorter interval, set `every`");
+            throw unsupported(
+                    expression, "the cluster's cron schedules run at second 0; for a shorter interval, set `every`");
         }
         if (!translated.get(3).equals("*") && !translated.get(5).equals("*")) {
-            throw unsupported(expression, "Spring needs both the day of the month and the day of the week to match, but the cluster either;"
-                    + " keep one of them, and check the other in the job");
+            throw unsupported(
+                    expression,
+                    "Spring needs both the day of the month and the day of the week to match, but the cluster either;"
+                            + " keep one of them, and check the other in the job");
         }
         return String.join(" ", translated.subList(1, translated.size()));
     }
@@ -85,7 +90,8 @@ final class SpringCron {
         alone[position] = fields[position];
         CronExpression parsed = CronExpression.parse(String.join(" ", alone));
         List<String> values = IntStream.rangeClosed(field.first, field.last)
-                .filter(value -> field.time(value).equals(parsed.next(field.time(value).minusSeconds(1))))
+                .filter(value ->
+                        field.time(value).equals(parsed.next(field.time(value).minusSeconds(1))))
                 .mapToObj(Integer::toString)
                 .toList();
         return values.size() == field.last - field.first + 1 ? "*" : String.join(",", values);

@@ -9,7 +9,8 @@ import java.util.Set;
 import org.springframework.beans.factory.ObjectProvider;
 
 /** Stores the current W3C trace context in the labels that all of Wharf's SDKs read. Deduplication ignores only these two. */
-record TraceInjector(ObjectProvider<Tracer> tracers, ObjectProvider<Propagator> propagators) implements SubmitInterceptor {
+record TraceInjector(ObjectProvider<Tracer> tracers, ObjectProvider<Propagator> propagators)
+        implements SubmitInterceptor {
     private static final Set<String> KEYS = Set.of("traceparent", "tracestate");
     private static final int MAX_LABEL_LENGTH = 1024;
 

@@ -37,8 +37,9 @@ final class TransactionalOutbox implements SmartLifecycle {
 
     String enqueue(NewJob job) {
         if (!TransactionSynchronizationManager.hasResource(dataSource)) {
-            throw new IllegalStateException("enqueue was called in a transaction that does not include the outbox's DataSource;"
-                    + " use that DataSource's transaction manager, or call WharfClient.submit to submit the job at once");
+            throw new IllegalStateException(
+                    "enqueue was called in a transaction that does not include the outbox's DataSource;"
+                            + " use that DataSource's transaction manager, or call WharfClient.submit to submit the job at once");
         }
         Connection connection = DataSourceUtils.getConnection(dataSource);
         try {

@@ -10,13 +10,16 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 record TransactionalWharf(WharfClient client, TransactionalOutbox outbox) implements Wharf {
     @Override
     public JobHandle enqueue(NewJob job) {
-        // In a listener for the end of a transaction, that still counts as active, but its synchronization no longer does.
-        if (!TransactionSynchronizationManager.isActualTransactionActive() || !TransactionSynchronizationManager.isSynchronizationActive()) {
+        // In a listener for the end of a transaction, that still counts as active, but its synchronization no longer
+        // does.
+        if (!TransactionSynchronizationManager.isActualTransactionActive()
+                || !TransactionSynchronizationManager.isSynchronizationActive()) {
             return client.submit(job);
         }
         if (outbox == null) {
-            throw new IllegalStateException("enqueue was called in a transaction, but the job would run even if that rolls back;"
-                    + " set wharf.outbox.enabled=true, or call WharfClient.submit to submit it at once");
+            throw new IllegalStateException(
+                    "enqueue was called in a transaction, but the job would run even if that rolls back;"
+                            + " set wharf.outbox.enabled=true, or call WharfClient.submit to submit it at once");
         }
         return client.job(job.options().getQueue(), outbox.enqueue(job));
     }

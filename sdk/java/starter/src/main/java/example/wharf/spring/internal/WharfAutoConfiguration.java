@@ -28,7 +28,10 @@ import org.springframework.core.env.Environment;
 public class WharfAutoConfiguration {
     @Bean
     @ConditionalOnMissingBean
-    WharfClient wharfClient(WharfProperties properties, ObjectProvider<SubmitInterceptor> interceptors, ObjectProvider<WharfClientCustomizer> customizers) {
+    WharfClient wharfClient(
+            WharfProperties properties,
+            ObjectProvider<SubmitInterceptor> interceptors,
+            ObjectProvider<WharfClientCustomizer> customizers) {
         WharfClient.Builder client = properties.newClient();
         interceptors.orderedStream().forEach(client::interceptor);
         customizers.orderedStream().forEach(customizer -> customizer.customize(client));
@@ -40,13 +43,18 @@ public class WharfAutoConfiguration {
     Wharf wharf(WharfClient client, WharfProperties properties, ObjectProvider<TransactionalOutbox> outbox) {
         TransactionalOutbox enabled = outbox.getIfAvailable();
         if (properties.outbox().enabled() && enabled == null) {
-            throw new IllegalStateException("wharf.outbox.enabled needs spring-jdbc and a DataSource; add spring-boot-starter-jdbc");
+            throw new IllegalStateException(
+                    "wharf.outbox.enabled needs spring-jdbc and a DataSource; add spring-boot-starter-jdbc");
         }
         return new TransactionalWharf(client, enabled);
     }
 
     @Bean
-    WorkerLifecycle wharfWorker(ConfigurableApplicationContext context, WharfClient client, WharfProperties properties, ObjectProvider<JobInterceptor> interceptors) {
+    WorkerLifecycle wharfWorker(
+            ConfigurableApplicationContext context,
+            WharfClient client,
+            WharfProperties properties,
+            ObjectProvider<JobInterceptor> interceptors) {
         return new WorkerLifecycle(context, client, properties, interceptors);
     }
 
@@ -65,8 +73,11 @@ public class WharfAutoConfiguration {
     @ConditionalOnProperty("wharf.outbox.enabled")
     static class OutboxConfiguration {
         @Bean
-        TransactionalOutbox wharfOutbox(WharfClient client, DataSource dataSource, WharfProperties properties, Environment environment) throws SQLException {
-            var outbox = new TransactionalOutbox(new Outbox(client, properties.applicationName(environment)), dataSource, properties.outbox());
+        TransactionalOutbox wharfOutbox(
+                WharfClient client, DataSource dataSource, WharfProperties properties, Environment environment)
+                throws SQLException {
+            var outbox = new TransactionalOutbox(
+                    new Outbox(client, properties.applicationName(environment)), dataSource, properties.outbox());
             if (properties.outbox().createTable()) {
                 outbox.createTable();
             }
@@ -92,7 +103,9 @@ public class WharfAutoConfiguration {
         org.springframework.boot.actuate.health.HealthIndicator wharfHealthIndicator(ClusterHealth health) {
             return () -> {
                 ClusterHealth.Report report = health.check();
-                return org.springframework.boot.actuate.health.Health.status(report.status()).withDetails(report.details()).build();
+                return org.springframework.boot.actuate.health.Health.status(report.status())
+                        .withDetails(report.details())
+                        .build();
             };
         }
     }
@@ -106,7 +119,9 @@ public class WharfAutoConfiguration {
         org.springframework.boot.health.contributor.HealthIndicator wharfHealthIndicator(ClusterHealth health) {
             return () -> {
                 ClusterHealth.Report report = health.check();
-                return org.springframework.boot.health.contributor.Health.status(report.status()).withDetails(report.details()).build();
+                return org.springframework.boot.health.contributor.Health.status(report.status())
+                        .withDetails(report.details())
+                        .build();
             };
         }
     }

@@ -79,14 +79,18 @@ public record WharfProperties(
 
     /** Spring has already bound the environment variables, such as WHARF_ADDR, to these properties. */
     WharfClient.Builder newClient() {
-        WharfClient.Builder client = WharfClient.builder().followLeader(followLeader).timeout(timeout);
+        WharfClient.Builder client =
+                WharfClient.builder().followLeader(followLeader).timeout(timeout);
         // The outbox distinguishes addresses that were left to the environment.
         if (addr != null && !String.join(",", addr).equals(System.getenv("WHARF_ADDR"))) {
             client.addr(String.join(",", addr));
         }
         Optional.ofNullable(tls).ifPresent(client::tls);
         Optional.ofNullable(insecureToken).ifPresent(client::insecureToken);
-        return client.token(StringUtils.hasText(token) ? token : null).tokenFile(path(tokenFile)).ca(path(ca)).clientCertificate(path(cert), path(key));
+        return client.token(StringUtils.hasText(token) ? token : null)
+                .tokenFile(path(tokenFile))
+                .ca(path(ca))
+                .clientCertificate(path(cert), path(key));
     }
 
     private static Path path(String value) {

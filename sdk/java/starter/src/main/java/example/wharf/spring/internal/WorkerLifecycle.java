@@ -23,11 +23,16 @@ final class WorkerLifecycle implements SmartLifecycle, ApplicationListener<Appli
     private final ObjectProvider<JobInterceptor> interceptors;
     /** Null if there is nothing to run. */
     private Worker.Builder builder;
+
     private boolean ready;
     private volatile boolean running;
     private volatile Worker worker;
 
-    WorkerLifecycle(ConfigurableApplicationContext context, WharfClient client, WharfProperties properties, ObjectProvider<JobInterceptor> interceptors) {
+    WorkerLifecycle(
+            ConfigurableApplicationContext context,
+            WharfClient client,
+            WharfProperties properties,
+            ObjectProvider<JobInterceptor> interceptors) {
         this.context = context;
         this.client = client;
         this.properties = properties;
@@ -41,22 +46,34 @@ final class WorkerLifecycle implements SmartLifecycle, ApplicationListener<Appli
         List<ListenerMethod> listeners = ListenerMethod.findAll(context.getBeanFactory());
         String application = properties.applicationName(context.getEnvironment());
         if (application.isEmpty() && listeners.stream().anyMatch(ListenerMethod::isRecurring)) {
-            throw new IllegalStateException("@Recurring needs spring.application.name or wharf.application, which owns the schedules");
+            throw new IllegalStateException(
+                    "@Recurring needs spring.application.name or wharf.application, which owns the schedules");
         }
-        Worker.Builder configured = client.newWorker().application(application).name(settings.name()).drainTimeout(settings.drainTimeout()).maxSilence(settings.maxSilence());
+        Worker.Builder configured = client.newWorker()
+                .application(application)
+                .name(settings.name())
+                .drainTimeout(settings.drainTimeout())
+                .maxSilence(settings.maxSilence());
         Optional.ofNullable(settings.jobTimeout()).ifPresent(configured::jobTimeout);
         interceptors.orderedStream().forEach(configured::interceptor);
         listeners.forEach(listener -> listener.register(configured));
-        listeners.stream().collect(Collectors.groupingBy(ListenerMethod::queue)).forEach((queue, own) -> configured.concurrency(queue, concurrency(queue, own)));
+        listeners.stream()
+                .collect(Collectors.groupingBy(ListenerMethod::queue))
+                .forEach((queue, own) -> configured.concurrency(queue, concurrency(queue, own)));
         builder = settings.enabled() && !listeners.isEmpty() ? configured : null;
         running = true;
         startIfReady();
     }
 
     private int concurrency(String queue, List<ListenerMethod> listeners) {
-        List<Integer> declared = listeners.stream().map(ListenerMethod::concurrency).filter(value -> value != 0).distinct().toList();
+        List<Integer> declared = listeners.stream()
+                .map(ListenerMethod::concurrency)
+                .filter(value -> value != 0)
+                .distinct()
+                .toList();
         if (declared.size() > 1) {
-            throw new IllegalStateException("the listeners of queue " + queue + " share one concurrency, but declare " + declared + ": " + listeners);
+            throw new IllegalStateException("the listeners of queue " + queue + " share one concurrency, but declare "
+                    + declared + ": " + listeners);
         }
         return declared.isEmpty() ? properties.worker().concurrency() : declared.get(0);
     }
