@@ -29,6 +29,7 @@ class SettingsTest {
     @CsvSource({
         "WHARF_ADDR, localhost:70000, invalid address",
         "WHARF_ADDR, localhost/path, invalid address",
+        "WHARF_ADDR, node_1.invalid, hyphens and dots",
         "WHARF_TLS, maybe, WHARF_TLS must be true or false",
         "WHARF_TOKEN, two words, printable ASCII",
         "WHARF_TOKEN_FILE, missing.token, cannot read tokenFile",

@@ -1,5 +1,7 @@
 package example.wharf.internal.transport;
 
+import java.net.URI;
+import java.net.URISyntaxException;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Arrays;
@@ -41,7 +43,21 @@ public record Settings(
             throw new IllegalArgumentException(
                     "invalid address \"" + entry + "\": use host:port, with a port from 1 to 65535");
         }
-        return match.group(1) + ":" + port;
+        String address = match.group(1) + ":" + port;
+        if (!isDialable(address)) {
+            throw new IllegalArgumentException("invalid address \"" + entry
+                    + "\": gRPC for Java needs a host name of letters, digits, hyphens and dots, or an IP address");
+        }
+        return address;
+    }
+
+    private static boolean isDialable(String address) {
+        try {
+            URI parsed = new URI("//" + address);
+            return address.equals(parsed.getHost() + ":" + parsed.getPort());
+        } catch (URISyntaxException e) {
+            return false;
+        }
     }
 
     void validate() {
@@ -58,7 +74,7 @@ public record Settings(
 
     /** Returns whether the client may connect to an address that a node has advertised. */
     boolean mayFollow(String address) {
-        return followLeader && ADDRESS.matcher(address).matches() && !exposesToken(address);
+        return followLeader && isDialable(address) && !exposesToken(address);
     }
 
     private boolean exposesToken(String address) {
