@@ -27,7 +27,7 @@ record Interpreter(JsonNode job, JobContext context) {
 
     static Object interpret(JsonNode job, JobContext context) {
         boolean deployed =
-                job.has("deploy") && Files.exists(Path.of(job.at("/deploy/gate").asText()));
+                job.hasNonNull("deploy") && Files.exists(Path.of(job.at("/deploy/gate").asText()));
         return new Interpreter(job, context).evaluate(job.at(deployed ? "/deploy/program" : "/program"));
     }
 
