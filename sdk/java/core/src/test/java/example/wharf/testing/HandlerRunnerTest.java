@@ -81,6 +81,21 @@ class HandlerRunnerTest {
     }
 
     @Test
+    void anUndosResultIsDiscarded(HandlerRunner runner) {
+        HandlerOutcome outcome = runner.consume(null, (nothing, context) -> {
+            context.undo("refund", this::unencodable);
+            throw new RollBackException("no");
+        });
+        assertThat(outcome.ending()).isEqualTo(Ending.ROLLED_BACK);
+        assertThat(calls).containsExactly("unencodable");
+    }
+
+    private Object unencodable() {
+        calls.add("unencodable");
+        return new Object();
+    }
+
+    @Test
     void catchingASuspensionChangesNothing(HandlerRunner runner) {
         HandlerOutcome outcome = runner.handle(null, (nothing, context) -> {
             assertThatThrownBy(() -> context.waitSignal("never", Void.class)).isInstanceOf(JobSuspended.class);

@@ -79,6 +79,15 @@ final class Journal {
         }
     }
 
+    /** Commits before a function starts. Until the cluster knows of an undo, it can cancel the job without a rollback. */
+    void commitWithFirstUndo() {
+        if (history.hasStoredUndo) {
+            commit();
+        } else {
+            flush();
+        }
+    }
+
     /** Commits everything. */
     void flush() {
         queueHandled();
@@ -86,6 +95,7 @@ final class Journal {
             return;
         }
         List<StepRecord> records = List.copyOf(queued);
+        history.hasStoredUndo |= hasQueuedUndo();
         queued.clear();
         try {
             history.cancelling |= attempt.record(records);

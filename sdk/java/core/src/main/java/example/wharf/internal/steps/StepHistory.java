@@ -18,6 +18,8 @@ final class StepHistory {
     boolean cancelling;
     /** An undo is stored, or was registered in this run. */
     boolean hasUndo;
+    /** The cluster has the name of an undo. */
+    boolean hasStoredUndo;
 
     int lastOrder;
 
@@ -40,6 +42,7 @@ final class StepHistory {
                 default -> steps.put(entry.getName(), entry);
             }
         }
+        hasStoredUndo = hasUndo;
     }
 
     static boolean isFinished(Step step) {

@@ -113,7 +113,7 @@ public final class StepRun {
         if (isRollingBack() && !body.undo()) {
             return interrupt(List.of(name));
         }
-        commit();
+        commit(journal::commitWithFirstUndo);
         if (!step.hasDueTime() && (body.undo() || !history.cancelling)) {
             CallOutcome outcome = execute(name, body, step.getAttempts() + 1);
             commit();
@@ -342,7 +342,7 @@ public final class StepRun {
                 throw misuse(
                         "UNDO_MISSING",
                         "the handler no longer registers the undo \"" + step.getName()
-                                + "\"; restore that code, and retry the job."
+                                + "\"; restore it, or remove a step that was added before it, and retry the job."
                                 + (ending == null ? "" : " Its replay threw " + ending));
             }
         }
@@ -489,8 +489,12 @@ public final class StepRun {
     }
 
     private void commit() {
+        commit(journal::commit);
+    }
+
+    private void commit(Runnable write) {
         try {
-            journal.commit();
+            write.run();
         } catch (AttemptFailure | Suspension e) {
             throw halt(e);
         }
