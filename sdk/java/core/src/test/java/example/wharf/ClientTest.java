@@ -7,18 +7,21 @@ import static org.assertj.core.api.Assertions.catchThrowableOfType;
 import example.wharf.support.Database;
 import example.wharf.testing.WharfExtension;
 import example.wharf.v1.GetQueueRequest;
+import example.wharf.v1.GetQueueResponse;
 import example.wharf.v1.Package;
 import example.wharf.v1.PackageServiceGrpc;
 import example.wharf.v1.QueueServiceGrpc;
 import example.wharf.v1.WatchRequest;
 import example.wharf.v1.WatchResponse;
 import io.grpc.StatusRuntimeException;
+import io.grpc.stub.StreamObserver;
 import java.io.IOException;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 import java.util.Map;
 import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -26,6 +29,7 @@ import org.junit.jupiter.api.extension.ExtendWith;
 
 @ExtendWith(WharfExtension.class)
 class ClientTest {
+    private static final Duration SOON = Duration.ofMinutes(1);
     private static WharfClient client;
     private final String queue = "q-" + UUID.randomUUID();
 
@@ -122,6 +126,48 @@ class ClientTest {
                             .getQueue())
                     .isEqualTo(queue);
         }
+    }
+
+    @Test
+    void callbacksRunInTheClientsThreadsAndReportItsClosing() {
+        client.ensureQueue(queue);
+        var unary = new Callbacks<GetQueueResponse>();
+        var stream = new Callbacks<WatchResponse>();
+        var late = new Callbacks<GetQueueResponse>();
+        var request = GetQueueRequest.newBuilder().setName(queue).build();
+        WharfClient own = WharfClient.builder()
+                .environment(Map.of())
+                .addr(client.addresses().get(0))
+                .build();
+        try (own) {
+            QueueServiceGrpc.newStub(own.channel()).getQueue(request, unary);
+            PackageServiceGrpc.newStub(own.channel())
+                    .watch(WatchRequest.newBuilder().setQueue(queue).build(), stream);
+            assertThat(unary.thread).succeedsWithin(SOON).asString().startsWith("wharf-call-");
+            assertThat(stream.thread).succeedsWithin(SOON).asString().startsWith("wharf-call-");
+        }
+        QueueServiceGrpc.newStub(own.channel()).getQueue(request, late);
+        assertThat(stream.reason).succeedsWithin(SOON).isEqualTo("CLOSED");
+        assertThat(late.reason).succeedsWithin(SOON).isEqualTo("CLOSED");
+    }
+
+    /** Notes the thread of the first response, and the reason of the error. */
+    private static final class Callbacks<R> implements StreamObserver<R> {
+        final CompletableFuture<String> thread = new CompletableFuture<>();
+        final CompletableFuture<String> reason = new CompletableFuture<>();
+
+        @Override
+        public void onNext(R response) {
+            thread.complete(Thread.currentThread().getName());
+        }
+
+        @Override
+        public void onError(Throwable error) {
+            reason.complete(((WharfException) error.getCause()).reason());
+        }
+
+        @Override
+        public void onCompleted() {}
     }
 
     @Test

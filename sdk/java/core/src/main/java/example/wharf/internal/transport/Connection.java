@@ -173,6 +173,15 @@ public final class Connection implements AutoCloseable {
         }
     }
 
+    /** Runs an application's callback in another thread, or in this one after {@link #close}, so that every call ends. */
+    void callBack(Runnable callback) {
+        try {
+            background.execute(callback);
+        } catch (RejectedExecutionException e) {
+            callback.run();
+        }
+    }
+
     /** Runs a short task outside the monitor. */
     @SuppressWarnings("FutureReturnValueIgnored")
     void later(long delayMs, Runnable task) {

@@ -10,7 +10,6 @@ import io.grpc.Status;
 import io.grpc.Status.Code;
 import io.grpc.StatusRuntimeException;
 import java.util.concurrent.Executor;
-import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
@@ -45,8 +44,8 @@ public final class FailoverChannel extends Channel {
     }
 
     /** A blocking stub waits for tasks of its own executor. */
-    private static Executor executor(CallOptions options) {
-        return options.getExecutor() != null ? options.getExecutor() : ForkJoinPool.commonPool();
+    private Executor executor(CallOptions options) {
+        return options.getExecutor() != null ? options.getExecutor() : connection::callBack;
     }
 
     private final class Unary<Q, R> extends ClientCall<Q, R> {
