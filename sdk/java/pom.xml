@@ -25,7 +25,7 @@
     <assertj.version>3.27.6</assertj.version>
     <slf4j.version>2.0.17</slf4j.version>
     <postgresql.version>42.7.8</postgresql.version>
-    <!-- Tests with this tag need databases or Python, or take long. `check` runs them with the option for a full run. -->
+    <!-- Tests with this tag need databases, Python or Go, or take long. `check` runs them with the option for a full run. -->
     <excludedGroups>full</excludedGroups>
   </properties>
 
@@ -72,9 +72,12 @@
         <version>2.46.1</version>
         <inherited>false</inherited>
         <configuration>
+          <baseDir>${project.basedir}/../..</baseDir>
           <java>
             <includes>
-              <include>*/src/**/*.java</include>
+              <include>sdk/java/*/src/**/*.java</include>
+              <include>benches/sdk/java/src/**/*.java</include>
+              <include>examples/spring-boot/src/**/*.java</include>
             </includes>
             <palantirJavaFormat>
               <version>2.71.0</version>
@@ -86,6 +89,12 @@
   </build>
 
   <profiles>
+    <profile>
+      <id>benchmark</id>
+      <modules>
+        <module>../../benches/sdk/java</module>
+      </modules>
+    </profile>
     <!-- Compiles with Error Prone, and treats warnings as errors. -->
     <profile>
       <id>lint</id>

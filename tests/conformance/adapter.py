@@ -21,6 +21,7 @@ BUILT_IN = {
     "python-asyncio": [sys.executable, ADAPTERS / "python_sdk.py", "asyncio"],
     "typescript": ["node", ADAPTERS / "typescript_sdk.mjs"],
     "go": ["env", "GORACE=halt_on_error=1", ADAPTERS.parents[2] / "target/go-sdk/conformance"],
+    "java": [ADAPTERS.parents[2] / "sdk/java/tools/conformance", "Adapter"],
     "celery": [sys.executable, ADAPTERS / "celery_app.py", "prefork"],
     "celery-threads": [sys.executable, ADAPTERS / "celery_app.py", "threads"],
 }

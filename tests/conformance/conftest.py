@@ -14,6 +14,8 @@ QUICK_SEEDS, FULL_SEEDS = (0, 1, 8), range(90)  # Program 8 has a failure that T
 CORE_MODULES = ("test_core", "test_core_mutants")
 # Celery's pools differ only in when they start a task, and Python's adapters only in how they run programs.
 ONLY_IN = {"celery-threads": "test_leases", "python-asyncio": "test_steps"}
+# CI runs Java's scenarios in that SDK's own stages.
+ONLY_IF_NAMED = ("java",)
 # Without --full, Celery skips the scenarios that test only the connection, which it shares with the Python SDK.
 ONLY_IF_FULL = {
     "celery": ("test_addresses", "test_credentials", "test_handshakes", "test_jwts"),
@@ -41,7 +43,7 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize("worker", option("worker") or (BUILT_IN_WORKERS if option("full") else ["minimal"]))
     if module in CORE_MODULES:
         return
-    default = [name for name in BUILT_IN if ONLY_IN.get(name, module) == module]
+    default = [name for name in BUILT_IN if name not in ONLY_IF_NAMED and ONLY_IN.get(name, module) == module]
     if not option("full"):
         default = [name for name in default if module not in ONLY_IF_FULL.get(name, ())]
     if module == "test_http_life_cycle":  # It runs `wharf work`, which is built on the Rust client.

@@ -16,6 +16,7 @@ APPLICATIONS: dict[str, Sequence[str | Path]] = {
     "python": [sys.executable, HERE / "applications/python_tasks.py"],
     "typescript": ["node", HERE / "applications/typescript_tasks.mjs"],
     "go": ["env", "GORACE=halt_on_error=1", HERE.parents[1] / "target/go-sdk/application"],
+    "java": [HERE.parents[1] / "sdk/java/tools/conformance", "Application"],
 }
 LONG_DRAIN_SECONDS = 300
 

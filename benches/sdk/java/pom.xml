@@ -1,26 +1,26 @@
 <?xml version="1.0" encoding="UTF-8"?>
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>example.wharf</groupId>
-  <artifactId>wharf-compare</artifactId>
-  <version>0</version>
+  <parent>
+    <groupId>example.wharf</groupId>
+    <artifactId>wharf-parent</artifactId>
+    <version>0.4.0</version>
+    <relativePath>../../../sdk/java</relativePath>
+  </parent>
 
-  <properties>
-    <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <maven.compiler.release>17</maven.compiler.release>
-  </properties>
+  <artifactId>wharf-compare</artifactId>
 
   <dependencies>
     <dependency>
       <groupId>example.wharf</groupId>
       <artifactId>wharf</artifactId>
-      <version>0.4.0</version>
+      <version>${project.version}</version>
     </dependency>
     <!-- It starts PostgreSQL. -->
     <dependency>
       <groupId>example.wharf</groupId>
       <artifactId>wharf</artifactId>
-      <version>0.4.0</version>
+      <version>${project.version}</version>
       <type>test-jar</type>
     </dependency>
     <dependency>
@@ -36,7 +36,7 @@
     <dependency>
       <groupId>org.postgresql</groupId>
       <artifactId>postgresql</artifactId>
-      <version>42.7.8</version>
+      <version>${postgresql.version}</version>
     </dependency>
     <dependency>
       <groupId>com.zaxxer</groupId>
@@ -46,24 +46,7 @@
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>
-      <version>2.0.17</version>
+      <version>${slf4j.version}</version>
     </dependency>
   </dependencies>
-
-  <build>
-    <plugins>
-      <plugin>
-        <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.14.1</version>
-      </plugin>
-      <plugin>
-        <artifactId>maven-resources-plugin</artifactId>
-        <version>3.3.1</version>
-      </plugin>
-      <plugin>
-        <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
-      </plugin>
-    </plugins>
-  </build>
 </project>

@@ -1,4 +1,4 @@
-# Sourced by the Java SDK's scripts. Defines `maven`.
+# Sourced by the Java SDK's scripts. Defines `maven` and `build_java`.
 if ! { command -v mvn && command -v javac; } >/dev/null; then
   echo "the Java SDK needs JDK 17 and Maven; on Debian, run: apt-get install default-jdk-headless maven" >&2
   exit 1
@@ -6,8 +6,14 @@ fi
 # A build is too short to gain from the optimizing compiler.
 export MAVEN_OPTS=${MAVEN_OPTS:--XX:TieredStopAtLevel=1 -XX:+UseSerialGC}
 
-# A registry may be busy for a moment. Maven 3.8 and 3.9 have different options for that.
-maven() {
+# Runs Maven in sdk/java. A registry may be busy for a moment, and Maven 3.8 and 3.9 have different options for that.
+maven() (
+  cd "$(dirname "${BASH_SOURCE[0]}")/.."
   mvn --batch-mode --quiet -Dmaven.wagon.http.serviceUnavailableRetryStrategy.class=standard \
     -Dmaven.wagon.http.retryHandler.count=10 -Daether.connector.http.retryHandler.count=10 "$@"
+)
+
+# build_java [MAVEN ARGS]: builds without running the tests, and writes each module's dependencies to target/classpath.
+build_java() {
+  maven -DskipTests package dependency:build-classpath -Dmdep.outputFile=target/classpath "$@"
 }

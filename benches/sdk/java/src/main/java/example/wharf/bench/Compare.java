@@ -11,6 +11,7 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.stream.DoubleStream;
 import java.util.stream.IntStream;
 
 /** Measures no-op jobs per second, and prints a Markdown table. README.md describes the method. */
@@ -25,7 +26,9 @@ public final class Compare {
     public static void main(String[] args) throws Exception {
         Map<String, Integer> options = new HashMap<>(Map.of("--jobs", 50_000, "--runs", 3));
         for (int i = 0; i < args.length; i += 2) {
-            if (i + 1 == args.length || !args[i + 1].matches("[1-9]\\d{0,7}") || options.replace(args[i], Integer.valueOf(args[i + 1])) == null) {
+            if (i + 1 == args.length
+                    || !args[i + 1].matches("[1-9]\\d{0,7}")
+                    || options.replace(args[i], Integer.valueOf(args[i + 1])) == null) {
                 System.err.println("usage: run [--jobs N] [--runs N]");
                 System.exit(2);
             }
@@ -41,15 +44,24 @@ public final class Compare {
                 Rates rates = measure(system.getValue(), round == 0 ? Math.min(jobs, 2 * CHUNK) : jobs);
                 System.err.printf(Locale.ROOT, "round %d, %s: %s%n", round, system.getKey(), rates);
                 if (round > 0) { // Round 0 warms up the JIT compiler.
-                    results.computeIfAbsent(system.getKey(), name -> new ArrayList<>()).add(rates);
+                    results.computeIfAbsent(system.getKey(), name -> new ArrayList<>())
+                            .add(rates);
                 }
             }
         }
-        System.out.println("| System | Submitted per second | Completed per second | Wharf's ratio, completed |\n|---|---|---|---|");
-        results.forEach((name, runs) -> System.out.printf("| %s | %s | %s | %s |%n", name,
+        System.out.println(
+                "| System | Submitted per second | Completed per second | Wharf's ratio, completed |\n|---|---|---|---|");
+        results.forEach((name, runs) -> System.out.printf(
+                "| %s | %s | %s | %s |%n",
+                name,
                 summary("%,.0f", runs.stream().mapToDouble(Rates::submit)),
                 summary("%,.0f", runs.stream().mapToDouble(Rates::work)),
-                summary("%.1f", IntStream.range(0, runs.size()).mapToDouble(run -> results.get("Wharf").get(run).work() / runs.get(run).work()))));
+                summary(
+                        "%.1f",
+                        IntStream.range(0, runs.size())
+                                .mapToDouble(
+                                        run -> results.get("Wharf").get(run).work()
+                                                / runs.get(run).work()))));
         System.exit(0);
     }
 
@@ -83,8 +95,13 @@ public final class Compare {
     }
 
     /** Returns the median and the range. */
-    private static String summary(String format, java.util.stream.DoubleStream values) {
+    private static String summary(String format, DoubleStream values) {
         double[] sorted = values.sorted().toArray();
-        return String.format(Locale.ROOT, format + " (" + format + " to " + format + ")", sorted[sorted.length / 2], sorted[0], sorted[sorted.length - 1]);
+        return String.format(
+                Locale.ROOT,
+                format + " (" + format + " to " + format + ")",
+                sorted[sorted.length / 2],
+                sorted[0],
+                sorted[sorted.length - 1]);
     }
 }

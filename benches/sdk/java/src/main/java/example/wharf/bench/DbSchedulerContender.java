@@ -26,12 +26,17 @@ final class DbSchedulerContender implements Contender {
 
     private final Postgres postgres = new Postgres();
     private volatile Runnable handler;
-    private final OneTimeTask<Integer> task = Tasks.oneTime("noop", Integer.class).execute((instance, context) -> handler.run());
+    private final OneTimeTask<Integer> task =
+            Tasks.oneTime("noop", Integer.class).execute((instance, context) -> handler.run());
     private final Scheduler scheduler;
 
     DbSchedulerContender() throws Exception {
         postgres.server.query(SCHEMA);
-        scheduler = Scheduler.create(postgres.pool, task).threads(Compare.THREADS).pollUsingLockAndFetch(1.0, 4.0).pollingInterval(Duration.ofMillis(100)).build();
+        scheduler = Scheduler.create(postgres.pool, task)
+                .threads(Compare.THREADS)
+                .pollUsingLockAndFetch(1.0, 4.0)
+                .pollingInterval(Duration.ofMillis(100))
+                .build();
     }
 
     @Override

@@ -35,8 +35,14 @@ public final class JobRunrContender implements Contender {
     private final JobRequestScheduler scheduler;
 
     JobRunrContender() throws Exception {
-        var server = BackgroundJobServerConfiguration.usingStandardBackgroundJobServerConfiguration().andWorkerCount(Compare.THREADS).andPollIntervalInSeconds(POLL_SECONDS);
-        scheduler = JobRunr.configure().useStorageProvider(SqlStorageProviderFactory.using(postgres.pool)).useBackgroundJobServer(server, false).initialize().getJobRequestScheduler();
+        var server = BackgroundJobServerConfiguration.usingStandardBackgroundJobServerConfiguration()
+                .andWorkerCount(Compare.THREADS)
+                .andPollIntervalInSeconds(POLL_SECONDS);
+        scheduler = JobRunr.configure()
+                .useStorageProvider(SqlStorageProviderFactory.using(postgres.pool))
+                .useBackgroundJobServer(server, false)
+                .initialize()
+                .getJobRequestScheduler();
     }
 
     @Override

@@ -16,17 +16,27 @@ final class WharfContender implements Contender {
 
     @Override
     public void submit(int first, int end) {
-        node.client().submitAll(IntStream.range(first, end).mapToObj(number -> NewJob.of("jobs", new Noop(number))).toList());
+        node.client()
+                .submitAll(IntStream.range(first, end)
+                        .mapToObj(number -> NewJob.of("jobs", new Noop(number)))
+                        .toList());
     }
 
     @Override
     public void startWorker(Runnable onJob) {
-        worker = node.client().newWorker().concurrency(Compare.THREADS).consume("jobs", Noop.class, (job, context) -> onJob.run()).start();
+        worker = node.client()
+                .newWorker()
+                .concurrency(Compare.THREADS)
+                .consume("jobs", Noop.class, (job, context) -> onJob.run())
+                .start();
     }
 
     @Override
     public boolean isDone() {
-        QueueStats stats = QueueServiceGrpc.newBlockingStub(node.client().channel()).getQueue(GetQueueRequest.newBuilder().setName("jobs").build()).getQueue().getStats();
+        QueueStats stats = QueueServiceGrpc.newBlockingStub(node.client().channel())
+                .getQueue(GetQueueRequest.newBuilder().setName("jobs").build())
+                .getQueue()
+                .getStats();
         return stats.getReady() + stats.getLeased() == 0;
     }
 

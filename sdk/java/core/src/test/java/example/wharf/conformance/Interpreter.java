@@ -26,8 +26,8 @@ record Interpreter(JsonNode job, JobContext context) {
     private static final Map<String, CompletableFuture<Boolean>> FUNCTIONS = new ConcurrentHashMap<>();
 
     static Object interpret(JsonNode job, JobContext context) {
-        boolean deployed =
-                job.hasNonNull("deploy") && Files.exists(Path.of(job.at("/deploy/gate").asText()));
+        boolean deployed = job.hasNonNull("deploy")
+                && Files.exists(Path.of(job.at("/deploy/gate").asText()));
         return new Interpreter(job, context).evaluate(job.at(deployed ? "/deploy/program" : "/program"));
     }
 

@@ -3,7 +3,7 @@ package example.wharf.outbox;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import example.wharf.support.Database;
-import example.wharf.support.Python;
+import example.wharf.support.Peer;
 import java.util.List;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
@@ -25,7 +25,8 @@ class PostgresqlOutboxTest extends OutboxCases {
     @Test
     void pythonAndJavaRelayEachOthersRows() throws Exception {
         commit(outbox, List.of(job("java")));
-        assertThat(Python.run(node, "relay_and_enqueue", database.url(), queue)).isEqualTo("1");
+        assertThat(Peer.PYTHON.run(node, "relay_and_enqueue", database.url(), queue))
+                .isEqualTo("1");
         assertThat(outbox.flush(source)).isEqualTo(2);
         assertThat(submitted()).containsExactly("java", "named", "plain");
         assertThat(rows("error IS NULL")).containsExactly("foreign");
