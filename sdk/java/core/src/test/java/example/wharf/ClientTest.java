@@ -6,6 +6,9 @@ import static org.assertj.core.api.Assertions.catchThrowableOfType;
 
 import example.wharf.support.Database;
 import example.wharf.testing.WharfExtension;
+import example.wharf.testing.WharfNode;
+import example.wharf.v1.AuthServiceGrpc;
+import example.wharf.v1.GetAuthRequest;
 import example.wharf.v1.GetQueueRequest;
 import example.wharf.v1.GetQueueResponse;
 import example.wharf.v1.Package;
@@ -13,9 +16,11 @@ import example.wharf.v1.PackageServiceGrpc;
 import example.wharf.v1.QueueServiceGrpc;
 import example.wharf.v1.WatchRequest;
 import example.wharf.v1.WatchResponse;
+import io.grpc.Status.Code;
 import io.grpc.StatusRuntimeException;
 import io.grpc.stub.StreamObserver;
 import java.io.IOException;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
@@ -26,6 +31,7 @@ import java.util.stream.Stream;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.api.io.TempDir;
 
 @ExtendWith(WharfExtension.class)
 class ClientTest {
@@ -168,6 +174,33 @@ class ClientTest {
 
         @Override
         public void onCompleted() {}
+    }
+
+    @Test
+    void aClientCertificateNamesThePrincipal(WharfNode shared, @TempDir Path tls) {
+        shared.run("tls", "init", "--dir=" + tls, "localhost");
+        shared.run("tls", "issue", "--dir=" + tls, "--client=billing");
+        try (WharfNode node = WharfNode.start("--tls-dir=" + tls.resolve("node-1"), "--tls-mode=accept")) {
+            node.run("token", "create", "billing", "--certificate-only", "--allow=submit:invoices");
+            node.run("auth", "enable");
+            var builder = WharfClient.builder()
+                    .environment(Map.of())
+                    .addr(node.addr())
+                    .ca(tls.resolve("ca.crt"));
+            var request = GetAuthRequest.getDefaultInstance();
+            try (WharfClient anonymous = builder.build()) {
+                assertThat(catchThrowableOfType(WharfException.class, () -> anonymous.submit("invoices", null))
+                                .code())
+                        .isEqualTo(Code.UNAUTHENTICATED);
+            }
+            builder.clientCertificate(tls.resolve("client-billing/tls.crt"), tls.resolve("client-billing/tls.key"));
+            try (WharfClient billing = builder.build()) {
+                assertThat(AuthServiceGrpc.newBlockingStub(billing.channel())
+                                .getAuth(request)
+                                .getPrincipal())
+                        .isEqualTo("billing");
+            }
+        }
     }
 
     @Test

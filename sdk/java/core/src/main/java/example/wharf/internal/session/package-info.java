@@ -1,5 +1,5 @@
 /**
- * One worker session, as docs/reference/worker-protocol.md specifies it.
+ * One worker session, as docs/reference/worker-stream.md specifies it.
  *
  * <p>One thread owns the session's state. The stream, the handlers and the unary calls post tasks to it. A delivery
  * becomes a lease, waits for a free slot, runs in a thread of the pool, and gets an outcome. After each burst of events,
