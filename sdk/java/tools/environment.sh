@@ -9,7 +9,9 @@ export MAVEN_OPTS=${MAVEN_OPTS:--XX:TieredStopAtLevel=1 -XX:+UseSerialGC}
 # Runs Maven in sdk/java. A registry may be busy for a moment, and Maven 3.8 and 3.9 have different options for that.
 maven() (
   cd "$(dirname "${BASH_SOURCE[0]}")/.."
-  mvn --batch-mode --quiet -Dmaven.wagon.http.serviceUnavailableRetryStrategy.class=standard \
+  # --quiet would hide the warnings that fail the build.
+  mvn --batch-mode -Dorg.slf4j.simpleLogger.defaultLogLevel=warn \
+    -Dmaven.wagon.http.serviceUnavailableRetryStrategy.class=standard \
     -Dmaven.wagon.http.retryHandler.count=10 -Daether.connector.http.retryHandler.count=10 "$@"
 )
 
