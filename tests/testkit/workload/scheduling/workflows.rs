@@ -1,4 +1,4 @@
-//! Jobs that race, receive messages, are cancelled gracefully, are rolled back and are repaired.
+//! Jobs that race, receive messages, are cancelled gracefully, are rolled back, are repaired and are woken after a deploy.
 //!
 //! One task per job plays its operator. The cluster's wall clock can jump or stand still after a clock fault, so no job relies on
 //! a timer: the operator ends every sleep and backoff that it finds.
@@ -36,7 +36,8 @@ const SAGA: &str = "saga";
 const REPAIRED: &str = "repaired";
 const UNREAD: &str = "unread";
 const ORDER: &str = "order";
-const KINDS: [&str; 6] = [ENTITY, RACE, SAGA, ORDER, REPAIRED, UNREAD];
+const REDEPLOYED: &str = "redeployed";
+const KINDS: [&str; 7] = [ENTITY, RACE, SAGA, ORDER, REPAIRED, UNREAD, REDEPLOYED];
 
 /// The maps are keyed by the idempotency key of a step.
 struct Workflows {
@@ -49,6 +50,8 @@ struct Workflows {
     undone_from: Mutex<BTreeMap<String, u64>>,
     /// The jobs that were found DEAD because of an unread message.
     unread: Mutex<BTreeSet<String>>,
+    /// The jobs for which the handler's new code is deployed.
+    deployed: Mutex<BTreeSet<String>>,
 }
 
 pub async fn run(shared: Scheduling, mut rng: Rng) -> Result<()> {
@@ -60,6 +63,7 @@ pub async fn run(shared: Scheduling, mut rng: Rng) -> Result<()> {
         fences: Mutex::default(),
         undone_from: Mutex::default(),
         unread: Mutex::default(),
+        deployed: Mutex::default(),
     });
     let (mut worker, mut jobs) = (JoinSet::new(), JoinSet::new());
     worker.spawn(workflows.clone().work());
@@ -102,6 +106,7 @@ impl Workflows {
             SAGA => self.saga(&delivery).await,
             ORDER => self.order(&delivery).await,
             REPAIRED => self.repaired(&delivery).await,
+            REDEPLOYED => self.redeployed(&delivery).await,
             UNREAD => read_one(&delivery).await,
             _ => pause(&delivery, 0).await,
         }
@@ -197,6 +202,15 @@ impl Workflows {
         let ship = delivery.call("ship", job(JOBS, "").with_kind(UNSERVED_KIND));
         delivery.first([delivery.wait_signal("go", None).map_ok(drop).boxed(), ship.map_ok(drop).boxed()]).await?;
         Err(Failure::roll_back("cannot ship"))
+    }
+
+    /// The old code waits for a signal that nobody sends, and the new code does not. Only a wake makes the new code run.
+    async fn redeployed(&self, delivery: &Delivery) -> Result<(), Failure> {
+        self.act(delivery, STEP_ONCE, "prepare", String::new()).await?;
+        if self.deployed.lock().contains(&delivery.id) {
+            return Ok(());
+        }
+        delivery.wait_signal("never", None).await.map(drop)
     }
 
     /// Dies of its first quote, and completes with any other.
@@ -298,7 +312,15 @@ impl Workflows {
                 self.expect(REPAIR, id, "forgotten steps", client.retry_from_step(JOBS, id, "quote").await?, 2);
             }
             State::Dead => drop(client.retry_package(JOBS, id, Some(package.revision)).await?),
+            _ if package.suspended && package.kind == REDEPLOYED => {
+                self.deployed.lock().insert(id.to_owned());
+                client.wake(JOBS, id).await?;
+            }
             _ if package.suspended => {
+                // A job whose code has not changed must replay, and wait for the same things again.
+                if package.revision % 4 == 0 {
+                    client.wake(JOBS, id).await?;
+                }
                 for step in client.steps(JOBS, id).await?.steps {
                     if step.status() == Status::Pending && matches!(step.r#type(), Type::Sleep | Type::Run) {
                         client.end_sleep(JOBS, id, &step.name).await?;
