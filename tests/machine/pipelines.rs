@@ -408,6 +408,10 @@ fn one_large_claim_does_not_limit_the_backlog_once_the_quota_has_drained() {
     let packages = vec![NewPackage { expiry, ..named("a/in", "urgent", 1).remove(0) }];
     producer.apply(Op::Submit(Submit { packages, atomic: true }));
     assert_eq!(producer.held.keys().collect::<Vec<_>>(), ["urgent0"]);
+    assert_eq!(
+        ["large0", "small0"].map(|id| producer.harness.machine.is_parked_before_start("a/in", id)),
+        [false, true]
+    );
 
     producer.apply(Op::Purge(Purge { queue: "b/work".into(), ..Default::default() }));
     producer.complete("a/in", "large0", Vec::new());

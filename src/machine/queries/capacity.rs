@@ -63,6 +63,11 @@ impl Machine {
         Some(self.shortage(&self.stored(queue, id)?.claim()?.awaited()?.bound))
     }
 
+    /// Whether a package is parked only because another one of its queue and kind is.
+    pub fn is_parked_before_start(&self, queue: &str, id: &str) -> bool {
+        self.stored(queue, id).and_then(Package::claim).is_some_and(|claim| claim.is_presumed)
+    }
+
     /// The reply queue of a finished package, if there is no such queue.
     pub fn missing_reply_queue(&self, queue: &str, id: &str) -> Option<QueueName> {
         let target = self.stored(queue, id).filter(|package| package.phase.is_finished())?.body.reply_to()?;

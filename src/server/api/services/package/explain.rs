@@ -87,8 +87,13 @@ fn explain_record(machine: &Machine, core: &Core, call: &Call, queue: &str, id: 
     let (state, run) = (explained.state, package.run.as_ref());
     let parked = machine.shortage_of(queue, id).filter(|_| state == State::Scheduled).map(|shortage| {
         let why = shortages::describe(&shortage, &|name| call.grant().allows(Action::Read, name));
-        let (why, remedy) =
-            (format!("it is parked, and will run again: {why}"), shortages::remedy(&shortage).to_owned());
+        let remedy = shortages::remedy(&shortage);
+        let (why, remedy) = if machine.is_parked_before_start(queue, id) {
+            let remedy = format!("{remedy}. Packages that need no space there keep running if they have another kind");
+            (format!("it is parked behind another package of its queue and kind: {why}"), remedy)
+        } else {
+            (format!("it is parked, and will run again: {why}"), remedy.to_owned())
+        };
         vec![v1::Reason { code: Code::Suspended.into(), why, remedy }]
     });
     let specific = parked.or_else(|| match state {
