@@ -281,6 +281,8 @@ pub const HISTORY_GAPS: usize = 100;
 pub const HISTORY_JOBS: usize = 64;
 /// Open leases whose start time the history tracks. Further ones are recorded without a start time.
 pub const HISTORY_LEASES: usize = 200_000;
+/// Purged packages that never ran and get their own history rows, per queue and minute. The rest share one.
+pub const HISTORY_PURGED_ROWS: u64 = 10_000;
 /// Minimum time between two flushes of the history.
 pub const HISTORY_FLUSH_MS: u64 = 1_000;
 /// The history saves its position this often if it has nothing else to write.
@@ -536,9 +538,9 @@ pub const PEER_KEEPALIVE_TIMEOUT_MS: u64 = 3_000;
 /// The replication stream is closed if an append is not answered within this time.
 pub const PEER_APPEND_TIMEOUT_MS: u64 = 5_000;
 /// The longest delay of a commit notification. If entries follow each other faster, the next ones carry it.
-pub const PEER_NOTICE_MS: u64 = 3;
+pub const PEER_NOTICE_MS: u64 = 10;
 /// Lazy replication: small entries for a follower that the quorum does not need wait up to this time and size.
-pub const LAZY_HOLD_MS: u64 = 8;
+pub const LAZY_HOLD_MS: u64 = 20;
 pub const LAZY_HOLD_BYTES: usize = 32 << 10;
 /// An entry that is not committed within the first time is sent at once, and lazy replication pauses for the second.
 pub const LAZY_HEDGE_MS: u64 = 2;

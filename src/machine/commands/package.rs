@@ -174,7 +174,7 @@ impl Machine {
             Action::RunNow => self.run_now(slot),
             Action::Cancel => self.cancel(slot, CANCELLED, &op.reason),
             Action::Purge if op.by_id => return self.purge_by_id(slot),
-            Action::Purge => self.end_and_remove(slot, true),
+            Action::Purge => self.purge(slot, true),
             Action::Unspecified => {}
         }
         Ok(())

@@ -201,7 +201,7 @@ impl Machine {
             SweepKind::Purge { phases } => {
                 let selected = *phases & (1 << package.phase as u32) != 0 || mutant::is(Mutant::PurgeAnything);
                 if selected {
-                    self.end_and_remove(slot, true);
+                    self.purge(slot, true);
                 }
                 selected
             }
@@ -210,10 +210,10 @@ impl Machine {
                     let lease = self.lease_ref(slot);
                     let session = self.detach_lease(slot);
                     self.revoke(session, vec![lease], "the queue was deleted");
-                    self.end_and_remove(slot, false);
+                    self.purge(slot, false);
                     self.after_release(session);
                 } else {
-                    self.end_and_remove(slot, false);
+                    self.purge(slot, false);
                 }
                 true
             }

@@ -259,7 +259,7 @@ impl Machine {
         }
         let slot = self.state.packages.vacant();
         self.index.add(slot, &package, id_hash);
-        self.pending.changes.record((&package, &target.settings, now), None, None, None);
+        self.pending.changes.record((&package, &target.settings, now), None, None, None, false);
         self.state.packages.insert(package);
         target.submitted += 1;
         if self.may_share_job(self.state.packages.at(slot), id_hash) {

@@ -57,6 +57,7 @@ impl Machine {
             Some(Phase::Ready),
             self.index.holder(number),
             None,
+            false,
         );
     }
 

@@ -188,6 +188,14 @@ impl Machine {
         self.remove(slot, keep_tombstone);
     }
 
+    /// Like [`Machine::end_and_remove`], for one of many packages. History may give those that never ran one record together.
+    pub(crate) fn purge(&mut self, slot: Slot, keep_tombstone: bool) {
+        let package = self.state.packages.at(slot);
+        self.pending.purged = (package.fence.0 == 0 && !package.phase.is_finished()).then_some(slot);
+        self.end_and_remove(slot, keep_tombstone);
+        self.pending.purged = None;
+    }
+
     /// Like [`Machine::end_and_remove`], for a package that was named by its id. If it is DEAD, it ends as CANCELLED.
     pub(crate) fn discard(&mut self, slot: Slot) {
         self.end_job_of_letter(slot, Phase::Cancelled);

@@ -45,7 +45,8 @@ impl Machine {
         }
         self.pending.work += 1;
         let settings = &self.state.queues.at(queue).settings;
-        self.pending.changes.record((package, settings, now), Some(from), self.index.holder(holder), end);
+        let is_purged = self.pending.purged == Some(slot);
+        self.pending.changes.record((package, settings, now), Some(from), self.index.holder(holder), end, is_purged);
     }
 
     /// Expires packages that were already overdue when they were stored. See [`Machine::insert`].

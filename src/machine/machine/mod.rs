@@ -72,6 +72,8 @@ pub(crate) struct Pending {
     pub parent: Option<Slot>,
     /// While a debounced package is replaced, its reply is put off until the end of the command.
     pub is_replacing: bool,
+    /// The package that is being purged, if it never ran.
+    pub purged: Option<Slot>,
     /// Packages of this command whose unique key was held, with the holder.
     pub duplicates: BTreeMap<(QueueNo, PackageId), PackageId>,
     pub replies: Vec<Package>,

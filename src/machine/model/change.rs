@@ -32,6 +32,8 @@ pub struct Change<'a> {
     pub lease_end: Option<LeaseEnd>,
     /// The queue's `history` setting.
     pub history: u32,
+    /// A purge, or the deletion of its queue, has cancelled a package that never ran.
+    pub is_purged: bool,
     pub profile: &'a Profile,
     pub id: &'a PackageId,
     pub create: Wall,
@@ -176,6 +178,7 @@ impl ChangeList {
         from: Option<Phase>,
         holder: Option<&Arc<Holder>>,
         lease_end: Option<LeaseEnd>,
+        is_purged: bool,
     ) {
         let body = &package.body;
         let last_worker = package.extra.as_ref().filter(|_| holder.is_none()).and_then(|extra| extra.worker.clone());
@@ -192,6 +195,7 @@ impl ChangeList {
             to: package.phase,
             lease_end,
             history: settings.history,
+            is_purged,
             priority: body.priority().map_or(settings.default_priority, u32::from),
             max_attempts: body.max_attempts().unwrap_or(settings.max_attempts),
             attempts: package.attempts,

@@ -8,6 +8,7 @@
 //! are counted and stored as a gap. No failure here stops the node: a corrupt store is set aside and replaced by an empty one.
 
 mod lease_starts;
+mod purges;
 mod recorder;
 mod runner;
 

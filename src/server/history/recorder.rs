@@ -13,6 +13,7 @@ use wharf_machine::view::FailureView;
 use wharf_storage::history::{Attempt, Failure, Finished, Row};
 
 use super::lease_starts::LeaseStarts;
+use super::purges::Purges;
 use super::runner::Job;
 use crate::raft::changes::{Changes, Compacted, Reader};
 
@@ -25,7 +26,7 @@ const FAILURES: u32 = 2;
 
 /// Records until `stop`, and then flushes.
 pub async fn run(changes: Arc<Changes>, jobs: mpsc::Sender<Job>, stop: CancellationToken) {
-    let recorder = Recorder { jobs, lease_starts: LeaseStarts::default(), written: 0 };
+    let recorder = Recorder { jobs, lease_starts: LeaseStarts::default(), purges: Purges::default(), written: 0 };
     // An error means that recording cannot continue.
     let _ = recorder.run(changes, stop).await;
 }
@@ -35,6 +36,7 @@ struct Stopped;
 struct Recorder {
     jobs: mpsc::Sender<Job>,
     lease_starts: LeaseStarts,
+    purges: Purges,
     /// The last revision sent to the store.
     written: u64,
 }
@@ -119,9 +121,10 @@ impl Recorder {
             for (revision, selection) in kept.drain(..) {
                 let change = batch.find(|change| change.revision == revision).expect("it is in this batch");
                 rows.extend(selection.attempt.then(|| attempt(change, selection.begin_ms)));
-                rows.extend(selection.end.then(|| finished(change)));
+                rows.extend(selection.end.then(|| Row::Finished(Box::new(finished(change)))));
             }
         }
+        rows.extend(self.purges.take_rows());
         rows
     }
 
@@ -131,7 +134,7 @@ impl Recorder {
         let leased = change.from == Some(State::Leased);
         // Do this even if history is off for the queue, since it may have been on when the lease began.
         let begin_ms = if leased { self.lease_starts.remove(&change.fence.0) } else { None };
-        if change.history == NONE {
+        if change.history == NONE || (change.is_purged && self.purges.summarize(change, || finished(*change))) {
             return None;
         }
         if change.to == State::Leased {
@@ -175,11 +178,11 @@ fn attempt(change: Change<'_>, begin_ms: Option<u64>) -> Row {
     }))
 }
 
-fn finished(change: Change<'_>) -> Row {
+fn finished(change: Change<'_>) -> Finished {
     let profile = change.profile;
     let carried = change.carried.cloned().unwrap_or_default();
     let kept = carried.result.len() <= limits::HISTORY_RESULT_BYTES;
-    Row::Finished(Box::new(Finished {
+    Finished {
         queue: change.queue().as_str().to_owned(),
         id: change.id.to_string(),
         kind: profile.kind().to_string(),
@@ -202,7 +205,7 @@ fn finished(change: Change<'_>) -> Row {
         result_left_out: !kept,
         moved_to: text(carried.moved_to.as_ref()),
         failure: change.failure().map(failure),
-    }))
+    }
 }
 
 fn failure(view: &FailureView) -> Failure {

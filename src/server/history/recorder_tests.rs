@@ -38,6 +38,7 @@ fn change(history: u32, revision: u64, from: Option<State>, to: State) -> Change
         to,
         lease_end: None,
         history,
+        is_purged: false,
         profile: profile("q"),
         id: leak("a".into()),
         create: Wall(1),
@@ -55,7 +56,7 @@ fn change(history: u32, revision: u64, from: Option<State>, to: State) -> Change
 
 fn recorder() -> (Recorder, mpsc::Receiver<Job>) {
     let (jobs, receiver) = mpsc::channel(1);
-    (Recorder { jobs, lease_starts: LeaseStarts::default(), written: 0 }, receiver)
+    (Recorder { jobs, lease_starts: LeaseStarts::default(), purges: Purges::default(), written: 0 }, receiver)
 }
 
 fn rows(recorder: &mut Recorder, change: &Change<'_>) -> Vec<Row> {
@@ -66,6 +67,30 @@ fn failed() -> Option<&'static Arc<Carried>> {
     let (message, code, worker) = ("no".into(), "".into(), "w".into());
     let failure = Some(Arc::new(FailureView { cause: Cause::Failed, message, code, time: Wall(1), worker }));
     carried(Carried { failure, ..Carried::default() })
+}
+
+#[test]
+fn a_large_purge_ends_in_one_row_that_counts_the_rest() {
+    const OWN_ROWS: u64 = limits::HISTORY_PURGED_ROWS;
+    let (mut recorder, cancelled) = (recorder().0, change(FAILURES, 0, Some(State::Ready), State::Cancelled));
+    let mut purge = |first: u64, count: u64, change: Change<'static>| -> Vec<(u64, String)> {
+        let changes = (first..first + count).map(|revision| Change { revision: Revision(revision), ..change });
+        let rows = recorder.rows(std::iter::once(changes)).into_iter().map(|row| match row {
+            Row::Finished(row) => (row.revision, row.failure.map(|failure| failure.message).unwrap_or_default()),
+            other => panic!("{other:?}"),
+        });
+        rows.collect()
+    };
+    let purged = Change { is_purged: true, ..cancelled };
+    let summary = |count| [(OWN_ROWS + 1, format!("this record stands for {count} purged packages that never ran"))];
+    assert_eq!(purge(1, OWN_ROWS, purged).len() as u64, OWN_ROWS);
+    assert_eq!(purge(OWN_ROWS + 1, 5, purged), summary(5));
+    assert_eq!(purge(OWN_ROWS + 6, 2, purged), summary(7));
+
+    let own_row = |revision| [(revision, String::new())];
+    assert_eq!(purge(20_000, 1, cancelled), own_row(20_000));
+    assert_eq!(purge(20_001, 1, Change { profile: profile("other"), ..purged }), own_row(20_001));
+    assert_eq!(purge(20_002, 1, Change { time: Wall(60_000), ..purged }), own_row(20_002));
 }
 
 #[test]

@@ -65,6 +65,7 @@ struct Common {
     /// The size of the profile's options.
     options_bytes: u32,
     history: u32,
+    is_purged: bool,
     priority: u32,
     max_attempts: u32,
     create: Wall,
@@ -74,17 +75,27 @@ struct Common {
 
 impl Common {
     fn of(change: &Change<'_>) -> Self {
-        let &Change { profile, history, priority, max_attempts, create, time, until, .. } = change;
+        let &Change { profile, history, is_purged, priority, max_attempts, create, time, until, .. } = change;
         let options_bytes = profile.bytes() as u32;
-        Self { profile: profile.clone(), options_bytes, history, priority, max_attempts, create, time, until }
+        Self {
+            profile: profile.clone(),
+            options_bytes,
+            history,
+            is_purged,
+            priority,
+            max_attempts,
+            create,
+            time,
+            until,
+        }
     }
 
     #[inline]
     fn is_of(&self, change: &Change<'_>) -> bool {
-        let Self { profile, options_bytes: _, history, priority, max_attempts, create, time, until } = self;
+        let Self { profile, options_bytes: _, history, is_purged, priority, max_attempts, create, time, until } = self;
         profile.is(change.profile)
             && (*history, *priority, *max_attempts) == (change.history, change.priority, change.max_attempts)
-            && (*create, *time, *until) == (change.create, change.time, change.until)
+            && (*create, *time, *until, *is_purged) == (change.create, change.time, change.until, change.is_purged)
     }
 }
 
@@ -175,6 +186,7 @@ impl ChangeList {
             to: row.to,
             lease_end: row.lease_end,
             history: common.history,
+            is_purged: common.is_purged,
             profile: &common.profile,
             id: &row.id,
             create: common.create,
@@ -247,6 +259,7 @@ mod tests {
             Change {
                 revision: Revision((1 << 48) + 2 * step),
                 from: odd(0).then_some(Phase::Ready),
+                is_purged: odd(20),
                 to: if odd(1) { Phase::Dead } else { Phase::Leased },
                 lease_end: LeaseEnd::free(Cause::Released).filter(|_| odd(2)),
                 history: odd(3).into(),

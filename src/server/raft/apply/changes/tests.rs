@@ -32,6 +32,7 @@ fn change(queue: &str, revision: u64) -> Change<'static> {
         to: State::Ready,
         lease_end: None,
         history: 0,
+        is_purged: false,
         profile: profile(queue),
         id: leak((&*format!("p{revision}")).into()),
         create: Wall(0),
