@@ -1,13 +1,13 @@
 //! Drops redundant commit notices from an append stream.
 //!
 //! openraft reports every commit to every follower: with the next entries if there are any, and otherwise in an empty append, a
-//! *notice*. Under a steady load, notices and their responses would be a third of all peer messages. So while entries follow each
-//! other closely, a notice is delayed, and dropped if the next append arrives in time.
+//! *notice*. Notices and their responses would be up to half of all peer messages, and matter only to a client that watches or
+//! waits on the follower. So while it has no such client, a notice is delayed, and dropped if the next append arrives in time.
 //!
-//! Invariants: only notices are delayed, for at most [`limits::PEER_NOTICE_MS`], and never while entries are infrequent. Dropping
-//! one is safe, because openraft tracks responses by their matched log id, and any later append carries the same commit index or
-//! a higher one.
+//! Invariants: only notices are delayed, for at most [`limits::PEER_NOTICE_MS`]. Dropping one is safe, because openraft tracks
+//! responses by their matched log id, and any later append carries the same commit index or a higher one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
@@ -17,6 +17,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, timeout_at};
 use wharf_base::types::limits;
 
+use super::lazy_replication::Follower;
 use crate::raft::common::TypeConfig;
 
 pub type Append = AppendEntriesRequest<TypeConfig>;
@@ -24,8 +25,11 @@ pub type Append = AppendEntriesRequest<TypeConfig>;
 const HELD_FOR: Duration = Duration::from_millis(limits::PEER_NOTICE_MS);
 
 /// Returns `input` without the notices that a later append supersedes.
-pub fn drop_redundant(input: impl Stream<Item = Append> + Unpin) -> impl Stream<Item = Append> {
-    let filter = NoticeFilter { input: input.fuse(), matched: None, entries_at: None, busy: false };
+pub fn drop_redundant(
+    input: impl Stream<Item = Append> + Unpin,
+    follower: Arc<Follower>,
+) -> impl Stream<Item = Append> {
+    let filter = NoticeFilter { input: input.fuse(), matched: None, follower };
     futures::stream::unfold(filter, |mut filter| async move { Some((filter.next().await?, filter)) })
 }
 
@@ -38,10 +42,7 @@ struct NoticeFilter<S> {
     input: Fuse<S>,
     /// The last log id that was sent to the follower.
     matched: Option<LogIdOf<TypeConfig>>,
-    /// When entries were last sent.
-    entries_at: Option<Instant>,
-    /// Whether those entries closely followed the previous ones.
-    busy: bool,
+    follower: Arc<Follower>,
 }
 
 impl<S: Stream<Item = Append> + Unpin> NoticeFilter<S> {
@@ -55,22 +56,14 @@ impl<S: Stream<Item = Append> + Unpin> NoticeFilter<S> {
                 Ok(None) | Err(_) => break,
             }
         }
-        self.note(&append);
+        self.matched = reach(&append);
         Some(append)
     }
 
-    /// Whether this is a notice that the next entries will probably supersede. An empty append at another position is a probe.
+    /// Whether this is a notice that nobody waits for. An empty append at another position is a probe.
     fn is_redundant(&self, append: &Append) -> bool {
-        self.busy && append.entries.is_empty() && self.matched.is_some() && append.prev_log_id == self.matched
-    }
-
-    fn note(&mut self, append: &Append) {
-        self.matched = reach(append);
-        if !append.entries.is_empty() {
-            let now = Instant::now();
-            self.busy = self.entries_at.is_some_and(|at| now - at < HELD_FOR);
-            self.entries_at = Some(now);
-        }
+        let is_notice = append.entries.is_empty() && self.matched.is_some() && append.prev_log_id == self.matched;
+        is_notice && self.follower.is_patient()
     }
 }
 
@@ -100,6 +93,12 @@ mod tests {
 
     /// Passes each append through the filter after its pause in milliseconds.
     async fn through(appends: Vec<(u64, Append)>) -> Vec<Seen> {
+        through_to(appends, true).await
+    }
+
+    async fn through_to(appends: Vec<(u64, Append)>, is_patient: bool) -> Vec<Seen> {
+        let follower = Arc::new(Follower::default());
+        follower.answered(0, is_patient);
         let (send, receive) = mpsc::channel(1);
         let begin = Instant::now();
         tokio::spawn(async move {
@@ -115,7 +114,7 @@ mod tests {
             let at = begin.elapsed().as_millis() as u64;
             (index(append.prev_log_id), append.entries.len(), index(append.leader_commit), at)
         };
-        drop_redundant(input.boxed()).map(seen).collect().await
+        drop_redundant(input.boxed(), follower).map(seen).collect().await
     }
 
     #[tokio::test(start_paused = true)]
@@ -139,9 +138,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn probes_final_notices_and_notices_under_light_load_are_not_delayed() {
-        let rare = vec![(0, append(0, 1, 0)), (20, append(1, 1, 1)), (1, append(2, 0, 2))];
-        assert_eq!(through(rare).await, [(0, 1, 0, 0), (1, 1, 1, 20), (2, 0, 2, 21)]);
+    async fn probes_final_notices_and_notices_for_a_watched_follower_are_not_delayed() {
+        let watched = vec![(0, append(0, 1, 0)), (1, append(1, 0, 1)), (1, append(1, 1, 1))];
+        assert_eq!(through_to(watched, false).await, [(0, 1, 0, 0), (1, 0, 1, 1), (1, 1, 1, 2)]);
         let probe = vec![(0, append(0, 1, 0)), (1, append(1, 1, 1)), (0, append(1, 0, 2)), (50, append(1, 0, 2))];
         assert_eq!(through(probe).await, [(0, 1, 0, 0), (1, 1, 1, 1), (1, 0, 2, 1), (1, 0, 2, 51)]);
         let last = vec![(0, append(0, 1, 0)), (1, append(1, 1, 1)), (1, append(2, 0, 2))];

@@ -30,11 +30,10 @@ const STEADY: u32 = 16;
 
 /// Limits on the time and bytes that are held back.
 struct Bounds {
+    /// Entries that are further apart than this, or larger than a quarter of `bytes`, end a steady load.
     hold: Duration,
     /// The shorter limit for an entry that the other members have not committed meanwhile.
     hedge: Duration,
-    /// Entries that are further apart, or larger than a quarter of `bytes`, end a steady load.
-    close: Duration,
     bytes: usize,
 }
 
@@ -42,14 +41,13 @@ struct Bounds {
 const LIGHT: Bounds = Bounds {
     hold: Duration::from_millis(limits::LAZY_HOLD_MS),
     hedge: Duration::from_millis(limits::LAZY_HEDGE_MS),
-    close: Duration::from_millis(limits::LAZY_HOLD_MS / 2),
     bytes: limits::LAZY_HOLD_BYTES,
 };
 
 /// For a load with larger entries, whose rounds usually take several milliseconds.
 const HEAVY: Bounds = {
     let hold = Duration::from_millis(limits::LAZY_HEAVY_HOLD_MS);
-    Bounds { hold, hedge: hold, close: hold, bytes: limits::LAZY_HEAVY_HOLD_BYTES }
+    Bounds { hold, hedge: hold, bytes: limits::LAZY_HEAVY_HOLD_BYTES }
 };
 
 #[derive(Default)]
@@ -83,6 +81,10 @@ impl Follower {
     pub fn answered(&self, flushed: u64, patient: bool) {
         self.flushed.store(flushed, Relaxed);
         self.patient.store(patient, Relaxed);
+    }
+
+    pub fn is_patient(&self) -> bool {
+        self.patient.load(Relaxed)
     }
 }
 
@@ -141,10 +143,10 @@ impl<S: Stream<Item = Append> + Unpin, F: Fn() -> Option<SpareSlot>> Coalescer<S
         let now = Instant::now();
         let bytes = bytes(append);
         if bytes > LIGHT.bytes / 4 {
-            self.heavy_until = now + HEAVY.close;
+            self.heavy_until = now + HEAVY.hold;
         }
         let bounds = self.bounds(now);
-        if now - self.entries_at > bounds.close || bytes > bounds.bytes / 4 {
+        if now - self.entries_at > bounds.hold || bytes > bounds.bytes / 4 {
             self.in_a_row = 0;
         }
         if !append.entries.is_empty() {
@@ -158,7 +160,7 @@ impl<S: Stream<Item = Append> + Unpin, F: Fn() -> Option<SpareSlot>> Coalescer<S
     }
 
     fn is_spare(&mut self, append: &Append, now: Instant) -> bool {
-        if !self.follower.patient.load(Relaxed) {
+        if !self.follower.is_patient() {
             self.needed_until = now + NEEDED_FOR;
         }
         let overtaken = append.leader_commit.is_some_and(|commit| commit.index > self.follower.flushed.load(Relaxed));
@@ -299,7 +301,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn infrequent_oversized_awaited_or_needed_entries_are_not_delayed() {
         for load in [
-            Load { every_ms: 5, ..USUAL },
+            Load { every_ms: limits::LAZY_HOLD_MS + 1, ..USUAL },
             Load { every_ms: limits::LAZY_HEAVY_HOLD_MS + 1, ..LARGE },
             Load { bytes: limits::LAZY_HEAVY_HOLD_BYTES / 2, ..USUAL },
             Load { patient: false, ..USUAL },

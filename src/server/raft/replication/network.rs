@@ -236,7 +236,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let input = runtime::with_clock(self.network.peers.timers.clone(), input);
             let Some(input) = self.readable(input).await? else { return Ok(futures::stream::empty().boxed()) };
             let input = Box::pin(lazy_replication::coalesce(input, Arc::clone(&follower), slot));
-            let mut requests = Box::pin(commit_notices::drop_redundant(input));
+            let mut requests = Box::pin(commit_notices::drop_redundant(input, Arc::clone(&follower)));
             // Wait for the first request before calling, because openraft applies its backoff by delaying that request.
             let Some(first) = requests.next().await else { return Ok(futures::stream::empty().boxed()) };
             let (acked, unanswered) = (self.acked(&first.vote), Unanswered::default());
