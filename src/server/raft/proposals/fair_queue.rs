@@ -37,6 +37,15 @@ impl<T> FairQueue<T> {
         self.ends.get(&team).map_or(0, |end| end - self.now)
     }
 
+    /// The backlog of the team whose item is next.
+    pub fn front_backlog(&self) -> u64 {
+        self.items.first_key_value().map_or(0, |((_, team), _)| self.backlog(*team))
+    }
+
+    pub fn largest_backlog(&self) -> u64 {
+        self.ends.values().max().map_or(0, |end| end - self.now)
+    }
+
     pub fn push(&mut self, team: Team, bytes: usize, item: T) {
         let end = self.ends.entry(team).or_insert(self.now);
         *end += bytes.max(1) as u64;

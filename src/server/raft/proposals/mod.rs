@@ -6,6 +6,7 @@ mod linger;
 mod pacing;
 pub(crate) mod proposer;
 pub(crate) mod read_index;
+mod sharing;
 mod slots;
 pub(crate) mod stamper;
 pub(crate) mod ticker;

@@ -33,6 +33,7 @@ use wharf_storage::Log;
 use super::fair_queue::{FairQueue, Team};
 use super::linger::{Linger, Pending};
 use super::pacing::Pace;
+use super::sharing::{SHARED_ENTRY_PACKAGES, Sharing};
 use super::slots::{Load, Schedule, Slots};
 use super::stamper::Stamper;
 use crate::raft::apply::Raft;
@@ -130,6 +131,8 @@ struct Queue {
     is_slow: bool,
     /// The entries in flight already take [`SLOW_COMMIT`] to commit. Nothing overtakes an entry, so large submits wait here.
     is_congested: bool,
+    has_entries_in_flight: bool,
+    sharing: Sharing,
 }
 
 impl Queue {
@@ -171,7 +174,8 @@ impl Queue {
     /// submit waits for completions to stop.
     fn take(&mut self) -> Vec<Waiting> {
         let mut group = Vec::with_capacity((self.settle.len() + self.submit.len()).min(limits::MAX_BATCH_COMMANDS));
-        let mut capacity = Capacity { bytes: limits::MAX_BATCH_BYTES, packages: limits::MAX_BATCH_PACKAGES };
+        let mut capacity =
+            Capacity { bytes: limits::MAX_BATCH_BYTES, packages: limits::MAX_BATCH_PACKAGES, backlog: u64::MAX };
         let settled = if self.large { 0 } else { fill(&mut self.settle, &mut group, &mut capacity) };
         let now = Instant::now();
         if settled > 0 {
@@ -188,8 +192,10 @@ impl Queue {
         if self.is_congested {
             capacity.bytes = capacity.bytes.min(SMALL_ENTRY_BYTES);
         }
+        let is_bulk = self.sharing.is_shared(now) && self.limit_to_share(&mut capacity, group.is_empty(), now);
         if capacity.packages > 0
             && let Some(next) = self.submit.front()
+            && self.submit.front_backlog() <= capacity.backlog
             && !(self.is_congested && next.framed.len() > SMALL_ENTRY_BYTES)
         {
             let settle_bytes = group.iter().map(|waiting| waiting.framed.len()).sum::<usize>();
@@ -200,10 +206,27 @@ impl Queue {
                 if busy {
                     self.pace.submitted(submitted);
                 }
+                if is_bulk {
+                    self.sharing.sent_bulk(now);
+                }
             }
         }
         self.bytes -= group.iter().map(|waiting| waiting.framed.len()).sum::<usize>();
         group
+    }
+
+    /// Applies the rule of [`Sharing`] to the next batch. Returns whether it may submit for a team with a backlog.
+    fn limit_to_share(&self, capacity: &mut Capacity, has_no_completions: bool, now: Instant) -> bool {
+        let is_bulk = capacity.packages > 0
+            && self.submit.largest_backlog() > SMALL_ENTRY_BYTES as u64
+            && self.sharing.is_bulk_due(has_no_completions && !self.has_entries_in_flight, now);
+        if is_bulk {
+            capacity.packages = capacity.packages.min(SHARED_ENTRY_PACKAGES);
+        } else {
+            // A team with little to submit does not wait for the credit that another has used up.
+            (capacity.packages, capacity.backlog) = (SHARED_ENTRY_PACKAGES, SMALL_ENTRY_BYTES as u64);
+        }
+        is_bulk
     }
 
     /// Whether the queue has only small commands, and too few to fill a batch. An entry would then be mostly overhead.
@@ -243,15 +266,17 @@ impl Queue {
 struct Capacity {
     bytes: usize,
     packages: usize,
+    /// The commands of a team that has more bytes waiting than this do not fit at all.
+    backlog: u64,
 }
 
-/// Moves commands into `group` while they fit, and the first one even if it does not. Returns their number of packages.
+/// Moves commands into `group` while they fit, and the first one even if it is too large. Returns their number of packages.
 fn fill(from: &mut FairQueue<Waiting>, group: &mut Vec<Waiting>, capacity: &mut Capacity) -> usize {
     let mut moved = 0;
     let mut first = true;
     while let Some(next) = from.front() {
         let fits = next.framed.len() <= capacity.bytes && next.packages <= capacity.packages;
-        if group.len() == limits::MAX_BATCH_COMMANDS || !(first || fits) {
+        if group.len() == limits::MAX_BATCH_COMMANDS || !(first || fits) || from.front_backlog() > capacity.backlog {
             break;
         }
         first = false;
@@ -300,6 +325,8 @@ impl Proposer {
                 large: false,
                 is_slow: false,
                 is_congested: false,
+                has_entries_in_flight: false,
+                sharing: Sharing::default(),
             }),
             work: Notify::new(),
             capacity: Notify::new(),
@@ -422,7 +449,12 @@ impl Proposer {
                 }
                 match lane {
                     Lane::Settle => queue.settle.push(Team::default(), waiting.framed.len(), waiting),
-                    Lane::Submit => queue.submit.push(team, waiting.framed.len(), waiting),
+                    Lane::Submit => {
+                        if packages > 0 {
+                            queue.sharing.submitted(team);
+                        }
+                        queue.submit.push(team, waiting.framed.len(), waiting);
+                    }
                 }
                 None
             }
@@ -517,6 +549,7 @@ impl Proposer {
                     break Some(now + RECHECK_AFTER);
                 }
                 self.queue.lock().is_congested = bytes_in_flight > window.max(limits::MAX_BATCH_BYTES as u64);
+                self.queue.lock().has_entries_in_flight = slots.in_flight() > 0;
                 if let Some(until) = linger.until(self.queue.lock().pending(), now) {
                     break Some(until);
                 }

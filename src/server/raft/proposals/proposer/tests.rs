@@ -371,3 +371,31 @@ async fn a_small_submit_overtakes_another_teams_import() {
     proposer.queue.lock().is_congested = false;
     assert_eq!(small(), Some(vec![false, false]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_import_gets_short_spaced_entries_only_while_another_team_submits() {
+    let ((proposer, _), import, web) = (proposer(), Team::named("import"), Team::named("web"));
+    proposer.open(1);
+    let send =
+        |team, count| (0..count).for_each(|_| proposer.send_for(team, Lane::Submit, &submit(100), Responder::None));
+    let taken = || proposer.take().map_or(0, |(_, group)| group.len());
+    proposer.queue.lock().has_entries_in_flight = true;
+    send(import, 1_000);
+    assert_eq!(taken(), 1_000);
+
+    send(web, 1);
+    send(import, 1_000);
+    assert_eq!([taken(), taken()], [SHARED_ENTRY_PACKAGES, 0]);
+    send(web, 1);
+    // The import's next command has the same position in the queue, and can be ahead.
+    proposer.send_for(Team::named("app"), Lane::Submit, &submit(1), Responder::None);
+    assert!((1..=2).contains(&taken()));
+    sleep(Duration::from_millis(2)).await;
+    assert_eq!([taken(), taken()], [SHARED_ENTRY_PACKAGES, 0], "it moves beside constant traffic");
+    proposer.queue.lock().has_entries_in_flight = false;
+    assert_eq!(taken(), SHARED_ENTRY_PACKAGES);
+
+    send(import, 1);
+    sleep(Duration::from_secs(10)).await;
+    assert!(taken() > SHARED_ENTRY_PACKAGES && proposer.waiting() == 0);
+}
