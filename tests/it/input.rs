@@ -271,3 +271,13 @@ async fn none_removes_a_limit() {
     let call = "wharf work q --exec cat & wharf call q echo --within none --max-attempts none; kill $!";
     assert_eq!(sh.run(call).await.ok(), "echo");
 }
+
+#[tokio::test]
+async fn an_export_leaves_periodic_tasks_to_their_workers() {
+    let sh = Shell::new().await;
+    sh.run("wharf schedule create by-hand --queue q --every 1h").await.ok();
+    sh.run("wharf schedule create of-task --queue q --every 1h --label task.declaration=1").await.ok();
+    let exported = sh.run("wharf export > exported.toml && cat exported.toml").await.ok().to_owned();
+    assert!(exported.contains("by-hand") && !exported.contains("of-task"), "{exported}");
+    assert!(sh.run("wharf apply -f exported.toml --prune && wharf schedule list").await.ok().contains("of-task"));
+}

@@ -20,6 +20,9 @@ use crate::input::rule::Rule;
 use crate::input::schedule::Declared;
 use crate::output::{self, Format};
 
+/// Marks the schedules that workers maintain for their periodic tasks.
+const TASK_LABEL: &str = "task.declaration";
+
 /// Create or update the queues, routes, alerts and schedules in a topology file, atomically.
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -67,9 +70,10 @@ pub struct Apply {
 /// Print all queues, routes, alerts and schedules as a topology file for `wharf apply`.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-Private queues are omitted, along with the routes and alerts that refer to them. Webhook secrets and
-header values appear as <redacted>, and so do URL paths while authentication is enabled. Applying the
-file to the same cluster keeps the stored values; for another cluster, fill them in.
+Private queues are omitted, along with the routes and alerts that refer to them. So are the schedules
+of periodic tasks, which their workers maintain. Webhook secrets and header values appear as
+<redacted>, and so do URL paths while authentication is enabled. Applying the file to the same
+cluster keeps the stored values; for another cluster, fill them in.
 
 Examples:
   wharf export > exchange.toml
@@ -318,9 +322,12 @@ impl Export {
                 manifest.alerts.insert(alert.name.clone(), alert.into());
             }
         }
-        for schedule in
-            supported(client.list_schedules(&self.prefix).await)?.into_iter().filter(|schedule| is_own(&schedule.name))
-        {
+        for schedule in supported(client.list_schedules(&self.prefix).await)? {
+            // Applying the file after a deploy would bring back the periodic tasks of the previous release.
+            let is_task = schedule.package.as_ref().is_some_and(|package| package.labels.contains_key(TASK_LABEL));
+            if is_task || !is_own(&schedule.name) {
+                continue;
+            }
             if schedule.redacted {
                 let message =
                     format!("exporting schedule {} needs the permission `read-payload` on its queue", schedule.name);

@@ -67,3 +67,44 @@ pub fn attempts(text: &str) -> Result<u32, String> {
 pub fn payload_size(text: &str) -> Result<u64, String> {
     Ok(size(text)?.unwrap_or(limits::MAX_PAYLOAD_CEILING_BYTES))
 }
+
+/// The same for the keys of a topology file. Each is named after what `none` stands for.
+pub mod in_file {
+    use serde::de::{DeserializeOwned, Error};
+    use serde::{Deserialize, Deserializer};
+    use toml::Value;
+
+    use super::{HIGHEST, LONGEST, MAX_ATTEMPTS, limits};
+    use crate::units::Span;
+
+    pub fn absent<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Option<T>, D::Error> {
+        or(from, None)
+    }
+
+    pub fn zero<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
+        or(from, Some(0.into()))
+    }
+
+    pub fn highest<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Option<T>, D::Error> {
+        or(from, Some(Value::Integer(HIGHEST as i64)))
+    }
+
+    pub fn longest<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Span>, D::Error> {
+        or(from, Some(String::from(Span(LONGEST)).into()))
+    }
+
+    pub fn attempts<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
+        or(from, Some(MAX_ATTEMPTS.into()))
+    }
+
+    pub fn payload_size<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Option<T>, D::Error> {
+        or(from, Some(Value::Integer(limits::MAX_PAYLOAD_CEILING_BYTES as i64)))
+    }
+
+    fn or<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D, none: Option<Value>) -> Result<Option<T>, D::Error> {
+        let value = Value::deserialize(from)?;
+        let is_none = value.as_str().is_some_and(|text| text.trim().eq_ignore_ascii_case("none"));
+        let value = if is_none { none } else { Some(value) };
+        value.map(T::deserialize).transpose().map_err(|error| D::Error::custom(error.message()))
+    }
+}

@@ -15,6 +15,7 @@ use wharf_client::{
 use crate::exit::{self, Exit, Failure};
 use crate::input::args;
 use crate::input::flow;
+use crate::input::limit::in_file;
 use crate::input::quota::{self, Limits};
 use crate::input::resource::supported;
 use crate::input::rule::{Rule, SecretFiles};
@@ -54,33 +55,33 @@ pub struct Manifest {
 pub struct Queue {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<Span>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::absent", skip_serializing_if = "Option::is_none")]
     pub max_run: Option<Span>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::attempts", skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backoff_initial: Option<Span>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::longest", skip_serializing_if = "Option::is_none")]
     pub backoff_max: Option<Span>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backoff_multiplier: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_letter_queue: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::absent", skip_serializing_if = "Option::is_none")]
     pub max_packages: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::absent", skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<Size>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::payload_size", skip_serializing_if = "Option::is_none")]
     pub max_payload: Option<Size>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::payload_size", skip_serializing_if = "Option::is_none")]
     pub max_result: Option<Size>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::zero", skip_serializing_if = "Option::is_none")]
     pub max_in_flight: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::longest", skip_serializing_if = "Option::is_none")]
     pub keep_finished: Option<Span>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::highest", skip_serializing_if = "Option::is_none")]
     pub keep_finished_count: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::highest", skip_serializing_if = "Option::is_none")]
     pub keep_finished_bytes: Option<Size>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dedup_window: Option<Span>,
@@ -88,7 +89,7 @@ pub struct Queue {
     pub history: Option<HistoryMode>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_priority: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::absent", skip_serializing_if = "Option::is_none")]
     pub expire_after_idle: Option<Span>,
     /// An inline JSON Schema.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -102,7 +103,7 @@ pub struct Queue {
     pub allowed_content_types: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub required_labels: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "in_file::zero", skip_serializing_if = "Option::is_none")]
     pub group_concurrency: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_blocks_group: Option<bool>,
@@ -527,6 +528,29 @@ exec = "cat"
         ] {
             let problem = toml::from_str::<Manifest>(text).unwrap_err().to_string();
             assert!(problem.contains(expected), "{text}: {problem}");
+        }
+    }
+
+    #[test]
+    fn none_means_what_it_does_as_a_flag() {
+        let queue = |text: &str| toml::from_str::<Queue>(text).unwrap();
+        for (key, same_as) in [
+            ("max_run", None),
+            ("max_packages", None),
+            ("max_bytes", None),
+            ("expire_after_idle", None),
+            ("max_attempts", Some("1000000")),
+            ("backoff_max", Some("'3650d'")),
+            ("keep_finished", Some("'3650d'")),
+            ("max_payload", Some("'8MiB'")),
+            ("max_result", Some("'8MiB'")),
+            ("max_in_flight", Some("0")),
+            ("group_concurrency", Some("0")),
+            ("keep_finished_count", Some(&crate::units::HIGHEST.to_string())),
+            ("keep_finished_bytes", Some(&crate::units::HIGHEST.to_string())),
+        ] {
+            let expected = same_as.map_or_else(Queue::default, |value| queue(&format!("{key} = {value}")));
+            assert_eq!(queue(&format!("{key} = 'None'")), expected, "{key}");
         }
     }
 }

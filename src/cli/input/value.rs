@@ -19,7 +19,11 @@ const PIPE_WAIT: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 /// The bytes, unmodified. Empty if there is neither a text nor a file.
 pub fn read(text: Option<&str>, file: Option<&Path>) -> anyhow::Result<Vec<u8>> {
     if let Some(file) = file {
-        return Ok(input::read_bytes(file, limits::MAX_PAYLOAD_CEILING_BYTES)?);
+        let value = input::read_bytes(file, limits::MAX_PAYLOAD_CEILING_BYTES)?;
+        if value.is_empty() {
+            output::warning("--file is empty, so the value is too");
+        }
+        return Ok(value);
     }
     // Other tools take `-` for standard input.
     if matches!(text, None | Some("-")) {

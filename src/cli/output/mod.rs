@@ -279,10 +279,16 @@ fn print_table(out: &mut impl Write, table: &Table) -> io::Result<()> {
     table.lines().try_for_each(|line| writeln!(out, "{}", line.trim_end()))
 }
 
+/// The only field whose line breaks are kept.
+const LAST_FAILURE: &str = "last failure";
+
 fn print_pairs(out: &mut impl Write, pairs: &[(&'static str, String)]) -> io::Result<()> {
     let mut table = table();
     for (name, value) in pairs.iter().filter(|(_, value)| !value.is_empty()) {
-        table.add_row([*name, &*escape(value)]);
+        // A failure is often a stack trace. Its lines stay in the second column, so none can pass for another field.
+        let lines: Vec<_> =
+            if *name == LAST_FAILURE { value.lines().map(escape).collect() } else { vec![escape(value)] };
+        table.add_row([*name, &lines.join("\n")]);
     }
     print_table(out, &table)
 }
@@ -322,6 +328,13 @@ mod tests {
         let mut out = Vec::new();
         print_pairs(&mut out, &[("worker", "a\x1b[2Jb\n\u{202e}".into())]).unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), " worker  a\\u{1b}[2Jb\\n\\u{202e}\n");
+    }
+
+    #[test]
+    fn a_stack_trace_keeps_its_lines_in_its_column() {
+        let mut out = Vec::new();
+        print_pairs(&mut out, &[(LAST_FAILURE, "KeyError\r\n state  \x1b[2J\n".into())]).unwrap();
+        assert_eq!(String::from_utf8(out).unwrap(), " last failure  KeyError\n                state  \\u{1b}[2J\n");
     }
 
     #[test]

@@ -281,9 +281,10 @@ impl Row for Package {
         let labels: Vec<String> = self.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         let failure = match &self.last_failure {
             Some(failure) if failure.is_cancellation() => ("cancel reason", failure.message.clone()),
-            failure => {
-                ("last failure", failure.as_ref().map(|failure| failure.text(&failure.message)).unwrap_or_default())
-            }
+            failure => (
+                super::LAST_FAILURE,
+                failure.as_ref().map(|failure| failure.text(&failure.message)).unwrap_or_default(),
+            ),
         };
         if self.removed {
             return vec![

@@ -448,8 +448,8 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
             ResourceExhausted,
             "QUEUE_FULL",
             format!(
-                "queue `{queue}` is at its limit of {limit} {unit}. Retry when workers have caught up, or raise \
-                 `max_{unit}`"
+                "queue `{queue}` is at its limit of {limit} {unit}. Retry when workers have caught up, retry or \
+                 purge its DEAD packages, or raise `max_{unit}`"
             ),
         )
         .quota(format!("queue:{queue}"))
