@@ -39,6 +39,7 @@ SECTIONS = {
     "python": Section(sdks.python, runs=2),
     "typescript": Section(sdks.typescript, runs=2),
     "go": Section(sdks.go),
+    "java": Section(sdks.java),
     "celery": Section(sdks.celery, runs=2),
     "steps": Section(sdks.steps, runs=2),
 }

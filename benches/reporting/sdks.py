@@ -34,6 +34,10 @@ def go(runner: Runner) -> str:
     return by_system(runner, f"benches/sdk/go/run --jobs {runner.scaled(50_000)}")
 
 
+def java(runner: Runner) -> str:
+    return by_system(runner, f"benches/sdk/java/run --jobs {runner.scaled(30_000)}")
+
+
 def by_system(runner: Runner, command: str) -> str:
     systems: dict[str, list[float]] = {}
     for run in runner.script(*command.split())["runs"]:

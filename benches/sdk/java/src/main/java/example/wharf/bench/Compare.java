@@ -1,5 +1,7 @@
 package example.wharf.bench;
 
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
@@ -11,10 +13,8 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicLong;
-import java.util.stream.DoubleStream;
-import java.util.stream.IntStream;
 
-/** Measures no-op jobs per second, and prints a Markdown table. README.md describes the method. */
+/** Measures no-op jobs per second, and prints each run. README.md describes the method. */
 public final class Compare {
     static final int THREADS = 100;
     private static final int CHUNK = 5000;
@@ -24,12 +24,12 @@ public final class Compare {
     private Compare() {}
 
     public static void main(String[] args) throws Exception {
-        Map<String, Integer> options = new HashMap<>(Map.of("--jobs", 50_000, "--runs", 3));
+        Map<String, String> options = new HashMap<>(Map.of("--jobs", "50000", "--runs", "3", "--json", ""));
         for (int i = 0; i < args.length; i += 2) {
             if (i + 1 == args.length
-                    || !args[i + 1].matches("[1-9]\\d{0,7}")
-                    || options.replace(args[i], Integer.valueOf(args[i + 1])) == null) {
-                System.err.println("usage: run [--jobs N] [--runs N]");
+                    || !(args[i].equals("--json") || args[i + 1].matches("[1-9]\\d{0,7}"))
+                    || options.replace(args[i], args[i + 1]) == null) {
+                System.err.println("usage: run [--jobs N] [--runs N] [--json FILE]");
                 System.exit(2);
             }
         }
@@ -37,31 +37,26 @@ public final class Compare {
         systems.put("Wharf", WharfContender::new);
         systems.put("JobRunr", JobRunrContender::new);
         systems.put("db-scheduler", DbSchedulerContender::new);
-        int jobs = options.get("--jobs");
-        Map<String, List<Rates>> results = new LinkedHashMap<>();
-        for (int round = 0; round <= options.get("--runs"); round++) {
+        int jobs = Integer.parseInt(options.get("--jobs"));
+        List<String> runs = new ArrayList<>();
+        for (int round = 0; round <= Integer.parseInt(options.get("--runs")); round++) {
             for (var system : systems.entrySet()) {
                 Rates rates = measure(system.getValue(), round == 0 ? Math.min(jobs, 2 * CHUNK) : jobs);
-                System.err.printf(Locale.ROOT, "round %d, %s: %s%n", round, system.getKey(), rates);
                 if (round > 0) { // Round 0 warms up the JIT compiler.
-                    results.computeIfAbsent(system.getKey(), name -> new ArrayList<>())
-                            .add(rates);
+                    String run = String.format(
+                            Locale.ROOT,
+                            "{\"system\": \"%s\", \"submit\": %.0f, \"work\": %.0f}",
+                            system.getKey(),
+                            rates.submit(),
+                            rates.work());
+                    System.out.println(run);
+                    runs.add(run);
                 }
             }
         }
-        System.out.println(
-                "| System | Submitted per second | Completed per second | Wharf's ratio, completed |\n|---|---|---|---|");
-        results.forEach((name, runs) -> System.out.printf(
-                "| %s | %s | %s | %s |%n",
-                name,
-                summary("%,.0f", runs.stream().mapToDouble(Rates::submit)),
-                summary("%,.0f", runs.stream().mapToDouble(Rates::work)),
-                summary(
-                        "%.1f",
-                        IntStream.range(0, runs.size())
-                                .mapToDouble(
-                                        run -> results.get("Wharf").get(run).work()
-                                                / runs.get(run).work()))));
+        if (!options.get("--json").isEmpty()) {
+            Files.writeString(Path.of(options.get("--json")), "{\"runs\": " + runs + "}");
+        }
         System.exit(0);
     }
 
@@ -92,16 +87,5 @@ public final class Compare {
 
     private static double rate(int jobs, long since) {
         return jobs * 1e9 / (System.nanoTime() - since);
-    }
-
-    /** Returns the median and the range. */
-    private static String summary(String format, DoubleStream values) {
-        double[] sorted = values.sorted().toArray();
-        return String.format(
-                Locale.ROOT,
-                format + " (" + format + " to " + format + ")",
-                sorted[sorted.length / 2],
-                sorted[0],
-                sorted[sorted.length - 1]);
     }
 }
