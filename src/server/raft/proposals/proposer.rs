@@ -207,7 +207,7 @@ impl Queue {
                     self.pace.submitted(submitted);
                 }
                 if is_bulk {
-                    self.sharing.sent_bulk(now);
+                    self.sharing.sent_bulk(submitted, now);
                 }
             }
         }
