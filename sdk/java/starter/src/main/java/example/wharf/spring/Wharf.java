@@ -13,7 +13,8 @@ public interface Wharf {
 
     /**
      * Inside a transaction, adds the job to the outbox, so that it runs only if the transaction commits. The cluster then
-     * knows the handle's id only once the relay has submitted it. Outside a transaction, submits the job at once.
+     * knows the handle's id only once the relay has submitted it. Outside a transaction, or in a callback after its end,
+     * submits the job at once.
      *
      * @throws IllegalStateException inside a transaction, if the outbox is not enabled or not part of that transaction
      */

@@ -11,7 +11,9 @@ import example.wharf.testing.WharfExtension;
 import example.wharf.testing.WharfNode;
 import example.wharf.v1.State;
 import java.io.IOException;
+import java.util.ArrayList;
 import java.util.List;
+import java.util.function.Consumer;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
@@ -22,6 +24,7 @@ import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.TransactionSynchronization;
@@ -39,6 +42,7 @@ class TransactionTest {
         HikariDataSource dataSource() {
             HikariDataSource source = new HikariDataSource();
             source.setJdbcUrl(database.url());
+            source.setAutoCommit(false);
             return source;
         }
 
@@ -137,6 +141,78 @@ class TransactionTest {
                             }));
             assertThat(node.client().job("mail", "afterwards").await().getState())
                     .isEqualTo(State.COMPLETED);
+        }
+    }
+
+    private static void afterTheCommit(Consumer<String> action) {
+        TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+            @Override
+            public void afterCommit() {
+                action.accept("commit");
+            }
+
+            @Override
+            public void afterCompletion(int outcome) {
+                action.accept("completion");
+            }
+        });
+    }
+
+    @Test
+    void aJobThatIsEnqueuedAfterTheCommitRuns() {
+        for (String[] properties : List.of(OUTBOX, new String[0])) {
+            try (var context = run(properties)) {
+                List<String> ids = new ArrayList<>();
+                new TransactionTemplate(context.getBean(PlatformTransactionManager.class))
+                        .executeWithoutResult(status -> afterTheCommit(phase -> {
+                            ids.add(context.getBean(Wharf.class)
+                                    .enqueue("mail", null)
+                                    .id());
+                            String joined = "joined-" + phase + properties.length;
+                            context.getBean(Users.class).signUp(joined, false);
+                            ids.add(joined);
+                        }));
+                assertThat(ids).hasSize(4).allSatisfy(id -> assertThat(
+                                node.client().job("mail", id).await().getState())
+                        .isEqualTo(State.COMPLETED));
+            }
+        }
+    }
+
+    @Test
+    void onlyTheTransactionThatHasEndedIsBypassed() throws Exception {
+        try (var context = run(OUTBOX)) {
+            Users users = context.getBean(Users.class);
+            var separate = new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
+            separate.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
+            separate.executeWithoutResult(outer -> {
+                separate.executeWithoutResult(inner -> afterTheCommit(phase -> {
+                    separate.executeWithoutResult(late -> {
+                        users.signUp("late-" + phase, false);
+                        late.setRollbackOnly();
+                    });
+                    users.signUp("inner-" + phase, false);
+                }));
+                users.signUp("outer", false);
+                outer.setRollbackOnly();
+            });
+            for (String id : List.of("inner-commit", "inner-completion")) {
+                assertThat(node.client().job("mail", id).await().getState()).isEqualTo(State.COMPLETED);
+            }
+            for (String id : List.of("late-commit", "late-completion", "outer")) {
+                assertThatThrownBy(() -> node.client().job("mail", id).get()).hasMessageContaining("PACKAGE_NOT_FOUND");
+            }
+        }
+    }
+
+    @Test
+    void enqueueRefusesATransactionWhoseEndItCannotSee() {
+        try (var context = run(OUTBOX)) {
+            var transaction =
+                    new TransactionTemplate(new DataSourceTransactionManager(context.getBean(DataSource.class)));
+            assertThatThrownBy(() -> transaction.execute(
+                            status -> context.getBean(Wharf.class).enqueue("mail", null)))
+                    .hasMessageContaining("must be a bean");
         }
     }
 }

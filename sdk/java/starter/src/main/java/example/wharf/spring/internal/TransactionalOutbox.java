@@ -10,7 +10,6 @@ import javax.sql.DataSource;
 import org.springframework.context.SmartLifecycle;
 import org.springframework.jdbc.UncategorizedSQLException;
 import org.springframework.jdbc.datasource.DataSourceUtils;
-import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** Writes to the outbox in Spring's current transaction, and runs its relay. */
 final class TransactionalOutbox implements SmartLifecycle {
@@ -36,10 +35,11 @@ final class TransactionalOutbox implements SmartLifecycle {
     }
 
     String enqueue(NewJob job) {
-        if (!TransactionSynchronizationManager.hasResource(dataSource)) {
+        if (!Transactions.isOpenOn(dataSource)) {
             throw new IllegalStateException(
                     "enqueue was called in a transaction that does not include the outbox's DataSource;"
-                            + " use that DataSource's transaction manager, or call WharfClient.submit to submit the job at once");
+                            + " use that DataSource's transaction manager, which must be a bean,"
+                            + " or call WharfClient.submit to submit the job at once");
         }
         Connection connection = DataSourceUtils.getConnection(dataSource);
         try {

@@ -4,16 +4,12 @@ import example.wharf.JobHandle;
 import example.wharf.NewJob;
 import example.wharf.WharfClient;
 import example.wharf.spring.Wharf;
-import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /** Chooses between the outbox, which is null unless it is enabled, and a submit. */
 record TransactionalWharf(WharfClient client, TransactionalOutbox outbox) implements Wharf {
     @Override
     public JobHandle enqueue(NewJob job) {
-        // In a listener for the end of a transaction, that still counts as active, but its synchronization no longer
-        // does.
-        if (!TransactionSynchronizationManager.isActualTransactionActive()
-                || !TransactionSynchronizationManager.isSynchronizationActive()) {
+        if (!Transactions.isOpen()) {
             return client.submit(job);
         }
         if (outbox == null) {

@@ -50,6 +50,11 @@ public class WharfAutoConfiguration {
     }
 
     @Bean
+    static Transactions wharfTransactions() {
+        return new Transactions();
+    }
+
+    @Bean
     WorkerLifecycle wharfWorker(
             ConfigurableApplicationContext context,
             WharfClient client,
