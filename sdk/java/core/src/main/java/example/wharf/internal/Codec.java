@@ -1,17 +1,23 @@
 package example.wharf.internal;
 
 import com.fasterxml.jackson.core.JsonParseException;
+import com.fasterxml.jackson.core.JsonParser;
 import com.fasterxml.jackson.core.JsonProcessingException;
+import com.fasterxml.jackson.databind.DeserializationContext;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.JavaType;
+import com.fasterxml.jackson.databind.JsonDeserializer;
+import com.fasterxml.jackson.databind.MapperFeature;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.ObjectReader;
 import com.fasterxml.jackson.databind.SerializationFeature;
+import com.fasterxml.jackson.databind.deser.DeserializationProblemHandler;
 import com.fasterxml.jackson.databind.introspect.BeanPropertyDefinition;
 import com.fasterxml.jackson.databind.json.JsonMapper;
 import com.fasterxml.jackson.databind.node.TextNode;
 import com.fasterxml.jackson.datatype.jdk8.Jdk8Module;
 import com.fasterxml.jackson.datatype.jsr310.JavaTimeModule;
+import com.fasterxml.jackson.module.paramnames.ParameterNamesModule;
 import com.google.protobuf.ByteString;
 import com.google.protobuf.UnsafeByteOperations;
 import example.wharf.JobKind;
@@ -19,6 +25,10 @@ import java.io.IOException;
 import java.lang.reflect.Type;
 import java.util.Collection;
 import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Collectors;
 
 /**
  * Converts values as the other SDKs do: a byte array stays as it is, a string is text, null is empty, and anything else is
@@ -34,13 +44,15 @@ public final class Codec {
         this.lenient = mapper.reader()
                 .with(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
                 .without(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES);
-        this.strict = lenient.with(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES);
+        this.strict =
+                lenient.with(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES).withHandler(new DerivedKeys(mapper));
     }
 
     /** Returns a mapper that writes times as ISO 8601, and does not round a fraction to an integer. */
     public static ObjectMapper newMapper() {
         return JsonMapper.builder()
-                .addModules(new JavaTimeModule(), new Jdk8Module())
+                .addModules(new JavaTimeModule(), new Jdk8Module(), new ParameterNamesModule())
+                .disable(MapperFeature.USE_GETTERS_AS_SETTERS) // A getter may return a derived, immutable collection.
                 .disable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS)
                 .disable(
                         DeserializationFeature.ACCEPT_FLOAT_AS_INT,
@@ -103,5 +115,38 @@ public final class Codec {
                 .filter(property -> property.getRawPrimaryType().isPrimitive() && keys.contains(property.getName()))
                 .map(BeanPropertyDefinition::getName)
                 .toList();
+    }
+
+    /** Skips the keys that a class writes but cannot read, such as that of a getter without a field. */
+    private static final class DerivedKeys extends DeserializationProblemHandler {
+        private final ObjectMapper mapper;
+        private final Map<Class<?>, Set<String>> written = new ConcurrentHashMap<>();
+
+        DerivedKeys(ObjectMapper mapper) {
+            this.mapper = mapper;
+        }
+
+        @Override
+        public boolean handleUnknownProperty(
+                DeserializationContext context,
+                JsonParser parser,
+                JsonDeserializer<?> deserializer,
+                Object beanOrClass,
+                String key)
+                throws IOException {
+            Class<?> type = beanOrClass instanceof Class<?> given ? given : beanOrClass.getClass();
+            if (!written.computeIfAbsent(type, this::writtenKeys).contains(key)) {
+                return false;
+            }
+            parser.skipChildren();
+            return true;
+        }
+
+        private Set<String> writtenKeys(Class<?> type) {
+            return mapper.getSerializationConfig().introspect(mapper.constructType(type)).findProperties().stream()
+                    .filter(BeanPropertyDefinition::couldSerialize)
+                    .map(BeanPropertyDefinition::getName)
+                    .collect(Collectors.toSet());
+        }
     }
 }

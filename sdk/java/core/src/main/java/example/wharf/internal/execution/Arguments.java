@@ -52,13 +52,11 @@ final class Arguments {
         JavaType type = route.payloadType();
         Object payload;
         try {
-            payload = codec.decode(
-                    new Content(job.getPayload(), job.getContentType()),
-                    type,
-                    !route.kind().isEmpty());
+            payload = codec.decode(new Content(job.getPayload(), job.getContentType()), type, route.isTask());
         } catch (UnrecognizedPropertyException e) {
             String problem = "the payload has the key \"" + e.getPropertyName() + "\", which "
-                    + e.getReferringClass().getName() + " lacks";
+                    + e.getReferringClass().getName()
+                    + " lacks (if the property was removed, name it in @JsonIgnoreProperties)";
             throw leaveToAnotherRelease(delivery, new AttemptFailure("BAD_ARGUMENTS", false, problem), MAX_SNOOZES);
         } catch (IOException e) {
             throw new AttemptFailure(
