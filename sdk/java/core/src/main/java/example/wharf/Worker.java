@@ -164,7 +164,7 @@ public final class Worker implements AutoCloseable {
 
         /**
          * Adds a handler that returns a result. If the type has a {@link JobKind}, it gets the jobs of that kind, and
-         * otherwise those that no other handler of the queue matches.
+         * otherwise only those without a kind.
          */
         public <T> Builder handle(String queue, Class<T> type, JobHandler<? super T> handler) {
             return this.<T>handle(queue, Codec.kindOf(type), type, handler::handle);
@@ -178,7 +178,10 @@ public final class Worker implements AutoCloseable {
             });
         }
 
-        /** Adds a handler for a kind, or with an empty one for all other jobs. The type can be generic, and must be T. */
+        /**
+         * Adds a handler for a kind. An empty kind matches the jobs without one, and {@code "*"} those that no other handler
+         * of the queue matches. The type can be generic, and must be T.
+         */
         @SuppressWarnings("unchecked")
         public <T> Builder handle(String queue, String kind, Type type, JobHandler<T> handler) {
             String canonical = Protos.canonical(queue);

@@ -65,6 +65,24 @@ class WorkerTest {
     }
 
     @Test
+    void aHandlerWithoutAKindLeavesOtherKindsToANewerWorker() throws Exception {
+        try (Worker old = client.newWorker()
+                .handle(queue, Sum.class, (sum, context) -> "old")
+                .start()) {
+            JobHandle job = client.submit(queue, new Add(1, 2));
+            until(() -> job.get().getSuspended() || job.get().getState() == State.COMPLETED);
+            assertThat(job.get().getState()).isNotEqualTo(State.COMPLETED);
+            assertThat(client.submit(queue, new Sum(1, null)).result(String.class))
+                    .isEqualTo("old");
+            try (Worker next = client.newWorker()
+                    .handle(queue, "*", Object.class, (any, context) -> context.kind())
+                    .start()) {
+                assertThat(job.result(String.class)).isEqualTo("add");
+            }
+        }
+    }
+
+    @Test
     void aWrongValueFailsTheAttemptAndAnUnknownKeyDoesNot() throws Exception {
         try (Worker worker = client.newWorker()
                 .consume(queue, Add.class, (add, context) -> {})

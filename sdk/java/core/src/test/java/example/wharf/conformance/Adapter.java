@@ -102,9 +102,11 @@ public final class Adapter {
                         command,
                         builder -> builder.handle(
                                 queue,
+                                "*",
                                 JsonNode.class,
                                 new Instructions(command.get("name").asText())));
-            case "interpret" -> work(command, builder -> builder.handle(queue, JsonNode.class, Interpreter::interpret));
+            case "interpret" ->
+                work(command, builder -> builder.handle(queue, "*", JsonNode.class, Interpreter::interpret));
             case "finish" ->
                 Interpreter.finish(
                         command.get("name").asText(), command.get("fails").asBoolean());

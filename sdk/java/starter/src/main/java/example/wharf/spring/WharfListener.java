@@ -22,7 +22,8 @@ public @interface WharfListener {
 
     /**
      * The kind of the jobs. Default: the {@link JobKind} of the payload's class, or the method's name if it is
-     * {@link Recurring}. Without a kind, the method gets the jobs that no other listener of the queue matches.
+     * {@link Recurring}. Without a kind, the method gets only the jobs that have none. With {@code "*"}, it gets
+     * those that no other listener of the queue matches.
      */
     String kind() default "";
 

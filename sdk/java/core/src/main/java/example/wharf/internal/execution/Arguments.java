@@ -97,7 +97,7 @@ final class Arguments {
         return keys;
     }
 
-    /** Handles a job that the worker receives only because it has too many kinds to list them. */
+    /** Handles a job that the worker receives because its subscription cannot list the kinds that it handles. */
     AttemptFailure unknownKind(Delivery delivery) {
         Package job = delivery.getPackage();
         // An occurrence of a schedule waits for its handler, as it does if no worker takes its kind.

@@ -94,7 +94,7 @@ public final class JobRunner {
 
     private Object handle(Delivery delivery, JobContext context, StepRun steps) throws Exception {
         Map<String, Route> byKind = routes.getOrDefault(context.queue(), Map.of());
-        Route route = byKind.getOrDefault(context.kind(), byKind.get(""));
+        Route route = byKind.getOrDefault(context.kind(), byKind.get(Route.ANY_KIND));
         if (route == null) {
             throw arguments.unknownKind(delivery);
         }

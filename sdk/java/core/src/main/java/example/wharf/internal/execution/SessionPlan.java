@@ -17,7 +17,7 @@ public record SessionPlan(List<QueueKinds> subscriptions, int slots) {
     public static List<SessionPlan> of(List<Route> routes, int concurrency, Map<String, Integer> ownConcurrency) {
         Map<String, List<String>> shared = new TreeMap<>();
         routes.forEach(route -> shared.computeIfAbsent(route.queue(), queue -> new ArrayList<>())
-                .add(route.kind()));
+                .add(route.isTask() ? route.kind() : ""));
         List<SessionPlan> plans = new ArrayList<>();
         ownConcurrency.forEach((queue, slots) -> {
             if (!shared.containsKey(queue)) {

@@ -43,7 +43,7 @@ public final class Declarations {
             if (kind.isEmpty()
                     || routes.stream()
                             .noneMatch(route -> route.queue().equals(queue)
-                                    && List.of("", kind).contains(route.kind()))) {
+                                    && List.of(Route.ANY_KIND, kind).contains(route.kind()))) {
                 throw new IllegalArgumentException(
                         "the recurring job \"" + kind + "\" needs a kind, and a handler in queue " + queue);
             }
