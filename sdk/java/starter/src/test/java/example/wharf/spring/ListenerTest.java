@@ -30,6 +30,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.slf4j.MDC;
 import org.springframework.context.ApplicationContext;
+import org.springframework.scheduling.annotation.Async;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 
@@ -83,6 +84,12 @@ class ListenerTest {
         CompletableFuture<Void> later() {
             return new CompletableFuture<>();
         }
+    }
+
+    @Async
+    static class AsynchronousClass {
+        @WharfListener(queue = "q")
+        void later() {}
     }
 
     private static WharfNode node;
@@ -200,5 +207,12 @@ class ListenerTest {
     void thePropertiesHaveMetadata() throws IOException {
         assertThat(Files.readString(Path.of("target/classes/META-INF/spring-configuration-metadata.json")))
                 .contains("wharf.worker.drain-timeout", "How long a shutdown waits");
+    }
+
+    @Test
+    void anAsynchronousClassStopsTheStart() {
+        assertThatThrownBy(() -> Applications.run(node.addr(), List.of(AsynchronousClass.class))
+                        .close())
+                .hasStackTraceContaining("it is asynchronous");
     }
 }

@@ -130,7 +130,8 @@ final class ListenerMethod {
         if (Future.class.isAssignableFrom(result)
                 || CompletionStage.class.isAssignableFrom(result)
                 || reactive
-                || AnnotatedElementUtils.hasAnnotation(method, Async.class)) {
+                || AnnotatedElementUtils.hasAnnotation(method, Async.class)
+                || AnnotatedElementUtils.hasAnnotation(beanType, Async.class)) {
             throw new IllegalArgumentException(
                     "it is asynchronous, so its job would be completed before its work; wait for the result in the method");
         }
