@@ -27,6 +27,7 @@ import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import org.slf4j.Logger;
@@ -44,6 +45,7 @@ public final class Worker implements AutoCloseable {
     private final AtomicInteger running;
     private final AtomicReference<Throwable> failure = new AtomicReference<>();
     private final CompletableFuture<Void> ended = new CompletableFuture<>();
+    private final AtomicBoolean draining = new AtomicBoolean();
     private final Thread schedules;
 
     private Worker(List<Session> sessions, Keeper keeper, Duration drainTimeout) {
@@ -68,6 +70,9 @@ public final class Worker implements AutoCloseable {
     private void serve(Session session) {
         try {
             session.run();
+            if (!draining.getAndSet(true)) {
+                LOG.warn("an operator has drained the worker; it takes no more jobs until it is restarted");
+            }
         } catch (Throwable e) {
             fail(e);
         } finally {
@@ -111,6 +116,7 @@ public final class Worker implements AutoCloseable {
      * timeout it interrupts their handlers, waits up to 5 seconds more, and releases those jobs without counting an attempt.
      */
     public void drain() {
+        draining.set(true);
         if (schedules != null) {
             schedules.interrupt();
         }

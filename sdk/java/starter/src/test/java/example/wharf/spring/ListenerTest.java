@@ -215,4 +215,15 @@ class ListenerTest {
                         .close())
                 .hasStackTraceContaining("it is asynchronous");
     }
+
+    @Test
+    void aWorkerThatAnOperatorHasDrainedIsDown() throws Exception {
+        node.client().ensureQueue(queue);
+        try (var context = Applications.run(node.addr(), List.of(Mail.class), "queue=" + queue)) {
+            until(() -> health(context).contains("worker=connected"));
+            node.run("worker", "drain", workers().get(0).getSession());
+            until(() -> health(context).contains("worker=stopped"));
+            assertThat(health(context)).startsWith("DOWN").contains("drained");
+        }
+    }
 }

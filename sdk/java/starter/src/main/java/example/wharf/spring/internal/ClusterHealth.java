@@ -17,7 +17,7 @@ record ClusterHealth(WharfClient client, WorkerLifecycle lifecycle) {
 
     record Report(String status, Map<String, Object> details) {}
 
-    /** Reports DOWN without a leader, and after the worker has stopped with an error. */
+    /** Reports DOWN without a leader, and after the worker has stopped although the application is still running. */
     Report check() {
         Map<String, Object> details = new LinkedHashMap<>();
         try {
@@ -32,18 +32,23 @@ record ClusterHealth(WharfClient client, WorkerLifecycle lifecycle) {
             details.put("error", String.valueOf(e.getStatus().getDescription()));
         }
         lifecycle.worker().ifPresent(worker -> {
-            Throwable failure =
-                    worker.termination().handle((nothing, error) -> error).getNow(null);
-            details.put(
-                    "worker",
-                    worker.termination().isDone() ? "stopped" : worker.isConnected() ? "connected" : "connecting");
-            if (failure != null) {
+            boolean stopped = worker.termination().isDone();
+            details.put("worker", stopped ? "stopped" : worker.isConnected() ? "connected" : "connecting");
+            if (stopped && lifecycle.isRunning()) {
                 details.put(
                         "error",
-                        String.valueOf(NestedExceptionUtils.getMostSpecificCause(failure)
-                                .getMessage()));
+                        worker.termination()
+                                .handle((nothing, error) -> whyStopped(error))
+                                .join());
             }
         });
         return new Report(details.containsKey("error") ? "DOWN" : "UP", details);
+    }
+
+    private static String whyStopped(Throwable error) {
+        return error == null
+                ? "an operator has drained the worker; restart the application to run jobs again"
+                : String.valueOf(
+                        NestedExceptionUtils.getMostSpecificCause(error).getMessage());
     }
 }
