@@ -27,6 +27,7 @@ import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import org.slf4j.Logger;
@@ -44,6 +45,7 @@ public final class Worker implements AutoCloseable {
     private final AtomicInteger running;
     private final AtomicReference<Throwable> failure = new AtomicReference<>();
     private final CompletableFuture<Void> ended = new CompletableFuture<>();
+    private final AtomicBoolean draining = new AtomicBoolean();
     private final Thread schedules;
 
     private Worker(List<Session> sessions, Keeper keeper, Duration drainTimeout) {
@@ -68,6 +70,9 @@ public final class Worker implements AutoCloseable {
     private void serve(Session session) {
         try {
             session.run();
+            if (!draining.getAndSet(true)) {
+                LOG.warn("an operator has drained the worker; it takes no more jobs until it is restarted");
+            }
         } catch (Throwable e) {
             fail(e);
         } finally {
@@ -111,6 +116,7 @@ public final class Worker implements AutoCloseable {
      * timeout it interrupts their handlers, waits up to 5 seconds more, and releases those jobs without counting an attempt.
      */
     public void drain() {
+        draining.set(true);
         if (schedules != null) {
             schedules.interrupt();
         }
@@ -164,7 +170,7 @@ public final class Worker implements AutoCloseable {
 
         /**
          * Adds a handler that returns a result. If the type has a {@link JobKind}, it gets the jobs of that kind, and
-         * otherwise those that no other handler of the queue matches.
+         * otherwise only those without a kind.
          */
         public <T> Builder handle(String queue, Class<T> type, JobHandler<? super T> handler) {
             return this.<T>handle(queue, Codec.kindOf(type), type, handler::handle);
@@ -178,7 +184,10 @@ public final class Worker implements AutoCloseable {
             });
         }
 
-        /** Adds a handler for a kind, or with an empty one for all other jobs. The type can be generic, and must be T. */
+        /**
+         * Adds a handler for a kind. An empty kind matches the jobs without one, and {@code "*"} those that no other handler
+         * of the queue matches. The type can be generic, and must be T.
+         */
         @SuppressWarnings("unchecked")
         public <T> Builder handle(String queue, String kind, Type type, JobHandler<T> handler) {
             String canonical = Protos.canonical(queue);

@@ -52,13 +52,11 @@ final class Arguments {
         JavaType type = route.payloadType();
         Object payload;
         try {
-            payload = codec.decode(
-                    new Content(job.getPayload(), job.getContentType()),
-                    type,
-                    !route.kind().isEmpty());
+            payload = codec.decode(new Content(job.getPayload(), job.getContentType()), type, route.isTask());
         } catch (UnrecognizedPropertyException e) {
             String problem = "the payload has the key \"" + e.getPropertyName() + "\", which "
-                    + e.getReferringClass().getName() + " lacks";
+                    + e.getReferringClass().getName()
+                    + " lacks (if the property was removed, name it in @JsonIgnoreProperties)";
             throw leaveToAnotherRelease(delivery, new AttemptFailure("BAD_ARGUMENTS", false, problem), MAX_SNOOZES);
         } catch (IOException e) {
             throw new AttemptFailure(
@@ -99,7 +97,7 @@ final class Arguments {
         return keys;
     }
 
-    /** Handles a job that the worker receives only because it has too many kinds to list them. */
+    /** Handles a job that the worker receives because its subscription cannot list the kinds that it handles. */
     AttemptFailure unknownKind(Delivery delivery) {
         Package job = delivery.getPackage();
         // An occurrence of a schedule waits for its handler, as it does if no worker takes its kind.
