@@ -2,7 +2,6 @@
 
 from functools import partial
 
-from .environment import environment
 from .page import ratio, spread, table
 from .runner import ROOT, Json, Runner, values
 
@@ -53,7 +52,7 @@ def latency(runner: Runner) -> str:
 
 
 def network(runner: Runner) -> str:
-    """Typical jobs and latency with a delay between the nodes. It names its own test environment."""
+    """Typical jobs and latency with a delay between the nodes."""
     peers, size = "--peers nats,rabbitmq", f"--count {runner.scaled(30_000)}"
     rows = []
     for round_trip in (1, 20):
@@ -66,4 +65,4 @@ def network(runner: Runner) -> str:
             rows.append([f"{round_trip} ms", name, spread(rates), lead, *latencies])
     header = ["Round trip", "System", "Typical cycles per second", "Wharf's ratio", "p50, ms", "p99, ms"]
     command = f"compare --round-trip MS --modes typical,rate1000 {peers} {size} --seconds 5"
-    return f"{table(command, runner.runs, header, rows)}\n\n{environment(runner)}"
+    return table(command, runner.runs, header, rows)
