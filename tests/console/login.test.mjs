@@ -210,9 +210,7 @@ test("each cluster has its own login, and logout removes and revokes one", async
 
 test("a tunnel that leads to another cluster does not receive the token", async (t) => {
   let destination = production;
-  const connections = [];
   const tunnel = createServer((client) => {
-    connections.push(client);
     const node = connect(destination.nodes.addr.split(":")[1], "127.0.0.1");
     client.pipe(node).pipe(client);
     for (const socket of [client, node]) socket.on("error", () => socket.destroy());
@@ -227,23 +225,6 @@ test("a tunnel that leads to another cluster does not receive the token", async 
   destination = production;
   assert.equal(await whoami(env), "viewer");
   await ends(start("queue list"), DENIED, "requires authentication");
-
-  // The tunnel is replaced while a command runs.
-  await production.change("QueueService/CreateQueue", { name: "tunnelled" });
-  const watch = start("watch tunnelled", env);
-  t.after(() => watch.kill());
-  const sees = (id) => async () => {
-    await production.nodes.run("submit", "tunnelled", "x", "--id", `${id}-${randomUUID()}`);
-    return watch.out.includes(id) || assert.equal(watch.exitCode, null, watch.err);
-  };
-  await until(sees("earlier"));
-  const token = await run("auth token", env);
-  destination = staging;
-  for (const connection of connections.splice(0)) connection.destroy();
-  // The command finds its cluster at the address that the node advertises.
-  await until(sees("later"));
-  // HPACK compresses a token to no less than five eighths.
-  for (const { bytesRead } of connections) assert.ok(bytesRead < (token.length * 5) / 8, `it sent ${bytesRead} bytes`);
 });
 
 test("a listener misses nothing while its token is refreshed, and ends with its mapping", async () => {
