@@ -396,6 +396,8 @@ impl Reconfig {
     async fn probe_newcomer(&self, node: NodeId, addr: &str) -> Result<Newcomer, Error> {
         // The first lookup of a name may outlast a probe, which reports any error.
         let _ = self.peers.env().net.resolve(addr).await;
+        // A node that was just removed or replaced may have left a connection whose end has not been noticed yet.
+        self.channels.forget(node, Purpose::Probe);
         let answer = self.probe(node, addr).await?;
         let (health, incarnation) = (answer.health.unwrap_or_default(), answer.incarnation);
         let ours = self.peers.cluster_id();
