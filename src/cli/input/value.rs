@@ -1,7 +1,7 @@
 //! Reads the payload or value of a command from its argument, from a file, or with `--file -` from standard input.
 //!
-//! A command never takes standard input without being told to, because in a loop or a handler that input is meant for something
-//! else. It refuses instead of sending an empty value that the user did not intend.
+//! In a shell loop or a handler, standard input is meant for something else, so a command reads it only with `--file -`. If data is
+//! waiting there and the command has no value, it fails instead of sending an empty value that the user did not intend.
 
 use std::io::IsTerminal;
 use std::path::Path;
@@ -50,7 +50,7 @@ fn refuse_unread_input() -> Result<(), Failure> {
     let has_data = rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0);
     // A handler of `wharf work` has its package's payload there.
     if has_data && std::env::var_os("WHARF_FENCE").is_none() {
-        let failure = usage("standard input has data, but the command was not told to read it");
+        let failure = usage("standard input has data, but this command reads it only with --file -");
         return Err(failure.next("add --file - to send that data, or </dev/null to ignore it"));
     }
     if has_data || is_silent {
