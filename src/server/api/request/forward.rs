@@ -33,8 +33,10 @@ use super::{Api, BoxStream, Core};
 use crate::api::errors::{self, Refusal};
 use crate::raft::handle::{ProposeError, Standing};
 
-/// The delay before a retry, unless the leader changes sooner.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The delay before the first retry, unless the leader changes sooner. It is short, because a new leader is known a few milliseconds
+/// before it accepts calls. It doubles with each retry, up to the maximum.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// An attempt that took longer than this was waiting on a leader, because a dead connection is detected sooner.
 const LONG_WAIT: Duration = Duration::from_millis(
@@ -101,6 +103,7 @@ impl Api {
         let mut standing = self.core.raft.standing();
         let read = rpc.placement() == Placement::LeaderRead;
         let mut until = call.leader_wait_ends();
+        let mut delay = FIRST_RETRY_DELAY;
         loop {
             let now = standing.borrow_and_update().clone();
             let tried = Instant::now();
@@ -127,9 +130,9 @@ impl Api {
             }
             let mut is_over = call.forwarded || Instant::now() >= until || self.core.raft.stands_apart();
             if !is_over {
-                // Retry after a change or the interval. The channel closes when Raft stops.
-                let changed =
-                    tokio::time::timeout_at(until.min(Instant::now() + RETRY_INTERVAL), standing.changed()).await;
+                // Retry after a change or the delay. The channel closes when Raft stops.
+                let changed = tokio::time::timeout_at(until.min(Instant::now() + delay), standing.changed()).await;
+                delay = if changed.is_ok() { FIRST_RETRY_DELAY } else { MAX_RETRY_DELAY.min(delay * 2) };
                 is_over = matches!(changed, Ok(Err(_)));
             }
             if is_over {
