@@ -28,6 +28,9 @@ const FAILOVER_RETRY_MS: u64 = 20;
 /// `ErrorInfo.domain` of every refusal.
 pub const DOMAIN: &str = "wharf";
 
+/// The `why` of a purge, redrive or deletion that was committed, but whose end this node will not see.
+pub(crate) const SWEEP_CONTINUES: &str = "the operation continues, but this node cannot report its end";
+
 /// Why a call, or one item of it, failed.
 #[derive(Clone, Debug)]
 pub enum Refusal {
@@ -432,6 +435,13 @@ fn of_propose(error: &ProposeError) -> Parts {
                 None => parts,
             }
         }
+        // A second purge would also delete the packages that were submitted since the first.
+        ProposeError::Unknown { why: SWEEP_CONTINUES } => Parts::new(
+            Code::Unavailable,
+            "OUTCOME_UNKNOWN",
+            format!("{SWEEP_CONTINUES}. Do not repeat it; `wharf queue list` shows how many packages remain"),
+        )
+        .retry_ms(FAILOVER_RETRY_MS),
         ProposeError::Unknown { why } => Parts::new(
             Code::Unavailable,
             "OUTCOME_UNKNOWN",
@@ -573,6 +583,13 @@ mod tests {
         assert!(retries(ProposeError::Unknown { why: "lost" }.into()));
         assert!(retries(ProposeError::DiskFull.into()));
         assert!(!retries(Reject::LeaseLost { current: Fence(1) }.into()));
+    }
+
+    #[test]
+    fn a_purge_that_outlives_its_leader_is_not_to_be_repeated() {
+        let status = Status::from(Refusal::from(ProposeError::Unknown { why: SWEEP_CONTINUES }));
+        assert_eq!(reason(&status).as_deref(), Some("OUTCOME_UNKNOWN"));
+        assert!(status.message().contains("Do not repeat it") && !status.message().contains("Retry"), "{status}");
     }
 
     #[test]

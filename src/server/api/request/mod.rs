@@ -44,7 +44,7 @@ pub use self::rules::Rule;
 use crate::api::admission::payloads::Validator;
 use crate::api::admission::rejections::Reporter;
 use crate::api::convert;
-use crate::api::errors::Refusal;
+use crate::api::errors::{Refusal, SWEEP_CONTINUES};
 use crate::api::local::activity::Activity;
 use crate::api::local::listeners::Listeners;
 use crate::api::local::rates::Rates;
@@ -227,8 +227,7 @@ impl Core {
             Ok(dispatch::Wake::Swept(changed)) => Ok(changed),
             // The sweep continues under the next leader, or the effect that reported its end was lost.
             Ok(dispatch::Wake::LeaderLost | dispatch::Wake::Look) => {
-                Err(ProposeError::Unknown { why: "the operation continues, but this node cannot report its end" }
-                    .into())
+                Err(ProposeError::Unknown { why: SWEEP_CONTINUES }.into())
             }
             Err(_) => Err(Refusal::Deadline),
         }
