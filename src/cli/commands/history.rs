@@ -13,6 +13,7 @@ use crate::tools::packages;
 #[derive(Args, Debug)]
 #[command(after_help = "\
 A queue's `history` setting selects which packages are recorded. Each node keeps them for `history.keep`.
+After a purge of over 10,000 packages that never ran, one record with the code PURGED stands for the rest.
 
 Examples:
   wharf history jobs --since 1h
@@ -109,6 +110,9 @@ impl ShowHistory {
             Err(error) if error.is_not_found() => output::note(format_args!("queue `{queue}` does not exist")),
             // The command itself has succeeded.
             Err(_) => {}
+        }
+        if !self.id.is_empty() {
+            output::note("a package that never ran has no record of its own if it was part of a large purge");
         }
     }
 }
