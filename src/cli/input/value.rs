@@ -50,7 +50,7 @@ fn refuse_unread_input() -> Result<(), Failure> {
     let has_data = rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0);
     // A handler of `wharf work` has its package's payload there.
     if has_data && std::env::var_os("WHARF_FENCE").is_none() {
-        let failure = usage("standard input has data, but this command reads it only with --file -");
+        let failure = usage("standard input has data, but the command does not read it by default");
         return Err(failure.next("add --file - to send that data, or </dev/null to ignore it"));
     }
     if has_data || is_silent {
