@@ -31,7 +31,9 @@ def test_an_idle_worker_that_remembers_a_revocation_makes_no_calls(new_app, work
     running = worker(app, "--without-heartbeat")
     app.send_task("echo", ["waiting"], countdown=3600)
     if by == "expiry":
-        running.expect(f"<revoked {app.send_task('echo', ['expired'], expires=0.01).id}>")
+        # Without the countdown, the task could run before it expires.
+        expired = app.send_task("echo", ["expired"], countdown=3600, expires=0.01)
+        running.expect(f"<revoked {expired.id}>")
     else:
         revoke(app, by, "other")
     app.send_task("note_calls", ignore_result=True)
