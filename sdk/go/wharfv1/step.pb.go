@@ -711,7 +711,11 @@ type SuspendPackageRequest struct {
 	// as PENDING. The worker must record orders and observations. Required for `message`, `resume` and a child's timeout.
 	WakeOnAny bool `protobuf:"varint,4,opt,name=wake_on_any,json=wakeOnAny,proto3" json:"wake_on_any,omitempty"`
 	// Completing these waits earns no further attempts (see `StepRecord.order`). For waits that follow the last attempt's failure.
-	NoProgress    bool `protobuf:"varint,5,opt,name=no_progress,json=noProgress,proto3" json:"no_progress,omitempty"`
+	NoProgress bool `protobuf:"varint,5,opt,name=no_progress,json=noProgress,proto3" json:"no_progress,omitempty"`
+	// With `snooze`: why this worker cannot run the package, if one of another release might. It becomes the package's last failure, with
+	// the code `UNRUNNABLE`, and costs no attempt. Until its next delivery, a new package with its unique key, or the next occurrence of
+	// its schedule, can replace it. Ignored before machine version 9.
+	Unrunnable    string `protobuf:"bytes,6,opt,name=unrunnable,proto3" json:"unrunnable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -779,6 +783,13 @@ func (x *SuspendPackageRequest) GetNoProgress() bool {
 		return x.NoProgress
 	}
 	return false
+}
+
+func (x *SuspendPackageRequest) GetUnrunnable() string {
+	if x != nil {
+		return x.Unrunnable
+	}
+	return ""
 }
 
 // Response message for `SuspendPackage`.
@@ -1273,14 +1284,17 @@ const file_wharf_v1_step_proto_rawDesc = "" +
 	"\x06resume\x18\b \x01(\bH\x00R\x06resume\x123\n" +
 	"\atimeout\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12\x14\n" +
 	"\x05group\x18\t \x01(\rR\x05groupB\b\n" +
-	"\x06target\"\xd5\x01\n" +
+	"\x06target\"\xf5\x01\n" +
 	"\x15SuspendPackageRequest\x12\"\n" +
 	"\x04held\x18\x01 \x01(\v2\x0e.wharf.v1.HeldR\x04held\x12$\n" +
 	"\x05waits\x18\x02 \x03(\v2\x0e.wharf.v1.WaitR\x05waits\x121\n" +
 	"\x06snooze\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x06snooze\x12\x1e\n" +
 	"\vwake_on_any\x18\x04 \x01(\bR\twakeOnAny\x12\x1f\n" +
 	"\vno_progress\x18\x05 \x01(\bR\n" +
-	"noProgress\"4\n" +
+	"noProgress\x12\x1e\n" +
+	"\n" +
+	"unrunnable\x18\x06 \x01(\tR\n" +
+	"unrunnable\"4\n" +
 	"\x16SuspendPackageResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\"\x9b\x01\n" +
 	"\x14SignalPackageRequest\x12\x14\n" +

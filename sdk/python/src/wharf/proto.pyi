@@ -2261,7 +2261,8 @@ class SuspendPackageRequest(_Message):
     snooze: _t.Any
     wake_on_any: _b.bool
     no_progress: _b.bool
-    def __init__(self, *, held: _t.Any = ..., waits: _t.Any = ..., snooze: _t.Any = ..., wake_on_any: _t.Any = ..., no_progress: _t.Any = ...) -> None: ...
+    unrunnable: _b.str
+    def __init__(self, *, held: _t.Any = ..., waits: _t.Any = ..., snooze: _t.Any = ..., wake_on_any: _t.Any = ..., no_progress: _t.Any = ..., unrunnable: _t.Any = ...) -> None: ...
 
 class SuspendPackageResponse(_Message):
     revision: _b.int
