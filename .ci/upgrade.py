@@ -29,8 +29,8 @@ from typing import Any
 from nodes import Nodes
 
 # The machine version of each release.
-OLD_VERSIONS = {"81a5aad": 4, "7af82eb": 5, "ce2ef09": 6, "46a4d3fb": 7}
-NEW_VERSION = 8
+OLD_VERSIONS = {"81a5aad": 4, "7af82eb": 5, "ce2ef09": 6, "46a4d3fb": 7, "9ef1e450": 8}
+NEW_VERSION = 9
 NEW_RELEASE = "0.5.0"
 PAYLOAD_FILES_VERSION = 5
 # Upgrades from this machine version or a later one include the replacement of nodes.

@@ -4,14 +4,15 @@
 //! From 7af82eb on, the snapshot refers to payload files, and a backup and a recovery seed hold the same state.
 //! From ce2ef09 on, both halves have quotas and suspended packages.
 //! From 46a4d3fb on, they have parked packages, mailboxes, group settings, redriven jobs and a provider.
+//! From 9ef1e450 on, they have undos, a rollback in progress, job entries and presumed claims.
 
 use serde_json::Value;
 use wharf::cli::local::Process;
 use wharf_testkit::wait;
 
-use crate::flows;
 use crate::node::{Node, TIMEOUT, read_fixture};
 use crate::steps::assert_suspended_packages_resume;
+use crate::{flows, rollbacks};
 
 /// These depend on when they are read.
 const VOLATILE: &[&str] = &["oldest_ready_age", "submit_rate", "complete_rate", "fail_rate"];
@@ -112,7 +113,21 @@ async fn assert_46a4d3fb_opens(mut node: Node, reads: &[Value]) {
     for half in ["snapshot", "tail"] {
         assert_suspended_packages_resume(&node, half).await;
         flows::assert_work_continues(&node, half).await;
-        flows::assert_provider_signs_in(&mut node, half).await;
+        flows::assert_provider_signs_in(&mut node, "46a4d3fb", half).await;
+    }
+    node.run("check").await;
+}
+
+async fn assert_9ef1e450_opens(mut node: Node, reads: &[Value]) {
+    // Finalizing releases the presumed packages, which changes what is read.
+    node.holds_version = true;
+    let _process = assert_opens_with_tokens(&mut node, "9ef1e450", reads).await;
+    node.run("cluster finalize").await;
+    for half in ["snapshot", "tail"] {
+        assert_suspended_packages_resume(&node, half).await;
+        flows::assert_work_continues(&node, half).await;
+        flows::assert_provider_signs_in(&mut node, "9ef1e450", half).await;
+        rollbacks::assert_work_continues(&node, half).await;
     }
     node.run("check").await;
 }
@@ -185,4 +200,25 @@ async fn a_recovery_seed_with_parked_packages_opens_intact() {
     let node = Node::new(12);
     node.unpack("46a4d3fb/recovered.tar.zst");
     assert_46a4d3fb_opens(node, &reads_without_history("46a4d3fb")).await;
+}
+
+#[tokio::test]
+async fn undos_rollbacks_job_entries_and_presumed_claims_are_intact() {
+    let node = Node::new(13);
+    node.unpack("9ef1e450/data.tar.zst");
+    assert_9ef1e450_opens(node, &reads("9ef1e450")).await;
+}
+
+#[tokio::test]
+async fn a_backup_with_a_rollback_restores_intact() {
+    let node = Node::new(14);
+    node.restore("9ef1e450/wharf.backup").await;
+    assert_9ef1e450_opens(node, &reads_without_history("9ef1e450")).await;
+}
+
+#[tokio::test]
+async fn a_recovery_seed_with_a_rollback_opens_intact() {
+    let node = Node::new(15);
+    node.unpack("9ef1e450/recovered.tar.zst");
+    assert_9ef1e450_opens(node, &reads_without_history("9ef1e450")).await;
 }

@@ -50,8 +50,8 @@ pub async fn assert_work_continues(node: &Node, half: &str) {
 }
 
 /// A token that the provider signed has the permissions of its mapped principal.
-pub async fn assert_provider_signs_in(node: &mut Node, half: &str) {
-    let admin = node.token.replace(read_fixture(&format!("46a4d3fb/{half}-provider.token")));
+pub async fn assert_provider_signs_in(node: &mut Node, release: &str, half: &str) {
+    let admin = node.token.replace(read_fixture(&format!("{release}/{half}-provider.token")));
     node.run(&format!("get {half}-stored copy")).await;
     let denied = node.attempt(&format!("get {half}-copies copy")).await;
     assert_eq!(denied.status.code(), Some(77), "{denied:?}");

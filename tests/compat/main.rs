@@ -1,7 +1,7 @@
 //! Backward compatibility: programs written against a release keep working, and its data opens intact.
 //!
 //! `0.1.0/` holds what that release (commit 81a5aad) had, and `7af82eb/` the next one, which also reported version 0.1.0.
-//! `ce2ef09/` is release 0.2.0, and `46a4d3fb/` is 0.3.0. Only the first has Rust examples.
+//! `ce2ef09/` is release 0.2.0, `46a4d3fb/` is 0.3.0, and `9ef1e450/` is 0.4.0. Only the first has Rust examples.
 //! Their files are never edited; a new release adds a directory.
 
 mod data_dir;
@@ -15,9 +15,13 @@ mod paths_of_46a4d3fb;
 #[path = "7af82eb/paths.rs"]
 mod paths_of_7af82eb;
 #[expect(unused_imports, reason = "compiling it is the test")]
+#[path = "9ef1e450/paths.rs"]
+mod paths_of_9ef1e450;
+#[expect(unused_imports, reason = "compiling it is the test")]
 #[path = "ce2ef09/paths.rs"]
 mod paths_of_ce2ef09;
 mod proto;
+mod rollbacks;
 mod steps;
 
 /// Compiling these is the test.

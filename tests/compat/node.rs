@@ -27,13 +27,15 @@ pub struct Node {
     /// The token that commands present.
     pub token: Option<String>,
     pub memory_limit_mib: Option<u64>,
+    /// The node keeps the machine version of its data until `wharf cluster finalize`.
+    pub holds_version: bool,
 }
 
 impl Node {
     /// Each test passes another number, which selects its loopback address.
     pub fn new(number: u8) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        Self { dir, host: format!("127.251.0.{number}"), token: None, memory_limit_mib: None }
+        Self { dir, host: format!("127.251.0.{number}"), token: None, memory_limit_mib: None, holds_version: false }
     }
 
     pub fn addr(&self) -> String {
@@ -69,7 +71,7 @@ impl Node {
 
     pub fn serve(&self) -> Process {
         let config = self.dir.path().join("wharf.toml");
-        fs::write(&config, "history.keep = '87600h'").unwrap();
+        fs::write(&config, format!("history.keep = '87600h'\nupgrade.hold_version = {}", self.holds_version)).unwrap();
         let limits = self.memory_limit_mib.map(|mib| format!("ulimit -c 0; ulimit -d {};", mib << 10));
         let mut serve = Command::new("sh");
         serve.arg("-ec").arg(limits.unwrap_or_default() + r#"exec "$0" "$@""#).args([BINARY, "serve"]);

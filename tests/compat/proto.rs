@@ -10,6 +10,7 @@ const RELEASES: &[&[u8]] = &[
     include_bytes!("7af82eb/wharf.v1.binpb"),
     include_bytes!("ce2ef09/wharf.v1.binpb"),
     include_bytes!("46a4d3fb/wharf.v1.binpb"),
+    include_bytes!("9ef1e450/wharf.v1.binpb"),
 ];
 
 /// One line for each RPC, message, field and enum value, with all that generated code and the wire format depend on.

@@ -1,4 +1,4 @@
-"""The handlers of the suspended and parked packages that `record` creates. steps.rs and flows.rs resume them.
+"""The handlers of the suspended and parked packages that `record` creates. steps.rs, flows.rs and rollbacks.rs resume them.
 
 Usage: record_worker.py PREFIX
 """
@@ -45,6 +45,26 @@ def report(package: wharf.Delivery) -> None:
 def cart(package: wharf.Delivery) -> None:
     package.receive("item-0", "add")
     package.wait_signal("checkout")
+
+
+def release() -> None:
+    raise ConnectionError("the hotel is offline")
+
+
+@worker.handler(f"{PREFIX}-saga/trips")
+def trip(package: wharf.Delivery) -> None:
+    decade = 10 * 365 * 86_400
+    package.retrying(backoff=decade, max_backoff=decade).undo("release", release)
+    package.step("book", lambda: "room 7")
+    package.undo("refund", lambda: None)
+    package.wait_signal("paid")
+    raise wharf.RollBack("not paid")
+
+
+@worker.handler(f"{PREFIX}-hub/events")
+def event(package: wharf.Delivery) -> None:
+    if package.id == "parked":
+        package.add_child(f"{PREFIX}-inbox/mail", "second")
 
 
 if __name__ == "__main__":

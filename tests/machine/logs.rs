@@ -21,7 +21,7 @@ type Log = Vec<(Meta, Option<Batch>)>;
 /// The oldest version with recorded logs.
 const FIRST: u32 = 4;
 /// The version of the last release. Its rules are final, so a log of it that no longer replays is a bug in the machine.
-const RELEASED: u32 = 7;
+const RELEASED: u32 = 8;
 const SEEDS: u64 = 4;
 const STEPS: usize = 400;
 
@@ -137,4 +137,9 @@ fn a_released_log_with_steps_signals_and_quotas_replays_to_the_same_states() {
 #[test]
 fn a_released_log_with_parked_packages_mailboxes_and_redriven_jobs_replays_to_the_same_states() {
     replay_release("46a4d3fb", 7);
+}
+
+#[test]
+fn a_released_log_with_rollbacks_and_presumed_claims_replays_to_the_same_states() {
+    replay_release("9ef1e450", 8);
 }
