@@ -115,6 +115,13 @@ fn assert_pass(reports: &[Report], options: &Seed) {
     assert_eq!(idle, None, "a run confirmed too few packages to be meaningful");
 }
 
+/// The only whole-cluster seeds that every change runs. They are short, because the default tier is not optimized.
+#[test]
+fn a_few_short_seeds_pass() {
+    let short = Seed { fault_time: Duration::from_secs(8), ..PLAIN };
+    assert_pass(&reports(1..5, &short), &short);
+}
+
 #[test]
 #[ignore = "slow"]
 fn fixed_seeds_pass_and_are_deterministic() {
