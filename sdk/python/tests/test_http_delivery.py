@@ -141,7 +141,6 @@ def test_other_statuses_and_dropped_connections_spend_attempts(client, new_queue
     app.listen(lambda request: reply(int(request.body), b"", f"location: {app.url}/moved") if request.body else None)
     work(queue, "--url", app.url)
     for status in ("307", "400", "401", "404", "422", "500", "504", ""):
-        assert client.submit(queue, "200").wait(SOON).state == State.COMPLETED
         app.requests.clear()
         package = client.submit(queue, status).wait(SOON)
         assert (package.state, package.last_failure.code) == (State.DEAD, f"http:{status}" if status else "connection")
@@ -163,18 +162,27 @@ def test_a_deferred_package_spends_no_attempt_while_others_complete(client, new_
     assert len({request.headers["webhook-id"] for request in app.requests}) == 2
 
 
-@pytest.mark.parametrize("response", [reply(401), reply(404), reply(500), reply(502), None])
-def test_a_backlog_survives_an_endpoint_that_fails_every_request(client, new_queue, app, work, response):
-    queue = new_queue(max_attempts=2, backoff={"initial": 0.5})
-    handles = [client.submit(queue) for _ in range(30)]
+@pytest.mark.parametrize("response", [reply(401), reply(404), reply(500), reply(504), None])
+def test_an_undeclared_failure_counts_although_every_request_fails(client, new_queue, app, work, response):
+    queue = new_queue(max_attempts=1)
+    handles = [client.submit(queue) for _ in range(12)]
     app.listen(lambda request: response)
     worker = work(queue, "--url", app.url, "--concurrency", "4")
+    assert {handle.wait(SOON).state for handle in handles} == {State.DEAD}
+    assert len(app.requests) == len(handles)
+    assert "probing" not in worker.output
+
+
+@pytest.mark.parametrize("status", [404, 502, 503])
+def test_a_backlog_survives_an_outage(client, new_queue, app, work, status):
+    queue = new_queue(max_attempts=1)
+    handles = [client.submit(queue) for _ in range(30)]
+    app.listen(lambda request: reply(status))
+    worker = work(queue, "--url", app.url, "--concurrency", "4", "--outage-status", "404")
     worker.expect("probing")
     worker.expect("no attempt counted", count=10)
     app.respond = lambda request: reply(200)
-    packages = [handle.wait(SOON) for handle in handles]
-    assert {package.state for package in packages} == {State.COMPLETED}
-    assert sum(package.last_failure is not None for package in packages) <= 2
+    assert {handle.wait(SOON).state for handle in handles} == {State.COMPLETED}
     worker.expect("is healthy again")
 
 

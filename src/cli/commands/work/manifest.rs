@@ -118,6 +118,7 @@ struct RawComponent {
     headers: Option<BTreeMap<String, String>>,
     header_files: Option<BTreeMap<String, PathBuf>>,
     no_retry_statuses: Option<Vec<u16>>,
+    outage_statuses: Option<Vec<u16>>,
     command: Option<Vec<String>>,
     #[serde(default, deserialize_with = "de::some_any_case")]
     restart: Option<Restart>,
@@ -240,6 +241,7 @@ impl RawComponent {
             ("headers", self.headers.is_some(), &["url"]),
             ("header_files", self.header_files.is_some(), &["url"]),
             ("no_retry_statuses", self.no_retry_statuses.is_some(), &["url"]),
+            ("outage_statuses", self.outage_statuses.is_some(), &["url"]),
             ("restart", self.restart.is_some(), &["command"]),
             ("max_restarts", self.max_restarts.is_some(), &["command"]),
             ("env", !self.env.is_empty(), &["exec", "command"]),
@@ -277,6 +279,7 @@ impl RawComponent {
             header_files: self.header_files.into_iter().flatten().collect(),
             ca: self.url_ca,
             no_retry_statuses: self.no_retry_statuses.unwrap_or_default(),
+            outage_statuses: self.outage_statuses.unwrap_or_default(),
             run_timeout: self.run_timeout.map(|span| span.0),
         };
         settings.checked()

@@ -101,7 +101,7 @@ A manifest lists components in TOML:
   [[worker]]
   name = \"web\"
   queue = \"mail\"
-  url = \"http://localhost:8000/jobs\"   # in place of exec; also: no_retry_statuses
+  url = \"http://localhost:8000/jobs\"   # in place of exec; also: no_retry_statuses, outage_statuses
   secret_file = \"signing.secret\"       # also: url_ca, and the tables headers and header_files
   [[worker]]
   name = \"proxy\"

@@ -1,7 +1,7 @@
-//! Decides whether a failed request is the fault of its package or of the endpoint.
+//! Decides whether a response with an outage status counts as an attempt.
 //!
-//! One response cannot show that. A 401 can mean a wrong secret, and a 502 a job that crashes the application. But a sick
-//! endpoint fails every package, whereas a bad package fails while others succeed. Only a bad package spends an attempt.
+//! A proxy answers 502 for a stopped application, but also for a job that crashes it. A stopped application fails every package,
+//! whereas a bad package fails while others succeed. Only a bad package spends an attempt. No other failure comes here.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -16,13 +16,8 @@ const KEEPS_FAILING: u32 = 2;
 const LONGEST_OUTAGE: Duration = Duration::from_secs(600);
 const MAX_REMEMBERED: usize = 20_000;
 
-/// What a failure suggests when nothing else is known.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
-    LikelyPackage,
-    /// A status with which proxies report a stopped application.
-    LikelyEndpoint,
-}
+/// A maintenance page. The application did not get the request, so this status has no time limit.
+pub const UNAVAILABLE: u16 = 503;
 
 #[derive(Default)]
 pub struct Health {
@@ -39,6 +34,8 @@ pub struct Health {
 struct Failures {
     despite_successes: u32,
     first: Instant,
+    /// The start of [`LONGEST_OUTAGE`].
+    limited_since: Instant,
     last: Instant,
 }
 
@@ -53,14 +50,19 @@ impl Health {
         failures.is_some_and(|known| self.last_success > Some(known.last) || known.despite_successes >= KEEPS_FAILING)
     }
 
-    pub fn succeeded(&mut self, sent: Instant) {
+    /// A request has ended otherwise than with an outage status.
+    pub fn end_outage(&mut self) {
         self.in_a_row.clear();
+    }
+
+    pub fn succeeded(&mut self, sent: Instant) {
+        self.end_outage();
         self.failed_again = 0;
         self.last_success = self.last_success.max(Some(sent));
     }
 
-    /// Records a failure, and returns whether it counts as an attempt.
-    pub fn failed(&mut self, package: &str, fault: Fault, now: Instant) -> bool {
+    /// Records a response with an outage status, and returns whether it counts as an attempt.
+    pub fn failed(&mut self, package: &str, status: u16, now: Instant) -> bool {
         if !self.is_sick() && !self.is_suspect(package) {
             self.in_a_row.insert(package.to_owned());
         }
@@ -68,17 +70,23 @@ impl Health {
             self.forget_older_half();
         }
         let is_sick = self.is_sick();
-        let failures =
-            self.failures.entry(package.to_owned()).or_insert(Failures { despite_successes: 0, first: now, last: now });
+        let failures = self.failures.entry(package.to_owned()).or_insert(Failures {
+            despite_successes: 0,
+            first: now,
+            limited_since: now,
+            last: now,
+        });
         let previous = std::mem::replace(&mut failures.last, now);
         self.failed_again += usize::from(self.last_success > Some(previous));
         // If the application recovers briefly between two outages, those successes must not condemn every later probe.
         let may_be_outage = is_sick || self.failed_again >= SICK_AFTER;
         let others_succeed = self.last_success > Some(if may_be_outage { previous } else { failures.first });
         failures.despite_successes += u32::from(others_succeed);
-        (fault == Fault::LikelyPackage && !is_sick)
-            || (others_succeed && failures.despite_successes >= KEEPS_FAILING)
-            || now - failures.first >= LONGEST_OUTAGE
+        if status == UNAVAILABLE {
+            failures.limited_since = now;
+        }
+        (others_succeed && failures.despite_successes >= KEEPS_FAILING)
+            || now - failures.limited_since >= LONGEST_OUTAGE
     }
 
     fn forget_older_half(&mut self) {
@@ -92,7 +100,7 @@ impl Health {
 mod tests {
     use super::*;
 
-    /// Plays one event per second: `+` is a success, a lowercase letter a 500 for that package, and an uppercase one a 502.
+    /// Plays one event per second: `+` is a success, a lowercase letter a 503 for that package, and an uppercase one a 502.
     /// Returns the events, with `.` in place of each failure that does not count.
     fn counted(events: &str) -> String {
         let (mut health, start) = (Health::default(), Instant::now());
@@ -102,8 +110,8 @@ mod tests {
                 health.succeeded(now);
                 return event;
             }
-            let fault = if event.is_uppercase() { Fault::LikelyEndpoint } else { Fault::LikelyPackage };
-            if health.failed(&event.to_string(), fault, now) { event } else { '.' }
+            let status = if event.is_uppercase() { 502 } else { UNAVAILABLE };
+            if health.failed(&event.to_ascii_uppercase().to_string(), status, now) { event } else { '.' }
         };
         events.chars().enumerate().map(play).collect()
     }
@@ -111,14 +119,12 @@ mod tests {
     #[test]
     fn only_bad_packages_spend_attempts() {
         for (why, events, expected) in [
-            ("a bad package", "aaaaa+bb", "aaaaa+bb"),
-            ("a wrong secret", "abcdabcdabcd+", "ab..........+"),
             ("a deploy behind a proxy", "+ABCDABCDABCD+", "+............+"),
             ("a deploy on a quiet queue", "+AAAAAA+", "+......+"),
             ("a package that crashes the application", "A+A+AAA", ".+.+AAA"),
             ("a bad package that is left alone", "A+AAA", ".+.AA"),
-            ("many bad packages among good ones", "abcd+abcd+abcdabcd", "ab..+abcd+abcdabcd"),
-            ("an outage after bad packages", "ab+ab+abcdefcdef", "ab+ab+abcd......"),
+            ("many bad packages among good ones", "abcd+abcd+abcdabcd", "....+....+abcdabcd"),
+            ("an outage after bad packages", "ab+ab+abcdefcdef", "..+..+ab........"),
             ("two outages", "ABCABC+ABCABCABC", "......+........."),
         ] {
             assert_eq!(counted(events), expected, "{why}");
@@ -131,10 +137,15 @@ mod tests {
     }
 
     #[test]
+    fn a_maintenance_page_has_no_time_limit() {
+        assert_eq!(counted(&("abc".repeat(400) + "ABC")), ".".repeat(1203));
+    }
+
+    #[test]
     fn a_request_from_before_the_outage_condemns_no_package() {
         let (mut health, start) = (Health::default(), Instant::now());
         for second in 1..10 {
-            assert!(!health.failed("a", Fault::LikelyEndpoint, start + Duration::from_secs(second)));
+            assert!(!health.failed("a", 502, start + Duration::from_secs(second)));
             health.succeeded(start);
         }
     }
@@ -143,7 +154,7 @@ mod tests {
     fn the_memory_is_bounded() {
         let (mut health, start) = (Health::default(), Instant::now());
         for number in 0..=MAX_REMEMBERED {
-            health.failed(&number.to_string(), Fault::LikelyPackage, start + Duration::from_millis(number as u64));
+            health.failed(&number.to_string(), 502, start + Duration::from_millis(number as u64));
         }
         assert_eq!(health.failures.len(), MAX_REMEMBERED / 2);
     }

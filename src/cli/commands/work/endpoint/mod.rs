@@ -1,10 +1,10 @@
 //! `wharf work --url`: posts a package to a web application, and turns the response into a completion or a failure.
 //!
-//! `request` describes the package, `credentials` signs it, and `transport` sends it. `health` decides whether a failed request
-//! is the package's fault or the endpoint's.
+//! `request` describes the package, `credentials` signs it, and `transport` sends it. A failed request counts as an attempt,
+//! unless it has an outage status and `health` finds that the endpoint is down.
 //!
 //! The worker lowers its credit while the endpoint is in trouble, so that other workers can take the packages: to 0 while
-//! connections fail, and to one probe at a time while all requests fail.
+//! connections fail, and to one probe at a time while all requests get an outage status.
 //!
 //! A 2xx status means that the work is done, so any failure after it is permanent.
 
@@ -29,7 +29,7 @@ use wharf_client::{Completion, Delivery, Failure};
 
 pub use self::credentials::SECRET_VARIABLE;
 use self::credentials::Source;
-use self::health::{Fault, Health};
+use self::health::{Health, UNAVAILABLE};
 pub use self::settings::{Flags, Settings};
 use self::transport::{Error, Response, Transport};
 use super::RESULT_TOO_LARGE;
@@ -84,8 +84,9 @@ impl State {
 enum Outcome {
     /// The application has decided the package's fate: with a 2xx status, or with one that the user declared as final.
     Decided(Result<Completion, Failure>),
-    /// The package or the endpoint is at fault. The duration is the response's `Retry-After`.
-    Failed(Failure, Fault, Option<Duration>),
+    Failed(Failure),
+    /// This status may mean that the application is down. The duration is the response's `Retry-After`.
+    Outage(Failure, u16, Option<Duration>),
     /// The endpoint asked for the package later, with this `Retry-After`.
     Deferred(String, Option<Duration>),
     NotSent(String),
@@ -130,8 +131,12 @@ impl Endpoint {
                 self.update(|state| state.health.succeeded(sent));
                 result.map_err(|failure| self.fail(&delivery, failure))
             }
-            Outcome::Failed(failure, fault, retry_after) => {
-                if self.update(|state| state.health.failed(&id, fault, Instant::now())) {
+            Outcome::Failed(failure) => {
+                self.update(|state| state.health.end_outage());
+                Err(self.fail(&delivery, failure))
+            }
+            Outcome::Outage(failure, status, retry_after) => {
+                if self.update(|state| state.health.failed(&id, status, Instant::now())) {
                     return Err(self.fail(&delivery, failure));
                 }
                 let delay = retry_after.unwrap_or_else(|| backoff(delivery.redeliveries).min(MAX_PAUSE));
@@ -179,7 +184,7 @@ impl Endpoint {
         self.credit_limit.send_if_modified(|old| std::mem::replace(old, limit) != limit);
         if state.health.is_sick() != was_sick {
             let news =
-                if was_sick { "is healthy again" } else { "fails for every package; probing with one at a time" };
+                if was_sick { "is healthy again" } else { "is down for every package; probing with one at a time" };
             self.note(format_args!("{} {news}", self.settings.url.addr()));
         }
         result
@@ -226,7 +231,7 @@ impl Endpoint {
             Err(Error::Connect(why)) => Outcome::NotSent(why),
             Err(error) => {
                 let code = if matches!(error, Error::Timeout(_)) { "timeout" } else { "connection" };
-                Outcome::Failed(Failure::new(error.to_string()).with_code(code), Fault::LikelyPackage, None)
+                Outcome::Failed(Failure::new(error.to_string()).with_code(code))
             }
         }
     }
@@ -254,12 +259,16 @@ impl Endpoint {
             return Outcome::Decided(Err(Failure::permanent(message).with_code(code)));
         }
         let failure = Failure::new(message).with_code(code);
-        match (status, delay) {
-            (429, _) => Outcome::Deferred(why, delay),
-            (503, _) if head.headers.contains_key(header::RETRY_AFTER) => Outcome::Deferred(why, delay),
-            (502 | 503, None) => Outcome::Failed(failure, Fault::LikelyEndpoint, None),
-            (_, None) => Outcome::Failed(failure, Fault::LikelyPackage, None),
-            (_, Some(after)) => Outcome::Failed(failure.with_retry_delay(after), Fault::LikelyPackage, delay),
+        let failure = match delay {
+            Some(delay) => failure.with_retry_delay(delay),
+            None => failure,
+        };
+        match status {
+            429 => Outcome::Deferred(why, delay),
+            UNAVAILABLE if head.headers.contains_key(header::RETRY_AFTER) => Outcome::Deferred(why, delay),
+            _ if self.settings.outage_statuses.contains(&status) => Outcome::Outage(failure, status, delay),
+            502 | UNAVAILABLE if delay.is_none() => Outcome::Outage(failure, status, None),
+            _ => Outcome::Failed(failure),
         }
     }
 

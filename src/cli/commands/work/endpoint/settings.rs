@@ -35,12 +35,15 @@ pub struct Flags {
     /// If the response has this status, do not retry: the package becomes DEAD at once. Can be repeated.
     #[arg(long = "no-retry-status", value_name = "STATUS", value_delimiter = ',', help_heading = HEADING)]
     no_retry_statuses: Vec<u16>,
+    /// Like 502 and 503, this status means that the application is down, so it costs no attempt. Can be repeated.
+    #[arg(long = "outage-status", value_name = "STATUS", value_delimiter = ',', help_heading = HEADING)]
+    outage_statuses: Vec<u16>,
 }
 
 impl Flags {
     /// Returns `None` without `--url`.
     pub fn settings(self, run_timeout: Option<Duration>) -> Result<Option<Settings>, String> {
-        let Self { url, secret_file, headers, header_files, url_ca, no_retry_statuses } = self;
+        let Self { url, secret_file, headers, header_files, url_ca, no_retry_statuses, outage_statuses } = self;
         let Some(url) = url else { return Ok(None) };
         let split = |header: &String| header.split_once(':').map(|(name, value)| (name.to_owned(), value.to_owned()));
         let settings = Settings {
@@ -50,6 +53,7 @@ impl Flags {
             header_files: header_files.into_iter().map(|(name, file)| (name, file.into())).collect(),
             ca: url_ca,
             no_retry_statuses,
+            outage_statuses,
             run_timeout,
         };
         settings.checked().map(Some)
@@ -65,6 +69,7 @@ pub struct Settings {
     pub header_files: Vec<(String, PathBuf)>,
     pub ca: Option<PathBuf>,
     pub no_retry_statuses: Vec<u16>,
+    pub outage_statuses: Vec<u16>,
     pub run_timeout: Option<Duration>,
 }
 
@@ -78,8 +83,13 @@ impl Settings {
         if self.run_timeout == Some(Duration::ZERO) {
             return Err("the run timeout must be greater than 0".into());
         }
-        if let Some(status) = self.no_retry_statuses.iter().find(|status| !(300..600).contains(*status)) {
-            return Err(format!("the no-retry status {status} must be between 300 and 599"));
+        for (what, statuses) in [("no-retry", &self.no_retry_statuses), ("outage", &self.outage_statuses)] {
+            if let Some(status) = statuses.iter().find(|status| !(300..600).contains(*status)) {
+                return Err(format!("the {what} status {status} must be between 300 and 599"));
+            }
+        }
+        if let Some(status) = self.outage_statuses.iter().find(|status| self.no_retry_statuses.contains(status)) {
+            return Err(format!("the status {status} cannot be both a no-retry status and an outage status"));
         }
         let mut names = HashSet::new();
         let given = self.headers.iter().map(|(name, value)| (name, value.as_str()));
