@@ -201,38 +201,34 @@ async fn a_supervisor_that_is_stopped_reports_a_failing_component() {
 }
 
 #[tokio::test]
-async fn a_piped_value_is_never_replaced_by_an_empty_one() {
+async fn standard_input_is_read_only_on_request() {
     let sh = Shell::new().await;
     sh.run("wharf submit q x --id a; echo yes > value").await.ok();
-    for command in [
-        "call q",
-        "signal q a ok",
-        "send q a ok",
-        "batch open b --queue q",
-        "schedule create s --queue q --every 1h",
-        "submit q -",
-        "attr set a -",
-    ] {
-        sh.rejects(&format!("wharf {command} < value"), 2, &["--file -"]).await;
+    let warns = async |script: &str| {
+        let ran = sh.run(script).await;
+        ran.ok();
+        ran.err.contains("--file -")
+    };
+    for command in ["batch open b --queue q", "schedule create s --queue q --every 1h", "submit q -", "attr set a -"] {
+        assert!(warns(&format!("wharf {command} < value")).await, "{command}");
     }
-    sh.write("handler", "wharf signal q a from-handler");
-    // The pipe has its data before the command starts.
-    sh.rejects("mkfifo pipe; exec 3<>pipe; echo yes >&3; wharf signal q a ok <&3", 2, &["--file -"]).await;
-    sh.run("printf yes | wharf signal q a ok --file - && wharf signal q a empty '' < value").await.ok();
-    sh.run("wharf signal q a absent < /dev/null && wharf queue create other").await.ok();
-    sh.run("wharf submit other payload && wharf queue seal other && wharf work other --exec 'sh handler'").await.ok();
+    // One pipe has its data before the command starts, and the other never gets any.
+    assert!(warns("mkfifo quick; exec 3<>quick; echo yes >&3; wharf signal q a quick <&3").await);
+    assert!(warns("mkfifo slow; exec 3<>slow; wharf signal q a slow <&3").await);
+    assert!(!warns("printf yes | wharf signal q a ok --file - && wharf signal q a empty '' < value").await);
+    assert!(!warns("wharf signal q a absent < /dev/null").await);
+    sh.run("printf 'one\\ntwo\\n' | while read -r name; do wharf signal q a $name || exit; done").await.ok();
     let steps = sh.run("wharf steps q a -o json").await.json();
     let values: Vec<_> = steps.as_array().unwrap().iter().map(|step| step["value"].as_str()).collect();
-    assert_eq!(values, [Some("yes"), None, None, None]);
+    assert_eq!(values, [None, None, Some("yes"), None, None, None, None]);
 }
 
 #[tokio::test]
-async fn every_command_checks_json_in_the_same_way() {
+async fn every_command_checks_the_encoding_of_json_in_the_same_way() {
     let sh = Shell::new().await;
     sh.write("marked", "\u{feff}\"crème\"");
     sh.write("cp1252", b"\"cr\xe8me\"");
     sh.write("wide", "\u{feff}1".encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
-    sh.write("text", "yes");
     let json = "--content-type application/json";
     sh.run(&format!("wharf submit q --id a --file marked {json} && wharf send q a m --json --file marked")).await.ok();
     assert_eq!(sh.get("q", "a").await["payload"], "\"crème\"");
@@ -240,12 +236,12 @@ async fn every_command_checks_json_in_the_same_way() {
     let commands =
         ["submit q", "call q", "publish s", "signal q a s", "send q a m", "attr set a", "batch open b --queue q"];
     for command in commands.map(|command| format!("{command} {json}")).into_iter().chain(["retry q a".to_owned()]) {
-        for (file, why) in [("cp1252", "not valid UTF-8"), ("wide", "UTF-16"), ("text", "not valid JSON")] {
+        for (file, why) in [("cp1252", "not valid UTF-8"), ("wide", "UTF-16")] {
             sh.rejects(&format!("wharf {command} --file {file}"), 2, &[why]).await;
         }
     }
-    let lines = sh.run(&format!("printf '1\\nyes\\n' | wharf submit q --lines --id-prefix n {json}")).await;
-    assert!(lines.out == "n-1\n" && lines.exit() != 0 && lines.err.contains("not valid JSON"), "{}", lines.err);
+    let lines = sh.run(&format!("printf '1\\nNaN\\n' | wharf submit q --lines --id-prefix n {json}")).await;
+    assert_eq!(lines.ok(), "n-1\nn-2");
 }
 
 #[tokio::test]

@@ -8,8 +8,8 @@ fn media_type(content_type: &str) -> String {
     content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
-/// If the content type is JSON, checks the value, and removes the byte order mark that some editors write. An error follows
-/// a name for the value.
+/// If the content type is JSON, checks that the value is UTF-8, and removes the byte order mark that some editors write. The syntax
+/// is left to the handler, whose parser may accept more, such as `NaN`. An error follows a name for the value.
 pub fn checked_json<'a>(value: &'a [u8], content_type: &str) -> Result<&'a [u8], String> {
     let media_type = media_type(content_type);
     if media_type != "application/json" && !media_type.ends_with("+json") {
@@ -18,18 +18,19 @@ pub fn checked_json<'a>(value: &'a [u8], content_type: &str) -> Result<&'a [u8],
     if let Some(encoding) = wide_encoding(value) {
         return Err(format!("is {encoding}; save it as UTF-8"));
     }
-    let value = value.strip_prefix(BYTE_ORDER_MARK).unwrap_or(value);
-    // The parser does not check the encoding of strings that it ignores.
-    serde_json::from_str::<IgnoredAny>(utf8(value)?).map_err(|error| format!("is not valid JSON: {error}"))?;
-    Ok(value)
+    utf8(value.strip_prefix(BYTE_ORDER_MARK).unwrap_or(value)).map(str::as_bytes)
 }
 
-/// Like [`checked_json`], for a signal or a message. Such a value cannot be corrected later, and the SDKs decode its text too.
+/// Like [`checked_json`], for a signal or a message. Such a value cannot be corrected later, so `application/json` must also parse,
+/// and text must be UTF-8.
 pub fn checked_message<'a>(value: &'a [u8], content_type: &str) -> Result<&'a [u8], String> {
-    if media_type(content_type).starts_with("text/") {
+    let (value, media_type) = (checked_json(value, content_type)?, media_type(content_type));
+    if media_type.starts_with("text/") {
         utf8(value)?;
+    } else if media_type == "application/json" {
+        serde_json::from_slice::<IgnoredAny>(value).map_err(|error| format!("is not valid JSON: {error}"))?;
     }
-    checked_json(value, content_type)
+    Ok(value)
 }
 
 fn utf8(value: &[u8]) -> Result<&str, String> {
@@ -45,12 +46,18 @@ mod tests {
     fn every_spelling_of_json_is_checked() {
         for json in ["application/json", "Application/JSON; charset=utf-8", "application/cloudevents+json"] {
             assert_eq!(checked_json("\u{feff}\"crème\"\r\n".as_bytes(), json), Ok("\"crème\"\r\n".as_bytes()));
-            for (value, why) in
-                [(&b"\"cr\xe8me\""[..], "UTF-8 at byte 3"), (b"\xff\xfe1\0", "UTF-16"), (b"yes", "not valid JSON")]
-            {
+            for (value, why) in [(&b"\"cr\xe8me\""[..], "UTF-8 at byte 3"), (b"\xff\xfe1\0", "UTF-16")] {
                 assert!(checked_json(value, json).unwrap_err().contains(why), "{json}: {why}");
             }
         }
+    }
+
+    #[test]
+    fn only_a_message_must_parse() {
+        let value = &br#"{"price": NaN}"#[..];
+        assert_eq!(checked_json(value, "application/json"), Ok(value));
+        assert_eq!(checked_message(value, "application/cloudevents+json"), Ok(value));
+        assert!(checked_message(value, "application/json").unwrap_err().contains("not valid JSON"));
     }
 
     #[test]
