@@ -61,6 +61,8 @@ export class TestProvider {
       pkce: { required: () => true },
       claims: { openid: ["sub"], email: ["email"], groups: ["groups"] },
       conformIdTokenClaims: false,
+      // As Keycloak does, without the scope `offline_access`.
+      issueRefreshToken: () => true,
       findAccount: (_, accountId) => ({ accountId, claims: () => claimsOf(accountId.slice("id-".length)) }),
       clientBasedCORS: (_, origin) => this.#redirectUris.some((uri) => new URL(uri).origin === origin),
       cookies: { keys: [randomUUID()] },
@@ -128,7 +130,7 @@ export class TestProvider {
     if (!GROUPS[name]) return finish({ error: "access_denied", error_description: REFUSAL });
     const accountId = claimsOf(name).sub;
     const grant = new this.#provider.Grant({ accountId, clientId: CLIENT_ID });
-    grant.addOIDCScope("openid email groups offline_access");
+    grant.addOIDCScope("openid email groups");
     this.#grants.push(await grant.save());
     return finish({ login: { accountId }, consent: { grantId: this.#grants.at(-1) } });
   }

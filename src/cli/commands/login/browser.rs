@@ -39,11 +39,7 @@ pub async fn sign_in(flow: &Flow, port: u16) -> anyhow::Result<Tokens> {
         .set_auth_uri(AuthUrl::new(flow.endpoint("authorization_endpoint")?)?)
         .set_redirect_uri(RedirectUrl::new(format!("http://{}{PATH}", listener.local_addr()?))?);
     let ((challenge, verifier), nonce) = (PkceCodeChallenge::new_random_sha256(), CsrfToken::new_random());
-    let mut request = client.authorize_url(CsrfToken::new_random).add_scopes(flow.scopes());
-    if flow.adds_offline_access() {
-        // Without it, a provider may ignore the scope (OpenID Connect Core, 11).
-        request = request.add_extra_param("prompt", "consent");
-    }
+    let request = client.authorize_url(CsrfToken::new_random).add_scopes(flow.provider.scopes());
     let (url, state) = request.set_pkce_challenge(challenge).add_extra_param("nonce", nonce.secret()).url();
     output::note(format_args!("sign in with {} in your browser. If it does not open, visit:", provider.name));
     output::note(&url);

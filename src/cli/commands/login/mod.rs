@@ -4,7 +4,7 @@ mod browser;
 
 use anyhow::Context;
 use clap::Args;
-use oauth2::{DeviceAuthorizationUrl, Scope, StandardDeviceAuthorizationResponse};
+use oauth2::{DeviceAuthorizationUrl, PkceCodeChallenge, StandardDeviceAuthorizationResponse};
 use serde_json::Value;
 use wharf_base::proto::v1::SignInProvider;
 
@@ -13,9 +13,6 @@ use crate::input::args::Target;
 use crate::output;
 use crate::tools::login::oauth::{Http, Provider, Tokens};
 use crate::tools::login::store::{self, Store};
-
-/// The scope that asks for a refresh token.
-const OFFLINE_ACCESS: &str = "offline_access";
 
 /// Sign in with the cluster's identity provider.
 #[derive(Args, Debug)]
@@ -61,10 +58,11 @@ impl Login {
             _ => anyhow::Error::from(error),
         })?;
 
-        let Tokens { id_token, refresh_token, subject, lifetime } = tokens;
+        let Tokens { id_token, refresh_token, subject, lifetime, scopes } = tokens;
+        let provider = Provider { scopes, ..flow.provider };
         let (cluster_id, mut addresses) = (settings.cluster_id, target.addr.clone());
         addresses.sort();
-        let login = store::Login { cluster_id, addresses, provider: flow.provider, subject, refresh_token, lifetime };
+        let login = store::Login { cluster_id, addresses, provider, subject, refresh_token, lifetime };
         store.lock(&login).await?.save(&login, Some(&id_token))?;
         // Commands must not pick an earlier login. It is not revoked, because some providers would revoke the new one with it.
         for earlier in store.at_any_of(&login.addresses) {
@@ -74,7 +72,10 @@ impl Login {
         }
         output::note(format_args!("signed in to {} as {}", target.addr.join(","), status.principal));
         if login.refresh_token.is_none() {
-            output::warning("the provider issued no refresh token, so you must sign in again when this token expires");
+            output::warning(
+                "the provider issued no refresh token, so you must sign in again when this token expires. Many providers \
+                 need the scope `offline_access`, which an administrator adds with `wharf auth provider set --scope`",
+            );
         }
         if target.security.has_credentials() {
             output::warning("commands ignore the login while WHARF_TOKEN, WHARF_TOKEN_FILE or WHARF_CERT is set");
@@ -103,7 +104,6 @@ struct Flow {
     provider: Provider,
     http: Http,
     document: Value,
-    configured_scopes: Vec<String>,
 }
 
 impl Flow {
@@ -113,24 +113,12 @@ impl Flow {
         let document = http.discover().await?;
         let token_endpoint = endpoint(&http, &document, "token_endpoint")?;
         let revocation_endpoint = endpoint(&http, &document, "revocation_endpoint").ok();
-        let provider = Provider { name, issuer, client_id, ca, token_endpoint, revocation_endpoint };
-        Ok(Self { provider, http, document, configured_scopes: scopes })
+        let provider = Provider { name, issuer, client_id, ca, token_endpoint, revocation_endpoint, scopes };
+        Ok(Self { provider, http, document })
     }
 
     fn endpoint(&self, name: &str) -> Result<String, Failure> {
         endpoint(&self.http, &self.document, name)
-    }
-
-    /// Some providers reject a scope that they do not know.
-    fn adds_offline_access(&self) -> bool {
-        let supported = self.document["scopes_supported"].as_array();
-        supported.is_some_and(|scopes| scopes.iter().any(|scope| scope == OFFLINE_ACCESS))
-            && !self.configured_scopes.iter().any(|scope| scope == OFFLINE_ACCESS)
-    }
-
-    fn scopes(&self) -> impl Iterator<Item = Scope> {
-        let added = self.adds_offline_access().then(|| OFFLINE_ACCESS.to_owned());
-        self.configured_scopes.iter().cloned().chain(added).map(Scope::new)
     }
 
     /// The device authorization grant (RFC 8628).
@@ -139,11 +127,19 @@ impl Flow {
         let url = self.endpoint("device_authorization_endpoint");
         let url = url.map_err(|failure| failure.next("enable the device flow at the provider, or omit --device"))?;
         let client = provider.client()?.set_device_authorization_url(DeviceAuthorizationUrl::new(url)?);
-        let started = client.exchange_device_code().add_scopes(self.scopes()).request_async(&self.http).await;
+        // Keycloak requires PKCE here too if the client is registered with it. Other providers ignore the parameters.
+        let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
+        let request = client
+            .exchange_device_code()
+            .add_scopes(provider.scopes())
+            .add_extra_param("code_challenge", challenge.as_str())
+            .add_extra_param("code_challenge_method", challenge.method().as_str());
+        let started = request.request_async(&self.http).await;
         let started: StandardDeviceAuthorizationResponse = started.map_err(|error| provider.failure(error))?;
         let (url, code) = (started.verification_uri().as_str(), started.user_code().secret());
         output::note(format_args!("to sign in with {}, visit {url} and enter the code {code}", provider.name));
-        let polling = client.exchange_device_access_token(&started).request_async(&self.http, tokio::time::sleep, None);
+        let request = client.exchange_device_access_token(&started).add_extra_param("code_verifier", verifier.secret());
+        let polling = request.request_async(&self.http, tokio::time::sleep, None);
         Ok(provider.tokens(&polling.await.map_err(|error| provider.failure(error))?, None)?)
     }
 }

@@ -12,7 +12,7 @@ use oauth2::basic::{BasicErrorResponse, BasicTokenIntrospectionResponse, BasicTo
 use oauth2::url::form_urlencoded;
 use oauth2::{
     AsyncHttpClient, ClientId, EndpointNotSet, EndpointSet, ErrorResponse, ExtraTokenFields, HttpRequest, HttpResponse,
-    RefreshToken, RequestTokenError, StandardRevocableToken, StandardTokenResponse, TokenResponse, TokenUrl,
+    RefreshToken, RequestTokenError, Scope, StandardRevocableToken, StandardTokenResponse, TokenResponse, TokenUrl,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -25,6 +25,8 @@ use crate::exit::{Exit, Failure};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REASON_CHARS: usize = 500;
+const CHECK_PROVIDER: &str =
+    "ask an administrator to check your account at the provider, and the client's settings and scopes";
 
 /// What is needed to get further tokens from a provider.
 #[derive(Clone, Deserialize, Serialize)]
@@ -35,6 +37,9 @@ pub struct Provider {
     pub ca: String,
     pub token_endpoint: String,
     pub revocation_endpoint: Option<String>,
+    /// Those to ask for: at a sign-in the configured ones, and afterwards the granted ones. Release 0.4.0 stored none.
+    #[serde(default)]
+    pub scopes: Vec<String>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -109,9 +114,15 @@ pub struct Tokens {
     pub refresh_token: Option<String>,
     pub subject: String,
     pub lifetime: Lifetime,
+    /// The granted scopes.
+    pub scopes: Vec<String>,
 }
 
 impl Provider {
+    pub fn scopes(&self) -> impl Iterator<Item = Scope> {
+        self.scopes.iter().cloned().map(Scope::new)
+    }
+
     pub fn client(&self) -> Result<Client<EndpointSet>, Failure> {
         let url = TokenUrl::new(self.token_endpoint.clone()).map_err(|error| self.invalid(error))?;
         Ok(Client::<EndpointNotSet>::new(ClientId::new(self.client_id.clone())).set_token_uri(url))
@@ -121,7 +132,8 @@ impl Provider {
     pub async fn refresh(&self, refresh_token: String, subject: &str) -> Result<Tokens, Failure> {
         let (client, http) = (self.client()?, Http::new(&self.issuer, &self.ca)?);
         let token = RefreshToken::new(refresh_token);
-        let response = client.exchange_refresh_token(&token).request_async(&http).await;
+        // Without the scope `openid`, some providers return no ID token.
+        let response = client.exchange_refresh_token(&token).add_scopes(self.scopes()).request_async(&http).await;
         let mut tokens = self.tokens(&response.map_err(|error| self.failure(error))?, Some(("sub", subject)))?;
         tokens.refresh_token.get_or_insert(token.into_secret());
         Ok(tokens)
@@ -140,7 +152,7 @@ impl Provider {
 
     /// Checks that the ID token is for this client, and has the `expected` claim (OpenID Connect Core, 3.1.3.7 and 12.2).
     pub fn tokens(&self, response: &Response, expected: Option<(&str, &str)>) -> Result<Tokens, Failure> {
-        let unusable = |what: &str| Failure::new(Exit::Denied, format!("provider {} returned {what}", self.name));
+        let unusable = |what: &str| self.refusal(what);
         let id_token = response.extra_fields().id_token.clone().ok_or_else(|| unusable("no ID token"))?;
         wharf_base::tls::check_token(&id_token).map_err(|why| unusable(&format!("an unusable ID token: {why}")))?;
         let claims = claims(&id_token).ok_or_else(|| unusable("a malformed ID token"))?;
@@ -155,7 +167,13 @@ impl Provider {
         }
         let time = |claim| claims[claim].as_f64().ok_or_else(|| wrong(claim));
         let (now, valid_ms) = (now(), ((time("exp")? - time("iat")?) * 1e3) as u64);
+        // A response lists the scopes only if they differ from the request's (RFC 6749, 5.1). Some list only those of the access
+        // token, but the ID token shows that `openid` was granted.
+        let is_granted = |scope: &&String| {
+            *scope == "openid" || response.scopes().is_none_or(|granted| granted.iter().any(|one| **one == **scope))
+        };
         Ok(Tokens {
+            scopes: self.scopes.iter().filter(is_granted).cloned().collect(),
             id_token,
             refresh_token: response.refresh_token().map(|token| token.secret().clone()),
             subject: claims["sub"].as_str().ok_or_else(|| wrong("sub"))?.to_owned(),
@@ -177,6 +195,7 @@ impl Provider {
 
     pub fn refusal(&self, reason: &str) -> Failure {
         Failure::new(Exit::Denied, format!("provider {} returned {}", self.name, shorten(reason, MAX_REASON_CHARS)))
+            .next(CHECK_PROVIDER)
     }
 
     pub fn invalid(&self, why: impl std::fmt::Display) -> Failure {
@@ -195,11 +214,14 @@ mod tests {
     use super::*;
 
     fn check(changes: Value) -> Result<Tokens, Failure> {
-        let provider = json!({"name": "corp", "issuer": "i", "client_id": "c", "ca": "", "token_endpoint": ""});
+        let scopes = ["openid", "email", "groups"];
+        let provider =
+            json!({"name": "corp", "issuer": "i", "client_id": "c", "ca": "", "token_endpoint": "", "scopes": scopes});
         let mut claims = json!({"iss": "i", "aud": ["other", "c"], "sub": "s", "nonce": "n", "iat": 100, "exp": 160});
         claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
         let id_token = format!("e30.{}.x", BASE64_URL_SAFE_NO_PAD.encode(claims.to_string()));
-        let response = json!({"access_token": "a", "token_type": "Bearer", "id_token": id_token});
+        let response =
+            json!({"access_token": "a", "token_type": "Bearer", "scope": "email extra", "id_token": id_token});
         let provider: Provider = serde_json::from_value(provider).unwrap();
         provider.tokens(&serde_json::from_value(response).unwrap(), Some(("nonce", "n")))
     }
@@ -212,6 +234,17 @@ mod tests {
                 assert!(message.ends_with(&format!("`{claim}`")), "{message}");
             }
         }
+    }
+
+    #[test]
+    fn a_refresh_asks_only_for_scopes_that_were_requested_and_granted() {
+        assert_eq!(check(json!({})).unwrap().scopes, ["openid", "email"]);
+    }
+
+    #[test]
+    fn a_login_without_stored_scopes_asks_for_none() {
+        let stored = json!({"name": "corp", "issuer": "i", "client_id": "c", "ca": "", "token_endpoint": ""});
+        assert_eq!(serde_json::from_value::<Provider>(stored).unwrap().scopes().count(), 0);
     }
 
     #[test]
