@@ -2,6 +2,7 @@
 //!
 //! An item's position is the number of bytes that its team will have sent with it. A team that was idle starts at the position
 //! of the last item that left, so its small submit overtakes another team's import. A team's own items keep their order.
+//! A team can be held, and then starts again like one that was idle.
 
 use std::collections::BTreeMap;
 
@@ -21,20 +22,25 @@ pub struct FairQueue<T> {
     ends: BTreeMap<Team, u64>,
     /// The position of the last item that left.
     now: u64,
+    /// The items of the teams that miss their turns, each with the team's bytes up to its end.
+    held: BTreeMap<Team, Vec<(u64, T)>>,
 }
 
 impl<T> FairQueue<T> {
     pub fn new() -> Self {
-        Self { items: BTreeMap::new(), ends: BTreeMap::new(), now: 0 }
+        Self { items: BTreeMap::new(), ends: BTreeMap::new(), now: 0, held: BTreeMap::new() }
     }
 
     pub fn len(&self) -> usize {
-        self.items.len()
+        self.items.len() + self.held.values().map(Vec::len).sum::<usize>()
     }
 
     /// About how many bytes of this team are waiting.
     pub fn backlog(&self, team: Team) -> u64 {
-        self.ends.get(&team).map_or(0, |end| end - self.now)
+        match self.held.get(&team) {
+            Some(held) => held.last().map_or(0, |(end, _)| *end),
+            None => self.ends.get(&team).map_or(0, |end| end - self.now),
+        }
     }
 
     /// The backlog of the team whose item is next.
@@ -47,9 +53,33 @@ impl<T> FairQueue<T> {
     }
 
     pub fn push(&mut self, team: Team, bytes: usize, item: T) {
-        let end = self.ends.entry(team).or_insert(self.now);
-        *end += bytes.max(1) as u64;
-        self.items.insert((*end, team), item);
+        let end = self.backlog(team) + bytes.max(1) as u64;
+        match self.held.get_mut(&team) {
+            Some(held) => held.push((end, item)),
+            None => self.insert(team, end, item),
+        }
+    }
+
+    fn insert(&mut self, team: Team, end: u64, item: T) {
+        self.ends.insert(team, self.now + end);
+        self.items.insert((self.now + end, team), item);
+    }
+
+    /// Holds back exactly these teams' items, including later ones.
+    pub fn hold_only(&mut self, teams: &[Team]) {
+        for team in self.held.keys().copied().filter(|team| !teams.contains(team)).collect::<Vec<_>>() {
+            for (end, item) in self.held.remove(&team).unwrap_or_default() {
+                self.insert(team, end, item);
+            }
+        }
+        for team in teams {
+            let held = self.held.entry(*team).or_default();
+            if self.ends.remove(team).is_some() {
+                let (own, others) = std::mem::take(&mut self.items).into_iter().partition(|((_, of), _)| of == team);
+                self.items = others;
+                held.extend(own.into_iter().map(|((position, _), item)| (position - self.now, item)));
+            }
+        }
     }
 
     pub fn items(&self) -> impl Iterator<Item = &T> {
@@ -82,5 +112,18 @@ mod tests {
         "abcdef".chars().for_each(|item| queue.push(Team::named("web"), 450, item));
         assert_eq!(std::iter::from_fn(|| queue.pop()).collect::<String>(), "abBcdCefD");
         assert!(queue.ends.is_empty());
+    }
+
+    #[test]
+    fn a_held_team_misses_its_turns_and_keeps_its_order() {
+        let (mut queue, held) = (FairQueue::new(), Team::named("events"));
+        "AB".chars().for_each(|item| queue.push(held, 10, item));
+        queue.hold_only(&[held]);
+        queue.push(held, 10, 'C');
+        "ab".chars().for_each(|item| queue.push(Team::named("web"), 1000, item));
+        assert_eq!((queue.len(), queue.backlog(held)), (5, 30));
+        assert_eq!(std::iter::from_fn(|| queue.pop()).collect::<String>(), "ab");
+        queue.hold_only(&[]);
+        assert_eq!(std::iter::from_fn(|| queue.pop()).collect::<String>(), "ABC");
     }
 }

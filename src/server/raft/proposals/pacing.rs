@@ -4,11 +4,16 @@
 //!
 //! Invariant: in any period, the submitted packages exceed the credit earned by at most `MAX_SUBMIT_CREDIT` plus one command. A
 //! command that exceeds the remaining credit passes whole, and later ones wait until the debt is repaid.
+//!
+//! The copies of a publish are known only after apply. They use a separate credit of their team, so that no other team repays them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 use wharf_base::types::limits;
+
+use super::fair_queue::Team;
 
 /// Settlements arrive in bursts, so the two kinds of credit are compared over this long a period.
 const WINDOW: Duration = Duration::from_millis(50);
@@ -70,6 +75,33 @@ impl Pace {
 
     pub fn submitted(&mut self, packages: usize) {
         self.submitted += packages as i64;
+    }
+}
+
+/// The credit for copies of the teams that have used any. It is earned like that for submits.
+#[derive(Default)]
+pub struct Copies(BTreeMap<Team, Pace>);
+
+impl Copies {
+    pub fn published(&mut self, team: Team, copies: usize, now: Instant) {
+        let full = || Pace { carried: limits::MAX_SUBMIT_CREDIT as i64, ..Pace::new(now) };
+        self.0.entry(team).or_insert_with(full).submitted(copies);
+    }
+
+    pub fn note_backlog(&mut self, packages: u64) {
+        self.0.values_mut().for_each(|pace| pace.note_backlog(packages));
+    }
+
+    /// Credits the settled packages, and returns the teams that have no credit left.
+    pub fn debtors(&mut self, settled: usize, now: Instant) -> Vec<Team> {
+        let mut debtors = Vec::new();
+        self.0.retain(|team, pace| {
+            pace.settled(settled);
+            let credit = pace.allows(now);
+            debtors.extend((credit == 0).then_some(*team));
+            credit < limits::MAX_SUBMIT_CREDIT
+        });
+        debtors
     }
 }
 

@@ -32,7 +32,7 @@ use wharf_storage::Log;
 
 use super::fair_queue::{FairQueue, Team};
 use super::linger::{Linger, Pending};
-use super::pacing::Pace;
+use super::pacing::{Copies, Pace};
 use super::sharing::{SHARED_ENTRY_PACKAGES, Sharing};
 use super::slots::{Load, Schedule, Slots};
 use super::stamper::Stamper;
@@ -88,6 +88,7 @@ struct Waiting {
     framed: Vec<u8>,
     /// How many packages it submits or settles.
     packages: usize,
+    team: Team,
     responder: Responder,
 }
 
@@ -125,6 +126,7 @@ struct Queue {
     /// When a batch last carried a completion.
     settled: Option<Instant>,
     pace: Pace,
+    copies: Copies,
     /// The next submit did not fit beside the completions, so the next batch has only submits.
     large: bool,
     /// The last commit took at least [`SLOW_COMMIT`].
@@ -184,6 +186,8 @@ impl Queue {
         self.pace.settled(settled);
         let earned = self.pace.allows(now);
         let busy = self.is_busy(now);
+        let debtors = self.copies.debtors(settled, now);
+        self.submit.hold_only(if busy { &debtors } else { &[] });
         if busy {
             capacity.bytes = capacity.bytes.min(limits::MAX_SUBMIT_BYTES_WHILE_BUSY);
             capacity.packages = earned;
@@ -250,14 +254,16 @@ impl Queue {
         !self.is_slow && self.settled.is_some_and(|at| now - at < Duration::from_millis(limits::TICK_EVERY_MS))
     }
 
-    /// Charges published packages to the submit credit. Their number is known only after the publish is applied.
-    fn published(&mut self, packages: usize) {
-        if self.is_busy(Instant::now()) {
-            self.pace.submitted(packages);
+    /// Charges the copies of a publish to its team.
+    fn published(&mut self, team: Team, copies: usize) {
+        let now = Instant::now();
+        if self.is_busy(now) {
+            self.copies.published(team, copies, now);
         }
     }
 
     fn take_all(&mut self) -> Vec<Waiting> {
+        self.submit.hold_only(&[]);
         self.bytes = 0;
         std::iter::from_fn(|| self.settle.pop().or_else(|| self.submit.pop())).collect()
     }
@@ -322,6 +328,7 @@ impl Proposer {
                 bytes: 0,
                 settled: None,
                 pace: Pace::new(Instant::now()),
+                copies: Copies::default(),
                 large: false,
                 is_slow: false,
                 is_congested: false,
@@ -443,7 +450,7 @@ impl Proposer {
                 Some((responder, Ok(ProposeError::Overloaded)))
             } else {
                 queue.bytes += framed.len();
-                let mut waiting = Waiting { framed, packages, responder };
+                let mut waiting = Waiting { framed, packages, team, responder };
                 if lane == Lane::Submit && mutant::is(Mutant::ConfirmBeforeCommit) {
                     waiting.answer_once(Ok(fake_outcome(waiting.packages)));
                 }
@@ -629,16 +636,15 @@ impl Proposer {
         };
         match result {
             Ok(response) if response.data.outcomes.len() == group.len() => {
-                let copies = |outcome: &Outcome| match &outcome.result {
-                    Ok(Reply::Published(each)) => each.len(),
-                    _ => 0,
-                };
-                let published: usize = response.data.outcomes.iter().map(copies).sum();
-                if published > 0 {
-                    self.queue.lock().published(published);
+                for (waiting, outcome) in group.iter().zip(&response.data.outcomes) {
+                    if let Ok(Reply::Published(copies)) = &outcome.result {
+                        self.queue.lock().published(waiting.team, copies.len());
+                    }
                 }
                 if let Some(backlog) = response.data.backlog {
-                    self.queue.lock().pace.note_backlog(backlog);
+                    let mut queue = self.queue.lock();
+                    queue.pace.note_backlog(backlog);
+                    queue.copies.note_backlog(backlog);
                 }
                 for (waiting, outcome) in group.into_iter().zip(response.data.outcomes) {
                     self.counters.refused.outcome(&outcome);

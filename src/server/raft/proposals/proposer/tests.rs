@@ -234,12 +234,27 @@ async fn published_packages_count_as_submitted_while_completions_come_in() {
         proposer.open(1);
         proposer.send(Lane::Settle, &if busy { complete(1) } else { tick() }, Responder::None);
         assert_eq!(proposer.take().unwrap().1.len(), 1);
-        proposer.queue.lock().published(limits::SUBMITS_PER_MS_WHILE_BUSY);
+        proposer.queue.lock().published(Team::default(), limits::MAX_SUBMIT_CREDIT + limits::SUBMITS_PER_MS_WHILE_BUSY);
         proposer.send(Lane::Submit, &submit(1), Responder::None);
         assert_eq!(proposer.take().is_none(), busy);
         tokio::time::advance(Duration::from_millis(2)).await;
         assert_eq!(proposer.take().is_some(), busy, "the debt is repaid");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_teams_copies_delay_only_its_own_submits() {
+    let ((proposer, _), events, docs) = (proposer(), Team::named("events"), Team::named("docs"));
+    proposer.open(1);
+    proposer.send(Lane::Settle, &complete(1), Responder::None);
+    assert_eq!(proposer.take().unwrap().1.len(), 1);
+    proposer.queue.lock().published(events, 100 * limits::MAX_SUBMIT_CREDIT);
+    proposer.send_for(events, Lane::Submit, &submit(1), Responder::None);
+    proposer.send_for(docs, Lane::Submit, &submit(200_000), Responder::None);
+    let teams = || proposer.take().map(|(_, group)| group.iter().map(|waiting| waiting.team).collect::<Vec<_>>());
+    assert_eq!([teams(), teams()], [Some(vec![docs]), None]);
+    proposer.close();
+    assert_eq!(proposer.waiting(), 0);
 }
 
 #[tokio::test(start_paused = true)]
