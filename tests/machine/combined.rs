@@ -106,6 +106,7 @@ impl Run {
                 }
                 waits.retain(|_| self.rng.random_bool(0.4));
                 Op::Suspend(Suspend {
+                    unrunnable: String::new(),
                     rollback_cause: None,
                     lease,
                     waits,

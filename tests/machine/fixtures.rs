@@ -336,6 +336,7 @@ fn samples() -> Vec<Op> {
             }],
         }),
         Op::Suspend(Suspend {
+            unrunnable: String::new(),
             rollback_cause: None,
             lease: Some(lease()),
             waits: vec![suspend::Wait {

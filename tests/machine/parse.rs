@@ -322,6 +322,8 @@ pub fn queue_settings(args: &mut Args) -> Result<QueueSettings> {
         required_labels: args.text("require_labels").as_deref().map(names),
         group_concurrency: args.number("group_concurrency")?,
         dead_blocks_group: args.text("dead_blocks").map(|text| text == "yes"),
+        park_backlog: args.text("park_backlog").map(|text| text == "yes"),
+        keep_dead_ms: args.millis("keep_dead")?,
         rate_limit: rate_limit(args, "")?,
         group_rate_limit: rate_limit(args, "group_")?,
         kind_concurrency: limits(args, "kind_limits", |limit| limit)?.map(|limits| KindConcurrency { limits }),

@@ -513,10 +513,18 @@ pub fn queue(view: &QueueView) -> String {
     line
 }
 
-/// Every setting in force, except those of flow control while they have their defaults.
+/// Every setting in force, except those of later releases while they have their defaults.
 pub fn queue_settings(settings: &QueueSettings) -> String {
-    let optional =
-        ["group_concurrency", "dead_blocks_group", "rate_limit", "group_rate_limit", "kind_concurrency", "groups"];
+    let optional = [
+        "group_concurrency",
+        "dead_blocks_group",
+        "rate_limit",
+        "group_rate_limit",
+        "kind_concurrency",
+        "groups",
+        "park_backlog",
+        "keep_dead_ms",
+    ];
     let text = optional.iter().fold(format!("{settings:?}"), |text, name| text.replace(&format!(", {name}: None"), ""));
     unwrapped(text, "QueueSettings ")
 }

@@ -67,7 +67,11 @@ pub fn remedy(name: &str) -> &'static str {
         "SUBSCRIBER_MISSED" => {
             "find the route with `wharf route list`; drain its queue, or check its limits, seal and schema"
         }
-        "CEILING_NEAR" | "CEILING_REACHED" | "WORK_PARKED" => {
+        "WORK_PARKED" => {
+            "drain or purge the queue that holds the space, or raise the ceiling; see `wharf quota list` and `wharf explain`. \
+             A backlog can run twice meanwhile, unless its queue has --park-backlog"
+        }
+        "CEILING_NEAR" | "CEILING_REACHED" => {
             "drain or purge the queue that holds the space, or raise the ceiling; see `wharf quota list` and `wharf explain`"
         }
         _ => "see docs/reference/alarms.md of the node's release",

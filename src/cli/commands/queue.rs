@@ -219,6 +219,14 @@ struct Settings {
     /// 64MiB]
     #[arg(long, value_name = "SIZE", value_parser = limit::size_or_highest)]
     keep_finished_bytes: Option<u64>,
+    /// Purge dead jobs and dead letters this long after they died. `none` keeps them [default: none]
+    #[arg(long, value_name = "DURATION", value_parser = limit::duration)]
+    keep_dead: Option<Removable<Duration>>,
+    /// Declare that jobs of one kind need the same space, so that a full quota parks them before they start [default:
+    /// false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_parser = wharf_base::input::boolean)]
+    park_backlog: Option<bool>,
     /// How long to remember an id after its package is removed [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = args::duration)]
     dedup_window: Option<Duration>,
@@ -474,6 +482,8 @@ impl Settings {
             kind_concurrency: (!self.kind_concurrency.is_empty())
                 .then(|| flow::kind_limits(None, self.kind_concurrency.clone())),
             groups: None,
+            park_backlog: self.park_backlog,
+            keep_dead: duration(self.keep_dead.flatten()),
             payload_schema: self.rules.schema()?,
             allowed_kinds: listed(&self.rules.allow_kinds, self.rules.any_kind),
             allowed_content_types: listed(&self.rules.allow_content_types, self.rules.any_content_type),
@@ -498,6 +508,8 @@ impl Settings {
             ("keep_finished", self.keep_finished.is_some()),
             ("keep_finished_count", self.keep_finished_count.is_some()),
             ("keep_finished_bytes", self.keep_finished_bytes.is_some()),
+            ("keep_dead", self.keep_dead.is_some()),
+            ("park_backlog", self.park_backlog.is_some()),
             ("dedup_window", self.dedup_window.is_some()),
             ("history", self.history.is_some()),
             ("default_priority", self.default_priority.is_some()),

@@ -231,12 +231,13 @@ impl Row {
             Action::Update => '~',
             Action::Delete => '-',
         };
-        const DURATIONS: [&str; 9] = [
+        const DURATIONS: [&str; 10] = [
             "lease",
             "max_run",
             "backoff_initial",
             "backoff_max",
             "keep_finished",
+            "keep_dead",
             "dedup_window",
             "expire_after_idle",
             "ttl",

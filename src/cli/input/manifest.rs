@@ -83,6 +83,10 @@ pub struct Queue {
     pub keep_finished_count: Option<u64>,
     #[serde(deserialize_with = "in_file::highest", skip_serializing_if = "Option::is_none")]
     pub keep_finished_bytes: Option<Size>,
+    #[serde(deserialize_with = "in_file::absent", skip_serializing_if = "Option::is_none")]
+    pub keep_dead: Option<Span>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub park_backlog: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dedup_window: Option<Span>,
     #[serde(deserialize_with = "de::some_any_case", skip_serializing_if = "Option::is_none")]
@@ -344,6 +348,8 @@ impl From<Queue> for QueueSettings {
             keep_finished: span(queue.keep_finished),
             keep_finished_count: queue.keep_finished_count,
             keep_finished_bytes: size(queue.keep_finished_bytes),
+            keep_dead: span(queue.keep_dead),
+            park_backlog: queue.park_backlog,
             dedup_window: span(queue.dedup_window),
             history: history.into(),
             default_priority: queue.default_priority,
@@ -402,6 +408,8 @@ impl From<QueueSettings> for Queue {
             keep_finished: span(settings.keep_finished),
             keep_finished_count: settings.keep_finished_count,
             keep_finished_bytes: size(settings.keep_finished_bytes),
+            keep_dead: span(settings.keep_dead),
+            park_backlog: settings.park_backlog,
             dedup_window: span(settings.dedup_window),
             history,
             default_priority: settings.default_priority,
@@ -539,6 +547,7 @@ exec = "cat"
             ("max_packages", None),
             ("max_bytes", None),
             ("expire_after_idle", None),
+            ("keep_dead", None),
             ("max_attempts", Some("1000000")),
             ("backoff_max", Some("'3650d'")),
             ("keep_finished", Some("'3650d'")),

@@ -58,7 +58,7 @@ impl Machine {
         );
         self.replace_package(slot, next);
         // As after a snooze it goes last, so that an endless loop cannot starve its queue.
-        self.suspend(slot, Some(Suspension { is_snooze: true, ..Suspension::default() }));
+        self.suspend(slot, Some(Suspension { is_snooze: true, ..Suspension::default() }), "");
         Ok(Reply::Done)
     }
 

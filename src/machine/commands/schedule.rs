@@ -212,7 +212,9 @@ impl Machine {
 
     /// Whether an unfinished package of the schedule keeps it from firing.
     fn overlaps(&self, name: &QueueName, schedule: &ScheduleView) -> bool {
-        let has_run = |queue| self.index.of_queue(queue).schedule_runs.contains_key(name.as_str());
+        let replaced = u64::from(self.unrunnable_occurrence(schedule).is_some());
+        let has_run =
+            |queue| self.index.of_queue(queue).schedule_runs.get(name.as_str()).is_some_and(|runs| *runs > replaced);
         let is_running =
             self.index.queue(schedule.queue()).is_some_and(has_run) || self.running(schedule).next().is_some();
         is_running && !schedule.stored.allow_overlap && !mutant::is(Mutant::IgnoreOverlap)
@@ -243,6 +245,9 @@ impl Machine {
         package.labels.insert("wharf.scheduled-time".to_owned(), time.to_owned());
         let submitted = self.admit(Origin::Schedule, self.index.queue(&package.queue), &(&package).into())?;
         if !submitted.duplicate {
+            if let Some(slot) = self.unrunnable_occurrence(&self.state.schedules[name]) {
+                self.remove_replaced(slot, &package.id.as_str().into());
+            }
             let running = self.running(&self.state.schedules[name]).take(MAX_RUNNING - 1).cloned();
             let (running, now) = (
                 [package.id.clone()]

@@ -131,6 +131,7 @@ impl Machine {
                 refusal: refusal.to_owned(),
                 is_snooze: true,
             }),
+            &op.unrunnable,
         );
         Ok(Reply::Done)
     }

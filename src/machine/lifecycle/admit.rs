@@ -109,7 +109,7 @@ impl Machine {
             return Ok(Decision::Duplicate);
         }
         if let Some(flow) = &new.more.flow
-            && let Some(holder) = self.check_flow(origin, number, new.kind, flow, plan)?
+            && let Some(holder) = self.check_flow(origin, number, new, flow, plan)?
         {
             return Ok(Decision::KeyHeld(holder));
         }
@@ -194,7 +194,7 @@ impl Machine {
         &self,
         origin: Origin<'_>,
         queue: Option<QueueNo>,
-        kind: &str,
+        new: &WrittenPackage<'_>,
         flow: &Flow,
         plan: &Plan<'_>,
     ) -> Result<Option<PackageId>> {
@@ -206,12 +206,12 @@ impl Machine {
         let is_planned = |queue| {
             plan.queues
                 .get(&self.state.queues.at(queue).name)
-                .zip(KeyClaim::new(kind, flow))
+                .zip(KeyClaim::new(new.kind, flow))
                 .is_some_and(|(planned, claim)| self.changes_holder(queue, planned, claim))
         };
         if let Some(holder) = queue
             .filter(|queue| !is_planned(*queue))
-            .and_then(|queue| self.conflicting_holder(origin, queue, kind, flow))
+            .and_then(|queue| self.conflicting_holder(origin, queue, new, flow))
         {
             match (rules.unique_key, origin) {
                 (Key::Refuse, Origin::Retry(slot)) if self.may_take_key_back(slot) => {}
@@ -233,16 +233,16 @@ impl Machine {
         &self,
         origin: Origin<'_>,
         queue: QueueNo,
-        kind: &str,
+        new: &WrittenPackage<'_>,
         flow: &Flow,
     ) -> Option<PackageId> {
         if let Origin::Restore(_, details) = origin
             && details.follows_holder
         {
-            let latest = self.state.packages.at(self.holder_of(queue, KeyClaim::new(kind, flow))?);
+            let latest = self.state.packages.at(self.holder_of(queue, KeyClaim::new(new.kind, flow))?);
             return details.seq.is_some_and(|seq| latest.seq > seq).then(|| latest.body.id().clone());
         }
-        self.duplicate_of(queue, kind, flow)
+        self.duplicate_of(queue, new.kind, flow).filter(|_| self.unrunnable_holder(origin, queue, new).is_none())
     }
 
     fn check_dependency(&self, after: &PackageRef, plan: &Plan<'_>) -> Result<()> {

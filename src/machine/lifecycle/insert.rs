@@ -58,7 +58,7 @@ impl Machine {
         let no_flow = Flow::default();
         let flow = new.more.flow.as_deref().unwrap_or(&no_flow);
         // An earlier package of the command may have taken the key since the check.
-        if let Some(holder) = self.conflicting_holder(origin, queue, new.kind, flow) {
+        if let Some(holder) = self.conflicting_holder(origin, queue, new, flow) {
             return self.note_duplicate(new, holder);
         }
         if origin.rules().id == Id::Reuse
@@ -68,8 +68,10 @@ impl Machine {
             self.trim(queue);
         }
         let mut profile = self.profile_of(queue, new);
-        let replaced =
-            if flow.debounce_ms > 0 { self.debounce(queue, &new.named.id, flow, &mut profile) } else { None };
+        let replaced = match flow.debounce_ms {
+            0 => self.unrunnable_holder(origin, queue, new).map(|slot| self.remove_replaced(slot, &new.named.id)),
+            _ => self.debounce(queue, &new.named.id, flow, &mut profile),
+        };
         let (mut inputs, outcomes) = self.inputs_for(queue, &flow.after);
         let holders: Vec<_> =
             self.holders_of(queue, KeyClaim::new(new.kind, flow)).map(|slot| self.state.packages.at(slot)).collect();
@@ -199,22 +201,28 @@ impl Machine {
         let (mut position, mut deadline) = (None, now.plus(flow.debounce_max_ms));
         if let Some(slot) = self.replaced_by(queue, profile.kind(), flow) {
             let replaced = self.state.packages.at(slot);
-            position = Some(replaced.seq);
             // A package that has been leased has ended its burst.
             let burst = replaced.body.relations().filter(|_| replaced.fence.0 == 0);
             deadline = burst.and_then(|relations| relations.deadline).unwrap_or(deadline);
-            self.note_cancellation(slot, "REPLACED", &format!("replaced by package `{id}`"));
-            // Its reply could take the id of a package that was checked together with the replacement.
-            self.pending.is_replacing = true;
-            self.end_and_remove(slot, true);
-            self.pending.is_replacing = false;
-            self.index.arm_queue(&self.state, queue);
+            position = Some(self.remove_replaced(slot, id));
         }
         *profile = profile.edited(|options| {
             options.not_before = Some(now.plus(flow.debounce_ms).min(deadline));
             options.relations.get_or_insert_default().deadline = Some(deadline);
         });
         position
+    }
+
+    /// Cancels and removes a package that the one with this id replaces. Returns its position.
+    pub(crate) fn remove_replaced(&mut self, slot: Slot, id: &PackageId) -> u64 {
+        let &Package { queue, seq, .. } = self.state.packages.at(slot);
+        self.note_cancellation(slot, "REPLACED", &format!("replaced by package `{id}`"));
+        // Its reply could take the id of a package that was checked together with the replacement.
+        self.pending.is_replacing = true;
+        self.end_and_remove(slot, true);
+        self.pending.is_replacing = false;
+        self.index.arm_queue(&self.state, queue);
+        seq
     }
 
     /// Stores a package as SCHEDULED or READY. If its expiry time has passed, it expires at the end of the command, so

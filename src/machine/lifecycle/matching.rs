@@ -69,7 +69,11 @@ impl Machine {
                 Some((head, _)) if self.index.in_review.contains(&queue) && self.withdraw_if_outdated(head.slot) => {
                     budget -= 1
                 }
-                Some((head, _)) if !self.index.parking.by_kind.is_empty() && self.park_before_start(head.slot) => {
+                Some((head, _))
+                    if !self.index.parking.by_kind.is_empty()
+                        && self.parks_backlog(queue)
+                        && self.park_before_start(head.slot) =>
+                {
                     budget -= 1
                 }
                 Some((head, _))

@@ -24,4 +24,5 @@ pub mod stranded;
 pub mod subscribers;
 pub mod suspension;
 pub mod transition;
+pub mod unrunnable;
 pub mod validate;

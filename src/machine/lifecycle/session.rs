@@ -84,6 +84,8 @@ impl Machine {
             self.note_loss(number);
         }
         let session = self.state.sessions.at(number);
+        // A platform kills a worker whose drain outlasts its grace period, which says nothing about the packages.
+        let died = died && !(session.draining && self.state.has(version::KILLED_DRAINS));
         let (received, worker, max_running) = (session.received, session.worker.clone(), session.max_running());
         let slots: Vec<Slot> = self.index.of_session(number).leases.slots().collect();
         let held = || slots.iter().map(|slot| self.state.packages.at(*slot)).enumerate();

@@ -57,8 +57,9 @@ impl Machine {
         result
     }
 
-    /// Ends a lease. The package waits for the end of the snooze or, without one, for its active steps.
-    pub(crate) fn suspend(&mut self, slot: Slot, snooze: Option<Suspension>) {
+    /// Ends a lease. The package waits for the end of the snooze or, without one, for its active steps. `unrunnable` is
+    /// why the worker could not run it, or empty.
+    pub(crate) fn suspend(&mut self, slot: Slot, snooze: Option<Suspension>, unrunnable: &str) {
         let now = self.state.wall;
         self.await_inputs(slot);
         self.pass_on_cancellation(slot);
@@ -69,6 +70,9 @@ impl Machine {
         let session = self.detach_lease(slot);
         self.settle(slot, Settlement::Released).clear_suspicion();
         self.restore_credit(session);
+        if self.state.has(version::UNRUNNABLE) {
+            self.note_unrunnable(slot, unrunnable, self.state.sessions.at(session).worker.clone());
+        }
         if waits {
             self.make_scheduled(slot, Ticks(0), LeaseEnd::free(Cause::Released));
         } else {

@@ -246,6 +246,11 @@ impl Package {
         self.extra.as_ref()?.authority.map(Authority::from)
     }
 
+    /// Whether the last worker that reported on it could not run it. See `lifecycle::unrunnable`.
+    pub(crate) fn is_unrunnable(&self) -> bool {
+        self.own_failure().is_some_and(FailureView::is_unrunnable)
+    }
+
     /// See [`Extra::losses`].
     pub fn losses(&self) -> u8 {
         self.extra.as_ref().map_or(0, |extra| extra.losses)

@@ -57,6 +57,9 @@ pub struct Settings {
     pub kind_concurrency: BTreeMap<String, u32>,
     /// By group key. Each has at least one limit.
     pub groups: Arc<BTreeMap<String, GroupLimits>>,
+    pub park_backlog: bool,
+    /// 0: for ever.
+    pub keep_dead_ms: u64,
 }
 
 impl Default for Settings {
@@ -91,6 +94,8 @@ impl Default for Settings {
             group_rate_limit: RateLimit::default(),
             kind_concurrency: BTreeMap::new(),
             groups: Arc::default(),
+            park_backlog: false,
+            keep_dead_ms: 0,
         }
     }
 }
@@ -136,7 +141,7 @@ impl Settings {
             };
         }
         fields!(take);
-        take!(group_concurrency, dead_blocks_group, rate_limit, group_rate_limit);
+        take!(group_concurrency, dead_blocks_group, rate_limit, group_rate_limit, park_backlog, keep_dead_ms);
         if let Some(schema) = &change.payload_schema {
             // A slice of a message would keep the whole message in memory.
             merged.payload_schema = Bytes::copy_from_slice(schema);
@@ -168,8 +173,8 @@ impl Settings {
         !self.payload_schema.is_empty()
     }
 
-    /// Every field set. The last six are set only if they differ from their defaults, so that older members agree on
-    /// the hash.
+    /// Every field set. Those that later releases added are set only if they differ from their defaults, so that older
+    /// members agree on the hash.
     pub fn to_proto(&self) -> internal::QueueSettings {
         macro_rules! give {
             ($($field:ident),*) => {
@@ -182,6 +187,8 @@ impl Settings {
                     kind_concurrency: (!self.kind_concurrency.is_empty())
                         .then(|| KindConcurrency { limits: self.kind_concurrency.clone() }),
                     groups: (!self.groups.is_empty()).then(|| LimitsByGroup { limits: (*self.groups).clone() }),
+                    park_backlog: self.park_backlog.then_some(true),
+                    keep_dead_ms: Some(self.keep_dead_ms).filter(|ms| *ms > 0),
                 }
             };
         }
@@ -198,6 +205,7 @@ impl Settings {
         within("max_payload", self.max_payload, 0, limits::MAX_PAYLOAD_CEILING_BYTES)?;
         within("max_result", self.max_result, 0, limits::MAX_PAYLOAD_CEILING_BYTES)?;
         within("keep_finished", self.keep_finished_ms, 0, MAX_DURATION_MS)?;
+        within("keep_dead", self.keep_dead_ms, 0, MAX_DURATION_MS)?;
         within("dedup_window", self.dedup_window_ms, 0, 30 * DAY_MS)?;
         within("history", u64::from(self.history), 1, 3)?;
         within("expire_after_idle", self.expire_after_idle_ms, 0, MAX_DURATION_MS)?;

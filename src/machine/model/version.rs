@@ -10,7 +10,7 @@ use crate::model::reject::Broken;
 use crate::model::run::{DurableStep, Kind};
 
 /// The highest version that this binary can apply.
-pub const CURRENT: u32 = 8;
+pub const CURRENT: u32 = 9;
 /// From this version on, webhooks may use HTTPS. Older members reject such URLs and cannot call them.
 pub const SECURE_WEBHOOKS: u32 = 2;
 /// From this version on, leases that had not arrived when a Hello was sent are redelivered. Before, a delayed Hello
@@ -115,6 +115,15 @@ pub(crate) const LATE_RENEWALS: u32 = 8;
 /// packages can be woken.
 pub const ROLLBACKS: u32 = 8;
 
+/// From this version on, a backlog is parked before it starts only in a queue with `park_backlog`.
+pub const DECLARED_BACKLOGS: u32 = 9;
+/// From this version on, a snooze can mark a package as unrunnable, so that a new one can replace it.
+pub const UNRUNNABLE: u32 = 9;
+/// From this version on, a worker that is lost while it drains makes no suspects.
+pub(crate) const KILLED_DRAINS: u32 = 9;
+/// From this version on, queues have `keep_dead`, and the worker of a dead letter can send its job back.
+pub(crate) const DEAD_JOBS: u32 = 9;
+
 /// Whether a command sets any queue's settings to some that `is_new` selects.
 fn has_settings(op: &Op, is_new: impl Fn(&QueueSettings) -> bool) -> bool {
     match op {
@@ -132,6 +141,11 @@ pub fn uses_flow_control(op: &Op) -> bool {
             kind_concurrency.iter().any(|kinds| !kinds.limits.is_empty())
                 || groups.iter().any(|groups| !groups.limits.is_empty())
         })
+}
+
+/// Whether a command switches on `park_backlog` or `keep_dead`, which need [`DECLARED_BACKLOGS`].
+pub fn uses_new_settings(op: &Op) -> bool {
+    has_settings(op, |settings| settings.park_backlog() || settings.keep_dead_ms() > 0)
 }
 
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the
@@ -183,6 +197,7 @@ pub fn has_undos(run: &StoredRun) -> bool {
 /// Rejects a log entry that needs a version above `knows`, before any of it is applied.
 pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
     let needed = batch.commands.iter().filter_map(|command| match &command.op {
+        Some(op) if uses_new_settings(op) => Some(DECLARED_BACKLOGS),
         Some(op) if uses_rollbacks(op) => Some(ROLLBACKS),
         Some(Op::RaiseVersion(op)) => Some(op.version),
         Some(Op::SubmitRows(_) | Op::CompleteRows(_)) => Some(ROWS),

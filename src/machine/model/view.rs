@@ -193,3 +193,13 @@ pub(crate) fn attribute_bytes(attribute: &Attribute) -> usize {
     let labels: usize = attribute.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
     attribute.name.len() + attribute.value.len() + attribute.content_type.len() + labels
 }
+
+/// The code of the failure that a snooze for another release records.
+pub const UNRUNNABLE: &str = "UNRUNNABLE";
+
+impl FailureView {
+    /// A handler can fail with the same code, but not with this cause.
+    pub fn is_unrunnable(&self) -> bool {
+        self.cause == Cause::Released && *self.code == *UNRUNNABLE
+    }
+}

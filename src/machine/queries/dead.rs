@@ -40,7 +40,7 @@ impl Package {
                 [ERROR, CAUSE].into_iter().filter_map(|key| label(&self.body, key)).find(|text| !text.is_empty());
             return Some(LastFailure { time: self.body.create(), error: error.unwrap_or_default(), code: "" });
         }
-        let is_retried = !self.phase.is_finished() && self.attempts == 0 && !is_letter;
+        let is_retried = !self.phase.is_finished() && self.attempts == 0 && !is_letter && !self.is_unrunnable();
         let failure = failure.filter(|_| self.phase != Phase::Completed && !is_retried)?;
         let error = if failure.message.is_empty() { failure.cause.as_str() } else { &failure.message };
         Some(LastFailure { time: failure.time, error, code: &failure.code })

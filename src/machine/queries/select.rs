@@ -173,7 +173,7 @@ impl Package {
         };
         among.iter().copied().find(|condition| match condition {
             Condition::Dead => self.is_dead(),
-            Condition::Retrying => self.phase == Phase::Scheduled && self.ticks.0 != 0,
+            Condition::Retrying => self.phase == Phase::Scheduled && (self.ticks.0 != 0 || self.is_unrunnable()),
             Condition::Suspended => self.is_suspended(),
             Condition::Stranded => self.is_stranded(),
         })
@@ -227,7 +227,7 @@ impl Machine {
         let of = |condition, count| if filter.conditions.contains(&condition) { count } else { 0 };
         let letters = index.letters.min(index.ready + index.scheduled);
         let waiting = of(Condition::Dead, letters)
-            + of(Condition::Retrying, index.retrying)
+            + of(Condition::Retrying, index.retrying + index.suspended)
             + of(Condition::Stranded, index.stranded)
             + of(Condition::Suspended, index.suspended);
         (waiting + of(Condition::Dead, index.dead.len() as u64), waiting == 0)

@@ -63,19 +63,21 @@ impl Machine {
     }
 
     /// A replacement cancels a package. Without `manage`, that must be the submitter's own, or a debounced one without dependents.
-    pub(crate) fn check_replacement(&self, queue: QueueNo, new: &WrittenPackage<'_>) -> Result<()> {
+    pub(crate) fn may_replace(&self, new: &WrittenPackage<'_>, replaced: &Package) -> bool {
         let authority =
             new.more.authority.filter(|authority| authority.no_cancel && self.state.has(version::ISOLATION));
+        let is_debounced = replaced.body.relations().is_some_and(|relations| relations.deadline.is_some());
+        authority.is_none_or(|authority| {
+            (is_debounced && !self.has_dependents(replaced))
+                || replaced.authority().is_some_and(|other| other.submitter == authority.submitter)
+        })
+    }
+
+    /// Refuses a debounced package that may not replace the waiting one.
+    pub(crate) fn check_replacement(&self, queue: QueueNo, new: &WrittenPackage<'_>) -> Result<()> {
         let slot = new.more.flow.as_deref().and_then(|flow| self.replaced_by(queue, new.kind, flow));
-        let Some((authority, replaced)) = authority.zip(slot.map(|slot| self.state.packages.at(slot))) else {
-            return Ok(());
-        };
-        let revision = replaced.create_revision.0;
-        let is_replaceable = replaced.body.relations().is_some_and(|relations| relations.deadline.is_some())
-            && self.index.dependents.range((revision, 0)..=(revision, u64::MAX)).next().is_none();
-        if is_replaceable || replaced.authority().is_some_and(|other| other.submitter == authority.submitter) {
-            return Ok(());
-        }
+        let is_denied = slot.is_some_and(|slot| !self.may_replace(new, self.state.packages.at(slot)));
+        let Some(authority) = new.more.authority.filter(|_| is_denied) else { return Ok(()) };
         let principal = self.state.access.principals.keys().find(|name| hash_of(name) == authority.submitter);
         Err(Reject::Denied {
             principal: principal.cloned().unwrap_or_default(),

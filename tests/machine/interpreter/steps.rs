@@ -76,6 +76,7 @@ impl Runner {
                     wake_on_any: args.text("until").is_some_and(|until| until == "any"),
                     no_progress: args.flag("no_progress")?,
                     rollback_cause: None,
+                    unrunnable: args.text("unrunnable").unwrap_or_default(),
                 })
             }
             "roll_back" => {

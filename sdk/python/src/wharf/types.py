@@ -128,6 +128,8 @@ class QueueSettings(TypedDict, total=False):
     group_rate_limit: str | RateLimit | None
     kind_concurrency: Mapping[str, int] | None
     groups: Mapping[str, GroupLimits] | None
+    park_backlog: bool
+    keep_dead: Duration | None
 
 
 class NewPackage:

@@ -57,6 +57,9 @@ struct Settings {
     required_labels: Vec<String>,
     group_concurrency: u32,
     dead_blocks_group: bool,
+    park_backlog: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keep_dead: Option<Period>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rate_limit: Option<Rate>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -156,6 +159,8 @@ impl From<client::QueueSettings> for Settings {
         let (group_rate_limit, group_rate_burst) = Rate::of(settings.group_rate_limit);
         Self {
             group_concurrency: settings.group_concurrency.unwrap_or(1),
+            park_backlog: settings.park_backlog.unwrap_or_default(),
+            keep_dead: settings.keep_dead.map(Period::of),
             dead_blocks_group: settings.dead_blocks_group.unwrap_or_default(),
             rate_limit,
             rate_burst,
@@ -260,6 +265,8 @@ impl Row for Queue {
             ("max result", size_text(settings.max_result)),
             ("max in flight", count(u64::from(settings.max_in_flight))),
             ("keep finished", format!("{}, up to {kept_count} packages and {kept_size}", settings.keep_finished)),
+            ("keep dead", limit(settings.keep_dead)),
+            ("park backlog", limit(settings.park_backlog.then_some("yes"))),
             ("kind concurrency", kinds.collect::<Vec<_>>().join(", ")),
             ("groups", count(stats.groups)),
             ("paused groups", count(stats.paused_groups)),

@@ -133,12 +133,13 @@ pub(in crate::worker) async fn suspend(client: &Client, held: Held, pause: Pause
         Pause::Snooze(delay) => SuspendPackageRequest {
             held: Some(held),
             snooze: Some(duration(delay)),
+            unrunnable: String::new(),
             wake_on_any: true,
             no_progress: false,
             waits: Vec::new(),
         },
         Pause::Wait(waits) => {
-            SuspendPackageRequest { held: Some(held), snooze: None, wake_on_any: true, no_progress: false, waits }
+            SuspendPackageRequest { held: Some(held), wake_on_any: true, waits, ..SuspendPackageRequest::default() }
         }
         Pause::Group(length) => {
             let Held { queue, id, fence } = held;

@@ -47,11 +47,13 @@ export const SETTING_GROUPS = {
     { path: "maxBytes", label: "Max total size", type: "size", unset: "No limit" },
     { path: "maxPayload", label: "Max payload", type: "size" },
     { path: "maxResult", label: "Max result", type: "size" },
+    { path: "parkBacklog", label: "Park backlog", type: "flag" },
   ],
   Retention: [
     { path: "keepFinished", label: "Keep finished for", type: "duration" },
     { path: "keepFinishedCount", label: "Keep finished count", type: "number" },
     { path: "keepFinishedBytes", label: "Keep finished size", type: "size" },
+    { path: "keepDead", label: "Keep dead for", type: "duration", unset: "No limit" },
     { path: "dedupWindow", label: "Deduplication window", type: "duration" },
     { path: "history", label: "History", type: "history" },
     { path: "expireAfterIdle", label: "Delete when idle for", type: "duration", unset: "Never" },

@@ -1,7 +1,7 @@
 //! Parks a backlog before it starts, so that a full quota repeats only the work that was in flight.
 //!
-//! When a package is parked because its children or its result do not fit, the next package of the same queue and kind probably
-//! needs the same space. Matching therefore parks that one with a copy of the claim instead of leasing it. Such a claim is
+//! A queue's `park_backlog` declares that its packages of one kind need the same space. When one is parked because its children or
+//! its result do not fit, matching therefore parks the next with a copy of the claim instead of leasing it. Such a claim is
 //! *presumed*. As space becomes free, its package returns with a reservation, like any other.
 //!
 //! A presumption can be wrong, so it must never be what limits or stops the work. In two situations, the packages are released to

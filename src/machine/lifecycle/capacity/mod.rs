@@ -9,8 +9,8 @@
 //!    `growth` states what each command adds, and `ceilings` compares that with a higher threshold, here 40 MiB.
 //! 3. **Parking.** At the ceiling, `parking` refuses the completion and ends the lease without counting an attempt. The job is
 //!    SCHEDULED, with a claim that records the space that it needed.
-//! 4. **The backlog.** The other jobs of its queue and kind would probably do their work only to be refused too. `backlog` parks
-//!    them with the same claim before they start.
+//! 4. **The backlog.** The other jobs of its kind may do their work only to be refused too. If the queue has `park_backlog`,
+//!    `backlog` parks them with the same claim before they start.
 //! 5. **Back.** The workers of the children's queue free space. `parking` reserves that for the oldest parked job and makes it
 //!    READY. Its handler runs again, and this time the completion is accepted.
 //!

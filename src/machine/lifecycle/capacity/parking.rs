@@ -111,6 +111,11 @@ impl Machine {
         unserved.into_iter().for_each(|slot| self.set_claim(slot, None));
         self.update_quota_usage();
         let mut budget = limits::MAX_CHANGES_PER_COMMAND;
+        for slot in self.undeclared_backlog().take(budget).collect::<Vec<_>>() {
+            self.transition(slot, None, |package| (package.phase, package.extra().claim) = (Phase::Ready, None));
+            self.update_groups(None);
+            budget -= 1;
+        }
         for bound in self.index.parking.waiting.keys().cloned().collect::<Vec<_>>() {
             while budget > 0
                 && let Some((slot, claim)) = self.next_to_return(&bound)
@@ -135,8 +140,20 @@ impl Machine {
     /// Whether [`Machine::return_parked`] has anything to do.
     pub(crate) fn can_return_parked(&self) -> bool {
         self.unserved_reservations().next().is_some()
+            || self.undeclared_backlog().next().is_some()
             || self.next_presumed().is_some()
             || self.index.parking.waiting.keys().any(|bound| self.next_to_return(bound).is_some())
+    }
+
+    /// Whether `backlog` applies to a queue.
+    pub(crate) fn parks_backlog(&self, queue: QueueNo) -> bool {
+        self.state.queues.at(queue).settings.park_backlog || !self.state.has(version::DECLARED_BACKLOGS)
+    }
+
+    /// The packages that were parked before they started, in queues that no longer ask for that.
+    fn undeclared_backlog(&self) -> impl Iterator<Item = Slot> {
+        let kinds = self.index.parking.by_kind.iter().filter(|((queue, _), _)| !self.parks_backlog(*queue));
+        kinds.flat_map(|(_, parked)| parked.range((true, 0, 0)..).map(|(.., slot)| *slot))
     }
 
     /// Has each parked result checked once more for a destination.

@@ -581,6 +581,8 @@ mod tests {
                 .into(),
             }),
             dead_blocks_group: Some(true),
+            park_backlog: Some(true),
+            keep_dead: Some(duration(86_400_000)),
             rate_limit: Some(v1::RateLimit { count: 5, period: Some(duration(1_000)), burst: 2 }),
             group_rate_limit: Some(v1::RateLimit { count: 6, period: Some(duration(60_000)), burst: 0 }),
             expire_after_idle: Some(duration(10)),

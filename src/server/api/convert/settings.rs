@@ -40,8 +40,12 @@ pub fn settings(settings: &stored::QueueSettings) -> v1::QueueSettings {
         group_rate_limit,
         ref kind_concurrency,
         ref groups,
+        park_backlog,
+        keep_dead_ms,
     } = *settings;
     v1::QueueSettings {
+        park_backlog: park_backlog.or(Some(false)),
+        keep_dead: keep_dead_ms.filter(|ms| *ms > 0).map(duration),
         group_concurrency: group_concurrency.or(Some(1)),
         dead_blocks_group: dead_blocks_group.or(Some(false)),
         rate_limit: self::rate_limit(rate_limit),
@@ -131,6 +135,8 @@ pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problem
         group_rate_limit,
         ref kind_concurrency,
         ref groups,
+        park_backlog,
+        keep_dead,
     } = *settings;
     let backoff = backoff.unwrap_or_default();
     if let Some(priority) = default_priority {
@@ -166,6 +172,7 @@ pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problem
     };
     let (lease_ms, max_run_ms) = (positive("lease", &lease), positive("max_run", &max_run));
     let expire_after_idle_ms = positive("expire_after_idle", &expire_after_idle);
+    let keep_dead_ms = positive("keep_dead", &keep_dead);
     let backoff_initial_ms = backoff.initial.map(|delay| problems.duration_ms(at, "backoff.initial", &delay));
     let backoff_max_ms = backoff.max.map(|delay| problems.duration_ms(at, "backoff.max", &delay));
     let rate_limit = new_rate_limit(rate_limit, at, "rate_limit", problems);
@@ -204,6 +211,8 @@ pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problem
         group_rate_limit,
         kind_concurrency: kind_concurrency.clone().map(|kinds| stored::KindConcurrency { limits: kinds.limits }),
         groups,
+        park_backlog,
+        keep_dead_ms,
     }
 }
 
@@ -262,6 +271,8 @@ pub fn masked_settings(
             "group_rate_limit" => take!(group_rate_limit or stored::RateLimit::default()),
             "kind_concurrency" => take!(kind_concurrency or stored::KindConcurrency::default()),
             "groups" => take!(groups or stored::LimitsByGroup::default()),
+            "park_backlog" => take!(park_backlog or false),
+            "keep_dead" => take!(keep_dead_ms or 0),
             _ => {
                 problems.bad(At::Top, "update_mask", format_args!("`{path}` is not a field of `settings`"));
                 continue;

@@ -156,6 +156,9 @@ impl Core {
         if version::uses_flow_control(&op) {
             self.require_version(version::FLOW_CONTROL)?;
         }
+        if version::uses_new_settings(&op) {
+            self.require_version(version::DECLARED_BACKLOGS)?;
+        }
         let is_frequent = matches!(op, Op::Submit(_) | Op::Complete(_));
         if call.grant().is_enforced() && !is_frequent && self.raft.view(|machine| machine.needs_principal(&op)) {
             op = call.on_behalf(op, Vec::new());

@@ -229,6 +229,9 @@ impl Rpc for v1::SuspendPackageRequest {
         if self.snooze.is_some() && !self.waits.is_empty() {
             problems.bad(At::Top, "snooze", "cannot be combined with `waits`");
         }
+        if self.snooze.is_none() && !self.unrunnable.is_empty() {
+            problems.bad(At::Top, "unrunnable", "applies only to a `snooze`");
+        }
         let snooze_ms = self.snooze.map_or(0, |snooze| problems.duration_ms(At::Top, "snooze", &snooze));
         let each = self.waits.iter().take(limits::MAX_PACKAGES_PER_SUBMIT).cloned().enumerate();
         let in_force = core.version_with_flow();
@@ -264,6 +267,7 @@ impl Rpc for v1::SuspendPackageRequest {
                     wake_on_any,
                     no_progress: wake_on_any && self.no_progress,
                     rollback_cause: None,
+                    unrunnable: cut(self.unrunnable.clone(), ERROR_BYTES),
                 }),
                 call,
             )

@@ -12,6 +12,7 @@ use wharf_base::types::{Cause, QueueName, State, Wall};
 use wharf_machine::explain::{Explanation, Why};
 use wharf_machine::flow::Restrictions;
 use wharf_machine::job::Job;
+use wharf_machine::view::FailureView;
 use wharf_machine::{Machine, Reject};
 
 use self::steps::{remarks, why_final, why_suspended};
@@ -89,7 +90,8 @@ fn explain_record(machine: &Machine, core: &Core, call: &Call, queue: &str, id: 
         let why = shortages::describe(&shortage, &|name| call.grant().allows(Action::Read, name));
         let remedy = shortages::remedy(&shortage);
         let (why, remedy) = if machine.is_parked_before_start(queue, id) {
-            let remedy = format!("{remedy}. Packages that need no space there keep running if they have another kind");
+            let remedy =
+                format!("{remedy}. If it needs no space there: wharf queue update {queue} --park-backlog=false");
             (format!("it is parked behind another package of its queue and kind: {why}"), remedy)
         } else {
             (format!("it is parked, and will run again: {why}"), remedy.to_owned())
@@ -99,6 +101,9 @@ fn explain_record(machine: &Machine, core: &Core, call: &Call, queue: &str, id: 
     let specific = parked.or_else(|| match state {
         State::Leased => core.refusals.explain(package.fence.0).map(|refused| vec![refused]),
         State::Dead => why_final(queue, id, run?),
+        State::Scheduled if package.last_failure.as_ref().is_some_and(|failure| failure.is_unrunnable()) => {
+            Some(vec![why_unrunnable(queue, id, package.last_failure.as_ref()?)])
+        }
         State::Cancelled
             if run?.cancellation().is_some()
                 && run?.rollback().is_none()
@@ -121,6 +126,12 @@ fn explain_record(machine: &Machine, core: &Core, call: &Call, queue: &str, id: 
     reasons.extend(run.iter().flat_map(|run| remarks(queue, id, state, run)));
     reasons.extend(why_undelivered(machine, call, queue, id));
     Ok((state, reasons))
+}
+
+fn why_unrunnable(queue: &str, id: &str, FailureView { worker, message, .. }: &FailureView) -> v1::Reason {
+    let why = format!("worker `{worker}` could not run it, so it waits for a worker of another release: {message}");
+    let remedy = format!("deploy a release that can run it, or run: wharf cancel {}", arguments(queue, id));
+    v1::Reason { code: Code::Suspended.into(), why: escape(&why).into_owned(), remedy }
 }
 
 fn why_overtaken() -> v1::Reason {

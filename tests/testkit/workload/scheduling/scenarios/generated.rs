@@ -38,7 +38,14 @@ impl Trial {
         let held = Some(Held { queue: package.queue, id: package.id, fence });
         let target = Some(wait::Target::Sleep(POLL_EVERY.try_into()?));
         let waits = vec![Wait { name: "sleep".into(), target, ..Default::default() }];
-        let request = SuspendPackageRequest { held, waits, snooze: None, wake_on_any: true, no_progress };
+        let request = SuspendPackageRequest {
+            unrunnable: String::new(),
+            held,
+            waits,
+            snooze: None,
+            wake_on_any: true,
+            no_progress,
+        };
         timeout(SECOND, StepServiceClient::new(self.client.channel().await?).suspend_package(request)).await??;
 
         self.fail_next(Failure::new("second")).await?;
