@@ -88,6 +88,9 @@ pub fn next(error: &anyhow::Error) -> Option<String> {
         Exit::Unreachable => {
             Some("start a cluster with `wharf dev`, or set --addr or WHARF_ADDR to a running one".into())
         }
+        Exit::TryAgain if cause.is_some_and(client::Error::is_unknown) => {
+            Some("run `wharf cluster status`, and check whether the command took effect before you repeat it".into())
+        }
         Exit::TryAgain => Some("run `wharf cluster status`, then retry the command".into()),
         // An invalid topology file has the same exit code, but `config check` does not apply to it.
         Exit::BadConfig if error.chain().any(|cause| cause.is::<wharf_server::config::Error>()) => {

@@ -18,6 +18,7 @@
 //! ```
 
 use std::time::Duration;
+use wharf_base::proto::durations::duration;
 
 use wharf_base::proto::Unary;
 pub use wharf_base::proto::v1::package_filter::Condition;
@@ -50,6 +51,9 @@ pub enum Action {
     Purge,
     /// Delivers suspended packages again, so that new code can change what they wait for.
     Wake,
+    /// Cancels packages as [`Client::cancel_gracefully`] does, with this reason and deadline. It takes dead jobs that have undos
+    /// only if the filter names their ids or their condition.
+    CancelGracefully(String, Option<Duration>),
 }
 
 impl Action {
@@ -60,10 +64,18 @@ impl Action {
             Self::Wake => (Wire::Wake, ""),
             Self::RunNow => (Wire::RunNow, ""),
             Self::Cancel(reason) => (Wire::Cancel, reason.as_str()),
+            Self::CancelGracefully(reason, _) => (Wire::CancelGracefully, reason.as_str()),
             Self::Purge => (Wire::Purge, ""),
         };
+        let deadline = if let Self::CancelGracefully(_, deadline) = self { deadline.map(duration) } else { None };
         let filter = Some(filter.message()?);
-        Ok(ChangePackagesRequest { filter, action: action.into(), reason: reason.to_owned(), ..Default::default() })
+        Ok(ChangePackagesRequest {
+            filter,
+            action: action.into(),
+            reason: reason.to_owned(),
+            deadline,
+            ..Default::default()
+        })
     }
 }
 
@@ -81,12 +93,21 @@ pub struct Counted {
     pub skipped: u64,
     /// Up to 10 of those, each with the reason.
     pub reasons: Vec<(PackageRef, Error)>,
+    /// In a preview, how many of `count` have undos that have not run. A plain cancel and a purge skip those.
+    pub with_undos: u64,
 }
 
 impl Counted {
     fn new(count: u64, filter: &Filter, revision: u64) -> Self {
         let revision = filter.pinned_at().map_or(revision, |pinned| pinned.min(revision));
-        Self { count, filter: filter.clone().max_revision(revision), revision, skipped: 0, reasons: Vec::new() }
+        Self {
+            count,
+            filter: filter.clone().max_revision(revision),
+            revision,
+            skipped: 0,
+            reasons: Vec::new(),
+            with_undos: 0,
+        }
     }
 }
 
@@ -138,7 +159,12 @@ impl Client {
         let response =
             self.scan(Repeat::Read, ChangePackagesRequest { validate_only: true, ..action.request(filter)? }).await?;
         let reasons = response.skipped_packages.into_iter().map(reason).collect();
-        Ok(Counted { skipped: response.skipped, reasons, ..Counted::new(response.count, filter, response.revision) })
+        Ok(Counted {
+            skipped: response.skipped,
+            reasons,
+            with_undos: response.with_undos,
+            ..Counted::new(response.count, filter, response.revision)
+        })
     }
 
     /// Applies an action to the packages that match now, or that matched at the filter's `max_revision`.

@@ -147,6 +147,7 @@ pub mod metric {
     pub const PREFIX: &str = "wharf";
 
     pub const BUILD_INFO: &str = "build_info";
+    pub const CLUSTER_INFO: &str = "cluster_info";
     pub const UPTIME_SECONDS: &str = "uptime_seconds";
 
     pub const QUEUE_PACKAGES: &str = "queue_packages";
@@ -156,6 +157,7 @@ pub mod metric {
     pub const QUEUE_PAUSED_GROUPS: &str = "queue_paused_groups";
     pub const QUEUE_PAUSED_BY_HANDLER: &str = "queue_paused_by_handler";
     pub const QUEUE_DEAD_LETTERS: &str = "queue_dead_letters";
+    pub const QUEUE_FAILED_ROLLBACKS: &str = "queue_failed_rollbacks";
     pub const QUEUE_STRANDED: &str = "queue_stranded";
     pub const QUEUE_THROTTLED: &str = "queue_throttled";
     pub const QUEUE_RETRYING: &str = "queue_retrying";

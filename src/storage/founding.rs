@@ -21,6 +21,8 @@ pub struct Founding {
     pub formed_alone: bool,
     /// The incarnation that another cluster expects of this node. 0: none has called.
     pub expected: u64,
+    /// A member that was not its cluster's leader has stopped this node, so it listens for another call before it serves.
+    pub listens: bool,
 }
 
 pub struct FoundingFile {
@@ -62,15 +64,20 @@ impl FoundingFile {
     }
 }
 
-fn text(Founding { formed_alone, expected }: Founding, incarnation: u64) -> String {
-    format!("wharf founding 1\nincarnation {incarnation:016x}\nformed-alone {formed_alone}\nexpected {expected:016x}\n")
+/// Release 0.4.0 does not know the last line, and takes a file that has it for a missing one.
+fn text(Founding { formed_alone, expected, listens }: Founding, incarnation: u64) -> String {
+    let listens = if listens { "listens true\n" } else { "" };
+    format!(
+        "wharf founding 1\nincarnation {incarnation:016x}\nformed-alone {formed_alone}\nexpected {expected:016x}\n{listens}"
+    )
 }
 
 fn parse(bytes: &[u8], incarnation: u64) -> Option<Founding> {
     let stored = std::str::from_utf8(bytes).ok()?;
     let value = |name| stored.lines().find_map(|line| line.strip_prefix(name));
     let formed_alone = value("formed-alone ")?.parse().ok()?;
-    let founding = Founding { formed_alone, expected: u64::from_str_radix(value("expected ")?, 16).ok()? };
+    let expected = u64::from_str_radix(value("expected ")?, 16).ok()?;
+    let founding = Founding { formed_alone, expected, listens: value("listens ").is_some() };
     (text(founding, incarnation) == stored).then_some(founding)
 }
 
@@ -88,7 +95,7 @@ mod tests {
         };
         open(11).update(|founding| founding.formed_alone = true).unwrap();
         open(11).update(|founding| founding.expected = 7).unwrap();
-        assert_eq!(open(11).get(), Founding { formed_alone: true, expected: 7 });
+        assert_eq!(open(11).get(), Founding { listens: true, formed_alone: true, expected: 7 });
         assert_eq!(open(12).get(), Founding::default());
         open(11).update(|founding| *founding = Founding::default()).unwrap();
         assert_eq!(open(11).get(), Founding::default());

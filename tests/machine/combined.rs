@@ -106,7 +106,7 @@ impl Run {
                 }
                 waits.retain(|_| self.rng.random_bool(0.4));
                 Op::Suspend(Suspend {
-                    unrunnable: String::new(),
+                    unrunnable: self.pick(&["", "unknown argument"]).into(),
                     rollback_cause: None,
                     lease,
                     waits,
@@ -152,7 +152,21 @@ impl Run {
         let (name, observation) =
             self.pick(&[("s", 0), ("sleep", 1), ("first", 2), ("wait", 3), ("receive", 4), ("second", 5)]);
         let has_rollbacks = self.harness.machine.summary().machine_version >= version::ROLLBACKS;
+        let has_families = self.harness.machine.summary().machine_version >= version::FAMILY_ROLLBACKS;
         Some(match choice {
+            4 | 7 if has_families && self.rng.random() => {
+                let seqs = vec![self.harness.machine.package(&queue, &id).ok()?.seq];
+                let deadline_ms = self.pick(&[300, 1 << 30]);
+                let (action, max_revision) = (wharf_machine::select::Action::CancelGracefully.into(), u64::MAX);
+                Op::ChangePackages(ChangePackages {
+                    queue,
+                    seqs,
+                    max_revision,
+                    action,
+                    deadline_ms,
+                    ..Default::default()
+                })
+            }
             0..3 if has_rollbacks && self.rng.random_bool(0.3) => {
                 let step = Some(DurableStep { name: self.pick(&["s", "undo"]).into(), ..DurableStep::default() });
                 let records = vec![Record { lease, step, observation: Observation::Undo.into(), backoff_ms: None }];
@@ -193,7 +207,13 @@ impl Run {
             }
             6 | 7 => {
                 let deadline_ms = self.pick(&[300, 1 << 30]);
-                Op::RequestCancellation(RequestCancellation { queue, id, reason: "r".into(), deadline_ms })
+                Op::RequestCancellation(RequestCancellation {
+                    takes_dead: has_families,
+                    queue,
+                    id,
+                    reason: "r".into(),
+                    deadline_ms,
+                })
             }
             _ => {
                 let start = Some(Box::new(self.package()))
@@ -246,10 +266,13 @@ impl Run {
             0..6 => Op::Submit(Submit { packages: vec![self.package(), self.package()], atomic: self.rng.random() }),
             6..10 => {
                 let (queue, id, fence) = self.any(|state| state == State::Leased)?;
-                let (result, children) = (
-                    vec![self.pick(&[1, 2]); 1_100].into(),
-                    (0..self.pick(&[0, 0, 1])).map(|_| self.package()).collect(),
-                );
+                let result = vec![self.pick(&[1, 2]); 1_100].into();
+                let mut children: Vec<_> = (0..self.pick(&[0, 0, 1])).map(|_| self.package()).collect();
+                // The worker of a dead letter sends its job back.
+                if let Some((job, _)) = id.split_once('#').filter(|_| self.rng.random()) {
+                    let origin = QUEUES.into_iter().find(|other| *other != queue)?.into();
+                    children.push(NewPackage { queue: origin, id: job.into(), ..NewPackage::default() });
+                }
                 complete(Completion { queue, id, fence, result, children, ..Completion::default() })
             }
             10..14 => {
@@ -286,7 +309,10 @@ impl Run {
                 Op::Restore(Restore { packages, details })
             }
             21 | 22 => {
+                let is_current = self.harness.machine.version() == version::CURRENT;
                 let settings = QueueSettings {
+                    park_backlog: Some(is_current && self.rng.random()),
+                    keep_dead_ms: Some(if is_current { self.pick(&[0, 0, 1_000]) } else { 0 }),
                     group_concurrency: Some(self.pick(&[1, 1, 1, 2])),
                     dead_blocks_group: Some(self.rng.random_bool(0.8)),
                     max_packages: Some(self.pick(&[6, 20])),

@@ -311,6 +311,7 @@ fn samples() -> Vec<Op> {
         }),
         Op::NoteBackup(NoteBackup {}),
         Op::ChangePackages(ChangePackages {
+            deadline_ms: 0,
             queue: queue(),
             seqs: vec![3],
             max_revision: 77,
@@ -373,6 +374,7 @@ fn samples() -> Vec<Op> {
             read_signals: vec!["s".into()],
         }),
         Op::RequestCancellation(RequestCancellation {
+            takes_dead: false,
             queue: queue(),
             id: "p".into(),
             reason: "r".into(),

@@ -42,6 +42,7 @@ struct Pipeline {
     limits: Vec<u64>,
     has_one_worker: bool,
     version: u32,
+    parks_backlog: bool,
 }
 
 impl Stage {
@@ -116,7 +117,11 @@ impl<'a> Run<'a> {
             Self { pipeline, harness, held, jobs, limits_set, highest_ceiling, initial_usage, refusals, has_stalled };
         run.apply(Op::RaiseVersion(RaiseVersion { version: pipeline.version }))?;
         for name in QUEUES {
-            let settings = QueueSettings { dedup_window_ms: Some(0), ..Default::default() };
+            let settings = QueueSettings {
+                dedup_window_ms: Some(0),
+                park_backlog: Some(pipeline.parks_backlog),
+                ..Default::default()
+            };
             run.apply(Op::CreateQueue(CreateQueue { name: name.into(), settings: Some(settings) }))?;
         }
         run.apply(Op::Submit(Submit { packages: first.packages(""), atomic: true }))?;
@@ -269,6 +274,7 @@ fn small_pipelines(version: u32) -> impl Iterator<Item = Pipeline> {
             limits,
             has_one_worker,
             version,
+            parks_backlog: version >= version::DECLARED_BACKLOGS,
         })
     })
 }
@@ -302,7 +308,13 @@ fn random_pipelines_follow_the_rules() {
         });
         let stages = stages.collect();
         let limits = (0..rng.random_range(1..=3)).map(|_| rng.random_range(1_000..10_000)).collect();
-        let pipeline = Pipeline { stages, limits, has_one_worker: rng.random(), version: version::CURRENT };
+        let pipeline = Pipeline {
+            stages,
+            limits,
+            has_one_worker: rng.random(),
+            version: version::CURRENT,
+            parks_backlog: seed % 2 == 0,
+        };
         let mut finish = || {
             let mut run = Run::start(&pipeline)?;
             while run.resume()? {
@@ -321,7 +333,13 @@ fn random_pipelines_follow_the_rules() {
 
 /// Returns how many commands were refused. The workers of earlier stages are faster than those of later ones.
 fn refusals_of_a_backlog(version: u32, stages: &[Stage]) -> usize {
-    let pipeline = Pipeline { stages: stages.to_vec(), limits: vec![30_000], has_one_worker: false, version };
+    let pipeline = Pipeline {
+        stages: stages.to_vec(),
+        limits: vec![30_000],
+        has_one_worker: false,
+        version,
+        parks_backlog: version >= version::DECLARED_BACKLOGS,
+    };
     let mut run = Run::start(&pipeline).unwrap();
     while run.resume().unwrap() {
         let earliest = run.held.keys().enumerate().min_by_key(|(_, id)| id.matches('.').count());
@@ -355,7 +373,8 @@ impl Producer {
         let mut producer = Self { harness: Harness::new(), held: BTreeMap::new() };
         producer.apply(Op::RaiseVersion(RaiseVersion { version: version::CURRENT }));
         for name in ["a/in", "a/out", "b/work"] {
-            producer.apply(Op::CreateQueue(CreateQueue { name: name.into(), settings: None }));
+            let settings = Some(QueueSettings { park_backlog: Some(true), ..Default::default() });
+            producer.apply(Op::CreateQueue(CreateQueue { name: name.into(), settings }));
         }
         producer.limit("b/*", 4);
         producer.submit("b/work", "full", 4);

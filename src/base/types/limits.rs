@@ -365,6 +365,8 @@ pub const MAX_PREVIEW_BYTES: usize = 1024;
 /// The steps and signals of a package, and the size of their names and values.
 pub const MAX_STEPS: usize = 2048;
 pub const MAX_STEP_BYTES: usize = 2 << 20;
+/// The undos of a package, which count against neither of those.
+pub const MAX_UNDOS: usize = 8192;
 /// The unread messages of a package, and the size of their names and values.
 pub const MAX_MAILBOX_MESSAGES: usize = 1_000;
 pub const MAX_MAILBOX_BYTES: usize = 1 << 20;

@@ -188,7 +188,9 @@ pub fn dispatch(command: Command, target: &Target, explicit: Explicit) -> LocalB
         Command::Logout(command) => boxed!(command.run(target).await),
         Command::Auth(command) => boxed!(command.run(&client()?).await),
         Command::Token(command) => boxed!(command.run(target).await),
-        Command::Health(command) => boxed!(command.run(target.security.security()).await),
+        Command::Health(command) => {
+            boxed!(command.run(target.security.security(), explicit.addr == Some(ValueSource::CommandLine)).await)
+        }
         Command::Config(command) => boxed!(command.run()),
         Command::Completion { shell } => boxed!(print_completion(shell)),
         Command::Man { dir } => boxed!(write_man_pages(&dir)),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use wharf_client::selection::{Action, PackageFilter};
+use wharf_client::selection::{Action, Filter, PackageFilter};
 use wharf_client::{Client, Error, Package, State};
 
 use crate::exit::{self, Exit, Failure, usage};
@@ -12,7 +12,9 @@ use crate::input::consent::{self, Consent};
 use crate::input::filter::FilterFlags;
 use crate::output::{self, rows};
 use crate::tools::packages;
-use crate::tools::selection::{ALSO_CANCELS, change, is_narrowed, note_stranded_by_cancel, of_queue};
+use crate::tools::selection::{
+    ALSO_CANCELS, change, is_narrowed, note_skipped_undos, note_stranded_by_cancel, of_queue,
+};
 
 /// Cancel unfinished packages. A worker that is running one is asked to stop.
 #[derive(Args, Debug)]
@@ -24,6 +26,8 @@ Examples:
   wharf cancel jobs 0190a… --reason 'ordered twice'
   wharf cancel jobs 0190a… 0190b… --dry-run
   wharf cancel orders order-7 --graceful --deadline 5m
+  wharf cancel orders --graceful --label event=concert
+  wharf cancel --origin orders --graceful --dead
   wharf cancel jobs --kind mail --since 10m")]
 pub struct Cancel {
     /// Package ids.
@@ -35,10 +39,11 @@ pub struct Cancel {
     /// Reason to record with the package.
     #[arg(long, default_value = "", hide_default_value = true)]
     reason: String,
-    /// Let a handler with durable steps clean up first. Needs ids, and does not wait for the clean-up.
-    #[arg(long, conflicts_with_all = ["if_revision", "all"])]
+    /// Roll back a job that has undos, or let its handler clean up. It does not wait for that. A filter takes dead jobs
+    /// only with --dead.
+    #[arg(long, conflicts_with = "if_revision")]
     graceful: bool,
-    /// With --graceful: cancel by force after this long [default: 10m]
+    /// With --graceful: cancel by force after this long, unless a rollback has started [default: 10m]
     #[arg(long, requires = "graceful", value_name = "DURATION", value_parser = args::duration)]
     deadline: Option<Duration>,
     /// Fail unless the package is at this revision.
@@ -61,9 +66,6 @@ impl Cancel {
                 .run(client)
                 .await;
         }
-        if graceful {
-            return Err(usage("--graceful needs an ID and no filters").next("wharf cancel --help").into());
-        }
         filter.ids.extend(ids);
         if !all && !is_narrowed(&filter) {
             return Err(usage("an ID, a filter or --all is required").next("wharf cancel --help").into());
@@ -71,7 +73,8 @@ impl Cancel {
         if if_revision.is_some() {
             return Err(usage("--if-revision needs an ID and no filters; use --max-revision").into());
         }
-        change(client, &filter, Action::Cancel(reason), consent, output.output).await
+        let action = if graceful { Action::CancelGracefully(reason, deadline) } else { Action::Cancel(reason) };
+        change(client, &filter, action, consent, output.output).await
     }
 }
 
@@ -89,8 +92,12 @@ struct ById {
 
 impl ById {
     async fn run(self, client: &Client) -> anyhow::Result<Exit> {
+        let filter = PackageFilter { ids: self.ids.clone(), ..of_queue(&self.queue) };
+        if !self.graceful {
+            note_skipped_undos(client, &filter, &Action::Cancel(String::new())).await;
+        }
         if self.consent.dry_run || self.ids.len() > 1 {
-            note_stranded_by_cancel(client, PackageFilter { ids: self.ids.clone(), ..of_queue(&self.queue) }).await;
+            note_stranded_by_cancel(client, filter).await;
         }
         if self.consent.dry_run {
             return self.show(client).await;
@@ -150,6 +157,9 @@ impl ById {
             };
             match package.state() {
                 State::Scheduled | State::Ready | State::Leased => found.push(rows::Package::by_id(package)),
+                State::Dead if self.rolls_back_dead(client, &package).await => {
+                    found.push(rows::Package::by_id(package))
+                }
                 _ if packages::has_unknown_outcome(&package) => packages::note_unknown_outcome(&package),
                 state => output::note(format_args!("{id} is already {}", rows::state(state))),
             }
@@ -157,6 +167,12 @@ impl ById {
         output::list(self.output.output, &found)?;
         output::note(format_args!("{} would be cancelled", consent::packages(found.len() as u64)));
         Ok(Exit::Ok)
+    }
+
+    async fn rolls_back_dead(&self, client: &Client, record: &Package) -> bool {
+        let (filter, action) =
+            (Filter::queue(&record.queue).ids([&record.id]), Action::CancelGracefully(String::new(), None));
+        self.graceful && client.preview_change(&filter, &action).await.is_ok_and(|counted| counted.count > 0)
     }
 
     /// Cancels several packages. A failure for one does not stop the others.

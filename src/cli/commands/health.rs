@@ -12,6 +12,7 @@ use crate::input::args::{admin_addr, duration, without_https};
 use crate::output;
 use crate::tools::http;
 
+const DEFAULT_ADMIN: &str = "127.0.0.1:7413";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -28,9 +29,9 @@ Examples:
 
 Exit codes: 0 ready, 3 not ready, 69 unreachable.")]
 pub struct Health {
-    /// The node's admin address. With http://, the check uses plaintext even if --ca is set.
-    #[arg(long, default_value = "127.0.0.1:7413", value_name = "HOST:PORT", value_parser = admin)]
-    admin: Admin,
+    /// The node's admin address. With http://, the check uses plaintext even if --ca is set [default: 127.0.0.1:7413]
+    #[arg(long, value_name = "HOST:PORT", value_parser = admin)]
+    admin: Option<Admin>,
     /// Check liveness instead of readiness.
     #[arg(long)]
     live: bool,
@@ -55,14 +56,21 @@ fn admin(text: &str) -> Result<Admin, String> {
 }
 
 impl Health {
-    pub async fn run(self, mut security: Security) -> anyhow::Result<Exit> {
-        match self.admin.tls {
+    /// `has_addr`: the command line has `--addr`.
+    pub async fn run(self, mut security: Security, has_addr: bool) -> anyhow::Result<Exit> {
+        if has_addr && self.admin.is_none() {
+            output::warning(&format!(
+                "this command ignores --addr, and checks {DEFAULT_ADMIN}; name the node with --admin"
+            ));
+        }
+        let admin = self.admin.clone().unwrap_or_else(|| Admin { addr: DEFAULT_ADMIN.to_owned(), tls: None });
+        match admin.tls {
             Some(false) => security = Security::default(),
             tls => security.tls |= tls.is_some(),
         }
         let deadline = Instant::now() + self.wait;
         loop {
-            match self.check(&security).await {
+            match self.check(&admin, &security).await {
                 Ok(()) => break,
                 Err(error) if Instant::now() + RETRY_INTERVAL >= deadline => return Err(error),
                 Err(_) => sleep(RETRY_INTERVAL).await,
@@ -72,8 +80,8 @@ impl Health {
         Ok(Exit::Ok)
     }
 
-    async fn check(&self, security: &Security) -> anyhow::Result<()> {
-        let addr = &self.admin.addr;
+    async fn check(&self, admin: &Admin, security: &Security) -> anyhow::Result<()> {
+        let addr = &admin.addr;
         let path = if self.live { "/livez" } else { "/readyz" };
         let unreachable = |why: &dyn std::fmt::Display| {
             Failure::new(Exit::Unreachable, format!("cannot reach a node's admin port at {addr}: {why}"))
@@ -118,7 +126,10 @@ mod tests {
                 let _ = stream.write_all(&response).await;
             }
         });
-        let exit = Health { admin, live: false, wait }.run(Security::default()).await.map_err(|error| exit::of(&error));
+        let exit = Health { admin: Some(admin), live: false, wait }
+            .run(Security::default(), false)
+            .await
+            .map_err(|error| exit::of(&error));
         serving.abort();
         exit
     }

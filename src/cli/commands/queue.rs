@@ -13,7 +13,7 @@ use crate::input::consent::{self, Consent};
 use crate::input::limit::{self, Removable};
 use crate::input::{flow, resource};
 use crate::output::{self, rows};
-use crate::tools::selection::{Purge, note_dead_letters, note_stranded, of_queue};
+use crate::tools::selection::{Purge, await_sweep, note_dead_letters, note_skipped_undos, note_stranded, of_queue};
 use crate::tools::{owners, packages};
 use crate::units::{self, Rate};
 
@@ -336,11 +336,9 @@ impl QueueCommand {
                 let to = command.to.unwrap_or_default();
                 let stats =
                     client.get_queue(&command.from).await.ok().and_then(|queue| queue.stats).unwrap_or_default();
-                output::line(
-                    args::for_sweep(client, stats.dead + stats.ready)
-                        .redrive_queue(&command.from, &to, command.max)
-                        .await?,
-                )?;
+                let patient = args::for_sweep(client, stats.dead + stats.ready);
+                let redrive = patient.redrive_queue(&command.from, &to, command.max);
+                output::line(await_sweep("redrive", &command.from, redrive).await?)?;
                 output::note("packages redriven");
                 note_dead_letters(client, &of_queue(&command.from)).await;
                 let failures = client.list_failures(&command.from).await.unwrap_or_default();
@@ -401,7 +399,7 @@ impl Update {
 impl Delete {
     async fn run(self, client: &Client) -> anyhow::Result<()> {
         let stats = client.get_queue(&self.name).await?.stats.unwrap_or_default();
-        let open = stats.scheduled + stats.ready + stats.leased + stats.dead + stats.stranded;
+        let open = stats.scheduled + stats.ready + stats.leased + stats.dead + stats.dead_letters + stats.stranded;
         let what = format!(
             "delete queue {} with its {} (unfinished, dead or stranded) and all finished ones",
             self.name,
@@ -409,6 +407,14 @@ impl Delete {
         );
         if open > 0 {
             note_stranded(client, &of_queue(&self.name)).await;
+            note_skipped_undos(client, &of_queue(&self.name), &client::selection::Action::Purge).await;
+        }
+        if stats.dead_letters > 0 {
+            output::note(format_args!(
+                "{} in dead-letter queues would stay there, without a queue to return to; see `wharf list --origin {} --dead`",
+                consent::packages(stats.dead_letters),
+                self.name
+            ));
         }
         if self.consent.dry_run {
             output::note(format_args!("this would {what}"));
@@ -423,7 +429,7 @@ impl Delete {
             return Err(Failure::new(Exit::Failed, message).next(next).into());
         }
         self.consent.ask(&what)?;
-        client.delete_queue(&self.name, self.force).await?;
+        await_sweep("deletion", &self.name, client.delete_queue(&self.name, self.force)).await?;
         output::note(format_args!("queue {} deleted", self.name));
         Ok(())
     }

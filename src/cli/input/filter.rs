@@ -39,6 +39,9 @@ pub struct FilterFlags {
     /// Only packages that were cancelled because a dependency died, and that return when it is retried.
     #[arg(long)]
     stranded: bool,
+    /// Only dead jobs whose rollback has not finished.
+    #[arg(long)]
+    failed_rollback: bool,
     /// Only packages of this kind.
     #[arg(long)]
     kind: Option<String>,
@@ -125,6 +128,7 @@ impl FilterFlags {
             (self.retrying, Condition::Retrying),
             (self.suspended, Condition::Suspended),
             (self.stranded, Condition::Stranded),
+            (self.failed_rollback, Condition::FailedRollback),
         ];
         Ok(PackageFilter {
             queue: self.queue.unwrap_or_default(),

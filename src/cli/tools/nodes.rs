@@ -77,13 +77,13 @@ pub fn describe_split(answers: &[Answer]) -> Option<String> {
 pub const SPLIT_REMEDY: &str = "correct --addr or WHARF_ADDR; if a node formed a cluster by accident, stop it and see \
     docs/operations/membership.md#rescue-a-second-cluster";
 
-/// A warning, if a cluster of one node answered and other addresses did not. They may be those of the real cluster.
+/// A warning, if a node that formed its cluster from an empty data directory answered alone and other addresses did not. They may be those of the real cluster.
 pub fn describe_doubt(answers: &[Answer]) -> Option<String> {
-    let alone = answers.iter().flat_map(|answer| &answer.status).find(|status| status.members.len() == 1)?;
+    let alone = answers.iter().flat_map(|answer| &answer.status).find(|status| status.formed_alone)?;
     let silent: Vec<_> = answers.iter().filter(|answer| answer.status.is_err()).map(|answer| &*answer.addr).collect();
     (!silent.is_empty()).then(|| {
         format!(
-            "node {} is the only member of its cluster, and no answer comes from {}; if those were its peers, it has lost its \
+            "node {} formed its cluster alone from an empty data directory, and no answer comes from {}; if those were its peers, it has lost its \
              data and formed a second cluster",
             alone.node,
             silent.join(", ")

@@ -76,6 +76,7 @@ impl Machine {
         }
         self.enforce_quotas();
         self.arm_alerts();
+        self.index.arm_changed_deaths(&self.state);
         // This comes last, because one command may empty a queue and the next refill it.
         self.announce_ends();
         let outcomes = outcomes.into_iter().flatten().collect();

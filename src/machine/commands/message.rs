@@ -77,7 +77,7 @@ impl Machine {
         }
         let (bytes, is_awaited) = (data_bytes(&signal), package.awaits(Kind::Wait, &op.name));
         // A package that is at its limit of steps must still be able to wake.
-        package.check_step_limits(&op.name, usize::from(!is_awaited), bytes)?;
+        self.check_step_limits(package, &op.name, usize::from(!is_awaited), bytes)?;
         self.check_signal(package, STEP_BYTES + bytes, is_awaited)?;
         self.change_run(slot, |run| run.put_with_key(&op.key, signal));
         if is_awaited && !mutant::is(Mutant::LoseWakeUp) {
@@ -173,7 +173,9 @@ impl Machine {
         if package.is_removable() {
             return Err(Reject::AlreadyFinished { state: package.phase });
         }
-        if message.tracked && package.cancel_deadline().is_some() {
+        let is_rolling_back = package.run().is_some_and(|run| run.rollback_of_job().is_some())
+            && self.state.has(version::FAMILY_ROLLBACKS);
+        if message.tracked && (is_rolling_back || package.cancel_deadline().is_some()) {
             return Err(Reject::AlreadyFinished { state: Phase::Cancelled });
         }
         let is_awaited = package.awaits(Kind::Receive, &message.name);

@@ -28,7 +28,11 @@ impl Machine {
 
     pub(crate) fn on_request_cancellation(&mut self, op: &RequestCancellation) -> Result<Reply> {
         let (slot, deadline) = (self.package_slot(&op.queue, &op.id)?, self.state.wall.plus(op.deadline_ms));
-        self.cancel_with(slot, |machine| machine.cancel_gracefully(slot, &op.reason, deadline))
+        if op.takes_dead && self.state.packages.at(slot).is_dead_with_undos() {
+            let slot = self.roll_back_dead(slot, &op.reason, deadline)?;
+            return Ok(Reply::Package(Arc::new(self.package_view(slot))));
+        }
+        self.cancel_with(slot, |machine| machine.cancel_gracefully(slot, &op.reason, deadline, false))
     }
 
     fn cancel_with(&mut self, slot: Slot, cancel: impl FnOnce(&mut Self)) -> Result<Reply> {
@@ -163,7 +167,9 @@ impl Machine {
     fn change_package(&mut self, slot: Slot, op: &ChangePackages, stopped_groups: &mut BTreeSet<u64>) -> Result<()> {
         match op.action() {
             Action::Retry if self.state.packages.at(slot).is_stranded() => return self.retry(slot),
-            Action::Cancel if self.state.packages.at(slot).is_stranded() => self.abandon(slot),
+            Action::Cancel | Action::CancelGracefully if self.state.packages.at(slot).is_stranded() => {
+                self.abandon(slot)
+            }
             Action::Retry => {
                 if !op.by_id {
                     self.check_bulk_retry(self.state.packages.at(slot))?;
@@ -173,6 +179,13 @@ impl Machine {
             Action::Wake => self.deliver_again(slot),
             Action::RunNow => self.run_now(slot),
             Action::Cancel => self.cancel(slot, CANCELLED, &op.reason),
+            Action::CancelGracefully => {
+                let deadline = self.state.wall.plus(op.deadline_ms);
+                match self.state.packages.at(slot).is_dead_with_undos() {
+                    true => drop(self.roll_back_dead(slot, &op.reason, deadline)?),
+                    false => self.cancel_gracefully(slot, &op.reason, deadline, false),
+                }
+            }
             Action::Purge if op.by_id => return self.purge_by_id(slot),
             Action::Purge => self.purge(slot, true),
             Action::Unspecified => {}

@@ -46,7 +46,9 @@ impl Machine {
         while !next.is_empty() {
             let target = QueueName::parse(&next).map_err(|_| Reject::QueueNotFound { queue: next.clone() })?;
             steps += 1;
-            if target == *name || steps > self.state.queues.len() {
+            // A queue that does not exist is one step more than there are queues.
+            let max_steps = self.state.queues.len() + u32::from(self.state.has(version::DEAD_JOBS));
+            if target == *name || steps > max_steps {
                 return Err(Reject::DeadLetterCycle { queue: next });
             }
             let number = self.queue_no(&next)?;

@@ -23,6 +23,7 @@ use crate::lifecycle::forward::{CompletionLimits, Forwarding};
 use crate::lifecycle::lease::LeaseStatus;
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
+use crate::model::change::LeaseEnd;
 use crate::model::command::{Extend, Extension, Fail, Failed, Lease, NewPackage, Release, Reply, Speaker};
 use crate::model::entry::{WrittenCompletion, WrittenPackage, written};
 use crate::model::package::Settlement;
@@ -81,6 +82,13 @@ impl Machine {
             self.pending.released_sessions.insert(session);
             return Ok(());
         }
+        if package.must_roll_back() {
+            let session = self.detach_lease(slot);
+            self.settle(slot, Settlement::Done);
+            self.start_rollback(slot, "", LeaseEnd::free(Cause::Released));
+            self.pending.released_sessions.insert(session);
+            return Ok(());
+        }
         let max = self.state.queues.at(queue).settings.max_result;
         if op.result.len() as u64 > max {
             return Err(Reject::BadField {
@@ -114,6 +122,9 @@ impl Machine {
             self.note_cleaned_up(slot);
         }
         self.finish_untrimmed(slot, if is_cancelled { Phase::Cancelled } else { Phase::Completed }, None, None);
+        if self.state.packages.at(slot).run().is_some() && !is_cancelled && self.state.has(version::FAMILY_ROLLBACKS) {
+            self.report_to_former_parent(slot);
+        }
         if let Some(forwarding) = forwarding.filter(|_| !is_cancelled) {
             self.forward(forwarding, number);
         }
@@ -149,7 +160,11 @@ impl Machine {
             field: format!("completions[{position}].children"),
             problem: format!("exceeds the limit of {} per message", limits::MAX_PACKAGES_PER_SUBMIT),
         })?;
-        let children = self.in_batch_of(parent, children);
+        let sent_back = self.plan_sending_back(parent, children)?;
+        let mut children = self.in_batch_of(parent, children);
+        if let Some(job) = &sent_back {
+            children.to_mut()[job.index] = job.as_child(&children[job.index]);
+        }
         let children: Vec<WrittenPackage<'_>> = written(&children);
         self.pending.parent = Some(parent);
         let parent_queue = self.state.packages.at(parent).queue;
@@ -158,9 +173,11 @@ impl Machine {
             if self.has_ceilings() {
                 self.claim_completion(parent, op, &plan, &forwarding)?;
             }
+            let returned = sent_back.as_ref().map(|job| job.index);
+            sent_back.map_or(Ok(()), |job| self.send_back(parent, job))?;
             remaining.children = left;
             for (index, (child, decision)) in children.iter().zip(decisions).enumerate() {
-                if !mutant::is(Mutant::ForgetChildren) {
+                if returned != Some(index) && !mutant::is(Mutant::ForgetChildren) {
                     self.commit(origin(index), child, decision);
                 }
             }

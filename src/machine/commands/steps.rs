@@ -6,7 +6,7 @@ use wharf_base::types::mutant::Mutant;
 use wharf_base::types::{limits, mutant};
 
 use crate::commands::settle::check_count;
-use crate::lifecycle::suspension::ChildEnd;
+use crate::lifecycle::children::ChildEnd;
 use crate::machine::Machine;
 use crate::model::command::{Lease, RecordSteps, Reply, ReportProgress};
 use crate::model::reject::{Reject, Result};
@@ -90,7 +90,9 @@ impl Machine {
             ..DurableStep::default()
         };
         let bytes = data_bytes(&step).saturating_sub(earlier.map_or(0, data_bytes));
-        package.check_step_limits(&step.name, usize::from(earlier.is_none()), bytes)?;
+        if !(undo && self.state.has(version::FAMILY_ROLLBACKS)) {
+            self.check_step_limits(package, &step.name, usize::from(earlier.is_none()), bytes)?;
+        }
         self.claim_step(slot, bytes)?;
         if !mutant::is(Mutant::ForgetStep) {
             self.change_run(slot, |run| {
@@ -112,7 +114,11 @@ impl Machine {
             Some(step) if step.undo || step.status() == Status::Completed => step.clone(),
             Some(step) => DurableStep { name, kind, status, create: step.create, ..DurableStep::default() },
             None => {
-                package.check_step_limits(&name, 1, name.len())?;
+                if !self.state.has(version::FAMILY_ROLLBACKS) {
+                    self.check_step_limits(package, &name, 1, name.len())?;
+                } else if package.run().map_or(0, |run| run.undos().count()) >= limits::MAX_UNDOS {
+                    return Err(Reject::StepLimit { step: name, limit: limits::MAX_UNDOS as u64, unit: "undos" });
+                }
                 self.claim_step(slot, name.len())?;
                 DurableStep { name, kind, status, create, ..DurableStep::default() }
             }
@@ -156,7 +162,7 @@ impl Machine {
             (step.value, step.content_type) = (entry.value.clone(), entry.content_type.clone());
         }
         let (bytes, is_new) = (data_bytes(&step).saturating_sub(earlier.map_or(0, data_bytes)), earlier.is_none());
-        package.check_step_limits(&step.name, usize::from(is_new), bytes)?;
+        self.check_step_limits(package, &step.name, usize::from(is_new), bytes)?;
         // A message already has its space.
         if is_new && kind == Kind::Wait {
             self.claim_step(slot, bytes)?;

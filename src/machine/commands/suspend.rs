@@ -255,7 +255,7 @@ impl Machine {
             };
             if earlier.is_none() {
                 (count, bytes) = (count + 1, bytes + data_bytes(&step));
-                package.check_step_limits(name, count, bytes)?;
+                self.check_step_limits(package, name, count, bytes)?;
             }
             let child = child.map(|new| self.plan_child(&step, new, former, &mut search)).transpose()?;
             planned.push(Planned { index, step, child });

@@ -199,7 +199,12 @@ impl Machine {
         let package = self.state.packages.at(slot);
         match &mut sweep.work {
             SweepKind::Purge { phases } => {
-                let selected = *phases & (1 << package.phase as u32) != 0 || mutant::is(Mutant::PurgeAnything);
+                let takes = |phase: Phase| *phases & (1 << phase as u32) != 0;
+                // A purge of finished states leaves the packages that have finished since it began.
+                let is_later = self.state.has(version::DEAD_JOBS)
+                    && !(takes(Phase::Scheduled) || takes(Phase::Ready))
+                    && package.revision() > sweep.begin;
+                let selected = (takes(package.phase) && !is_later) || mutant::is(Mutant::PurgeAnything);
                 if selected {
                     self.purge(slot, true);
                 }

@@ -87,6 +87,7 @@ impl Machine {
             Alarm::Expire(slot) => self.finish(slot, Phase::Expired),
             Alarm::Deadline(slot) => self.deadline_due(slot),
             Alarm::Age(number) => self.age_due(number),
+            Alarm::Dead(queue) => self.dead_due(queue),
         }
     }
 
@@ -101,6 +102,21 @@ impl Machine {
             self.remove(slot, true);
         }
         self.index.arm_queue(&self.state, queue);
+    }
+
+    fn dead_due(&mut self, number: QueueNo) {
+        self.index.of_queue_mut(number).dead_alarm = None;
+        let queue = self.state.queues.at(number);
+        let (name, keep_ms) = (queue.name.clone(), queue.settings.keep_dead_ms);
+        while self.pending.work < limits::MAX_CHANGES_PER_COMMAND
+            && let Some((died, slot)) = self.index.deaths.oldest(&name)
+            && died.plus(keep_ms) <= self.state.wall
+        {
+            let stored_in = self.state.packages.at(slot).queue;
+            self.purge(slot, true);
+            self.index.arm_queue(&self.state, stored_in);
+        }
+        self.index.arm_queue(&self.state, number);
     }
 
     fn tombstones_due(&mut self, number: QueueNo) {

@@ -1,6 +1,7 @@
 //! Orders, lookups, timers and counts computed from the state. A restore rebuilds an equal index, which `check`
 //! verifies.
 
+pub mod deaths;
 pub mod flow;
 pub mod group;
 pub mod jobs;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 
 use wharf_base::types::{QueueName, State as Phase, Ticks, Wall};
 
+use crate::index::deaths::Deaths;
 use crate::index::jobs::Jobs;
 use crate::index::parking::Parking;
 use crate::index::queue::QueueIndex;
@@ -96,6 +98,9 @@ pub struct Index {
     /// Queues whose changes `quotas` does not include yet. Empty between log entries.
     pub outdated_usage: Vec<QueueNo>,
     pub parking: Parking,
+    pub deaths: Deaths,
+    /// Queues whose `dead_alarm` may be outdated.
+    pub changed_deaths: BTreeSet<QueueName>,
 }
 
 /// Timers in cluster time (ticks).
@@ -138,6 +143,8 @@ pub enum Alarm {
     Age(u64),
     /// [`Package::next_deadline`] is reached.
     Deadline(Slot),
+    /// A queue's oldest dead job has been kept for `keep_dead`.
+    Dead(QueueNo),
 }
 
 impl Index {
@@ -350,6 +357,9 @@ impl Index {
         if queue_index.letters > 0 {
             self.jobs.count_letter(package, true);
         }
+        if queue_index.letters > 0 || phase == Phase::Dead {
+            self.deaths.set(slot, package, true, &mut self.changed_deaths);
+        }
         self.parking.count(slot, package, true);
         if package.body.relations().is_some() {
             self.relate(slot, package, true);
@@ -418,6 +428,9 @@ impl Index {
         if queue_index.letters > 0 {
             self.jobs.count_letter(package, false);
         }
+        if queue_index.letters > 0 || phase == Phase::Dead {
+            self.deaths.set(slot, package, false, &mut self.changed_deaths);
+        }
         self.parking.count(slot, package, false);
         if package.body.relations().is_some() {
             self.relate(slot, package, false);
@@ -441,8 +454,29 @@ impl Index {
         }
     }
 
+    /// Arms the alarms of the queues whose dead jobs have changed.
+    pub fn arm_changed_deaths(&mut self, state: &State) {
+        while let Some(name) = self.changed_deaths.pop_first() {
+            if let Some(number) = self.queue_by_name.get(&name).copied() {
+                self.arm_dead(state, number);
+            }
+        }
+    }
+
+    #[inline]
+    fn arm_dead(&mut self, state: &State, number: QueueNo) {
+        let queue = state.queues.at(number);
+        let keep_ms = Some(queue.settings.keep_dead_ms).filter(|ms| *ms > 0 && !queue.deleting);
+        let due = keep_ms.and_then(|ms| Some(self.deaths.oldest(&queue.name)?.0.plus(ms)));
+        let before = std::mem::replace(&mut self.by_queue[number as usize].dead_alarm, due);
+        if before != due {
+            rearm(&mut self.alarms, Alarm::Dead(number), before, due);
+        }
+    }
+
     /// Arms a queue's rate limit, pause, retention, tombstone and idle timers.
     pub fn arm_queue(&mut self, state: &State, number: QueueNo) {
+        self.arm_dead(state, number);
         let queue = state.queues.at(number);
         let queue_index = &mut self.by_queue[number as usize];
         let oldest = queue_index.finished.first().map(|(_, slot)| state.packages.at(slot).ticks);

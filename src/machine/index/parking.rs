@@ -78,7 +78,7 @@ impl Parking {
     }
 }
 
-fn mark_in<K: Ord, V: Ord>(sets: &mut BTreeMap<K, BTreeSet<V>>, key: K, value: V, present: bool) {
+pub(super) fn mark_in<K: Ord, V: Ord>(sets: &mut BTreeMap<K, BTreeSet<V>>, key: K, value: V, present: bool) {
     let mut set = sets.remove(&key).unwrap_or_default();
     mark(&mut set, value, present);
     sets.extend((!set.is_empty()).then_some((key, set)));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use wharf_base::types::{State as Phase, Ticks};
+use wharf_base::types::{State as Phase, Ticks, Wall};
 
 use crate::index::flow::KindLimits;
 use crate::index::group::Group;
@@ -112,6 +112,7 @@ pub struct QueueIndex {
     pub finished_timer: Option<Ticks>,
     pub tombstone_timer: Option<Ticks>,
     pub idle_timer: Option<Ticks>,
+    pub dead_alarm: Option<Wall>,
     /// An alert monitors its depth or age.
     pub watched: bool,
     /// It is in `Index::touched`.

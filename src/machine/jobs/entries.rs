@@ -85,11 +85,21 @@ impl Machine {
             return None;
         }
         let entry = self.entry_named(self.state.queues.at(queue).name.as_str(), named.hash)?;
-        // A worker that completes a dead letter can submit its job again as a child.
+        // Up to machine version 8, this is how the completion of a dead letter could submit its job again.
         let slot =
             self.job_records(identity_of(entry)).first().copied().filter(|slot| self.pending.parent != Some(*slot))?;
         let current = self.state.packages.at(slot);
         (!current.is_removable()).then_some(current.content_hash)
+    }
+
+    /// The dead letter that is the current record of the job with this id.
+    pub(crate) fn letter_named(&self, queue: QueueNo, named: &HashedId) -> Option<Slot> {
+        if !self.index.jobs.has_name_with(named.hash) {
+            return None;
+        }
+        let entry = self.entry_named(self.state.queues.at(queue).name.as_str(), named.hash)?;
+        let current = self.job_records(identity_of(entry)).first().copied();
+        current.filter(|slot| self.state.packages.at(*slot).is_letter_of_its_job())
     }
 
     /// The content hash that a submit with this id must have to be a duplicate. None: the id is free.

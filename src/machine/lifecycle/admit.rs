@@ -160,8 +160,14 @@ impl Machine {
             Id::Deduplicate if mutant::is(Mutant::ForgetDuplicates) => Ok(false),
             Id::Deduplicate => {
                 let stored = queue.and_then(|queue| self.content_hash_of(queue, &new.named));
-                match stored.or_else(|| planned?.ids.get(&new.named).copied()) {
+                let letter = stored.and_then(|_| self.leased_letter(queue?, &new.named));
+                let sends_back =
+                    letter.is_some() && letter == self.pending.parent && matches!(origin, Origin::Child { .. });
+                match stored.filter(|_| !sends_back).or_else(|| planned?.ids.get(&new.named).copied()) {
                     Some(hash) if hash != new.content_hash => conflict(),
+                    Some(_) if letter.is_some() && matches!(origin, Origin::Submit(_)) => {
+                        Err(Reject::DeadLetterLeased { queue: new.queue.to_owned(), id: new.named.id.to_string() })
+                    }
                     hash => Ok(hash.is_some()),
                 }
             }
@@ -171,6 +177,13 @@ impl Machine {
             },
             Id::Rename | Id::Same => Ok(false),
         }
+    }
+
+    /// The dead letter of the job with this id, if a worker holds it. That worker may be about to discard the payload.
+    #[inline(never)]
+    pub(crate) fn leased_letter(&self, queue: QueueNo, named: &HashedId) -> Option<Slot> {
+        let is_leased = |slot: &Slot| self.state.packages.at(*slot).phase == Phase::Leased;
+        self.letter_named(queue, named).filter(is_leased).filter(|_| self.state.has(version::DEAD_JOBS))
     }
 
     /// Whether a stored package is only the record that the returning one left behind.

@@ -8,23 +8,24 @@
 
 use wharf_base::types::{State as Phase, Wall};
 
-use super::suspension::ChildEnd;
+use super::children::ChildEnd;
 use crate::machine::Machine;
 use crate::model::run::{DurableStep, ERROR_BYTES, Kind, Run, Status};
-use crate::model::{Slot, truncate};
+use crate::model::{Slot, truncate, version};
 
 pub(crate) const CANCELLED: &str = "CANCELLED";
 /// The failure code of a package whose handler has not cleaned up.
 const CLEANUP_INCOMPLETE: &str = "CLEANUP_INCOMPLETE";
 
 impl Machine {
-    pub(crate) fn cancel_gracefully(&mut self, slot: Slot, reason: &str, deadline: Wall) {
+    /// A package that `is_unwanted` by its parent is rolled back even if its handler returns.
+    pub(crate) fn cancel_gracefully(&mut self, slot: Slot, reason: &str, deadline: Wall, is_unwanted: bool) {
         let package = self.state.packages.at(slot);
         if package.phase != Phase::Leased && !package.run().is_some_and(|run| run.has_begun()) {
             return self.cancel(slot, CANCELLED, reason);
         }
         let earlier = package.cancel_deadline();
-        if earlier.is_some_and(|earlier| earlier <= deadline) {
+        if earlier.is_some_and(|earlier| earlier <= deadline) && !is_unwanted {
             return;
         }
         let entry = package.run().and_then(|run| run.cancellation()).cloned().unwrap_or_else(|| DurableStep {
@@ -35,7 +36,8 @@ impl Machine {
             create: self.state.wall.0,
             ..DurableStep::default()
         });
-        self.change_run(slot, |run| run.put(DurableStep { due: deadline.0, ..entry }));
+        let (due, is_unwanted) = (earlier.unwrap_or(deadline).min(deadline).0, is_unwanted || entry.is_unwanted);
+        self.change_run(slot, |run| run.put(DurableStep { due, is_unwanted, ..entry }));
         let package = self.state.packages.at(slot);
         if package.is_due_for_rollback() && package.phase != Phase::Leased && !package.awaits_inputs() {
             self.start_rollback(slot, "", None);
@@ -83,10 +85,17 @@ impl Machine {
 
     pub(crate) fn cancel_overdue(&mut self, slot: Slot) {
         let package = self.state.packages.at(slot);
+        if package.is_rolling_back() && self.state.has(version::FAMILY_ROLLBACKS) {
+            return self.lift_deadline(slot);
+        }
         if package.is_rolling_back() || package.is_due_for_rollback() {
             return self.stop_overdue_rollback(slot);
         }
-        self.cancel(slot, CLEANUP_INCOMPLETE, &self.with_reason(slot, "cancelled by force at the deadline"));
+        self.cancel_with_children(
+            slot,
+            CLEANUP_INCOMPLETE,
+            &self.with_reason(slot, "cancelled by force at the deadline"),
+        );
     }
 
     pub(crate) fn cancel_for_old_worker(&mut self, slot: Slot) {

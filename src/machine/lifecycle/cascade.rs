@@ -44,7 +44,8 @@ impl Machine {
             let Some(cascade) = self.state.cascades.front().cloned() else { return };
             if let Some(child) = &cascade.orphan {
                 self.state.cascades.pop_front();
-                self.cancel_orphan(child, cascade.failure.as_deref().unwrap_or_default(), cascade.deadline);
+                let cancel = if cascade.is_unwanted { Self::cancel_unwanted } else { Self::cancel_orphan };
+                cancel(self, child, cascade.failure.as_deref().unwrap_or_default(), cascade.deadline);
                 continue;
             }
             let first = cascade.successor.as_ref().map_or(0, |successor| successor.next_dependent);

@@ -5,6 +5,7 @@ pub mod alerts;
 pub mod cancellation;
 pub mod capacity;
 pub mod cascade;
+pub mod children;
 pub mod derive;
 pub mod finish;
 pub mod firing;

@@ -66,14 +66,21 @@ impl Machine {
     }
 
     /// Admits a copy to another queue, and leaves a record that points to it.
-    fn move_to(&mut self, slot: Slot, number: QueueNo, mut new: NewPackage) -> Result<PackageId> {
+    fn move_to(&mut self, slot: Slot, number: QueueNo, new: NewPackage) -> Result<PackageId> {
         let (package, target) = (self.state.packages.at(slot), self.state.queues.at(number).name.clone());
         if let Some(letter) = as_earlier_letter(package, &target, self.state.version) {
             let id = self.admit_derived(Origin::Redrive(slot), number, &letter, 0)?;
             self.leave_record(slot, number, &id);
             return Ok(id);
         }
-        let former_id = new.id.clone();
+        let id = self.admit_returning(slot, number, new)?;
+        self.leave_record(slot, number, &id);
+        Ok(id)
+    }
+
+    /// Admits the copy as which a dead job runs again, and returns its id.
+    pub(crate) fn admit_returning(&mut self, slot: Slot, number: QueueNo, mut new: NewPackage) -> Result<PackageId> {
+        let (package, former_id) = (self.state.packages.at(slot), new.id.clone());
         if let Some(id) = self.job_rules().id_on_return(self, package, number) {
             id.clone_into(&mut new.id);
         }
@@ -88,7 +95,6 @@ impl Machine {
         if let Some(copy) = self.find(number, &(&id).into()) {
             self.job_rules().returned(self, copy, &former_id);
         }
-        self.leave_record(slot, number, &id);
         Ok(id)
     }
 

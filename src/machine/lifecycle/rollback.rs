@@ -5,23 +5,27 @@
 //! From then on, the only steps that it can record are its undos. When the worker completes it, [`Machine::end_rollback`] makes it
 //! CANCELLED. Whatever goes wrong before that makes it DEAD, so that a retry can resume the rollback.
 
-use wharf_base::proto::internal::{AwaitedChild, Suspension};
-use wharf_base::types::{Cause, State as Phase, Ticks, Wall};
+use std::collections::BTreeSet;
 
-use super::suspension::ChildEnd;
+use wharf_base::proto::internal::Suspension;
+use wharf_base::types::{Cause, QueueName, State as Phase, Ticks, Wall};
+
+use super::children::{CHILD_DEADLINE_MS, ChildEnd};
 use crate::index::{Alarm, rearm};
 use crate::machine::Machine;
 use crate::model::change::LeaseEnd;
+use crate::model::labels::place_of_death;
+use crate::model::package::Package;
+use crate::model::reject::{Reject, Result};
 use crate::model::run::{CANCEL_REQUESTED, DurableStep, ERROR_BYTES, Kind, ROLLBACK_INCOMPLETE, ROLLED_BACK, Status};
 use crate::model::view::FailureView;
-use crate::model::{NONE, SessionNo, Slot, truncate};
+use crate::model::{NONE, SessionNo, Slot, truncate, version};
 
-/// How long children have to clean up, unless a cancellation has a deadline. Part of the machine version, like the next.
-const CHILD_DEADLINE_MS: u64 = 600_000;
-/// How long a rollback waits if no worker that can run it has a free slot.
+/// How long a rollback waits if no worker that can run it has a free slot. Part of the machine version.
 const WORKER_RETRY_MS: u64 = 2_000;
 /// The `Suspension::refusal` of that wait.
 pub const NO_ROLLBACK_WORKER: &str = "NO_ROLLBACK_WORKER";
+const PARENT_ROLLS_BACK: &str = "the package that waits for it is being rolled back";
 
 impl Machine {
     /// No session may hold the package. `end` is how its lease has ended, if it had one. Without a `cause`, that is the cancellation.
@@ -56,15 +60,40 @@ impl Machine {
         });
         rearm(&mut self.index.alarms, Alarm::Deadline(slot), timer, self.state.packages.at(slot).next_deadline());
         self.await_inputs(slot);
-        let end = ChildEnd::Awaited(deadline.unwrap_or(now.plus(CHILD_DEADLINE_MS)));
-        self.cancel_children(slot, |_| true, "the package that waits for it is being rolled back", end);
+        let end = ChildEnd::RolledBack(deadline.unwrap_or(now.plus(CHILD_DEADLINE_MS)));
+        self.cancel_children(slot, |_| true, PARENT_ROLLS_BACK, end);
+        if self.state.has(version::FAMILY_ROLLBACKS) {
+            let of_letter = self.state.packages.at(slot).run().is_some_and(|run| run.is_letter);
+            self.abandon_former_children(slot, of_letter, PARENT_ROLLS_BACK);
+        }
         self.wake(slot);
     }
 
-    /// The deadline for a child that its parent abandons. None: it has no undo, or its rollback has already started.
-    pub(super) fn deadline_to_roll_back(&self, child: &AwaitedChild) -> Option<Wall> {
-        let run = self.state.packages.at(self.locate(&child.queue, &child.id)?).run()?;
-        (run.undos().next().is_some() && run.rollback().is_none()).then(|| self.state.wall.plus(CHILD_DEADLINE_MS))
+    /// Returns a job that [`Package::is_dead_with_undos`] to its queue, and starts or resumes its rollback. Returns its record.
+    pub(crate) fn roll_back_dead(&mut self, mut slot: Slot, reason: &str, deadline: Wall) -> Result<Slot> {
+        let package = self.state.packages.at(slot);
+        if package.run().is_some_and(|run| run.is_letter) {
+            let [queue, _] = place_of_death(package);
+            let not_found = || Reject::QueueNotFound { queue: queue.clone() };
+            let to = QueueName::parse(&queue).map_err(|_| not_found())?;
+            let id = self.redrive_one(slot, Some(&to), &mut BTreeSet::new())?;
+            slot = self.locate(&queue, &id.text()).ok_or_else(not_found)?;
+        } else {
+            self.retry(slot)?;
+        }
+        self.cancel_gracefully(slot, reason, deadline, false);
+        Ok(slot)
+    }
+
+    /// At the deadline of a cancellation, the children that still run are out of time. The undos have no time limit.
+    pub(super) fn lift_deadline(&mut self, slot: Slot) {
+        self.cancel_children(slot, |_| true, PARENT_ROLLS_BACK, ChildEnd::RolledBack(self.state.wall));
+        self.change_run(slot, |run| run.cancellation().cloned().map(|entry| run.put(DurableStep { due: 0, ..entry })));
+    }
+
+    /// Checks that a package can hold this many more steps other than undos, and this many more bytes in them.
+    pub(crate) fn check_step_limits(&self, package: &Package, name: &str, steps: usize, bytes: usize) -> Result<()> {
+        package.check_step_limits(name, steps, bytes, !self.state.has(version::FAMILY_ROLLBACKS))
     }
 
     /// Handles the completion of a package that is rolling back. No session may hold it. The caller trims its queue.
@@ -81,8 +110,8 @@ impl Machine {
         self.finish_untrimmed(slot, Phase::Cancelled, None, None);
     }
 
-    /// Handles the deadline of a cancellation. If the handler is still in a forward step, the rollback starts now, so that a retry
-    /// cannot go forward.
+    /// Handles the deadline of a cancellation while the handler is in a forward step, which may yet have its effect. The rollback
+    /// starts now, so that a retry cannot go forward. Up to machine version 8, a deadline also stopped a rollback.
     #[cold]
     pub(super) fn stop_overdue_rollback(&mut self, slot: Slot) {
         let session = (self.state.packages.at(slot).phase == Phase::Leased).then(|| {

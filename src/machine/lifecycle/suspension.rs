@@ -1,26 +1,16 @@
-//! Suspends packages, wakes them when their steps finish, and cancels the children of those that end first.
+//! Suspends packages, and wakes them when their steps finish.
 
-use wharf_base::proto::internal::{AwaitedChild, AwaitingParent, Suspension};
+use wharf_base::proto::internal::{AwaitingParent, Suspension};
 use wharf_base::types::{Cause, State as Phase, Ticks, Wall};
 
+use super::children::ChildEnd;
 use crate::index::{Alarm, rearm};
 use crate::machine::Machine;
 use crate::model::change::LeaseEnd;
 use crate::model::package::Settlement;
-use crate::model::run::{CHILD_FAILED, DurableStep, ROLLED_BACK, Run, STEP_LIMIT, Status, completed, failed};
+use crate::model::run::{CHILD_FAILED, DurableStep, ROLLED_BACK, Run, STEP_LIMIT, completed, failed};
 use crate::model::scheduling::Cascade;
 use crate::model::{Slot, version};
-
-/// How a parent cancels a running child.
-#[derive(Clone, Copy)]
-pub(crate) enum ChildEnd {
-    /// Gracefully, by this deadline. The parent gets the child's outcome.
-    Awaited(Wall),
-    /// The parent has no more use for the child. One that has an undo is cancelled gracefully, and any other at once.
-    Abandoned,
-    /// At once, without running its undos.
-    Plain,
-}
 
 impl Machine {
     /// Changes the run of an unfinished or DEAD package without changing its state. Completing a step excuses the failed attempts.
@@ -97,7 +87,7 @@ impl Machine {
 
     pub(crate) fn deadline_due(&mut self, slot: Slot) {
         let package = self.state.packages.at(slot);
-        if package.cancel_deadline().is_some_and(|deadline| deadline <= self.state.wall) {
+        if package.pending_cancel_deadline().is_some_and(|deadline| deadline <= self.state.wall) {
             self.cancel_overdue(slot);
         } else if package.waits_for_steps() {
             self.wake(slot);
@@ -138,8 +128,8 @@ impl Machine {
         self.review_waits(parent);
     }
 
-    /// If the child of a step is dead, records who waited for it. See `queries::parents`.
-    fn note_parent(&mut self, parent: Slot, step: &DurableStep) {
+    /// Records who waited for the child of a step, unless that has ended for good. See `queries::parents`.
+    pub(super) fn note_parent(&mut self, parent: Slot, step: &DurableStep) {
         let child = step.child.as_ref().and_then(|child| self.current_of_run(&child.run_id));
         let Some(child) = child.filter(|child| !self.state.packages.at(*child).is_removable()) else { return };
         let parent = self.state.packages.at(parent);
@@ -149,7 +139,12 @@ impl Machine {
     }
 
     /// Stores a child's outcome in the step that called it.
-    pub(crate) fn finish_call(&mut self, parent: Slot, mut step: DurableStep, outcome: &Cascade) {
+    pub(crate) fn finish_call(&mut self, parent: Slot, step: DurableStep, outcome: &Cascade) {
+        let step = self.with_outcome(parent, step, outcome);
+        self.change_run(parent, |run| run.put(step));
+    }
+
+    pub(super) fn with_outcome(&mut self, parent: Slot, mut step: DurableStep, outcome: &Cascade) -> DurableStep {
         self.update_quota_usage();
         let (package, now, len) = (self.state.packages.at(parent), self.state.wall, outcome.result.len());
         if let Some(child) = &mut step.child {
@@ -165,13 +160,13 @@ impl Machine {
         let not_stored = |why| {
             failed(&step, now, STEP_LIMIT, &format!("the child was completed, but its result of {len} bytes {why}"))
         };
-        let step = match &outcome.failure {
+        match &outcome.failure {
             // The parent gets its own cancellation instead.
             Some(_) if package.is_rolling_back() || package.run().is_some_and(|run| run.is_cancelling()) => {
                 DurableStep { active: false, ..step }
             }
             Some(failure) => failed(&step, now, CHILD_FAILED, &failure.replacen("dependency", "child", 1)),
-            None if package.check_step_limits(&step.name, 0, len).is_err() => {
+            None if self.check_step_limits(package, &step.name, 0, len).is_err() => {
                 not_stored("exceeds what is left of the 2 MiB for a package's steps")
             }
             None if self.is_result_beyond_margin(package, len) => {
@@ -182,67 +177,6 @@ impl Machine {
                 content_type: outcome.content_type.as_deref().unwrap_or_default().to_owned(),
                 ..completed(&step, now)
             },
-        };
-        self.change_run(parent, |run| run.put(step));
-    }
-
-    /// Cancels the children and the deadline of a finishing package.
-    #[cold]
-    pub(super) fn end_waits(&mut self, slot: Slot, phase: Phase) {
-        rearm(&mut self.index.alarms, Alarm::Deadline(slot), self.state.packages.at(slot).next_deadline(), None);
-        let end = if phase == Phase::Completed { ChildEnd::Abandoned } else { ChildEnd::Plain };
-        self.cancel_children(slot, |_| true, &format!("the package that waited for it is {}", phase.as_str()), end);
-    }
-
-    /// Schedules the cancellation of some running children. Unless they are awaited, the caller deactivates their steps. `reason`
-    /// must not name the parent, which a child's readers may not know.
-    pub(crate) fn cancel_children(
-        &mut self,
-        parent: Slot,
-        is_selected: impl Fn(&DurableStep) -> bool,
-        reason: &str,
-        end: ChildEnd,
-    ) {
-        let package = self.state.packages.at(parent);
-        let steps = package.run().into_iter().flat_map(|run| run.for_handler()).filter(|step| is_selected(step));
-        let children: Vec<_> = steps.filter_map(|step| self.running_child(step)).collect();
-        for child in children {
-            let deadline = match end {
-                ChildEnd::Awaited(deadline) => Some(deadline),
-                ChildEnd::Abandoned => self.deadline_to_roll_back(&child),
-                ChildEnd::Plain => None,
-            };
-            let (create_revision, failure, orphan) = (child.create_revision, Some(reason.into()), Some(child));
-            if !matches!(end, ChildEnd::Awaited(_)) {
-                self.index.dependents.remove(&(create_revision, package.create_revision.0));
-            }
-            self.state.cascades.push_back(Cascade { create_revision, failure, orphan, deadline, ..Cascade::default() });
-            self.pending.work += 1;
-        }
-    }
-
-    /// The child that a step waits for, or that was restored with the step and has no parent yet.
-    pub(crate) fn running_child(&self, step: &DurableStep) -> Option<Box<AwaitedChild>> {
-        if step.active {
-            return step.child.clone();
-        }
-        let former = step.child.as_deref().filter(|_| step.tracked && step.status() == Status::Pending)?;
-        let child = self.state.packages.at(self.find_child(former)?);
-        let has_parent = child.extra.as_ref().is_some_and(|extra| extra.is_awaited);
-        (!has_parent && !child.phase.is_finished())
-            .then(|| AwaitedChild { create_revision: child.create_revision.0, ..former.clone() }.into())
-    }
-
-    pub(super) fn cancel_orphan(&mut self, child: &AwaitedChild, reason: &str, deadline: Option<Wall>) {
-        let Some(slot) = self.locate(&child.queue, &child.id) else { return };
-        let package = self.state.packages.at(slot);
-        if package.create_revision.0 == child.create_revision && !package.phase.is_finished() {
-            match deadline {
-                Some(deadline) => self.cancel_gracefully(slot, reason, deadline),
-                // The end of its parent must not leave a rollback half done.
-                None if package.is_rolling_back() || package.is_due_for_rollback() => {}
-                None => self.cancel(slot, "PARENT_FINISHED", reason),
-            }
         }
     }
 }

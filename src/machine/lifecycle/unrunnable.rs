@@ -11,7 +11,7 @@ use wharf_base::types::{Cause, State as Phase};
 use crate::lifecycle::origin::Origin;
 use crate::machine::Machine;
 use crate::model::entry::WrittenPackage;
-use crate::model::package::Package;
+use crate::model::package::{Carried, Package};
 use crate::model::scheduling::{KeyClaim, ScheduleView};
 use crate::model::view::{FailureView, UNRUNNABLE};
 use crate::model::{QueueNo, Slot};
@@ -27,8 +27,10 @@ impl Machine {
                 FailureView { cause: Cause::Released, message, code: UNRUNNABLE.into(), time, worker },
             );
         } else if package.is_unrunnable() {
-            let before = package.bytes();
-            self.state.packages.at_mut(slot).carried_mut().failure = None;
+            let (before, package) = (package.bytes(), self.state.packages.at_mut(slot));
+            package.carried_mut().failure = None;
+            // A snapshot does not distinguish empty from absent.
+            package.extra().carried.take_if(|carried| **carried == Carried::default());
             self.note_resize(slot, before);
         }
     }

@@ -125,7 +125,7 @@ fn saved_option<'a>(package: &'a Package, key: &str, in_force: u32) -> Option<&'
     label(&package.body, key).filter(|_| in_force < version::ISOLATION || dead_letter_origin(package).is_some())
 }
 
-fn is_user_label(key: &str) -> bool {
+pub(crate) fn is_user_label(key: &str) -> bool {
     !key.starts_with(RESERVED_PREFIX) || key == SUBJECT
 }
 

@@ -221,6 +221,11 @@ pub enum Reject {
     DeadLetterCycle {
         queue: String,
     },
+    /// A submit has the id of a job whose dead letter a worker holds.
+    DeadLetterLeased {
+        queue: String,
+        id: String,
+    },
     RevisionMismatch {
         expected: Revision,
         actual: Revision,

@@ -78,7 +78,7 @@ pub struct Run {
     pub(crate) is_traced: bool,
     /// For a dead letter that has had a failure of its own, the one with which its job died.
     pub(crate) job_failure: Option<Box<SnapshotFailure>>,
-    /// The job that waited for this one when it died.
+    /// The job that waited for this one when either of them died.
     pub(crate) parent: Option<Box<AwaitingParent>>,
 }
 
@@ -210,6 +210,14 @@ impl Run {
         if handles_failure && self.calls_before_compensation == 0 {
             self.calls_before_compensation = self.calls().count() as u32;
         }
+    }
+
+    /// Replaces a call of the job's handler or of its dead letter's, whichever recorded it.
+    pub(crate) fn replace(&mut self, call: DurableStep) {
+        let is_it = |step: &DurableStep| is_call(step) && step.name == call.name && step.of_letter == call.of_letter;
+        self.rewrite(|step| {
+            is_it(step).then(|| DurableStep { value: Bytes::copy_from_slice(&call.value), ..call.clone() })
+        });
     }
 
     /// Replaces the steps for which `change` returns a new version.
@@ -386,17 +394,23 @@ impl Package {
         self.suspension().is_some_and(|suspension| !suspension.is_snooze)
     }
 
-    /// When an unfinished package that is being cancelled gracefully is cancelled by force.
+    /// The deadline of an unfinished package that is being cancelled gracefully. It is 0 once it has passed during a rollback.
     #[inline(always)]
     pub fn cancel_deadline(&self) -> Option<Wall> {
         self.run()?.cancellation().filter(|_| !self.phase.is_finished()).map(|entry| Wall(entry.due))
+    }
+
+    /// The same, unless it has passed.
+    #[inline(always)]
+    pub(crate) fn pending_cancel_deadline(&self) -> Option<Wall> {
+        self.cancel_deadline().filter(|deadline| deadline.0 != 0)
     }
 
     /// The next of the timers that run in every unfinished state: those of tracked steps, and the deadline of a cancellation.
     #[inline(always)]
     pub fn next_deadline(&self) -> Option<Wall> {
         let timed = self.run()?.active().filter(|step| step.tracked && step.due != 0 && step.kind() != Kind::Run);
-        timed.map(|step| Wall(step.due)).chain(self.cancel_deadline()).min()
+        timed.map(|step| Wall(step.due)).chain(self.pending_cancel_deadline()).min()
     }
 
     /// Whether a graceful cancellation has interrupted its handler, so that it ends CANCELLED.
@@ -457,10 +471,13 @@ impl Package {
     }
 
     /// Checks that the package can hold this many more steps, and this many more [`data_bytes`].
-    pub fn check_step_limits(&self, name: &str, steps: usize, bytes: usize) -> Result<()> {
+    pub(crate) fn check_step_limits(&self, name: &str, steps: usize, bytes: usize, counts_undos: bool) -> Result<()> {
         let (count, used) = self.run().map_or((0, 0), |run| {
             let (messages, message_bytes) = run.mailbox_size();
-            (run.steps.len() - messages, run.data_bytes - message_bytes)
+            let exempt = run.steps().filter(|step| step.undo && !counts_undos);
+            exempt.fold((run.steps.len() - messages, run.data_bytes - message_bytes), |(count, used), undo| {
+                (count - 1, used - data_bytes(undo))
+            })
         });
         let exceeded = |limit, unit| Err(Reject::StepLimit { step: name.to_owned(), limit: limit as u64, unit });
         if steps > 0 && count + steps > limits::MAX_STEPS {

@@ -239,6 +239,8 @@ pub struct Cascade {
     pub successor: Option<Box<Successor>>,
     /// The outcome is that of a dead letter, and not of its job.
     pub of_letter: bool,
+    /// The orphan is rolled back if it has an undo.
+    pub is_unwanted: bool,
 }
 
 /// The failure code of a package that was cancelled because a dependency did not complete.

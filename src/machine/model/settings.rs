@@ -196,19 +196,19 @@ impl Settings {
     }
 
     fn validate(&self) -> Result<(), Reject> {
-        within("lease", self.lease_ms, 1, DAY_MS)?;
-        within("max_run", self.max_run_ms, 0, MAX_DURATION_MS)?;
+        within_ms("lease", self.lease_ms, 1, DAY_MS)?;
+        within_ms("max_run", self.max_run_ms, 0, MAX_DURATION_MS)?;
         within("max_attempts", u64::from(self.max_attempts), 1, 1_000_000)?;
-        within("backoff.initial", self.backoff_initial_ms, 0, MAX_DURATION_MS)?;
-        within("backoff.max", self.backoff_max_ms, self.backoff_initial_ms, MAX_DURATION_MS)?;
+        within_ms("backoff.initial", self.backoff_initial_ms, 0, MAX_DURATION_MS)?;
+        within_ms("backoff.max", self.backoff_max_ms, self.backoff_initial_ms, MAX_DURATION_MS)?;
         within("backoff.multiplier", u64::from(self.backoff_multiplier_milli), 1_000, 16_000)?;
         within("max_payload", self.max_payload, 0, limits::MAX_PAYLOAD_CEILING_BYTES)?;
         within("max_result", self.max_result, 0, limits::MAX_PAYLOAD_CEILING_BYTES)?;
-        within("keep_finished", self.keep_finished_ms, 0, MAX_DURATION_MS)?;
-        within("keep_dead", self.keep_dead_ms, 0, MAX_DURATION_MS)?;
-        within("dedup_window", self.dedup_window_ms, 0, 30 * DAY_MS)?;
+        within_ms("keep_finished", self.keep_finished_ms, 0, MAX_DURATION_MS)?;
+        within_ms("keep_dead", self.keep_dead_ms, 0, MAX_DURATION_MS)?;
+        within_ms("dedup_window", self.dedup_window_ms, 0, 30 * DAY_MS)?;
         within("history", u64::from(self.history), 1, 3)?;
-        within("expire_after_idle", self.expire_after_idle_ms, 0, MAX_DURATION_MS)?;
+        within_ms("expire_after_idle", self.expire_after_idle_ms, 0, MAX_DURATION_MS)?;
         within("default_priority", u64::from(self.default_priority), 0, u64::from(limits::MAX_PRIORITY))?;
         self.validate_flow()?;
         self.validate_rules()
@@ -258,6 +258,21 @@ fn within(field: &str, value: u64, low: u64, high: u64) -> Result<(), Reject> {
     if (low..=high).contains(&value) { Ok(()) } else { bad(field, format!("must be {low} to {high}, got {value}")) }
 }
 
+fn within_ms(field: &str, value: u64, low: u64, high: u64) -> Result<(), Reject> {
+    if (low..=high).contains(&value) {
+        return Ok(());
+    }
+    let [low, high, value] = [low, high, value].map(with_unit);
+    bad(field, format!("must be {low} to {high}, got {value}"))
+}
+
+/// A duration in the largest unit that divides it.
+fn with_unit(ms: u64) -> String {
+    let units = [(DAY_MS, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
+    let (size, unit) = units.into_iter().find(|(size, _)| ms > 0 && ms.is_multiple_of(*size)).unwrap_or((1, "ms"));
+    format!("{}{unit}", ms / size)
+}
+
 /// The effective cluster settings that `apply` reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
@@ -297,12 +312,7 @@ impl Cluster {
         };
         for (field, value) in [("session_grace", merged.session_grace_ms), ("failover_grace", merged.failover_grace_ms)]
         {
-            if !(1..=DAY_MS).contains(&value) {
-                return Err(Reject::BadField {
-                    field: format!("settings.{field}"),
-                    problem: format!("must be 1 ms to 1 day, got {value} ms"),
-                });
-            }
+            within_ms(field, value, 1, DAY_MS)?;
         }
         Ok(merged)
     }

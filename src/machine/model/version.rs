@@ -121,8 +121,12 @@ pub const DECLARED_BACKLOGS: u32 = 9;
 pub const UNRUNNABLE: u32 = 9;
 /// From this version on, a worker that is lost while it drains makes no suspects.
 pub(crate) const KILLED_DRAINS: u32 = 9;
-/// From this version on, queues have `keep_dead`, and the worker of a dead letter can send its job back.
+/// From this version on, queues have `keep_dead`, the worker of a dead letter can send its job back, and a purge of finished
+/// states leaves the packages that finish later.
 pub(crate) const DEAD_JOBS: u32 = 9;
+/// From this version on, a child with undos is rolled back when its parent no longer wants it, a dead job can be rolled back, a
+/// rollback has no deadline, and undos have their own limit.
+pub const FAMILY_ROLLBACKS: u32 = 9;
 
 /// Whether a command sets any queue's settings to some that `is_new` selects.
 fn has_settings(op: &Op, is_new: impl Fn(&QueueSettings) -> bool) -> bool {
@@ -198,6 +202,8 @@ pub fn has_undos(run: &StoredRun) -> bool {
 pub fn check(batch: &Batch, knows: u32) -> Result<(), Broken> {
     let needed = batch.commands.iter().filter_map(|command| match &command.op {
         Some(op) if uses_new_settings(op) => Some(DECLARED_BACKLOGS),
+        Some(Op::ChangePackages(op)) if op.action() == Action::CancelGracefully => Some(FAMILY_ROLLBACKS),
+        Some(Op::RequestCancellation(op)) if op.takes_dead => Some(FAMILY_ROLLBACKS),
         Some(op) if uses_rollbacks(op) => Some(ROLLBACKS),
         Some(Op::RaiseVersion(op)) => Some(op.version),
         Some(Op::SubmitRows(_) | Op::CompleteRows(_)) => Some(ROWS),

@@ -121,6 +121,7 @@ impl Machine {
         same("bytes", (live.bytes, live.finished_bytes) == (fresh.bytes, fresh.finished_bytes));
         same("overheads", (live.overhead, live.finished_overhead) == (fresh.overhead, fresh.finished_overhead));
         same("payload bytes", live.payloads == fresh.payloads);
+        same("dead jobs", live.deaths == fresh.deaths);
         same("tombstones", live.tombstones == fresh.tombstones);
         same("leases", live.leases == fresh.leases);
         same("queues with finished packages", live.with_finished == fresh.with_finished);

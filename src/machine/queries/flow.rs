@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
-use wharf_base::types::{State as Phase, Wall};
+use wharf_base::types::{State as Phase, Wall, limits};
 
 use crate::index::group::Group;
 use crate::machine::Machine;
@@ -124,5 +124,24 @@ impl Machine {
             resume: self.resume_time(queue, key),
             throttled: queue.is_throttled(key),
         }
+    }
+}
+
+impl Machine {
+    /// The kinds that have READY packages, and that none of the queue's workers takes. Empty if it has no worker.
+    pub fn unserved_kinds(&self, queue: &str) -> Vec<String> {
+        let Some(index) = self.index.queue(queue).map(|number| self.index.of_queue(number)) else { return Vec::new() };
+        if index.served_kinds.is_empty() {
+            return Vec::new();
+        }
+        // A group offers no package of such a kind, so those are in no lane.
+        let grouped = index.grouped.from(0).take(limits::LIST_SCAN_STEP);
+        let grouped: BTreeSet<_> = grouped.map(|(_, slot)| self.state.packages.at(slot).body.kind()).collect();
+        let waiting = index.kinds.iter().filter(|(name, kind)| {
+            let lane = index.lane(kind);
+            !index.served_kinds.contains(*name)
+                && (grouped.contains(name) || !lane.plain.is_empty() || !lane.suspects.is_empty())
+        });
+        waiting.map(|(name, _)| name.to_string()).collect()
     }
 }

@@ -4,12 +4,14 @@
 //! shipping queue, this one must not run. So a child that dies remembers the step that waited for it, and a bulk retry takes it only
 //! while that step would use its result.
 
+use wharf_base::proto::internal::AwaitedChild;
 use wharf_base::types::{PackageId, QueueName};
 
 use crate::machine::Machine;
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
-use crate::model::run::{CHILD_FAILED, Status};
+use crate::model::run::{CHILD_FAILED, Run, Status};
+use crate::model::version;
 
 /// The job that waited for a child when that died.
 #[derive(Clone, Debug)]
@@ -30,6 +32,20 @@ impl Machine {
         Some(Parent { queue, id, has_moved_on: self.check_bulk_retry(child).is_err() })
     }
 
+    /// The children of a run that died during their rollbacks.
+    pub fn children_with_failed_rollbacks<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a AwaitedChild> {
+        let children =
+            run.steps().filter(|step| step.status() != Status::Completed).filter_map(|step| step.child.as_deref());
+        children.filter(|child| {
+            self.find_child(child).is_some_and(|slot| self.state.packages.at(slot).has_failed_rollback())
+        })
+    }
+
+    /// How many jobs of a queue died during their rollbacks, including those in dead-letter queues.
+    pub fn failed_rollbacks_of(&self, queue: &str) -> u64 {
+        self.index.deaths.failed_rollbacks.get(queue).copied().unwrap_or(0)
+    }
+
     pub(crate) fn check_bulk_retry(&self, child: &Package) -> Result<()> {
         // Resuming a rollback is always safe.
         let run = child.run().filter(|run| run.rollback_of_job().is_none());
@@ -42,7 +58,11 @@ impl Machine {
                 // A parent that is not dead is about to get a FAILED step. Its retry has made that PENDING again.
                 let will_repeat = step.status() == Status::Pending || parent.job_state().is_finished();
                 let is_for_child = step.child.as_ref().is_some_and(|awaited| *awaited.run_id == *child.run_id());
-                is_for_child && step.code == CHILD_FAILED && !step.handled && will_repeat
+                // The parent died first, and left the child running.
+                let is_open = step.status() == Status::Pending
+                    && step.error.is_empty()
+                    && self.state.has(version::FAMILY_ROLLBACKS);
+                is_for_child && (step.code == CHILD_FAILED || is_open) && !step.handled && will_repeat
             })
         };
         match parent.is_some_and(is_wanted) {

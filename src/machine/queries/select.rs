@@ -9,7 +9,7 @@ use wharf_base::types::{PackageId, QueueName, Revision, State as Phase, Wall};
 
 use crate::machine::Machine;
 use crate::model::identity::Identity;
-use crate::model::labels::{ORIGIN_ID, SCHEDULE, dead_letter_origin, died_as, label, original_keys};
+use crate::model::labels::{ORIGIN_ID, SCHEDULE, dead_letter_origin, died_as, label, original_keys, place_of_death};
 
 use crate::model::package::Package;
 use crate::model::reject::{Reject, Result};
@@ -30,6 +30,13 @@ pub enum Condition {
     Retrying,
     Suspended,
     Stranded,
+    FailedRollback,
+}
+
+impl Condition {
+    fn is_dead(self) -> bool {
+        matches!(self, Self::Dead | Self::FailedRollback)
+    }
 }
 
 /// The conditions of `wharf.v1.PackageFilter`, apart from those on errors and revisions. An empty one matches everything.
@@ -110,6 +117,23 @@ impl<'a> Selected<'a> {
         dead_letter_origin(self.package)
     }
 
+    /// The queue to which this action would move a dead letter.
+    pub fn destination(self, action: Action) -> Option<QueueName> {
+        match action {
+            Action::Retry => self.origin(),
+            Action::CancelGracefully => {
+                self.origin().and_then(|_| QueueName::parse(&place_of_death(self.package)[0]).ok())
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether its job can still run undos.
+    pub fn has_pending_undos(self) -> bool {
+        let run = self.package.run().filter(|_| !self.package.is_removable());
+        run.is_some_and(|run| run.pending_undos_of_job().next().is_some())
+    }
+
     /// The identity of its job, if it is a copy.
     pub fn original(self) -> Option<Identity<'a>> {
         self.package.original().filter(|_| !self.package.is_restored_duplicate())
@@ -145,7 +169,10 @@ impl<'a> Selected<'a> {
 
     pub fn is_subject_to(self, action: Action) -> bool {
         let counts_as_dead = self.filter.queue.is_empty() && self.package.is_letter();
+        let names_dead =
+            !self.filter.ids.is_empty() || self.filter.conditions.iter().any(|condition| condition.is_dead());
         self.package.is_subject_to(action)
+            && (action != Action::CancelGracefully || names_dead || !self.package.is_dead_with_undos())
             && !(counts_as_dead && matches!(action, Action::Cancel | Action::RunNow | Action::Wake))
     }
 
@@ -176,6 +203,7 @@ impl Package {
             Condition::Retrying => self.phase == Phase::Scheduled && (self.ticks.0 != 0 || self.is_unrunnable()),
             Condition::Suspended => self.is_suspended(),
             Condition::Stranded => self.is_stranded(),
+            Condition::FailedRollback => self.has_failed_rollback(),
         })
     }
 
@@ -192,6 +220,9 @@ impl Package {
             }
             Action::Wake => self.suspension().is_some() && !self.is_parked() && !self.is_rolling_back(),
             Action::Cancel => !self.phase.is_finished() || self.is_stranded(),
+            Action::CancelGracefully => {
+                self.is_dead_with_undos() || (self.is_subject_to(Action::Cancel) && !self.is_letter_of_its_job())
+            }
             Action::Purge => self.phase != Phase::Leased,
             Action::Unspecified => false,
         }
@@ -226,11 +257,12 @@ impl Machine {
         }
         let of = |condition, count| if filter.conditions.contains(&condition) { count } else { 0 };
         let letters = index.letters.min(index.ready + index.scheduled);
-        let waiting = of(Condition::Dead, letters)
+        let of_dead = |count| if filter.conditions.iter().any(|condition| condition.is_dead()) { count } else { 0 };
+        let waiting = of_dead(letters)
             + of(Condition::Retrying, index.retrying + index.suspended)
             + of(Condition::Stranded, index.stranded)
             + of(Condition::Suspended, index.suspended);
-        (waiting + of(Condition::Dead, index.dead.len() as u64), waiting == 0)
+        (waiting + of_dead(index.dead.len() as u64), waiting == 0)
     }
 
     /// An upper bound of the matches in a queue.

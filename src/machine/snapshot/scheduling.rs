@@ -155,7 +155,19 @@ pub fn load_batch(record: SnapshotBatch, state: &mut State) -> Result<(), Broken
 }
 
 fn store_cascade(
-    Cascade { create_revision, revision, failure, result, content_type, orphan, deadline, code, successor, of_letter }: &Cascade,
+    Cascade {
+        create_revision,
+        revision,
+        failure,
+        result,
+        content_type,
+        orphan,
+        deadline,
+        code,
+        successor,
+        of_letter,
+        is_unwanted,
+    }: &Cascade,
 ) -> SnapshotCascade {
     SnapshotCascade {
         create_revision: *create_revision,
@@ -168,6 +180,7 @@ fn store_cascade(
         code: text(code),
         successor: successor.as_deref().cloned(),
         of_letter: *of_letter,
+        is_unwanted: *is_unwanted,
     }
 }
 
@@ -183,6 +196,7 @@ pub fn load_cascade(
         code,
         successor,
         of_letter,
+        is_unwanted,
     }: SnapshotCascade,
     state: &mut State,
 ) {
@@ -198,6 +212,7 @@ pub fn load_cascade(
         code: key(&code),
         successor: successor.map(Box::new),
         of_letter,
+        is_unwanted,
     });
 }
 

@@ -70,6 +70,8 @@ struct Encoder<'a>(DescriptorEncoder<'a>);
 impl Encoder<'_> {
     fn sample(&mut self, sample: &Sample) -> fmt::Result {
         self.gauge(metric::UPTIME_SECONDS, "Seconds since this node started", sample.uptime.as_secs())?;
+        let cluster = Some(sample.status.cluster_id.as_str()).filter(|id| !id.is_empty());
+        self.gauges(metric::CLUSTER_INFO, "Id of this node's cluster", cluster.map(|id| ([("cluster_id", id)], 1)))?;
         self.queues(sample)?;
         self.state(sample)?;
         self.proposer(&sample.status.metrics)?;
@@ -115,6 +117,8 @@ impl Encoder<'_> {
             "Jobs that wait in dead-letter queues",
             details(|queue| queue.dead_letters),
         )?;
+        let failed_rollbacks = details(|queue| queue.failed_rollbacks);
+        self.gauges(metric::QUEUE_FAILED_ROLLBACKS, "Dead jobs whose rollback has not finished", failed_rollbacks)?;
         self.gauges(metric::QUEUE_STRANDED, "Packages whose dependency is dead", details(|queue| queue.stranded))?;
         self.gauges(metric::QUEUE_PAUSED_GROUPS, "Groups that are paused", details(|queue| queue.pauses.groups))?;
         let paused = details(|queue| queue.pauses.resume.is_some().into());

@@ -59,6 +59,7 @@ pub struct Sample {
 pub struct QueueDetails {
     pub unread_messages: u64,
     pub dead_letters: u64,
+    pub failed_rollbacks: u64,
     pub stranded: u64,
     pub died: u64,
     pub pauses: wharf_machine::flow::Pauses,
@@ -69,6 +70,7 @@ impl QueueDetails {
         Self {
             unread_messages: machine.unread_messages(queue),
             dead_letters: machine.dead_letters_of(queue),
+            failed_rollbacks: machine.failed_rollbacks_of(queue),
             died: machine.deaths_in(queue),
             stranded: machine.stranded_in(queue),
             pauses: machine.pauses(queue),

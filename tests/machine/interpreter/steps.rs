@@ -117,7 +117,8 @@ impl Runner {
             "end_sleep" => Op::EndSleep(NamedStep { queue, id, step: name }),
             _ => {
                 let deadline_ms = args.millis("deadline")?.unwrap_or(600_000);
-                Op::RequestCancellation(RequestCancellation { queue, id, reason: name, deadline_ms })
+                let takes_dead = args.flag("dead")?;
+                Op::RequestCancellation(RequestCancellation { queue, id, reason: name, deadline_ms, takes_dead })
             }
         })
     }
@@ -149,6 +150,7 @@ impl Runner {
             seqs,
             max_revision,
             action: action.into(),
+            deadline_ms: 600_000,
             ..ChangePackages::default()
         }))
     }

@@ -527,6 +527,7 @@ fn reject_name(reject: &Reject) -> &'static str {
         Reject::PackageNotFound { .. } => "PackageNotFound",
         Reject::SessionNotFound { .. } => "SessionNotFound",
         Reject::IdConflict { .. } => "IdConflict",
+        Reject::DeadLetterLeased { .. } => "DeadLetterLeased",
         Reject::LeaseLost { .. } => "LeaseLost",
         Reject::AlreadyFinished { .. } => "AlreadyFinished",
         Reject::NotDead { .. } => "NotDead",

@@ -24,7 +24,12 @@ impl Model {
         let window = self.queues[&new.queue].settings.dedup_window_ms.unwrap_or(0);
         let stored = self.packages.get(&key).filter(|old| old.purged.is_none_or(|purged| self.ticks < purged + window));
         if let Some(old) = stored.or(self.waiting_letter(&key)) {
-            return if old.hash == new.content_hash { Ok(true) } else { Err("IdConflict") };
+            let is_leased = self.waiting_letter(&key).is_some_and(|letter| letter.state == State::Leased);
+            return match old.hash == new.content_hash {
+                true if is_leased && within.is_none() => Err("DeadLetterLeased"),
+                true => Ok(true),
+                false => Err("IdConflict"),
+            };
         }
         if !new.reply_to.is_empty() && !self.queues.contains_key(&new.reply_to) {
             return Err("QueueNotFound");

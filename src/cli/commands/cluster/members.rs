@@ -234,11 +234,15 @@ impl Replace {
             .await
             .map_err(|e| hint(e, &resume_command))?;
         if !added.changed && added.members.len() == 1 {
-            let why = format!(
-                "node {node} is the only member of the cluster that answered, so nothing was replaced; if it lost its data, it \
-                 has formed a second cluster"
-            );
-            return Err(Failure::new(Exit::NotReady, why).next(nodes::SPLIT_REMEDY).into());
+            let why = format!("node {node} is the only member of the cluster that answered, so nothing was replaced");
+            let failure = match client.status().await.is_ok_and(|status| status.formed_alone) {
+                true => {
+                    Failure::new(Exit::NotReady, format!("{why}; if it lost its data, it has formed a second cluster"))
+                        .next(nodes::SPLIT_REMEDY)
+                }
+                false => Failure::new(Exit::NotReady, why).next("add other nodes with `wharf cluster add-node`"),
+            };
+            return Err(failure.into());
         }
         let is_standby = added.members.iter().any(|member| member.node == *node && member.standby);
         let what = match (added.changed, is_standby) {

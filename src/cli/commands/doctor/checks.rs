@@ -1,6 +1,7 @@
 //! The checks of `wharf doctor`, as pure functions of what the nodes reported.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
@@ -172,6 +173,10 @@ fn percent(part: u64, whole: u64) -> u64 {
     part.saturating_mul(100).checked_div(whole).unwrap_or(0)
 }
 
+fn is_loopback(addr: &str) -> bool {
+    addr.starts_with("localhost:") || addr.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().is_loopback())
+}
+
 fn quorum(facts: &Facts, problems: &mut Problems) -> String {
     if let Some(split) = &facts.split {
         problems.add(Level::Failure, split.clone(), SPLIT_REMEDY);
@@ -196,6 +201,13 @@ fn quorum(facts: &Facts, problems: &mut Problems) -> String {
                 format!("the leader cannot reach node {node}"),
                 "check the network and TLS between the peer ports",
             );
+        }
+    }
+    for Member { node, client_addr, peer_addr, .. } in facts.members() {
+        if is_loopback(client_addr) && !is_loopback(peer_addr) {
+            let message =
+                format!("node {node} advertises the client address {client_addr}, which other hosts cannot reach");
+            problems.add(Level::Warning, message, "set `listen.client` on that node, and restart it");
         }
     }
     let voters = facts.members().iter().filter(|member| member.voter).count();
@@ -339,6 +351,15 @@ fn workers(facts: &Facts, problems: &mut Problems) -> String {
     }
     if let more @ 1.. = unattended.count() {
         problems.add(Level::Warning, format!("{more} more queues have no worker"), "see `wharf queue list`");
+    }
+    let kinds = queues.into_iter().flatten().filter(|queue| !queue.paused).filter_map(|queue| {
+        Some((&queue.name, Some(&queue.stats.as_ref()?.unserved_kinds).filter(|kinds| !kinds.is_empty())?))
+    });
+    for (name, kinds) in kinds.take(MAX_QUEUES_SHOWN) {
+        let listed = kinds.iter().map(|kind| format!("`{kind}`")).collect::<Vec<_>>().join(", ");
+        let message = format!("queue {name} has waiting packages of kinds that none of its workers takes: {listed}");
+        let list = format!("wharf list {} --kind={}", quoted(name), quoted(&kinds[0]));
+        problems.add(Level::Warning, message, format!("start a worker for them, or check the names; see `{list}`"));
     }
     "no queue has packages waiting without a worker".into()
 }

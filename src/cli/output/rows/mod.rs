@@ -259,6 +259,20 @@ impl Package {
     }
 }
 
+impl Package {
+    /// The attempts with which its job died, if it is a dead letter that has had none of its own.
+    fn attempts_of_job(&self) -> Option<&String> {
+        self.labels.get("wharf.attempts").filter(|_| self.attempts == 0)
+    }
+
+    fn attempts_text(&self) -> String {
+        match self.attempts_of_job() {
+            Some(attempts) => format!("{attempts}, before the job died"),
+            None => format!("{} of {}", self.attempts, self.max_attempts),
+        }
+    }
+}
+
 impl Row for Package {
     const HEAD: &'static [&'static str] = &["QUEUE", "ID", "STATE", "PRIORITY", "ATTEMPTS", "WORKER", "LAST FAILURE"];
 
@@ -271,7 +285,7 @@ impl Row for Package {
             self.id.clone(),
             if is_consumed { "CONSUMED" } else { self.state }.into(),
             self.priority.to_string(),
-            self.attempts.to_string(),
+            self.attempts_of_job().cloned().unwrap_or_else(|| self.attempts.to_string()),
             self.worker.clone(),
             self.last_failure.as_ref().map(Failure::summary).unwrap_or_default(),
         ]
@@ -308,7 +322,7 @@ impl Row for Package {
             ("state", format!("{}{}", self.state, if self.suspended { " (suspended)" } else { "" })),
             ("progress", self.progress.as_ref().map(Progress::to_string).unwrap_or_default()),
             ("priority", self.priority.to_string()),
-            ("attempts", format!("{} of {}", self.attempts, self.max_attempts)),
+            ("attempts", self.attempts_text()),
             ("fence", if self.fence == 0 { String::new() } else { self.fence.to_string() }),
             ("labels", labels.join(" ")),
             ("payload", payload.unwrap_or_default()),

@@ -105,6 +105,8 @@ struct Stats {
     throttled: bool,
     retrying: u64,
     suspended: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unserved_kinds: Vec<String>,
 }
 
 impl From<client::Queue> for Queue {
@@ -124,6 +126,7 @@ impl From<client::Queue> for Queue {
                 completed: stats.completed,
                 dead: stats.dead,
                 dead_letters: stats.dead_letters,
+                unserved_kinds: stats.unserved_kinds,
                 stranded: stats.stranded,
                 cancelled: stats.cancelled,
                 expired: stats.expired,
@@ -251,6 +254,7 @@ impl Row for Queue {
             ("bytes", size_text(stats.bytes)),
             ("oldest ready", if stats.ready == 0 { String::new() } else { stats.oldest_ready_age.to_string() }),
             ("workers", stats.workers.to_string()),
+            ("kinds without a worker", stats.unserved_kinds.join(", ")),
             ("lease", settings.lease.to_string()),
             ("max run", limit(settings.max_run)),
             ("max attempts", settings.max_attempts.to_string()),

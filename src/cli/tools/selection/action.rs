@@ -27,7 +27,9 @@ pub async fn change(
 ) -> anyhow::Result<Exit> {
     let (verb, done, effects) = match action {
         Action::Retry
-            if filter.conditions().any(|condition| !matches!(condition, Condition::Dead | Condition::Stranded)) =>
+            if filter.conditions().any(|condition| {
+                !matches!(condition, Condition::Dead | Condition::Stranded | Condition::FailedRollback)
+            }) =>
         {
             return Err(usage("a retry applies only to dead packages")
                 .next("wharf retry --now, to end a backoff")
@@ -37,6 +39,7 @@ pub async fn change(
         Action::RunNow => ("end the wait of", "made ready", ""),
         Action::Wake => ("wake", "woken", ""),
         Action::Cancel(_) => ("cancel", "cancelled", ALSO_CANCELS),
+        Action::CancelGracefully(..) => ("gracefully cancel", "cancelled gracefully", ALSO_CANCELS),
         _ => ("permanently delete", "purged", ""),
     };
     let place = match (filter.queue.as_str(), filter.origin_queue.as_str()) {
@@ -54,11 +57,20 @@ pub async fn change(
     match plan.action {
         Action::Purge if outcome.count > 0 => note_stranded(client, filter).await,
         Action::Cancel(_) if outcome.count > 0 => note_stranded_by_cancel(client, filter.clone()).await,
+        Action::CancelGracefully(..) => note_dead_with_undos(client, filter, &plan.action).await,
         _ => {}
+    }
+    if matches!(plan.action, Action::Cancel(_) | Action::Purge) {
+        warn_of_undos(plan.parts.iter().map(|(_, counted)| counted.with_undos).sum(), &plan.action);
     }
     if !consent.dry_run && outcome.count > 0 {
         consent.ask(&format!("{verb} {} {place}{effects}", consent::packages(outcome.count)))?;
-        outcome = plan.apply().await?;
+        outcome = plan.apply().await.map_err(|error| match error.is_unknown() {
+            true => Failure::new(exit::of_client(&error), error.to_string())
+                .next(format!("to continue with the same packages, repeat the command with {}", bounds(&plan.filter)))
+                .into(),
+            false => anyhow::Error::from(error),
+        })?;
     }
     outcome.print(&plan.filter, done, consent.dry_run, format)?;
     if consent.dry_run {
@@ -81,6 +93,47 @@ pub async fn note_retrying(client: &Client, filter: &PackageFilter) {
     }
 }
 
+/// Warns if a plain cancel or a purge would skip undos.
+pub async fn note_skipped_undos(client: &Client, filter: &PackageFilter, action: &Action) {
+    if let Ok(counted) = client.preview_change(&filter.clone().into(), action).await {
+        warn_of_undos(counted.with_undos, action);
+    }
+}
+
+fn warn_of_undos(jobs: u64, action: &Action) {
+    if jobs > 0 {
+        let subject = if jobs == 1 { "1 job has".to_owned() } else { format!("{jobs} jobs have") };
+        let dead = if *action == Action::Purge { ", with --dead for dead jobs," } else { "" };
+        output::warning(&format!("{subject} undos that this skips; `wharf cancel --graceful`{dead} runs them"));
+    }
+}
+
+/// Reports the dead jobs that a graceful cancellation leaves out because the filter does not name them.
+async fn note_dead_with_undos(client: &Client, filter: &PackageFilter, action: &Action) {
+    if filter.ids.is_empty() && filter.conditions.is_empty() {
+        let origin = if filter.origin_queue.is_empty() { &filter.queue } else { &filter.origin_queue };
+        let jobs = PackageFilter { queue: String::new(), origin_queue: origin.clone(), ..filter.clone() };
+        let dead = Filter::from(jobs).conditions([Condition::Dead]);
+        if let Ok(Counted { count: count @ 1.., .. }) = client.preview_change(&dead, action).await {
+            let flags = if origin.is_empty() { "--dead".to_owned() } else { format!("--origin {origin} --dead") };
+            output::note(format_args!("not included: {count} dead with undos; to roll those back, use {flags}"));
+        }
+    }
+}
+
+/// The times of a filter, by the names of their fields.
+fn times(filter: &PackageFilter) -> impl Iterator<Item = (&'static str, String)> {
+    let PackageFilter { since, until, failed_since, failed_until, .. } = *filter;
+    let times = [("since", since), ("until", until), ("failed_since", failed_since), ("failed_until", failed_until)];
+    times.into_iter().filter_map(|(name, time)| Some((name, time.and_then(output::time)?)))
+}
+
+/// The flags with which a later command selects no more than this filter did.
+fn bounds(filter: &PackageFilter) -> String {
+    let times = times(filter).map(|(name, time)| format!(" --{} {time}", name.replace('_', "-")));
+    format!("--max-revision {}{}", filter.max_revision, times.collect::<String>())
+}
+
 /// What an action would change.
 struct Plan<'a> {
     client: &'a Client,
@@ -95,7 +148,8 @@ struct Plan<'a> {
 
 impl<'a> Plan<'a> {
     async fn new(client: &'a Client, filter: &PackageFilter, action: Action) -> anyhow::Result<Self> {
-        let takes_dead = matches!(action, Action::Retry | Action::Purge);
+        let is_graceful = matches!(action, Action::CancelGracefully(..));
+        let takes_dead = is_graceful || matches!(action, Action::Retry | Action::Purge);
         let mut plan = Self { client, action, filter: filter.clone(), parts: Vec::new(), moved: Vec::new() };
         let mut own = filter.clone();
         if !filter.ids.is_empty() && !filter.queue.is_empty() && filter.origin_queue.is_empty() {
@@ -129,7 +183,7 @@ impl<'a> Plan<'a> {
             }
         }
         plan.add(own.clone()).await?;
-        if takes_dead {
+        if takes_dead && !(is_graceful && own.conditions.is_empty()) {
             note_dead_letters(client, &own).await;
         }
         if plan.action == Action::Retry {
@@ -225,15 +279,8 @@ impl Outcome {
         let (&Self { count, skipped, unmatched, .. }, revision) = (self, filter.max_revision);
         let mut json =
             serde_json::json!({"count": count, "skipped": skipped, "unmatched": unmatched, "revision": revision});
-        let mut flags = vec![format!("--max-revision {revision}")];
-        let PackageFilter { since, until, failed_since, failed_until, .. } = *filter;
-        for (name, time) in
-            [("since", since), ("until", until), ("failed_since", failed_since), ("failed_until", failed_until)]
-        {
-            if let Some(time) = time.and_then(output::time) {
-                flags.push(format!("--{} {time}", name.replace('_', "-")));
-                json[name] = time.into();
-            }
+        for (name, time) in times(filter) {
+            json[name] = time.into();
         }
         match format {
             Format::Table => output::line(count)?,
@@ -241,7 +288,7 @@ impl Outcome {
         }
         match dry_run {
             true => {
-                output::note(format_args!("packages would be {done}; to select only these, pass {}", flags.join(" ")))
+                output::note(format_args!("packages would be {done}; to select only these, pass {}", bounds(filter)))
             }
             false => output::note(format_args!("packages {done}")),
         }

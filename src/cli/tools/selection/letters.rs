@@ -11,7 +11,8 @@ use crate::tools::packages;
 
 fn can_match_dead(filter: &PackageFilter) -> bool {
     let allows = |values: &[i32], dead: i32| values.is_empty() || values.contains(&dead);
-    allows(&filter.conditions, Condition::Dead.into()) && allows(&filter.states, State::Dead.into())
+    [Condition::Dead, Condition::FailedRollback].into_iter().any(|dead| allows(&filter.conditions, dead.into()))
+        && allows(&filter.states, State::Dead.into())
 }
 
 /// Warns that removing dead jobs also affects their dependents, which can be in any queue.
@@ -54,7 +55,9 @@ pub async fn dead_letters(client: &Client, filter: &PackageFilter) -> Option<Pac
         return None;
     }
     let queue = dead_letter_queue(client, &filter.queue, filter).await?;
-    let (origin_queue, conditions) = (filter.queue.clone(), vec![Condition::Dead.into()]);
+    let only_rollbacks = filter.conditions().eq([Condition::FailedRollback]);
+    let condition = if only_rollbacks { Condition::FailedRollback } else { Condition::Dead };
+    let (origin_queue, conditions) = (filter.queue.clone(), vec![condition.into()]);
     Some(PackageFilter { queue, origin_queue, conditions, states: Vec::new(), ..filter.clone() })
 }
 

@@ -6,15 +6,17 @@
 mod action;
 mod letters;
 mod purge;
+mod sweep;
 
 use wharf_client as client;
 use wharf_client::selection::PackageFilter;
 
-pub use self::action::{ALSO_CANCELS, change, note_retrying};
+pub use self::action::{ALSO_CANCELS, change, note_retrying, note_skipped_undos};
 pub use self::letters::{
     current_copies, dead_letters, note_dead_letters, note_stranded, note_stranded_by_cancel, origin_of,
 };
 pub use self::purge::Purge;
+pub use self::sweep::await_sweep;
 
 /// A filter that selects a whole queue.
 pub fn of_queue(queue: &str) -> PackageFilter {

@@ -4,7 +4,9 @@ use clap::Args;
 use wharf_client::selection::{Action, PackageFilter};
 use wharf_client::{Client, State};
 
-use super::{change, is_narrowed, is_unsupported, note_dead_letters, note_stranded, of_queue};
+use super::{
+    await_sweep, change, is_narrowed, is_unsupported, note_dead_letters, note_skipped_undos, note_stranded, of_queue,
+};
 use crate::exit::{Exit, usage};
 use crate::input::args::{self, Output};
 use crate::input::consent::{self, Consent};
@@ -44,8 +46,10 @@ impl Purge {
         }
         let can_sweep = format == Format::Table
             && filter == PackageFilter { states: filter.states.clone(), ..of_queue(&filter.queue) };
+        let takes_waiting =
+            filter.states.is_empty() || filter.states().any(|state| matches!(state, State::Scheduled | State::Ready));
         // No count is shown, and a sweep stops the delivery of all its packages at once.
-        if can_sweep && consent.yes {
+        if can_sweep && takes_waiting && consent.yes {
             return sweep(client, &filter, consent).await;
         }
         match change(client, &filter, Action::Purge, consent, format).await {
@@ -63,13 +67,15 @@ async fn sweep(client: &Client, filter: &PackageFilter, consent: Consent) -> any
     let mut count = client.purge_packages(queue, &states, true).await?;
     if count > 0 {
         note_stranded(client, filter).await;
+        note_skipped_undos(client, filter, &Action::Purge).await;
     }
     if count > 0 && !consent.dry_run {
         consent.ask(&format!(
             "permanently delete {} in queue {queue}, and any that match by then",
             consent::packages(count)
         ))?;
-        count = args::for_sweep(client, count).purge_packages(queue, &states, false).await?;
+        count =
+            await_sweep("purge", queue, args::for_sweep(client, count).purge_packages(queue, &states, false)).await?;
     }
     output::line(count)?;
     output::note(if consent.dry_run { "packages would be purged" } else { "packages purged" });

@@ -1,7 +1,9 @@
 //! The undos of a run, and the entry that records the start of its rollback (`docs/adr/0040`).
 
+use std::sync::Arc;
+
 use wharf_base::proto::internal::Suspension;
-use wharf_base::types::Wall;
+use wharf_base::types::{State as Phase, Wall};
 
 use super::{DurableStep, Kind, Run, Status, completed};
 use crate::model::package::Package;
@@ -29,6 +31,11 @@ impl Run {
         self.undos().filter(|step| step.status() != Status::Completed)
     }
 
+    /// The undos of the job that have not run, also in a dead letter.
+    pub fn pending_undos_of_job(&self) -> impl Iterator<Item = &DurableStep> {
+        self.steps().filter(|step| step.undo && !step.of_letter && step.status() != Status::Completed)
+    }
+
     /// Adds the entry, and suspends the run until its children have ended. They get time to roll back, so their timeouts end too.
     pub(crate) fn begin_rollback(&mut self, entry: DurableStep, now: Wall) {
         self.rewrite_calls(|step| {
@@ -54,6 +61,29 @@ impl Package {
     #[inline(always)]
     pub(crate) fn is_rolling_back(&self) -> bool {
         self.run().is_some_and(|run| run.rollback().is_some())
+    }
+
+    /// Whether it is unfinished, and its handler has registered an undo.
+    pub(crate) fn has_undos(&self) -> bool {
+        !self.phase.is_finished() && self.run().is_some_and(|run| run.undos().next().is_some())
+    }
+
+    /// Whether it is DEAD or a waiting dead letter, and its job has something to roll back.
+    pub(crate) fn is_dead_with_undos(&self) -> bool {
+        let is_job = |run: &&Arc<Run>| self.phase == Phase::Dead || run.is_letter;
+        self.run().filter(is_job).is_some_and(|run| run.pending_undos_of_job().next().is_some()) && self.is_dead()
+    }
+
+    /// Whether its job died during a rollback, and still waits for a retry.
+    pub(crate) fn has_failed_rollback(&self) -> bool {
+        self.run().is_some_and(|run| run.rollback_of_job().is_some()) && self.is_dead()
+    }
+
+    /// Whether a completion starts its rollback instead, because its parent no longer wants it.
+    #[inline(always)]
+    pub(crate) fn must_roll_back(&self) -> bool {
+        self.is_due_for_rollback()
+            && self.run().and_then(|run| run.cancellation()).is_some_and(|entry| entry.is_unwanted)
     }
 
     /// Whether a graceful cancellation is to start its rollback as soon as no handler runs it.

@@ -327,6 +327,7 @@ pub fn queue_stats(view: &QueueView, rate: Rate) -> v1::QueueStats {
         resume_time: None,
         dead_letters: 0,
         ready_dead_letters: 0,
+        unserved_kinds: Vec::new(),
         stranded: 0,
         cancelled,
         expired,

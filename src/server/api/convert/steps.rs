@@ -12,6 +12,7 @@ pub fn steps<'a>(steps: impl Iterator<Item = &'a DurableStep>, with_values: bool
     let time = |wall| (wall != 0).then(|| timestamp(Wall(wall)));
     let shown = |step: &DurableStep| {
         let DurableStep {
+            is_unwanted: _,
             name,
             kind,
             status,

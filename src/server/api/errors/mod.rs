@@ -30,6 +30,8 @@ pub const DOMAIN: &str = "wharf";
 
 /// The `why` of a purge, redrive or deletion that was committed, but whose end this node will not see.
 pub(crate) const SWEEP_CONTINUES: &str = "the operation continues, but this node cannot report its end";
+const AFTER_UNKNOWN: &str =
+    "Repeat a submit with the same id. Before you repeat any other change, check whether it took effect";
 
 /// Why a call, or one item of it, failed.
 #[derive(Clone, Debug)]
@@ -246,8 +248,7 @@ fn parts(refusal: &Refusal) -> Parts {
         Refusal::Deadline => Parts::new(
             Code::DeadlineExceeded,
             "DEADLINE",
-            "the deadline was exceeded; the request may still take effect. Retry with the same id, or read the \
-             current state",
+            format!("the deadline was exceeded; the request may still take effect. {AFTER_UNKNOWN}"),
         ),
         Refusal::TooManyWaiters { limit } => Parts::new(
             Code::ResourceExhausted,
@@ -345,8 +346,10 @@ fn parts(refusal: &Refusal) -> Parts {
         Refusal::HopLost => Parts::new(
             Code::Unavailable,
             "OUTCOME_UNKNOWN",
-            "the connection to the leader was lost, so the outcome is unknown. Retry with the same id; a worker \
-             should reconnect with the leases it holds",
+            format!(
+                "the connection to the leader was lost, so the outcome is unknown. {AFTER_UNKNOWN}. A worker should reconnect \
+                 with the leases it holds"
+            ),
         )
         .retry_ms(FAILOVER_RETRY_MS),
         Refusal::Transfer(error) => membership::of_transfer(error),
@@ -442,12 +445,10 @@ fn of_propose(error: &ProposeError) -> Parts {
             format!("{SWEEP_CONTINUES}. Do not repeat it; `wharf queue list` shows how many packages remain"),
         )
         .retry_ms(FAILOVER_RETRY_MS),
-        ProposeError::Unknown { why } => Parts::new(
-            Code::Unavailable,
-            "OUTCOME_UNKNOWN",
-            format!("the outcome is unknown ({why}). Retry with the same id"),
-        )
-        .retry_ms(FAILOVER_RETRY_MS),
+        ProposeError::Unknown { why } => {
+            Parts::new(Code::Unavailable, "OUTCOME_UNKNOWN", format!("the outcome is unknown ({why}). {AFTER_UNKNOWN}"))
+                .retry_ms(FAILOVER_RETRY_MS)
+        }
         ProposeError::Overloaded => Parts::new(
             Code::ResourceExhausted,
             "OVERLOADED",
@@ -532,6 +533,7 @@ mod tests {
             (Reject::TooManyCopies, Code::ResourceExhausted, "TOO_MANY_COPIES"),
             (Reject::AttributeNotFound { attribute: "a".into() }, Code::NotFound, "ATTRIBUTE_NOT_FOUND"),
             (Reject::AttributesFull { limit: 1, unit: "bytes" }, Code::ResourceExhausted, "ATTRIBUTES_FULL"),
+            (Reject::DeadLetterLeased { queue: queue(), id: "a".into() }, Code::Aborted, "DEAD_LETTER_LEASED"),
             (Reject::DeadLetterCycle { queue: queue() }, Code::FailedPrecondition, "DEAD_LETTER_CYCLE"),
             (
                 Reject::RevisionMismatch { expected: Revision(1), actual: Revision(2) },

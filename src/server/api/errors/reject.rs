@@ -260,6 +260,13 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         .meta("limit", limit)
         .meta("unit", unit)
         .retry_ms(1_000),
+        Reject::StepLimit { step, limit, unit: unit @ "undos" } => Parts::new(
+            FailedPrecondition,
+            "STEP_LIMIT",
+            format!("`{step}` exceeds the limit of {limit} undos for one package. Let one undo cover several steps"),
+        )
+        .meta("limit", limit)
+        .meta("unit", unit),
         Reject::StepLimit { step, limit, unit } => Parts::new(
             FailedPrecondition,
             "STEP_LIMIT",
@@ -437,6 +444,16 @@ pub(super) fn of_reject(reject: &Reject) -> Parts {
         Reject::NotPublished { queue, cause } => {
             of_reject(cause).within(format!("nothing was published because of queue `{queue}`")).meta("queue", queue)
         }
+        Reject::DeadLetterLeased { queue, id } => Parts::new(
+            Aborted,
+            "DEAD_LETTER_LEASED",
+            format!(
+                "job `{id}` of queue `{queue}` is dead, and a worker holds its dead letter. That worker can send the job back \
+                 by adding it as a child. Otherwise, retry later"
+            ),
+        )
+        .retry_ms(1_000)
+        .meta("queue", queue),
         Reject::DeadLetterCycle { queue } => Parts::new(
             FailedPrecondition,
             "DEAD_LETTER_CYCLE",

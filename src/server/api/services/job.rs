@@ -68,6 +68,25 @@ pub(super) async fn record_to_cancel(core: &Core, call: &Call, queue: &str, id: 
     }
 }
 
+/// The queue and id of a job's current record, if a graceful cancellation would return that from the dead to roll it back.
+pub(super) fn dead_with_undos(
+    core: &Core,
+    call: &Call,
+    queue: &str,
+    id: &str,
+) -> Result<Option<(String, String)>, Refusal> {
+    let find = |machine: &Machine| {
+        let job = follow(machine, call, queue, id).ok().filter(|_| machine.version() >= version::FAMILY_ROLLBACKS)?;
+        job.current.run.as_ref()?.pending_undos_of_job().next().filter(|_| job.state == State::Dead)?;
+        Some((job.current.queue.to_string(), job.current.id.to_string(), job.retry_in?))
+    };
+    let Some((from, id, to)) = core.raft.view(find) else { return Ok(None) };
+    let check = Check { core, call };
+    [from.as_str(), to.as_str()].into_iter().try_for_each(|queue| check.need(Action::Manage, queue))?;
+    check.transfer(&from, to.as_str())?;
+    Ok(Some((from, id)))
+}
+
 pub(super) fn identity(call: &Call, Identity { queue, id, create, .. }: Identity<'_>) -> v1::JobIdentity {
     let queue = if call.grant().allows(Action::Read, queue) { queue } else { "" };
     v1::JobIdentity { queue: queue.to_owned(), id: id.to_owned(), create_time: Some(convert::timestamp(create)) }

@@ -35,6 +35,8 @@ pub const METHODS: &[Method] = &[
     Method::unary::<v1::DrainWorkerRequest>(),
 ];
 
+const MAX_UNSERVED_KINDS: usize = 20;
+
 /// The approximate encoded size of a session.
 fn session_bytes(view: &SessionView) -> usize {
     const FIELDS: usize = 128;
@@ -62,6 +64,8 @@ pub(super) fn add_stats(core: &Core, queue: &str, stats: &mut v1::QueueStats) {
         stats.dead_letters += machine.dead_letters_of(queue);
         stats.ready_dead_letters += machine.ready_dead_letters_in(queue);
         stats.stranded += machine.stranded_in(queue);
+        stats.unserved_kinds.extend(machine.unserved_kinds(queue));
+        stats.unserved_kinds.truncate(MAX_UNSERVED_KINDS);
         let pauses = machine.pauses(queue);
         stats.paused_groups += pauses.groups;
         stats.resume_time = pauses.resume.map(convert::timestamp);

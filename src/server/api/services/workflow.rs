@@ -6,7 +6,7 @@ use wharf_machine::command::{ContinueAs, NamedStep, NewPackage, Op, RequestCance
 use wharf_machine::steps::ERROR_BYTES;
 use wharf_machine::{Reply, version};
 
-use super::job::{ToCancel, record_to_cancel};
+use super::job::{ToCancel, dead_with_undos, record_to_cancel};
 use super::package::submit::{admit_one, in_field};
 use super::package::{cancelled, key};
 use super::step::{check_name, checked};
@@ -97,22 +97,30 @@ impl Rpc for v1::ContinuePackageRequest {
     }
 }
 
+pub(super) fn cancel_deadline_ms(deadline: Option<prost_types::Duration>, problems: &mut Problems) -> u64 {
+    deadline.map_or(DEFAULT_CANCEL_DEADLINE_MS, |deadline| problems.duration_ms(At::Top, "deadline", &deadline))
+}
+
 impl Rpc for v1::RequestCancellationRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let (Self { queue, id, reason, deadline }, mut problems) = (self.clone(), Problems::default());
         let queue = key(&queue, &id)?;
-        let deadline_ms = deadline
-            .map_or(DEFAULT_CANCEL_DEADLINE_MS, |deadline| problems.duration_ms(At::Top, "deadline", &deadline));
+        let deadline_ms = cancel_deadline_ms(deadline, &mut problems);
         problems.check()?;
         core.require_version(version::WORKFLOWS)?;
-        let (queue, id) = match record_to_cancel(core, call, queue.as_str(), &id).await? {
-            ToCancel::Record(queue, id) => (queue, id),
-            ToCancel::Nothing(package, revision) => {
-                return Ok(v1::RequestCancellationResponse { package: Some(*package), revision });
-            }
+        let dead = dead_with_undos(core, call, queue.as_str(), &id)?;
+        let takes_dead = dead.is_some();
+        let (queue, id) = match dead {
+            Some(record) => record,
+            None => match record_to_cancel(core, call, queue.as_str(), &id).await? {
+                ToCancel::Record(queue, id) => (queue, id),
+                ToCancel::Nothing(package, revision) => {
+                    return Ok(v1::RequestCancellationResponse { package: Some(*package), revision });
+                }
+            },
         };
-        let request =
-            RequestCancellation { queue: queue.clone(), id: id.clone(), reason: cut(reason, ERROR_BYTES), deadline_ms };
+        let reason = cut(reason, ERROR_BYTES);
+        let request = RequestCancellation { queue: queue.clone(), id: id.clone(), reason, deadline_ms, takes_dead };
         let (package, revision) = cancelled(core, call, Op::RequestCancellation(request), &queue, &id).await?;
         Ok(v1::RequestCancellationResponse { package, revision })
     }

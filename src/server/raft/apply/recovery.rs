@@ -8,7 +8,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytesize::ByteSize;
-use tokio::sync::mpsc;
+use futures::FutureExt;
+use futures::executor::block_on;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use wharf_base::types::limits;
 use wharf_storage::Entry;
 use wharf_storage::data_dir::{LockedDir, Storage};
@@ -25,6 +27,9 @@ use crate::raft::store::log_store::to_openraft;
 use crate::raft::store::snapshots;
 
 const BATCHES_AHEAD: usize = limits::REPLAY_AHEAD_BYTES / limits::MAX_APPEND_BYTES as usize;
+
+/// Entries, and their share of `REPLAY_AHEAD_BYTES`.
+type Batch = (Vec<Entry>, OwnedSemaphorePermit);
 
 pub struct Recovered {
     pub home: Storage,
@@ -60,12 +65,18 @@ impl Fallback {
 pub async fn recover(claim: LockedDir, state: &Arc<State>, keeps_files: bool) -> Result<Recovered, Fatal> {
     let (blocking, snapshots, files) = (state.blocking, claim.snapshots.clone(), claim.payloads.clone());
     let (found, batches) = mpsc::channel(BATCHES_AHEAD);
+    let ahead = Arc::new(Semaphore::new(limits::REPLAY_AHEAD_BYTES));
     let newest = snapshots.latest().and_then(|kept| kept.meta.last);
     let replay = Replay::after(newest.map(|id| id.index), move |batch| {
+        // A batch can be far larger than usual, because an entry is never split.
+        let bytes = batch.iter().map(Entry::cost_bytes).sum::<usize>().min(limits::REPLAY_AHEAD_BYTES);
+        let reserve = Arc::clone(&ahead).acquire_many_owned(bytes as u32);
         let is_sent = match blocking {
-            Blocking::Threads => found.blocking_send(batch).is_ok(),
+            Blocking::Threads => block_on(reserve).is_ok_and(|bytes| found.blocking_send((batch, bytes)).is_ok()),
             // The receiver cannot run meanwhile.
-            Blocking::Inline => found.try_send(batch).is_ok(),
+            Blocking::Inline => {
+                reserve.now_or_never().and_then(Result::ok).is_some_and(|bytes| found.try_send((batch, bytes)).is_ok())
+            }
         };
         if is_sent { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
@@ -137,8 +148,8 @@ async fn restore(
 }
 
 /// Applies entries up to the first gap.
-async fn apply(applier: &mut Applier, mut batches: mpsc::Receiver<Vec<Entry>>, state: &State) -> Result<(), Fatal> {
-    while let Some(batch) = batches.recv().await {
+async fn apply(applier: &mut Applier, mut batches: mpsc::Receiver<Batch>, state: &State) -> Result<(), Fatal> {
+    while let Some((batch, _bytes)) = batches.recv().await {
         for entry in batch {
             if entry.id.index != applier.next_index() {
                 return Ok(());

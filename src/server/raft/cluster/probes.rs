@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use wharf_base::proto::internal as pb;
-use wharf_base::types::{NodeId, limits};
+use wharf_base::types::NodeId;
 
 use super::membership::bootstrap::BootstrapNode;
 use crate::raft::apply::Raft;
@@ -36,6 +36,8 @@ pub struct Prober {
     pub peers: Arc<Peers>,
     pub channels: Arc<Channels>,
     pub alarms: Arc<Alarms>,
+    /// How long a node without peers waits for a probe before it takes part in Raft.
+    pub listen_for: Duration,
     pub configured: Vec<BootstrapNode>,
     /// What the latest probe of each member found.
     pub findings: Mutex<BTreeMap<NodeId, Finding>>,
@@ -64,7 +66,7 @@ impl Prober {
     pub async fn run(self) {
         match self.peers.members().len() {
             // There is no peer to ask. But this directory may predate the cluster's growth, and then the others will probe it.
-            1 => sleep(Duration::from_millis(limits::PROBE_MS)).await,
+            1 => sleep(self.listen_for).await,
             _ => drop(join_all(self.others().into_iter().map(|node| self.check(node, CHECK_EVERY))).await),
         }
         self.peers.eligibility.set_asked();
@@ -166,6 +168,7 @@ impl Prober {
             envelope: Some(self.peers.envelope(node, incarnation)),
             member: Some(convert::member_to_proto(self.peers.node, &self.peers.own)),
             is_copy: original(&self.findings.lock()).is_some(),
+            from_leader: self.raft.metrics().borrow_watched().last_quorum_acked.is_some(),
             ..pb::ProbeRequest::default()
         };
         let mut client = self.channels.client(node, addr, purpose);

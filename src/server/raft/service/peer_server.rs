@@ -261,6 +261,9 @@ impl Peer for Service {
         }
         let initialized = self.raft.is_initialized().await.map_err(stopped)?;
         let ours = self.peers.cluster_id();
+        if request.from_leader {
+            self.peers.mistaken_by_leader(envelope.to_incarnation);
+        }
         self.peers.mistaken_for(envelope.to_incarnation);
         // The incarnation identifies the sender, which has no cluster id until a leader has contacted it.
         if let Some(member) = request.member
@@ -276,6 +279,7 @@ impl Peer for Service {
         let known = committed.membership().get_node(&envelope.from_node).map_or(0, |member| member.incarnation);
         self.guard.catch_up.check();
         Ok(Response::new(pb::ProbeResponse {
+            is_wiped: self.peers.refused().is_some(),
             node: self.peers.node,
             incarnation: self.peers.own.incarnation,
             cluster_id: ours,

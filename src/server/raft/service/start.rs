@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -14,6 +15,7 @@ use wharf_base::proto::direct::Direct;
 use wharf_base::proto::internal::peer_server::PeerServer;
 use wharf_base::types::{NodeId, limits};
 use wharf_storage::data_dir::LockedDir;
+use wharf_storage::founding::FoundingFile;
 use wharf_storage::payloads::Journal;
 
 use super::handle::{Handle, Inner};
@@ -121,7 +123,9 @@ async fn start_node(options: Options, formation: Formation) -> Result<Started, F
         Base::recover(options, keeps_files, standing, fatal).await?;
     let (peers, blocking, forms_alone) =
         (Arc::clone(&base.peers), base.state.blocking, !joins && configured.len() == 1);
-    let second_cluster = Arc::new(SecondCluster { peers, file, blocking, forms_alone, is_standalone });
+    let is_founder = !founders.is_empty() && seed.is_none();
+    let second_cluster =
+        Arc::new(SecondCluster { peers, file: Arc::clone(&file), blocking, forms_alone, is_founder, is_standalone });
     second_cluster.resume()?;
     let first_term = base.disk.log().vote().map_or(0, |vote| vote.term);
     let raft = base.start_raft(adapter, fallback).await?;
@@ -129,7 +133,7 @@ async fn start_node(options: Options, formation: Formation) -> Result<Started, F
 
     node.spawn_leader_tasks(first_term, standing_sender);
     tokio::spawn(node.maintenance().run());
-    node.spawn_member_checks(configured);
+    node.spawn_member_checks(configured, second_cluster.delay_at_start());
     node.spawn_disk_tasks(keeps_files);
     tokio::spawn(node.monitor().run());
     tokio::spawn(Arc::clone(&node.base.state.changes).route());
@@ -137,7 +141,7 @@ async fn start_node(options: Options, formation: Formation) -> Result<Started, F
     node.spawn_bootstrap(founders.clone(), seed.clone(), second_cluster);
 
     let peer = node.peer_service(&founders, seed.as_ref()).into_server();
-    Ok(Started { handle: node.into_handle(effects), peer, fatal: fatal_out })
+    Ok(Started { handle: node.into_handle(effects, file), peer, fatal: fatal_out })
 }
 
 /// The shared components that exist before the openraft instance. A clone copies only handles.
@@ -327,10 +331,12 @@ impl Node {
     }
 
     /// Spawns the tasks that detect moved, wiped, copied and stale members, and lagging standbys.
-    fn spawn_member_checks(&self, configured: Vec<BootstrapNode>) {
+    fn spawn_member_checks(&self, configured: Vec<BootstrapNode>, listen_for: Duration) {
         let Base { peers, channels, alarms, fatal, .. } = self.base.clone();
         let findings = Default::default();
-        tokio::spawn(Prober { raft: self.raft.clone(), peers, channels, alarms, configured, findings, fatal }.run());
+        tokio::spawn(
+            Prober { raft: self.raft.clone(), peers, channels, alarms, listen_for, configured, findings, fatal }.run(),
+        );
         let Base { peers, disk, standing, alarms, state, .. } = self.base.clone();
         let (raft, reads) = (self.raft.clone(), Arc::clone(&self.reads));
         tokio::spawn(Admission { raft, peers, reads, disk, standing, alarms, blocking: state.blocking }.run());
@@ -389,7 +395,7 @@ impl Node {
         Service { raft, peers, failover, step_down, state, receiver, payloads, bootstrap_digest, guard, seed }
     }
 
-    fn into_handle(self, effects: mpsc::Receiver<Feed>) -> Handle {
+    fn into_handle(self, effects: mpsc::Receiver<Feed>, founding: Arc<FoundingFile>) -> Handle {
         let Self { base, raft, stamper, reads, payloads, reconfig, standbys, stopping, .. } = self;
         let Base { peers, channels, proposer, state, standing, disk, space, alarms, tuning, .. } = base;
         Handle::new(Inner {
@@ -411,6 +417,7 @@ impl Node {
             stopping,
             reconfig,
             standbys,
+            founding,
             tuning,
         })
     }

@@ -188,6 +188,8 @@ pub struct Peers {
     needs_operator: AtomicBool,
     /// The incarnation that a cluster expected of this node, if that differs from its own. Otherwise 0.
     mistaken: watch::Sender<u64>,
+    /// That cluster's leader has called too.
+    pub is_called_by_leader: AtomicBool,
     /// The peer whose append stream broke last. The failover task takes it.
     lost: Mutex<Option<NodeId>>,
     pub(crate) lost_notify: Notify,
@@ -216,6 +218,7 @@ impl Peers {
             waiting: Mutex::default(),
             needs_operator: AtomicBool::new(false),
             mistaken: watch::Sender::new(0),
+            is_called_by_leader: AtomicBool::new(false),
             lost: Mutex::new(None),
             lost_notify: Notify::new(),
         }
@@ -275,6 +278,16 @@ impl Peers {
     pub fn mistaken_for(&self, incarnation: u64) {
         if incarnation != 0 && incarnation != self.own.incarnation {
             self.mistaken.send_if_modified(|known| std::mem::replace(known, incarnation) != incarnation);
+        }
+    }
+
+    /// The same, for a caller that leads its cluster.
+    pub fn mistaken_by_leader(&self, incarnation: u64) {
+        if incarnation != 0
+            && incarnation != self.own.incarnation
+            && !self.is_called_by_leader.swap(true, Ordering::Relaxed)
+        {
+            self.mistaken.send_replace(incarnation);
         }
     }
 

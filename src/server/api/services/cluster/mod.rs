@@ -94,6 +94,7 @@ impl Rpc for v1::GetStatusRequest {
             time: Some(convert::timestamp(core.env.clock.wall())),
             packages_bytes: summary.packages_bytes,
             payload_bytes: summary.payload_bytes,
+            formed_alone: core.raft.formed_alone(),
             memory_budget_bytes: status.metrics.memory_budget_bytes,
             fsync_p99: p99(&status.metrics.fsync_micros_buckets).map(wharf_base::proto::durations::duration),
         })

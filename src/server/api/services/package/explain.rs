@@ -49,6 +49,7 @@ fn explain_job(machine: &Machine, core: &Core, call: &Call, queue: &str, id: &st
     let (state, mut reasons) = explain_current(machine, core, call, &job, queue, id)?;
     let Some(run) = &job.current.run else { return Ok((state, reasons)) };
     reasons.extend(steps::why_rolled_back(queue, id, job.state, run));
+    reasons.extend(machine.children_with_failed_rollbacks(run).take(steps::MAX_SHOWN).map(steps::why_not_rolled_back));
     if let Some(parent) = machine.parent_of(job.current.queue.as_str(), &job.current.id.text()) {
         let is_readable = call.grant().allows(Action::Read, parent.queue.as_str());
         let reason = steps::why_awaited(queue, id, run, &parent, is_readable);
@@ -116,10 +117,8 @@ fn explain_record(machine: &Machine, core: &Core, call: &Call, queue: &str, id: 
         _ => why_suspended(queue, id, run.filter(|_| explained.reasons == [Why::Suspended])?),
     });
     let mut reasons = specific.unwrap_or_else(|| all_in_words(queue, id, &explained, &machine.restrictions(queue, id)));
-    if let Some(reason) = reasons.iter_mut().find(|reason| reason.code() == Code::NoWorkers) {
-        job::note_dead_letter(machine, call, queue, id, reason);
-    }
-    if state == State::Ready && machine.is_overtaken(queue, id) {
+    let is_dead_job = state == State::Ready && job::note_dead_letter(machine, call, queue, id, &mut reasons);
+    if state == State::Ready && !is_dead_job && machine.is_overtaken(queue, id) {
         reasons.retain(|reason| reason.code() != Code::Next);
         reasons.push(why_overtaken());
     }

@@ -15,6 +15,7 @@ use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::{self, Refusal};
 use crate::api::request::paging::Tokens;
 use crate::api::request::{Call, Check, Core, Placement, Rpc};
+use crate::api::services::workflow::cancel_deadline_ms;
 use crate::api::text::cut;
 use crate::raft::handle::Lane;
 
@@ -30,6 +31,8 @@ pub struct Change<'a> {
     pub selection: Selection,
     pub action: Action,
     pub reason: String,
+    /// For a graceful cancellation.
+    pub deadline_ms: u64,
     pub validate_only: bool,
 }
 
@@ -46,8 +49,9 @@ struct Candidate {
     queue: QueueName,
     id: PackageId,
     seq: u64,
-    /// The queue to which a retry would move it.
+    /// The queue to which the action would move it.
     origin: Option<QueueName>,
+    has_undos: bool,
     verdict: Result<(), Reject>,
 }
 
@@ -89,7 +93,8 @@ impl Change<'_> {
                         queue: package.queue().clone(),
                         id: package.id().clone(),
                         seq: package.seq(),
-                        origin: (action == Action::Retry).then(|| package.origin()).flatten(),
+                        origin: package.destination(action),
+                        has_undos: self.validate_only && package.has_pending_undos(),
                         verdict: if self.takes_any_state() && package.is_unfinished_since(max_revision) {
                             Ok(())
                         } else {
@@ -103,14 +108,17 @@ impl Change<'_> {
                 candidates.len() < STEP
             };
             selection.slice(core, &mut scan, take).await;
-            for Candidate { queue, id, seq, origin, verdict } in candidates {
+            for Candidate { queue, id, seq, origin, has_undos, verdict } in candidates {
                 let permitted = permissions
                     .entry((queue.clone(), origin))
                     .or_insert_with_key(|(from, to)| self.check_queues(from, to));
                 match (permitted.clone(), verdict) {
                     // The state machine skips a changed package itself, together with the rest of its ordered group.
                     (Ok(()), _) if !self.validate_only => seqs.entry(queue).or_default().push(seq),
-                    (Ok(()), Ok(())) => response.count += 1,
+                    (Ok(()), Ok(())) => {
+                        response.count += 1;
+                        response.with_undos += u64::from(has_undos);
+                    }
                     (Err(reject), _) | (_, Err(reject)) => skip(&mut response, &queue, &id, reject),
                 }
             }
@@ -128,7 +136,7 @@ impl Change<'_> {
     }
 
     fn takes_any_state(&self) -> bool {
-        self.action == Action::Cancel && self.selection.ignores_state()
+        matches!(self.action, Action::Cancel | Action::CancelGracefully) && self.selection.ignores_state()
     }
 
     fn check_queues(&self, queue: &QueueName, origin: &Option<QueueName>) -> Result<(), Reject> {
@@ -158,6 +166,7 @@ impl Change<'_> {
                 max_revision,
                 action: self.action.into(),
                 reason: self.reason.clone(),
+                deadline_ms: self.deadline_ms,
                 any_state: self.takes_any_state(),
                 by_id: !self.selection.filter.ids.is_empty(),
                 stopped_groups,
@@ -192,8 +201,16 @@ impl Rpc for v1::ChangePackagesRequest {
         let (selection, mut problems) = (Selection::of(self.filter.clone())?, Problems::default());
         let action = Action::try_from(self.action).unwrap_or_default();
         if action == Action::Unspecified {
-            problems.bad(At::Top, "action", "must be RETRY, RUN_NOW, CANCEL, PURGE or WAKE");
+            problems.bad(At::Top, "action", "must be RETRY, RUN_NOW, CANCEL, CANCEL_GRACEFULLY, PURGE or WAKE");
         }
+        let deadline_ms = match (action, self.deadline) {
+            (Action::CancelGracefully, deadline) => cancel_deadline_ms(deadline, &mut problems),
+            (_, None) => 0,
+            (_, Some(_)) => {
+                problems.bad(At::Top, "deadline", "applies only to CANCEL_GRACEFULLY");
+                0
+            }
+        };
         let tokens = Tokens::of(core, Self::PATH, &Self { page_token: String::new(), ..self.clone() });
         let resume = match unpack(tokens.decode(&self.page_token, &mut problems))[..] {
             [position, max_revision, ref groups @ ..] => {
@@ -208,10 +225,11 @@ impl Rpc for v1::ChangePackagesRequest {
         core.require_version(match action {
             _ if is_resolution => version::RESOLVE_DEAD,
             Action::Wake => version::ROLLBACKS,
+            Action::CancelGracefully => version::FAMILY_ROLLBACKS,
             _ => version::SELECTION,
         })?;
         let (reason, validate_only) = (cut(self.reason.clone(), limits::MAX_IDENTIFIER_BYTES), self.validate_only);
-        let change = Change { core, call, selection, action, reason, validate_only };
+        let change = Change { core, call, selection, action, reason, deadline_ms, validate_only };
         match change.run(resume, if validate_only { call.ends() } else { page_end(call) }).await? {
             (response, None) => Ok(response),
             (_, Some(_)) if validate_only => Err(Refusal::Deadline),

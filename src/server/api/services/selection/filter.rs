@@ -82,9 +82,15 @@ impl Selection {
                 None => problems.bad(AT, "states", format_args!("{number} is not a package state")),
             }
         }
-        let known = [Condition::Dead, Condition::Retrying, Condition::Suspended, Condition::Stranded];
+        let known = [
+            Condition::Dead,
+            Condition::Retrying,
+            Condition::Suspended,
+            Condition::Stranded,
+            Condition::FailedRollback,
+        ];
         if conditions.iter().any(|number| known.iter().all(|condition| *condition as i32 != *number)) {
-            problems.bad(AT, "conditions", "must be DEAD, RETRYING, SUSPENDED or STRANDED");
+            problems.bad(AT, "conditions", "must be DEAD, RETRYING, SUSPENDED, STRANDED or FAILED_ROLLBACK");
         }
         filter.conditions = known.into_iter().filter(|condition| conditions.contains(&(*condition as i32))).collect();
         if error_pattern.is_some() && filter.conditions.is_empty() && filter.wanted.states == 0 {

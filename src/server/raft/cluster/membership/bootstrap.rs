@@ -4,7 +4,7 @@
 //! cluster once every listed node has responded, has the same list and belongs to no cluster. It records the incarnations from
 //! the responses, so that only those data directories become members. The others join when the cluster first contacts them. If
 //! some nodes have a *seed* (the state from a backup or a recovery), the lowest of those forms the cluster from it. A node without
-//! a list waits to be added, and one whose list has only itself first rules out a [`super::second_cluster`].
+//! a list waits to be added. Nodes without a seed first rule out a [`super::second_cluster`].
 //!
 //! Invariants: the cluster id is durable before Raft is initialized, so a crash in between keeps the same id. A node that the
 //! cluster knows under another incarnation has been wiped. It stays out, and reports the command that adds it again.
@@ -134,6 +134,7 @@ impl Bootstrap {
         let mut probed = BTreeMap::from([(own, self.peers.own.clone())]);
         let mut seeds: BTreeMap<_, _> = self.seed.iter().map(|seeding| (own, seeding.seed.origin())).collect();
         let mut problem = voted.then(|| "this node belongs to a cluster: waiting for its leader".to_owned());
+        let mut wiped = None;
         while let Some((node, answer)) = probes.next().await {
             let answer = match answer {
                 Ok(answer) => answer,
@@ -156,6 +157,7 @@ impl Bootstrap {
             } else if answer.bootstrap_digest != *digest {
                 problem.get_or_insert(format!("node {node} is configured with a different list of cluster nodes"));
             } else {
+                wiped = wiped.or(answer.is_wiped.then_some(node));
                 seeds.extend((!answer.seed.is_empty()).then(|| (node, answer.seed.clone())));
                 probed.insert(node, advertised_member(answer));
             }
@@ -168,15 +170,16 @@ impl Bootstrap {
                 "the nodes were restored from different backups; restore the same one, or restore on one node only";
             return Ok(Round::Refused(why.to_owned()));
         }
+        if let Some(why) = self.second_cluster.refusal(wiped).filter(|_| seeds.is_empty()) {
+            return Ok(Round::Refused(why));
+        }
         let lowest = seeds.keys().next().copied().or_else(|| self.nodes.iter().map(|node| node.node).min());
         if lowest != Some(own) {
             return Ok(Round::Waiting(format!("waiting for node {} to form the cluster", lowest.unwrap_or(own))));
         }
         if self.starts_alone() {
             let failed = |error| Refused::Failed(format!("cannot record that this node forms the cluster: {error}"));
-            if let Some(why) = self.second_cluster.refusal().await.map_err(failed)? {
-                return Ok(Round::Refused(why));
-            }
+            self.second_cluster.record_forming_alone().await.map_err(failed)?;
         }
         self.form(probed).await
     }

@@ -5,18 +5,24 @@
 //! under its old incarnation. Hence three rules (`docs/adr/0008`):
 //!
 //! 1. A member with such a configuration raises `BOOTSTRAP_UNSAFE`.
-//! 2. Before it forms a cluster alone, a node listens for those calls. If one arrives, it waits to be replaced.
-//! 3. If one arrives later, the node exits and keeps its data. This ends once its cluster has had a second member.
+//! 2. An empty node that has received such a call forms no cluster, alone or with others, and waits to be replaced. Before it forms
+//!    one alone, it listens for a call.
+//! 3. If one arrives after it has formed a cluster alone, the node exits and keeps its data. This ends once its cluster has had a
+//!    second member.
 //!
-//! A call is recorded in the data directory, so a restart changes neither outcome. `--standalone` switches off rules 2 and 3.
+//! Calls are recorded in the data directory, so a restart changes neither outcome. But any former member can still call, and only a
+//! leader shows that its cluster is alive. After another's call, a node of rule 3 only listens again at its next start.
+//! `--standalone` switches off rules 2 and 3.
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
+use wharf_base::types::{NodeId, limits};
 use wharf_storage::founding::{Founding, FoundingFile};
 
 use crate::raft::apply::Raft;
@@ -32,6 +38,8 @@ pub(crate) struct SecondCluster {
     pub blocking: Blocking,
     /// With an empty data directory, the node's configuration would form a cluster alone.
     pub forms_alone: bool,
+    /// The same, alone or with others. It has no seed.
+    pub is_founder: bool,
     pub is_standalone: bool,
 }
 
@@ -47,6 +55,15 @@ impl SecondCluster {
         Ok(())
     }
 
+    /// How long a node that is its cluster's only member waits for calls before it serves.
+    pub fn delay_at_start(&self) -> Duration {
+        if self.file.get().listens && !self.is_standalone {
+            LISTEN_FOR
+        } else {
+            Duration::from_millis(limits::PROBE_MS)
+        }
+    }
+
     /// Call it before forming a cluster alone. It returns early if members call.
     pub async fn listen(&self) {
         if !self.is_standalone {
@@ -55,37 +72,40 @@ impl SecondCluster {
         }
     }
 
-    /// Why this node must not form a cluster alone. If there is no reason, this records that it does.
-    pub async fn refusal(&self) -> io::Result<Option<String>> {
-        if self.is_standalone {
-            return Ok(None);
-        }
-        if let Some(why) = self.peers.refused() {
-            return Ok(Some(format!(
-                "{why} (if the other members have no quorum without it, run `wharf cluster recover` on one of them; if it is meant \
-                 to be a separate cluster, start it with --standalone)"
-            )));
-        }
-        self.record(|founding| founding.formed_alone = true).await.map(|()| None)
+    /// Why this node must not form an empty cluster. `wiped` is another founder that has been called.
+    pub fn refusal(&self, wiped: Option<NodeId>) -> Option<String> {
+        let of_other = |node| format!("node {node} is a member of an existing cluster, and has lost its data");
+        let why = self.peers.refused().or_else(|| wiped.map(of_other)).filter(|_| !self.is_standalone)?;
+        Some(format!(
+            "{why} (if the other members have no quorum without it, run `wharf cluster recover` on one of them; if it is meant \
+             to be a separate cluster, start it with --standalone)"
+        ))
+    }
+
+    pub async fn record_forming_alone(&self) -> io::Result<()> {
+        if self.is_standalone { Ok(()) } else { self.record(|founding| founding.formed_alone = true).await }
     }
 
     /// The task. It runs until Raft stops, or the node must.
     pub async fn run(self: Arc<Self>, raft: Raft, alarms: Arc<Alarms>, fatal: mpsc::Sender<Fatal>) {
         let (mut view, mut mistaken) = (raft.server_metrics(), self.peers.mistaken());
+        let quiet_at = Instant::now() + LISTEN_FOR;
         loop {
             let members = view.borrow_watched().membership_config.membership().nodes().count();
             let expected = *mistaken.borrow_and_update();
             alarms.set("BOOTSTRAP_UNSAFE", (self.forms_alone && members > 1).then(|| self.warning()));
-            let founding = self.file.get();
-            let is_waiting = self.forms_alone && members == 0;
+            let (founding, is_waiting) = (self.file.get(), self.is_founder && members == 0);
             let is_called = expected != 0 && !self.is_standalone && members <= 1;
-            let recorded = if members > 1 && founding != Founding::default() {
-                self.record(|founding| *founding = Founding::default()).await
-            } else if is_called && (founding.formed_alone || is_waiting) && founding.expected != expected {
-                self.record(move |founding| founding.expected = expected).await
-            } else {
-                Ok(())
-            };
+            let mut wanted = if members > 1 { Founding::default() } else { founding };
+            if is_called
+                && (is_waiting || (founding.formed_alone && self.peers.is_called_by_leader.load(Ordering::Relaxed)))
+            {
+                (wanted.expected, wanted.listens) = (expected, false);
+            } else if founding.formed_alone {
+                wanted.listens = is_called || (wanted.listens && Instant::now() < quiet_at);
+            }
+            let recorded =
+                if wanted == founding { Ok(()) } else { self.record(move |founding| *founding = wanted).await };
             if let Err(error) = recorded {
                 tracing::warn!(%error, "cannot record how this node's cluster was formed");
             }
@@ -98,6 +118,7 @@ impl SecondCluster {
                 biased;
                 changed = view.changed() => if changed.is_err() { return },
                 _ = mistaken.changed() => {}
+                () = sleep_until(quiet_at), if wanted.listens => {}
             }
         }
     }

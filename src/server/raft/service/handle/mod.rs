@@ -51,6 +51,7 @@ pub struct Handle {
 }
 
 pub(super) struct Inner {
+    pub founding: Arc<wharf_storage::founding::FoundingFile>,
     pub(super) raft: Raft,
     pub(super) peers: Arc<Peers>,
     pub(super) channels: Arc<Channels>,

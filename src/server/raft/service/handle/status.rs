@@ -44,6 +44,11 @@ impl Handle {
         self.inner.reconfig.view().members.get(&node).is_some_and(Seen::is_current)
     }
 
+    /// Whether this node formed its cluster alone from an empty data directory, and has had no peer since.
+    pub(crate) fn formed_alone(&self) -> bool {
+        self.inner.founding.get().formed_alone
+    }
+
     /// The type of the data directory's file system.
     pub(crate) fn file_system(&self) -> Option<String> {
         self.inner.disk.file_system()

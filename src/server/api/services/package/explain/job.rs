@@ -9,7 +9,7 @@ use wharf_machine::Machine;
 use wharf_machine::job::Job;
 use wharf_machine::view::{Input, PackageView};
 
-use super::arguments;
+use super::{arguments, count};
 use crate::api::request::Call;
 use crate::api::services::job::follow;
 
@@ -100,10 +100,23 @@ fn how_to_retry(machine: &Machine, call: &Call, dependency: &Input) -> String {
     format!("see how to retry that one: wharf explain {name}")
 }
 
-/// A dead-letter queue usually has no workers, and starting one would consume the job.
-pub(super) fn note_dead_letter(machine: &Machine, call: &Call, queue: &str, id: &str, reason: &mut v1::Reason) {
-    if follow(machine, call, queue, id).is_ok_and(|job| job.retry_in.is_some()) {
-        reason.why = format!("the job failed permanently, and waits as a dead letter; {}", reason.why);
+/// A dead-letter queue usually has no workers, and starting one would consume the job. So if the package is a waiting dead letter,
+/// this keeps only the first reason, advises a retry instead, and returns true.
+pub(super) fn note_dead_letter(
+    machine: &Machine,
+    call: &Call,
+    queue: &str,
+    id: &str,
+    reasons: &mut Vec<v1::Reason>,
+) -> bool {
+    let Some(job) = follow(machine, call, queue, id).ok().filter(|job| job.retry_in.is_some()) else { return false };
+    let attempts = job.current.body.as_ref().and_then(|body| body.labels().find(|(key, _)| **key == *"wharf.attempts"));
+    let attempts = attempts.and_then(|(_, attempts)| attempts.parse().ok());
+    let after = attempts.map(|attempts| format!(" after {}", count(attempts, "attempt"))).unwrap_or_default();
+    reasons.truncate(1);
+    for reason in reasons {
+        reason.why = format!("the job failed permanently{after}, and waits as a dead letter; {}", reason.why);
         reason.remedy = format!("fix the cause, then send it back: wharf retry {}", arguments(queue, id));
     }
+    true
 }

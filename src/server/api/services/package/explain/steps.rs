@@ -1,5 +1,6 @@
 //! Explains what a package's steps wait for.
 
+use wharf_base::proto::internal::AwaitedChild;
 use wharf_base::proto::text::escape;
 use wharf_base::proto::v1;
 use wharf_base::proto::v1::reason::Code;
@@ -10,8 +11,9 @@ use wharf_machine::steps::{DurableStep, Kind, NO_ROLLBACK_WORKER, Parent, Run, S
 use super::{arguments, count, in_words, time};
 use crate::api::text::shell_quote;
 
+pub const MAX_SHOWN: usize = 10;
+
 pub fn why_suspended(queue: &str, id: &str, run: &Run) -> Option<Vec<v1::Reason>> {
-    const MAX_SHOWN: usize = 10;
     let (suspension, package) = (run.suspension.as_ref()?, arguments(queue, id));
     let command = |command: &str, name: &str| {
         let separator = if name.starts_with('-') && !id.starts_with('-') { "-- " } else { "" };
@@ -88,7 +90,7 @@ pub fn why_final(queue: &str, id: &str, run: &Run) -> Option<Vec<v1::Reason>> {
 }
 
 fn pending_undos(run: &Run) -> usize {
-    run.steps().filter(|step| step.undo && !step.of_letter && step.status() != Status::Completed).count()
+    run.pending_undos_of_job().count()
 }
 
 /// A job that has stopped without a rollback, although it has something to undo.
@@ -98,9 +100,7 @@ pub fn why_not_undone(queue: &str, id: &str, state: State, run: &Run) -> Option<
         return None;
     }
     let remedy = match state {
-        State::Dead => format!(
-            "to roll it back, pause its queue, retry it, run `wharf cancel --graceful {package}`, and resume the queue"
-        ),
+        State::Dead => format!("to roll it back: wharf cancel --graceful {package}"),
         _ => format!("compensate for its steps by hand; see: wharf steps {package}"),
     };
     let why = format!("it has {} that did not run, because no rollback has started", count(pending, "undo"));
@@ -123,6 +123,13 @@ pub fn why_rolled_back(queue: &str, id: &str, state: State, run: &Run) -> Option
     };
     let why = if entry.error.is_empty() { what } else { format!("{what}; the cause of the rollback: {}", entry.error) };
     Some(v1::Reason { code: code.into(), why: escape(&why).into_owned(), remedy })
+}
+
+pub fn why_not_rolled_back(AwaitedChild { queue, id, .. }: &AwaitedChild) -> v1::Reason {
+    let why =
+        format!("the rollback of its child `{id}` of queue `{queue}` has failed, so that child still has effects");
+    let remedy = format!("see the child: wharf explain {}", arguments(queue, id));
+    v1::Reason { code: Code::Finished.into(), why: escape(&why).into_owned(), remedy }
 }
 
 /// The parent of a dead child. `is_readable`: the caller may know its name.
