@@ -10,6 +10,7 @@ from .._connection.subscription import Subscription
 from .._transport import status
 from .._transport.node import Lane
 from .._transport.nodes import method_of
+from .._transport.stream import Stream, StreamEnded
 from ..errors import Error
 from . import frames
 
@@ -79,6 +80,12 @@ class ConsumerSession(Session):
 
     def _recall_surplus(self) -> None:
         """The supplier releases what the application has no capacity for."""
+
+    def _lost(self, stream: Stream, error: Error, now: float) -> None:
+        """Closing a consumer ends its stream, which is not worth a log line. Celery closes one as it starts."""
+        if self._draining and isinstance(error, StreamEnded):
+            self.disconnect()
+        super()._lost(stream, error, now)
 
     def _queue_not_found(self, queue: str, error: Error, now: float) -> None:
         if queue not in self._subscription.missing:
