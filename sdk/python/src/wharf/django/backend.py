@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import inspect
 import json
+import logging
 import math
 import os
 import socket
 import warnings
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
-from functools import partial
+from contextvars import copy_context
+from functools import cache, partial
 from typing import Any
 
 from asgiref.sync import SyncToAsync, async_to_sync
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
+from django.db import connections, transaction
 from django.tasks import Task, TaskContext, TaskResult, task_backends
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import TaskResultDoesNotExist
@@ -52,10 +55,11 @@ from ._signals import Signals
 
 MAX_KEPT_ARGUMENT_BYTES = 16 << 10
 """The cluster discards a completed package's payload, so arguments up to this size are copied into the result."""
-_OPTIONS = ("app", "outbox", "task_timeout")
+_OPTIONS = ("app", "on_commit", "outbox", "task_timeout")
 
 # Django creates a backend for each thread and asyncio context, but they should share their connections.
 _default_app = App()
+log = logging.getLogger("wharf")
 
 
 class WharfBackend(BaseTaskBackend):
@@ -63,6 +67,7 @@ class WharfBackend(BaseTaskBackend):
 
     Options:
         app: Import path of a `wharf.App`, for its connection, name, queue settings, middleware and hooks.
+        on_commit: Alias of a database. Inside its transactions, tasks are then enqueued after the commit.
         outbox: Alias of a database. Tasks are then enqueued in its transactions.
         task_timeout: Time limit of an attempt. See `Worker.handler`.
     """
@@ -78,8 +83,12 @@ class WharfBackend(BaseTaskBackend):
         if others := self.options.keys() - _OPTIONS:
             raise ImproperlyConfigured(f"{setting} has the unknown key {min(others)!r}; use {', '.join(_OPTIONS)}")
         self.outbox: str | None = self.options.get("outbox")
-        if self.outbox and self.outbox not in settings.DATABASES:
-            raise ImproperlyConfigured(f"{setting}['outbox'] is {self.outbox!r}; use a key of DATABASES")
+        self.on_commit: str | None = self.options.get("on_commit")
+        for key, database in (("outbox", self.outbox), ("on_commit", self.on_commit)):
+            if database and database not in settings.DATABASES:
+                raise ImproperlyConfigured(f"{setting}[{key!r}] is {database!r}; use a key of DATABASES")
+        if self.outbox and self.on_commit:
+            raise ImproperlyConfigured(f"{setting} has both 'outbox' and 'on_commit'; remove 'on_commit'")
 
     @property
     def app(self) -> App:
@@ -92,11 +101,22 @@ class WharfBackend(BaseTaskBackend):
         call: Any = normalize_json({"args": args, "kwargs": kwargs})
         _check_keys(task, call)
         package = self._package(task, call)
-        package.options["id"] = package.options.get("id") or new_id()
-        id = outbox.enqueue(package, using=self.outbox) if self.outbox else self.app._submit(package).id
+        package.options["id"] = id = package.options.get("id") or new_id()
         result = _results.ready(task, id, call, timezone.now())
-        task_enqueued.send(type(self), task_result=result)
+        if self.on_commit and connections[self.on_commit].in_atomic_block:
+            # Middleware and tracing need the caller's context, which may have ended by the commit.
+            transaction.on_commit(partial(copy_context().run, self._submit, package, result), self.on_commit)
+            return result
+        if not self.outbox and "on_commit" not in self.options and _django_db.in_transaction():
+            _warn_of_transaction(self.alias)
+        self._submit(package, result)
         return result
+
+    def _submit(self, package: AppPackage, result: AnyResult) -> None:
+        """The id changes if the package is a duplicate."""
+        id = outbox.enqueue(package, using=self.outbox) if self.outbox else self.app._submit(package).id
+        _results.update(result, id=f"{result.task.queue_name}:{id}")
+        task_enqueued.send(type(self), task_result=result)
 
     def get_result(self, result_id: str) -> AnyResult:
         queue, _, id = str(result_id).partition(":")
@@ -208,6 +228,12 @@ class WharfBackend(BaseTaskBackend):
             raise BadResult("BAD_FIELD", f"the result is {len(encoded)} bytes; the queue's max_result is {limit}")
         signals.returned(value)
         return encoded
+
+
+@cache
+def _warn_of_transaction(alias: str) -> None:
+    problem = "a task was enqueued inside a transaction, so it can run before the commit or after a rollback"
+    log.warning("%s; set 'on_commit' or 'outbox' in TASKS[%r]['OPTIONS'] to the database's alias", problem, alias)
 
 
 def _backend(alias: str) -> WharfBackend:
