@@ -6,7 +6,8 @@ import sys
 
 from support import ROOT, SOON
 
-WORKER, *SNIPPETS, TEST = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/python.md").read_text(), re.S)
+BLOCKS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/python.md").read_text(), re.S)
+WORKER, *SNIPPETS, TEST = [block for block in BLOCKS if "fastapi" not in block]  # tests/frameworks runs that one.
 
 
 def test_the_snippets(wharf_node, wharf_client, program):

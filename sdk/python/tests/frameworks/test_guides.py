@@ -1,10 +1,22 @@
-"""Runs the code in the guides to tasks, testing, Django and the outbox."""
+"""Runs the code in the guides to tasks, testing, Django and the outbox, and the FastAPI example."""
 
 import re
 
 import pytest
 
 from support import ROOT, SOON, until
+from wharf.testing import free_port
+
+GATED = """
+import os, time, wharf
+worker = wharf.Worker()
+
+@worker.handler("gated")
+def gated(package):
+    print("<started>")
+    while not os.path.exists("gate"):
+        time.sleep(0.02)
+"""
 
 
 def blocks(guide):
@@ -32,6 +44,21 @@ def test_retries_schedules_and_hooks(module, tmp_path, wharf_client):
 def test_testing(module, tmp_path):
     (tmp_path / "test_jobs.py").write_text("\n".join(blocks("testing")))
     assert module("pytest").wait() == 0
+
+
+def test_a_worker_in_fastapi_drains(module, tmp_path, wharf_client):
+    [web] = [block for block in blocks("python") if "fastapi" in block]
+    (tmp_path / "web.py").write_text(web)
+    (tmp_path / "worker.py").write_text(GATED)
+    wharf_client.create_queue("gated")
+    package = wharf_client.submit("gated")
+    server = module("uvicorn", f"--port={free_port()}", "web:api")
+    server.expect("<started>")
+    server.process.terminate()
+    until(lambda: [each.status for each in wharf_client.list_workers()] == ["DRAINING"])
+    (tmp_path / "gate").touch()
+    server.expect("Application shutdown complete")
+    assert (package.get().state, package.get().attempts) == ("COMPLETED", 1)
 
 
 def test_sqlalchemy(module, tmp_path, monkeypatch, wharf_client):
