@@ -14,11 +14,13 @@ from celery.worker import control, state
 import wharf.celery  # noqa: F401
 from wharf._consumer.calls import Calls
 from wharf._tasks import unknown
+from wharf.celery import _limits
 from wharf.celery._broker import Broker
 
 app = Celery("shop")
 app.conf.update(json.loads(os.environ["SHOP_SETTINGS"]))
 unknown.MAX_SNOOZES = app.conf.get("shop_max_snoozes", unknown.MAX_SNOOZES)
+_limits.SETTINGS_SECONDS = app.conf.get("shop_settings_seconds", _limits.SETTINGS_SECONDS)
 
 
 def note(text):

@@ -54,6 +54,7 @@ def test_flags_can_be_text(name):
         ("wharf://{0}", {"timeout": -1}, "timeout is -1"),
         ("wharf://{0}", {"max_retries": "many"}, "max_retries is 'many'"),
         ("wharf://{0}", {"ca": True}, "ca has the type bool"),
+        ("wharf://{0}", {"schedules": "true"}, "use the application"),
         ("wharf://{0}?tls", {}, "has no value"),
         ("wharfs://{0}", {"tls": "false"}, "asks for TLS"),
         ("wharf://{0}/a;wharf://{0}/b", {}, "different namespaces"),

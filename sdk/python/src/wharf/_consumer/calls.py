@@ -124,7 +124,7 @@ class Calls:
     def post(self, request: Message) -> None:
         """Makes an idempotent call without waiting, if this process relays its calls. Posts keep their order."""
         if not self._relays():
-            self.call(request, _response_type(request), Repeat.IDEMPOTENT, POST_SECONDS)
+            self.call(request, response_type(request), Repeat.IDEMPOTENT, POST_SECONDS)
             return
         data = _pack(frames.POST, request, Repeat.IDEMPOTENT, POST_SECONDS)
         with self._posting:
@@ -168,7 +168,7 @@ def serve(channel: socket.socket) -> None:
         request = getattr(proto, name.decode()).FromString(data)
         try:
             call = configured(config).transfer if kind == frames.TRANSFER else configured(config).call
-            response = call(request, _response_type(request), Repeat(repeat), timeout)
+            response = call(request, response_type(request), Repeat(repeat), timeout)
             reply, failing = _frames.pack(frames.RESPONSE, body=response.SerializeToString()), False
         except Error as error:
             if kind == frames.POST and not failing:
@@ -185,7 +185,7 @@ def _pack(kind: int, request: Message, repeat: Repeat, timeout: float) -> bytes:
     return _frames.pack(kind, int(monotonic()), repeat.value, timeout, body)
 
 
-def _response_type(request: Message) -> Any:
+def response_type(request: Message) -> Any:
     return getattr(proto, request.DESCRIPTOR.name.removesuffix("Request") + "Response")
 
 

@@ -3,7 +3,8 @@
     import wharf.celery
     app = Celery("shop", broker="wharf://node1:7411")
 
-The setting `broker_transport = "wharf.celery:Transport"` replaces the import. See docs/guides/celery.md.
+The setting `broker_transport = "wharf.celery:Transport"` replaces the import, and the `celery` command needs neither.
+See docs/guides/celery.md.
 """
 
 from __future__ import annotations
@@ -11,7 +12,8 @@ from __future__ import annotations
 try:
     from celery.signals import worker_init
     from kombu.messaging import Producer
-    from kombu.transport import TRANSPORT_ALIASES
+
+    import wharf_celery  # noqa: F401
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("wharf.celery needs Celery; install the extra `celery`", name=error.name) from error
 
@@ -29,12 +31,13 @@ __all__ = ["Disconnected", "Refused", "Transport"]
 def _on_worker_init(sender: Any, **_: object) -> None:
     with sender.app.connection_for_read() as connection:
         if isinstance(connection.transport, Transport):
-            from . import _worker  # A producer does not need Celery's worker modules.
+            from . import _schedules, _worker  # A producer does not need Celery's worker modules.
 
             _worker.install(sender)
+            if connection.transport.schedules():
+                sender.app.steps["worker"].add(_schedules.Declare)
 
 
-TRANSPORT_ALIASES.update(wharf="wharf.celery:Transport", wharfs="wharf.celery:Transport")
 worker_init.connect(_on_worker_init)
 Producer.maybe_declare = wrap(Producer.maybe_declare, maybe_declare)
 _daemon.install()

@@ -25,7 +25,7 @@ from ..errors import Error, FailedPrecondition, QueueNotFound
 from . import _outages, _replies
 from ._broker import Broker, Disconnected, translating
 from ._channel import Channel
-from ._message import TASK_ID, Message
+from ._message import Message, task_id
 from ._topology import Topology
 
 Callback = Callable[[Message], object]
@@ -82,6 +82,8 @@ class _Flag:
 
 class Connection:
     worker_name: ClassVar[str | None] = None
+    labels: ClassVar[dict[str, str]] = {}
+    """Of the worker's sessions on its task queues."""
     on_drained: ClassVar[Callable[[], object] | None] = None
     slots: ClassVar[Callable[[], int] | None] = None
     slot_limit: ClassVar[Callable[[], int] | None] = None
@@ -163,6 +165,7 @@ class Connection:
             prefetch=MAX_CREDIT if no_ack else 1 if has_max_run else channel.prefetch,
             read_ahead=settings.read_ahead,
             name=self.worker_name,
+            labels=None if no_ack else self.labels,
             connect_timeout=settings.timeout,
             **settings.connect,
         )
@@ -318,7 +321,7 @@ class Connection:
         return received
 
     def _deliver(self, feed: _Feed, received: Received) -> None:
-        if not feed.knows_slots and not feed.no_ack and Connection.slots and TASK_ID in received.labels:
+        if not feed.knows_slots and not feed.no_ack and Connection.slots and task_id(received._delivery.package):
             feed.knows_slots = True  # Other consumers in a worker keep their prefetch.
             feed.consumer._set_slots(0 if self._keeps_prefetching else Connection.slots())
         callbacks = None if received._is_recalled else feed.callbacks.get(received.queue)
@@ -339,7 +342,7 @@ class Connection:
         if message.is_foreign:
             feed.channel.basic_ack(delivery.fence)
             return
-        if not (Connection.worker_name and (message.is_notice or TASK_ID in delivery.package.labels)):
+        if not (Connection.worker_name and (message.is_notice or task_id(delivery.package))):
             message.start()  # A task starts when the worker's pool takes it.
         callback(message)
 

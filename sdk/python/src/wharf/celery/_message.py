@@ -13,13 +13,13 @@ from typing import Any
 
 import kombu
 from celery.utils.time import maybe_iso8601, maybe_make_aware
-from kombu.exceptions import KombuError
+from kombu.exceptions import DecodeError, KombuError
 from kombu.utils import json
 
 from .. import proto
 from .._consumer import Received
 from .._convert import fill
-from . import _names, _replies
+from . import _calls, _names, _replies
 from ._settings import Settings
 
 CONTENT_TYPE = "application/vnd.kombu+json"
@@ -81,8 +81,7 @@ class Outgoing:
         if exchange:
             envelope["namespace"] = settings.namespace
         package.payload, package.content_type = _encode(envelope).encode(), CONTENT_TYPE
-        priority = max(0, min(self.priority, MAX_PRIORITY))
-        package.id, package.priority = self.nonce, MAX_PRIORITY - priority if settings.reverse_priority else priority
+        package.id, package.priority = self.nonce, convert_priority(self.priority, settings.reverse_priority)
         if task := self.task():
             self._fill_task(package, task)
         elif (expiration := self.properties.get("expiration")) is not None:
@@ -96,6 +95,8 @@ class Outgoing:
         """An expired task is still delivered, because the worker has to report it to the result backend."""
         package.kind = str(task["task"]).encode()[:256].decode(errors="ignore")
         package.id = package.labels[TASK_ID] = id_label(task["id"])
+        if (group := self.headers.get(_calls.GROUP)) is not None:
+            package.group_key = str(group)
         if task.get("retries"):
             package.id += f".{self.nonce}"
         for label in stamp_labels(task.get("stamps") or {})[:MAX_STAMP_LABELS]:
@@ -121,6 +122,7 @@ class Message(kombu.Message):
     """The seconds for which requeueing it delays it."""
     revocation: str | None = None
     """Why Celery has discarded or terminated the task."""
+    _malformed: DecodeError | None = None
 
     def __init__(self, channel: Any, delivery: proto.Delivery, consumer_tag: str | None = None) -> None:
         package = delivery.package
@@ -129,6 +131,10 @@ class Message(kombu.Message):
         self.is_notice = package.kind == REVOKED or REVOKED in package.labels
         is_signalled = any(step.name == REVOKED for step in delivery.steps)
         self.is_revoked = self.is_notice or is_signalled or delivery.checkpoint == REVOKED.encode()
+        try:
+            package = from_call(package, bool(channel and channel.connection.broker.settings.reverse_priority))
+        except DecodeError as error:
+            self._malformed = error
         fields = _open(package)
         self.is_foreign = _names.is_foreign(package.queue, fields.pop("namespace", None), package.labels)
         redelivered = delivery.redeliveries > 0 or delivery.attempt > 1
@@ -147,10 +153,34 @@ class Message(kombu.Message):
 
     def decode(self) -> Any:
         try:
+            if self._malformed:
+                raise self._malformed
             return super().decode()
         except KombuError as error:
             self.failure = type(error).__name__, f"{type(error).__name__}: {error}"
             raise
+
+
+def from_call(package: proto.Package, reverse_priority: bool = False) -> proto.Package:
+    """Gives a call the payload that Celery would have sent, or raises `DecodeError`. Other packages are unchanged."""
+    if not _calls.is_call(package):
+        return package
+    envelope = _calls.envelope(package, convert_priority(package.priority, reverse_priority))
+    converted = proto.Package()
+    converted.CopyFrom(package)
+    converted.payload, converted.content_type = _encode(envelope).encode(), CONTENT_TYPE
+    return converted
+
+
+def convert_priority(priority: int, reverse: bool) -> int:
+    """From Celery's to Wharf's, or back."""
+    priority = max(0, min(priority, MAX_PRIORITY))
+    return MAX_PRIORITY - priority if reverse else priority
+
+
+def task_id(package: proto.Package) -> str | None:
+    """As in the label `TASK_ID`, which a call lacks. None unless the package is a task."""
+    return id_label(package.id) if _calls.is_call(package) else package.labels.get(TASK_ID)
 
 
 def id_label(task_id: object) -> str:

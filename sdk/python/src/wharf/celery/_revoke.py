@@ -19,15 +19,25 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from kombu.exceptions import SerializerNotInstalled
+from kombu.exceptions import DecodeError, SerializerNotInstalled
 from kombu.serialization import dumps, registry
 from kombu.utils.functional import maybe_list
 
 from .. import proto
 from .._transport import status
-from ..errors import AlreadyFinished, Error, LeaseLost, NotFound, PermissionDenied, RevisionMismatch, ValidationFailed
+from ..errors import (
+    AlreadyFinished,
+    Error,
+    InvalidArgument,
+    LeaseLost,
+    NotFound,
+    PermissionDenied,
+    RevisionMismatch,
+    ValidationFailed,
+)
+from . import _calls
 from ._broker import CANCELLED, LEASED, READY, SCHEDULED, Broker
-from ._message import MAX_PRIORITY, REVOKED, TASK_ID, Outgoing, id_label, stamp_labels
+from ._message import MAX_PRIORITY, REVOKED, TASK_ID, Outgoing, from_call, id_label, stamp_labels, task_id
 
 MAX_SEARCHES = 20
 """For more labels, it is faster to read the whole queue once."""
@@ -94,7 +104,21 @@ def find(broker: Broker, queues: Iterable[str], labels: set[Label], states: list
         with suppress(NotFound):
             for search in searches:
                 found = broker.packages(queue, labels=search, states=states)
-                yield from (package for package in found if not labels.isdisjoint(package.labels.items()))
+                yield from (each for each in found if not labels.isdisjoint(_labels(each)))
+                if TASK_ID in search:
+                    yield from _find_call(broker, queue, search[TASK_ID], states)
+
+
+def _labels(package: proto.Package) -> list[tuple[str, str | None]]:
+    return [*package.labels.items(), (TASK_ID, task_id(package))]
+
+
+def _find_call(broker: Broker, queue: str, id: str, states: list[Any]) -> Iterator[proto.Package]:
+    """A search by label does not find a call."""
+    with suppress(InvalidArgument, NotFound):
+        package = broker.read(proto.GetPackageRequest(queue=queue, id=id), proto.GetPackageResponse).package
+        if _calls.is_call(package) and package.state in states:
+            yield package
 
 
 def id_labels(ids: object) -> set[Label]:
@@ -201,6 +225,8 @@ def _may_be_cancelled(broker: Broker, package: proto.Package) -> bool:
 
 
 def _send_notice(package: proto.Package, send: Callable[[proto.NewPackage], object]) -> None:
+    with suppress(DecodeError):  # The notice has another kind and id, so a call's must be in the payload.
+        package = from_call(package)
     notice = proto.NewPackage(
         queue=package.queue,
         id=f"{package.id[:200]}.{package.revision}.revoked",  # A task's id can be used again.

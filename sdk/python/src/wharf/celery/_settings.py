@@ -16,7 +16,7 @@ from ..errors import UsageError
 from . import _names
 
 _FLAGS = ("tls", "insecure_token", "follow_leader", "read_ahead", "reverse_priority")
-_OPTIONS = {*ConnectOptions.__annotations__, *_FLAGS, "namespace", "timeout"}
+_OPTIONS = {*ConnectOptions.__annotations__, *_FLAGS, "namespace", "schedules", "timeout"}
 _SSL_FILES = {"ca_certs": "ca", "certfile": "cert", "keyfile": "key"}
 _KOMBU_NUMBERS = ("max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout")
 _KOMBU_OPTIONS = {*_KOMBU_NUMBERS, "errback", "callback", "retry_errors", "confirm_publish"}
@@ -33,6 +33,7 @@ class Settings:
     timeout: float
     read_ahead: bool
     reverse_priority: bool
+    schedules: str
 
 
 def split_token(url: str) -> tuple[str, str]:
@@ -85,6 +86,7 @@ def read(client: Any) -> Settings:
         timeout=values["timeout"] or 15.0,
         read_ahead=values["read_ahead"] is not False,
         reverse_priority=bool(values["reverse_priority"]),
+        schedules=str(values["schedules"] or ""),
     )
 
 
@@ -123,6 +125,8 @@ def _checked(name: str, value: object) -> object:
         return _timeout(value)
     if name in _KOMBU_NUMBERS:
         return _number(name, value) if isinstance(value, str) else value
+    if name == "schedules" and str(value).lower() in _TRUE + _FALSE:
+        raise UsageError(f"the broker option schedules is {value!r}; use the application's name, or leave it out")
     if name == "namespace" and type(value) is int:  # Airflow converts digits.
         return str(value)
     if not isinstance(value, str | os.PathLike):
