@@ -17,6 +17,7 @@ from django.utils.safestring import mark_safe
 
 import wharf.django
 from support import SOON, until
+from wharf import proto
 from wharf.testing import run_handler, run_task
 
 
@@ -50,6 +51,19 @@ def test_results_errors_and_signals(tasks):
     assert None not in (stored.enqueued_at, stored.started_at, stored.finished_at)
     assert [status for id, status in seen if id == added.id] == ["READY", "RUNNING", "SUCCESSFUL"]
     assert [status for id, status in seen if id == failed.id] == ["READY", "RUNNING", "RUNNING", "FAILED"]
+
+
+def test_waiting_for_another_release_is_not_an_error(tasks, wharf_client):
+    result = tasks.add.enqueue(1, 2)
+    lease = proto.LeasePackagesRequest(session="old", queues=["default"], max=1)
+    [delivery] = wharf_client.rpc(lease, proto.LeasePackagesResponse).deliveries
+    held = proto.Held(queue="default", id=delivery.package.id, fence=delivery.fence)
+    snooze = proto.SuspendPackageRequest(held=held, snooze={"nanos": 1_000_000}, unrunnable="no such task")
+    wharf_client.rpc(snooze, proto.SuspendPackageResponse)
+    assert wharf_client.get("default", held.id).last_failure.code == "UNRUNNABLE"
+    assert tasks.add.get_result(result.id).errors == []
+    with default_task_backend.worker().background():
+        assert (finished(result).return_value, result.errors) == (3, [])
 
 
 @pytest.mark.parametrize("name", ["nap", "nap_async"])

@@ -279,10 +279,9 @@ class Channel(StdChannel):
     def _snooze(self, message: Message) -> None:
         """If this fails, the release that follows returns the package without the delay."""
         if message.snooze is not None:
-            request = proto.SuspendPackageRequest(held=message.held)
-            request.snooze.FromMilliseconds(round(1000 * message.snooze))
+            message.snooze.held.CopyFrom(message.held)
             with suppress(Error):
-                self._broker.write(request, proto.SuspendPackageResponse)
+                self._broker.write(message.snooze, proto.SuspendPackageResponse)
 
     def _settle_polled(self, message: Message, requeue: bool) -> None:
         lease: dict[str, Any] = {"queue": message.held.queue, "id": message.held.id, "fence": message.held.fence}

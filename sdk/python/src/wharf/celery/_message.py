@@ -118,8 +118,8 @@ class Message(kombu.Message):
     """Requeues a polled reply, whose package is already completed."""
     killed_process = False
     """If so, requeueing it counts as an attempt."""
-    snooze: float | None = None
-    """The seconds for which requeueing it delays it."""
+    snooze: proto.SuspendPackageRequest | None = None
+    """Requeueing it sends this, which delays it and records why."""
     revocation: str | None = None
     """Why Celery has discarded or terminated the task."""
     _malformed: DecodeError | None = None
