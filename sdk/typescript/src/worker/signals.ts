@@ -1,12 +1,13 @@
 /** SIGTERM and SIGINT for all workers of the process. The application's own listeners are called too. */
 
+import { constants } from "node:os";
 import { performance, setTimeout } from "../clock";
 import type { Runtime } from "./runtime";
 
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
 /** Signals this close together count as one: under `npm start`, Ctrl-C arrives from both the terminal and npm. */
 const REPEATED_SIGNAL_MS = 500;
-/** Time for the code after `await worker.run()` to close the application's servers. */
+/** Time for the code after `await worker.run()` to close the application's servers and connections. */
 const CLEANUP_MS = 10_000;
 
 /** The time of each worker's first signal. */
@@ -48,16 +49,15 @@ function remove(runtime: Runtime): void {
   runtimes.delete(runtime);
   if (runtimes.size > 0) return;
   for (const signal of SIGNALS) process.off(signal, onSignal);
-  if (intercepted) setTimeout(raiseAgain, CLEANUP_MS, runtime, intercepted, shared !== undefined).unref();
+  if (intercepted) setTimeout(raiseAgain, CLEANUP_MS, runtime, intercepted).unref();
   intercepted = shared = undefined;
 }
 
-/**
- * An application that relies on the default action would otherwise keep running without its worker. That is a server,
- * or one that `gaveUpListener` after an earlier signal.
- */
-function raiseAgain(runtime: Runtime, signal: NodeJS.Signals, gaveUpListener: boolean): void {
-  if (runtimes.size > 0 || !(gaveUpListener || process.getActiveResourcesInfo().includes("TCPServerWrap"))) return;
+/** An application that relies on the default action would otherwise keep running without its worker. */
+function raiseAgain(runtime: Runtime, signal: NodeJS.Signals): void {
+  if (runtimes.size > 0) return;
   runtime.log("warn", `the worker has stopped, but the process is still running; raising ${signal} again`);
   process.kill(process.pid, signal);
+  // The first process of a container ignores a signal for which it has no listener.
+  if (process.listenerCount(signal) === 0) process.exit(128 + constants.signals[signal]);
 }

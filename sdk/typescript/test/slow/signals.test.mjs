@@ -4,13 +4,13 @@ import { sharedNode } from "../support/fixtures.mjs";
 
 const node = sharedNode();
 
-test("SIGTERM ends a server that embeds a worker, but not a process that shuts down by itself", async (t) => {
+test("SIGTERM ends a drained process whatever it has open, unless it shuts down by itself", async (t) => {
   const serve = `require("node:net").createServer().listen(0, "127.0.0.1");`;
+  const listen = `${serve} process.once("SIGTERM", () => {}); process.stdin.on("data", () => process.exit(0));`;
   const children = [];
-  for (const setup of ["", `${serve} process.once("SIGTERM", () => {});`, serve]) {
+  for (const setup of [listen, "process.exitCode = 3;", serve, "process.stdin.resume();", "setInterval(Date, 1000);"]) {
     const queue = await node.queue();
     const script = `${setup}
-      process.stdin.on("data", () => process.exit(0));
       new (require("wharf").Worker)().handler("${queue}", () => {}).run().then(() => console.log("drained"));`;
     const child = node.spawn(t, "-e", script);
     await node.client.call(queue);
@@ -18,9 +18,8 @@ test("SIGTERM ends a server that embeds a worker, but not a process that shuts d
     await child.printed("drained");
     children.push(child);
   }
-  assert.equal(await children.pop().exited, "SIGTERM");
-  for (const child of children) {
-    child.stdin.write("\n");
-    assert.equal(await child.exited, 0);
-  }
+  const [listening, ...others] = children;
+  assert.deepEqual(await Promise.all(others.map(({ exited }) => exited)), [3, "SIGTERM", "SIGTERM", "SIGTERM"]);
+  listening.stdin.write("\n");
+  assert.equal(await listening.exited, 0);
 });
