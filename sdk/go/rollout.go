@@ -50,5 +50,5 @@ func (d *Delivery) leaveToAnotherRelease(failure error, limit int) error {
 		d.Logger().Warn(fmt.Sprintf("%v; if no release can run package %s, run `wharf cancel %s %[2]s`", failure, d.ID, d.Queue))
 	}
 	longest := time.Duration(float64(longestSnooze) / math.Pow(snoozeGrowth, float64(max(growingSnoozes-snoozes, 0))))
-	return attempt.Snooze(longest/2 + rand.N(longest/2))
+	return attempt.Unrunnable(longest/2+rand.N(longest/2), failure.Error())
 }

@@ -69,6 +69,9 @@ func TestSnoozesCoverASlowRolloutAndThenTheJobFails(t *testing.T) {
 			outcome = deliver(t, w, &wharfv1.Delivery{Package: p, Steps: steps, Redeliveries: uint32(len(steps) + n)})
 			snoozes = append(snoozes, outcome.Suspend.GetSnooze().AsDuration())
 			total += snoozes[n]
+			if outcome.Suspend != nil {
+				mentions(t, outcome.Suspend.Unrunnable, map[string]string{"add": `"C"`, "new": `the kind "new"`}[c.kind])
+			}
 		}
 		equal(t, outcome.Fail.GetCode(), c.code)
 		if snoozes[0] > 50*time.Millisecond || total < 45*time.Minute || c.code != "" && total > 2*time.Hour {

@@ -63,6 +63,8 @@ def test_an_old_worker_spends_no_attempt(node, client, queue, caplog, function, 
     with old_release(node, queue, function, **options).background():
         first = until(lambda: job.get().fence)
         until(lambda: (now := job.get()).fence > first or now.state == "DEAD")
+    failure = job.get().last_failure
+    assert (failure.code, problem in failure.message) == ("UNRUNNABLE", True)
     new = wharf.Worker(node.addr)
     new.handler(queue)(lambda package: package.attempt)
     with new.background():
@@ -112,6 +114,7 @@ def test_the_length_and_the_number_of_snoozes(redeliveries, steps, labels, secon
         unknown.reject_task(delivery)
     if seconds:
         assert seconds[0] <= delivery._run.ending.snooze.ToTimedelta().total_seconds() <= seconds[1]
+        assert delivery._run.ending.unrunnable == "this worker has no task named ''"
 
 
 def purge(tenant, dry_run=True, limit=100, force=False, note="", tags=(), at: datetime | None = None):

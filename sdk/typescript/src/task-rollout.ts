@@ -33,7 +33,7 @@ export class Rollout {
       this.warn(`${problem}; if no release can run package ${pkg.id}, run \`wharf cancel ${pkg.queue} ${pkg.id}\``);
     }
     const longest = LONGEST_SNOOZE_MS / GROWTH ** Math.max(0, GROWING_SNOOZES - snoozes);
-    pkg.postpone(Math.round((longest * (1 + Math.random())) / 2));
+    pkg.postpone(Math.round((longest * (1 + Math.random())) / 2), problem);
   }
 
   #warnOnce(message: string): void {

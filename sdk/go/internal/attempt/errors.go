@@ -33,9 +33,13 @@ func (*Control) Error() string { return ErrSuspended.Error() }
 func (*Control) Unwrap() error { return ErrSuspended }
 
 // Snooze returns the Control that delivers the package again later.
-func Snooze(delay time.Duration) error {
+func Snooze(delay time.Duration) error { return Unrunnable(delay, "") }
+
+// Unrunnable is a Snooze that says why this worker cannot run the package.
+func Unrunnable(delay time.Duration, reason string) error {
+	reason = Truncate(reason, maxMessageBytes)
 	return &Control{func() Outcome {
-		return Outcome{Suspend: &wharfv1.SuspendPackageRequest{Snooze: Duration(delay), WakeOnAny: true}}
+		return Outcome{Suspend: &wharfv1.SuspendPackageRequest{Snooze: Duration(delay), WakeOnAny: true, Unrunnable: reason}}
 	}}
 }
 

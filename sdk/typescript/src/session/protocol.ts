@@ -51,6 +51,8 @@ export interface Suspension {
   kind: "suspend";
   waits: WaitInit[];
   snooze: number | undefined;
+  /** With `snooze`: why this worker cannot run the package. */
+  unrunnable?: string;
   /** Set if the package is released instead, and this group is paused for `snooze`. */
   pauses?: { queue: string; group: string };
   /** The package is in a batch, and can be released after another's equal pause. */

@@ -54,12 +54,13 @@ export class StepCalls {
     });
   }
 
-  suspend(held: Held, { waits, snooze, continuation, rollback }: Suspension, signal: AbortSignal): Promise<unknown> {
+  suspend(held: Held, suspension: Suspension, signal: AbortSignal): Promise<unknown> {
+    const { waits, snooze, unrunnable, continuation, rollback } = suspension;
     const options = { timeout: Infinity, signal };
     if (rollback) {
       return persist(() => unary(this.nodes, "RollbackService/StartRollback", { held, ...rollback }, POLICY, options));
     }
-    const request = { held, waits, snooze, wakeOnAny: true };
+    const request = { held, waits, snooze, unrunnable, wakeOnAny: true };
     return persist(() =>
       continuation
         ? unary(this.nodes, "WorkflowService/ContinuePackage", { held, ...continuation }, POLICY, options)

@@ -4,7 +4,7 @@ import { AsyncResource } from "node:async_hooks";
 import { encodeContent, toBytes } from "../content";
 import { PauseGroupError } from "../errors";
 import * as proto from "../generated/proto";
-import { MAX_PAYLOAD_BYTES, MAX_STEP_BYTES, MAX_STEP_NAME_BYTES } from "../limits";
+import { MAX_FAILURE_BYTES, MAX_PAYLOAD_BYTES, MAX_STEP_BYTES, MAX_STEP_NAME_BYTES } from "../limits";
 import type { NewPackage, PackageOptions } from "../package";
 import { isolate, type StepRecord } from "../session/protocol";
 import { checkFields, encode } from "../wire/fields";
@@ -156,14 +156,15 @@ export class Steps extends Execution {
 
   snooze(delay: number): never {
     if (this.isCollecting) throw ignoredSuspension();
-    return this.postpone(delay);
-  }
-
-  /** A snooze that also applies to a rollback. */
-  postpone(delay: number): never {
     this.checkRunning();
     if (!Number.isFinite(delay)) throw this.misuse(`snooze needs a number of milliseconds, not ${delay}`);
     throw this.suspend({ snooze: notNegative(delay) });
+  }
+
+  /** Leaves the package, or its rollback, to a worker of another release. */
+  postpone(delay: number, problem: string): never {
+    this.checkRunning();
+    throw this.suspend({ snooze: delay, unrunnable: problem.slice(0, MAX_FAILURE_BYTES).toWellFormed() });
   }
 
   /** Returns the error that unwinds the handler. */

@@ -253,8 +253,8 @@ export class Delivery extends PayloadReader {
   }
 
   /** @internal */
-  postpone(delay: number): never {
-    return this.#owner.steps.postpone(delay);
+  postpone(delay: number, problem: string): never {
+    return this.#owner.steps.postpone(delay, problem);
   }
 
   /** @internal */

@@ -28,6 +28,7 @@ SHORT_SNOOZES = 32
 MAX_SNOOZES = 120
 """They take about an hour."""
 MAX_REMEMBERED_WARNINGS = 256
+MAX_REASON_CHARACTERS = 4096
 
 _SURPLUS = r"\(\) (got an unexpected keyword argument '.*?'|takes .* positional arguments? but)"
 
@@ -60,10 +61,15 @@ def snooze(delivery: BaseDelivery, problem: str) -> None:
     """Returns if the package must fail instead. An occurrence of a periodic task waits indefinitely."""
     count = max(0, delivery.redeliveries - len(delivery._message.steps))  # Each wait has caused a redelivery too.
     if not delivery._is_offline and (count < MAX_SNOOZES or DIGEST_LABEL in delivery.labels):
-        delay = announce_snooze(delivery.queue, delivery.id, count, problem)
         # Unlike `Delivery.snooze`, this also leaves a rollback to another worker.
-        delivery._steps().end(build(proto.SuspendPackageRequest, snooze=delay))
+        delivery._steps().end(snooze_request(delivery.queue, delivery.id, count, problem))
         raise Suspended
+
+
+def snooze_request(queue: str, id: str, count: int, problem: str) -> proto.SuspendPackageRequest:
+    """Announces a snooze, and returns its request without the lease. The cluster shows `problem` as a failure."""
+    reason = problem[:MAX_REASON_CHARACTERS].encode(errors="replace").decode()
+    return build(proto.SuspendPackageRequest, snooze=announce_snooze(queue, id, count, problem), unrunnable=reason)
 
 
 def announce_snooze(queue: str, id: str, count: int, problem: str) -> float:
