@@ -59,6 +59,8 @@ export class SignalTimeoutError extends PermanentError {
 /** An awaited child ended without being completed. */
 export class ChildFailedError extends PermanentError {
   override name = "ChildFailedError";
+  /** If `callAll` has thrown it: the results of the children that have completed, in order, with holes for the others. */
+  results: unknown[] = [];
 
   constructor(
     readonly queue: string,

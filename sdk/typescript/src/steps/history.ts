@@ -66,6 +66,7 @@ export class History {
     const cancelled = failures.map(({ error }) => error).find((error) => error instanceof Cancelled);
     if (cancelled) return this.#joint(steps, { error: new Cancelled(cancelled.reason, this.results(names)) });
     const failure = failures.find(({ error }) => !(returnErrors && error instanceof ChildFailedError));
+    if (failure?.error instanceof ChildFailedError) failure.error.results = this.results(names);
     return this.#joint(steps, failure ?? { value: results.map((one) => ("error" in one ? one.error : one.value)) });
   }
 

@@ -411,7 +411,7 @@ class Delivery(BaseDelivery):
         """Like `call` for several children, whose steps are `name/0`, `name/1` and so on. Returns the results in order.
 
         It waits for all, and then raises the first `ChildFailed`. With `return_exceptions`, those are in the list.
-        A `Cancelled` has the results so far.
+        A raised `ChildFailed` or `Cancelled` has the `results` of the children that have completed.
         """
         call = waits.call_all(self._steps(), name, packages, timeout, return_exceptions)
         return [] if call is None else list(self._perform(call))

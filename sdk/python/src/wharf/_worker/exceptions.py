@@ -115,7 +115,8 @@ class MessageTimeout(PermanentFailure):
 class ChildFailed(PermanentFailure):
     """The child of a `call` was not completed. Unless the handler catches it, the package is DEAD.
 
-    `child_code` is the code of the child's last failure.
+    `child_code` is the code of the child's last failure. After `call_all`, `results` has the result of each child that
+    has completed, in order, and None for the others.
     """
 
     _CODE = "CHILD_FAILED"
@@ -123,6 +124,7 @@ class ChildFailed(PermanentFailure):
     def __init__(self, message: str = "", *, queue: str = "", id: str = "", child_code: str = "") -> None:
         super().__init__(message, code=self._CODE)
         self.message, self.queue, self.id, self.child_code = message, queue, id, child_code
+        self.results: list[Any] = []
 
     def __str__(self) -> str:
         return f"child {self.queue}/{self.id}: {self.message}"

@@ -166,8 +166,10 @@ class Children(_Wait):
         self._check_cancellation()
         results = [self._result(step) for step in self._finished]
         if self._failed:
-            error = self._fail(next(each for each in results if isinstance(each, ChildFailed)))
+            error = next(each for each in results if isinstance(each, ChildFailed))
+            self._fail(error)
             if not self._return_exceptions:
+                error.results = [None if isinstance(each, ChildFailed) else each for each in results]
                 raise error
         return results
 
