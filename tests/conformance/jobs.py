@@ -26,6 +26,8 @@ class Run:
     running: set[str] = field(default_factory=set)
     registered: list[str] = field(default_factory=list)
     """Its undos, oldest first."""
+    results: dict[str, Any] = field(default_factory=dict)
+    """By name, the results of the children that came with the failure of a `call_all`."""
     interrupted: bool = False
 
 
@@ -83,6 +85,7 @@ class Job:
             run = self.runs.setdefault(event["fence"], Run(event["fence"]))
             if event["event"] == "saw" and not run.interrupted:
                 run.seen.append((event["name"], event["outcome"]))
+                run.results[event["name"]] = event.get("results")
             elif event["event"] == "registered":
                 run.registered.append(event["name"])
             elif event["event"] == "function":

@@ -10,7 +10,7 @@ from dataclasses import replace
 from random import Random
 
 import pytest
-from adapter import Adapter
+from adapter import Adapter, until
 from jobs import Interpreter
 from model import Model, plan_for
 from oracle import Interruption, Trial, points
@@ -284,6 +284,61 @@ def test_no_undo_runs_while_the_code_lacks_one(worker, tmp_path):
     job.finish("newer")
     job.finish("older")
     assert job.ended().state == "CANCELLED"
+
+
+def cancel_after_deploy(worker, gate, program, deployed, **options):
+    job = worker.submit(program, deploy={"program": deployed, "gate": gate}, **options)
+    job.suspended()
+    gate.open()
+    job.client.cancel(*job.ref, graceful=True)
+    return job
+
+
+@pytest.mark.needs("rollbacks")
+def test_a_missing_undo_names_the_step_that_a_deploy_has_added(worker, gate):
+    program = block("seq", undo("refund"), sleep("nap"))
+    job = cancel_after_deploy(worker, gate, program, block("seq", step("fraud-check"), program))
+    failure = job.ended().last_failure
+    assert (failure.code, job.get().attempts) == ("UNDO_MISSING", 1)
+    assert "fraud-check" in failure.message and "refund" in failure.message
+
+
+@pytest.mark.needs("rollbacks")
+def test_an_error_before_the_undos_are_registered_is_an_ordinary_failed_attempt(worker, gate):
+    program = block("seq", undo("older"), undo("newer"), sleep("nap"))
+    broken = block("seq", undo("older"), {"op": "fail", "cause": "no database"})
+    job = cancel_after_deploy(worker, gate, program, broken, max_attempts=3)
+    dead = job.ended()
+    assert (dead.state, dead.attempts, calls(job)) == ("DEAD", 3, {})
+    assert dead.last_failure.code != "UNDO_MISSING" and "no database" in dead.last_failure.message
+    os.remove(gate)
+    job.client.retry(*job.ref)
+    job.finish("newer")
+    job.finish("older")
+    assert job.ended().state == "CANCELLED"
+
+
+@pytest.mark.needs("rollbacks")
+@pytest.mark.parametrize("interrupted", [sleep("blocked"), call("blocked", of=[sleep("nap")])], ids=["sleep", "call"])
+def test_a_rollback_logs_the_steps_that_it_skips_but_not_the_interrupted_one(worker, interrupted):
+    clean_up = f"clean-up-{uuid.uuid4().hex}"
+    job = worker.submit(block("seq", undo("refund"), block("try", interrupted, step(clean_up))))
+    job.suspended()
+    job.client.cancel(*job.ref, graceful=True)
+    job.finish("refund")
+    assert (job.ended().state, calls(job)) == ("CANCELLED", {"refund": 1})
+    [line] = until(lambda: [each for each in worker.adapter.log().splitlines() if clean_up in each], "the warning")
+    assert job.id in line and "blocked" not in line
+
+
+@pytest.mark.needs("rollbacks")
+def test_a_failed_call_all_has_the_results_of_the_other_children(worker):
+    job = worker.submit(block("try", leaf("call_all", "book", of=[step("flight"), step("hotel")]), step("release")))
+    job.child("book.0").finish("flight", fails=True)
+    job.child("book.1").finish("hotel")
+    run = job.running("release")
+    assert (run.seen, run.results["book"]) == ([("book", "CHILD_FAILED")], [None, "hotel"])
+    job.close()
 
 
 @pytest.mark.needs("first", "rollbacks")

@@ -73,8 +73,8 @@ class Run:
         self.emit(event="function", name=name, key=self.package.idempotency_key(name))
         return fails
 
-    def saw(self, name: str, outcome: object) -> object:
-        self.emit(event="saw", name=name, outcome=outcome)
+    def saw(self, name: str, outcome: object, results: object = None) -> object:
+        self.emit(event="saw", name=name, outcome=outcome, results=results)
         if (pause := self.job.get("pause")) and pause["after"] == name:
             wait(pause, self.package.id)
         return outcome
@@ -105,12 +105,14 @@ def handle_blocking(package: wharf.Delivery) -> object:
                 return run.undo(program["name"], function)
             case "roll_back":
                 raise wharf.RollBack(program["cause"])
+            case "fail":
+                raise ConnectionError(program["cause"])
             case "continue":
                 package.continue_as({"program": parts[0]})
         try:
             return run.saw(program["name"], run.call(program, function))
         except Exception as error:
-            run.saw(program["name"], describe(error))
+            run.saw(program["name"], describe(error), getattr(error, "results", None))
             raise
 
     return evaluate(run.program)
@@ -155,12 +157,14 @@ async def handle_async(package: wharf.AsyncDelivery) -> object:
                 return run.undo(program["name"], function)
             case "roll_back":
                 raise wharf.RollBack(program["cause"])
+            case "fail":
+                raise ConnectionError(program["cause"])
             case "continue":
                 package.continue_as({"program": parts[0]})
         try:
             return run.saw(program["name"], await run.call(program, function))
         except Exception as error:
-            run.saw(program["name"], describe(error))
+            run.saw(program["name"], describe(error), getattr(error, "results", None))
             raise
 
     return await evaluate(run.program)

@@ -29,8 +29,8 @@ export function interpret(pkg, send) {
     return name;
   }
 
-  function saw(name, outcome) {
-    send({ event: "saw", id, fence, name, outcome });
+  function saw(name, outcome, results) {
+    send({ event: "saw", id, fence, name, outcome, results });
     while (job.pause?.after === name && !existsSync(job.pause.gate)) {
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2);
     }
@@ -87,6 +87,9 @@ export function interpret(pkg, send) {
     roll_back({ cause }) {
       throw new RollBack(cause);
     },
+    fail({ cause }) {
+      throw new Error(cause);
+    },
     continue: ({ of }) => pkg.continueAs({ program: of[0] }),
   };
 
@@ -96,7 +99,7 @@ export function interpret(pkg, send) {
     try {
       return saw(name, (await calls[op](program, seconds && 1000 * seconds)) ?? null);
     } catch (error) {
-      saw(name, describe(error));
+      saw(name, describe(error), error.results);
       throw error;
     }
   }

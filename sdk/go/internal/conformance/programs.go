@@ -92,10 +92,12 @@ func (in interpreter) evaluate(ctx context.Context, p program) (value any, err e
 		return nil, in.undo(ctx, p.Name)
 	case "roll_back":
 		return nil, wharf.RollBack(errors.New(p.Cause))
+	case "fail":
+		return nil, errors.New(p.Cause)
 	}
 	value, err = in.call(ctx, p)
 	if outcome, err := describe(value, err); err == nil {
-		send(object{"event": "saw", "id": in.ID, "fence": in.Fence, "name": p.Name, "outcome": outcome})
+		send(object{"event": "saw", "id": in.ID, "fence": in.Fence, "name": p.Name, "outcome": outcome, "results": value})
 		if in.Args.Pause.After == p.Name {
 			passGate(context.Background(), in.Args.Pause.Gate)
 		}

@@ -29,6 +29,7 @@ type Branch struct {
 	refusals int
 	endedAt  uint32
 	err      error
+	early    bool // It has ended before any call returned ErrCancelled.
 }
 
 // within calls body with the lock held, if the branch of ctx may make a call.
@@ -104,7 +105,7 @@ func (b *Branch) stopped() error {
 // block waits until the scheduler has resumed the call, and made the branch active again.
 func (b *Branch) block(c *call) error {
 	r := b.run
-	c.branch, c.wake = b, make(chan struct{})
+	c.branch, c.wake, c.followsCancellation = b, make(chan struct{}), r.cancelled
 	r.blocked, r.active = append(r.blocked, c), nil
 	r.advance()
 	r.mu.Unlock()
@@ -122,7 +123,7 @@ func (b *Branch) proceed() {
 func (b *Branch) end(err error) {
 	r := b.run
 	r.serial++
-	if b.endedAt, b.err = r.serial, err; r.active == b {
+	if b.endedAt, b.err, b.early = r.serial, err, !r.cancelled; r.active == b {
 		r.active = nil
 	}
 	r.advance()

@@ -42,6 +42,7 @@ func Do(ctx context.Context, name string, policy Policy, body Body) (value Value
 	err = within(ctx, func(b *Branch) error {
 		r := b.run
 		if r.interrupts(name) {
+			r.noteSkipped(name, true)
 			value = r.interruption(name)
 			return nil
 		}

@@ -3,6 +3,7 @@ package steps
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -12,6 +13,13 @@ import (
 
 // A rollback takes two deliveries (ADR 0040). The first records its start. The second replays the handler, because only
 // the names of undos are stored, and then runs the functions that the handler has registered again.
+
+const maxLoggedNames = 10
+
+type skippedCall struct {
+	name                string
+	followsCancellation bool
+}
 
 // Undo registers a step that runs only in a rollback. An error means that the branch must return.
 func Undo(ctx context.Context, name string, policy Policy, body Body) error {
@@ -95,6 +103,7 @@ func Handle(ctx context.Context, handler func(context.Context) error) error {
 		if err := b.runUndos(ctx); err != nil {
 			return b.run.halt(err)
 		}
+		b.run.logSkipped()
 		// The completion has no result and no children, and middleware cannot change it.
 		b.run.halt(&attempt.Control{Outcome: func() attempt.Outcome { return attempt.Outcome{Done: &wharfv1.Completion{}} }})
 		return nil
@@ -113,11 +122,41 @@ func (b *Branch) collectUndos(replay *Branch) error {
 	}
 	for _, step := range r.job.Delivery.Steps {
 		if step.Undo && step.Status != wharfv1.Step_COMPLETED && r.undos[step.Name] == nil {
-			return permanent("UNDO_MISSING", "the handler no longer registers the undo %q; restore it, or remove a step that was added before it, and retry the job. Its replay returned: %v",
-				step.Name, replay.err)
+			return r.missingUndo(step.Name, replay)
 		}
 	}
 	return nil
+}
+
+func (r *Run) missingUndo(name string, replay *Branch) error {
+	// An error that no ErrCancelled can have caused may be temporary, so it does not show that the undo is gone.
+	if err := replay.err; err != nil && replay.early && !attempt.RollsBack(err) && !errors.Is(err, attempt.ErrSuspended) {
+		return err
+	}
+	advice := "restore it, or remove a step that was added before it"
+	if len(r.skipped) > 0 {
+		advice = fmt.Sprintf("step %q has no record, so remove it if a deploy has added it, or else restore the undo", r.skipped[0].name)
+	}
+	return permanent("UNDO_MISSING", "the handler no longer registers the undo %q; %s, and retry the job. Its replay returned: %v", name, advice, replay.err)
+}
+
+func (r *Run) noteSkipped(name string, followsCancellation bool) {
+	if r.steps[name] == nil && !slices.ContainsFunc(r.skipped, func(c skippedCall) bool { return c.name == name }) {
+		r.skipped = append(r.skipped, skippedCall{name, followsCancellation})
+	}
+}
+
+// logSkipped leaves out the calls that the rollback has interrupted. Those that follow them are probably meant to clean up.
+func (r *Run) logSkipped() {
+	var names []string
+	for _, c := range r.skipped {
+		if c.followsCancellation {
+			names = append(names, c.name)
+		}
+	}
+	if len(names) > 0 {
+		r.logger().Warn("the rollback skipped steps; to clean up in a rollback, use wharf.Undo", "count", len(names), "steps", names[:min(len(names), maxLoggedNames)])
+	}
 }
 
 func (b *Branch) runUndos(ctx context.Context) error {
@@ -159,6 +198,7 @@ func (r *Run) interrupt() (found bool) {
 			continue
 		}
 		c.outcome, r.interrupted, found = &outcome{}, true, true
+		r.noteSkipped(c.name, c.followsCancellation)
 		for _, part := range c.parts {
 			value := r.interruption(part.Name)
 			if step := r.steps[part.Name]; isFinished(step) {

@@ -45,6 +45,7 @@ type Run struct {
 	cancelled   bool          // A call has returned ErrCancelled.
 	rollback    *wharfv1.Step // The entry of a rollback that has started.
 	interrupted bool          // The rollback has replayed all that it can.
+	skipped     []skippedCall // The calls that it has cancelled, and that no earlier run has started.
 
 	handled    []*outcome            // Failures that become final with the next commit.
 	won        []*Branch             // The winners of races, until a commit marks them.

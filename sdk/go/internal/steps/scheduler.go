@@ -25,6 +25,8 @@ type call struct {
 	waits    []*wharfv1.Wait         // What a suspension names for it.
 	parts    []*wharfv1.Wait         // All of its steps, if a rollback can interrupt it.
 	decided  func() bool             // For a join.
+
+	followsCancellation bool // Another call had returned ErrCancelled before it was made.
 }
 
 // advance takes decisions until a branch is active, or until only a function or a commit can change anything.

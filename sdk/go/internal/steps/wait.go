@@ -44,6 +44,7 @@ func Wait(ctx context.Context, kind wharfv1.Step_Type, waits ...*wharfv1.Wait) (
 			return nil
 		}
 		if b.run.interrupts(waits[0].Name) {
+			b.run.noteSkipped(waits[0].Name, true)
 			for _, wait := range waits {
 				values = append(values, b.run.interruption(wait.Name))
 			}

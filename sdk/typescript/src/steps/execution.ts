@@ -163,7 +163,7 @@ export class Execution {
     try {
       if (this.#rollback) this.checkNotNested(`step \`${name}\``);
       else if (this.#isCancelledWithUndo) throw this.suspend({}); // `close` starts the rollback
-      const planned = this.#rollback ? this.#rollback.replay(plan) : plan();
+      const planned = this.#rollback ? this.#rollback.replay(name, plan) : plan();
       if (planned instanceof Promise) return planned;
       if (!repeats) scheduler.failures.handle();
       if (this.#failing && (repeats || scheduler.failures.hasHandled)) throw this.#halt(HANDLER_ENDED);
@@ -231,6 +231,7 @@ export class Execution {
       const backoff = await rollback.run({
         mayRun: () => !this.owner.isCancelled() && !this.#stop,
         write: (record) => this.#journal.write(record).catch((error: WharfError) => this.#refused("an undo", error)),
+        warn: (message) => this.owner.warn(message),
       });
       if (backoff && !this.#stop) this.suspend({ waits: [backoff] });
     } catch (error) {

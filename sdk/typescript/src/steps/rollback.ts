@@ -6,13 +6,13 @@
  */
 
 import { clearTimeout, setTimeout } from "../clock";
-import { PermanentError } from "../errors";
+import { PauseGroupError, PermanentError, RollBack } from "../errors";
 import type * as proto from "../generated/proto";
 import { MAX_STEPS } from "../limits";
 import type { StepRecord } from "../session/protocol";
 import { describe } from "../worker/settlement";
 import type { Ending, Plan } from "./call";
-import { Cancelled } from "./errors";
+import { Cancelled, Suspended } from "./errors";
 import { hasLost } from "./flow";
 import type { History } from "./history";
 import type { Journal } from "./journal";
@@ -21,6 +21,7 @@ import { ignoreIfUnhandled } from "./unhandled";
 
 /** A replay that makes more calls is in a loop that catches everything. */
 const MAX_CALLS = 2 * MAX_STEPS;
+const MAX_LOGGED_NAMES = 10;
 
 export interface Undo {
   name: string;
@@ -32,6 +33,7 @@ interface Runner {
   mayRun(): boolean;
   /** Stops the handler if the record is refused. */
   write(record: StepRecord): Promise<void>;
+  warn(message: string): void;
 }
 
 export class Rollback {
@@ -44,6 +46,8 @@ export class Rollback {
   readonly #undos: Undo[] = [];
   /** The stored undos that have neither run nor been registered again. */
   readonly #missing: Set<string>;
+  /** The cancelled calls that no earlier run has started, and whether each was made after another had been cancelled. */
+  readonly #unrecorded = new Map<string, boolean>();
   #calls = 0;
   #interrupted = false;
   #handlerEnded = false;
@@ -72,7 +76,8 @@ export class Rollback {
   }
 
   /** Reduces the plan of a call to its recorded outcome. Throws once the replay has been interrupted. */
-  replay(plan: () => Plan | Promise<unknown>): Plan | Promise<unknown> {
+  replay(name: string, plan: () => Plan | Promise<unknown>): Plan | Promise<unknown> {
+    if (this.#hasCancelled) this.#noteCancelled(name, true);
     if (this.#interrupted) throw this.#cancelled();
     const planned = plan();
     if (planned instanceof Promise) return planned;
@@ -92,22 +97,32 @@ export class Rollback {
     }
     this.#interrupted = true;
     if (calls.length === 0) return false;
-    for (const call of calls) scheduler.reject(call, this.#cancelled(call.results));
+    for (const call of calls) {
+      this.#noteCancelled(call.name, false);
+      scheduler.reject(call, this.#cancelled(call.results));
+    }
     scheduler.wake();
     return true;
   }
 
   /** The handler has ended, perhaps with `exception`. Waits for its branches, and throws if an undo is missing. */
   async collect(exception: unknown): Promise<void> {
+    // An error that no `Cancelled` can have caused may be temporary, so it does not show that an undo is gone.
+    const isControl = [RollBack, Suspended, PauseGroupError].some((type) => exception instanceof type);
+    const failedEarly = exception !== undefined && !isControl && !this.#hasCancelled;
     this.#handlerEnded = true;
     await this.scheduler.runUntilBlocked();
     this.#stopWaiting();
     this.collected = true;
     if (this.#missing.size === 0) return;
-    const names = [...this.#missing].map((name) => `\`${name}\``).join(", ");
+    if (failedEarly) throw exception as Error;
+    const [added] = this.#unrecorded.keys();
     const ending = exception === undefined ? "returned" : `threw ${describe(exception)}`;
-    const advice = "restore it, or remove a step that was added before it, and retry the package";
-    const message = `the handler did not reach the undo ${names}; ${advice}. It ${ending}`;
+    const advice = added
+      ? `step \`${added}\` has no record, so remove it if a deploy has added it, or else restore the undo`
+      : "restore it, or remove a step that was added before it";
+    const problem = `the handler did not reach the undo ${list([...this.#missing])}`;
+    const message = `${problem}; ${advice}, and retry the package. It ${ending}`;
     throw new PermanentError(message, { code: "UNDO_MISSING" });
   }
 
@@ -123,7 +138,22 @@ export class Rollback {
       if (outcome.final) this.scheduler.failures.finalize(outcome);
       if ("error" in outcome.result) throw outcome.result.error;
     }
+    // A rollback normally interrupts some calls. Those that follow them are probably meant to clean up.
+    const skipped = [...this.#unrecorded].filter(([, follows]) => follows).map(([name]) => name);
+    if (skipped.length > 0 && runner.mayRun()) {
+      runner.warn(`the rollback skipped ${list(skipped)}; to clean up in a rollback, use undo`);
+    }
     return undefined;
+  }
+
+  get #hasCancelled(): boolean {
+    return this.#interrupted || this.scheduler.replayedCancelled;
+  }
+
+  /** The steps of `callAll` are numbered. */
+  #noteCancelled(name: string, follows: boolean): void {
+    const isKnown = this.#unrecorded.has(name) || this.history.steps.has(name) || this.history.steps.has(`${name}/0`);
+    if (!isKnown) this.#unrecorded.set(name, follows);
   }
 
   #stopWaiting(): void {
@@ -138,4 +168,9 @@ export class Rollback {
     ignoreIfUnhandled(error);
     return error;
   }
+}
+
+function list(names: string[]): string {
+  const shown = names.slice(0, MAX_LOGGED_NAMES).map((name) => `\`${name}\``);
+  return shown.join(", ") + (names.length > shown.length ? ", ..." : "");
 }

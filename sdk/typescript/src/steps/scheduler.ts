@@ -38,6 +38,8 @@ export class Scheduler {
   readonly races: Races;
   /** True once a graceful cancellation has interrupted a call. */
   wasCancelled = false;
+  /** True once a recorded outcome has thrown `Cancelled`, as that of a child does in any rollback. */
+  replayedCancelled = false;
   readonly #signals: { name: string; isUsed: () => boolean }[] = [];
   /** The calls whose function is running or whose record is in flight. */
   readonly #busy = new Set<Call>();
@@ -334,8 +336,9 @@ export class Scheduler {
     this.blocked.delete(call);
     if (outcome.signal !== undefined) this.#signals.push({ name: outcome.signal, isUsed: watchUse(call.promise) });
     if (outcome.handled) this.failures.add(call, outcome);
-    if (this.history.cancellation && "error" in outcome.result) {
-      this.wasCancelled ||= outcome.result.error instanceof Cancelled;
+    if ("error" in outcome.result && outcome.result.error instanceof Cancelled) {
+      this.replayedCancelled = true;
+      this.wasCancelled ||= this.history.cancellation !== undefined;
     }
     this.races.finished(call, outcome);
     if (outcome.handled || "error" in outcome.result) this.follow(outcome);

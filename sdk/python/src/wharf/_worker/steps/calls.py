@@ -43,6 +43,8 @@ class Call(ABC):
     takes_message = False
     is_repeat = False
     """Whether it calls a step again that has just failed."""
+    follows_cancellation = False
+    """Whether the handler has made it after another call had raised `Cancelled`."""
     in_transaction = False
     startable = False
     running = False
@@ -103,7 +105,9 @@ class Call(ABC):
 
     def _report(self, error: Exception, records: Sequence[proto.StepRecord], of_function: bool) -> Exception:
         self.failure = Failure(self.name, error, records, of_function)
-        self.run.was_cancelled |= isinstance(error, Cancelled) and self.run.history.has_cancellation
+        if isinstance(error, Cancelled):
+            self.run.was_cancelled |= self.run.history.has_cancellation
+            self.run.undos.note_cancelled(self)
         return error
 
 

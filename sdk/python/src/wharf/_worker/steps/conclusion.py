@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 def note_ending(delivery: BaseDelivery, error: BaseException | None) -> Run | None:
     """Applies a `PauseGroup` or a `RollBack`. Returns the run, unless there is nothing to conclude."""
     if delivery._rolling_back():
-        return delivery._steps()
+        delivery._steps().undos.note_ending(error)
+        return delivery._run
     if error is not None and (request := pause_request(error)) is not None:
         delivery._steps().end(request)  # The next run starts the waits of the other branches.
     elif error is not None and (cause := rollback_cause(error)) is not None and _may_roll_back(delivery):

@@ -72,6 +72,7 @@ class Scheduler:
         """Registers a call that blocks its branch, as one to start, to replay or to observe, or else as waiting."""
         self._run.check_active()
         number = self.blocked[call] = self._calls = self._calls + 1
+        call.follows_cancellation = bool(self._run.undos.cancelled)
         if call.branch is not None:
             call.branch.began(call)
         if call.startable:

@@ -8,6 +8,7 @@ runs from the top, and gets its recorded outcomes, but every other call raises `
 from __future__ import annotations
 
 import inspect
+import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import copy_context
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from ... import proto
 from .. import step_errors
-from ..exceptions import PermanentFailure, Suspended
+from ..exceptions import PermanentFailure, Suspended, pause_request, rollback_cause
 from ..reply import Reply
 from .calls import Call, inside
 from .functions import FunctionCall, RetryPolicy
@@ -25,6 +26,9 @@ if TYPE_CHECKING:
 
 MAX_CANCELLED_CALLS = 2048
 """Ends a replay whose loop catches `Cancelled`."""
+MAX_LOGGED_NAMES = 10
+
+log = logging.getLogger("wharf")
 
 
 class Undo(FunctionCall):
@@ -93,7 +97,10 @@ class Undos:
         self.unsent: list[proto.StepRecord] = []
         self._has_stored = bool(run.history.undos)
         self.cancelled_calls = 0
+        self.cancelled: dict[str, Call] = {}
+        """The calls that have raised `Cancelled`, by name."""
         self.is_collecting = run.history.rollback is not None
+        self._early_failure: Exception | None = None
 
     @property
     def exist(self) -> bool:
@@ -129,7 +136,16 @@ class Undos:
     def interruption(self, call: Call) -> BaseException:
         """What a call without an outcome raises while the undos are collected."""
         self.cancelled_calls += 1
+        self.note_cancelled(call)
         return call.cancellation() if self.cancelled_calls <= MAX_CANCELLED_CALLS else Suspended()
+
+    def note_cancelled(self, call: Call) -> None:
+        self.cancelled.setdefault(call.name, call)
+
+    def note_ending(self, error: BaseException | None) -> None:
+        """An error that no `Cancelled` can have caused may be temporary, so it does not show that an undo is gone."""
+        if isinstance(error, Exception) and rollback_cause(error) is None and pause_request(error) is None:
+            self._early_failure = None if self.cancelled else error
 
     def missing(self) -> list[str]:
         """The stored undos that have neither run nor been registered again."""
@@ -141,16 +157,34 @@ class Undos:
         """Runs the undos after the handler has ended with `error`. Yields what to execute or wait for."""
         run, self.is_collecting = self._run, False
         if run.is_active and (missing := self.missing()):
-            ended = "returned" if error is None else f"raised {type(error).__name__}"
-            advice = "restore it, or remove a step that was added before it, and retry"
-            message = f"the handler {ended} before it registered undo {missing[0]!r} again; {advice}"
-            failure = PermanentFailure(message, code="UNDO_MISSING")
-            failure.__cause__ = error
-            run.halt(failure)
+            run.halt(self._early_failure or self._missing_failure(missing[0], error))
         if run.is_active:  # An undo that is not stored could be skipped by a later run.
             yield from run.commit()
         for undo in self._registered[::-1]:
             if run.is_active and undo.stored.status != proto.Step.COMPLETED:
                 yield from undo.perform()
         if run.is_active:
+            self._log_skipped()
             run.end(proto.Completion())
+
+    def _unrecorded(self) -> list[Call]:
+        """The cancelled calls that no earlier run has started."""
+        return [call for name, call in self.cancelled.items() if name not in self._run.history.steps]
+
+    def _missing_failure(self, undo: str, error: BaseException | None) -> PermanentFailure:
+        ended = "returned" if error is None else f"raised {type(error).__name__}"
+        advice = "restore it, or remove a step that was added before it, and retry"
+        if added := next(iter(self._unrecorded()), None):
+            ended = f"was cancelled at step {added.name!r}, which has no record,"
+            advice = "remove that step if a deploy has added it, or else restore the undo, and retry"
+        message = f"the handler {ended} before it registered undo {undo!r} again; {advice}"
+        failure = PermanentFailure(message, code="UNDO_MISSING")
+        failure.__cause__ = error
+        return failure
+
+    def _log_skipped(self) -> None:
+        """A rollback normally interrupts some calls. Those that follow them are probably meant to clean up."""
+        if names := [call.name for call in self._unrecorded() if call.follows_cancellation]:
+            listed = ", ".join(map(repr, names[:MAX_LOGGED_NAMES])) + ", ..." * (len(names) > MAX_LOGGED_NAMES)
+            details = (self._run.delivery.queue, self._run.delivery.id, listed)
+            log.warning("package %s/%s: the rollback skipped %s; to clean up in a rollback, use undo", *details)
