@@ -24,6 +24,7 @@ JOINS = (["first"], ["first", "gather", "gather"], ["first", "gather", "race", "
 ENDINGS = ("rollback", "undos", "rollback", "undos", "plain")
 """Whether a seed's program rolls itself back, only registers undos, or has none."""
 PARALLEL_TRIALS = 4
+MAX_UNDOS = 8192
 
 
 @pytest.fixture(scope="session")
@@ -329,6 +330,24 @@ def test_a_rollback_logs_the_steps_that_it_skips_but_not_the_interrupted_one(wor
     assert (job.ended().state, calls(job)) == ("CANCELLED", {"refund": 1})
     [line] = until(lambda: [each for each in worker.adapter.log().splitlines() if clean_up in each], "the warning")
     assert job.id in line and "blocked" not in line
+
+
+@pytest.mark.needs("rollbacks")
+@pytest.mark.parametrize("to_the_end", [False, pytest.param(True, marks=pytest.mark.full)])
+def test_a_job_with_too_many_undos_can_run_those_that_it_has_registered(worker, to_the_end):
+    names = [f"u{number}" for number in range(MAX_UNDOS + 1)]
+    job = worker.submit(block("seq", *map(undo, names), step("never")))
+    failure = job.ended().last_failure
+    assert (failure.code, names.pop() in failure.message) == ("STEP_LIMIT", True)
+    assert [each.name for each in job.steps("RUN")] == names
+    job.client.cancel(*job.ref, graceful=True)
+    assert job.running(names[-1]).started == names[-1:]
+    if not to_the_end:
+        job.client.cancel(*job.ref)
+    job.close()
+    if to_the_end:
+        assert job.client.wait(*job.ref, timeout=170).last_failure.code == "ROLLED_BACK"
+        assert list(calls(job)) == names[::-1]
 
 
 @pytest.mark.needs("rollbacks")

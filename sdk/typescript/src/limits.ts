@@ -9,6 +9,8 @@ export const MAX_STEP_NAME_BYTES = 256;
 /** Steps and signals of one package, and the size of their names and values. */
 export const MAX_STEPS = 2_048;
 export const MAX_STEP_BYTES = 2 << 20;
+/** Undos of one package. They count towards neither of those limits. */
+export const MAX_UNDOS = 8_192;
 /** Packages, settlements or children in one message. */
 export const MAX_BATCH_ITEMS = 1_000;
 /** Packages that a session can hold. */

@@ -47,6 +47,7 @@ type history struct {
 	winners        []*wharfv1.Step // The steps that mark a branch as the winner of its race.
 	hasUndo        bool            // Stored, or registered in this run.
 	hasStoredUndo  bool            // Stored, or in a request that has been sent.
+	undoCount      int             // Those that are stored, and those that this run has added.
 	lastOrder      uint32
 	used           map[string]bool
 	failures       map[string]*outcome // Of functions, in this run.
@@ -69,6 +70,9 @@ func newHistory(entries []*wharfv1.Step) *history {
 		case wharfv1.Step_ROLLBACK: // See Run.rollback.
 		default:
 			h.steps[entry.Name], h.hasUndo = entry, h.hasUndo || entry.Undo
+			if entry.Undo {
+				h.undoCount++
+			}
 			if entry.WonRaces != 0 {
 				h.winners = append(h.winners, entry)
 			}

@@ -14,7 +14,10 @@ import (
 // A rollback takes two deliveries (ADR 0040). The first records its start. The second replays the handler, because only
 // the names of undos are stored, and then runs the functions that the handler has registered again.
 
-const maxLoggedNames = 10
+const (
+	maxUndos       = 8192
+	maxLoggedNames = 10
+)
 
 type skippedCall struct {
 	name                string
@@ -29,6 +32,12 @@ func Undo(ctx context.Context, name string, policy Policy, body Body) error {
 		if err != nil {
 			return err
 		}
+		if step == nil {
+			if r.undoCount++; r.undoCount > maxUndos {
+				return r.tooManyUndos(name)
+			}
+		}
+		b.refusals = max(b.refusals-1, 0) // After ErrCancelled, within has counted this call, which is no refusal.
 		if r.undos == nil {
 			r.undos = map[string]*function{}
 		}
@@ -40,6 +49,16 @@ func Undo(ctx context.Context, name string, policy Policy, body Body) error {
 		}
 		return nil
 	})
+}
+
+// tooManyUndos only ends the replay of a rollback, so that the earlier undos run.
+func (r *Run) tooManyUndos(name string) error {
+	problem := fmt.Sprintf("undo %q exceeds the limit of %d undos", name, maxUndos)
+	if r.rollback == nil {
+		return r.misuse("STEP_LIMIT", "%s; undo several effects with one", problem)
+	}
+	r.logger().Warn(problem + ", so the rollback skips it")
+	return permanent("STEP_LIMIT", "%s", problem)
 }
 
 func startRollback(cause string) error {

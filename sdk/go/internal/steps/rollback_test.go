@@ -3,6 +3,7 @@ package steps
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"testing"
 
@@ -114,4 +115,18 @@ func TestAnOlderClusterFailsTheAttemptInsteadOfLosingAnUndo(t *testing.T) {
 		_, err := run.Close(seq(undo("u"), rest)(ctx))
 		expect(t, attempt.OutcomeOf(err).Fail.GetMessage(), `undo "u", which needs machine version 8, was rejected: `+cluster.refusal.Error())
 	}
+}
+
+func TestUndosAfterACancelledCallAreNoRefusals(t *testing.T) {
+	registered := 0
+	handler := func(ctx context.Context) error {
+		_ = signal("x")(ctx)
+		for undo(fmt.Sprint(registered))(ctx) == nil {
+			registered++
+		}
+		return nil
+	}
+	// The missing undo keeps the others from running.
+	expect(t, deliver(t, handler, attempt.Updates{}, storedUndo("gone"), rollback), "fail UNDO_MISSING")
+	expect(t, fmt.Sprint(registered), fmt.Sprint(maxUndos-1))
 }

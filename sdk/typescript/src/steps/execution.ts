@@ -3,7 +3,7 @@
 import { nextTurn } from "../clock";
 import { clientError, isLeaseEnded, leaseLostError, PermanentError, RollBack, type WharfError } from "../errors";
 import * as proto from "../generated/proto";
-import { MAX_BATCH_ITEMS, MAX_FAILURE_BYTES, MAX_PAYLOAD_BYTES } from "../limits";
+import { MAX_BATCH_ITEMS, MAX_FAILURE_BYTES, MAX_PAYLOAD_BYTES, MAX_UNDOS } from "../limits";
 import type { NewPackage } from "../package";
 import { rejection, type Settlement, type Suspension } from "../session/protocol";
 import { encode } from "../wire/fields";
@@ -59,12 +59,15 @@ export class Execution {
   /** A function's failure has escaped the handler, whose other branches continue. */
   #failing = false;
   #refusals = 0;
+  /** Those that are stored, and those that this run has added. */
+  #undoCount: number;
 
   constructor(
     recorded: readonly proto.Step[],
     protected readonly owner: StepsOwner,
   ) {
     this.history = new History(recorded);
+    this.#undoCount = recorded.filter(({ undo }) => undo).length;
     this.#journal = new Journal(owner, this.history);
     this.scheduler = new Scheduler(this.history, this.#journal, {
       checkLease: () => owner.isCancelled(),
@@ -141,7 +144,10 @@ export class Execution {
   protected register(undo: Undo): void {
     const { name } = undo;
     this.#journal.mayRollBack = true;
-    if (!this.history.steps.get(name)?.undo) this.#journal.defer([{ name, observation: { undo: true } }]);
+    if (!this.history.steps.get(name)?.undo) {
+      if (++this.#undoCount > MAX_UNDOS) throw this.#tooManyUndos(name);
+      this.#journal.defer([{ name, observation: { undo: true } }]);
+    }
     this.#rollback?.register(undo);
   }
 
@@ -206,6 +212,16 @@ export class Execution {
 
   get #isCancelledWithUndo(): boolean {
     return this.scheduler.wasCancelled && this.#journal.mayRollBack;
+  }
+
+  /** In a rollback, the limit only ends the replay, so that the earlier undos run. */
+  #tooManyUndos(name: string): Error {
+    const problem = `undo \`${name}\` exceeds the limit of ${MAX_UNDOS} undos`;
+    if (!this.isCollecting) return this.misuse(`${problem}; undo several effects with one`, "STEP_LIMIT");
+    this.owner.warn(`${problem}, so the rollback skips it`);
+    const error = new PermanentError(problem, { code: "STEP_LIMIT" });
+    ignoreIfUnhandled(error);
+    return error;
   }
 
   /** Without `request`, the cause is the cancellation. */

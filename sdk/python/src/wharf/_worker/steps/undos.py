@@ -24,6 +24,7 @@ from .functions import FunctionCall, RetryPolicy
 if TYPE_CHECKING:
     from .run import Run
 
+MAX_UNDOS = 8192
 MAX_CANCELLED_CALLS = 2048
 """Ends a replay whose loop catches `Cancelled`."""
 MAX_LOGGED_NAMES = 10
@@ -96,6 +97,7 @@ class Undos:
         self._registered: list[Undo] = []
         self.unsent: list[proto.StepRecord] = []
         self._has_stored = bool(run.history.undos)
+        self._count = len(run.history.undos)
         self.cancelled_calls = 0
         self.cancelled: dict[str, Call] = {}
         """The calls that have raised `Cancelled`, by name."""
@@ -112,14 +114,29 @@ class Undos:
 
     @property
     def must_precede_functions(self) -> bool:
-        """Until the cluster knows of an undo, it can cancel the package without a rollback."""
-        return not self._has_stored and self.has_unsent
+        """Until the cluster knows of an undo, it can cancel the package without a rollback.
+
+        Later ones go with the next step's record, unless they are too many for that request.
+        """
+        return self.has_unsent and (not self._has_stored or len(self.unsent) > self.MAX_PER_REQUEST)
 
     def register(self, name: str, function: Callable[[], object], policy: RetryPolicy | None) -> None:
         with self._run.lock:
-            self._registered.append(undo := Undo(self._run, name, function, policy))
+            undo = Undo(self._run, name, function, policy)
             if not undo.stored.undo:
+                self._count_new(name)
                 self.unsent.append(proto.StepRecord(name=name, observation={"undo": True}))
+            self._registered.append(undo)
+
+    def _count_new(self, name: str) -> None:
+        """In a rollback, the limit only ends the replay, so that the earlier undos run."""
+        if self._count >= MAX_UNDOS:
+            problem = f"undo {name!r} exceeds the limit of {MAX_UNDOS:,} undos"
+            if not self.is_collecting:
+                self._run.fail("STEP_LIMIT", f"{problem}; undo several effects with one")
+            self._warn(f"{problem}, so the rollback skips it")
+            raise PermanentFailure(problem, code="STEP_LIMIT")
+        self._count += 1
 
     def depend_on(self, records: Iterable[proto.StepRecord]) -> None:
         """Takes records that only a rollback needs. They are sent if the handler has an undo."""
@@ -186,5 +203,7 @@ class Undos:
         """A rollback normally interrupts some calls. Those that follow them are probably meant to clean up."""
         if names := [call.name for call in self._unrecorded() if call.follows_cancellation]:
             listed = ", ".join(map(repr, names[:MAX_LOGGED_NAMES])) + ", ..." * (len(names) > MAX_LOGGED_NAMES)
-            details = (self._run.delivery.queue, self._run.delivery.id, listed)
-            log.warning("package %s/%s: the rollback skipped %s; to clean up in a rollback, use undo", *details)
+            self._warn(f"the rollback skipped {listed}; to clean up in a rollback, use undo")
+
+    def _warn(self, message: str) -> None:
+        log.warning("package %s/%s: %s", self._run.delivery.queue, self._run.delivery.id, message)
