@@ -29,6 +29,7 @@ type lease struct {
 	children []*wharfv1.NewPackage
 	progress *wharfv1.Progress
 	rollback *wharfv1.Step
+	cancellation
 }
 
 func (l *lease) Checkpoint(_ context.Context, data []byte) error {
@@ -61,13 +62,15 @@ func (l *lease) Record(_ context.Context, records []*wharfv1.StepRecord) (attemp
 			step.WonRaces |= r.WonRaces
 			step.Order, step.Handled = max(step.Order, r.Order), step.Handled || r.Observation.GetHandled()
 		}
+		l.noteRecord(r)
 	}
-	return attempt.Updates{}, nil
+	return attempt.Updates{Cancelling: l.cancelling()}, nil
 }
 
 func (l *lease) startRollback(cause string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	if l.requested = false; cause == "" && l.arrived {
+		cause = "cancelled gracefully"
+	}
 	l.rollback = l.add(&wharfv1.Step{Type: wharfv1.Step_ROLLBACK, Status: wharfv1.Step_PENDING, Error: cause})
 }
 
@@ -81,7 +84,7 @@ func (l *lease) find(name string) *wharfv1.Step {
 }
 
 func (l *lease) add(step *wharfv1.Step) *wharfv1.Step {
-	l.next.Steps = append(slices.DeleteFunc(l.next.Steps, func(old *wharfv1.Step) bool { return old.Name == step.Name }), step)
+	l.next.Steps = append(slices.DeleteFunc(l.next.Steps, func(old *wharfv1.Step) bool { return old.Name == step.Name && old.Type == step.Type }), step)
 	return step
 }
 
@@ -89,12 +92,20 @@ func (l *lease) add(step *wharfv1.Step) *wharfv1.Step {
 func (l *lease) wake(waits []*wharfv1.Wait) (woken bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.completeHeldBack(waits) {
+		return true
+	}
+	for _, wait := range waits {
+		if l.find(wait.Name) == nil {
+			l.start(wait)
+		}
+	}
+	if l.interrupt(waits) {
+		return true
+	}
 	var timer *wharfv1.Step
 	for _, wait := range waits {
 		step := l.find(wait.Name)
-		if step == nil {
-			step = l.start(wait)
-		}
 		if value, given := l.waits[wait.Name]; wait.GetResume() {
 			woken = true
 		} else if given {
@@ -122,6 +133,8 @@ func (l *lease) start(wait *wharfv1.Wait) *wharfv1.Step {
 		step.DueTime = timestamppb.New(l.now.Add(wait.Timeout.AsDuration()))
 	}
 	switch target := wait.Target.(type) {
+	case *wharfv1.Wait_Resume:
+		step.Type = wharfv1.Step_RUN
 	case *wharfv1.Wait_Sleep:
 		step.Type, step.DueTime = wharfv1.Step_SLEEP, timestamppb.New(l.now.Add(target.Sleep.AsDuration()))
 	case *wharfv1.Wait_SleepUntil:
@@ -132,7 +145,9 @@ func (l *lease) start(wait *wharfv1.Wait) *wharfv1.Step {
 		step.Type, step.Signal = wharfv1.Step_RECEIVE, target.Message
 	case *wharfv1.Wait_Child:
 		step.Type, step.Child = wharfv1.Step_CALL, &wharfv1.PackageRef{Queue: target.Child.Queue, Id: target.Child.Id}
-		l.children = append(l.children, target.Child)
+		if !l.cancelling() {
+			l.children = append(l.children, target.Child)
+		}
 	}
 	return l.add(step)
 }

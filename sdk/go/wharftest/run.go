@@ -2,6 +2,7 @@ package wharftest
 
 import (
 	"cmp"
+	"maps"
 	"strings"
 	"testing"
 	"time"
@@ -35,6 +36,8 @@ type Job struct {
 	Steps map[string]any
 	// Waits has the values of signals, messages and children, by the name of their step. An error fails a child.
 	Waits map[string]any
+	// CancelDuring names the step or wait during which the job is cancelled gracefully. The test fails if it is never reached.
+	CancelDuring string
 }
 
 // An Outcome is what a handler has done.
@@ -42,8 +45,8 @@ type Outcome struct {
 	// Completed means that the handler has returned nil, with Result.
 	Completed bool
 	Result    wharf.Raw
-	// RollbackCause is set if the handler has returned [wharf.RollBack]. Undone names the undos that have then succeeded,
-	// in order. RolledBack means that all have, so the job would be CANCELLED.
+	// RollbackCause is set if the handler has returned [wharf.RollBack], or a cancellation has started a rollback. Undone
+	// names the undos that have then succeeded, in order. RolledBack means that all have, so the job would be CANCELLED.
 	RollbackCause string
 	Undone        []string
 	RolledBack    bool
@@ -75,8 +78,13 @@ func Run(t testing.TB, worker *wharf.Worker, job Job) Outcome {
 	for range maxSuspensions {
 		end := attempt.Invoke(t.Context(), worker, []attempt.Job{l.deliver()})[0]
 		if end.RollBack != nil {
+			l.mu.Lock()
 			l.startRollback(end.RollBack.Cause)
+			l.mu.Unlock()
 		} else if !l.wake(end.Suspend.GetWaits()) {
+			if end.Fail == nil {
+				l.checkCancellation()
+			}
 			return l.finish(end)
 		}
 	}
@@ -120,8 +128,12 @@ func newLease(t testing.TB, job Job) *lease {
 		p.Inputs = append(p.Inputs, &wharfv1.Input{Completed: true, Result: content.Payload, ResultContentType: content.ContentType})
 	}
 	number := uint32(max(job.Attempt, 1))
-	l := &lease{t: t, waits: job.Waits, now: time.Now()}
+	l := &lease{t: t, waits: job.Waits, now: time.Now(), cancellation: cancellation{during: job.CancelDuring}}
 	l.next = &wharfv1.Delivery{Package: p, Attempt: number, Redeliveries: number - 1, Checkpoint: job.Checkpoint}
+	if _, given := job.Steps[job.CancelDuring]; given {
+		l.unreached = maps.Clone(job.Steps)
+		return l
+	}
 	for name, value := range job.Steps {
 		l.complete(l.add(&wharfv1.Step{Name: name, Type: wharfv1.Step_RUN}), value)
 	}
@@ -133,6 +145,10 @@ func (l *lease) deliver() attempt.Job {
 	defer l.mu.Unlock()
 	delivery := proto.CloneOf(l.next)
 	l.next.Redeliveries++
+	if l.cancelling() {
+		delivery.Steps = append(delivery.Steps, &wharfv1.Step{Type: wharfv1.Step_CANCELLATION, Status: wharfv1.Step_PENDING})
+	}
+	delivery.Steps = append(delivery.Steps, l.heldBack()...)
 	delivery.Fence = uint64(l.next.Redeliveries)
 	return attempt.Job{Delivery: delivery, Lease: l}
 }
@@ -158,6 +174,9 @@ func (l *lease) finish(end attempt.Outcome) Outcome {
 		o.Waiting = append(o.Waiting, wait.Name)
 	}
 	for _, step := range l.next.Steps {
+		if step.Type == wharfv1.Step_CANCELLATION {
+			continue
+		}
 		if step.Status == wharfv1.Step_COMPLETED && step.Undo {
 			o.Undone = append(o.Undone, step.Name)
 		} else if step.Status == wharfv1.Step_COMPLETED {

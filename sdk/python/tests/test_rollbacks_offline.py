@@ -4,6 +4,7 @@ import asyncio
 import gc
 import sys
 from contextlib import suppress
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -348,3 +349,46 @@ def test_code_that_needs_the_original_of_a_handled_error_fails_its_test(reraises
     assert run("status_code") == (error if reraises else {"refund": "422"})
     with pytest.raises(AttributeError):
         run("text")
+
+
+@ORDERS
+@pytest.mark.parametrize(("during", "undone"), [("charge", ["refund"]), ("reserve", ["release", "refund"])])
+def test_a_cancellation_during_a_step_whose_result_is_given(handler, during, undone):
+    outcome = run_handler(handler, steps={"charge": "given", "reserve": 1}, cancel_during=during)
+    assert (outcome.steps["charge"], outcome.undone, outcome.children) == ("given", undone, [])
+
+
+def test_the_given_results_of_undos_and_clean_up_steps_apply_after_a_cancellation():
+    def handler(package, has_undo):
+        if has_undo:
+            package.undo("refund", pytest.fail)
+        package.step("charge", pytest.fail)
+        with suppress(wharf.Cancelled):
+            package.step("ship", pytest.fail)
+        package.step("tidy", pytest.fail)
+
+    given = {"charge": 1, "ship": 2, "refund": 3, "tidy": 4}
+    for has_undo, steps in [(True, {"charge": 1, "refund": 3}), (False, {"charge": 1, "tidy": 4})]:
+        assert run_handler(partial(handler, has_undo=has_undo), steps=given, cancel_during="charge").steps == steps
+
+
+def test_a_cancellation_overtakes_the_signal_that_it_names():
+    with pytest.raises(wharf.Cancelled):
+        run_handler(lambda package: package.wait_signal("go"), signals={"go": 1}, cancel_during="go")
+
+
+@ORDERS
+@pytest.mark.parametrize("calls", [{}, {"ship": 1}, {"ship": OSError()}], ids=["waits", "completes", "rolls back"])
+def test_a_cancellation_that_never_arrives_is_rejected(handler, calls):
+    with pytest.raises(wharf.UsageError, match=r"'chrage'.*never reached.*'charge'"):
+        run_handler(handler, calls=calls, cancel_during="chrage")
+
+
+def test_undos_do_not_count_as_steps():
+    def handler(package):
+        for number in range(2100):
+            package.undo(f"release/{number}", int)
+        package.step("check", int)
+        raise wharf.RollBack
+
+    assert len(run_handler(handler).undone) == 2100

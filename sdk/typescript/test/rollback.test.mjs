@@ -170,3 +170,40 @@ test("invoke replays the handler after a handled failure", async () => {
   await assert.rejects(invoke(handler()), /no rooms/);
   assert.equal((await invoke(handler({ errors: [SoldOut] }))).result, "sorry");
 });
+
+test("invoke cancels during a function, a given step or a wait whose signal is given", async () => {
+  const handler = async (pkg) => {
+    for (const name of ["a", "b"]) await book(pkg, name);
+    await pkg.waitSignal("go");
+    await book(pkg, "c");
+  };
+  for (const steps of [{}, { a: 1, b: 2, c: 3 }]) {
+    const run = (cancelAt) => undone(handler, { steps, signals: { go: 1 }, cancelAt });
+    assert.deepEqual([await run("a"), await run("b")], [["una"], ["unb", "una"]]);
+  }
+  assert.deepEqual(await undone(handler, { signals: { go: 1 }, cancelAt: "go" }), ["unb", "una"]);
+});
+
+test("without an undo, a cancellation during a function interrupts the next step", async () => {
+  const handler = async (pkg) => {
+    await pkg.step("a", ignore);
+    return pkg.step("b", assert.fail).catch((error) => pkg.step("tidy", () => error.name));
+  };
+  assert.equal((await invoke(handler, { cancelAt: "a" })).result, "Cancelled");
+  assert.equal((await invoke(handler, { cancelAt: "a", steps: { a: 1, b: 2, tidy: 3 } })).result, 3);
+});
+
+test("invoke rejects a cancellation that never arrives", async () => {
+  for (const end of [ignore, giveUp, (pkg) => pkg.snooze(1)]) {
+    const handler = (pkg) => book(pkg, "charge").then(() => end(pkg));
+    await assert.rejects(invoke(handler, { cancelAt: "chrage" }), /`chrage`, which was never reached.*`charge`/);
+  }
+});
+
+test("undos do not count as steps", async () => {
+  const handler = (pkg) => {
+    for (let n = 0; n < 2100; n++) pkg.undo(`release/${n}`, ignore);
+    return pkg.step("check", ignore).then(giveUp);
+  };
+  assert.equal((await undone(handler)).length, 2100);
+});

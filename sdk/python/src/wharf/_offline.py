@@ -48,7 +48,7 @@ class AttemptOptions(PackageOptions, total=False):
     messages: Sequence[tuple[str, object]]
     """The names and values in the mailbox, oldest first. A further `receive` times out, if it has a timeout."""
     cancel_during: str
-    """A graceful cancellation arrives while this step runs or waits."""
+    """A graceful cancellation arrives while this step runs or waits. If it is never reached, that is an error."""
 
 
 @dataclass(frozen=True)
@@ -217,6 +217,7 @@ class _Attempt:
         elif isinstance(end, Exception):
             raise end
         else:
+            self._steps.check_cancellation()
             self.outcome = end
 
     def _redeliver(self) -> None:

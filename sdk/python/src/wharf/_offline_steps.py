@@ -11,6 +11,7 @@ from ._api.messages import new_id
 from ._worker import step_errors
 from ._worker.exceptions import CANCEL_REQUESTED, ChildTimeout, PermanentFailure
 from ._worker.steps.waits import MAX_STEPS
+from .errors import UsageError
 from .proto import Step
 
 _TYPES = {"signal": Step.WAIT, "message": Step.RECEIVE, "child": Step.CALL, "resume": Step.RUN}
@@ -35,29 +36,50 @@ class OfflineSteps:
         self._before_compensation: set[str] | None = None
         """While the handler may be compensating a failure, the names of the steps that it had before."""
         self._steps = {name: _given(name, Step.RUN, value) for name, value in steps.items()}
-        self._signals = [_given(name, Step.SIGNAL, value) for name, value in signals.items()]
+        self._signals = [_given(name, Step.SIGNAL, value) for name, value in signals.items() if name != cancel_during]
+        self._late_signals = [_given(name, Step.SIGNAL, signals[name]) for name in signals.keys() & {cancel_during}]
+        """The signal that the cancellation overtakes."""
+        completed = {name: step for name, step in self._steps.items() if step.status == Step.COMPLETED}
+        self._unreached = completed if cancel_during in completed else {}
+        """The given results, if the cancellation arrives during one. Each appears as a backoff until it is reached."""
+        for name in self._unreached:
+            del self._steps[name]
+        self._has_cancelled = False
         self._messages = [_given(name, Step.MESSAGE, value) for name, value in messages]
         self._calls, self._cancel_during = calls, cancel_during
         self._running_children: set[str] = set()
+        self._undos: set[str] = set()
         self._cancellation: Step | None = None
         self._now = time.time_ns()
 
     @property
     def cancelling(self) -> bool:
-        return self._cancel_requested and (self._before_compensation is None or self._has_undos())
+        return self._cancel_requested and (self._before_compensation is None or bool(self._undos))
 
     def start_rollback(self, cause: str) -> None:
-        cause = cause or ("cancelled gracefully" if self._cancel_during in self._steps else "")
+        cause = cause or ("cancelled gracefully" if self._has_cancelled else "")
         self.rollback = Step(type=Step.ROLLBACK, status=Step.PENDING, error=cause)
-        self._cancel_requested, self._cancel_during = False, None
+        self._cancel_requested = False
         self._running_children.clear()
 
     def entries(self) -> list[Step]:
         steps = [
             Step(name=step.name, type=step.type, status=Step.PENDING) if self._is_withheld(step) else step
             for step in self._steps.values()
+            if step.name not in self._unreached
         ]
-        return [*self._signals, *self._messages, *steps, *filter(None, [self._cancellation, self.rollback])]
+        for name in self._unreached:
+            steps.append(Step(name=name, type=Step.RUN, status=Step.PENDING, due_time={}, undo=name in self._undos))
+        cancellation = Step(type=Step.CANCELLATION, status=Step.PENDING) if self.cancelling else self._cancellation
+        return [*self._signals, *self._messages, *steps, *filter(None, [cancellation, self.rollback])]
+
+    def check_cancellation(self) -> None:
+        """Call it when the handler has ended. A test must not pass because its cancellation never came."""
+        if self._cancel_during is not None and not self._has_cancelled:
+            names = ", ".join(map(repr, self._steps)) or "none"
+            raise UsageError(
+                f"cancel_during names {self._cancel_during!r}, which was never reached; the steps are {names}"
+            )
 
     def values(self) -> dict[str, Any]:
         completed = [step for step in self._steps.values() if step.status == Step.COMPLETED and step.type != Step.WAIT]
@@ -66,6 +88,7 @@ class OfflineSteps:
     def record(self, record: proto.StepRecord) -> None:
         name, observation = record.name, record.observation
         if observation.undo:
+            self._undos.add(name)
             (self._steps.get(name) or self._add(Step(name=name, type=Step.RUN, status=Step.PENDING))).undo = True
             return
         if record.status:
@@ -96,6 +119,10 @@ class OfflineSteps:
 
     def suspend(self, waits: Sequence[proto.Wait]) -> list[str]:
         """Returns nothing once the package wakes, or else the names of the waits that cannot finish."""
+        if not self.cancelling and (reached := [wait.name for wait in waits if wait.name in self._unreached]):
+            for name in reached:
+                self._complete_given(name)
+            return []
         steps = [self._steps.get(wait.name) or self._start(wait) for wait in waits]
         working = {step.name for step in steps if step.type in (Step.RUN, Step.CALL)}
         if self._before_compensation is not None and working <= self._before_compensation:
@@ -103,12 +130,13 @@ class OfflineSteps:
         if interrupts := self.cancelling:
             self._cancel_requested = False
             self._finish_siblings(waits)
-            if self._has_undos():
+            if self._undos:
                 self.start_rollback("")
                 return []
             self._cancellation = Step(type=Step.CANCELLATION, status=Step.COMPLETED)
         for step in filter(_is_pending, steps):
             if interrupts:
+                self._unreached.pop(step.name, None)
                 self._finish(step, Step(status=Step.FAILED, error_code=CANCEL_REQUESTED))
             elif step.type == Step.CALL and step.name in self._calls:
                 self._finish(step, _child_outcome(step.name, self._calls[step.name]))
@@ -121,8 +149,10 @@ class OfflineSteps:
                     self._expire(step)
         return []
 
-    def _has_undos(self) -> bool:
-        return any(step.undo for step in self._steps.values())
+    def _complete_given(self, name: str) -> None:
+        step = self._unreached.pop(name)
+        step.undo = name in self._undos
+        self._add(step).finish_time.FromNanoseconds(self._now)
 
     def _finish_siblings(self, waits: Sequence[proto.Wait]) -> None:
         """If a cancellation arrives during a child of `call_all`, the earlier ones have their given results by then."""
@@ -133,9 +163,11 @@ class OfflineSteps:
 
     def _add(self, step: Step) -> Step:
         """The limit also ends a handler that sleeps in an endless loop."""
-        self._cancel_requested |= step.name == self._cancel_during and step.name not in self._steps
+        if step.name == self._cancel_during and not self._has_cancelled:
+            self._has_cancelled, self._cancel_requested = True, self.rollback is None
+            self._signals += self._late_signals
         self._steps[step.name] = step
-        if len(self._steps) + len(self._signals) > MAX_STEPS:
+        if len(self._steps) - len(self._undos) + len(self._signals) > MAX_STEPS:
             raise PermanentFailure(f"step {step.name!r} exceeds the limit of {MAX_STEPS:,} steps", code="STEP_LIMIT")
         return step
 

@@ -21,7 +21,7 @@ export interface LocalStepOptions {
   calls?: Readonly<Record<string, unknown>>;
   /** Values of the unread messages, by name and oldest first. A further `receive` times out. */
   messages?: Readonly<Record<string, readonly unknown[]>>;
-  /** Cancels the package gracefully once it is suspended for this step. Its undos then run. */
+  /** Cancels the package gracefully while this step runs or waits. If it is never reached, that is an error. */
   cancelAt?: string;
 }
 
@@ -33,7 +33,12 @@ type Fields = Partial<Omit<proto.Step, "value">> & { name: string; value?: Uint8
 export class LocalSteps {
   readonly all: proto.Step[] = [];
   readonly #calls: Map<string, unknown>;
-  #cancelAt: string | undefined;
+  readonly #cancelAt: string | undefined;
+  /** The given results, if the cancellation arrives during one. Each appears as a backoff until it is reached. */
+  readonly #unreached = new Map<string, Fields>();
+  /** The signal that the cancellation overtakes. */
+  #lateSignal: Fields | undefined;
+  #hasCancelled = false;
   #cancelRequested = false;
   /** While the handler may be compensating a failure, the names of the steps that it had before. */
   #beforeCompensation: Set<string> | undefined;
@@ -45,15 +50,43 @@ export class LocalSteps {
   ) {
     this.#calls = new Map(Object.entries(calls));
     this.#cancelAt = cancelAt;
-    for (const [name, value] of Object.entries(signals)) this.#finish({ type: "SIGNAL", name, ...encodeValue(value) });
+    for (const [name, value] of Object.entries(signals)) {
+      const signal = { type: "SIGNAL" as const, name, ...encodeValue(value) };
+      if (name === cancelAt) this.#lateSignal = signal;
+      else this.#finish(signal);
+    }
     for (const [name, values] of Object.entries(messages)) {
       for (const value of array(values, `messages.${name}`))
         this.#put({ type: "MESSAGE", name, ...encodeValue(value) });
     }
+    const holdsBack = Object.entries(steps).some(([name, value]) => name === cancelAt && !(value instanceof Error));
     for (const [name, value] of Object.entries(steps)) {
       const fields = value instanceof Error ? errorRecord(name, "FAILED", value) : { name, ...encodeValue(value) };
-      this.#finish({ type: "RUN", ...fields });
+      if (holdsBack && !(value instanceof Error)) this.#unreached.set(name, fields);
+      else this.#finish({ type: "RUN", ...fields });
     }
+  }
+
+  /** True if the handler must start no more functions. */
+  get cancelling(): boolean {
+    return this.#cancelRequested && (!this.#beforeCompensation || this.#hasUndos);
+  }
+
+  /** What a delivery carries. */
+  entries(): proto.Step[] {
+    const entries = this.all.filter((entry) => !(isStep(entry) && this.#unreached.has(entry.name)));
+    for (const name of this.#unreached.keys()) {
+      entries.push({ ...this.#blank(), type: "RUN", name, undo: !!this.#find(name)?.undo, dueTime: this.#after(0) });
+    }
+    return this.cancelling ? [...entries, { ...this.#blank(), type: "CANCELLATION" }] : entries;
+  }
+
+  /** Call this when the handler has ended. A test must not pass because its cancellation never came. */
+  checkCancellation(): void {
+    if (this.#cancelAt === undefined || this.#hasCancelled) return;
+    const names = this.all.filter(isStep).map(({ name }) => `\`${name}\``);
+    const known = `the steps are ${names.join(", ") || "none"}`;
+    throw clientError(`cancelAt names \`${this.#cancelAt}\`, which was never reached; ${known}`);
   }
 
   record({ observation, backoff, order = 0, attempts = 0, wonRaces: marks = 0, ...fields }: StepRecord): void {
@@ -73,6 +106,7 @@ export class LocalSteps {
       const wonRaces = (step.wonRaces | marks) >>> 0;
       this.#put({ name, order: step.order || order, handled: step.handled || !!observation.handled, wonRaces });
     }
+    if (!observation?.undo) this.#reach(name);
     const { type, status, handled } = this.#find(name)!;
     if (handled || (type === "RUN" && status === "FAILED")) {
       this.#beforeCompensation ??= new Set(this.all.filter(isStep).map((step) => step.name));
@@ -81,13 +115,19 @@ export class LocalSteps {
 
   /** Resolves when the package would wake. Children take no time. */
   async suspend(waits: readonly proto.WaitInit[]): Promise<void> {
+    const given = this.cancelling ? [] : waits.flatMap(({ name }) => this.#unreached.get(name!) ?? []);
+    for (const fields of given) {
+      this.#unreached.delete(fields.name);
+      this.#finish({ type: "RUN", ...fields });
+      this.#reach(fields.name);
+    }
+    if (given.length > 0) return;
     const steps = waits.map((wait) => this.#find(wait.name!) ?? this.#start(wait));
-    const isCancelled = this.#cancelRequested || steps.some(({ name }) => name === this.#cancelAt);
-    if (isCancelled && !this.rollback && this.all.some(({ undo }) => undo)) return this.rollBack("");
+    for (const { name } of steps) this.#reach(name);
+    if (this.#cancelRequested && this.#hasUndos) return this.rollBack("");
     const working = steps.filter(({ type }) => type === "RUN" || type === "CALL");
     if (working.every(({ name }) => this.#beforeCompensation?.has(name))) this.#beforeCompensation = undefined;
-    this.#cancelRequested = isCancelled && !this.rollback;
-    if (this.#cancelRequested && !this.#beforeCompensation) return this.#cancel(steps);
+    if (this.cancelling) return this.#cancel(steps);
     const calls = waits.filter(({ child }) => child);
     for (const { name, child } of calls) await this.#call(name!, decode(proto.readNewPackage, child as Uint8Array));
     if (calls.length > 0) return;
@@ -104,16 +144,27 @@ export class LocalSteps {
   /** Without a cause, it was started by the cancellation. */
   rollBack(cause: string): void {
     const cancelled = { error: "the package was cancelled", errorCode: CANCEL_REQUESTED };
-    const isCancelled = this.#cancelAt !== undefined || this.all.some(({ type }) => type === "CANCELLATION");
-    this.#put({ type: "ROLLBACK", name: "", ...(!cause && isCancelled ? cancelled : { error: cause }) });
+    this.#cancelRequested = false;
+    this.#put({ type: "ROLLBACK", name: "", ...(!cause && this.#hasCancelled ? cancelled : { error: cause }) });
   }
 
   get rollback(): proto.Step | undefined {
     return this.all.find(({ type }) => type === "ROLLBACK");
   }
 
-  #start({ name = "", sleep, sleepUntil, signal, message, child, timeout }: proto.WaitInit): proto.Step {
-    const type = child ? "CALL" : signal ? "WAIT" : message ? "RECEIVE" : "SLEEP";
+  get #hasUndos(): boolean {
+    return this.all.some(({ undo }) => undo);
+  }
+
+  #reach(name: string): void {
+    if (name !== this.#cancelAt || this.#hasCancelled) return;
+    this.#hasCancelled = true;
+    this.#cancelRequested = !this.rollback;
+    if (this.#lateSignal) this.#finish(this.#lateSignal);
+  }
+
+  #start({ name = "", sleep, sleepUntil, signal, message, child, resume, timeout }: proto.WaitInit): proto.Step {
+    const type = child ? "CALL" : signal ? "WAIT" : message ? "RECEIVE" : resume ? "RUN" : "SLEEP";
     const dueTime = sleepUntil ?? this.#after(sleep ?? timeout);
     return this.#put({ type, name, signal: signal ?? message ?? "", dueTime });
   }
@@ -125,10 +176,12 @@ export class LocalSteps {
   }
 
   #cancel(steps: proto.Step[]): void {
-    this.#cancelAt = undefined;
     this.#cancelRequested = false;
     this.#finish({ type: "CANCELLATION", name: "" });
-    for (const { name } of steps) this.#finish({ name, status: "FAILED", errorCode: CANCEL_REQUESTED });
+    for (const { name } of steps) {
+      this.#unreached.delete(name);
+      this.#finish({ name, status: "FAILED", errorCode: CANCEL_REQUESTED });
+    }
   }
 
   async #call(name: string, sent: proto.NewPackage): Promise<void> {
@@ -150,6 +203,10 @@ export class LocalSteps {
     return this.all.find((entry) => entry.name === name && isStep(entry));
   }
 
+  #blank(): proto.Step {
+    return { ...decode(proto.readStep, EMPTY), status: "PENDING", createTime: this.#after(0) };
+  }
+
   #finish(fields: Fields): void {
     this.#put({ status: "COMPLETED", finishTime: this.#after(0), ...fields });
   }
@@ -157,10 +214,11 @@ export class LocalSteps {
   /** Adds an entry, or replaces a step with a changed copy, because a running delivery has the original. */
   #put({ value, ...fields }: Fields): proto.Step {
     const old = isStep({ type: "RUN", ...fields }) ? this.#find(fields.name) : undefined;
-    const base: proto.Step = old ?? { ...decode(proto.readStep, EMPTY), status: "PENDING", createTime: this.#after(0) };
+    const base: proto.Step = old ?? this.#blank();
     const step = { ...base, ...fields, value: toBytes(value ?? base.value) };
     this.all[old ? this.all.indexOf(old) : this.all.length] = step;
-    const counted = this.all.filter(({ type }) => type !== "MESSAGE");
+    if (step.undo) return step;
+    const counted = this.all.filter(({ type, undo }) => type !== "MESSAGE" && !undo);
     const bytes = counted.reduce((sum, { name, value }) => sum + name.length + value.length, 0);
     if (counted.length > MAX_STEPS || bytes > MAX_STEP_BYTES) {
       const message = `a package holds at most ${MAX_STEPS} steps with ${MAX_STEP_BYTES} bytes`;

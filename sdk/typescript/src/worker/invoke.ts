@@ -106,6 +106,7 @@ async function complete(run: Run): Promise<Invocation> {
     run.needsReplay = false;
     outcome = await deliver(run, redeliveries);
   }
+  run.steps.checkCancellation();
   const sent = { checkpoints: run.checkpoints, progress: run.progress, steps: run.steps.all.map((one) => toStep(one)) };
   if (outcome.kind === "suspend" && outcome.continuation) {
     const { payload = EMPTY, contentType = "" } = outcome.continuation;
@@ -138,7 +139,7 @@ function deliver(run: Run, redeliveries: number): Promise<Extract<Settlement, { 
     attempt: number,
     checkpoint: checkpoints.at(-1) ?? toBytes(encodeContent(checkpoint).data),
     redeliveries: number - 1 + redeliveries,
-    steps: [...steps.all],
+    steps: steps.entries(),
   };
   return new Promise((resolve, reject) => {
     const abort = (): void => attempt.abort(signal?.reason as Error, { kind: "release" });
@@ -156,7 +157,7 @@ function deliver(run: Run, redeliveries: number): Promise<Extract<Settlement, { 
         new Promise((resolve) => {
           for (const record of records) steps.record(record);
           run.needsReplay ||= records.some(({ status }) => status === "FAILED");
-          resolve({ cancelling: false, replay: run.needsReplay });
+          resolve({ cancelling: steps.cancelling, replay: run.needsReplay });
         }),
       progress: (_, report) => run.progress.push(report),
       settle(_, settlement) {
