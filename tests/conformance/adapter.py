@@ -19,6 +19,7 @@ BUILT_IN = {
     "rust": [ADAPTERS.parents[2] / "target/debug/examples/conformance-adapter"],
     "python": [sys.executable, ADAPTERS / "python_sdk.py"],
     "python-asyncio": [sys.executable, ADAPTERS / "python_sdk.py", "asyncio"],
+    "python-uvloop": [sys.executable, ADAPTERS / "python_sdk.py", "uvloop"],
     "typescript": ["node", ADAPTERS / "typescript_sdk.mjs"],
     "go": ["env", "GORACE=halt_on_error=1", ADAPTERS.parents[2] / "target/go-sdk/conformance"],
     "java": [ADAPTERS.parents[2] / "sdk/java/tools/conformance", "Adapter"],

@@ -13,13 +13,14 @@ from proxy import Proxy
 QUICK_SEEDS, FULL_SEEDS = (0, 1, 8), range(90)  # Program 8 has a failure that TypeScript withholds.
 CORE_MODULES = ("test_core", "test_core_mutants")
 # Celery's pools differ only in when they start a task, and Python's adapters only in how they run programs.
-ONLY_IN = {"celery-threads": "test_leases", "python-asyncio": "test_steps"}
+ONLY_IN = {"celery-threads": "test_leases", "python-asyncio": "test_steps", "python-uvloop": "test_steps"}
 # CI runs Java's scenarios in that SDK's own stages.
 ONLY_IF_NAMED = ("java",)
 # Without --full, Celery skips the scenarios that test only the connection, which it shares with the Python SDK.
 ONLY_IF_FULL = {
     "celery": ("test_addresses", "test_credentials", "test_handshakes", "test_jwts"),
     "celery-threads": ("test_leases",),
+    "python-uvloop": ("test_steps",),
 }
 
 

@@ -8,7 +8,7 @@ from python_programs import finish, handle_async, handle_blocking
 
 import wharf
 
-is_async = "asyncio" in sys.argv
+is_async = "asyncio" in sys.argv or "uvloop" in sys.argv
 settings = connect(unsupported=[] if is_async else ["gather", "race"])
 timeout = settings.pop("timeout")
 client = wharf.Client(**settings, timeout=timeout)
@@ -75,7 +75,12 @@ def work_batches(queue, count):
 def interpret(queue, concurrency):
     worker = wharf.Worker(**settings, concurrency=concurrency)
     worker.handler(queue)(handle_async if is_async else handle_blocking)
-    worker.run()
+    if "uvloop" in sys.argv:
+        import uvloop
+
+        uvloop.run(worker.run_async(handle_signals=False))
+    else:
+        worker.run()
 
 
 serve(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import platform
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -12,12 +13,14 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from ..._clock import monotonic
+from ...errors import UsageError
 from ..exceptions import Cancelled, Suspended
 from ..reply import Reply
-from . import conclusion, idle
+from . import conclusion, idle, internals
 from .calls import Call, Failure, inside
 from .functions import FunctionCall
-from .joins import Joins, Node, blocker_of, is_awaited
+from .internals import Node, blocker_of, callbacks_of
+from .joins import Joins
 from .races import Branch, Race
 from .run import Run
 from .undos import Undo
@@ -90,6 +93,10 @@ class AsyncDriver:
     def __init__(self, run: Run) -> None:
         root = run.delivery._root
         assert isinstance(root, asyncio.Future)
+        if hidden := internals.problem(asyncio.current_task() or root):
+            problem = f"durable steps do not work in an async handler on Python {platform.python_version()}"
+            advice = "upgrade the SDK, or use an earlier Python or a blocking handler"
+            raise run.halt(UsageError(f"{problem}, because its asyncio hides {hidden}; {advice}"))
         self.run = run
         self._root: Node = root
         self._monitor = idle.monitor_of(root.get_loop())
@@ -207,7 +214,7 @@ class AsyncDriver:
             if not call.is_repeat and (run.failures or task is not self._root):
                 self._new.append((call, [*_caught.get(), *run.being_caught()]))
         # A task that is not awaited may have started eagerly, inside another that is still running.
-        is_alone = len(run.scheduler.blocked) == 1 and (task is self._root or (call.startable and is_awaited(task)))
+        is_alone = len(run.scheduler.blocked) == 1 and (task is self._root or (call.startable and callbacks_of(task)))
         if is_alone and self._monitor.others_are_blocked(id(run.delivery)):
             self._on_blocked()  # Sequential code needs no turn of the loop per step.
         else:

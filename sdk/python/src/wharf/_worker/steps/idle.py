@@ -13,6 +13,8 @@ from contextlib import suppress
 from contextvars import Context, ContextVar
 from weakref import WeakValueDictionary
 
+from .internals import blocker_of, callbacks_of, ready_queue
+
 MAX_TURNS = 1000
 """A task that polls with `sleep(0)` is never blocked, and must not stop the others."""
 BLIND_TURNS = 32
@@ -34,8 +36,7 @@ def blocked_tasks(handler: int) -> list[asyncio.Task[object]]:
     """A handler's tasks, apart from the current one. The future that a task awaits has the task's context."""
 
     def is_own(task: asyncio.Task[object]) -> bool:
-        callbacks = getattr(getattr(task, "_fut_waiter", None), "_callbacks", None) or ()
-        return any(context.get(owner) == handler for _, context in callbacks)
+        return any(context.get(owner) == handler for _, context in callbacks_of(blocker_of(task)))
 
     return list(filter(is_own, asyncio.all_tasks()))
 
@@ -45,7 +46,7 @@ class Monitor:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
-        self._ready = getattr(loop, "_ready", None)
+        self._ready = ready_queue(loop)
         self._watchers: dict[int, tuple[Callable[[], None], int]] = {}
         self._posted: deque[tuple[Callable[..., None], tuple[object, ...]]] = deque()
         self._scheduled = False

@@ -3,23 +3,15 @@
 A failure is held by the task in which it was raised. When a holder finishes, the failure passes to whatever awaited it:
 another task, or a join such as `gather`. A call handles the failures that its branch holds. If the trail is lost, any
 call does, because a step must never run again after its compensation.
-
-asyncio has no public way to see what awaits a future on all supported versions, so this reads its callbacks.
 """
 
 from __future__ import annotations
 
 import asyncio
-import inspect
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
-from functools import partial
-from typing import Any
+from collections.abc import Callable, Iterable, Sequence
 
 from .calls import Failure
-
-Node = asyncio.Future[Any]
-"""A task or a join."""
+from .internals import Node, blocker_of, children_of, is_unread, waiters_of
 
 
 class Joins:
@@ -71,7 +63,7 @@ class Joins:
         while todo:
             if (node := todo.pop()) not in found and not node.done():
                 found.add(node)
-                self._waiters[node] = waiters = _waiters_of(node)
+                self._waiters[node] = waiters = waiters_of(node)
                 todo += waiters
                 if waiters:
                     self._awaited.add(node)
@@ -81,7 +73,7 @@ class Joins:
         for holder in holders:
             if not holder.done():
                 self._held.setdefault(holder, []).extend(failures)
-            elif _is_unread(holder):
+            elif is_unread(holder):
                 self._unread.setdefault(holder, []).extend(failures)
             else:
                 self._lost += failures
@@ -89,9 +81,9 @@ class Joins:
     def _pass_on_read(self) -> list[Failure]:
         """A finished task that has been read meanwhile was read by the branch that ran last, or by its `gather`."""
         caught = []
-        for task in [each for each in self._unread if not _is_unread(each)]:
+        for task in [each for each in self._unread if not is_unread(each)]:
             failures, readers = self._unread.pop(task), self._reach(self._resumed, _is_done)
-            joins = [join for join in map(blocker_of, readers) if task in getattr(join, "_children", ())]
+            joins = [join for join in map(blocker_of, readers) if task in children_of(join)]
             self._pass_on(failures, joins or readers)
             if not joins:
                 caught += failures
@@ -120,43 +112,5 @@ class Joins:
         return ends
 
 
-def blocker_of(task: Node) -> Any:
-    """The future that a task is awaiting, or None."""
-    return getattr(task, "_fut_waiter", None)
-
-
-def is_awaited(node: Node) -> bool:
-    return bool(getattr(node, "_callbacks", None))
-
-
 def _is_done(node: Node) -> bool:
     return node.done()
-
-
-def _is_unread(node: Node) -> bool:
-    return bool(getattr(node, "_log_traceback", False))
-
-
-def _waiters_of(node: Node) -> list[Node]:
-    found: list[Node] = []
-    for callback, _context in getattr(node, "_callbacks", None) or ():
-        for target in _targets(callback):
-            if isinstance(target, asyncio.Queue):  # as_completed
-                found += getattr(target, "_getters", ())
-            elif isinstance(target, asyncio.Future):
-                found.append(target)
-    return [each for each in found if each is not node and not each.done()]
-
-
-def _targets(callback: object) -> Iterator[object]:
-    """The objects that a callback can complete."""
-    if isinstance(callback, partial):  # wait_for
-        yield from callback.args
-    elif inspect.isfunction(callback):  # gather, wait and shield
-        for cell in callback.__closure__ or ():
-            with suppress(ValueError):
-                yield cell.cell_contents
-    elif isinstance(receiver := getattr(callback, "__self__", None), (asyncio.Future, asyncio.Queue)):  # await
-        yield receiver
-    elif type(receiver).__module__.startswith("asyncio."):  # TaskGroup
-        yield from getattr(receiver, "__dict__", {}).values()
