@@ -10,6 +10,7 @@ from . import _encoding, proto
 from ._api.messages import new_id
 from ._worker import step_errors
 from ._worker.exceptions import CANCEL_REQUESTED, ChildTimeout, PermanentFailure
+from ._worker.steps.functions import encode_annotated
 from ._worker.steps.waits import MAX_STEPS
 from .errors import UsageError
 from .proto import Step
@@ -218,7 +219,14 @@ def _is_pending(step: Step) -> bool:
 def _given(name: str, type: int, outcome: object) -> Step:
     if isinstance(outcome, Exception):
         return _to_step(step_errors.record(name, Step.FAILED, outcome), type)
-    value, content_type = _encoding.encode(outcome)
+    try:
+        value, content_type = _encoding.encode(outcome)
+    except TypeError:
+        if type != Step.RUN:
+            raise
+        from ._tasks.codec import codec_for  # Programs without tasks do not load msgspec.
+
+        value, content_type = encode_annotated(codec_for(outcome.__class__).dump_result(outcome))
     return Step(name=name, type=type, status=Step.COMPLETED, value=value, content_type=content_type)
 
 

@@ -28,6 +28,7 @@ from ..types import NewPackage, PackageOptions
 from . import attempts, defaults, unknown, zones
 from .current import running
 from .options import Definition, check_options, override, scope_unique_key
+from .step_results import AnnotatedResult
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -238,7 +239,7 @@ class Task(BaseTask[P, R]):
         if not attempts.apply_limit(delivery, self._options):
             raise attempts.exhausted(self.app.client, delivery)
         args, kwargs = self._load_arguments(delivery)
-        delivery._retry = self._definition.retry
+        delivery._retry, delivery._result_codec = self._definition.retry, AnnotatedResult
         token = running.set(delivery)
         try:
             value = self._function(*args, **kwargs)
@@ -263,7 +264,7 @@ class AsyncTask(BaseTask[P, R]):
         if not attempts.apply_limit(delivery, self._options):
             raise await asyncio.to_thread(attempts.exhausted, self.app.client, delivery)
         args, kwargs = self._load_arguments(delivery)
-        delivery._retry = self._definition.retry
+        delivery._retry, delivery._result_codec = self._definition.retry, AnnotatedResult
         token = running.set(delivery)
         try:
             return self._dump_result(await self._function(*args, **kwargs))

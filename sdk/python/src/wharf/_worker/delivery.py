@@ -25,7 +25,7 @@ from .steps import waits
 from .steps.asynchronous import AsyncDriver
 from .steps.blocking import BlockingDriver
 from .steps.calls import Call
-from .steps.functions import FunctionCall, RetryPolicy
+from .steps.functions import FunctionCall, ResultCodec, RetryPolicy
 from .steps.run import Run
 
 if TYPE_CHECKING:
@@ -62,6 +62,7 @@ class BaseDelivery:
         "_on_settlement",
         "_package",
         "_progress",
+        "_result_codec",
         "_retry",
         "_root",
         "_run",
@@ -85,6 +86,7 @@ class BaseDelivery:
         self._on_settlement: Callable[[int], None] | None = None
         self._event: threading.Event | None = None
         self._loop: asyncio.AbstractEventLoop | None = None  # See `Handler.uses_loop`.
+        self._result_codec: Callable[[str, Callable[[], object]], ResultCodec] | None = None  # Set in a typed task.
         self._retry: Retry | None = None
         self._on_retry: Callable[[Retry], None] | None = None
 
@@ -349,8 +351,9 @@ class Delivery(BaseDelivery):
     def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Calls the function and records its result, or returns the result that an earlier run has recorded.
 
-        The result is encoded like a payload and decoded again, so a tuple is a list in every run. After a crash, the
-        function may run again: see `idempotency_key`.
+        The result is encoded like a payload and decoded again, so a tuple is a list in every run. In a typed task, a
+        result that is not JSON is restored from the function's return annotation. After a crash, the function may run
+        again: see `idempotency_key`.
         """
         return self._perform(FunctionCall(self._steps(), name, _bind(function, args, kwargs), None))
 

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ... import _django_db, _encoding, proto
 from .. import step_errors
@@ -18,8 +18,18 @@ if TYPE_CHECKING:
     from .run import Run
 
 MAX_VALUE_BYTES = 2 << 20
+ANNOTATED_JSON = f"{_encoding.JSON}; annotated=true"
+"""The content type of a result that its function's annotation restores. Other readers see JSON."""
 _MAX_DOUBLINGS = 64
 _RUN, _PENDING, _COMPLETED, _FAILED = proto.Step.RUN, proto.Step.PENDING, proto.Step.COMPLETED, proto.Step.FAILED
+
+
+class ResultCodec(Protocol):
+    """How a typed task converts a step's result to JSON values and back."""
+
+    def dump(self, value: object) -> object: ...
+
+    def load(self, plain: object) -> object: ...
 
 
 @dataclass(frozen=True)
@@ -36,6 +46,11 @@ class RetryPolicy:
             return wanted
         doubled = min(self.backoff * 2 ** min(attempts - 1, _MAX_DOUBLINGS), self.max_backoff)
         return timedelta(seconds=min(doubled, MAX_RETRY_DELAY.total_seconds()))
+
+
+def encode_annotated(plain: object) -> tuple[bytes, str]:
+    """Unlike a payload, a string is JSON too."""
+    return _encoding.encode([plain])[0][1:-1], ANNOTATED_JSON
 
 
 class FunctionCall(Call):
@@ -87,7 +102,7 @@ class FunctionCall(Call):
     def returned(self, value: object) -> proto.StepRecord:
         name, fail = self.name, self.run.fail
         try:
-            data, content_type = _encoding.encode(value)
+            data, content_type = self._encode(value)
         except (TypeError, ValueError, RecursionError) as error:
             if inspect.iscoroutine(value):
                 value.close()
@@ -101,6 +116,23 @@ class FunctionCall(Call):
             record.attempts = self._attempts
         self.has_run = True
         return record
+
+    def _encode(self, value: object) -> tuple[bytes, str]:
+        try:
+            return _encoding.encode(value)
+        except (TypeError, ValueError):
+            if (codec := self.run.delivery._result_codec) is None:
+                raise
+        return encode_annotated(codec(self.name, self.function).dump(value))
+
+    def _decode(self, data: bytes, content_type: str) -> object:
+        plain = _encoding.decode(data, content_type)
+        if content_type != ANNOTATED_JSON or (codec := self.run.delivery._result_codec) is None:
+            return plain
+        try:
+            return codec(self.name, self.function).load(plain)
+        except (TypeError, ValueError) as error:
+            self.run.fail("STEP_INVALID", f"the result of step {self.name!r} does not fit its annotation: {error}")
 
     def raised(self, error: Exception) -> proto.StepRecord:
         if (request := pause_request(error)) is not None:
@@ -135,7 +167,7 @@ class FunctionCall(Call):
         outcome = self._outcome
         assert outcome is not None
         if outcome.status == _COMPLETED:
-            return _encoding.decode(outcome.value, outcome.content_type)
+            return self._decode(outcome.value, outcome.content_type)
         error = step_errors.restore(outcome) if self._error is None else self._error
         if outcome.status == _FAILED or self._is_exhausted():
             self.run.final(error)

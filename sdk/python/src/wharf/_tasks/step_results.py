@@ -1,0 +1,66 @@
+"""Converts the result of a typed task's step with the return annotation of its function, if it is not plain JSON."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Callable
+from functools import partial
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, get_type_hints
+
+from . import zones
+
+if TYPE_CHECKING:
+    from .codec import Codec
+
+log = logging.getLogger("wharf")
+
+
+class AnnotatedResult:
+    """The methods raise TypeError or ValueError for a value that does not fit."""
+
+    def __init__(self, name: str, function: Callable[..., object]) -> None:
+        while isinstance(function, partial):
+            function = function.func
+        self._name, self._function = name, inspect.unwrap(function)
+
+    def dump(self, value: object) -> object:
+        if (hint := self._hint()) is Any:
+            raise TypeError(f"it has a {type(value).__name__}, so pass a function with a return annotation")
+        plain, conversion = _codec(hint).dump_argument(value)
+        if conversion:
+            log.warning("the result of step %r changes: %s", self._name, conversion)
+        elif not zones.restores("", zones.times_in(value, plain)):
+            log.warning("a datetime in the result of step %r loses its zone; return UTC and a ZoneInfo", self._name)
+        return plain
+
+    def load(self, plain: object) -> object:
+        return _codec(self._hint()).load_result(plain)
+
+    def _hint(self) -> Any:
+        """The annotations of the parameters are left alone, because they need not be resolvable."""
+        function = self._function
+        if not inspect.isroutine(function):
+            function = type(function).__call__
+        try:
+            alone = SimpleNamespace(
+                __annotations__={"return": getattr(function, "__annotations__", {}).get("return", Any)}
+            )
+            variables = {each.__name__: each for each in getattr(function, "__type_params__", ())}
+            return get_type_hints(alone, getattr(function, "__globals__", {}), variables, include_extras=True)["return"]
+        except NameError as error:
+            raise _unresolved(error) from None
+
+
+def _codec(hint: Any) -> Codec:
+    from .codec import codec_for  # Programs without tasks do not load msgspec.
+
+    try:
+        return codec_for(hint)
+    except NameError as error:
+        raise _unresolved(error) from None
+
+
+def _unresolved(error: NameError) -> TypeError:
+    return TypeError(f"{error}; import it at module level, outside TYPE_CHECKING")
