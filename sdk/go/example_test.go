@@ -210,24 +210,18 @@ func ExampleStep() {
 func ExampleUndo() {
 	ctx, client, stop := startCluster()
 	defer stop()
-	refund := func(payment, key string) error { _, err := fmt.Println("refunded", payment); return err }
-	ship := func(context.Context) (string, error) { return "", wharf.Permanent(errors.New("out of stock")) }
+	refund := func(payment, key string) error { _, err := fmt.Println("refunded"); return err }
+	charge := func(payment string) (string, error) { return "", wharf.Permanent(errors.New("the reply was lost")) }
 
 	worker := wharf.NewWorker(client, wharf.WorkerConfig{})
 	wharf.Handle(worker, "orders", func(ctx context.Context, job *wharf.Job[Order]) error {
-		payment, err := wharf.Step(ctx, "charge", func(context.Context) (string, error) { return "500 cents", nil })
-		if err != nil {
-			return err
+		payment := job.IdempotencyKey("charge")
+		err := wharf.Undo(ctx, "refund", func(context.Context) error { return refund(payment, job.IdempotencyKey("refund")) })
+		if err == nil {
+			_, err = wharf.RetryingStep(ctx, "charge", wharf.RetryPolicy{}, func(context.Context) (string, error) { return charge(payment) })
 		}
-		err = wharf.Undo(ctx, "refund", func(ctx context.Context) error {
-			return refund(payment, job.IdempotencyKey("refund"))
-		})
-		if err != nil {
-			return err
-		}
-		_, err = wharf.RetryingStep(ctx, "ship", wharf.RetryPolicy{}, ship)
 		if _, failed := errors.AsType[*wharf.StepError](err); failed {
-			return wharf.RollBack(fmt.Errorf("cannot ship: %w", err))
+			return wharf.RollBack(fmt.Errorf("cannot charge: %w", err))
 		}
 		return err
 	})
@@ -240,7 +234,7 @@ func ExampleUndo() {
 	check(err)
 	fmt.Println(job.State, job.LastFailure.Code)
 	// Output:
-	// refunded 500 cents
+	// refunded
 	// CANCELLED ROLLED_BACK
 }
 

@@ -9,7 +9,8 @@ import (
 )
 
 // Undo registers a step that runs only in a rollback. Only [RollBack] and [JobHandle.CancelGracefully] start one. Undo
-// never waits, and returns an error only if the run is ending. Its name must differ from those of all steps and undos.
+// never waits, and returns an error only if the handler must return. Its name must differ from those of all steps and
+// undos. A job can have 8,192 undos. Register one before its step if that can have its effect without completing.
 //
 // A rollback replays the handler to collect the undos. No step or wait starts in that replay: those that have no
 // recorded outcome return [ErrCancelled]. The undos then run one at a time, newest first, and the job ends CANCELLED.

@@ -149,8 +149,9 @@ export class Delivery extends PayloadReader {
    * run newest first, after the handler has ended. The name must differ from those of the steps. There is nothing to await.
    *
    * @example
-   * const charge = await pkg.step("charge", () => chargeCard(pkg.json(), pkg.idempotencyKey("charge")));
-   * pkg.undo("refund", () => refund(charge, pkg.idempotencyKey("refund")));
+   * const payment = pkg.idempotencyKey("charge");
+   * pkg.undo("refund", () => refund(payment, pkg.idempotencyKey("refund"))); // first, because a reply can be lost
+   * await pkg.step("charge", () => chargeCard(pkg.json(), payment));
    */
   undo(name: string, body: () => unknown): void {
     this.#owner.steps.undo(name, body);

@@ -224,8 +224,9 @@ class BaseDelivery:
     def undo(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Registers a step that runs only in a rollback, which `RollBack` or a graceful cancellation starts.
 
-            charge = package.step("charge", charge_card, order)
-            package.undo("refund", refund, charge)
+            payment = package.idempotency_key("charge")
+            package.undo("refund", refund, payment)  # First, because the reply to the charge can be lost.
+            package.step("charge", charge_card, order, key=payment)
 
         It returns at once, and is not awaited in an `async def` handler. Undos run one at a time, newest first.
         Their results are discarded.
