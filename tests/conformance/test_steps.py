@@ -11,6 +11,7 @@ from random import Random
 
 import pytest
 from adapter import Adapter, until
+from families import Family
 from jobs import Interpreter
 from model import Model, plan_for
 from oracle import Interruption, Trial, points
@@ -78,6 +79,21 @@ def test_a_random_program_does_what_the_model_does(request, worker, adapter, see
         list(pool.map(check, interruptions))
     retried = worker.client.retry_packages(queue=worker.queue, since=start)
     assert retried.count == 0, "a bulk retry has run dead children whose parents have moved on"
+
+
+@pytest.mark.needs("rollbacks")
+def test_a_random_family_leaves_no_effect_behind(connect, node, queue, adapter, seed):
+    repeat = ["tests/conformance/check", "--adapter", adapter, "--seed", str(seed), "-k", "family"]
+    print(f"repeat with: WHARF_BIN={shlex.quote(os.environ['WHARF_BIN'])} {shlex.join(repeat)}")
+    node.client.update_queue(queue, backoff={"initial": 0.01})
+    worker = Interpreter(connect(node), node.client, queue)
+    families = [Family(worker, Random(f"{seed}/{number}")) for number in range(PARALLEL_TRIALS)]
+    with ThreadPoolExecutor(PARALLEL_TRIALS) as pool:
+        list(pool.map(Family.run, families))
+        if any("DEAD" in family.owners() for family in families):
+            node.run("cancel", queue, "--graceful", "--dead", "--yes")
+            list(pool.map(Family.run, families))
+    assert all(family.owners() <= {"COMPLETED"} for family in families), "--dead has left out a job with effects"
 
 
 @pytest.mark.needs("race")
