@@ -3,7 +3,7 @@
 import { nextTurn } from "../clock";
 import { clientError, isLeaseEnded, leaseLostError, PermanentError, RollBack, type WharfError } from "../errors";
 import * as proto from "../generated/proto";
-import { MAX_BATCH_ITEMS, MAX_FAILURE_BYTES, MAX_PAYLOAD_BYTES } from "../limits";
+import { MAX_BATCH_ITEMS, MAX_FAILURE_BYTES, MAX_PAYLOAD_BYTES, MAX_UNDOS } from "../limits";
 import type { NewPackage } from "../package";
 import { rejection, type Settlement, type Suspension } from "../session/protocol";
 import { encode } from "../wire/fields";
@@ -59,12 +59,15 @@ export class Execution {
   /** A function's failure has escaped the handler, whose other branches continue. */
   #failing = false;
   #refusals = 0;
+  /** Those that are stored, and those that this run has added. */
+  #undoCount: number;
 
   constructor(
     recorded: readonly proto.Step[],
     protected readonly owner: StepsOwner,
   ) {
     this.history = new History(recorded);
+    this.#undoCount = recorded.filter(({ undo }) => undo).length;
     this.#journal = new Journal(owner, this.history);
     this.scheduler = new Scheduler(this.history, this.#journal, {
       checkLease: () => owner.isCancelled(),
@@ -141,7 +144,10 @@ export class Execution {
   protected register(undo: Undo): void {
     const { name } = undo;
     this.#journal.mayRollBack = true;
-    if (!this.history.steps.get(name)?.undo) this.#journal.defer([{ name, observation: { undo: true } }]);
+    if (!this.history.steps.get(name)?.undo) {
+      if (++this.#undoCount > MAX_UNDOS) throw this.#tooManyUndos(name);
+      this.#journal.defer([{ name, observation: { undo: true } }]);
+    }
     this.#rollback?.register(undo);
   }
 
@@ -163,7 +169,7 @@ export class Execution {
     try {
       if (this.#rollback) this.checkNotNested(`step \`${name}\``);
       else if (this.#isCancelledWithUndo) throw this.suspend({}); // `close` starts the rollback
-      const planned = this.#rollback ? this.#rollback.replay(plan) : plan();
+      const planned = this.#rollback ? this.#rollback.replay(name, plan) : plan();
       if (planned instanceof Promise) return planned;
       if (!repeats) scheduler.failures.handle();
       if (this.#failing && (repeats || scheduler.failures.hasHandled)) throw this.#halt(HANDLER_ENDED);
@@ -208,6 +214,16 @@ export class Execution {
     return this.scheduler.wasCancelled && this.#journal.mayRollBack;
   }
 
+  /** In a rollback, the limit only ends the replay, so that the earlier undos run. */
+  #tooManyUndos(name: string): Error {
+    const problem = `undo \`${name}\` exceeds the limit of ${MAX_UNDOS} undos`;
+    if (!this.isCollecting) return this.misuse(`${problem}; undo several effects with one`, "STEP_LIMIT");
+    this.owner.warn(`${problem}, so the rollback skips it`);
+    const error = new PermanentError(problem, { code: "STEP_LIMIT" });
+    ignoreIfUnhandled(error);
+    return error;
+  }
+
   /** Without `request`, the cause is the cancellation. */
   async #startRollback(request: RollBack | undefined): Promise<Settlement> {
     const { scheduler } = this;
@@ -231,6 +247,7 @@ export class Execution {
       const backoff = await rollback.run({
         mayRun: () => !this.owner.isCancelled() && !this.#stop,
         write: (record) => this.#journal.write(record).catch((error: WharfError) => this.#refused("an undo", error)),
+        warn: (message) => this.owner.warn(message),
       });
       if (backoff && !this.#stop) this.suspend({ waits: [backoff] });
     } catch (error) {

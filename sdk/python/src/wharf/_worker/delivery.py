@@ -25,7 +25,7 @@ from .steps import waits
 from .steps.asynchronous import AsyncDriver
 from .steps.blocking import BlockingDriver
 from .steps.calls import Call
-from .steps.functions import FunctionCall, RetryPolicy
+from .steps.functions import FunctionCall, ResultCodec, RetryPolicy
 from .steps.run import Run
 
 if TYPE_CHECKING:
@@ -62,6 +62,7 @@ class BaseDelivery:
         "_on_settlement",
         "_package",
         "_progress",
+        "_result_codec",
         "_retry",
         "_root",
         "_run",
@@ -85,6 +86,7 @@ class BaseDelivery:
         self._on_settlement: Callable[[int], None] | None = None
         self._event: threading.Event | None = None
         self._loop: asyncio.AbstractEventLoop | None = None  # See `Handler.uses_loop`.
+        self._result_codec: Callable[[str, Callable[[], object]], ResultCodec] | None = None  # Set in a typed task.
         self._retry: Retry | None = None
         self._on_retry: Callable[[Retry], None] | None = None
 
@@ -222,8 +224,9 @@ class BaseDelivery:
     def undo(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Registers a step that runs only in a rollback, which `RollBack` or a graceful cancellation starts.
 
-            charge = package.step("charge", charge_card, order)
-            package.undo("refund", refund, charge)
+            payment = package.idempotency_key("charge")
+            package.undo("refund", refund, payment)  # First, because the reply to the charge can be lost.
+            package.step("charge", charge_card, order, key=payment)
 
         It returns at once, and is not awaited in an `async def` handler. Undos run one at a time, newest first.
         Their results are discarded.
@@ -349,8 +352,9 @@ class Delivery(BaseDelivery):
     def step(self, name: str, function: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         """Calls the function and records its result, or returns the result that an earlier run has recorded.
 
-        The result is encoded like a payload and decoded again, so a tuple is a list in every run. After a crash, the
-        function may run again: see `idempotency_key`.
+        The result is encoded like a payload and decoded again, so a tuple is a list in every run. In a typed task, a
+        result that is not JSON is restored from the function's return annotation. After a crash, the function may run
+        again: see `idempotency_key`.
         """
         return self._perform(FunctionCall(self._steps(), name, _bind(function, args, kwargs), None))
 
@@ -411,7 +415,7 @@ class Delivery(BaseDelivery):
         """Like `call` for several children, whose steps are `name/0`, `name/1` and so on. Returns the results in order.
 
         It waits for all, and then raises the first `ChildFailed`. With `return_exceptions`, those are in the list.
-        A `Cancelled` has the results so far.
+        A raised `ChildFailed` or `Cancelled` has the `results` of the children that have completed.
         """
         call = waits.call_all(self._steps(), name, packages, timeout, return_exceptions)
         return [] if call is None else list(self._perform(call))
