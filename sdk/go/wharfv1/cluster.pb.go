@@ -565,7 +565,9 @@ type GetStatusResponse struct {
 	// Upper bound of the 99th percentile of log flushes since the node started. Unset until there have been 100.
 	FsyncP99 *durationpb.Duration `protobuf:"bytes,28,opt,name=fsync_p99,json=fsyncP99,proto3" json:"fsync_p99,omitempty"`
 	// Bytes of payloads that can wait on disk and therefore do not count against the memory budget.
-	PayloadBytes  uint64 `protobuf:"varint,29,opt,name=payload_bytes,json=payloadBytes,proto3" json:"payload_bytes,omitempty"`
+	PayloadBytes uint64 `protobuf:"varint,29,opt,name=payload_bytes,json=payloadBytes,proto3" json:"payload_bytes,omitempty"`
+	// True if this node formed its cluster alone from an empty data directory, and the cluster has never had another member.
+	FormedAlone   bool `protobuf:"varint,30,opt,name=formed_alone,json=formedAlone,proto3" json:"formed_alone,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -801,6 +803,13 @@ func (x *GetStatusResponse) GetPayloadBytes() uint64 {
 		return x.PayloadBytes
 	}
 	return 0
+}
+
+func (x *GetStatusResponse) GetFormedAlone() bool {
+	if x != nil {
+		return x.FormedAlone
+	}
+	return false
 }
 
 // Request message for `TransferLeadership`.
@@ -1919,7 +1928,7 @@ const file_wharf_v1_cluster_proto_rawDesc = "" +
 	"\x06remedy\x18\x04 \x01(\tR\x06remedy\"Z\n" +
 	"\x10GetStatusRequest\x120\n" +
 	"\x11fingerprint_index\x18\x01 \x01(\x04H\x00R\x10fingerprintIndex\x88\x01\x01B\x14\n" +
-	"\x12_fingerprint_index\"\xdb\b\n" +
+	"\x12_fingerprint_index\"\xfe\b\n" +
 	"\x11GetStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -1952,7 +1961,8 @@ const file_wharf_v1_cluster_proto_rawDesc = "" +
 	"\x0epackages_bytes\x18\x1a \x01(\x04R\rpackagesBytes\x12.\n" +
 	"\x13memory_budget_bytes\x18\x1b \x01(\x04R\x11memoryBudgetBytes\x126\n" +
 	"\tfsync_p99\x18\x1c \x01(\v2\x19.google.protobuf.DurationR\bfsyncP99\x12#\n" +
-	"\rpayload_bytes\x18\x1d \x01(\x04R\fpayloadBytes\"+\n" +
+	"\rpayload_bytes\x18\x1d \x01(\x04R\fpayloadBytes\x12!\n" +
+	"\fformed_alone\x18\x1e \x01(\bR\vformedAlone\"+\n" +
 	"\x19TransferLeadershipRequest\x12\x0e\n" +
 	"\x02to\x18\x01 \x01(\x04R\x02to\"P\n" +
 	"\x1aTransferLeadershipResponse\x12\x16\n" +

@@ -294,7 +294,13 @@ type QueueSettings struct {
 	KindConcurrency *KindConcurrency `protobuf:"bytes,28,opt,name=kind_concurrency,json=kindConcurrency,proto3" json:"kind_concurrency,omitempty"`
 	// Limits of single groups. An update replaces all entries, and `UpdateGroup` changes one. Creating or declaring an
 	// existing queue without this field keeps them. Needs machine version 7.
-	Groups        *LimitsByGroup `protobuf:"bytes,29,opt,name=groups,proto3" json:"groups,omitempty"`
+	Groups *LimitsByGroup `protobuf:"bytes,29,opt,name=groups,proto3" json:"groups,omitempty"`
+	// Declares that packages of one kind need the same space for their children and results. While one is parked, the others are then
+	// parked before they start, instead of running and being refused. Default: false. Needs machine version 9.
+	ParkBacklog *bool `protobuf:"varint,30,opt,name=park_backlog,json=parkBacklog,proto3,oneof" json:"park_backlog,omitempty"`
+	// Purge DEAD packages and dead letters this long after they died. It applies to those that the queue stores, and to its own jobs
+	// in dead-letter queues. Positive and at most 3,650 days. Default: never. Needs machine version 9.
+	KeepDead      *durationpb.Duration `protobuf:"bytes,31,opt,name=keep_dead,json=keepDead,proto3" json:"keep_dead,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -514,6 +520,20 @@ func (x *QueueSettings) GetKindConcurrency() *KindConcurrency {
 func (x *QueueSettings) GetGroups() *LimitsByGroup {
 	if x != nil {
 		return x.Groups
+	}
+	return nil
+}
+
+func (x *QueueSettings) GetParkBacklog() bool {
+	if x != nil && x.ParkBacklog != nil {
+		return *x.ParkBacklog
+	}
+	return false
+}
+
+func (x *QueueSettings) GetKeepDead() *durationpb.Duration {
+	if x != nil {
+		return x.KeepDead
 	}
 	return nil
 }
@@ -826,7 +846,9 @@ type QueueStats struct {
 	// Number of paused groups.
 	PausedGroups uint64 `protobuf:"varint,19,opt,name=paused_groups,json=pausedGroups,proto3" json:"paused_groups,omitempty"`
 	// Set while a handler has paused the queue's deliveries: when they resume. Resuming the queue ends this pause too.
-	ResumeTime    *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=resume_time,json=resumeTime,proto3" json:"resume_time,omitempty"`
+	ResumeTime *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=resume_time,json=resumeTime,proto3" json:"resume_time,omitempty"`
+	// The kinds that have READY packages, and that none of the queue's workers takes. At most 20. Empty if it has no worker.
+	UnservedKinds []string `protobuf:"bytes,24,rep,name=unserved_kinds,json=unservedKinds,proto3" json:"unserved_kinds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1018,6 +1040,13 @@ func (x *QueueStats) GetPausedGroups() uint64 {
 func (x *QueueStats) GetResumeTime() *timestamppb.Timestamp {
 	if x != nil {
 		return x.ResumeTime
+	}
+	return nil
+}
+
+func (x *QueueStats) GetUnservedKinds() []string {
+	if x != nil {
+		return x.UnservedKinds
 	}
 	return nil
 }
@@ -2773,7 +2802,7 @@ const file_wharf_v1_queue_proto_rawDesc = "" +
 	"\n" +
 	"multiplier\x18\x03 \x01(\x01H\x00R\n" +
 	"multiplier\x88\x01\x01B\r\n" +
-	"\v_multiplier\"\xd1\f\n" +
+	"\v_multiplier\"\xc2\r\n" +
 	"\rQueueSettings\x12/\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x122\n" +
 	"\amax_run\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06maxRun\x12&\n" +
@@ -2806,7 +2835,9 @@ const file_wharf_v1_queue_proto_rawDesc = "" +
 	"rate_limit\x18\x1a \x01(\v2\x13.wharf.v1.RateLimitR\trateLimit\x12=\n" +
 	"\x10group_rate_limit\x18\x1b \x01(\v2\x13.wharf.v1.RateLimitR\x0egroupRateLimit\x12D\n" +
 	"\x10kind_concurrency\x18\x1c \x01(\v2\x19.wharf.v1.KindConcurrencyR\x0fkindConcurrency\x12/\n" +
-	"\x06groups\x18\x1d \x01(\v2\x17.wharf.v1.LimitsByGroupR\x06groupsB\x0f\n" +
+	"\x06groups\x18\x1d \x01(\v2\x17.wharf.v1.LimitsByGroupR\x06groups\x12&\n" +
+	"\fpark_backlog\x18\x1e \x01(\bH\fR\vparkBacklog\x88\x01\x01\x126\n" +
+	"\tkeep_dead\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\bkeepDeadB\x0f\n" +
 	"\r_max_attemptsB\x0f\n" +
 	"\r_max_packagesB\f\n" +
 	"\n" +
@@ -2819,7 +2850,8 @@ const file_wharf_v1_queue_proto_rawDesc = "" +
 	"\x11_default_priorityB\x11\n" +
 	"\x0f_payload_schemaB\x14\n" +
 	"\x12_group_concurrencyB\x14\n" +
-	"\x12_dead_blocks_group\"\x8b\x01\n" +
+	"\x12_dead_blocks_groupB\x0f\n" +
+	"\r_park_backlog\"\x8b\x01\n" +
 	"\x0fKindConcurrency\x12=\n" +
 	"\x06limits\x18\x01 \x03(\v2%.wharf.v1.KindConcurrency.LimitsEntryR\x06limits\x1a9\n" +
 	"\vLimitsEntry\x12\x10\n" +
@@ -2840,7 +2872,7 @@ const file_wharf_v1_queue_proto_rawDesc = "" +
 	"\x06period\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06period\x12\x14\n" +
 	"\x05burst\x18\x03 \x01(\rR\x05burst\"\x1d\n" +
 	"\x05Names\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\x98\x06\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\xbf\x06\n" +
 	"\n" +
 	"QueueStats\x12\x1c\n" +
 	"\tscheduled\x18\x01 \x01(\x04R\tscheduled\x12\x14\n" +
@@ -2868,7 +2900,8 @@ const file_wharf_v1_queue_proto_rawDesc = "" +
 	"\tsuspended\x18\x12 \x01(\x04R\tsuspended\x12#\n" +
 	"\rpaused_groups\x18\x13 \x01(\x04R\fpausedGroups\x12;\n" +
 	"\vresume_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"resumeTime\"\xde\x01\n" +
+	"resumeTime\x12%\n" +
+	"\x0eunserved_kinds\x18\x18 \x03(\tR\runservedKinds\"\xde\x01\n" +
 	"\x05Queue\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x123\n" +
 	"\bsettings\x18\x02 \x01(\v2\x17.wharf.v1.QueueSettingsR\bsettings\x12\x16\n" +
@@ -3098,64 +3131,65 @@ var file_wharf_v1_queue_proto_depIdxs = []int32{
 	7,  // 13: wharf.v1.QueueSettings.group_rate_limit:type_name -> wharf.v1.RateLimit
 	4,  // 14: wharf.v1.QueueSettings.kind_concurrency:type_name -> wharf.v1.KindConcurrency
 	5,  // 15: wharf.v1.QueueSettings.groups:type_name -> wharf.v1.LimitsByGroup
-	38, // 16: wharf.v1.KindConcurrency.limits:type_name -> wharf.v1.KindConcurrency.LimitsEntry
-	39, // 17: wharf.v1.LimitsByGroup.limits:type_name -> wharf.v1.LimitsByGroup.LimitsEntry
-	7,  // 18: wharf.v1.GroupLimits.rate_limit:type_name -> wharf.v1.RateLimit
-	41, // 19: wharf.v1.RateLimit.period:type_name -> google.protobuf.Duration
-	41, // 20: wharf.v1.QueueStats.oldest_ready_age:type_name -> google.protobuf.Duration
-	41, // 21: wharf.v1.QueueStats.time_to_drain:type_name -> google.protobuf.Duration
-	42, // 22: wharf.v1.QueueStats.resume_time:type_name -> google.protobuf.Timestamp
-	3,  // 23: wharf.v1.Queue.settings:type_name -> wharf.v1.QueueSettings
-	9,  // 24: wharf.v1.Queue.stats:type_name -> wharf.v1.QueueStats
-	3,  // 25: wharf.v1.CreateQueueRequest.settings:type_name -> wharf.v1.QueueSettings
-	10, // 26: wharf.v1.CreateQueueResponse.queue:type_name -> wharf.v1.Queue
-	10, // 27: wharf.v1.GetQueueResponse.queue:type_name -> wharf.v1.Queue
-	10, // 28: wharf.v1.ListQueuesResponse.queues:type_name -> wharf.v1.Queue
-	10, // 29: wharf.v1.UpdateQueueRequest.queue:type_name -> wharf.v1.Queue
-	43, // 30: wharf.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
-	10, // 31: wharf.v1.UpdateQueueResponse.queue:type_name -> wharf.v1.Queue
-	10, // 32: wharf.v1.PauseQueueResponse.queue:type_name -> wharf.v1.Queue
-	10, // 33: wharf.v1.ResumeQueueResponse.queue:type_name -> wharf.v1.Queue
-	10, // 34: wharf.v1.SealQueueResponse.queue:type_name -> wharf.v1.Queue
-	10, // 35: wharf.v1.UnsealQueueResponse.queue:type_name -> wharf.v1.Queue
-	10, // 36: wharf.v1.WaitQueueResponse.queue:type_name -> wharf.v1.Queue
-	1,  // 37: wharf.v1.Worker.status:type_name -> wharf.v1.Worker.Status
-	40, // 38: wharf.v1.Worker.labels:type_name -> wharf.v1.Worker.LabelsEntry
-	42, // 39: wharf.v1.Worker.open_time:type_name -> google.protobuf.Timestamp
-	33, // 40: wharf.v1.ListWorkersResponse.workers:type_name -> wharf.v1.Worker
-	33, // 41: wharf.v1.DrainWorkerResponse.worker:type_name -> wharf.v1.Worker
-	6,  // 42: wharf.v1.LimitsByGroup.LimitsEntry.value:type_name -> wharf.v1.GroupLimits
-	11, // 43: wharf.v1.QueueService.CreateQueue:input_type -> wharf.v1.CreateQueueRequest
-	13, // 44: wharf.v1.QueueService.GetQueue:input_type -> wharf.v1.GetQueueRequest
-	15, // 45: wharf.v1.QueueService.ListQueues:input_type -> wharf.v1.ListQueuesRequest
-	17, // 46: wharf.v1.QueueService.UpdateQueue:input_type -> wharf.v1.UpdateQueueRequest
-	19, // 47: wharf.v1.QueueService.DeleteQueue:input_type -> wharf.v1.DeleteQueueRequest
-	21, // 48: wharf.v1.QueueService.PauseQueue:input_type -> wharf.v1.PauseQueueRequest
-	23, // 49: wharf.v1.QueueService.ResumeQueue:input_type -> wharf.v1.ResumeQueueRequest
-	25, // 50: wharf.v1.QueueService.SealQueue:input_type -> wharf.v1.SealQueueRequest
-	27, // 51: wharf.v1.QueueService.UnsealQueue:input_type -> wharf.v1.UnsealQueueRequest
-	29, // 52: wharf.v1.QueueService.WaitQueue:input_type -> wharf.v1.WaitQueueRequest
-	31, // 53: wharf.v1.QueueService.RedriveQueue:input_type -> wharf.v1.RedriveQueueRequest
-	34, // 54: wharf.v1.QueueService.ListWorkers:input_type -> wharf.v1.ListWorkersRequest
-	36, // 55: wharf.v1.QueueService.DrainWorker:input_type -> wharf.v1.DrainWorkerRequest
-	12, // 56: wharf.v1.QueueService.CreateQueue:output_type -> wharf.v1.CreateQueueResponse
-	14, // 57: wharf.v1.QueueService.GetQueue:output_type -> wharf.v1.GetQueueResponse
-	16, // 58: wharf.v1.QueueService.ListQueues:output_type -> wharf.v1.ListQueuesResponse
-	18, // 59: wharf.v1.QueueService.UpdateQueue:output_type -> wharf.v1.UpdateQueueResponse
-	20, // 60: wharf.v1.QueueService.DeleteQueue:output_type -> wharf.v1.DeleteQueueResponse
-	22, // 61: wharf.v1.QueueService.PauseQueue:output_type -> wharf.v1.PauseQueueResponse
-	24, // 62: wharf.v1.QueueService.ResumeQueue:output_type -> wharf.v1.ResumeQueueResponse
-	26, // 63: wharf.v1.QueueService.SealQueue:output_type -> wharf.v1.SealQueueResponse
-	28, // 64: wharf.v1.QueueService.UnsealQueue:output_type -> wharf.v1.UnsealQueueResponse
-	30, // 65: wharf.v1.QueueService.WaitQueue:output_type -> wharf.v1.WaitQueueResponse
-	32, // 66: wharf.v1.QueueService.RedriveQueue:output_type -> wharf.v1.RedriveQueueResponse
-	35, // 67: wharf.v1.QueueService.ListWorkers:output_type -> wharf.v1.ListWorkersResponse
-	37, // 68: wharf.v1.QueueService.DrainWorker:output_type -> wharf.v1.DrainWorkerResponse
-	56, // [56:69] is the sub-list for method output_type
-	43, // [43:56] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	41, // 16: wharf.v1.QueueSettings.keep_dead:type_name -> google.protobuf.Duration
+	38, // 17: wharf.v1.KindConcurrency.limits:type_name -> wharf.v1.KindConcurrency.LimitsEntry
+	39, // 18: wharf.v1.LimitsByGroup.limits:type_name -> wharf.v1.LimitsByGroup.LimitsEntry
+	7,  // 19: wharf.v1.GroupLimits.rate_limit:type_name -> wharf.v1.RateLimit
+	41, // 20: wharf.v1.RateLimit.period:type_name -> google.protobuf.Duration
+	41, // 21: wharf.v1.QueueStats.oldest_ready_age:type_name -> google.protobuf.Duration
+	41, // 22: wharf.v1.QueueStats.time_to_drain:type_name -> google.protobuf.Duration
+	42, // 23: wharf.v1.QueueStats.resume_time:type_name -> google.protobuf.Timestamp
+	3,  // 24: wharf.v1.Queue.settings:type_name -> wharf.v1.QueueSettings
+	9,  // 25: wharf.v1.Queue.stats:type_name -> wharf.v1.QueueStats
+	3,  // 26: wharf.v1.CreateQueueRequest.settings:type_name -> wharf.v1.QueueSettings
+	10, // 27: wharf.v1.CreateQueueResponse.queue:type_name -> wharf.v1.Queue
+	10, // 28: wharf.v1.GetQueueResponse.queue:type_name -> wharf.v1.Queue
+	10, // 29: wharf.v1.ListQueuesResponse.queues:type_name -> wharf.v1.Queue
+	10, // 30: wharf.v1.UpdateQueueRequest.queue:type_name -> wharf.v1.Queue
+	43, // 31: wharf.v1.UpdateQueueRequest.update_mask:type_name -> google.protobuf.FieldMask
+	10, // 32: wharf.v1.UpdateQueueResponse.queue:type_name -> wharf.v1.Queue
+	10, // 33: wharf.v1.PauseQueueResponse.queue:type_name -> wharf.v1.Queue
+	10, // 34: wharf.v1.ResumeQueueResponse.queue:type_name -> wharf.v1.Queue
+	10, // 35: wharf.v1.SealQueueResponse.queue:type_name -> wharf.v1.Queue
+	10, // 36: wharf.v1.UnsealQueueResponse.queue:type_name -> wharf.v1.Queue
+	10, // 37: wharf.v1.WaitQueueResponse.queue:type_name -> wharf.v1.Queue
+	1,  // 38: wharf.v1.Worker.status:type_name -> wharf.v1.Worker.Status
+	40, // 39: wharf.v1.Worker.labels:type_name -> wharf.v1.Worker.LabelsEntry
+	42, // 40: wharf.v1.Worker.open_time:type_name -> google.protobuf.Timestamp
+	33, // 41: wharf.v1.ListWorkersResponse.workers:type_name -> wharf.v1.Worker
+	33, // 42: wharf.v1.DrainWorkerResponse.worker:type_name -> wharf.v1.Worker
+	6,  // 43: wharf.v1.LimitsByGroup.LimitsEntry.value:type_name -> wharf.v1.GroupLimits
+	11, // 44: wharf.v1.QueueService.CreateQueue:input_type -> wharf.v1.CreateQueueRequest
+	13, // 45: wharf.v1.QueueService.GetQueue:input_type -> wharf.v1.GetQueueRequest
+	15, // 46: wharf.v1.QueueService.ListQueues:input_type -> wharf.v1.ListQueuesRequest
+	17, // 47: wharf.v1.QueueService.UpdateQueue:input_type -> wharf.v1.UpdateQueueRequest
+	19, // 48: wharf.v1.QueueService.DeleteQueue:input_type -> wharf.v1.DeleteQueueRequest
+	21, // 49: wharf.v1.QueueService.PauseQueue:input_type -> wharf.v1.PauseQueueRequest
+	23, // 50: wharf.v1.QueueService.ResumeQueue:input_type -> wharf.v1.ResumeQueueRequest
+	25, // 51: wharf.v1.QueueService.SealQueue:input_type -> wharf.v1.SealQueueRequest
+	27, // 52: wharf.v1.QueueService.UnsealQueue:input_type -> wharf.v1.UnsealQueueRequest
+	29, // 53: wharf.v1.QueueService.WaitQueue:input_type -> wharf.v1.WaitQueueRequest
+	31, // 54: wharf.v1.QueueService.RedriveQueue:input_type -> wharf.v1.RedriveQueueRequest
+	34, // 55: wharf.v1.QueueService.ListWorkers:input_type -> wharf.v1.ListWorkersRequest
+	36, // 56: wharf.v1.QueueService.DrainWorker:input_type -> wharf.v1.DrainWorkerRequest
+	12, // 57: wharf.v1.QueueService.CreateQueue:output_type -> wharf.v1.CreateQueueResponse
+	14, // 58: wharf.v1.QueueService.GetQueue:output_type -> wharf.v1.GetQueueResponse
+	16, // 59: wharf.v1.QueueService.ListQueues:output_type -> wharf.v1.ListQueuesResponse
+	18, // 60: wharf.v1.QueueService.UpdateQueue:output_type -> wharf.v1.UpdateQueueResponse
+	20, // 61: wharf.v1.QueueService.DeleteQueue:output_type -> wharf.v1.DeleteQueueResponse
+	22, // 62: wharf.v1.QueueService.PauseQueue:output_type -> wharf.v1.PauseQueueResponse
+	24, // 63: wharf.v1.QueueService.ResumeQueue:output_type -> wharf.v1.ResumeQueueResponse
+	26, // 64: wharf.v1.QueueService.SealQueue:output_type -> wharf.v1.SealQueueResponse
+	28, // 65: wharf.v1.QueueService.UnsealQueue:output_type -> wharf.v1.UnsealQueueResponse
+	30, // 66: wharf.v1.QueueService.WaitQueue:output_type -> wharf.v1.WaitQueueResponse
+	32, // 67: wharf.v1.QueueService.RedriveQueue:output_type -> wharf.v1.RedriveQueueResponse
+	35, // 68: wharf.v1.QueueService.ListWorkers:output_type -> wharf.v1.ListWorkersResponse
+	37, // 69: wharf.v1.QueueService.DrainWorker:output_type -> wharf.v1.DrainWorkerResponse
+	57, // [57:70] is the sub-list for method output_type
+	44, // [44:57] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_queue_proto_init() }

@@ -41,8 +41,10 @@ const (
 // waits other than `resume` for an undo, and `ContinuePackage`, with ALREADY_EXISTS `STEP_CONFLICT`.
 //
 // A completion ends the package as CANCELLED with the failure code `ROLLED_BACK`, and discards the result and the children. If an
-// undo is not COMPLETED, the package is DEAD with `ROLLBACK_INCOMPLETE` instead. So it is at the deadline of a cancellation. A
-// failure counts as usual. Retrying a DEAD package resumes its rollback.
+// undo is not COMPLETED, the package is DEAD with `ROLLBACK_INCOMPLETE` instead. So it is if the deadline of a cancellation passes
+// before the rollback has started. A failure counts as usual. Retrying a DEAD package resumes its rollback.
+//
+// From machine version 9, the completion of a child that has an undo starts its rollback if its parent no longer wants it.
 type RollbackServiceClient interface {
 	// Ends a lease as `SuspendPackage` does, and starts the package's rollback. Record its undos and the outcomes that the handler
 	// has seen first. Idempotent.
@@ -84,8 +86,10 @@ func (c *rollbackServiceClient) StartRollback(ctx context.Context, in *StartRoll
 // waits other than `resume` for an undo, and `ContinuePackage`, with ALREADY_EXISTS `STEP_CONFLICT`.
 //
 // A completion ends the package as CANCELLED with the failure code `ROLLED_BACK`, and discards the result and the children. If an
-// undo is not COMPLETED, the package is DEAD with `ROLLBACK_INCOMPLETE` instead. So it is at the deadline of a cancellation. A
-// failure counts as usual. Retrying a DEAD package resumes its rollback.
+// undo is not COMPLETED, the package is DEAD with `ROLLBACK_INCOMPLETE` instead. So it is if the deadline of a cancellation passes
+// before the rollback has started. A failure counts as usual. Retrying a DEAD package resumes its rollback.
+//
+// From machine version 9, the completion of a child that has an undo starts its rollback if its parent no longer wants it.
 type RollbackServiceServer interface {
 	// Ends a lease as `SuspendPackage` does, and starts the package's rollback. Record its undos and the outcomes that the handler
 	// has seen first. Idempotent.

@@ -12,6 +12,7 @@ import (
 	status "google.golang.org/genproto/googleapis/rpc/status"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -33,12 +34,14 @@ const (
 	PackageFilter_CONDITION_UNSPECIFIED PackageFilter_Condition = 0
 	// A DEAD package that stays in its queue, or a dead letter that waits in a dead-letter queue.
 	PackageFilter_DEAD PackageFilter_Condition = 1
-	// SCHEDULED, in the backoff after a failed attempt.
+	// SCHEDULED, in the backoff after a failed attempt, or snoozed because no worker so far could run it.
 	PackageFilter_RETRYING PackageFilter_Condition = 2
 	// SCHEDULED, because its handler has suspended it, or it is parked.
 	PackageFilter_SUSPENDED PackageFilter_Condition = 3
 	// CANCELLED because a dependency has died. It keeps its payload, and returns when that is retried.
 	PackageFilter_STRANDED PackageFilter_Condition = 4
+	// DEAD, and it died during its rollback, so some of its effects have not been undone.
+	PackageFilter_FAILED_ROLLBACK PackageFilter_Condition = 5
 )
 
 // Enum value maps for PackageFilter_Condition.
@@ -49,6 +52,7 @@ var (
 		2: "RETRYING",
 		3: "SUSPENDED",
 		4: "STRANDED",
+		5: "FAILED_ROLLBACK",
 	}
 	PackageFilter_Condition_value = map[string]int32{
 		"CONDITION_UNSPECIFIED": 0,
@@ -56,6 +60,7 @@ var (
 		"RETRYING":              2,
 		"SUSPENDED":             3,
 		"STRANDED":              4,
+		"FAILED_ROLLBACK":       5,
 	}
 )
 
@@ -105,6 +110,9 @@ const (
 	// Delivers suspended packages again, so that new code can change what they wait for. Their timers and children keep running.
 	// Needs machine version 8.
 	ChangePackagesRequest_WAKE ChangePackagesRequest_Action = 5
+	// Cancels packages as `RequestCancellation` does. It takes dead jobs that have undos only if the filter has `ids`, or the
+	// condition DEAD or FAILED_ROLLBACK. Needs machine version 9.
+	ChangePackagesRequest_CANCEL_GRACEFULLY ChangePackagesRequest_Action = 6
 )
 
 // Enum value maps for ChangePackagesRequest_Action.
@@ -116,6 +124,7 @@ var (
 		3: "CANCEL",
 		4: "PURGE",
 		5: "WAKE",
+		6: "CANCEL_GRACEFULLY",
 	}
 	ChangePackagesRequest_Action_value = map[string]int32{
 		"ACTION_UNSPECIFIED": 0,
@@ -124,6 +133,7 @@ var (
 		"CANCEL":             3,
 		"PURGE":              4,
 		"WAKE":               5,
+		"CANCEL_GRACEFULLY":  6,
 	}
 )
 
@@ -911,10 +921,12 @@ type ChangePackagesRequest struct {
 	Action ChangePackagesRequest_Action `protobuf:"varint,2,opt,name=action,proto3,enum=wharf.v1.ChangePackagesRequest_Action" json:"action,omitempty"`
 	// If true, count the packages to which the action applies, in one call, and change nothing.
 	ValidateOnly bool `protobuf:"varint,3,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
-	// For CANCEL, the reason to record. Truncated to 256 bytes.
+	// For a cancellation, the reason to record. Truncated to 256 bytes.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	// `next_page_token` of the previous response, or empty for the first call. The other fields must not change.
-	PageToken     string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	PageToken string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	// For CANCEL_GRACEFULLY, as in `RequestCancellationRequest`.
+	Deadline      *durationpb.Duration `protobuf:"bytes,6,opt,name=deadline,proto3" json:"deadline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -982,6 +994,13 @@ func (x *ChangePackagesRequest) GetPageToken() string {
 		return x.PageToken
 	}
 	return ""
+}
+
+func (x *ChangePackagesRequest) GetDeadline() *durationpb.Duration {
+	if x != nil {
+		return x.Deadline
+	}
+	return nil
 }
 
 // A package to which an action could not be applied.
@@ -1061,7 +1080,9 @@ type ChangePackagesResponse struct {
 	// Token with which the action continues. Empty when it is complete.
 	NextPageToken string `protobuf:"bytes,4,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	// With `validate_only`, the value for `filter.max_revision`. Otherwise the revision after the last change.
-	Revision      uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision uint64 `protobuf:"varint,5,opt,name=revision,proto3" json:"revision,omitempty"`
+	// With `validate_only`, how many of `count` have undos that have not run. CANCEL and PURGE skip those undos.
+	WithUndos     uint64 `protobuf:"varint,6,opt,name=with_undos,json=withUndos,proto3" json:"with_undos,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1131,11 +1152,18 @@ func (x *ChangePackagesResponse) GetRevision() uint64 {
 	return 0
 }
 
+func (x *ChangePackagesResponse) GetWithUndos() uint64 {
+	if x != nil {
+		return x.WithUndos
+	}
+	return 0
+}
+
 var File_wharf_v1_selection_proto protoreflect.FileDescriptor
 
 const file_wharf_v1_selection_proto_rawDesc = "" +
 	"\n" +
-	"\x18wharf/v1/selection.proto\x12\bwharf.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17google/rpc/status.proto\x1a\x16wharf/v1/failure.proto\x1a\x12wharf/v1/job.proto\x1a\x16wharf/v1/package.proto\"\x85\a\n" +
+	"\x18wharf/v1/selection.proto\x12\bwharf.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17google/rpc/status.proto\x1a\x16wharf/v1/failure.proto\x1a\x12wharf/v1/job.proto\x1a\x16wharf/v1/package.proto\"\x9a\a\n" +
 	"\rPackageFilter\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12!\n" +
 	"\forigin_queue\x18\x02 \x01(\tR\voriginQueue\x12\x1d\n" +
@@ -1161,13 +1189,14 @@ const file_wharf_v1_selection_proto_rawDesc = "" +
 	"\fmax_revision\x18\x12 \x01(\x04R\vmaxRevision\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"[\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"p\n" +
 	"\tCondition\x12\x19\n" +
 	"\x15CONDITION_UNSPECIFIED\x10\x00\x12\b\n" +
 	"\x04DEAD\x10\x01\x12\f\n" +
 	"\bRETRYING\x10\x02\x12\r\n" +
 	"\tSUSPENDED\x10\x03\x12\f\n" +
-	"\bSTRANDED\x10\x04B\x10\n" +
+	"\bSTRANDED\x10\x04\x12\x13\n" +
+	"\x0fFAILED_ROLLBACK\x10\x05B\x10\n" +
 	"\x0e_error_pattern\"\xe7\x01\n" +
 	"\x15SearchPackagesRequest\x12/\n" +
 	"\x06filter\x18\x01 \x01(\v2\x17.wharf.v1.PackageFilterR\x06filter\x12!\n" +
@@ -1204,14 +1233,15 @@ const file_wharf_v1_selection_proto_rawDesc = "" +
 	"\x15GroupFailuresResponse\x122\n" +
 	"\x06groups\x18\x01 \x03(\v2\x1a.wharf.v1.SelectedFailuresR\x06groups\x12\x18\n" +
 	"\apartial\x18\x02 \x01(\bR\apartial\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xbf\x02\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\x8d\x03\n" +
 	"\x15ChangePackagesRequest\x12/\n" +
 	"\x06filter\x18\x01 \x01(\v2\x17.wharf.v1.PackageFilterR\x06filter\x12>\n" +
 	"\x06action\x18\x02 \x01(\x0e2&.wharf.v1.ChangePackagesRequest.ActionR\x06action\x12#\n" +
 	"\rvalidate_only\x18\x03 \x01(\bR\fvalidateOnly\x12\x16\n" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x05 \x01(\tR\tpageToken\"Y\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\x125\n" +
+	"\bdeadline\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\bdeadline\"p\n" +
 	"\x06Action\x12\x16\n" +
 	"\x12ACTION_UNSPECIFIED\x10\x00\x12\t\n" +
 	"\x05RETRY\x10\x01\x12\v\n" +
@@ -1219,17 +1249,20 @@ const file_wharf_v1_selection_proto_rawDesc = "" +
 	"\n" +
 	"\x06CANCEL\x10\x03\x12\t\n" +
 	"\x05PURGE\x10\x04\x12\b\n" +
-	"\x04WAKE\x10\x05\"`\n" +
+	"\x04WAKE\x10\x05\x12\x15\n" +
+	"\x11CANCEL_GRACEFULLY\x10\x06\"`\n" +
 	"\x0eSkippedPackage\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12(\n" +
-	"\x05error\x18\x03 \x01(\v2\x12.google.rpc.StatusR\x05error\"\xd1\x01\n" +
+	"\x05error\x18\x03 \x01(\v2\x12.google.rpc.StatusR\x05error\"\xf0\x01\n" +
 	"\x16ChangePackagesResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x18\n" +
 	"\askipped\x18\x02 \x01(\x04R\askipped\x12C\n" +
 	"\x10skipped_packages\x18\x03 \x03(\v2\x18.wharf.v1.SkippedPackageR\x0fskippedPackages\x12&\n" +
 	"\x0fnext_page_token\x18\x04 \x01(\tR\rnextPageToken\x12\x1a\n" +
-	"\brevision\x18\x05 \x01(\x04R\brevision2\xe0\x02\n" +
+	"\brevision\x18\x05 \x01(\x04R\brevision\x12\x1d\n" +
+	"\n" +
+	"with_undos\x18\x06 \x01(\x04R\twithUndos2\xe0\x02\n" +
 	"\x10SelectionService\x12S\n" +
 	"\x0eSearchPackages\x12\x1f.wharf.v1.SearchPackagesRequest\x1a .wharf.v1.SearchPackagesResponse\x12P\n" +
 	"\rCountPackages\x12\x1e.wharf.v1.CountPackagesRequest\x1a\x1f.wharf.v1.CountPackagesResponse\x12P\n" +
@@ -1272,7 +1305,8 @@ var file_wharf_v1_selection_proto_goTypes = []any{
 	(*Package)(nil),                   // 17: wharf.v1.Package
 	(*JobIdentity)(nil),               // 18: wharf.v1.JobIdentity
 	(*FailureGroup)(nil),              // 19: wharf.v1.FailureGroup
-	(*status.Status)(nil),             // 20: google.rpc.Status
+	(*durationpb.Duration)(nil),       // 20: google.protobuf.Duration
+	(*status.Status)(nil),             // 21: google.rpc.Status
 }
 var file_wharf_v1_selection_proto_depIdxs = []int32{
 	15, // 0: wharf.v1.PackageFilter.states:type_name -> wharf.v1.State
@@ -1295,21 +1329,22 @@ var file_wharf_v1_selection_proto_depIdxs = []int32{
 	9,  // 17: wharf.v1.GroupFailuresResponse.groups:type_name -> wharf.v1.SelectedFailures
 	2,  // 18: wharf.v1.ChangePackagesRequest.filter:type_name -> wharf.v1.PackageFilter
 	1,  // 19: wharf.v1.ChangePackagesRequest.action:type_name -> wharf.v1.ChangePackagesRequest.Action
-	20, // 20: wharf.v1.SkippedPackage.error:type_name -> google.rpc.Status
-	12, // 21: wharf.v1.ChangePackagesResponse.skipped_packages:type_name -> wharf.v1.SkippedPackage
-	3,  // 22: wharf.v1.SelectionService.SearchPackages:input_type -> wharf.v1.SearchPackagesRequest
-	6,  // 23: wharf.v1.SelectionService.CountPackages:input_type -> wharf.v1.CountPackagesRequest
-	8,  // 24: wharf.v1.SelectionService.GroupFailures:input_type -> wharf.v1.GroupFailuresRequest
-	11, // 25: wharf.v1.SelectionService.ChangePackages:input_type -> wharf.v1.ChangePackagesRequest
-	5,  // 26: wharf.v1.SelectionService.SearchPackages:output_type -> wharf.v1.SearchPackagesResponse
-	7,  // 27: wharf.v1.SelectionService.CountPackages:output_type -> wharf.v1.CountPackagesResponse
-	10, // 28: wharf.v1.SelectionService.GroupFailures:output_type -> wharf.v1.GroupFailuresResponse
-	13, // 29: wharf.v1.SelectionService.ChangePackages:output_type -> wharf.v1.ChangePackagesResponse
-	26, // [26:30] is the sub-list for method output_type
-	22, // [22:26] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	20, // 20: wharf.v1.ChangePackagesRequest.deadline:type_name -> google.protobuf.Duration
+	21, // 21: wharf.v1.SkippedPackage.error:type_name -> google.rpc.Status
+	12, // 22: wharf.v1.ChangePackagesResponse.skipped_packages:type_name -> wharf.v1.SkippedPackage
+	3,  // 23: wharf.v1.SelectionService.SearchPackages:input_type -> wharf.v1.SearchPackagesRequest
+	6,  // 24: wharf.v1.SelectionService.CountPackages:input_type -> wharf.v1.CountPackagesRequest
+	8,  // 25: wharf.v1.SelectionService.GroupFailures:input_type -> wharf.v1.GroupFailuresRequest
+	11, // 26: wharf.v1.SelectionService.ChangePackages:input_type -> wharf.v1.ChangePackagesRequest
+	5,  // 27: wharf.v1.SelectionService.SearchPackages:output_type -> wharf.v1.SearchPackagesResponse
+	7,  // 28: wharf.v1.SelectionService.CountPackages:output_type -> wharf.v1.CountPackagesResponse
+	10, // 29: wharf.v1.SelectionService.GroupFailures:output_type -> wharf.v1.GroupFailuresResponse
+	13, // 30: wharf.v1.SelectionService.ChangePackages:output_type -> wharf.v1.ChangePackagesResponse
+	27, // [27:31] is the sub-list for method output_type
+	23, // [23:27] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_selection_proto_init() }

@@ -326,7 +326,7 @@ type RequestCancellationRequest struct {
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// Reason, for the handler and the package's last failure. Truncated to 1,024 bytes.
 	Reason string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	// The package is cancelled by force after this long. Default: 10 minutes.
+	// The package is cancelled by force after this long, unless its rollback has started. Default: 10 minutes.
 	Deadline      *durationpb.Duration `protobuf:"bytes,4,opt,name=deadline,proto3" json:"deadline,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -53,6 +53,9 @@ type WorkflowServiceClient interface {
 	// interrupted completes the package. A waiting package without steps is cancelled at once, and so is one that a worker
 	// then suspends without `wake_on_any`.
 	//
+	// A package that has an undo is rolled back instead (see `RollbackService`). From machine version 9, so is a dead one. If it is in a
+	// dead-letter queue, this needs the permissions of `RetryJob`, and can fail as that does.
+	//
 	// Errors: as for `CancelPackage`.
 	RequestCancellation(ctx context.Context, in *RequestCancellationRequest, opts ...grpc.CallOption) (*RequestCancellationResponse, error)
 	// Retries a DEAD package or its dead letter without one step and those that `ListSteps` shows after it. They run again with new
@@ -149,6 +152,9 @@ type WorkflowServiceServer interface {
 	// with `CANCEL_REQUESTED`. Later steps run as usual, and the package then ends CANCELLED. A handler that returns before it is
 	// interrupted completes the package. A waiting package without steps is cancelled at once, and so is one that a worker
 	// then suspends without `wake_on_any`.
+	//
+	// A package that has an undo is rolled back instead (see `RollbackService`). From machine version 9, so is a dead one. If it is in a
+	// dead-letter queue, this needs the permissions of `RetryJob`, and can fail as that does.
 	//
 	// Errors: as for `CancelPackage`.
 	RequestCancellation(context.Context, *RequestCancellationRequest) (*RequestCancellationResponse, error)

@@ -825,7 +825,9 @@ class QueueSettings(_Message):
     group_rate_limit: RateLimit
     kind_concurrency: KindConcurrency
     groups: LimitsByGroup
-    def __init__(self, *, lease: _t.Any = ..., max_run: _t.Any = ..., max_attempts: _t.Any = ..., backoff: _t.Any = ..., dead_letter_queue: _t.Any = ..., max_packages: _t.Any = ..., max_bytes: _t.Any = ..., max_payload: _t.Any = ..., max_result: _t.Any = ..., max_in_flight: _t.Any = ..., keep_finished: _t.Any = ..., keep_finished_count: _t.Any = ..., keep_finished_bytes: _t.Any = ..., dedup_window: _t.Any = ..., history: _t.Any = ..., default_priority: _t.Any = ..., expire_after_idle: _t.Any = ..., payload_schema: _t.Any = ..., allowed_kinds: _t.Any = ..., allowed_content_types: _t.Any = ..., required_labels: _t.Any = ..., group_concurrency: _t.Any = ..., dead_blocks_group: _t.Any = ..., rate_limit: _t.Any = ..., group_rate_limit: _t.Any = ..., kind_concurrency: _t.Any = ..., groups: _t.Any = ...) -> None: ...
+    park_backlog: _b.bool
+    keep_dead: _t.Any
+    def __init__(self, *, lease: _t.Any = ..., max_run: _t.Any = ..., max_attempts: _t.Any = ..., backoff: _t.Any = ..., dead_letter_queue: _t.Any = ..., max_packages: _t.Any = ..., max_bytes: _t.Any = ..., max_payload: _t.Any = ..., max_result: _t.Any = ..., max_in_flight: _t.Any = ..., keep_finished: _t.Any = ..., keep_finished_count: _t.Any = ..., keep_finished_bytes: _t.Any = ..., dedup_window: _t.Any = ..., history: _t.Any = ..., default_priority: _t.Any = ..., expire_after_idle: _t.Any = ..., payload_schema: _t.Any = ..., allowed_kinds: _t.Any = ..., allowed_content_types: _t.Any = ..., required_labels: _t.Any = ..., group_concurrency: _t.Any = ..., dead_blocks_group: _t.Any = ..., rate_limit: _t.Any = ..., group_rate_limit: _t.Any = ..., kind_concurrency: _t.Any = ..., groups: _t.Any = ..., park_backlog: _t.Any = ..., keep_dead: _t.Any = ...) -> None: ...
 
 class KindConcurrency(_Message):
     limits: _t.MutableMapping[_b.str, _b.int]
@@ -874,7 +876,8 @@ class QueueStats(_Message):
     suspended: _b.int
     paused_groups: _b.int
     resume_time: _t.Any
-    def __init__(self, *, scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., dead_letters: _t.Any = ..., ready_dead_letters: _t.Any = ..., stranded: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., bytes: _t.Any = ..., oldest_ready_age: _t.Any = ..., workers: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ..., fail_rate: _t.Any = ..., time_to_drain: _t.Any = ..., groups: _t.Any = ..., throttled: _t.Any = ..., retrying: _t.Any = ..., suspended: _t.Any = ..., paused_groups: _t.Any = ..., resume_time: _t.Any = ...) -> None: ...
+    unserved_kinds: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., dead_letters: _t.Any = ..., ready_dead_letters: _t.Any = ..., stranded: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., bytes: _t.Any = ..., oldest_ready_age: _t.Any = ..., workers: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ..., fail_rate: _t.Any = ..., time_to_drain: _t.Any = ..., groups: _t.Any = ..., throttled: _t.Any = ..., retrying: _t.Any = ..., suspended: _t.Any = ..., paused_groups: _t.Any = ..., resume_time: _t.Any = ..., unserved_kinds: _t.Any = ...) -> None: ...
 
 class Queue(_Message):
     name: _b.str
@@ -1174,7 +1177,8 @@ class GetStatusResponse(_Message):
     memory_budget_bytes: _b.int
     fsync_p99: _t.Any
     payload_bytes: _b.int
-    def __init__(self, *, cluster_id: _t.Any = ..., node: _t.Any = ..., version: _t.Any = ..., machine_version: _t.Any = ..., leader: _t.Any = ..., leader_client_addr: _t.Any = ..., term: _t.Any = ..., last_log_index: _t.Any = ..., committed_index: _t.Any = ..., applied_index: _t.Any = ..., snapshot_index: _t.Any = ..., purged_index: _t.Any = ..., members: _t.Any = ..., disk: _t.Any = ..., alarms: _t.Any = ..., state_hash: _t.Any = ..., queues: _t.Any = ..., packages: _t.Any = ..., sessions: _t.Any = ..., uptime: _t.Any = ..., revision: _t.Any = ..., change_under_way: _t.Any = ..., waiting: _t.Any = ..., last_backup_time: _t.Any = ..., time: _t.Any = ..., packages_bytes: _t.Any = ..., memory_budget_bytes: _t.Any = ..., fsync_p99: _t.Any = ..., payload_bytes: _t.Any = ...) -> None: ...
+    formed_alone: _b.bool
+    def __init__(self, *, cluster_id: _t.Any = ..., node: _t.Any = ..., version: _t.Any = ..., machine_version: _t.Any = ..., leader: _t.Any = ..., leader_client_addr: _t.Any = ..., term: _t.Any = ..., last_log_index: _t.Any = ..., committed_index: _t.Any = ..., applied_index: _t.Any = ..., snapshot_index: _t.Any = ..., purged_index: _t.Any = ..., members: _t.Any = ..., disk: _t.Any = ..., alarms: _t.Any = ..., state_hash: _t.Any = ..., queues: _t.Any = ..., packages: _t.Any = ..., sessions: _t.Any = ..., uptime: _t.Any = ..., revision: _t.Any = ..., change_under_way: _t.Any = ..., waiting: _t.Any = ..., last_backup_time: _t.Any = ..., time: _t.Any = ..., packages_bytes: _t.Any = ..., memory_budget_bytes: _t.Any = ..., fsync_p99: _t.Any = ..., payload_bytes: _t.Any = ..., formed_alone: _t.Any = ...) -> None: ...
 
 class TransferLeadershipRequest(_Message):
     to: _b.int
@@ -2086,6 +2090,7 @@ class PackageFilter(_Message):
     RETRYING: _b.int
     SUSPENDED: _b.int
     STRANDED: _b.int
+    FAILED_ROLLBACK: _b.int
     queue: _b.str
     origin_queue: _b.str
     all_queues: _b.bool
@@ -2164,12 +2169,14 @@ class ChangePackagesRequest(_Message):
     CANCEL: _b.int
     PURGE: _b.int
     WAKE: _b.int
+    CANCEL_GRACEFULLY: _b.int
     filter: PackageFilter
     action: _b.int
     validate_only: _b.bool
     reason: _b.str
     page_token: _b.str
-    def __init__(self, *, filter: _t.Any = ..., action: _t.Any = ..., validate_only: _t.Any = ..., reason: _t.Any = ..., page_token: _t.Any = ...) -> None: ...
+    deadline: _t.Any
+    def __init__(self, *, filter: _t.Any = ..., action: _t.Any = ..., validate_only: _t.Any = ..., reason: _t.Any = ..., page_token: _t.Any = ..., deadline: _t.Any = ...) -> None: ...
 
 class SkippedPackage(_Message):
     queue: _b.str
@@ -2183,7 +2190,8 @@ class ChangePackagesResponse(_Message):
     skipped_packages: _c.RepeatedCompositeFieldContainer[SkippedPackage]
     next_page_token: _b.str
     revision: _b.int
-    def __init__(self, *, count: _t.Any = ..., skipped: _t.Any = ..., skipped_packages: _t.Any = ..., next_page_token: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+    with_undos: _b.int
+    def __init__(self, *, count: _t.Any = ..., skipped: _t.Any = ..., skipped_packages: _t.Any = ..., next_page_token: _t.Any = ..., revision: _t.Any = ..., with_undos: _t.Any = ...) -> None: ...
 
 class GetSignInRequest(_Message):
     def __init__(self) -> None: ...
