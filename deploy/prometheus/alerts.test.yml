@@ -33,6 +33,23 @@ tests:
               summary: a cannot be scraped
               runbook_url: docs/operations/runbook.md#wharfnodedown
 
+  - name: a node forms a second cluster, while another job has its own
+    interval: 1m
+    input_series:
+      - {series: 'wharf_cluster_info{job="wharf", instance="a", cluster_id="01"}', values: 1x9}
+      - {series: 'wharf_cluster_info{job="wharf", instance="b", cluster_id="01"}', values: 1x2 stale}
+      - {series: 'wharf_cluster_info{job="wharf", instance="b", cluster_id="02"}', values: _x4 1x5}
+      - {series: 'wharf_cluster_info{job="wharf-eu", instance="c", cluster_id="03"}', values: 1x9}
+    alert_rule_test:
+      - {alertname: WharfTwoClusters, eval_time: 2m, exp_alerts: []}
+      - alertname: WharfTwoClusters
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: wharf}
+            exp_annotations:
+              summary: The nodes of wharf belong to 2 different clusters
+              runbook_url: docs/operations/runbook.md#wharftwoclusters
+
   - name: a cluster loses its leader while another cluster has one
     interval: 1m
     input_series:

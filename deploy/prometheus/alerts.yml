@@ -28,6 +28,14 @@ groups:
           summary: "{{ $labels.job }} has no leader and cannot accept writes"
           runbook_url: docs/operations/runbook.md#wharfnoleader
 
+      - alert: WharfTwoClusters
+        expr: count by (job) (count by (job, cluster_id) (wharf_cluster_info)) > 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The nodes of {{ $labels.job }} belong to {{ $value }} different clusters"
+          runbook_url: docs/operations/runbook.md#wharftwoclusters
+
       - alert: WharfPeerUnreachable
         expr: count by (job, peer) (wharf_raft_peer_reachable == 0)
         for: 2m
