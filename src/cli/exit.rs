@@ -131,6 +131,7 @@ fn of_status(code: Code, reason: &str, unknown: bool) -> Exit {
         Code::InvalidArgument => Exit::Usage,
         Code::Unavailable if reason == UNREACHABLE || reason == TLS_FAILED => Exit::Unreachable,
         Code::Unavailable | Code::DeadlineExceeded => Exit::TryAgain,
+        Code::Aborted if reason == "DEAD_LETTER_LEASED" => Exit::TryAgain,
         Code::PermissionDenied | Code::Unauthenticated => Exit::Denied,
         _ => Exit::Failed,
     }
@@ -156,6 +157,7 @@ mod tests {
         assert_eq!(exit_of(Code::Unavailable, "OUTCOME_UNKNOWN", true), 75);
         assert_eq!(exit_of(Code::Unavailable, "UNREACHABLE", true), 75, "an earlier attempt may have succeeded");
         assert_eq!(exit_of(Code::DeadlineExceeded, "DEADLINE", true), 75);
+        assert_eq!(exit_of(Code::Aborted, "DEAD_LETTER_LEASED", false), 75);
         assert_eq!(exit_of(Code::Aborted, "REVISION_MISMATCH", false), 1, "a retry cannot succeed");
         assert_eq!(exit_of(Code::PermissionDenied, "", false), 77);
         assert_eq!(exit_of(Code::Unauthenticated, "", false), 77);

@@ -1,11 +1,14 @@
-//! The memory budget follows changes to a running node's memory limit.
+//! A node stays within its memory limit, and its budget follows changes to that limit.
 
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
-use wharf::client::{NewPackage, QueueSettings};
+use tokio::process::Command;
+use wharf::cli::local::{Process, free_ports};
+use wharf::client::{Client, NewPackage, QueueSettings};
+use wharf::env::Env;
 use wharf_testkit::wait;
 
-use super::cli::shell;
-use super::harness::{QUEUE, SOON, TestContext};
+use super::cli::{shell, wharf};
+use super::harness::{QUEUE, SOON, TestContext, binary};
 
 async fn budget(ctx: &TestContext, node: u64) -> u64 {
     let command = format!("curl -sf --noproxy '*' http://{}/metrics", ctx.cluster.admin_addr(node).unwrap());
@@ -37,4 +40,28 @@ async fn the_budget_follows_the_limit_of_a_running_follower() {
     prlimit(Some(pid), Resource::Data, original).unwrap();
     let is_restored = || async { (budget(&ctx, leader).await > capped).then_some(()) };
     wait::until("a higher budget", SOON, is_restored).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_node_replays_large_payloads_within_its_limit() {
+    let (dir, payload) = (tempfile::tempdir().unwrap(), vec![7_u8; 8 << 20]);
+    let [addr, peer, admin] = free_ports(&Env::real(), 1).await.unwrap()[0].map(|port| format!("127.0.0.1:{port}"));
+    let start = async || {
+        let mut serve = Command::new("sh");
+        serve.args(["-c", r#"ulimit -d 262144 && exec "$@""#, "sh"]).arg(binary());
+        serve.args(["serve", "--standalone", "--config", "/dev/null", "--data-dir"]).arg(dir.path().join("data"));
+        serve.args(["--listen-client", &addr, "--listen-peer", &peer, "--listen-admin", &admin]);
+        let node = Process::of_this_kind(serve, &dir.path().join("node.log")).unwrap();
+        wharf(&addr, &["health", "--admin", &admin, "--wait", "45s"]).await.ok();
+        node
+    };
+    let (node, client) = (start().await, Client::builder(&addr).timeout(SOON).build().unwrap());
+    client.create_queue(QUEUE, QueueSettings { max_payload: Some(8 << 20), ..Default::default() }).await.unwrap();
+    for number in 0..31 {
+        client.submit(NewPackage::new(QUEUE, payload.clone()).with_id(number.to_string())).await.unwrap();
+    }
+    node.kill().await.unwrap();
+    let _node = start().await;
+    assert_eq!(client.get_queue(QUEUE).await.unwrap().stats.unwrap().ready, 31);
 }

@@ -61,11 +61,40 @@ async fn the_advice_of_explain_rolls_back_a_dead_package() {
     let run = async |args: &[&str]| wharf(&ctx.cluster.addrs(), args).await.ok().to_owned();
     let advice = run(&["explain", QUEUE, "a"]).await;
     assert!(advice.contains("1 undo that did not run") && advice.contains("cancel --graceful"), "{advice}");
-    run(&["queue", "pause", QUEUE]).await;
-    run(&["retry", QUEUE, "a"]).await;
     run(&["cancel", "--graceful", QUEUE, "a"]).await;
-    run(&["queue", "resume", QUEUE]).await;
     assert_eq!(undone(&ctx, "a").await, ["refund"]);
+}
+
+#[tokio::test]
+async fn a_filter_rolls_back_waiting_jobs_and_takes_dead_ones_only_if_it_names_them() {
+    let ctx = setup(&["waits", "dies", "bank-is-down"]).await;
+    let (_, _worker) = work(&ctx, async |job: Delivery, _| {
+        let works = job.id != "bank-is-down";
+        job.undo(
+            "refund",
+            async move || if works { Ok(()) } else { Err(Failure::permanent("down").with_code("BANK")) },
+        );
+        if job.id == "dies" {
+            return Err(Failure::permanent("bad deploy").with_code("BUG"));
+        }
+        job.sleep("stay", HOUR).await.map(|()| String::new())
+    });
+    assert_eq!(outcome(&ctx, "dies").await, "BUG: bad deploy");
+    for id in ["waits", "bank-is-down"] {
+        until(&ctx, id, |package| package.suspended).await;
+    }
+    let run = async |args: &str| ctx.sh(&format!("wharf {}", args.replace("QUEUE", QUEUE))).await;
+    assert!(run("cancel QUEUE --all --dry-run").await.err.contains("2 jobs have undos that this skips"));
+    assert!(run("purge QUEUE --dead --dry-run").await.err.contains("1 job has undos that this skips"));
+
+    let cancelled = run("cancel QUEUE --all --graceful --yes").await;
+    assert!(cancelled.ok() == "2" && cancelled.err.contains("1 dead with undos"), "{}", cancelled.err);
+    assert_eq!(undone(&ctx, "waits").await, ["refund"]);
+    assert_eq!(outcome(&ctx, "bank-is-down").await, "BANK: down");
+    assert_eq!(run("list QUEUE --failed-rollback -o jsonl").await.json()["id"], "bank-is-down");
+
+    assert_eq!(run("cancel QUEUE --dead --error deploy --graceful --yes").await.ok(), "1");
+    assert_eq!(undone(&ctx, "dies").await, ["refund"]);
 }
 
 #[tokio::test]

@@ -91,9 +91,19 @@ async fn a_second_cluster_stops_when_the_members_call_and_keeps_its_data() {
         assert!(format!("{}{}", ran.out, ran.err).contains("formed a second cluster"), "{args:?}");
     }
 
+    // One member has no quorum, so it may be all that is left of its cluster.
     ctx.cluster.spawn(2).unwrap();
     assert!(ctx.cluster.wait_exit(1).await.unwrap().contains("--standalone"));
     ctx.cluster.kill(2).await.unwrap();
+    ctx.cluster.restart(1).await.unwrap();
+    alone.get_package(QUEUE, "order-1").await.unwrap();
+
+    ctx.cluster.stop(1).await.unwrap();
+    [2, 3].into_iter().for_each(|node| ctx.cluster.spawn(node).unwrap());
+    ctx.cluster.wait_ready().await.unwrap();
+    ctx.cluster.spawn(1).unwrap();
+    assert!(ctx.cluster.wait_exit(1).await.unwrap().contains("--standalone"));
+    ctx.cluster.kill_all().await.unwrap();
     ctx.cluster.spawn(1).unwrap();
     assert!(ctx.cluster.wait_exit(1).await.unwrap().contains("--standalone"), "it must not serve after a restart");
 
@@ -115,6 +125,43 @@ async fn a_second_cluster_stops_when_the_members_call_and_keeps_its_data() {
     wharf(&client, &["backup", "create", &backup]).await.ok();
     wharf(&ctx.cluster.addrs(), &["backup", "restore", &backup, "--queue", QUEUE]).await.ok();
     wharf(ctx.cluster.addr(2).unwrap(), &["get", QUEUE, "order-1"]).await.ok();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wiped_founders_form_no_cluster_once_a_standby_has_called_one() {
+    let mut ctx = TestContext::new().await;
+    ctx.cluster.join(4).await.unwrap();
+    wait::until("the standby", SOON, || async { ctx.cluster.status(4).await.ok() }).await.unwrap();
+    let (addrs, peer) = (ctx.cluster.addrs(), ctx.cluster.peer_addr(4).unwrap());
+    wharf(&addrs, &["cluster", "add-node", "4", "--peer", peer, "--standby"]).await.ok();
+    ctx.cluster.wait_ready().await.unwrap();
+    for node in 1..=3 {
+        ctx.cluster.wipe(node).await.unwrap();
+    }
+    ctx.cluster.spawn(1).unwrap();
+    wait_until_refused(&ctx).await;
+
+    ctx.cluster.kill(4).await.unwrap();
+    [2, 3].into_iter().for_each(|node| ctx.cluster.spawn(node).unwrap());
+    for node in [2, 3] {
+        let refuses =
+            || async { ctx.cluster.status(node).await.ok().filter(|it| it.waiting.contains("lost its data")) };
+        assert_eq!(wait::until("a founder's refusal", SOON, refuses).await.unwrap().cluster_id, "");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recovered_node_is_not_taken_for_a_second_cluster() {
+    let mut ctx = TestContext::new().await;
+    ctx.cluster.kill_all().await.unwrap();
+    let (addrs, data) = (ctx.cluster.addrs(), ctx.cluster.dir().join("node-3/data").display().to_string());
+    wharf(&addrs, &["cluster", "recover", "--data-dir", &data, "--yes"]).await.ok();
+    ctx.cluster.spawn(3).unwrap();
+    wharf(&addrs, &["health", "--admin", ctx.cluster.admin_addr(3).unwrap(), "--wait", "45s"]).await.ok();
+    for args in [&["cluster", "status"][..], &["check"], &["doctor"]] {
+        let ran = wharf(&addrs, args).await;
+        assert!(!format!("{}{}", ran.out, ran.err).contains("second"), "{args:?}: {}{}", ran.out, ran.err);
+    }
 }
 
 /// With `--standalone`, as with an earlier release, the node does not stop.

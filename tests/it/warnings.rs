@@ -45,3 +45,14 @@ async fn queue_show_marks_a_suspended_dead_letter_setting() {
     let after = ctx.sh_as("admin", "wharf token update team --allow read:mail; wharf queue show mail").await;
     assert!(after.ok().contains("jobs (suspended)"), "{}", after.out);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_kind_that_no_worker_takes_is_named() {
+    let ctx = secured::start(1).await;
+    let script = "wharf submit jobs x --kind send_emial
+        wharf work jobs --kind send_email --exec true >/dev/null 2>&1 &
+        until wharf queue show jobs | grep -q 'kinds without a worker.*send_emial'; do :; done
+        wharf doctor; kill $!";
+    let ran = ctx.sh_as("admin", script).await;
+    assert!(ran.ok().contains("none of its workers takes: `send_emial`"), "{}", ran.out);
+}

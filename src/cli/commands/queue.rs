@@ -425,7 +425,8 @@ impl Delete {
         }
         if open > 0 && !self.force {
             let message = format!("queue {} still has {}", self.name, consent::packages(open));
-            let next = format!("wharf queue delete {} --force, or wharf list {}", self.name, self.name);
+            let origin = if stats.dead_letters > 0 { "--origin " } else { "" };
+            let next = format!("wharf queue delete {} --force, or wharf list {origin}{}", self.name, self.name);
             return Err(Failure::new(Exit::Failed, message).next(next).into());
         }
         self.consent.ask(&what)?;

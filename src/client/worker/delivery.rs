@@ -340,8 +340,8 @@ impl Failure {
         self.origin.as_ref().map_or("", |origin| &origin.child_code)
     }
 
-    /// Returns the results that a [cancelled](Self::is_cancelled) [`Delivery::call_all`] has, in order, with `None` for each child
-    /// that has not completed. It is empty for any other failure.
+    /// Returns the results that a failed or [cancelled](Self::is_cancelled) [`Delivery::call_all`] has, in order, with `None` for each
+    /// child that has not completed. It is empty for any other failure.
     ///
     /// ```no_run
     /// # use wharf_client::{Delivery, Failure, NewPackage};

@@ -164,10 +164,10 @@ impl Machine {
                 let sends_back =
                     letter.is_some() && letter == self.pending.parent && matches!(origin, Origin::Child { .. });
                 match stored.filter(|_| !sends_back).or_else(|| planned?.ids.get(&new.named).copied()) {
-                    Some(hash) if hash != new.content_hash => conflict(),
                     Some(_) if letter.is_some() && matches!(origin, Origin::Submit(_)) => {
                         Err(Reject::DeadLetterLeased { queue: new.queue.to_owned(), id: new.named.id.to_string() })
                     }
+                    Some(hash) if hash != new.content_hash => conflict(),
                     hash => Ok(hash.is_some()),
                 }
             }

@@ -115,10 +115,13 @@ impl Run {
                     Ok(Value::Null)
                 }
                 "roll_back" => Err(Failure::roll_back(&program.cause)),
+                "fail" => Err(Failure::new(&program.cause)),
                 "continue" => job.continue_as(payload(&of[0])).await,
                 _ => {
                     let outcome = self.call(program).await;
-                    self.saw(&program.name, &outcome.clone().or_else(describe)?);
+                    let results = outcome.as_ref().err().map_or(&[][..], Failure::child_results).iter();
+                    let results = results.map(|result| result.as_ref().and_then(|value| value.decode::<Value>().ok()));
+                    self.saw(&program.name, &outcome.clone().or_else(describe)?, &results.collect());
                     outcome
                 }
             }
@@ -168,9 +171,12 @@ impl Run {
     }
 
     #[expect(clippy::disallowed_methods, reason = "an await would let the other branches advance")]
-    fn saw(&self, name: &str, outcome: &Value) {
+    fn saw(&self, name: &str, outcome: &Value, results: &Value) {
         let (id, fence) = (&self.job.id, self.job.fence);
-        println!("{}", json!({ "event": "saw", "id": id, "fence": fence, "name": name, "outcome": outcome }));
+        println!(
+            "{}",
+            json!({ "event": "saw", "id": id, "fence": fence, "name": name, "outcome": outcome, "results": results })
+        );
         while self.pause.as_ref().is_some_and(|pause| pause.after == name && !Path::new(&pause.gate).exists()) {
             std::thread::sleep(Duration::from_millis(2));
         }

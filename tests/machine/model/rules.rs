@@ -26,7 +26,7 @@ impl Model {
         if let Some(old) = stored.or(self.waiting_letter(&key)) {
             let is_leased = self.waiting_letter(&key).is_some_and(|letter| letter.state == State::Leased);
             return match old.hash == new.content_hash {
-                true if is_leased && within.is_none() => Err("DeadLetterLeased"),
+                _ if is_leased && within.is_none() => Err("DeadLetterLeased"),
                 true => Ok(true),
                 false => Err("IdConflict"),
             };

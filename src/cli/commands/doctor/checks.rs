@@ -356,7 +356,8 @@ fn workers(facts: &Facts, problems: &mut Problems) -> String {
         Some((&queue.name, Some(&queue.stats.as_ref()?.unserved_kinds).filter(|kinds| !kinds.is_empty())?))
     });
     for (name, kinds) in kinds.take(MAX_QUEUES_SHOWN) {
-        let listed = kinds.iter().map(|kind| format!("`{kind}`")).collect::<Vec<_>>().join(", ");
+        let shown = |kind: &String| if kind.is_empty() { "no kind".to_owned() } else { format!("`{kind}`") };
+        let listed = kinds.iter().map(shown).collect::<Vec<_>>().join(", ");
         let message = format!("queue {name} has waiting packages of kinds that none of its workers takes: {listed}");
         let list = format!("wharf list {} --kind={}", quoted(name), quoted(&kinds[0]));
         problems.add(Level::Warning, message, format!("start a worker for them, or check the names; see `{list}`"));
@@ -433,6 +434,10 @@ mod tests {
         assert_eq!(problems(|facts| facts.nodes[0].members[2].reachable = false), [("quorum", Level::Failure)]);
         let warns = |check, change: fn(&mut Facts)| assert_eq!(problems(change), [(check, Level::Warning)]);
         warns("quorum", |facts| facts.nodes[0].members[2].voter = false);
+        warns("quorum", |facts| {
+            let member = &mut facts.nodes[0].members[2];
+            (member.client_addr, member.peer_addr) = ("127.0.0.1:7411".into(), "node3:7412".into());
+        });
         warns("lag", |facts| facts.nodes[0].members[1].caught_up = Some(false));
         warns("lag", |facts| facts.nodes[0].members[1].lag = Some(MAX_LAG_ENTRIES + 1));
         warns("fsync", |facts| facts.nodes[2].fsync_p99 = seconds(1));

@@ -71,6 +71,8 @@ pub(super) struct Journal {
     pub is_rolling_back: bool,
     /// An undo is stored, or was registered in this run.
     pub has_undo: bool,
+    /// The number of undos that are stored or were added in this run.
+    pub undo_count: usize,
     /// The name of the package's first undo, from its registration until the next function starts.
     first_undo: Option<String>,
     pub read_signals: BTreeSet<String>,
@@ -134,6 +136,7 @@ impl Journal {
         for (position, step) in steps.iter().enumerate() {
             journal.last_order = journal.last_order.max(step.order);
             journal.has_undo |= step.undo;
+            journal.undo_count += usize::from(step.undo);
             if step.won_races != 0 {
                 journal.unclaimed_wins.insert(step.name.clone(), step.won_races);
             }
@@ -198,9 +201,10 @@ impl Journal {
             self.observe(&[wait]);
         }
         if self.step(name).is_none() {
-            if self.first_undo.is_none() && !self.steps.values().any(|entry| entry.step.undo) {
+            if self.undo_count == 0 {
                 self.first_undo = Some(name.to_owned());
             }
+            self.undo_count += 1;
             let (r#type, status) = (Type::Run.into(), Status::Pending.into());
             *self.step_mut(name) = Step { name: name.to_owned(), r#type, status, undo: true, ..Step::default() };
             self.outcomes.push(observation(name, 0, Action::Undo(true)));

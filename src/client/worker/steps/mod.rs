@@ -230,7 +230,11 @@ impl Delivery {
         name: &str,
         children: impl IntoIterator<Item = NewPackage>,
     ) -> Result<Vec<StepValue>, Failure> {
-        self.call_all_settled(name, children).await?.into_iter().collect()
+        let outcomes = self.call_all_settled(name, children).await?;
+        outcomes.iter().cloned().collect::<Result<_, _>>().map_err(|mut failure: Failure| {
+            failure.origin.get_or_insert_default().child_results = outcomes.into_iter().map(Result::ok).collect();
+            failure
+        })
     }
 
     /// Like [`call_all`](Self::call_all), but returns the outcome of each child. A graceful cancellation fails the whole call,

@@ -87,6 +87,8 @@ struct Call {
     /// Its outcome was already there when a function returned, so it goes before further functions. Otherwise a loop of
     /// functions that never yield would keep it waiting.
     is_overdue: bool,
+    /// Another call had been cancelled before it began.
+    follows_cancellation: bool,
     state: State,
     /// The lanes in which it was last polled.
     lanes: Vec<RaceBranch>,
@@ -228,7 +230,9 @@ impl Scheduler {
         }
         let (id, state) = (self.tick(), State::Blocked(self.journal.find(&waits)));
         self.claim_wins(&waits, &lanes);
-        self.calls.insert(id, Call { waits, path, is_repeat, is_overdue: false, state, lanes, watch: Watch::new() });
+        let (follows_cancellation, watch) = (self.has_cancelled_call(), Watch::new());
+        self.calls
+            .insert(id, Call { waits, path, is_repeat, is_overdue: false, follows_cancellation, state, lanes, watch });
         Ok(id)
     }
 
@@ -261,12 +265,13 @@ impl Scheduler {
 
     /// Ends a resumed call, and returns the outcome of each of its steps.
     pub fn take(&mut self, id: Tick) -> Result<Vec<Outcome>, Failure> {
-        let Call { waits, path, state, lanes, .. } = self.calls.remove(&id).ok_or_else(Failure::release)?;
+        let call = self.calls.remove(&id).ok_or_else(Failure::release)?;
         let (since, mut outcomes) = (self.tick(), Vec::new());
-        if matches!(state, State::Interrupted) {
-            self.rollback.cancelled_calls += 1;
+        if matches!(call.state, State::Interrupted) {
+            self.note_interrupted(&call);
             return Err(cancellation(&self.journal.cancel_reason));
         }
+        let Call { waits, path, lanes, .. } = call;
         self.note_finished(&waits, &lanes);
         self.rollback.cancelled_calls += usize::from(waits.iter().any(|wait| self.journal.was_cancelled(&wait.name)));
         for wait in waits {

@@ -52,6 +52,8 @@ pub struct HandlerTest {
     calls: BTreeMap<String, Result<Bytes, Failure>>,
     cancel_at: Option<String>,
     is_cancelling: bool,
+    /// The given steps, if the cancellation arrives during one of them. Each appears as a backoff until the handler reaches it.
+    held_back: BTreeMap<String, Step>,
     /// While the handler may be compensating a failure, the steps that it had before.
     before_compensation: Option<Vec<String>>,
     now: SystemTime,
@@ -76,10 +78,18 @@ pub struct Outcome {
     pub undone: Vec<String>,
 }
 
-impl Store for Mutex<Vec<StepRecord>> {
+/// The test during one delivery.
+struct Lease {
+    test: HandlerTest,
+    has_handled_failure: bool,
+}
+
+impl Store for Mutex<Lease> {
     fn commit(self: Arc<Self>, _: v1::Held, records: Vec<StepRecord>) -> Commit {
-        self.lock().extend(records);
-        std::future::ready(Ok(News::default())).boxed()
+        let mut lease = self.lock();
+        lease.has_handled_failure |= records.iter().any(|record| record.status() == Status::Failed);
+        records.into_iter().for_each(|record| lease.test.record(record));
+        std::future::ready(Ok(News { cancelling: lease.test.must_interrupt(), inbox: None })).boxed()
     }
 }
 
@@ -98,6 +108,7 @@ impl HandlerTest {
             calls: BTreeMap::new(),
             cancel_at: None,
             is_cancelling: false,
+            held_back: BTreeMap::new(),
             before_compensation: None,
             now,
         }
@@ -141,13 +152,17 @@ impl HandlerTest {
         self
     }
 
-    /// Cancels the package gracefully once it is suspended at the step `name`.
+    /// Cancels the package gracefully during the step or wait `name`. A function finishes, and the next call is interrupted.
     pub fn cancel_at(mut self, name: &str) -> Self {
         self.cancel_at = Some(name.to_owned());
         self
     }
 
     /// Runs the handler until it ends, or waits for something that the test has not given.
+    ///
+    /// # Panics
+    ///
+    /// If the handler does not fail, and never reaches the name of [`cancel_at`](Self::cancel_at).
     pub async fn run<R, C, F>(mut self, handler: impl Fn(Delivery) -> R) -> Outcome
     where
         R: Future<Output = Result<C, F>>,
@@ -155,21 +170,24 @@ impl HandlerTest {
         F: Into<Failure>,
     {
         let mut redeliveries = 0;
+        self.hold_back_outcomes();
         loop {
-            let records = Arc::new(Mutex::new(Vec::new()));
-            let driver = Driver::new(&records);
-            let (package, steps) = (Some(Box::new(self.package.clone())), self.steps.clone());
+            let lease = Arc::new(Mutex::new(Lease { test: self.clone(), has_handled_failure: false }));
+            let driver = Driver::new(&lease);
+            let (package, mut steps) = (Some(Box::new(self.package.clone())), self.steps.clone());
+            let (r#type, status) = (Type::Cancellation.into(), Status::Pending.into());
+            steps.extend(self.must_interrupt().then(|| Step { r#type, status, ..Step::default() }));
             let fence = u64::from(redeliveries) + 1;
             let delivery = v1::Delivery { package, steps, fence, attempt: 1, redeliveries, ..Default::default() };
             let work = handler(Delivery::new(delivery, OnceLock::new(), None, Some(driver.shared())));
             let result = driver.run(work.map(|result| result.map(Into::into).map_err(Into::into))).await;
             let Ended { mut result, pause, .. } = driver.finish(result);
-            let has_handled_failure = records.lock().iter().any(|record| record.status() == Status::Failed);
-            records.lock().drain(..).for_each(|record| self.record(record));
+            let has_handled_failure = lease.lock().has_handled_failure;
+            std::mem::swap(&mut self, &mut lease.lock().test);
             redeliveries += 1;
             let (mut waiting, mut continued_as) = (Vec::new(), None);
             match pause {
-                _ if self.steps.len() > limits::MAX_STEPS => {
+                _ if self.steps.iter().filter(|step| !step.undo).count() > limits::MAX_STEPS => {
                     let message = format!("the package has more than {} steps", limits::MAX_STEPS);
                     result = Err(Failure::permanent(message).with_code(STEP_LIMIT));
                 }
@@ -184,6 +202,10 @@ impl HandlerTest {
                 Some(Pause::Continue(request)) => continued_as = Some(request.payload),
                 Some(Pause::Snooze(_) | Pause::Group(_)) | None => {}
             }
+            if let Some(name) = self.cancel_at.as_ref().filter(|_| !result.as_ref().is_err_and(Failure::is_error)) {
+                let names: Vec<_> = self.steps.iter().map(|step| &step.name).collect();
+                panic!("`cancel_at` names {name:?}, which the handler never reached; its steps are {names:?}");
+            }
             let rollback_cause = self.rollback().map(|rollback| rollback.error.clone());
             if let (Some(cause), Ok(_)) = (&rollback_cause, &result) {
                 result = Err(Failure::permanent(cause).with_code("ROLLED_BACK"));
@@ -192,13 +214,45 @@ impl HandlerTest {
         }
     }
 
+    /// Keeps the handler from passing the step of the cancellation without a request.
+    fn hold_back_outcomes(&mut self) {
+        let Some(name) = &self.cancel_at else { return };
+        self.steps.retain(|step| step.r#type() != Type::Signal || step.name != *name);
+        if self.steps.iter().any(|step| step.r#type() == Type::Run && step.name == *name) {
+            for step in self.steps.iter_mut().filter(|step| step.r#type() == Type::Run) {
+                let (name, status, due_time) = (step.name.clone(), Status::Pending.into(), Some(self.now.into()));
+                let backoff = Step { name, r#type: step.r#type, status, due_time, ..Step::default() };
+                self.held_back.insert(step.name.clone(), std::mem::replace(step, backoff));
+            }
+        }
+    }
+
+    fn reach(&mut self, name: &str) {
+        self.is_cancelling |= self.cancel_at.take_if(|at| at == name).is_some() && self.rollback().is_none();
+    }
+
+    /// Whether the handler must start no more functions.
+    fn must_interrupt(&self) -> bool {
+        self.is_cancelling && (self.before_compensation.is_none() || self.steps.iter().any(|step| step.undo))
+    }
+
+    /// Returns false if none of the waits is for a step that was held back.
+    fn release_held_back(&mut self, waits: &[Wait]) -> bool {
+        let reached: Vec<_> = waits.iter().filter_map(|wait| self.held_back.remove(&wait.name)).collect();
+        for step in &reached {
+            self.entry(&step.name, Type::Run).clone_from(step);
+            self.reach(&step.name);
+        }
+        !reached.is_empty()
+    }
+
     fn rollback(&self) -> Option<&Step> {
         self.steps.iter().find(|step| step.r#type() == Type::Rollback)
     }
 
     /// The cause is empty for a cancellation.
     fn start_rollback(&mut self, cause: String) {
-        (self.cancel_at, self.is_cancelling) = (None, false);
+        self.is_cancelling = false;
         let rollback = self.push("", Type::Rollback, Status::Pending);
         rollback.error = cause;
         if rollback.error.is_empty() {
@@ -234,6 +288,9 @@ impl HandlerTest {
             let calls = self.steps.iter().filter(|step| !matches!(step.r#type(), Type::Signal | Type::Message));
             self.before_compensation.get_or_insert_with(|| calls.map(|step| step.name.clone()).collect());
         }
+        if !matches!(action, Some(Action::Undo(_))) {
+            self.reach(&record.name);
+        }
         let Some(action) = action else {
             let due_time = record.backoff.map(|backoff| (self.now + std_duration(Some(backoff))).into());
             let step = self.entry(&record.name, Type::Run);
@@ -262,11 +319,14 @@ impl HandlerTest {
 
     /// Starts the waits, and ends those that come first. Returns false if none ever ends.
     fn suspend(&mut self, waits: &[Wait]) -> bool {
+        if !self.must_interrupt() && self.release_held_back(waits) {
+            return true;
+        }
         let timers = waits.iter().filter_map(|wait| Some((self.start(wait)?, wait)));
         let next_timer = timers.min_by_key(|(due, _)| sortable(Some(*due)));
         let mut working = waits.iter().filter(|wait| matches!(step_type(wait), Type::Run | Type::Call));
         self.before_compensation.take_if(|earlier| working.all(|wait| earlier.contains(&wait.name)));
-        self.is_cancelling |= self.cancel_at.take_if(|name| waits.iter().any(|wait| wait.name == *name)).is_some();
+        waits.iter().for_each(|wait| self.reach(&wait.name));
         if self.is_cancelling && self.steps.iter().any(|step| step.undo) {
             self.start_rollback(String::new());
             return true;

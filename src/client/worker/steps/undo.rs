@@ -16,7 +16,11 @@ use wharf_base::proto::v1::step::Type;
 
 use super::driver::Execution;
 use super::retrying::Policy;
+use crate::worker::delivery::Then;
+use crate::worker::handler::panicked;
 use crate::{Completion, Delivery, Failure};
+
+const MAX_LOGGED_NAMES: usize = 10;
 
 impl Delivery {
     /// Registers `work` as a step that runs only in a rollback. Only [`Failure::roll_back`] or a
@@ -34,14 +38,15 @@ impl Delivery {
     /// ```
     /// use wharf_client::testing::HandlerTest;
     /// use wharf_client::{Delivery, Failure};
-    /// # async fn charge() -> Result<u64, Failure> { Ok(17) }
-    /// # async fn refund(charge: u64, key: String) -> Result<(), Failure> { Ok(()) }
+    /// # async fn charge(key: String) -> Result<u64, Failure> { Ok(17) }
+    /// # async fn refund(key_of_charge: String) -> Result<(), Failure> { Ok(()) }
     /// # async fn reserve() -> Result<bool, Failure> { Ok(false) }
     ///
     /// async fn order(job: Delivery) -> Result<(), Failure> {
-    ///     let charged = job.step("charge", charge).await?;
-    ///     let key = job.idempotency_key("refund");
-    ///     job.undo("refund", move || refund(charged, key));
+    ///     // The card may be charged although the step fails, so the undo comes first.
+    ///     let key = job.idempotency_key("charge");
+    ///     job.undo("refund", move || refund(key));
+    ///     job.step("charge", || charge(job.idempotency_key("charge"))).await?;
     ///     if job.step("reserve", reserve).await? { Ok(()) } else { Err(Failure::roll_back("out of stock")) }
     /// }
     ///
@@ -97,20 +102,42 @@ impl Delivery {
 }
 
 /// Takes the place of the handler in a delivery with a rollback.
-pub(super) async fn roll_back(execution: &Execution, handler: impl Future) -> Result<Completion, Failure> {
-    collect(execution, handler).await;
-    let undos = execution.scheduler.lock().take_undos()?;
+pub(super) async fn roll_back(
+    execution: &Execution,
+    handler: impl Future<Output = Result<Completion, Failure>>,
+) -> Result<Completion, Failure> {
+    let mut early = None;
+    collect(execution, handler, &mut early).await;
+    let undos = execution.scheduler.lock().take_undos(early)?;
+    let skipped = execution.scheduler.lock().skipped_clean_up();
     for (name, undo) in undos.into_iter().rev() {
         execution.scheduler.lock().begin_undo(name);
         undo.await?;
     }
+    if !skipped.is_empty() {
+        let (v1::Held { queue, id, .. }, steps) = (&execution.held, &skipped[..skipped.len().min(MAX_LOGGED_NAMES)]);
+        tracing::warn!(
+            queue,
+            id,
+            count = skipped.len(),
+            ?steps,
+            "the rollback skipped steps; to clean up in a rollback, use `undo`"
+        );
+    }
     Ok(Completion::default())
 }
 
-/// Replays the handler, and the calls of tasks that outlive it. How it ends does not matter.
-async fn collect(execution: &Execution, handler: impl Future) {
+/// Replays the handler, and the calls of tasks that outlive it. Sets `early` if it fails before any call was cancelled.
+async fn collect(
+    execution: &Execution,
+    handler: impl Future<Output = Result<Completion, Failure>>,
+    early: &mut Option<Failure>,
+) {
     let mut replay = pin!(async {
-        drop(AssertUnwindSafe(handler).catch_unwind().await);
+        let ended = AssertUnwindSafe(handler).catch_unwind().await.unwrap_or_else(|panic| Err(panicked(&*panic)));
+        if !execution.scheduler.lock().has_cancelled_call() {
+            *early = ended.err().filter(|failure| matches!(failure.then, Then::Retry(_) | Then::Die));
+        }
         loop {
             // A spawned task may be about to make a call.
             yield_now().await;

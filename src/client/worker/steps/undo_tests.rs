@@ -10,10 +10,18 @@ use parking_lot::Mutex;
 use wharf_base::proto::v1::step::{Status, Type};
 use wharf_base::proto::v1::{self, Step, StepRecord};
 
-use super::Driver;
+use super::journal::News;
 use super::testing::{HandlerTest, Outcome};
 use super::tests::{HOUR, failing, slow, status, test, text};
+use super::{Commit, Driver, Store};
 use crate::{Completion, Delivery, Failure, NewPackage};
+
+impl Store for Mutex<Vec<StepRecord>> {
+    fn commit(self: Arc<Self>, _: v1::Held, records: Vec<StepRecord>) -> Commit {
+        self.lock().extend(records);
+        std::future::ready(Ok(News::default())).boxed()
+    }
+}
 
 fn undo(job: &Delivery, name: &str) {
     job.undo(name, || async { Ok(()) });
@@ -223,4 +231,32 @@ async fn a_spawned_task_finishes_its_function_and_is_replayed() {
         job.step("ship", || tokio::time::sleep(HOUR / 3_600).map(|()| give_up())).await
     };
     assert_eq!(summary(&test().run(handler).await), "ROLLED_BACK: refund");
+}
+
+async fn order(job: Delivery) -> Result<(), Failure> {
+    for (step, its_undo) in [("charge", "refund"), ("reserve", "release")] {
+        undo(&job, its_undo);
+        job.step(step, || async { Ok(0) }).await?;
+    }
+    job.wait_signal("approved", None).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_test_can_cancel_during_any_step() {
+    for test in [test(), test().step("charge", "1").step("reserve", "2")] {
+        let outcome = test.cancel_at("charge").run(order).await;
+        assert_eq!(
+            (&*summary(&outcome), status(&outcome, "charge")),
+            ("ROLLED_BACK: release refund", Status::Completed)
+        );
+        assert_ne!(status(&outcome, "reserve"), Status::Completed);
+    }
+    let outcome = test().signal("approved", "").cancel_at("approved").run(order).await;
+    assert_eq!(summary(&outcome), "ROLLED_BACK: release refund");
+}
+
+#[tokio::test]
+#[should_panic(expected = "names \"chrage\", which the handler never reached")]
+async fn a_test_fails_if_its_cancellation_never_arrives() {
+    test().cancel_at("chrage").run(order).await;
 }

@@ -62,7 +62,8 @@ pub async fn run(shared: Scheduling, mut rng: Rng) -> Result<()> {
     let (stages, client) = ([stage(Some(ROOTS)), stage(None), stage(None)], &shared.client);
     let total = stages.iter().rev().fold(0, |below, stage| stage.width * (1 + below));
     for queue in QUEUES {
-        shared.retry(|| client.create_queue(queue, QueueSettings::default())).await?;
+        let settings = QueueSettings { park_backlog: Some(stages[0].fails_once), ..Default::default() };
+        shared.retry(|| client.create_queue(queue, settings.clone())).await?;
     }
     shared
         .retry(|| {

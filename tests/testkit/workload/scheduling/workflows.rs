@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use wharf_client::proto::v1::step::{Status, Type};
+use wharf_client::selection::{Action, Condition, Filter};
 use wharf_client::{Delivery, Error, Failure, NewMessage, NewPackage, Package, QueueSettings, Sent, State};
 
 use super::{KIND, POLL_EVERY, SECOND, Scheduling, UNSERVED_KIND, compared, job};
@@ -310,6 +311,11 @@ impl Workflows {
                     self.expect(REPAIR, id, "attempts of the failed step", attempts, Some(STEP_ATTEMPTS));
                 }
                 self.expect(REPAIR, id, "forgotten steps", client.retry_from_step(JOBS, id, "quote").await?, 2);
+            }
+            // A graceful cancellation resumes a rollback as a retry does.
+            State::Dead if package.kind == ORDER && package.revision % 2 == 0 => {
+                let failed = Filter::queue(JOBS).ids([id]).conditions([Condition::FailedRollback]);
+                client.change_packages(&failed, &Action::CancelGracefully(String::new(), Some(DAY))).await?;
             }
             State::Dead => drop(client.retry_package(JOBS, id, Some(package.revision)).await?),
             _ if package.suspended && package.kind == REDEPLOYED => {

@@ -6,10 +6,11 @@ use futures::future::BoxFuture;
 use wharf_base::proto::v1::step::Type;
 use wharf_base::proto::v1::wait::Target;
 use wharf_base::proto::v1::{StepRecord, Wait};
+use wharf_base::types::limits::MAX_UNDOS;
 
 use super::{Call, Next, Pause, Polled, Scheduler, State};
 use crate::Failure;
-use crate::worker::steps::failure::cancellation;
+use crate::worker::steps::failure::{STEP_LIMIT, cancellation};
 use crate::worker::steps::journal::{Purpose, step_type};
 use crate::worker::steps::wait;
 
@@ -41,6 +42,14 @@ pub(super) struct Rollback {
     pub cancelled_calls: usize,
     /// Oldest first. Only a rollback keeps them.
     undos: Vec<(String, Undo)>,
+    /// The cancelled calls that no earlier run has started, oldest first.
+    skipped: Vec<Skipped>,
+}
+
+struct Skipped {
+    name: String,
+    /// It began after another call was cancelled, so it is probably meant to clean up.
+    follows_cancellation: bool,
 }
 
 impl Rollback {
@@ -57,8 +66,38 @@ impl Scheduler {
     pub fn register_undo(&mut self, name: &str) -> Result<(), Failure> {
         self.check_active()?;
         self.journal.claim(&wait(name, Target::Resume(true)), Purpose::Undo).map_err(|problem| self.stop(problem))?;
+        if self.journal.undo_count >= MAX_UNDOS && self.journal.step(name).is_none() {
+            let problem =
+                format!("undo `{name}` exceeds the limit of {MAX_UNDOS} undos; undo several effects with one");
+            let failure = Failure::permanent(problem).with_code(STEP_LIMIT);
+            if !self.is_rolling_back() {
+                return Err(self.stop(failure));
+            }
+            tracing::warn!(undo = name, "the rollback skips an undo beyond the limit of {MAX_UNDOS}");
+            return Err(failure);
+        }
         self.journal.register_undo(name);
         Ok(())
+    }
+
+    /// Notes that the replay of a rollback has no outcome for a call.
+    pub(super) fn note_interrupted(&mut self, call: &Call) {
+        let Rollback { cancelled_calls, skipped, .. } = &mut self.rollback;
+        *cancelled_calls += 1;
+        let new = call.waits.first().filter(|wait| self.journal.step(&wait.name).is_none());
+        if let Some(Wait { name, .. }) = new.filter(|wait| skipped.iter().all(|known| known.name != wait.name)) {
+            skipped.push(Skipped { name: name.clone(), follows_cancellation: call.follows_cancellation });
+        }
+    }
+
+    pub fn has_cancelled_call(&self) -> bool {
+        self.rollback.cancelled_calls > 0
+    }
+
+    /// The calls that a rollback has skipped, apart from those that it has interrupted.
+    pub fn skipped_clean_up(&self) -> Vec<String> {
+        let skipped = self.rollback.skipped.iter().filter(|call| call.follows_cancellation);
+        skipped.map(|call| call.name.clone()).collect()
     }
 
     /// Keeps the function of a registered undo for this delivery's rollback.
@@ -141,13 +180,21 @@ impl Scheduler {
         self.blocked().next().is_some() || self.calls.values().any(Call::prevents_suspension)
     }
 
-    /// Ends the replay of a rollback, and returns its undos, oldest first.
-    pub fn take_undos(&mut self) -> Result<Vec<(String, Undo)>, Failure> {
+    /// Ends the replay of a rollback, and returns its undos, oldest first. `early` is an error of the handler that no cancelled call
+    /// can have caused. It may be temporary, so it does not show that an undo is gone.
+    pub fn take_undos(&mut self, early: Option<Failure>) -> Result<Vec<(String, Undo)>, Failure> {
         self.check_active()?;
         if let Some(name) = self.journal.missing_undo() {
-            let advice = "restore it, or remove a step that was added before it, and retry the package";
-            let message = format!("the handler no longer reaches the undo `{name}`; {advice}");
-            return Err(Failure::permanent(message).with_code("UNDO_MISSING"));
+            let advice = match self.rollback.skipped.first() {
+                Some(Skipped { name, .. }) => {
+                    format!(
+                        "step `{name}` has no record, so remove it if a deploy has added it, or else restore the undo"
+                    )
+                }
+                None => "restore it, or remove a step that was added before it".to_owned(),
+            };
+            let message = format!("the handler no longer reaches the undo `{name}`; {advice}, and retry the package");
+            return Err(early.unwrap_or_else(|| Failure::permanent(message).with_code("UNDO_MISSING")));
         }
         self.calls.values_mut().for_each(|call| call.enter(State::Interrupted));
         self.unhandled.clear();

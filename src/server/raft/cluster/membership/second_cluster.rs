@@ -77,8 +77,9 @@ impl SecondCluster {
         let of_other = |node| format!("node {node} is a member of an existing cluster, and has lost its data");
         let why = self.peers.refused().or_else(|| wiped.map(of_other)).filter(|_| !self.is_standalone)?;
         Some(format!(
-            "{why} (if the other members have no quorum without it, run `wharf cluster recover` on one of them; if it is meant \
-             to be a separate cluster, start it with --standalone)"
+            "{why} (if the other members have no quorum without it, run `wharf cluster recover` on one of them; if none has \
+             data, stop all nodes, and restore a backup or empty their data directories again; if it is meant to be a separate \
+             cluster, start it with --standalone)"
         ))
     }
 
