@@ -1,7 +1,7 @@
 // `wharf login` against a real identity provider. It is tested here because it needs that provider and a browser.
 
 import assert from "node:assert/strict";
-import { randomUUID } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, readdirSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { connect, createServer } from "node:net";
@@ -12,7 +12,7 @@ import { launch } from "../../sdk/typescript/test/support/cluster.mjs";
 import { launchChromium } from "./support/chromium.mjs";
 import { TestCluster, until } from "./support/cluster.mjs";
 import { TIMEOUT_MS } from "./support/console.mjs";
-import { REFUSAL, TestProvider } from "./support/provider.mjs";
+import { ALL_SCOPES, REFUSAL, TestProvider } from "./support/provider.mjs";
 
 const MAPPINGS = ["sre=admin", "staff=viewer"];
 const [UNREACHABLE, DENIED] = [69, 77];
@@ -34,7 +34,7 @@ before(async () => {
 });
 beforeEach(() => {
   home = mkdtempSync(join(tmpdir(), "wharf-home-"));
-  Object.assign(provider, { isDown: false, lifetime: 3600 });
+  Object.assign(provider, { isDown: false, lifetime: 3600, issuesRefreshTokens: true, grantedScopes: ALL_SCOPES });
 });
 afterEach(() => rmSync(home, { recursive: true }));
 after(() => Promise.all([browser?.close(), production?.nodes.close(), staging?.nodes.close(), provider?.close()]));
@@ -99,7 +99,32 @@ test("after a sign-in in the browser, commands need no flag, and an explicit tok
   for (const path of [directory(), ...files()]) assert.equal(statSync(path).mode & 0o077, 0, path);
 });
 
-test("the device flow signs in, and the audit log names the person", async () => {
+test("a sign-in asks only for the configured scopes, and a refresh for the granted ones", async () => {
+  const discovery = await (await fetch(`${provider.issuer}/.well-known/openid-configuration`)).json();
+  assert.ok(discovery.scopes_supported.includes("offline_access"));
+  provider.grantedScopes = ["openid", "groups"];
+  const child = await logIn("bob");
+  await ends(child);
+  assert.doesNotMatch(child.err, /no refresh token/);
+  const { searchParams } = provider.requestsFor("/auth").at(-1);
+  assert.deepEqual([searchParams.get("scope"), searchParams.get("prompt")], ["openid email groups", null]);
+  for (let round = 0; round < 2; round++) {
+    age({ isExpired: true });
+    assert.equal(await whoami(), "viewer");
+    const { grant_type, scope } = provider.lastForm("/token");
+    assert.deepEqual([grant_type, scope], ["refresh_token", "openid groups"]);
+  }
+});
+
+test("a sign-in without a refresh token works, and warns about the scope", async () => {
+  provider.issuesRefreshTokens = false;
+  const child = await logIn("bob");
+  await ends(child);
+  assert.match(child.err, /no refresh token.*`offline_access`/);
+  assert.equal(await whoami(), "viewer");
+});
+
+test("the device flow signs in with PKCE, and the audit log names the person", async () => {
   const child = start("login --device");
   const [, url, code] = await printed(child, /visit (\S+) and enter the code (\S+)\n/);
   await visit(url);
@@ -109,6 +134,9 @@ test("the device flow signs in, and the audit log names the person", async () =>
   await choose("zoë");
   await ends(child, 0, "as admin");
   assert.ok(stored().refresh_token);
+  const { scope, code_challenge_method, code_challenge } = provider.lastForm("/device/auth");
+  const challenge = createHash("sha256").update(provider.lastForm("/token").code_verifier).digest("base64url");
+  assert.deepEqual([scope, code_challenge_method, code_challenge], ["openid email groups", "S256", challenge]);
   await run("queue create audited");
   const log = () => readFileSync(join(production.nodes.directory, "1/audit.log"), "utf8");
   const { subject, name } = JSON.parse(await until(() => /^.*CreateQueue.*\n/m.exec(log())?.[0]));

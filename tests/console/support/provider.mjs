@@ -10,6 +10,7 @@ const DEVICE_GRANT = "urn:ietf:params:oauth:grant-type:device_code";
 const GROUPS = { zoë: ["staff", "sre"], bob: ["staff"], guest: ["visitors"] };
 const HOUR = 3600;
 
+export const ALL_SCOPES = ["openid", "email", "groups"];
 export const REFUSAL = "<img src=x onerror=alert(1)> is not assigned";
 
 const claimsOf = (name) => ({ sub: `id-${name}`, email: `${name}@example.com`, groups: GROUPS[name] });
@@ -23,6 +24,11 @@ export class TestProvider {
   isDown = false;
   /** The URL of each request. */
   requests = [];
+  /** The path and the fields of each form that was posted. */
+  forms = [];
+  issuesRefreshTokens = true;
+  /** The scopes to which each account consents. */
+  grantedScopes = ALL_SCOPES;
   /** The lifetime of new ID tokens, in seconds. */
   lifetime = HOUR;
   /** The id of each consent, in order. */
@@ -62,7 +68,7 @@ export class TestProvider {
       claims: { openid: ["sub"], email: ["email"], groups: ["groups"] },
       conformIdTokenClaims: false,
       // As Keycloak does, without the scope `offline_access`.
-      issueRefreshToken: () => true,
+      issueRefreshToken: () => this.issuesRefreshTokens,
       findAccount: (_, accountId) => ({ accountId, claims: () => claimsOf(accountId.slice("id-".length)) }),
       clientBasedCORS: (_, origin) => this.#redirectUris.some((uri) => new URL(uri).origin === origin),
       cookies: { keys: [randomUUID()] },
@@ -82,6 +88,10 @@ export class TestProvider {
         },
       },
       renderError: (context, error) => (context.body = error),
+    });
+    this.#provider.use(async (context, next) => {
+      await next();
+      if (context.oidc?.body) this.forms.push({ path: context.path, fields: context.oidc.body });
     });
   }
 
@@ -110,6 +120,10 @@ export class TestProvider {
     return this.requests.filter((url) => url.pathname === path);
   }
 
+  lastForm(path) {
+    return this.forms.findLast((form) => form.path === path).fields;
+  }
+
   close() {
     this.server.close().closeAllConnections();
   }
@@ -130,7 +144,10 @@ export class TestProvider {
     if (!GROUPS[name]) return finish({ error: "access_denied", error_description: REFUSAL });
     const accountId = claimsOf(name).sub;
     const grant = new this.#provider.Grant({ accountId, clientId: CLIENT_ID });
-    grant.addOIDCScope("openid email groups");
+    for (const scope of ALL_SCOPES) {
+      if (this.grantedScopes.includes(scope)) grant.addOIDCScope(scope);
+      else grant.rejectOIDCScope(scope);
+    }
     this.#grants.push(await grant.save());
     return finish({ login: { accountId }, consent: { grantId: this.#grants.at(-1) } });
   }
