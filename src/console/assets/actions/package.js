@@ -1,19 +1,22 @@
-// Actions on a package: retry, correct, run now, cancel and purge.
+// Actions on a package: retry, correct, run now, cancel, roll back and purge.
 
 import { call } from "../core/api.js";
 import { decodeBytes, decodeText, encodeText } from "../core/bytes.js";
 import { h } from "../core/dom.js";
 import { queueHref } from "../core/router.js";
-import { can, showChange } from "../core/session.js";
+import { can, showChange, status } from "../core/session.js";
 import { field, openDialog } from "../ui/dialog.js";
 import { UNFINISHED } from "../ui/package-list.js";
 import { isCall } from "../ui/steps.js";
 import { toast } from "../ui/toast.js";
 import { button } from "../ui/widgets.js";
-import { CASCADE, confirmAction, isPermitted } from "./selection.js";
-import { cancelGracefully, sendButtons } from "./steps.js";
+import { CASCADE, confirmAction, isPermitted, rollbackDeadline, rollbackFields } from "./selection.js";
+import { cancelGracefully, requestCancellation, sendButtons } from "./steps.js";
 
 /** @import { Job, Package, Step } from "../core/types.js" */
+
+/** The first machine version that can roll back a dead job. */
+const DEAD_ROLLBACKS_VERSION = 9;
 
 /**
  * @param {Job} job
@@ -28,6 +31,7 @@ export function packageButtons(job, steps) {
   const calls = steps.filter(isCall);
   const waits = calls.filter((step) => step.status === "PENDING" && (step.type !== "RUN" || step.dueTime));
   const isDelayed = state === "SCHEDULED" && waits.length === 0 && item.inputs.every((input) => input.completed);
+  const hasUndos = steps.some((step) => step.undo && step.status !== "COMPLETED");
   const selection = { filters: [{ queue, ids: [id], maxRevision: item.revision }], shown: 1 };
   const leave = () => location.replace(queueHref(queue));
   return [
@@ -40,12 +44,19 @@ export function packageButtons(job, steps) {
       job.retriable &&
         can("read-payload", queue) &&
         button("Edit and retry", () => openDialog("Edit and retry", correction(job))),
+      (isDead || isDeadLetter) &&
+        hasUndos &&
+        (status.data?.machineVersion ?? DEAD_ROLLBACKS_VERSION) >= DEAD_ROLLBACKS_VERSION &&
+        isPermitted("CANCEL_GRACEFULLY", queue, isDeadLetter ? labels["wharf.origin-queue"] : undefined) &&
+        button("Roll back", () => confirmAction("CANCEL_GRACEFULLY", selection, isDeadLetter ? leave : undefined)),
       isDelayed && button("Run now", () => confirmAction("RUN_NOW", selection)),
       isDead || isDeadLetter || job.stranded
         ? button("Purge", () => confirmAction("PURGE", selection, leave))
         : isUnfinished && [
-            (calls.length > 0 || state === "LEASED") && button("Cancel gracefully", () => cancelGracefully(item)),
-            button("Cancel package", () => cancelPackage(item)),
+            !hasUndos &&
+              (calls.length > 0 || state === "LEASED") &&
+              button("Cancel gracefully", () => cancelGracefully(item)),
+            button("Cancel package", () => cancelPackage(item, hasUndos)),
           ],
     ],
   ];
@@ -97,18 +108,22 @@ async function correction({ package: shown }) {
   };
 }
 
-/** @param {Package} item */
-function cancelPackage({ queue, id }) {
+/** @type {(item: Package, hasUndos: boolean) => void} */
+function cancelPackage({ queue, id }, hasUndos) {
+  const effect = hasUndos ? " ends as cancelled" : " will not run again";
   openDialog("Cancel package", {
     body: [
-      h("p", null, h("code", null, id), " will not run again, and its payload is discarded. This cannot be undone."),
+      h("p", null, h("code", null, id), effect, ", and its payload is discarded. This cannot be undone."),
       h("p", null, CASCADE),
+      hasUndos && rollbackFields(1),
       field("Reason (optional)", "input", { name: "reason" }),
     ],
     confirm: "Cancel package",
     isDestructive: true,
     async action(entered) {
-      await showChange(await call("PackageService/CancelPackage", { queue, id, reason: entered("reason") }));
+      const [request, deadline] = [{ queue, id, reason: entered("reason") }, rollbackDeadline(entered)];
+      if (deadline) return requestCancellation({ ...request, deadline });
+      await showChange(await call("PackageService/CancelPackage", request));
       toast("Cancelled the package.");
     },
   });

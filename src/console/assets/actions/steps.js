@@ -102,17 +102,17 @@ export function cancelGracefully({ queue, id }) {
     confirm: "Cancel gracefully",
     isDestructive: true,
     async action(entered) {
-      const request = {
-        queue,
-        id,
-        reason: entered("reason"),
-        deadline: parseDuration(entered("deadline"), "Deadline"),
-      };
-      const response = await call("WorkflowService/RequestCancellation", request);
-      await showChange(response);
-      toast(response.package.state === "CANCELLED" ? "Cancelled the package." : "Requested the cancellation.");
+      const deadline = parseDuration(entered("deadline"), "Deadline");
+      await requestCancellation({ queue, id, reason: entered("reason"), deadline });
     },
   });
+}
+
+/** @param {{ queue: string, id: string, reason: string, deadline: string }} request */
+export async function requestCancellation(request) {
+  const response = await call("WorkflowService/RequestCancellation", request);
+  await showChange(response);
+  toast(response.package.state === "CANCELLED" ? "Cancelled the package." : "Requested the cancellation.");
 }
 
 /** @type {(item: Package, step: Step) => void} */

@@ -6,7 +6,7 @@
  *   deadLetters: string, readyDeadLetters?: string, stranded: string,
  *   expired: string, bytes: string, oldestReadyAge?: string, workers: string, submitRate: number,
  *   completeRate: number, failRate: number, timeToDrain?: string, groups: string, pausedGroups: string, resumeTime?: string,
- *   throttled: boolean, retrying: string, suspended: string }} Stats
+ *   throttled: boolean, retrying: string, suspended: string, unservedKinds: string[] }} Stats
  * @typedef {{ deadLetterQueue: string, groupConcurrency: number, groupRateLimit?: RateLimit,
  *   groups?: { limits: Record<string, GroupLimits> }, [setting: string]: unknown }} Settings
  * @typedef {{ name: string, settings: Settings, paused: boolean, sealed: boolean, ended: boolean, stats: Stats,
@@ -58,7 +58,7 @@
  * @typedef {{ node: string, version: string, leader: string, term: string, appliedIndex: string, members: Member[],
  *   disk?: { freeBytes: string, totalBytes: string, status: string }, alarms: Alarm[], uptime?: string,
  *   revision: string, waiting: string, time?: string, packagesBytes: string, memoryBudgetBytes: string,
- *   payloadBytes: string }} Status
+ *   payloadBytes: string, machineVersion: number }} Status
  * @typedef {{ node: string, status?: Status, error: string }} NodeReport
  * @typedef {{ time: string, submitRate: number, completeRate: number, failRate: number, scheduled: string,
  *   ready: string, leased: string, dead: string }} Sample
@@ -127,7 +127,7 @@
  *   "ScheduleService/ResumeSchedule": Changed,
  *   "ScheduleService/TriggerSchedule": Changed,
  *   "SelectionService/ChangePackages": Changed & { count: string, skipped: string, skippedPackages: Skipped[],
- *     nextPageToken: string },
+ *     nextPageToken: string, withUndos: string },
  *   "SelectionService/CountPackages": { count: string, revision: string },
  *   "SelectionService/GroupFailures": { groups: { group: FailureGroup, filter: Filter, nextAttemptTime?: string }[],
  *     partial: boolean, revision: string },

@@ -1,6 +1,6 @@
 // A filtered list of packages, with actions on the checked rows or on all matches.
 
-import { ACTIONS, SCAN_TIMEOUT_SECONDS, actionLabel, confirmAction, isPermitted } from "../actions/selection.js";
+import { SCAN_TIMEOUT_SECONDS, actionLabel, confirmAction, isPermitted } from "../actions/selection.js";
 import { ApiError, call } from "../core/api.js";
 import { h, redraw } from "../core/dom.js";
 import { filterParams, pageFilter } from "../core/filter.js";
@@ -35,6 +35,7 @@ const VIEWS = {
   retrying: { conditions: ["RETRYING"] },
   suspended: { conditions: ["SUSPENDED"] },
   dead: { conditions: ["DEAD"] },
+  "failed-rollback": { conditions: ["FAILED_ROLLBACK"] },
   stranded: { conditions: ["STRANDED"] },
   completed: { states: ["COMPLETED"] },
   cancelled: { states: ["CANCELLED"] },
@@ -42,13 +43,13 @@ const VIEWS = {
   all: {},
 };
 
-/** @type {Record<Action, (row: FoundPackage) => boolean>} */
-const APPLIES = {
+/** The actions of the toolbar. A rollback is a choice in the dialog of CANCEL. */
+const APPLIES = /** @satisfies {Partial<Record<Action, (row: FoundPackage) => boolean>>} */ ({
   RETRY: (row) => row.condition === "DEAD",
   RUN_NOW: (row) => row.package.state === "SCHEDULED",
   CANCEL: (row) => row.condition === "STRANDED" || (UNFINISHED.includes(row.package.state) && row.condition !== "DEAD"),
   PURGE: (row) => row.package.state !== "LEASED",
-};
+});
 
 /**
  * Creates the list, as a function that draws it. It does not poll: a search can examine many packages, and rows must
@@ -85,10 +86,10 @@ export function packageList(scope, defaultView, none) {
     const rows = isChecked ? [...listing.checked] : listing.packages;
     // While another filter loads, the rows and the count still belong to the previous one.
     const selection = !list.isLoading && (isChecked ? checkedRows(listing) : !total.isLoading && total.data);
-    const actions = /** @type {Action[]} */ (Object.keys(ACTIONS)).filter((action) =>
+    const actions = /** @type {(keyof typeof APPLIES)[]} */ (Object.keys(APPLIES)).filter((action) =>
       rows.some((row) => APPLIES[action](row) && isPermitted(action, row.package.queue, row.originQueue)),
     );
-    /** @type {typeof confirmAction} */
+    /** @type {(action: keyof typeof APPLIES, matches: Selection) => void} */
     const confirm = (action, matches) =>
       confirmAction(action, isChecked ? checkedRows(listing, APPLIES[action]) : matches);
     const buttons = actions.map((action) =>
@@ -126,7 +127,11 @@ export function packageList(scope, defaultView, none) {
 
   /** @type {(state: string) => Child} */
   const tab = (state) =>
-    h("a", { href: hrefWith({ state, page: "" }), "aria-current": state === current() && "true" }, capitalized(state));
+    h(
+      "a",
+      { href: hrefWith({ state, page: "" }), "aria-current": state === current() && "true" },
+      capitalized(state.replace("-", " ")),
+    );
 
   return () => [
     h("nav.tabs", { "aria-label": "Package state" }, Object.keys(VIEWS).map(tab)),
@@ -143,14 +148,17 @@ const isOldestFirst = () => param("order") === "oldest";
 async function search(scope, view, signal) {
   if (!Object.hasOwn(VIEWS, view)) throw new ApiError(400, "BAD_FIELD", `\`${view}\` is not a state. Choose a tab.`);
   let filter = pageFilter({ ...scope, ...VIEWS[view] });
-  const isQueuesDeadTab = view === "dead" && Boolean(filter.queue) && !filter.originQueue;
-  const deadLetterQueue = view === "dead" ? await deadLetterQueueOf(filter, signal) : "";
+  const isDead = view === "dead" || view === "failed-rollback";
+  const isQueuesDeadTab = isDead && Boolean(filter.queue) && !filter.originQueue;
+  const deadLetterQueue = isDead ? await deadLetterQueueOf(filter, signal) : "";
   if (filter.queue && deadLetterQueue) filter = { ...filter, queue: "", originQueue: filter.queue };
   const previewBytes = can("read-payload", filter.queue || filter.originQueue) ? PREVIEW_BYTES : 0;
   const request = { filter, newestFirst: !isOldestFirst(), previewBytes, pageSize: PAGE_SIZE, staleOk: true };
   for (let pageToken = param("page"); ;) {
     const page = await call("SelectionService/SearchPackages", { ...request, pageToken }, { signal });
     pageToken = page.nextPageToken;
+    // A job whose rollback has failed is dead, and has the same badge and actions.
+    for (const row of page.packages) if (row.condition === "FAILED_ROLLBACK") row.condition = "DEAD";
     if (page.packages.length > 0 || !pageToken)
       return { ...page, filter, checked: new Set(), deadLetterQueue, isQueuesDeadTab };
   }
