@@ -55,6 +55,13 @@ test("a laptop shows the whole id, payload and error, and a phone's first screen
   assert.ok(y < 500, `the first row begins at ${y} px`);
 });
 
+test("a dead letter's page shows the job's attempts, and advises only a retry", async () => {
+  await tab.go(`/queues/payments/packages/${ID}`);
+  await tab.see("1, before the job died", tab.card("Details"));
+  await tab.see("wharf retry", tab.card("Explanation"));
+  assert.doesNotMatch(await tab.card("Explanation").textContent(), /wharf work|more workers|priority/i);
+});
+
 test("the operator corrects the payload, and the dependent returns", async () => {
   await tab.go(`/queues/payments/packages/${ID}`);
   await tab.see("waits as a dead letter");

@@ -106,6 +106,22 @@ test("a live update keeps the focus and selection in a row that moves", async ()
   ]);
 });
 
+test("a queue's page names the kinds that no worker takes", async () => {
+  await cluster.createQueue("kinds");
+  const kinds = ["mail", "mial", "<b>sms</b>", ""];
+  await cluster.submit(
+    "kinds",
+    kinds.map((kind) => ({ kind })),
+  );
+  await cluster.lease("kinds", 1, { worker: "mailer", session: "mailer", kinds: ["mail"] });
+  await tab.go("/queues/kinds");
+  const notice = page.locator(".notice").filter({ hasText: "ready packages and no worker" });
+  await tab.see(/^\(no kind\), <b>sms<\/b>, mial$/, notice);
+  await tab.assertPresentable();
+  await cluster.lease("kinds", 3);
+  await notice.waitFor({ state: "detached" });
+});
+
 test("the settings form saves only what changed, and reports errors", async () => {
   await cluster.createQueue("settings", { maxPackages: 100, dedupWindow: "1.5s" });
   const { settings } = await cluster.queue("settings");
@@ -128,9 +144,11 @@ test("the settings form saves only what changed, and reports errors", async () =
     "Max packages": "",
     "Max payload": "2 MiB",
     "Allowed kinds": "a, b",
+    "Keep dead for": "30d",
   };
   for (const [label, value] of Object.entries(entered)) await tab.dialog.getByLabel(label).fill(value);
   await tab.dialog.getByLabel("History").selectOption("ALL");
+  await tab.dialog.getByLabel("Park backlog").selectOption("YES");
   await tab.confirm("Save");
   await tab.see("2MiB", tab.card("Settings"));
   delete settings.maxPackages;
@@ -141,7 +159,16 @@ test("the settings form saves only what changed, and reports errors", async () =
     maxPayload: "2097152",
     allowedKinds: { names: ["a", "b"] },
     history: "ALL",
+    keepDead: "2592000s",
+    parkBacklog: true,
   });
+
+  await tab.button("Edit settings").click();
+  await tab.fill({ "Keep dead for": "" });
+  await tab.dialog.getByLabel("Park backlog").selectOption("NO");
+  await tab.confirm("Save");
+  const { keepDead, parkBacklog } = (await cluster.queue("settings")).settings;
+  assert.deepEqual([keepDead, Boolean(parkBacklog)], [undefined, false]);
 
   await tab.button("Edit settings").click();
   await cluster.change("QueueService/UpdateQueue", { queue: { name: "settings", settings: { lease: "5s" } } });

@@ -273,7 +273,7 @@ function details(item, original) {
     ["Callback of", callbackOf && ui.batchLink(callbackOf)],
     ["Schedule", schedule && ui.scheduleLink(schedule)],
     ["Priority", item.priority],
-    ["Attempts", `${item.attempts} of ${item.maxAttempts}`],
+    ["Attempts", attemptsText(item)],
     ["Submitted", ui.fullTime((original ?? item).createTime)],
     ["Not before", item.state === "SCHEDULED" && !item.suspended && ui.fullTime(item.notBefore)],
     ["Expires", ui.fullTime(item.expireTime)],
@@ -292,6 +292,12 @@ function details(item, original) {
     ["Labels", ui.labelList(labels)],
   ]);
 }
+
+/** @type {(item: Package) => string} A dead letter shows the attempts of its job, until it has had one of its own. */
+const attemptsText = ({ attempts, maxAttempts, labels }) =>
+  attempts === 0 && "wharf.attempts" in labels
+    ? `${labels["wharf.attempts"]}, before the job died`
+    : `${attempts} of ${maxAttempts}`;
 
 /**
  * `movedTo` is `queue/id`, and both parts can contain slashes. The copy's id begins like the original's.

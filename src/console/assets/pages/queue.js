@@ -23,6 +23,7 @@ import {
   facts,
   loaded,
   muted,
+  notice,
   pageHeader,
   queueLink,
 } from "../ui/widgets.js";
@@ -73,6 +74,7 @@ export function queuePage(name) {
         ],
       }),
       loaded(queue, ({ stats, settings }) => [
+        unservedNotice(stats.unservedKinds),
         statTiles(stats, name),
         charts(),
         card("Packages", packages()),
@@ -92,6 +94,13 @@ export function queuePage(name) {
     ];
   }
   return { title: name, view };
+}
+
+/** @param {string[]} kinds */
+function unservedNotice(kinds) {
+  const names = kinds.map((kind, index) => [index > 0 && ", ", kind ? h("code", null, kind) : "(no kind)"]);
+  const advice = "Check their spelling, or start a worker that takes them.";
+  return kinds.length > 0 && notice("warn", "These kinds have ready packages and no worker", names, advice);
 }
 
 /** @param {Responses["AccessService/ListReferences"]} page */
