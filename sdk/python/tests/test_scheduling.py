@@ -198,3 +198,11 @@ def test_failure_groups(node, client, queue):
     assert client.retry_failures(queue, users.pattern) == 2
     assert client.purge_failures(queue, odd.pattern) == 1
     assert client.list_failures(queue) == []
+
+
+def test_keep_dead_and_park_backlog_are_set_and_cleared(client, new_queue):
+    queue = new_queue(keep_dead=3600, park_backlog=True)
+    settings = client.get_queue(queue).settings
+    assert (settings["keep_dead"], settings["park_backlog"]) == (timedelta(hours=1), True)
+    settings = client.update_queue(queue, keep_dead=None, park_backlog=False).settings
+    assert (settings["keep_dead"], settings["park_backlog"]) == (None, False)

@@ -7,6 +7,7 @@ import grpc
 import pytest
 
 import wharf
+from support import SOON, until
 from wharf import proto
 
 
@@ -66,6 +67,36 @@ def test_failure_groups_select_their_packages(client, new_queue, fail):
     assert ids(client, queue=queue, states=["READY"]) == ["a", "c"]
 
 
+def test_jobs_with_undos_are_counted_and_rolled_back(node, client, queue):
+    def order(package):
+        package.undo("refund", refund, package.id)
+        package.wait_signal("never")
+
+    def refund(id):
+        if id == "stuck":
+            raise wharf.Permanent("the refund was refused")
+
+    async def cancel():
+        async with wharf.AsyncClient(node.addr) as other:
+            return await other.cancel_packages(queue=queue, graceful=True, deadline=3600)
+
+    worker = wharf.Worker(node.addr)
+    worker.handler(queue)(order)
+    with worker.background():
+        jobs = [client.submit(queue, id=id) for id in ("stuck", "refunded")]
+        until(lambda: all(job.get().suspended for job in jobs))
+        client.submit(queue, delay=3600)
+        counted = client.cancel_packages(queue=queue, dry_run=True)
+        assert (counted.count, counted.with_undos) == (3, 2)
+        with pytest.raises(wharf.UsageError, match="deadline needs graceful"):
+            client.cancel_packages(queue=queue, deadline=3600)
+        changed = asyncio.run(cancel())
+        assert (changed.count, changed.with_undos) == (3, 2)
+        assert [job.wait(SOON).state for job in jobs] == ["DEAD", "CANCELLED"]
+    assert jobs[1].get().last_failure.code == "ROLLED_BACK"
+    assert ids(client, queue=queue, conditions=["FAILED_ROLLBACK"]) == ["stuck"]
+
+
 def test_a_missing_value_never_selects_more(client, queue):
     client.submit(queue)
     for empty in ({"ids": []}, {"ids": iter(())}, {"kind": ""}, {"group": None}, {"labels": {}}, {"max_revision": 0}):
@@ -97,6 +128,17 @@ def fake(stack):
         return stack.enter_context(wharf.Client(f"127.0.0.1:{port}"))
 
     return connect
+
+
+def test_a_graceful_cancellation_sends_its_deadline(fake):
+    sent = []
+
+    def change(request, context):
+        sent.append((request.action, request.deadline.seconds))
+        return proto.ChangePackagesResponse(count=1)
+
+    fake(ChangePackages=change).cancel_packages(queue="q", graceful=True, deadline=90)
+    assert sent == [(proto.ChangePackagesRequest.CANCEL_GRACEFULLY, 90)] * 2
 
 
 def test_an_action_follows_its_pages_and_an_old_server_is_named(fake):

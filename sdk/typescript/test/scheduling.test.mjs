@@ -65,6 +65,14 @@ test("groups and rate limits are configured and explained", async () => {
     await assert.rejects(client.updateQueue(queue, { rateLimit }), TypeError);
 });
 
+test("keepDead and parkBacklog are set and cleared", async () => {
+  const queue = await node.queue({ keepDead: HOUR, parkBacklog: true });
+  const { keepDead, parkBacklog } = (await node.client.getQueue(queue)).settings;
+  assert.deepEqual([keepDead, parkBacklog], [HOUR, true]);
+  const { settings } = await node.client.updateQueue(queue, { keepDead: null, parkBacklog: false });
+  assert.deepEqual([settings.keepDead, Boolean(settings.parkBacklog)], [undefined, false]);
+});
+
 test("a handler gets the results of the packages that it waited for", async (t) => {
   const { client } = node;
   const [parts, joins] = [await node.queue(), await node.queue()];

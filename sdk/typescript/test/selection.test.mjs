@@ -23,6 +23,26 @@ test("an action affects only the packages that were counted", async () => {
   assert.deepEqual(await ids({ queue, states: ["READY"] }), ["later"]);
 });
 
+test("jobs with undos are counted and rolled back", async (t) => {
+  const [{ client }, queue] = [node, await node.queue()];
+  async function order(pkg) {
+    pkg.undo("refund", async () => pkg.id === "stuck" && Promise.reject(new PermanentError("the refund was refused")));
+    await pkg.sleep("nap", 3_600_000);
+  }
+  node.worker(t, (worker) => worker.handler(queue, order));
+  const [stuck, refunded] = await client.submitMany(["stuck", "refunded"].map((id) => ({ queue, id })));
+  await until(async () => (await client.count({ queue, conditions: ["SUSPENDED"] })).count === 2);
+  await client.submit(queue, 1, { delay: 3_600_000 });
+  const counted = await client.cancelMatching({ queue }, { validateOnly: true });
+  assert.deepEqual([counted.count, counted.withUndos], [3, 2]);
+  await assert.rejects(client.cancelMatching({ queue }, { deadline: 1_000 }), /needs the option `graceful`/);
+  await assert.rejects(client.cancelMatching({ queue }, { graceful: true, deadline: -1 }), /deadline/);
+  const changed = await client.cancelMatching({ queue }, { graceful: true, deadline: 3_600_000 });
+  assert.deepEqual([changed.count, changed.withUndos], [3, 2]);
+  assert.deepEqual([(await stuck.wait()).state, (await refunded.wait()).lastFailure.code], ["DEAD", "ROLLED_BACK"]);
+  assert.deepEqual(await ids({ queue, conditions: ["FAILED_ROLLBACK"] }), ["stuck"]);
+});
+
 test("a failure group's filter selects it, and skipped packages have reasons", async (t) => {
   const [{ client }, queue] = [node, await node.queue({ backoff: { initial: 3_600_000, max: 3_600_000 } })];
   const fail = ({ id }) => Promise.reject(id === "c" ? new Error("busy") : new PermanentError("gone"));

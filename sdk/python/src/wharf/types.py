@@ -646,7 +646,7 @@ class PackageFilter(TypedDict, total=False):
     """At most 1,000."""
     states: Sequence[State | str]
     conditions: Sequence[str]
-    """Any of DEAD (which includes dead letters), RETRYING (in a backoff), SUSPENDED and STRANDED."""
+    """Any of DEAD (which includes dead letters), FAILED_ROLLBACK, RETRYING (in a backoff), SUSPENDED and STRANDED."""
     kind: str
     labels: Mapping[str, str]
     group: str
@@ -716,6 +716,8 @@ class Changed:
     skipped_packages: list[SkippedPackage]
     revision: int
     selected: int
+    with_undos: int = 0
+    """How many of the `selected` packages had undos that had not run. A plain cancel and a purge skip those."""
 
 
 def _batch_counts(labels: Mapping[str, str]) -> BatchCounts | None:

@@ -46,7 +46,7 @@ import type {
 } from "./types";
 
 const DEFAULT_TIMEOUT_MS = 30_000;
-const CHANGE_OPTIONS = new Set(["timeout", "signal", "validateOnly", "reason"]);
+const CHANGE_OPTIONS = new Set(["timeout", "signal", "validateOnly", "reason", "deadline"]);
 
 type Conditional = CallOptions & { ifRevision?: number };
 type PagedRpc = {
@@ -316,9 +316,13 @@ export class Client {
     return this.#change("WAKE", filter, options);
   }
 
-  /** Cancels the matching unfinished packages. */
-  cancelMatching(filter: Filter, options?: ChangeOptions & { reason?: string }): Promise<Changed> {
-    return this.#change("CANCEL", filter, options);
+  /**
+   * Cancels the matching unfinished packages. With `graceful`, a job that has undos is rolled back. That includes dead
+   * jobs only if the filter has `ids`, or the condition DEAD or FAILED_ROLLBACK.
+   */
+  async cancelMatching(filter: Filter, { graceful, ...options }: ChangeOptions & CancelOptions = {}): Promise<Changed> {
+    if (!graceful && options.deadline !== undefined) throw new TypeError("a deadline needs the option `graceful`");
+    return this.#change(graceful ? "CANCEL_GRACEFULLY" : "CANCEL", filter, options);
   }
 
   /** Removes the matching packages that are not LEASED. */

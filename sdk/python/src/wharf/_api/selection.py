@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 from google.protobuf.message import Message
 
 from .. import proto
-from .._convert import to_dict
+from .._convert import Duration, to_dict
 from .._transport import status
 from .._transport.call import Context, R, Repeat, invoke
 from .._transport.operation import Operation
@@ -72,10 +72,22 @@ def run_now(context: Context, *, dry_run: bool = False, **filter: Unpack[Package
 
 
 def cancel_packages(
-    context: Context, *, reason: str = "", dry_run: bool = False, **filter: Unpack[PackageFilter]
+    context: Context,
+    *,
+    reason: str = "",
+    graceful: bool = False,
+    deadline: Duration | None = None,
+    dry_run: bool = False,
+    **filter: Unpack[PackageFilter],
 ) -> Operation[Changed]:
-    """Cancels the unfinished packages that match a `PackageFilter`. `dry_run` only counts them."""
-    return _change(context, "CANCEL", filter, dry_run, reason)
+    """Cancels the unfinished packages that match a `PackageFilter`. `dry_run` only counts them.
+
+    `graceful` and `deadline` are as in `cancel`, so a job that has undos is rolled back. That includes dead jobs only
+    if the filter has `ids`, or the condition DEAD or FAILED_ROLLBACK.
+    """
+    if deadline is not None and not graceful:
+        raise UsageError("deadline needs graceful=True")
+    return _change(context, "CANCEL_GRACEFULLY" if graceful else "CANCEL", filter, dry_run, reason, deadline)
 
 
 def purge_packages(context: Context, *, dry_run: bool = False, **filter: Unpack[PackageFilter]) -> Operation[Changed]:
@@ -84,13 +96,20 @@ def purge_packages(context: Context, *, dry_run: bool = False, **filter: Unpack[
 
 
 def _change(
-    context: Context, action: str, filter: PackageFilter, dry_run: bool, reason: str = ""
+    context: Context,
+    action: str,
+    filter: PackageFilter,
+    dry_run: bool,
+    reason: str = "",
+    deadline: Duration | None = None,
 ) -> Operation[Changed]:
-    request = build(proto.ChangePackagesRequest, action=action, reason=reason, validate_only=True)
+    request = build(proto.ChangePackagesRequest, action=action, reason=reason, deadline=deadline, validate_only=True)
     request.filter.CopyFrom(_to_message(filter))
     counted = yield from _invoke(context, request, proto.ChangePackagesResponse, Repeat.READ)
     if dry_run or not counted.count:
-        return Changed(counted.count, counted.skipped, _skipped(counted), counted.revision, counted.count)
+        return Changed(
+            counted.count, counted.skipped, _skipped(counted), counted.revision, counted.count, counted.with_undos
+        )
     # With a revision, a repeated request cannot act on a package that has failed again in the meantime.
     request.filter.max_revision = counted.revision
     request.validate_only = False
@@ -105,7 +124,7 @@ def _change(
         changed, skipped = changed + page.count, skipped + page.skipped
         examples = (examples + _skipped(page))[:MAX_SKIPPED_PACKAGES]
         if not page.next_page_token:
-            return Changed(changed, skipped, examples, page.revision, counted.count)
+            return Changed(changed, skipped, examples, page.revision, counted.count, counted.with_undos)
         request.page_token = page.next_page_token
 
 
