@@ -69,10 +69,10 @@ def snooze(delivery: BaseDelivery, problem: str) -> None:
 def snooze_request(queue: str, id: str, count: int, problem: str) -> proto.SuspendPackageRequest:
     """Announces a snooze, and returns its request without the lease. The cluster shows `problem` as a failure."""
     reason = problem[:MAX_REASON_CHARACTERS].encode(errors="replace").decode()
-    return build(proto.SuspendPackageRequest, snooze=announce_snooze(queue, id, count, problem), unrunnable=reason)
+    return build(proto.SuspendPackageRequest, snooze=_announce_snooze(queue, id, count, problem), unrunnable=reason)
 
 
-def announce_snooze(queue: str, id: str, count: int, problem: str) -> float:
+def _announce_snooze(queue: str, id: str, count: int, problem: str) -> float:
     """Logs why a package is snoozed after `count` earlier snoozes, and returns the seconds for which to do so."""
     _warn_once(queue, problem)
     if count == SHORT_SNOOZES:

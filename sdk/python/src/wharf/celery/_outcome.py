@@ -24,8 +24,6 @@ from celery.worker.consumer.consumer import logger
 from celery.worker.request import Request
 from kombu.utils.encoding import safe_str
 
-from .. import proto
-from .._api.messages import build
 from .._tasks import unknown
 from ._message import Message
 from ._wrap import wrap
@@ -151,8 +149,7 @@ def _on_unknown_task(original: Any, consumer: Any, body: Any, message: Any, exc:
     """During a rolling deployment, a newer worker may have the task."""
     if isinstance(message, Message) and message.received and message.received.redeliveries < unknown.MAX_SNOOZES:
         held, problem = message.held, f"this worker has no task named {exc}"[:1000]
-        delay = unknown.announce_snooze(held.queue, held.id, message.received.redeliveries, problem)
-        message.snooze = build(proto.SuspendPackageRequest, snooze=delay, unrunnable=problem)
+        message.snooze = unknown.snooze_request(held.queue, held.id, message.received.redeliveries, problem)
         return message.reject_log_error(logger, consumer.connection_errors, requeue=True)
     _record(message, "NotRegistered", f"the worker has no task {exc}")
     return original(consumer, body, message, exc)
