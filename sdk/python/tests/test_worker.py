@@ -8,7 +8,7 @@ import pytest
 
 import wharf
 from support import SOON, until
-from wharf import NewPackage, errors
+from wharf import NewPackage, errors, proto
 from wharf._connection.leases import DONE, Lease, Leases
 from wharf.testing import free_port
 
@@ -316,6 +316,29 @@ def test_the_worker_waits_for_its_queue(node, client, queue, work, caplog):
     until(lambda: "waiting for the queue to be created" in caplog.text)
     client.create_queue(f"{queue}-late")
     assert client.call(f"{queue}-late") == "ok"
+
+
+def test_a_drain_is_not_logged_as_a_disconnection(node, client, queue, caplog):
+    caplog.set_level(logging.INFO, "wharf")
+    worker = wharf.Worker(node.addr)
+    worker.handler(queue)(lambda _: "ok")
+    with worker.background():
+        assert client.call(queue) == "ok"
+    assert "connected" in caplog.text
+    assert "disconnected" not in caplog.text
+
+
+def test_a_submit_is_refused_for_now_while_its_dead_letter_is_leased(client, new_queue, work):
+    letters = new_queue()
+    queue = new_queue(dead_letter_queue=letters, max_attempts=1)
+    work(queue, lambda _: 1 / 0)
+    client.submit(queue, id="job")
+    request = proto.LeasePackagesRequest(queues=[letters], session=letters, worker="w", max=1)
+    until(lambda: client.rpc(request, proto.LeasePackagesResponse).deliveries)
+    with pytest.raises(wharf.Aborted) as caught:
+        client.submit(queue, id="job")
+    error = caught.value
+    assert (error.reason, error.retry_after, error.outcome_unknown) == ("DEAD_LETTER_LEASED", 1, False)
 
 
 def test_errors_that_stop_the_worker(node):

@@ -437,7 +437,7 @@ class Session:
     def _lost(self, stream: Stream, error: Error, now: float) -> None:
         refused = not self.attached and error.reason in ("BAD_FIELD", "VERSION_TOO_LOW")
         fleet_pause = spread(self._workers, self._session_grace) / (1 if self.attached else 3)
-        if self.attached:
+        if self.attached and not isinstance(error, StreamEnded):  # The node ends the stream when a drain is complete.
             silent = now - stream.last_heard > LINK_SILENCE_SECONDS / 2
             self._link.log(logging.WARNING if silent else logging.INFO, f"disconnected: {error.message}")
             if silent and not status.is_keepalive_timeout(error) and status.is_transient(error):
