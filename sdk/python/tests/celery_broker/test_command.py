@@ -21,4 +21,11 @@ def test_it_reaches_a_worker_that_logs_no_disconnection(app, celery, url):
 
 def test_it_loads_no_grpc_for_another_broker():
     modules = python("-c", "import sys, celery.bin.celery; print(*sys.modules)").split()
-    assert {"wharf_celery", "wharf", "grpc"}.intersection(modules) == {"wharf_celery"}
+    assert {"_wharf_celery", "wharf", "grpc"}.intersection(modules) == {"_wharf_celery"}
+
+
+def test_an_application_can_be_named_wharf_celery(url, tmp_path, monkeypatch):
+    source = f"import celery, wharf.celery; app = celery.Celery(broker={url!r})"
+    (tmp_path / "wharf_celery.py").write_text(source)
+    monkeypatch.chdir(tmp_path)
+    assert "transport:wharf" in python("-m", "celery", "-A", "wharf_celery", "report")

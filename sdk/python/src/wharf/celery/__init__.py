@@ -13,7 +13,7 @@ try:
     from celery.signals import worker_init
     from kombu.messaging import Producer
 
-    import wharf_celery  # noqa: F401
+    import _wharf_celery  # noqa: F401
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("wharf.celery needs Celery; install the extra `celery`", name=error.name) from error
 
