@@ -17,7 +17,7 @@ def in_transaction() -> bool:
     from django import db
     from django.conf import settings
 
-    connections = db.connections.all() if settings.configured else []
+    connections = db.connections.all(initialized_only=True) if settings.configured else []
     blocks = (block for connection in connections for block in getattr(connection, "atomic_blocks", ()))
     return any(not getattr(block, "_from_testcase", False) for block in blocks)
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
-from django.db import transaction
+from django.db import connections, transaction
 from django.tasks import signals
 from django.test import TestCase
 
@@ -93,6 +93,11 @@ def test_an_enqueue_inside_a_transaction_warns_once(enqueuer, caplog, options, w
         enqueue(1, 2)
         enqueue(1, 2)
     assert caplog.text.count("inside a transaction") == warnings
+
+
+def test_an_unused_database_needs_no_driver(enqueuer, submitted, monkeypatch):
+    monkeypatch.setitem(connections.settings, "legacy", {"ENGINE": "missing_driver"})
+    assert [enqueuer()(1, 2).id] == submitted()
 
 
 @pytest.mark.parametrize("options", [{"on_commit": True}, {"on_commit": "default", "outbox": "default"}])
