@@ -78,6 +78,16 @@ def test_a_worker_declares_an_entry_once_it_consumes_its_queue(release, worker, 
     assert "ERROR" not in running.output
 
 
+def test_a_worker_reports_an_entry_of_another_queue_that_has_no_schedule(release, worker, stored, namespace):
+    app = release(here={}, served={"options": {"queue": "slow"}}, unserved={"options": {"queue": "billing"}})
+    worker(app, "-Q", "slow", name="slow@test")
+    until(lambda: "slow.served" in stored())
+    running = worker(app, "-Q", "celery")
+    running.expect("entry 'unserved' of beat_schedule")
+    [warning] = [line for line in running.output.splitlines() if "of beat_schedule" in line]
+    assert f"queue {namespace}/billing" in warning
+
+
 @full
 def test_a_long_key_gives_a_task_id_that_result_tables_can_store(release, worker, stored, client):
     worker(release(**{"x" * 2000 + end: {} for end in "ab"}))

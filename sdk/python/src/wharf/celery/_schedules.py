@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import threading
+from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
 from typing import Any
@@ -24,7 +25,7 @@ from .._consumer.calls import response_type
 from .._tasks.periodic import APP_LABEL, InvalidSchedule, Schedules
 from .._tasks.worker import FIRST_RECONCILE_PAUSE, MAX_RECONCILE_PAUSE
 from .._transport.call import Context, Repeat
-from ..errors import Error, UsageError
+from ..errors import Error, PermissionDenied, UsageError
 from ..types import NewPackage, Schedule
 from . import _entries, _settings
 from ._broker import Broker
@@ -53,23 +54,30 @@ class Declare(bootsteps.StartStopStep):
             entries = [(timing, _swapped(call)) for timing, call in _entries.translate(worker.app, broker.settings)]
         except UsageError as error:
             raise SystemExit(str(error)) from None
-        served = {package.queue for _, package in entries}
+        self._packages = [package for _, package in entries]
+        served = {package.queue for package in self._packages}
         known = served | set(map(broker.queue, worker.app.amqp.queues))
         self._schedules = Schedules({f"{_FRAMEWORK}{broker.settings.schedules}": entries}, (), known, served)
         self._stopped = threading.Event()
         Connection.labels, _is_declaring = self._schedules.labels(), True
 
     def start(self, worker: Any) -> None:
-        threading.Thread(target=self._maintain, name="wharf-schedules", daemon=True).start()
+        consumed = set(map(self._broker.queue, worker.app.amqp.queues.consume_from))
+        others = [package for package in self._packages if package.queue not in consumed]
+        threading.Thread(target=self._maintain, args=(others,), name="wharf-schedules", daemon=True).start()
 
     def close(self, worker: Any) -> None:
         self._stopped.set()
 
-    def _maintain(self) -> None:
+    def _maintain(self, others: list[NewPackage]) -> None:
+        """`others` are the entries that this worker leaves to the workers of other queues."""
         client, pause = _Client(self._broker), FIRST_RECONCILE_PAUSE
         while not self._stopped.wait(pause):
             try:
                 self._schedules.reconcile(client)
+                if others:
+                    _warn_unscheduled(client, self._broker.settings.namespace, others)
+                    others = []
             except InvalidSchedule as error:
                 log.critical("%s; shutting down", error)
                 state.should_stop = EX_FAILURE
@@ -77,6 +85,18 @@ class Declare(bootsteps.StartStopStep):
             except Error as error:  # The worker's session reports an outage or an invalid token.
                 log.debug("cannot update the schedules: %s", error)
             pause = min(1.5 * pause, MAX_RECONCILE_PAUSE)
+
+
+def _warn_unscheduled(client: Client, namespace: str, packages: list[NewPackage]) -> None:
+    """Beat could send to the queue of another service, whose workers do not declare this application's entries."""
+    stored = set()
+    with suppress(PermissionDenied):
+        stored = {(each.queue, each.kind) for each in client.list_schedules(namespace and f"{namespace}/")}
+    for package in packages:
+        if (package.queue, key := package.options["kind"]) not in stored:
+            problem = f"found no schedule for the entry {key!r} of beat_schedule"
+            remedy = "it will not run until a worker with this entry and the option schedules consumes"
+            log.warning("%s; %s queue %s", problem, remedy, package.queue)
 
 
 def _swapped(package: NewPackage) -> NewPackage:
