@@ -33,6 +33,16 @@ def test_a_package_calls_a_task(app, worker, call, pool):
         assert '{"args": [...], "kwargs": {...}}' in package.last_failure.message
 
 
+def test_a_call_with_another_content_type_fails_with_the_right_one(app, worker, client, tasks):
+    client.create_queue(tasks)
+    types = ["", "application/json", "text/plain", "application/octet-stream"]
+    packages = [client.submit(tasks, b'{"args": [1]}', kind="echo", content_type=each) for each in types]
+    worker(app)
+    for package in (each.wait(SOON) for each in packages):
+        assert package.state == "DEAD"
+        assert CALL in package.last_failure.message
+
+
 @full
 def test_a_call_of_an_unknown_task_fails_in_the_end(new_app, worker, call):
     worker(new_app(shop_max_snoozes=1))

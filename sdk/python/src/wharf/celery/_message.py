@@ -135,6 +135,7 @@ class Message(kombu.Message):
             package = from_call(package, bool(channel and channel.connection.broker.settings.reverse_priority))
         except DecodeError as error:
             self._malformed = error
+        self.is_for_celery = package.content_type == CONTENT_TYPE or _calls.is_call(package)
         fields = _open(package)
         self.is_foreign = _names.is_foreign(package.queue, fields.pop("namespace", None), package.labels)
         redelivered = delivery.redeliveries > 0 or delivery.attempt > 1

@@ -25,7 +25,7 @@ from kombu.utils.functional import maybe_list
 from .. import proto
 from .._consumer import process
 from ..errors import Error
-from . import _continuation, _follow_ups, _inspect, _limits, _outcome, _revoke, _schedules, _slots
+from . import _calls, _continuation, _follow_ups, _inspect, _limits, _outcome, _revoke, _schedules, _slots
 from ._broker import Refused
 from ._connection import Connection
 from ._message import Message
@@ -58,6 +58,8 @@ def _patch() -> None:
     Request.on_retry = wrap(Request.on_retry, _on_retry)
     Node.handle_message = wrap(Node.handle_message, _handle_message)
     Consumer.update_strategies = wrap(Consumer.update_strategies, _update_strategies)
+    Consumer.on_unknown_message = wrap(Consumer.on_unknown_message, _on_unknown_message)
+    Consumer.on_decode_error = wrap(Consumer.on_decode_error, _on_decode_error)
     AsynPool.flush = wrap(AsynPool.flush, _flush)
     BasePool.apply_async = wrap(BasePool.apply_async, _apply_async)
     Panel.data["revoke"] = wrap(Panel.data["revoke"], _revoke_held)
@@ -93,6 +95,23 @@ def _update_strategies(original: Any, consumer: Any) -> None:
     for name, handler in consumer.strategies.items():
         if getattr(handler, "__module__", None) != strategy.__name__ and name in consumer.app.tasks:
             consumer.strategies[name] = partial(_unless_revoked, handler, consumer, consumer.app.tasks[name])
+
+
+def _on_unknown_message(original: Any, consumer: Any, body: Any, message: Any) -> Any:
+    _explain_content_type(message)
+    return original(consumer, body, message)
+
+
+def _on_decode_error(original: Any, consumer: Any, message: Any, exc: Exception) -> Any:
+    _explain_content_type(message)
+    return original(consumer, message, exc)
+
+
+def _explain_content_type(message: Any) -> None:
+    """A package that Celery has not sent, and cannot read, was probably meant as a call."""
+    if isinstance(message, Message) and not message.is_for_celery:
+        code, problem = message.failure or ("rejected", "the package is not a Celery message")
+        message.failure = code, f"{problem}; to call a task, submit it with the content type {_calls.CONTENT_TYPE}"
 
 
 def _unless_revoked(handler: Any, consumer: Any, task: Any, message: Any, body: Any, *args: Any, **kwargs: Any) -> Any:
