@@ -127,6 +127,8 @@ class Solar(BaseSchedule):
         ({"schedule": timedelta(days=366)}, {}, "1 second to 365 days"),
         ({"args": [BeatLazyFunc(datetime.now)]}, {}, "not JSON"),
         ({"kwargs": {"now": datetime.now}}, {}, "not JSON"),
+        ({"args": [{1: 2}]}, {"task_serializer": "pickle"}, "JSON would change"),
+        ({"kwargs": {"pair": (1, 2)}}, {"task_routes": {"echo": {"serializer": "pickle"}}}, "JSON would change"),
         ({"args": "text"}, {}, "args must be a list"),
         ({"options": {"expires": 10}}, {}, "option expires"),
         ({"shedule": 5}, {}, "shedule"),
@@ -141,6 +143,13 @@ class Solar(BaseSchedule):
 def test_what_does_not_fit_is_refused_by_name(new_app, fields, settings, problem):
     with pytest.raises(UsageError, match=f"'nightly'.*{problem}"):
         translate(new_app(beat_schedule=entry(**fields), **settings))
+
+
+@pytest.mark.parametrize(
+    ("serializer", "args"), [("json", [{1: (2, 3)}]), ("pickle", ({"a": [1]}, datetime(2030, 1, 1), b"\xff"))]
+)
+def test_arguments_that_arrive_as_with_beat_are_accepted(new_app, serializer, args):
+    assert translate(new_app(beat_schedule=entry(args=args), task_serializer=serializer))
 
 
 def test_a_database_scheduler_is_refused(new_app):

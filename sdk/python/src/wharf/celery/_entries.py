@@ -90,11 +90,15 @@ def _package(app: Any, entry: Any, settings: Settings) -> NewPackage:
         raise UsageError("its arguments are sent as JSON; add json to accept_content")
     if not isinstance(args := entry.args or (), list | tuple) or not isinstance(entry.kwargs, Mapping):
         raise UsageError("args must be a list or a tuple, and kwargs a mapping")
+    call = {"args": list(args), "kwargs": dict(entry.kwargs)}
     try:
-        payload = json.dumps({"args": args, "kwargs": dict(entry.kwargs)}).encode()
+        payload = json.dumps(call).encode()
     except (TypeError, ValueError) as error:
         raise UsageError(f"its arguments are not JSON ({error}); compute the value in the task") from None
-    queue, priority = _route(app, entry)
+    queue, priority, serializer = _route(app, entry)
+    if serializer != "json" and json.loads(payload) != call:
+        remedy = "use lists for tuples, and strings as keys"
+        raise UsageError(f"JSON would change its arguments, which beat sends as {serializer}; {remedy}")
     if len(key := str(entry.name)) > MAX_KEY_LENGTH:
         suffix = f"-{_names.digest(key)}"
         key = key[: MAX_KEY_LENGTH - len(suffix)] + suffix
@@ -108,8 +112,8 @@ def _package(app: Any, entry: Any, settings: Settings) -> NewPackage:
     )
 
 
-def _route(app: Any, entry: Any) -> tuple[str, int]:
-    """Returns the queue and the priority."""
+def _route(app: Any, entry: Any) -> tuple[str, int, str]:
+    """Returns the queue, the priority and the serializer that beat would use."""
     task = app.tasks.get(entry.task)
     options = {name: value for name, value in (task._get_exec_options() if task else {}).items() if value is not None}
     # The application's own router would add each routed queue to those that this worker consumes.
@@ -122,7 +126,7 @@ def _route(app: Any, entry: Any) -> tuple[str, int]:
         raise UsageError("it is routed to a Broadcast queue; use an ordinary queue")
     if "queue" not in entry.options and _may_go_elsewhere(route, queue):
         raise UsageError("it is routed to an exchange; name a queue in its options")
-    return queue.name, int(route.get("priority") or 0)
+    return queue.name, int(route.get("priority") or 0), route.get("serializer") or app.conf.task_serializer
 
 
 def _may_go_elsewhere(route: Mapping[str, Any], queue: Any) -> bool:
