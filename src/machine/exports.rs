@@ -57,7 +57,7 @@ pub mod select {
 pub mod steps {
     pub use crate::lifecycle::rollback::NO_ROLLBACK_WORKER;
     pub use crate::model::run::{DurableStep, ERROR_BYTES, Kind, Run, Status};
-    pub use crate::queries::parents::Parent;
+    pub use crate::queries::parents::{ChildEffects, Parent};
 }
 
 pub mod view {

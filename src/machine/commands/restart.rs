@@ -13,13 +13,13 @@ use crate::lifecycle::lease::LeaseStatus;
 use crate::lifecycle::origin::Origin;
 use crate::lifecycle::validate::check_rules;
 use crate::machine::Machine;
-use crate::model::Slot;
 use crate::model::body::PackageBody;
 use crate::model::command::{ContinueAs, Lease, NamedStep, NewPackage, Reply};
 use crate::model::labels::{dead_letter_origin, labels_where, metadata_of};
 use crate::model::package::{Carried, Package, Settlement};
 use crate::model::reject::{Reject, Result};
 use crate::model::run::{DurableStep, Kind, Run, Status};
+use crate::model::{Slot, version};
 
 fn bad(field: &str, problem: impl Into<String>) -> Reject {
     Reject::BadField { field: field.to_owned(), problem: problem.into() }
@@ -123,6 +123,9 @@ impl Machine {
         let queue = dead_letter_origin(package).unwrap_or_else(|| package.body.queue().clone());
         let id = self.redrive_one(slot, None, &mut BTreeSet::new())?;
         let slot = self.package_slot(queue.as_str(), &id.text())?;
+        if self.state.has(version::FAMILY_ROLLBACKS) {
+            self.abandon_children_from(slot, &op.step);
+        }
         Ok(Reply::Count(self.change_run(slot, |run| run.forget_from(&op.step)) as u64))
     }
 

@@ -5,6 +5,7 @@
 //! children are unwanted in turn. A plain cancel, a purge and an expiry make no child unwanted.
 //!
 //! A death undoes nothing. The children that have undos keep running, and their results still reach the dead parent's steps.
+//! Purging that parent cancels them, and retrying it without their steps makes them unwanted.
 
 use std::collections::BTreeSet;
 
@@ -113,6 +114,30 @@ impl Machine {
         }
     }
 
+    /// Cancels the children that have outlived a dead job, as a purge of a running job would.
+    #[cold]
+    pub(super) fn cancel_kept_children(&mut self, parent: Slot) {
+        let steps = self.state.packages.at(parent).run().into_iter().flat_map(|run| run.steps());
+        let kept = steps.filter(|step| !step.of_letter && !step.active).filter_map(|step| self.running_child(step));
+        for child in kept.collect::<Vec<_>>() {
+            self.schedule_orphan(child, "the package that waited for it was purged", None, false);
+        }
+    }
+
+    /// Makes the running children of the step `first` and the later ones unwanted, because their steps are about to be forgotten.
+    pub(crate) fn abandon_children_from(&mut self, parent: Slot, first: &str) {
+        let steps = self
+            .state
+            .packages
+            .at(parent)
+            .run()
+            .into_iter()
+            .flat_map(|run| run.steps().skip(run.find_call(first).unwrap_or(usize::MAX)));
+        let forgotten: BTreeSet<_> = steps.map(|step| step.name.clone()).collect();
+        let reason = "the package that waited for it was retried from an earlier step";
+        self.cancel_children(parent, |step| forgotten.contains(&step.name), reason, ChildEnd::Abandoned);
+    }
+
     /// Makes the children that nothing waits for unwanted, if they are dead or have undos. `of_letter` selects the handler.
     pub(super) fn abandon_former_children(&mut self, parent: Slot, of_letter: bool, reason: &str) {
         let steps = self.state.packages.at(parent).run().into_iter().flat_map(|run| run.steps());
@@ -177,7 +202,9 @@ impl Machine {
         let Some(slot) = self.stored_child(child).or_else(|| self.find_child(child)) else { return };
         let (package, until) =
             (self.state.packages.at(slot), deadline.unwrap_or(self.state.wall.plus(CHILD_DEADLINE_MS)));
-        if package.is_dead_with_undos() {
+        if package.has_failed_rollback() {
+            // Only an operator resumes it, because a forward step that outlasted its deadline may yet have its effect.
+        } else if package.is_dead_with_undos() {
             // If it cannot return to its queue, it stays dead, where an operator finds it.
             drop(self.roll_back_dead(slot, reason, until));
         } else if package.is_dead() {

@@ -181,7 +181,7 @@ impl Machine {
     /// Removes a package. An unfinished one is cancelled first, so that its outcome is reported and recorded. The queue
     /// is not trimmed, so no other package is evicted.
     pub(crate) fn end_and_remove(&mut self, slot: Slot, keep_tombstone: bool) {
-        self.end_job_of_letter(slot, Phase::Dead);
+        self.end_job(slot, Phase::Dead);
         if !self.state.packages.at(slot).phase.is_finished() {
             self.finish_untrimmed(slot, Phase::Cancelled, None, None);
         }
@@ -198,7 +198,7 @@ impl Machine {
 
     /// Like [`Machine::end_and_remove`], for a package that was named by its id. If it is DEAD, it ends as CANCELLED.
     pub(crate) fn discard(&mut self, slot: Slot) {
-        self.end_job_of_letter(slot, Phase::Cancelled);
+        self.end_job(slot, Phase::Cancelled);
         let package = self.state.packages.at(slot);
         match package.phase == Phase::Dead && !package.moved() {
             true => self.remove_as(slot, Some(Phase::Cancelled)),
@@ -206,7 +206,12 @@ impl Machine {
         }
     }
 
-    fn end_job_of_letter(&mut self, slot: Slot, phase: Phase) {
+    /// Ends the dead job, if any, that this record is about to take with it.
+    fn end_job(&mut self, slot: Slot, phase: Phase) {
+        let package = self.state.packages.at(slot);
+        if package.run().is_some() && package.is_dead() && self.state.has(version::FAMILY_ROLLBACKS) {
+            self.cancel_kept_children(slot);
+        }
         let package = self.state.packages.at(slot);
         if package.is_letter_of_its_job() && !package.is_removable() {
             self.job_rules().purging(self, slot, phase);

@@ -2,7 +2,7 @@
 //!
 //! A worker gets a call with an argument that it does not know, and snoozes it with that reason. The reason becomes the package's
 //! last failure, without costing an attempt. If no release can run the package, it would hold its unique key and block its
-//! schedule until its snoozes end. A new package with that key, or the schedule's next occurrence, therefore replaces it.
+//! schedule until its snoozes end. A different call with that key, or the schedule's next occurrence, therefore replaces it.
 
 use std::sync::Arc;
 
@@ -41,6 +41,7 @@ impl Machine {
             && package.is_unrunnable()
             && !package.has_steps()
             && !self.has_dependents(package)
+            && package.body.batch().is_none()
     }
 
     /// The holder of a unique key that a new package replaces instead of being its duplicate.
@@ -55,7 +56,9 @@ impl Machine {
         let claim = KeyClaim::new(new.kind, new.more.flow.as_deref()?).filter(|_| is_new_work)?;
         let slot = self.replaceable_in(queue, claim.scope())?;
         let holder = self.state.packages.at(slot);
-        let is_replaced = self.is_dispensable(holder)
+        // The same call could not run either, and the first caller may be waiting for its result.
+        let is_replaced = holder.content_hash != new.content_hash
+            && self.is_dispensable(holder)
             && self.may_replace(new, holder)
             && self.holders_of(queue, Some(claim)).eq([slot]);
         is_replaced.then_some(slot)

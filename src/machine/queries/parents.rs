@@ -23,6 +23,15 @@ pub struct Parent {
     pub has_moved_on: bool,
 }
 
+/// Why a child has effects that have not been undone.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum ChildEffects {
+    FailedRollback,
+    Dead,
+    Running,
+}
+
 impl Machine {
     /// The parent of a DEAD package or a dead letter.
     pub fn parent_of(&self, queue: &str, id: &str) -> Option<Parent> {
@@ -32,12 +41,23 @@ impl Machine {
         Some(Parent { queue, id, has_moved_on: self.check_bulk_retry(child).is_err() })
     }
 
-    /// The children of a run that died during their rollbacks.
-    pub fn children_with_failed_rollbacks<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a AwaitedChild> {
+    /// The children of a run whose effects nothing will undo without an operator. Those are the ones whose rollback has died and, once
+    /// the job `has_ended`, those with undos that are dead or still run forward.
+    pub fn children_with_effects<'a>(
+        &'a self,
+        run: &'a Run,
+        has_ended: bool,
+    ) -> impl Iterator<Item = (&'a AwaitedChild, ChildEffects)> {
         let children =
             run.steps().filter(|step| step.status() != Status::Completed).filter_map(|step| step.child.as_deref());
-        children.filter(|child| {
-            self.find_child(child).is_some_and(|slot| self.state.packages.at(slot).has_failed_rollback())
+        children.filter_map(move |called| match self.state.packages.at(self.find_child(called)?) {
+            child if child.has_failed_rollback() => Some((called, ChildEffects::FailedRollback)),
+            _ if !has_ended => None,
+            child if child.is_dead_with_undos() => Some((called, ChildEffects::Dead)),
+            child if child.has_undos() && !child.is_rolling_back() && !child.is_due_for_rollback() => {
+                Some((called, ChildEffects::Running))
+            }
+            _ => None,
         })
     }
 

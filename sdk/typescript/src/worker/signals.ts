@@ -17,17 +17,20 @@ let intercepted: NodeJS.Signals | undefined;
 /** A signal that the application's own listener has received too. */
 let shared: NodeJS.Signals | undefined;
 
-/** Drains the worker on the first signal and aborts it on the second. Returns the function to call after its run. */
-export function handleSignals(runtime: Runtime): () => void {
+/**
+ * Drains the worker on the first signal and aborts it on the second. Returns the function to call after its
+ * last package, with a promise that settles after its shutdown hooks.
+ */
+export function handleSignals(runtime: Runtime): (hooks?: Promise<void>) => void {
   // Prepended, so that it can count the application's `once` listeners before they are removed.
   if (runtimes.size === 0) for (const signal of SIGNALS) process.prependListener(signal, onSignal);
   runtimes.set(runtime, undefined);
-  return () => {
+  return (hooks) => {
     // An idle worker can finish before the forwarded copy of its signal arrives, and that copy must find a listener.
     // If the application has one, it may remove that and raise the signal to end the process, as NestJS does.
     const isCovered = shared !== undefined && process.listenerCount(shared) > 1;
-    if (isCovered || runtimes.get(runtime) === undefined) remove(runtime);
-    else setTimeout(() => remove(runtime), REPEATED_SIGNAL_MS).unref();
+    if (isCovered || runtimes.get(runtime) === undefined) remove(runtime, hooks);
+    else setTimeout(() => remove(runtime, hooks), REPEATED_SIGNAL_MS).unref();
   };
 }
 
@@ -45,11 +48,12 @@ function onSignal(signal: NodeJS.Signals): void {
   }
 }
 
-function remove(runtime: Runtime): void {
+function remove(runtime: Runtime, hooks = Promise.resolve()): void {
   runtimes.delete(runtime);
   if (runtimes.size > 0) return;
   for (const signal of SIGNALS) process.off(signal, onSignal);
-  if (intercepted) setTimeout(raiseAgain, CLEANUP_MS, runtime, intercepted).unref();
+  const signal = intercepted;
+  if (signal) void Promise.allSettled([hooks]).then(() => setTimeout(raiseAgain, CLEANUP_MS, runtime, signal).unref());
   intercepted = shared = undefined;
 }
 

@@ -252,7 +252,7 @@ export class Worker {
     try {
       await runtime.done;
     } finally {
-      releaseSignals?.();
+      releaseSignals?.(this.#run);
       client?.close();
       this.#runtime = undefined;
     }

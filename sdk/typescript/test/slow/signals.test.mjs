@@ -23,3 +23,13 @@ test("SIGTERM ends a drained process whatever it has open, unless it shuts down 
   listening.stdin.write("\n");
   assert.equal(await listening.exited, 0);
 });
+
+test("the timer that ends a drained process starts after its shutdown hooks", async (t) => {
+  const queue = await node.queue();
+  const script = `new (require("wharf").Worker)().handler("${queue}", () => {})
+    .onShutdown(() => require("node:timers/promises").setTimeout(12_000)).run().then(() => console.log("flushed"));`;
+  const child = node.spawn(t, "-e", script);
+  await node.client.call(queue);
+  child.kill("SIGTERM");
+  assert.equal(await child.exited, 0);
+});

@@ -87,8 +87,8 @@ packages and releases the rest; a second signal exits immediately.
 
 With --url, the payload is the body of a POST request, signed in the Standard Webhooks format. A 2xx
 response completes the package, with its body as the result. Status 429, or 503 with Retry-After,
-snoozes it without counting an attempt. Any other status, a timeout or a dropped connection fails the
-attempt, unless the application seems to be down: then the worker pauses and counts no attempts.
+snoozes it without counting an attempt. So does an outage: 502, 503 or an --outage-status. Any other
+status, a timeout or a dropped connection fails the attempt.
 If the body of a 2xx response is too large or incomplete, the package becomes DEAD without a retry.
 
 A manifest lists components in TOML:

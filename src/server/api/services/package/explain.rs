@@ -49,7 +49,12 @@ fn explain_job(machine: &Machine, core: &Core, call: &Call, queue: &str, id: &st
     let (state, mut reasons) = explain_current(machine, core, call, &job, queue, id)?;
     let Some(run) = &job.current.run else { return Ok((state, reasons)) };
     reasons.extend(steps::why_rolled_back(queue, id, job.state, run));
-    reasons.extend(machine.children_with_failed_rollbacks(run).take(steps::MAX_SHOWN).map(steps::why_not_rolled_back));
+    reasons.extend(
+        machine
+            .children_with_effects(run, job.state.is_finished())
+            .take(steps::MAX_SHOWN)
+            .map(steps::why_not_rolled_back),
+    );
     if let Some(parent) = machine.parent_of(job.current.queue.as_str(), &job.current.id.text()) {
         let is_readable = call.grant().allows(Action::Read, parent.queue.as_str());
         let reason = steps::why_awaited(queue, id, run, &parent, is_readable);

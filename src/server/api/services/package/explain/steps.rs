@@ -6,7 +6,7 @@ use wharf_base::proto::v1;
 use wharf_base::proto::v1::reason::Code;
 use wharf_base::types::{State, Wall};
 use wharf_machine::explain::Why;
-use wharf_machine::steps::{DurableStep, Kind, NO_ROLLBACK_WORKER, Parent, Run, Status};
+use wharf_machine::steps::{ChildEffects, DurableStep, Kind, NO_ROLLBACK_WORKER, Parent, Run, Status};
 
 use super::{arguments, count, in_words, time};
 use crate::api::text::shell_quote;
@@ -125,10 +125,17 @@ pub fn why_rolled_back(queue: &str, id: &str, state: State, run: &Run) -> Option
     Some(v1::Reason { code: code.into(), why: escape(&why).into_owned(), remedy })
 }
 
-pub fn why_not_rolled_back(AwaitedChild { queue, id, .. }: &AwaitedChild) -> v1::Reason {
-    let why =
-        format!("the rollback of its child `{id}` of queue `{queue}` has failed, so that child still has effects");
-    let remedy = format!("see the child: wharf explain {}", arguments(queue, id));
+pub fn why_not_rolled_back((AwaitedChild { queue, id, .. }, effects): (&AwaitedChild, ChildEffects)) -> v1::Reason {
+    let (child, named) = (format!("its child `{id}` of queue `{queue}`"), arguments(queue, id));
+    let roll_back = format!("to roll the child back: wharf cancel --graceful {named}");
+    let (why, remedy) = match effects {
+        ChildEffects::Dead => (format!("{child} is dead, and has undos that did not run"), roll_back),
+        ChildEffects::Running => (format!("{child} has undos, so it keeps running"), roll_back),
+        _ => (
+            format!("the rollback of {child} has failed, so that child still has effects"),
+            format!("see the child: wharf explain {named}"),
+        ),
+    };
     v1::Reason { code: Code::Finished.into(), why: escape(&why).into_owned(), remedy }
 }
 
