@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import enum
+import pickle
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Annotated, Any, Generic, NamedTuple, NoReturn, TypedDict, TypeVar
 from uuid import UUID
 
+import msgspec
 import pytest
 
 import wharf
+from wharf._tasks.codec import codec_for, loads
 from wharf.testing import run_handler, run_task
 
 NOW = datetime(2026, 3, 1, 12, 0, 0, 5, timezone(timedelta(hours=2)))
@@ -91,6 +94,81 @@ def test_a_value_that_would_not_arrive_fails_in_the_caller(hint, value):
 def test_an_unusable_annotation_stops_the_worker_from_starting(hint, problem):
     with pytest.raises(wharf.UsageError, match=problem):
         echo(hint).app.worker()
+
+
+T = TypeVar("T")
+RATE = "1.123456789012345678"
+
+
+@dataclass
+class Box(Generic[T]):
+    items: list[T]
+
+
+class Renamed(msgspec.Struct, rename="camel"):
+    unit_price: Decimal
+
+
+class Row(NamedTuple):
+    weight: float
+    price: Decimal
+
+
+class Limits(TypedDict, total=False):
+    wait: timedelta
+
+
+@pytest.mark.parametrize(
+    ("hint", "text", "value"),
+    [
+        (Decimal, RATE, Decimal(RATE)),
+        (Decimal | None, "19.90", Decimal("19.90")),
+        (Annotated[Decimal, "price"], "1E+400", Decimal("1E+400")),
+        (Decimal, "12345678901234567890123", Decimal("12345678901234567890123")),
+        (timedelta, "90.500000000", timedelta(seconds=90.5)),
+        (timedelta, "-0.000001000", timedelta(microseconds=-1)),
+        (timedelta, "0E-9", timedelta(0)),
+        (timedelta, "31536000000.000001000", timedelta(days=365_000, microseconds=1)),
+        (list[timedelta], '[60, 0.5, "PT1S"]', [timedelta(minutes=1), timedelta(seconds=0.5), timedelta(seconds=1)]),
+        (dict[str, tuple[Decimal, ...]], '{"a": [1.0, 1.10]}', {"a": (Decimal("1.0"), Decimal("1.10"))}),
+        (tuple[float, Decimal], "[1.10, 1.10]", (1.1, Decimal("1.10"))),
+        (
+            Part,
+            '{"price": 1.50, "parts": [{"price": 2.00, "parts": []}]}',
+            Part(Decimal("1.50"), [Part(Decimal("2.00"), [])]),
+        ),
+        (Box[Decimal], '{"items": [1.10]}', Box([Decimal("1.10")])),
+        (Renamed, '{"unitPrice": 1.10}', Renamed(Decimal("1.10"))),
+        (Row, "[1.10, 1.10]", Row(1.1, Decimal("1.10"))),
+        (Limits, '{"wait": 2}', {"wait": timedelta(seconds=2)}),
+        (float | timedelta, "1.50", 1.5),
+        (Any, '{"a": [1.50]}', {"a": [1.5]}),
+    ],
+)
+def test_numbers_of_other_languages(hint, text, value):
+    loaded = codec_for(hint).load(loads(text.encode()))
+    assert repr(loaded) == repr(value)
+    assert b"wharf._tasks" not in pickle.dumps(loaded), "a private subclass has reached the task"
+
+
+def test_a_model_gets_exact_numbers():
+    pydantic = pytest.importorskip("pydantic")
+    price = (Decimal, pydantic.Field(alias="unitPrice"))
+    model = pydantic.create_model("Offer", price=price, wait=(timedelta, ...), weight=(float, ...))
+    offer = codec_for(model).load(loads(b'{"unitPrice": %s, "wait": 1.50, "weight": 1.10}' % RATE.encode()))
+    assert (offer.price, offer.wait, offer.weight) == (Decimal(RATE), timedelta(seconds=1.5), 1.1)
+    assert codec_for(Annotated[Decimal, pydantic.Field(gt=0)]).load(loads(RATE.encode())) == Decimal(RATE)
+
+
+@pytest.mark.parametrize("text", ["true", "NaN", "1E+400"])
+def test_not_every_value_is_a_duration(text):
+    with pytest.raises(TypeError):
+        codec_for(timedelta).load(loads(text.encode()))
+
+
+def test_a_python_caller_must_pass_a_timedelta():
+    with pytest.raises(TypeError, match="duration"):
+        echo(timedelta).package(5)
 
 
 def test_every_kind_of_parameter():

@@ -5,13 +5,15 @@ from __future__ import annotations
 import inspect
 import json
 from collections import Counter, OrderedDict, abc, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from datetime import timedelta
+from decimal import Decimal
+from functools import cache, partial
 from itertools import product
 from pathlib import PurePath
-from types import GenericAlias
-from typing import Any, get_args, get_origin, get_type_hints
+from types import GenericAlias, UnionType
+from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_type_hints
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -20,6 +22,41 @@ from .. import _encoding
 from .compare import Comparison, is_collection, is_model
 
 _ABSTRACT = (abc.Iterable, abc.Collection, abc.Sequence, abc.MutableSequence, abc.Set, abc.MutableSet)
+
+
+class _Number(float):
+    """A JSON number with digits that a float does not keep, such as 19.90."""
+
+    text: str
+
+
+class _List(list[Any]):
+    """It can contain a `_Number`."""
+
+
+class _Dict(dict[str, Any]):
+    """It can contain a `_Number`."""
+
+
+def loads(data: bytes) -> Any:
+    """Parses JSON for `Codec.load`. Other languages write a decimal as a number, so this keeps its digits."""
+    found = False
+
+    def parse(text: str) -> float:
+        nonlocal found
+        if repr(plain := float(text)) == text:
+            return plain
+        number = _Number(text)
+        number.text, found = text, True
+        return number
+
+    def mark(value: object) -> object:
+        if isinstance(value, dict):
+            return _Dict({key: mark(each) for key, each in value.items()})
+        return _List(map(mark, value)) if isinstance(value, list) else value
+
+    parsed = json.loads(data, parse_float=parse)
+    return mark(parsed) if found else parsed
 
 
 def codec_for(hint: Any) -> Codec:
@@ -50,7 +87,9 @@ class Codec:
     def __init__(self, hint: Any) -> None:
         self._hint = hint
         self._iterable = get_origin(hint) is Iterable
-        self._any_collection = any(part in _ABSTRACT for part in _parts(hint, {}, into_models=True))
+        parts = list(_parts(hint, {}, into_models=True))
+        self._any_collection = any(part in _ABSTRACT for part in parts)
+        self._has_durations = any(part is timedelta for part in parts)
 
     def is_restorable(self) -> bool:
         """False for a class that JSON cannot restore, such as a database session."""
@@ -73,6 +112,12 @@ class Codec:
         return self.load(plain)
 
     def load(self, plain: object) -> Any:
+        """Also reads a number as a Decimal or, in seconds, as a timedelta."""
+        if self._has_durations or isinstance(plain, (_Number, _List, _Dict)):
+            plain = _spell_numbers(plain, [self._hint], self._has_durations)
+        return self._convert(plain)
+
+    def _convert(self, plain: object) -> Any:
         return _load(plain, self._hint)
 
     def _dump(self, value: object) -> object:
@@ -80,7 +125,7 @@ class Codec:
         return _through_json(value if self._hint is Any else _to_builtins(value))
 
     def _round_trip(self, value: object) -> tuple[object, str | None]:
-        received = self.load(plain := self._dump(value))
+        received = self._convert(plain := self._dump(value))
         # Plain JSON needs no walk in Python. OrderedDicts compare their order.
         with suppress(Exception):  # The comparison reports a value that cannot be compared.
             if type(value) is type(plain) and value == plain == received == value:
@@ -91,6 +136,7 @@ class Codec:
 class PydanticCodec(Codec):
     def __init__(self, hint: Any) -> None:
         super().__init__(hint)
+        self._has_durations = False  # pydantic reads seconds itself.
         try:
             from pydantic import TypeAdapter
 
@@ -110,7 +156,7 @@ class PydanticCodec(Codec):
     def dump_result(self, value: object) -> object:
         return self.dump_argument(value)[0]
 
-    def load(self, plain: object) -> Any:
+    def _convert(self, plain: object) -> Any:
         try:
             [value] = self._validate(json.dumps([plain]))
             return list(value) if self._iterable else value
@@ -123,7 +169,7 @@ class PydanticCodec(Codec):
             converted = []
             for form in forms:
                 try:
-                    received = self.load(plain := form(value))
+                    received = self._convert(plain := form(value))
                     conversion = Comparison(self._any_collection, _sort_key).run(expected, received, strict=True)
                     if not conversion:
                         return plain, None
@@ -157,7 +203,7 @@ class ConstrainedCodec(PydanticCodec):
     def load_result(self, plain: object) -> Any:
         with suppress(TypeError):
             return self.load(plain)
-        return _load(plain, self._hint)
+        return Codec(self._hint).load(plain)
 
     def _round_trip(self, value: object) -> tuple[object, str | None]:
         """The metadata refuses only what violates it. Any other value is treated as for the type alone."""
@@ -187,6 +233,82 @@ def _parts(hint: Any, seen: dict[int, object], into_models: bool) -> Iterator[An
             inner = [field.annotation for field in getattr(hint, "model_fields", {}).values()]
     for each in inner:
         yield from _parts(each, seen, into_models)
+
+
+def _spell_numbers(value: Any, hints: Iterable[Any], durations: bool) -> Any:
+    """Returns plain JSON with a string for each number that is annotated as a Decimal or a timedelta."""
+    if isinstance(value, bool) or not isinstance(value, (int, float, list, dict)):
+        return value
+    options = [option for hint in hints for option in _alternatives(hint)]
+    if isinstance(value, (list, dict)):
+        durations = durations and not any(map(is_model, options))  # pydantic reads seconds itself.
+        items = {
+            key: _spell_numbers(each, [hint for option in options for hint in _members(option, key)], durations)
+            for key, each in (value.items() if isinstance(value, dict) else enumerate(value))
+        }
+        return items if isinstance(value, dict) else list(items.values())
+    text = value.text if isinstance(value, _Number) else repr(value)
+    plain = float(value) if isinstance(value, float) else value
+    if any(option in (float, str, Any, type(plain)) for option in options):
+        return plain
+    if Decimal in options:
+        return text if isinstance(value, _Number) else plain
+    if durations and timedelta in options and abs(plain) <= timedelta.max.total_seconds():
+        return f"{'-' if plain < 0 else ''}PT{abs(Decimal(text)):.9f}S"
+    return plain
+
+
+def _alternatives(hint: Any) -> Iterator[Any]:
+    """Yields the members of a union, without aliases and metadata."""
+    if (origin := get_origin(hint)) in (Union, UnionType, Annotated):
+        for each in get_args(hint)[: 1 if origin is Annotated else None]:
+            yield from _alternatives(each)
+    elif is_model(hint) and hint.__pydantic_root_model__:
+        yield from _alternatives(hint.model_fields["root"].annotation)
+    elif not isinstance(hint, type) and (inner := getattr(hint, "__value__", getattr(hint, "__supertype__", None))):
+        yield from _alternatives(_bind(inner, hint))
+    else:
+        yield hint
+
+
+def _members(hint: Any, key: str | int) -> Sequence[Any]:
+    """Returns the annotation, if any, of the item with this key or position."""
+    cls, args = get_origin(hint) or hint, get_args(hint)
+    if not isinstance(cls, type):
+        return ()
+    if fields := _fields(cls):
+        return [_bind(fields[key], hint)] if key in fields else ()
+    if isinstance(key, str):
+        return args[1:]
+    return args[key : key + 1] if cls is tuple and ... not in args else args[:1]
+
+
+@cache
+def _fields(cls: Any) -> dict[str | int, Any]:
+    """Returns a class's annotations by the keys and positions that JSON can have."""
+    if is_model(cls):
+        return {
+            key: field.annotation
+            for name, field in cls.model_fields.items()
+            for key in (name, *getattr(field.validation_alias, "choices", [field.validation_alias]))
+            if isinstance(key, str)
+        }
+    hints: dict[Any, Any] = {}
+    with suppress(NameError, TypeError):  # The library that converts the class reports it.
+        hints = get_type_hints(cls)
+    if issubclass(cls, msgspec.Struct):
+        hints = {field.encode_name: field.type for field in msgspec.structs.fields(cls)}
+    first = int(issubclass(cls, msgspec.Struct) and cls.__struct_config__.tag is not None)
+    return hints | dict(enumerate(hints.values(), first))
+
+
+def _bind(hint: Any, generic: Any) -> Any:
+    """Replaces the type variables in an annotation of a generic class or alias."""
+    given = dict(zip(getattr(get_origin(generic), "__parameters__", ()), get_args(generic), strict=False))
+    if isinstance(hint, TypeVar):
+        return given.get(hint, Any)
+    variables = getattr(hint, "__parameters__", ()) if given and get_origin(hint) else ()
+    return hint[tuple(given.get(each, Any) for each in variables)] if variables else hint
 
 
 def _is_restorable(info: msgspec.inspect.Type) -> bool:
