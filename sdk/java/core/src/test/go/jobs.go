@@ -3,9 +3,12 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"log"
+	"math/big"
 	"os"
+	"reflect"
 	"time"
 
 	"wharf.example/wharf"
@@ -25,6 +28,26 @@ type receipt struct {
 	Tags   []string  `json:"tags"`
 }
 
+type plain struct {
+	Rate   json.Number      `json:"rate"`
+	Ratio  float64          `json:"ratio"`
+	Big    *big.Int         `json:"big"`
+	Data   []byte           `json:"data"`
+	Counts map[string]int64 `json:"counts"`
+	Note   *string          `json:"note"`
+}
+
+func (plain) Kind() string { return "jobs.plain" }
+
+var values = plain{"19.9", 1e-7, new(big.Int).Exp(big.NewInt(10), big.NewInt(30), nil), []byte{0, 0xfb, 0xff}, map[string]int64{"a": 1 << 60}, nil}
+
+func expect(actual plain) error {
+	if !reflect.DeepEqual(actual, values) {
+		return wharf.Permanent(fmt.Errorf("got %v", actual))
+	}
+	return nil
+}
+
 func main() {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
@@ -37,6 +60,12 @@ func main() {
 		wharf.Handle(worker, "q", func(_ context.Context, job *wharf.Job[bill]) error {
 			return job.SetResult(receipt{job.Args.UserID + 1, job.Args.At.Add(24 * time.Hour), job.Args.Tags})
 		})
+		wharf.Handle(worker, "q", func(_ context.Context, job *wharf.Job[plain]) error {
+			if err := expect(job.Args); err != nil {
+				return err
+			}
+			return job.SetResult(job.Args)
+		})
 		check(worker.Run(ctx))
 		return
 	}
@@ -45,6 +74,11 @@ func main() {
 	check(err)
 	var result receipt
 	check(handle.Result(ctx, &result))
+	handle, err = client.Submit(ctx, "q", values)
+	check(err)
+	var echoed plain
+	check(handle.Result(ctx, &echoed))
+	check(expect(echoed))
 	fmt.Println(result.UserID, result.Due.UTC().Format(time.RFC3339Nano), result.Tags)
 }
 

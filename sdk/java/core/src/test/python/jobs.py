@@ -2,7 +2,10 @@
 
 import sys
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from enum import Enum
+from uuid import UUID
 
 import wharf
 
@@ -26,6 +29,62 @@ def purge(dry_run: bool = True, limit: int = 10) -> str:
     raise NotImplementedError
 
 
+class Size(Enum):
+    SMALL = "SMALL"
+
+
+@dataclass
+class Plain:
+    rate: Decimal
+    ratio: float
+    big: int
+    data: bytes
+    counts: dict[str, int]
+    note: str | None
+
+
+@dataclass
+class Rich:
+    waits: list[timedelta]
+    id: UUID
+    day: date
+    clock: time
+    naive: datetime
+    aware: datetime
+    size: Size
+    tags: set[str]
+
+
+PLAIN = Plain(Decimal("19.9"), 1e-7, 10**30, b"\0\xfb\xff", {"a": 2**60}, None)
+RICH = Rich(
+    [timedelta(0), timedelta(seconds=90.5), timedelta(days=-400, microseconds=1)],
+    UUID(int=7),
+    date(2026, 3, 1),
+    time(9, 30),
+    datetime(2026, 3, 1, 9, 30),
+    datetime(2026, 3, 1, 9, 30, 0, 5, timezone(timedelta(hours=2))),
+    Size.SMALL,
+    {"a"},
+)
+
+
+def expect(actual, expected):
+    assert repr(actual) == repr(expected), actual
+    return actual
+
+
+@app.task(queue="q", name="jobs.plain", max_attempts=1)
+def plain(rate: Decimal, ratio: float, big: int, data: bytes, counts: dict[str, int], note: str | None) -> Plain:
+    return expect(Plain(rate, ratio, big, data, counts, note), PLAIN)
+
+
+@app.task(queue="q", name="jobs.rich", max_attempts=1)
+def rich(
+    waits: list[timedelta], id: UUID, day: date, clock: time, naive: datetime, aware: datetime, size: Size, tags: set[str]
+) -> Rich:
+    return expect(Rich(waits, id, day, clock, naive, aware, size, tags), RICH)
+
+
 def work() -> None:
     app.worker().run()
 
@@ -33,6 +92,8 @@ def work() -> None:
 def call() -> None:
     arguments = (2**60, datetime(2026, 3, 1, 9, 0, 0, 123456, timezone.utc), ["<é>"])
     assert bill.delay(*arguments).result(timeout=120) == bill(*arguments)
+    expect(plain.delay(**vars(PLAIN)).result(timeout=120), PLAIN)
+    expect(rich.delay(**vars(RICH)).result(timeout=120), RICH)
     print(purge.delay(dry_run=False).result(timeout=120))
     try:
         purge.delay().result(timeout=120)
