@@ -20,7 +20,6 @@
       <groupId>io.grpc</groupId>
       <artifactId>grpc-netty-shaded</artifactId>
       <version>${grpc.version}</version>
-      <scope>runtime</scope>
     </dependency>
     <dependency>
       <groupId>com.fasterxml.jackson.core</groupId>
@@ -85,6 +84,13 @@
       <version>3.5.6</version>
       <scope>test</scope>
     </dependency>
+    <!-- Only for its annotations. -->
+    <dependency>
+      <groupId>tools.jackson.core</groupId>
+      <artifactId>jackson-databind</artifactId>
+      <version>3.0.2</version>
+      <scope>test</scope>
+    </dependency>
   </dependencies>
 
   <build>
@@ -102,4 +108,56 @@
       </plugin>
     </plugins>
   </build>
+
+  <profiles>
+    <!-- Other versions for LibrariesTest, in a run of all tests. -->
+    <profile>
+      <id>full</id>
+      <activation>
+        <property>
+          <name>excludedGroups</name>
+          <value>none</value>
+        </property>
+      </activation>
+      <build>
+        <plugins>
+          <plugin>
+            <artifactId>maven-dependency-plugin</artifactId>
+            <executions>
+              <execution>
+                <phase>process-test-resources</phase>
+                <goals>
+                  <goal>copy</goal>
+                </goals>
+                <configuration>
+                  <artifactItems>
+                    <artifactItem>
+                      <groupId>io.grpc</groupId><artifactId>grpc-core</artifactId><version>1.68.1</version>
+                      <outputDirectory>${project.build.directory}/libraries/1.68.1</outputDirectory>
+                    </artifactItem>
+                    <artifactItem>
+                      <groupId>io.grpc</groupId><artifactId>grpc-api</artifactId><version>1.68.1</version>
+                      <outputDirectory>${project.build.directory}/libraries/1.68.1</outputDirectory>
+                    </artifactItem>
+                    <artifactItem>
+                      <groupId>io.grpc</groupId><artifactId>grpc-core</artifactId><version>1.75.0</version>
+                      <outputDirectory>${project.build.directory}/libraries/1.75.0</outputDirectory>
+                    </artifactItem>
+                    <artifactItem>
+                      <groupId>com.google.protobuf</groupId><artifactId>protobuf-java</artifactId><version>3.21.12</version>
+                      <outputDirectory>${project.build.directory}/libraries/3.21.12</outputDirectory>
+                    </artifactItem>
+                    <artifactItem>
+                      <groupId>com.google.protobuf</groupId><artifactId>protobuf-java</artifactId><version>4.28.3</version>
+                      <outputDirectory>${project.build.directory}/libraries/4.28.3</outputDirectory>
+                    </artifactItem>
+                  </artifactItems>
+                </configuration>
+              </execution>
+            </executions>
+          </plugin>
+        </plugins>
+      </build>
+    </profile>
+  </profiles>
 </project>

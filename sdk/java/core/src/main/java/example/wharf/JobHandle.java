@@ -20,6 +20,7 @@ import example.wharf.v1.StepServiceGrpc;
 import example.wharf.v1.WaitPackageRequest;
 import example.wharf.v1.WorkflowServiceGrpc;
 import io.grpc.Deadline;
+import io.grpc.MethodDescriptor;
 import io.grpc.Status.Code;
 import java.io.IOException;
 import java.io.UncheckedIOException;
@@ -27,18 +28,27 @@ import java.lang.reflect.Type;
 import java.time.Duration;
 import java.util.Objects;
 import java.util.UUID;
+import java.util.function.BiPredicate;
 
 /** Refers to a submitted job. Its methods throw {@link WharfException} if the request fails. */
 public final class JobHandle {
     private final Connection connection;
     private final Codec codec;
+    private final BiPredicate<String, String> withdraw;
     private final String queue;
     private final String id;
     private final boolean duplicate;
 
-    JobHandle(Connection connection, Codec codec, String queue, String id, boolean duplicate) {
+    JobHandle(
+            Connection connection,
+            Codec codec,
+            BiPredicate<String, String> withdraw,
+            String queue,
+            String id,
+            boolean duplicate) {
         this.connection = connection;
         this.codec = codec;
+        this.withdraw = withdraw;
         this.queue = Objects.requireNonNull(queue, "queue");
         this.id = Objects.requireNonNull(id, "id");
         this.duplicate = duplicate;
@@ -127,7 +137,7 @@ public final class JobHandle {
 
     /** Ends an unfinished job, and interrupts its handler. No undo runs. */
     public void cancel(String reason) {
-        connection.call(
+        cancel(
                 PackageServiceGrpc.getCancelPackageMethod(),
                 CancelPackageRequest.newBuilder()
                         .setQueue(queue)
@@ -148,7 +158,31 @@ public final class JobHandle {
         if (deadline != null) {
             request.setDeadline(Protos.duration(deadline));
         }
-        connection.call(WorkflowServiceGrpc.getRequestCancellationMethod(), request.build());
+        cancel(WorkflowServiceGrpc.getRequestCancellationMethod(), request.build());
+    }
+
+    /** The job can be in the outbox, and a relay can submit it until its row is gone. So the cluster is asked twice. */
+    private <Q> void cancel(MethodDescriptor<Q, ?> method, Q request) {
+        if (refusal(method, request) != null) {
+            boolean withdrawn = withdraw.test(queue, id);
+            RpcException unknown = refusal(method, request);
+            if (unknown != null && !withdrawn) {
+                throw unknown;
+            }
+        }
+    }
+
+    /** Makes the call, and returns its error if the cluster does not know the job. */
+    private <Q> RpcException refusal(MethodDescriptor<Q, ?> method, Q request) {
+        try {
+            connection.call(method, request);
+            return null;
+        } catch (RpcException e) {
+            if (!e.is("PACKAGE_NOT_FOUND", "QUEUE_NOT_FOUND")) {
+                throw e;
+            }
+            return e;
+        }
     }
 
     /** Stores a value for {@link JobContext#waitSignal}. A name has one value. */

@@ -1,6 +1,6 @@
 package example.wharf;
 
-import example.wharf.internal.Codec;
+import example.wharf.internal.Kinds;
 import example.wharf.internal.Protos;
 import example.wharf.v1.Debounce;
 import example.wharf.v1.NewPackage;
@@ -35,7 +35,7 @@ public final class NewJob {
         if (payload instanceof NewJob) {
             throw new IllegalArgumentException("the payload is a NewJob, which has its own queue; pass only that");
         }
-        String kind = payload == null ? "" : Codec.kindOf(payload.getClass());
+        String kind = payload == null ? "" : Kinds.of(payload.getClass());
         return new NewJob(
                 payload, NewPackage.newBuilder().setQueue(queue).setKind(kind).setUniquePerKind(!kind.isEmpty()));
     }

@@ -1,5 +1,7 @@
 package example.wharf;
 
+import java.util.List;
+
 /**
  * A step or a wait has failed. The exception is built from the step's record even in the first run, so that every run gets
  * the same one. A function's own exception is therefore not its cause.
@@ -50,6 +52,14 @@ public class StepFailedException extends RuntimeException {
     /** Returns the code of a child's last failure, or an empty string. */
     public String childCode() {
         return childCode;
+    }
+
+    /**
+     * After {@link JobContext#callAll}, returns the results of its children in order, with null for those that were not
+     * completed. A completed child is its parent's to undo. After any other call, the list is empty.
+     */
+    public List<Object> results() {
+        return List.of();
     }
 
     /** Returns whether the function threw an exception of exactly this class. */

@@ -29,6 +29,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.SortedMap;
 import java.util.TreeMap;
+import java.util.function.BiPredicate;
 import java.util.function.Predicate;
 
 /**
@@ -39,6 +40,7 @@ public final class WharfClient implements AutoCloseable {
     private final Connection connection;
     private final JobEncoder encoder;
     private final boolean addressesFromEnvironment;
+    private volatile BiPredicate<String, String> outbox = (queue, id) -> false;
 
     private WharfClient(Settings settings, JobEncoder encoder, boolean addressesFromEnvironment) {
         this.connection = new Connection(settings);
@@ -111,11 +113,24 @@ public final class WharfClient implements AutoCloseable {
 
     /** Returns the handle of an earlier submit, without contacting the cluster. */
     public JobHandle job(String queue, String id) {
-        return new JobHandle(connection, encoder.codec(), queue, id, false);
+        return new JobHandle(connection, encoder.codec(), this::withdraw, queue, id, false);
     }
 
     private JobHandle handle(SubmitResult result) {
-        return new JobHandle(connection, encoder.codec(), result.getQueue(), result.getId(), result.getDuplicate());
+        return new JobHandle(
+                connection, encoder.codec(), this::withdraw, result.getQueue(), result.getId(), result.getDuplicate());
+    }
+
+    /**
+     * Lets this client's handles cancel a job that is still in an outbox. If the cluster does not know the job, the function
+     * gets its queue and id, and returns the result of {@code Outbox.withdraw}. The Spring starter sets it.
+     */
+    public void cancelInOutbox(BiPredicate<String, String> withdraw) {
+        outbox = Objects.requireNonNull(withdraw, "withdraw");
+    }
+
+    private boolean withdraw(String queue, String id) {
+        return outbox.test(queue, id);
     }
 
     /** Creates a queue with the default settings, unless it exists. */

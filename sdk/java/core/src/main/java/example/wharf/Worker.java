@@ -2,16 +2,18 @@ package example.wharf;
 
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
-import example.wharf.internal.Codec;
+import com.fasterxml.jackson.databind.JavaType;
 import example.wharf.internal.JobEncoder;
+import example.wharf.internal.Kinds;
 import example.wharf.internal.Protos;
 import example.wharf.internal.execution.JobRunner;
+import example.wharf.internal.execution.Policy;
 import example.wharf.internal.execution.Route;
 import example.wharf.internal.execution.SessionPlan;
 import example.wharf.internal.schedules.Declarations;
 import example.wharf.internal.schedules.Keeper;
-import example.wharf.internal.session.Session;
 import example.wharf.internal.session.SessionConfig;
+import example.wharf.internal.session.Supervisor;
 import example.wharf.internal.transport.Connection;
 import example.wharf.internal.transport.Limits;
 import example.wharf.v1.NewPackage;
@@ -24,12 +26,14 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Consumer;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -40,7 +44,7 @@ import org.slf4j.LoggerFactory;
 public final class Worker implements AutoCloseable {
     private static final Logger LOG = LoggerFactory.getLogger(Worker.class);
 
-    private final List<Session> sessions;
+    private final List<Supervisor> sessions;
     private final Duration drainTimeout;
     private final AtomicInteger running;
     private final AtomicReference<Throwable> failure = new AtomicReference<>();
@@ -48,26 +52,26 @@ public final class Worker implements AutoCloseable {
     private final AtomicBoolean draining = new AtomicBoolean();
     private final Thread schedules;
 
-    private Worker(List<Session> sessions, Keeper keeper, Duration drainTimeout) {
+    private Worker(List<Supervisor> sessions, Keeper keeper, Duration drainTimeout) {
         this.sessions = sessions;
         this.drainTimeout = drainTimeout;
         this.running = new AtomicInteger(sessions.size());
         this.schedules =
-                keeper == null ? null : Connection.daemons("wharf-schedules").newThread(() -> keep(keeper));
+                keeper == null ? null : Connection.daemons("wharf-schedules").newThread(keeper::run);
     }
 
     private void start() {
         if (schedules != null) {
             schedules.start();
         }
-        for (Session session : sessions) {
+        for (Supervisor session : sessions) {
             Thread thread = new Thread(() -> serve(session), "wharf-worker");
             thread.setDaemon(false);
             thread.start();
         }
     }
 
-    private void serve(Session session) {
+    private void serve(Supervisor session) {
         try {
             session.run();
             if (!draining.getAndSet(true)) {
@@ -83,15 +87,6 @@ public final class Worker implements AutoCloseable {
         }
     }
 
-    private void keep(Keeper keeper) {
-        try {
-            keeper.run();
-        } catch (RuntimeException e) {
-            fail(e);
-            drain();
-        }
-    }
-
     private void fail(Throwable error) {
         if (failure.compareAndSet(null, error)) {
             LOG.error("the worker is stopping", error);
@@ -100,7 +95,7 @@ public final class Worker implements AutoCloseable {
 
     /** Returns whether the cluster has accepted the worker, and the connection is up. */
     public boolean isConnected() {
-        return sessions.stream().allMatch(Session::isConnected);
+        return sessions.stream().allMatch(Supervisor::isConnected);
     }
 
     /**
@@ -120,12 +115,12 @@ public final class Worker implements AutoCloseable {
         if (schedules != null) {
             schedules.interrupt();
         }
-        sessions.forEach(Session::requestDrain);
+        sessions.forEach(Supervisor::requestDrain);
         var unused = ended.copy()
                 .orTimeout(NANOSECONDS.convert(drainTimeout), NANOSECONDS)
                 .whenComplete((nothing, error) -> {
                     if (error instanceof TimeoutException) {
-                        sessions.forEach(Session::requestAbort);
+                        sessions.forEach(Supervisor::requestAbort);
                     }
                 });
     }
@@ -138,7 +133,7 @@ public final class Worker implements AutoCloseable {
         try {
             stopped.get();
         } catch (InterruptedException e) {
-            sessions.forEach(Session::requestAbort);
+            sessions.forEach(Supervisor::requestAbort);
             stopped.join();
             Thread.currentThread().interrupt();
         } catch (ExecutionException e) {
@@ -155,6 +150,10 @@ public final class Worker implements AutoCloseable {
         private final List<Schedule> recurring = new ArrayList<>();
         private final Map<String, Integer> ownConcurrency = new HashMap<>();
         private final Map<String, String> labels = new HashMap<>();
+        /** By queue. A class that inherits its kind had none before version 0.5, and such jobs can still be queued. */
+        private final Map<String, Route> withoutKind = new HashMap<>();
+
+        private Consumer<String> stepCheck = step -> {};
         private String name;
         private String application = "";
         private int concurrency = 1;
@@ -173,7 +172,7 @@ public final class Worker implements AutoCloseable {
          * otherwise only those without a kind.
          */
         public <T> Builder handle(String queue, Class<T> type, JobHandler<? super T> handler) {
-            return this.<T>handle(queue, Codec.kindOf(type), type, handler::handle);
+            return this.<T>handle(queue, null, type, HandlerOptions.defaults(), handler::handle);
         }
 
         /** Adds a handler without a result. */
@@ -188,26 +187,43 @@ public final class Worker implements AutoCloseable {
          * Adds a handler for a kind. An empty kind matches the jobs without one, and {@code "*"} those that no other handler
          * of the queue matches. The type can be generic, and must be T.
          */
-        @SuppressWarnings("unchecked")
         public <T> Builder handle(String queue, String kind, Type type, JobHandler<T> handler) {
+            return handle(queue, Objects.requireNonNull(kind, "kind"), type, HandlerOptions.defaults(), handler);
+        }
+
+        /**
+         * Adds a handler with its own attempts, backoff or timeout. With null as the kind, the type's {@link JobKind} applies.
+         *
+         * @throws IllegalArgumentException if a payload of this type would not arrive as it was sent
+         */
+        @SuppressWarnings("unchecked")
+        public <T> Builder handle(String queue, String kind, Type type, HandlerOptions options, JobHandler<T> handler) {
             String canonical = Protos.canonical(queue);
             if (canonical.isEmpty()) {
                 throw new IllegalArgumentException("a handler needs the name of a queue");
             }
-            if (routes.stream()
-                    .anyMatch(route ->
-                            route.queue().equals(canonical) && route.kind().equals(kind))) {
+            JavaType payload = encoder.codec().type(type);
+            String named = kind != null ? kind : Kinds.of(payload.getRawClass());
+            if (hasRoute(canonical, named)) {
                 throw new IllegalArgumentException("queue " + queue + " already has a handler "
-                        + (kind.isEmpty()
+                        + (named.isEmpty()
                                 ? "without a kind; annotate the payload classes with @JobKind"
-                                : "for the kind " + kind));
+                                : "for the kind " + named));
             }
-            routes.add(new Route(
-                    canonical,
-                    Objects.requireNonNull(kind, "kind"),
-                    encoder.codec().type(type),
-                    (JobHandler<Object>) Objects.requireNonNull(handler, "handler")));
+            encoder.codec().checkPayload(payload);
+            var policy = new Policy(options.maxAttempts, options.backoff, options.maxBackoff, options.timeout);
+            var untyped = (JobHandler<Object>) Objects.requireNonNull(handler, "handler");
+            routes.add(new Route(canonical, named, payload, policy, untyped));
+            if (kind == null && !named.isEmpty() && !payload.getRawClass().isAnnotationPresent(JobKind.class)) {
+                withoutKind.put(canonical, new Route(canonical, "", payload, policy, untyped));
+            }
             return this;
+        }
+
+        private boolean hasRoute(String queue, String kind) {
+            return routes.stream()
+                    .anyMatch(
+                            route -> route.queue().equals(queue) && route.kind().equals(kind));
         }
 
         /** Sets how many handlers run at once, across the queues without a limit of their own. Default: 1. */
@@ -276,6 +292,15 @@ public final class Worker implements AutoCloseable {
             return this;
         }
 
+        /**
+         * Adds a check that runs in the handler's thread before the function of a step or an undo, and gets its name. If it
+         * throws, the attempt fails, whatever the handler catches. It does not run for a step that is replayed.
+         */
+        public Builder beforeStep(Consumer<String> check) {
+            stepCheck = stepCheck.andThen(check);
+            return this;
+        }
+
         /** Names the application that owns the schedules of recurring jobs. */
         public Builder application(String application) {
             this.application = Objects.requireNonNull(application, "application");
@@ -310,9 +335,14 @@ public final class Worker implements AutoCloseable {
             allLabels.putAll(keeper == null ? Map.of() : keeper.labels());
             String workerName =
                     name != null ? name : ManagementFactory.getRuntimeMXBean().getName();
-            JobRunner runner = new JobRunner(encoder, routes, interceptors);
-            List<Session> sessions = SessionPlan.of(routes, concurrency, ownConcurrency).stream()
-                    .map(plan -> new Session(new SessionConfig(
+            List<Route> all = new ArrayList<>(routes);
+            withoutKind.values().stream()
+                    .filter(route -> !hasRoute(route.queue(), "") && !hasRoute(route.queue(), Route.ANY_KIND))
+                    .forEach(all::add);
+            Duration timeout = jobTimeout;
+            JobRunner runner = new JobRunner(encoder, all, interceptors, stepCheck);
+            List<Supervisor> sessions = SessionPlan.of(all, concurrency, ownConcurrency).stream()
+                    .map(plan -> new Supervisor(new SessionConfig(
                             connection,
                             workerName,
                             allLabels,
@@ -321,7 +351,9 @@ public final class Worker implements AutoCloseable {
                             plan.slots(),
                             maxInFlight,
                             maxSilence,
-                            jobTimeout)))
+                            delivery -> Optional.ofNullable(
+                                            runner.policy(delivery).timeout())
+                                    .orElse(timeout))))
                     .toList();
             Worker worker = new Worker(sessions, keeper, drainTimeout);
             worker.start();

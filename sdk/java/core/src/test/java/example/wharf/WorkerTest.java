@@ -248,10 +248,6 @@ class WorkerTest {
         NewJob job = NewJob.of(queue, new Add(1, 2));
         try (Worker old = release().recurring(Recurrence.cron("@daily"), job).start()) {
             until(() -> !schedules().isEmpty());
-            Worker invalid =
-                    release().recurring(Recurrence.cron("61 * * * *"), job).start();
-            assertThatThrownBy(() -> invalid.termination().join())
-                    .hasMessageContaining("schedule task." + queue + ".add is invalid");
             assertThat(schedules()).extracting(Schedule::getCron).containsExactly("@daily");
         }
         try (Worker next = release()
@@ -261,6 +257,30 @@ class WorkerTest {
         }
         try (Worker without = release().start()) {
             until(() -> schedules().isEmpty());
+        }
+    }
+
+    @Test
+    void anInvalidScheduleAffectsOnlyItself() throws Exception {
+        try (Worker worker = release()
+                .handle(queue, "valid", Void.class, (nothing, context) -> "ran")
+                .recurring(Recurrence.cron("61 * * * *"), NewJob.of(queue, new Add(1, 2)))
+                .recurring(Recurrence.cron("@daily"), NewJob.of(queue, null).kind("valid"))
+                .start()) {
+            until(() -> worker.termination().isDone() || !schedules().isEmpty());
+            assertThat(schedules()).extracting(Schedule::getCron).containsExactly("@daily");
+            assertThat(client.submit(queue, new Add(1, 2)).await().getState()).isEqualTo(State.COMPLETED);
+        }
+    }
+
+    @Test
+    void aHandlerWithAnInheritedKindAlsoRunsJobsWithoutAKind() {
+        try (Worker worker = client.newWorker()
+                .handle(queue, PayloadTest.Created.class, (created, context) -> "kind " + context.kind())
+                .start()) {
+            NewJob job = NewJob.of(queue, new PayloadTest.Created(1));
+            assertThat(client.submit(job).result(String.class)).isEqualTo("kind event");
+            assertThat(client.submit(job.kind("")).result(String.class)).isEqualTo("kind ");
         }
     }
 }

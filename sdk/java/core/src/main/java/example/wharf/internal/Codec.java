@@ -7,6 +7,7 @@ import com.fasterxml.jackson.databind.DeserializationContext;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.JavaType;
 import com.fasterxml.jackson.databind.JsonDeserializer;
+import com.fasterxml.jackson.databind.JsonMappingException;
 import com.fasterxml.jackson.databind.MapperFeature;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.ObjectReader;
@@ -20,27 +21,34 @@ import com.fasterxml.jackson.datatype.jsr310.JavaTimeModule;
 import com.fasterxml.jackson.module.paramnames.ParameterNamesModule;
 import com.google.protobuf.ByteString;
 import com.google.protobuf.UnsafeByteOperations;
-import example.wharf.JobKind;
 import java.io.IOException;
 import java.lang.reflect.Type;
 import java.util.Collection;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.stream.Collectors;
+import java.util.stream.Stream;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * Converts values as the other SDKs do: a byte array stays as it is, a string is text, null is empty, and anything else is
  * JSON. The type of a decoded value comes only from the caller.
  */
 public final class Codec {
+    private static final Logger LOG = LoggerFactory.getLogger("example.wharf.WharfClient");
+
     private final ObjectMapper mapper;
     private final ObjectReader lenient;
     private final ObjectReader strict;
+    private final Set<JavaType> checked = ConcurrentHashMap.newKeySet();
+    private final Set<String> logged = ConcurrentHashMap.newKeySet();
 
-    public Codec(ObjectMapper mapper) {
-        this.mapper = mapper;
+    public Codec(ObjectMapper configured) {
+        this.mapper = KotlinSupport.addTo(configured);
         this.lenient = mapper.reader()
                 .with(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
                 .without(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES);
@@ -51,7 +59,7 @@ public final class Codec {
     /** Returns a mapper that writes times as ISO 8601, and does not round a fraction to an integer. */
     public static ObjectMapper newMapper() {
         return JsonMapper.builder()
-                .addModules(new JavaTimeModule(), new Jdk8Module(), new ParameterNamesModule())
+                .addModules(new JavaTimeModule(), new Jdk8Module(), new ParameterNamesModule(), new SealedTypes())
                 .disable(MapperFeature.USE_GETTERS_AS_SETTERS) // A getter may return a derived, immutable collection.
                 .disable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS)
                 .disable(
@@ -64,10 +72,23 @@ public final class Codec {
         return mapper.constructType(type);
     }
 
-    /** Returns the kind of the jobs whose payload has this class, or an empty string. */
-    public static String kindOf(Class<?> type) {
-        JobKind kind = type.getAnnotation(JobKind.class);
-        return kind == null ? "" : kind.value();
+    /** Throws IllegalArgumentException if a handler's payload of this type would not arrive as it was sent. */
+    public void checkPayload(JavaType type) {
+        TypeCheck check = new TypeCheck(mapper, type);
+        if (!check.problems.isEmpty()) {
+            throw new IllegalArgumentException(String.join("; ", check.problems));
+        }
+        warnOnce(type);
+    }
+
+    /** Other types first appear while the application runs, when it is too late to refuse them. */
+    private void warnOnce(JavaType type) {
+        if (!checked.contains(type) && checked.add(type)) {
+            TypeCheck check = new TypeCheck(mapper, type);
+            Stream.concat(check.problems.stream(), check.warnings.stream())
+                    .filter(logged::add)
+                    .forEach(LOG::warn);
+        }
     }
 
     public Content encode(Object value) {
@@ -78,6 +99,7 @@ public final class Codec {
         } else if (value instanceof String text) {
             return new Content(ByteString.copyFromUtf8(text), "text/plain; charset=utf-8");
         }
+        warnOnce(type(value.getClass()));
         try {
             return new Content(UnsafeByteOperations.unsafeWrap(mapper.writeValueAsBytes(value)), Content.JSON);
         } catch (JsonProcessingException e) {
@@ -98,6 +120,7 @@ public final class Codec {
         } else if (untyped || (type.hasRawClass(String.class) && !content.isJson())) {
             return (T) data.toStringUtf8();
         }
+        warnOnce(type);
         ObjectReader reader = (rejectUnknownKeys ? strict : lenient).forType(type);
         try {
             return reader.readValue(data.toByteArray());
@@ -143,10 +166,18 @@ public final class Codec {
         }
 
         private Set<String> writtenKeys(Class<?> type) {
-            return mapper.getSerializationConfig().introspect(mapper.constructType(type)).findProperties().stream()
+            JavaType bean = mapper.constructType(type);
+            Set<String> keys = mapper.getSerializationConfig().introspect(bean).findProperties().stream()
                     .filter(BeanPropertyDefinition::couldSerialize)
                     .map(BeanPropertyDefinition::getName)
-                    .collect(Collectors.toSet());
+                    .collect(Collectors.toCollection(HashSet::new));
+            try {
+                TypeCheck.writers(mapper, bean)
+                        .forEach(writer -> keys.add(writer.getName())); // A module can rename them.
+            } catch (JsonMappingException e) {
+                LOG.debug("{} can be read, but not written", type, e);
+            }
+            return keys;
         }
     }
 }

@@ -150,12 +150,13 @@ final class Forwarder {
 
     /** Renews the locks until the response arrives. */
     private SubmitResponse send(Claim claim, SubmitRequest request) throws SQLException {
-        long timeout = SUBMIT_MS + Limits.transferMs(request.getSerializedSize());
+        Deadline deadline = Deadline.after(SUBMIT_MS + Limits.transferMs(request.getSerializedSize()), MILLISECONDS);
         Future<SubmitResponse> response = PackageServiceGrpc.newFutureStub(client.channel())
-                .withDeadlineAfter(timeout, MILLISECONDS)
+                .withDeadline(deadline)
                 .submit(request);
         try {
-            while (true) {
+            for (boolean overdue = false; !overdue; ) {
+                overdue = deadline.isExpired();
                 claim.renew();
                 try {
                     return response.get(SUBMIT_MS, MILLISECONDS);
@@ -164,6 +165,7 @@ final class Forwarder {
                             "still waiting for the response to a request of {} bytes", request.getSerializedSize());
                 }
             }
+            throw RpcException.deadline(true); // An Error in the call's thread has dropped its outcome.
         } catch (InterruptedException e) {
             throw RpcException.interrupted(true);
         } catch (ExecutionException e) {

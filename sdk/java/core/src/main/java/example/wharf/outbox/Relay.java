@@ -3,6 +3,7 @@ package example.wharf.outbox;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import example.wharf.WharfException;
+import example.wharf.internal.Restarts;
 import io.grpc.Deadline;
 import java.sql.SQLException;
 import java.time.Duration;
@@ -44,26 +45,33 @@ public final class Relay implements AutoCloseable {
     }
 
     private void run() {
-        Deadline unblockAt = Deadline.after(0, MILLISECONDS);
-        long pause;
         try {
-            do {
-                if (unblockAt.isExpired()) {
-                    forwarder.blocked.clear();
-                    unblockAt = Deadline.after(RETRY_MS, MILLISECONDS);
-                }
-                pause = pass();
-                for (WharfException refusal : forwarder.blocked.values()) {
-                    if ("rate".equals(refusal.metadata().get("unit"))
-                            && !refusal.retryAfter().isZero()) {
-                        unblockAt = unblockAt.minimum(
-                                Deadline.after(refusal.retryAfter().toMillis(), MILLISECONDS));
-                        pause = Math.min(pause, refusal.retryAfter().toMillis());
-                    }
-                }
-            } while (!stopping.await(pause, MILLISECONDS));
+            Restarts.run(LOG, "the relay", this::relay);
         } catch (InterruptedException e) {
+            if (stopping.getCount() > 0) {
+                LOG.error("the relay has ended, because its thread was interrupted");
+            }
             Thread.currentThread().interrupt();
+        }
+    }
+
+    private void relay() throws InterruptedException {
+        Deadline unblockAt = Deadline.after(0, MILLISECONDS);
+        long pause = 0;
+        while (!stopping.await(pause, MILLISECONDS)) {
+            if (unblockAt.isExpired()) {
+                forwarder.blocked.clear();
+                unblockAt = Deadline.after(RETRY_MS, MILLISECONDS);
+            }
+            pause = pass();
+            for (WharfException refusal : forwarder.blocked.values()) {
+                if ("rate".equals(refusal.metadata().get("unit"))
+                        && !refusal.retryAfter().isZero()) {
+                    unblockAt = unblockAt.minimum(
+                            Deadline.after(refusal.retryAfter().toMillis(), MILLISECONDS));
+                    pause = Math.min(pause, refusal.retryAfter().toMillis());
+                }
+            }
         }
     }
 
@@ -98,6 +106,11 @@ public final class Relay implements AutoCloseable {
             LOG.info("the relay has recovered");
         }
         reported = problems.keySet();
+    }
+
+    /** Returns false once the relay has been closed, or its thread has ended. */
+    public boolean isRunning() {
+        return thread.isAlive();
     }
 
     /** Stops after the current batch, and waits for that. */

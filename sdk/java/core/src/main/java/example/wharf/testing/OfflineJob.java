@@ -35,9 +35,11 @@ final class OfflineJob implements Attempt {
     private final Delivery.Builder delivery;
     private final Codec codec;
     private final Map<String, Object> children;
+    private final Cancellation cancellation;
     private final List<Step> inbox = new ArrayList<>();
 
-    OfflineJob(NewPackage job, Codec codec, Map<String, Object> children) {
+    OfflineJob(NewPackage job, Codec codec, Map<String, Object> children, Cancellation cancellation) {
+        this.cancellation = cancellation;
         this.codec = codec;
         this.children = children;
         this.delivery = Delivery.newBuilder()
@@ -69,7 +71,14 @@ final class OfflineJob implements Attempt {
                 .setFence(delivery.getFence() + 1)
                 .clearSteps()
                 .addAllSteps(steps.values())
-                .addAllSteps(inbox);
+                .addAllSteps(inbox.stream()
+                        .filter(each -> cancellation.arrived
+                                || each.getType() != Step.Type.SIGNAL
+                                || !each.getName().equals(cancellation.during))
+                        .toList());
+        if (isCancelling()) {
+            delivery.addSteps(Step.newBuilder().setType(Step.Type.CANCELLATION).setStatus(Step.Status.PENDING));
+        }
         if (rollbackCause != null) {
             delivery.addSteps(Step.newBuilder()
                     .setType(Step.Type.ROLLBACK)
@@ -85,32 +94,71 @@ final class OfflineJob implements Attempt {
             rollbackCause = rollback.getCause();
             return true;
         }
-        return request instanceof SuspendPackageRequest suspension
-                && suspension.getWaitsCount() > 0
-                && suspension.getWaitsList().stream().allMatch(this::finish);
+        if (!(request instanceof SuspendPackageRequest suspension) || suspension.getWaitsCount() == 0) {
+            return false;
+        }
+        List<Wait> waits = suspension.getWaitsList();
+        cancellation.suspended(waits);
+        if (isCancelling()) {
+            cancel(waits);
+            return true;
+        }
+        return waits.stream().allMatch(this::finish);
     }
 
-    /** Returns false if nothing ends the wait. */
-    private boolean finish(Wait wait) {
-        Step.Builder step = Step.newBuilder().setName(wait.getName()).setStatus(Step.Status.FAILED);
-        switch (wait.getTargetCase()) {
-            case RESUME -> {
-                return true;
+    private boolean isCancelling() {
+        return rollbackCause == null && cancellation.isDue(hasUndo());
+    }
+
+    private boolean hasUndo() {
+        return steps.values().stream().anyMatch(Step::getUndo);
+    }
+
+    /** Fails the waits, and starts the rollback if there is an undo. The other children of a callAll finish first. */
+    private void cancel(List<Wait> waits) {
+        boolean named = waits.stream().anyMatch(wait -> wait.getName().equals(cancellation.during));
+        for (Wait wait : waits) {
+            if (named && !wait.getName().equals(cancellation.during) && children.containsKey(wait.getName())) {
+                finish(wait);
+            } else {
+                steps.put(
+                        wait.getName(),
+                        failed(wait).setErrorCode("CANCEL_REQUESTED").build());
             }
+        }
+        cancellation.pending = false;
+        rollbackCause = hasUndo() ? "cancelled gracefully" : null;
+    }
+
+    /** Returns the step of a wait that has timed out. */
+    private static Step.Builder failed(Wait wait) {
+        Step.Builder step = Step.newBuilder().setName(wait.getName()).setStatus(Step.Status.FAILED);
+        return switch (wait.getTargetCase()) {
+            case RESUME -> step.setType(Step.Type.RUN);
             case SIGNAL ->
                 step.setType(Step.Type.WAIT).setSignal(wait.getSignal()).setErrorCode("SIGNAL_TIMEOUT");
             case MESSAGE ->
                 step.setType(Step.Type.RECEIVE).setSignal(wait.getMessage()).setErrorCode("MESSAGE_TIMEOUT");
             case CHILD -> step.setType(Step.Type.CALL).setErrorCode("CHILD_TIMEOUT");
-            default -> step.setType(Step.Type.SLEEP).setStatus(Step.Status.COMPLETED);
+            default -> step.setType(Step.Type.SLEEP);
+        };
+    }
+
+    /** Returns false if nothing ends the wait. */
+    private boolean finish(Wait wait) {
+        if (wait.hasResume()) {
+            return true;
         }
-        if (wait.hasChild() && children.get(wait.getName()) instanceof Exception failure) {
+        Step.Builder step = failed(wait);
+        if (step.getType() == Step.Type.SLEEP) {
+            step.setStatus(Step.Status.COMPLETED);
+        } else if (wait.hasChild() && children.get(wait.getName()) instanceof Exception failure) {
             step.setErrorCode("CHILD_FAILED")
                     .setError(Classification.messageOf(failure))
                     .setChildCode(Classification.of(failure).code());
         } else if (wait.hasChild() && children.containsKey(wait.getName())) {
             completed(step.clearErrorCode(), children.get(wait.getName()));
-        } else if (step.getStatus() == Step.Status.FAILED && !wait.hasTimeout()) {
+        } else if (!wait.hasTimeout()) {
             return false;
         }
         steps.put(wait.getName(), step.build());
@@ -148,11 +196,12 @@ final class OfflineJob implements Attempt {
                 default -> step.setHandled(step.getHandled() || observation.getHandled());
             }
             steps.put(record.getName(), step.build());
+            cancellation.recorded(record, steps.keySet());
             if (rollbackCause != null && record.getStatus() == Step.Status.COMPLETED) {
                 undone.add(record.getName());
             }
         }
-        return false;
+        return isCancelling();
     }
 
     private void take(Step.Builder step, String name) {

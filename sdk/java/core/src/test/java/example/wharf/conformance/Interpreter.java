@@ -59,15 +59,16 @@ record Interpreter(JsonNode job, JobContext context) {
             }
             case "continue" -> context.continueAs(Map.of("program", parts.get(0)));
             case "roll_back" -> throw new RollBackException(program.get("cause").asText());
+            case "fail" -> throw new IllegalStateException(program.get("cause").asText());
             case "undo" -> {
                 context.undo(name, () -> function(name));
                 Adapter.send("event", "registered", "id", context.id(), "fence", context.fence(), "name", name);
             }
             default -> {
                 try {
-                    return saw(name, call(name, program));
+                    return saw(name, call(name, program), List.of());
                 } catch (StepFailedException e) {
-                    saw(name, describe(e));
+                    saw(name, describe(e), e.results());
                     throw e;
                 }
             }
@@ -75,8 +76,20 @@ record Interpreter(JsonNode job, JobContext context) {
         return null;
     }
 
-    private Object saw(String name, Object outcome) {
-        Adapter.send("event", "saw", "id", context.id(), "fence", context.fence(), "name", name, "outcome", outcome);
+    private Object saw(String name, Object outcome, List<Object> results) {
+        Adapter.send(
+                "event",
+                "saw",
+                "id",
+                context.id(),
+                "fence",
+                context.fence(),
+                "name",
+                name,
+                "outcome",
+                outcome,
+                "results",
+                results);
         if (job.at("/pause/after").asText().equals(name)) {
             Instructions.passGate(job.at("/pause/gate").asText(), () -> false);
         }

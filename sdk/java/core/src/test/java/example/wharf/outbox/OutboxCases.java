@@ -179,4 +179,26 @@ abstract class OutboxCases {
         }
         assertThat(outbox.flush(source)).isEqualTo(1);
     }
+
+    @Test
+    void onlyTheNamedJobOfThisApplicationIsWithdrawn() throws SQLException {
+        commit(outbox, List.of(job("a"), job("A"), job("a")));
+        commit(new Outbox(node.client(), "büro"), List.of(job("a")));
+        try (Connection connection = source.getConnection()) {
+            assertThat(outbox.withdraw(connection, queue, "a")).isTrue();
+            assertThat(outbox.withdraw(connection, queue, "a")).isFalse();
+        }
+        assertThat(rows("true")).containsExactly("A", "a");
+    }
+
+    @Test
+    void theAgeIsThatOfTheFirstRow() throws SQLException {
+        try (Connection connection = source.getConnection()) {
+            assertThat(Outbox.oldestAge(connection)).isZero();
+            commit(outbox, List.of(job("old"), job("new")));
+            database.query(
+                    "UPDATE wharf_outbox SET created_at = created_at - interval '5' hour WHERE package_id = 'old'");
+            assertThat(Outbox.oldestAge(connection).toHours()).isEqualTo(5);
+        }
+    }
 }

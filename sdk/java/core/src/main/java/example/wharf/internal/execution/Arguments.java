@@ -2,11 +2,15 @@ package example.wharf.internal.execution;
 
 import com.fasterxml.jackson.databind.JavaType;
 import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.exc.InvalidFormatException;
+import com.fasterxml.jackson.databind.exc.InvalidTypeIdException;
 import com.fasterxml.jackson.databind.exc.UnrecognizedPropertyException;
+import com.fasterxml.jackson.databind.exc.ValueInstantiationException;
 import com.google.protobuf.ByteString;
 import example.wharf.internal.AttemptFailure;
 import example.wharf.internal.Codec;
 import example.wharf.internal.Content;
+import example.wharf.internal.Protos;
 import example.wharf.internal.Suspension;
 import example.wharf.internal.schedules.Declarations;
 import example.wharf.v1.Delivery;
@@ -23,9 +27,9 @@ import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /**
- * Decodes payloads. While two releases of an application overlap, a worker can get a job whose kind or keys only the other
- * release knows. It snoozes such a job, which costs no attempt. The snoozes start short, so that the job soon finds the
- * right worker.
+ * Decodes payloads. While two releases of an application overlap, a worker can get a job whose kind, keys, enum
+ * constants or subtypes only the other release knows. It snoozes such a job, which costs no attempt. The snoozes start short, so
+ * that the job soon finds the right worker.
  */
 final class Arguments {
     private static final Logger LOG = LoggerFactory.getLogger("example.wharf.Worker");
@@ -36,6 +40,7 @@ final class Arguments {
     /** They take about an hour. */
     private static final int MAX_SNOOZES = 120;
 
+    private static final int MAX_NAME_BYTES = 100;
     private static final int MAX_PROBLEMS = 256;
     /** Lists the parameters that a Python caller has left to a default other than zero. */
     private static final String DEFAULTS_LABEL = "task.zones";
@@ -59,6 +64,7 @@ final class Arguments {
                     + " lacks (if the property was removed, name it in @JsonIgnoreProperties)";
             throw leaveToAnotherRelease(delivery, new AttemptFailure("BAD_ARGUMENTS", false, problem), MAX_SNOOZES);
         } catch (IOException e) {
+            snoozeIfUnknownVariant(delivery, "the payload", e);
             throw new AttemptFailure(
                     "BAD_ARGUMENTS", false, "the payload is not a " + type.toCanonical() + ": " + e.getMessage());
         }
@@ -78,6 +84,28 @@ final class Arguments {
                             + " to a default that is not zero; pass the argument, or use a boxed type");
         }
         return payload;
+    }
+
+    /** Returns only if the error is not about an enum constant or a subtype that this release lacks. */
+    void snoozeIfUnknownVariant(Delivery delivery, String what, IOException error) {
+        String problem;
+        if (error instanceof InvalidTypeIdException subtype && subtype.getTypeId() != null) {
+            problem = "the subtype \"" + Protos.truncate(subtype.getTypeId(), MAX_NAME_BYTES) + "\", which "
+                    + subtype.getBaseType().getRawClass().getName() + " lacks";
+        } else if (error instanceof InvalidFormatException constant
+                && constant.getTargetType() != null
+                && constant.getTargetType().isEnum()) {
+            problem = "the constant \"" + Protos.truncate(String.valueOf(constant.getValue()), MAX_NAME_BYTES)
+                    + "\", which " + constant.getTargetType().getName() + " lacks";
+        } else if (error instanceof ValueInstantiationException refusal
+                && refusal.getType().isEnumType()) {
+            problem = "a constant that the @JsonCreator of "
+                    + refusal.getType().getRawClass().getName() + " refuses";
+        } else {
+            return;
+        }
+        throw leaveToAnotherRelease(
+                delivery, new AttemptFailure("BAD_ARGUMENTS", false, what + " has " + problem), MAX_SNOOZES);
     }
 
     private List<String> omittedDefaults(Package job) {
@@ -131,7 +159,9 @@ final class Arguments {
                     job.getId());
         }
         double longest = LONGEST_SNOOZE_MS / Math.pow(SNOOZE_GROWTH, Math.max(GROWING_SNOOZES - snoozes, 0));
-        throw Suspension.snooze(
-                delivery, Duration.ofMillis((long) ThreadLocalRandom.current().nextDouble(longest / 2, longest)));
+        throw Suspension.unrunnable(
+                delivery,
+                Duration.ofMillis((long) ThreadLocalRandom.current().nextDouble(longest / 2, longest)),
+                failure.getMessage());
     }
 }

@@ -5,6 +5,7 @@ import example.wharf.JobContext;
 import example.wharf.JobInterceptor;
 import example.wharf.internal.Attempt;
 import example.wharf.internal.Attempt.Interruption;
+import example.wharf.internal.AttemptFailure;
 import example.wharf.internal.Classification;
 import example.wharf.internal.JobEncoder;
 import example.wharf.internal.Protos;
@@ -18,6 +19,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
+import java.util.function.Consumer;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 import org.slf4j.MDC;
@@ -30,8 +32,11 @@ public final class JobRunner {
     private final List<JobInterceptor> interceptors;
     private final Map<String, Map<String, Route>> routes = new HashMap<>();
     private final Arguments arguments;
+    private final Consumer<String> stepCheck;
 
-    public JobRunner(JobEncoder encoder, List<Route> routes, List<JobInterceptor> interceptors) {
+    public JobRunner(
+            JobEncoder encoder, List<Route> routes, List<JobInterceptor> interceptors, Consumer<String> stepCheck) {
+        this.stepCheck = stepCheck;
         this.encoder = encoder;
         this.interceptors = List.copyOf(interceptors);
         this.arguments = new Arguments(encoder.codec());
@@ -55,10 +60,22 @@ public final class JobRunner {
         }
     }
 
+    /** Returns null if the worker has no handler for the job. */
+    private Route route(Delivery delivery) {
+        Map<String, Route> byKind = routes.getOrDefault(delivery.getPackage().getQueue(), Map.of());
+        return byKind.getOrDefault(delivery.getPackage().getKind(), byKind.get(Route.ANY_KIND));
+    }
+
+    public Policy policy(Delivery delivery) {
+        Route route = route(delivery);
+        return route == null ? Policy.NONE : route.policy();
+    }
+
     private Result runInContext(Attempt attempt) {
         Delivery delivery = attempt.delivery();
-        StepRun steps = new StepRun(attempt);
-        RunningJob context = new RunningJob(attempt, steps, encoder);
+        Policy policy = policy(delivery);
+        StepRun steps = new StepRun(attempt, stepCheck);
+        RunningJob context = new RunningJob(attempt, steps, encoder, policy);
         Completion completion = null;
         Throwable thrown = null;
         try {
@@ -78,12 +95,9 @@ public final class JobRunner {
                     Protos.held(delivery), null); // The worker has interrupted it, which is not the job's fault.
         }
         LOG.error("job {}/{} failed in attempt {}", context.queue(), context.id(), context.attempt(), error);
-        Failed failed = Classification.failed(delivery, error);
-        return new Result(
-                interruption == null
-                        ? failed
-                        : failed.toBuilder().setCode("timeout").build(),
-                error);
+        Failed.Builder failed = Classification.failed(delivery, error).toBuilder();
+        policy.apply(delivery, failed);
+        return new Result((interruption == null ? failed : failed.setCode("timeout")).build(), error);
     }
 
     private Object intercept(int index, JobContext context, Callable<Object> handler) throws Exception {
@@ -93,12 +107,28 @@ public final class JobRunner {
     }
 
     private Object handle(Delivery delivery, JobContext context, StepRun steps) throws Exception {
-        Map<String, Route> byKind = routes.getOrDefault(context.queue(), Map.of());
-        Route route = byKind.getOrDefault(context.kind(), byKind.get(Route.ANY_KIND));
+        Route route = route(delivery);
         if (route == null) {
             throw arguments.unknownKind(delivery);
         }
+        if (route.policy().isExhausted(delivery)) {
+            throw new AttemptFailure(
+                    "MAX_ATTEMPTS",
+                    true,
+                    "the job did not run again, because it has used the "
+                            + route.policy().maxAttempts() + " attempts of its handler");
+        }
         Object payload = arguments.decode(delivery, route);
+        try {
+            return call(route, payload, context, steps);
+        } catch (RunningJob.Undecodable e) { // A worker of another release may have stored the value.
+            steps.rethrowStop();
+            arguments.snoozeIfUnknownVariant(delivery, e.what, e.getCause());
+            throw e;
+        }
+    }
+
+    private Object call(Route route, Object payload, JobContext context, StepRun steps) throws Exception {
         if (steps.isRollingBack()) {
             steps.rollBack(() -> route.handler().handle(payload, context));
             return null;

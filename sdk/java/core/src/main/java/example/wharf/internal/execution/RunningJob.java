@@ -8,6 +8,8 @@ import example.wharf.JobContext;
 import example.wharf.NewJob;
 import example.wharf.StepRetry;
 import example.wharf.internal.Attempt;
+import example.wharf.internal.AttemptFailure;
+import example.wharf.internal.Classification;
 import example.wharf.internal.Codec;
 import example.wharf.internal.Content;
 import example.wharf.internal.JobEncoder;
@@ -42,11 +44,13 @@ final class RunningJob implements JobContext {
     private final Delivery delivery;
     private final StepRun steps;
     private final JobEncoder encoder;
+    private final Policy policy;
     private final Codec codec;
     private final List<NewPackage> children = Collections.synchronizedList(new ArrayList<>(0));
     private volatile ByteString checkpoint;
 
-    RunningJob(Attempt attempt, StepRun steps, JobEncoder encoder) {
+    RunningJob(Attempt attempt, StepRun steps, JobEncoder encoder, Policy policy) {
+        this.policy = policy;
         this.attempt = attempt;
         this.delivery = attempt.delivery();
         this.steps = steps;
@@ -62,7 +66,17 @@ final class RunningJob implements JobContext {
         if (steps.isRollingBack()) {
             return completion.build();
         }
-        Content content = codec.encode(result);
+        Content content;
+        try {
+            content = codec.encode(result);
+        } catch (RuntimeException | StackOverflowError e) {
+            // Another attempt would repeat the handler's effects, and fail in the same way.
+            throw new AttemptFailure(
+                    "RESULT_NOT_SERIALIZABLE",
+                    true,
+                    "the handler has succeeded, but its result cannot be stored; return void or a record: "
+                            + Classification.messageOf(e));
+        }
         return completion
                 .setResult(content.data())
                 .setResultContentType(content.contentType())
@@ -73,6 +87,11 @@ final class RunningJob implements JobContext {
     @Override
     public Delivery delivery() {
         return delivery;
+    }
+
+    @Override
+    public int maxAttempts() {
+        return policy.lastAttempt(delivery);
     }
 
     @Override
@@ -192,7 +211,13 @@ final class RunningJob implements JobContext {
                     .build());
         }
         List<T> results = new ArrayList<>();
-        for (Value value : steps.await(Step.Type.CALL, waits)) {
+        List<Value> values = steps.await(Step.Type.CALL, waits);
+        for (Value value : values) {
+            if (value.failure() != null) {
+                value.failure().setResults(() -> values.stream()
+                        .<Object>map(each -> each.failure() == null ? value(name, each, type) : null)
+                        .toList());
+            }
             results.add(value(name, value, type));
         }
         return Collections.unmodifiableList(results);
@@ -247,7 +272,17 @@ final class RunningJob implements JobContext {
         try {
             return codec.decode(content, codec.type(type), false);
         } catch (IOException e) {
-            throw new UncheckedIOException(what + " is not a " + type.getTypeName() + ": " + e.getMessage(), e);
+            throw new Undecodable(what, type, e);
+        }
+    }
+
+    /** A stored value does not fit the type that the handler has asked for. */
+    static final class Undecodable extends UncheckedIOException {
+        final String what;
+
+        Undecodable(String what, Type type, IOException cause) {
+            super(what + " is not a " + type.getTypeName() + ": " + cause.getMessage(), cause);
+            this.what = what;
         }
     }
 }

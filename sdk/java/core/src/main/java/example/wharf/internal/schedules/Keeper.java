@@ -1,5 +1,6 @@
 package example.wharf.internal.schedules;
 
+import example.wharf.internal.Restarts;
 import example.wharf.internal.transport.Connection;
 import example.wharf.internal.transport.RpcException;
 import io.grpc.Status.Code;
@@ -32,17 +33,21 @@ public final class Keeper {
         return declarations.labels();
     }
 
-    /** Returns once its thread is interrupted. Throws if the cluster rejects a declaration. */
+    /** Returns once its thread is interrupted. */
     public void run() {
         try {
-            long pause = FIRST_PAUSE_MS;
-            do {
-                Thread.sleep(pause);
-                pause = Math.min(pause * 3 / 2, LONGEST_PAUSE_MS);
-            } while (reconcile());
+            Restarts.run(LOG, "the keeper of the schedules", this::keep);
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
         }
+    }
+
+    private void keep() throws InterruptedException {
+        long pause = FIRST_PAUSE_MS;
+        do {
+            Thread.sleep(pause);
+            pause = Math.min(pause * 3 / 2, LONGEST_PAUSE_MS);
+        } while (reconcile());
     }
 
     /** Returns false if there is nothing to keep, and further denials would only fill the audit log. */
@@ -67,7 +72,10 @@ public final class Keeper {
             change.run();
         } catch (RpcException e) {
             if (e.is("BAD_FIELD")) {
-                throw new IllegalArgumentException("schedule " + name + " is invalid: " + e.detail(), e);
+                if (reported.add(name)) {
+                    LOG.error("schedule {} is invalid, and is neither created nor changed: {}", name, e.detail());
+                }
+                return;
             }
             // These pass by themselves: the queue does not exist yet, or another worker was faster.
             if (!connection.isOutage(e)

@@ -127,7 +127,7 @@ final class Round {
                         .build());
     }
 
-    /** Lets a mistake stop the deployment while the old workers still run. The name is taken, so nothing changes. */
+    /** Reports a mistake while the old workers still run. The name is taken, so nothing changes. */
     private void validate(Schedule wanted, String taken) {
         if (keeper.validated.contains(wanted.getName())) {
             return;

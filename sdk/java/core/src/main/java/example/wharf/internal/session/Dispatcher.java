@@ -4,7 +4,6 @@ import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
 import com.google.protobuf.Message;
 import example.wharf.internal.Attempt.Interruption;
-import example.wharf.internal.transport.Connection;
 import example.wharf.v1.Completion;
 import example.wharf.v1.SetCredit;
 import example.wharf.v1.WorkRequest;
@@ -13,9 +12,7 @@ import java.util.ArrayDeque;
 import java.util.Deque;
 import java.util.HashSet;
 import java.util.Set;
-import java.util.concurrent.LinkedBlockingQueue;
-import java.util.concurrent.ThreadPoolExecutor;
-import java.util.concurrent.TimeUnit;
+import java.util.concurrent.Executor;
 
 /** Starts leases in fence order, and keeps the session's credit in line with its handlers. */
 final class Dispatcher {
@@ -26,14 +23,12 @@ final class Dispatcher {
 
     private final Session session;
     private final int slots;
-    private final ThreadPoolExecutor pool;
+    private final Executor pool;
 
-    Dispatcher(Session session) {
+    Dispatcher(Session session, Executor pool) {
         this.session = session;
         this.slots = session.config.slots();
-        this.pool = new ThreadPoolExecutor(
-                slots, slots, 1, TimeUnit.MINUTES, new LinkedBlockingQueue<>(), Connection.daemons("wharf-handler"));
-        pool.allowCoreThreadTimeOut(true);
+        this.pool = pool;
     }
 
     /** Fills the free slots. */
@@ -84,18 +79,21 @@ final class Dispatcher {
     private void start(Lease lease) {
         lease.startedAt = session.now;
         running.add(lease);
-        pool.execute(() -> {
-            long start = Session.clock();
-            Message outcome = lease.run();
-            long busy = Session.clock() - start;
-            if (!(outcome instanceof Completion)) {
-                lease.sendProgress(); // The last report stays visible.
-            }
-            session.post(() -> {
-                running.remove(lease);
-                session.credit.record(busy, session.now);
-                session.settlements.settle(lease, outcome);
-            });
+        pool.execute(session.guarded(() -> run(lease)));
+    }
+
+    /** Runs in a thread of the pool. */
+    private void run(Lease lease) {
+        long start = Session.clock();
+        Message outcome = lease.run();
+        long busy = Session.clock() - start;
+        if (!(outcome instanceof Completion)) {
+            lease.sendProgress(); // The last report stays visible.
+        }
+        session.post(() -> {
+            running.remove(lease);
+            session.credit.record(busy, session.now);
+            session.settlements.settle(lease, outcome);
         });
     }
 
@@ -122,7 +120,7 @@ final class Dispatcher {
     }
 
     private void check(Lease lease) {
-        Duration timeout = session.config.timeout();
+        Duration timeout = session.config.timeout().apply(lease.delivery());
         // The handler keeps its lease until it returns, so that no retry overlaps it.
         if (timeout != null
                 && lease.interruption() == null
@@ -155,6 +153,5 @@ final class Dispatcher {
             Session.LOG.warn("the handlers of these jobs are still running: {}", running);
         }
         interruptAll(Interruption.LEASE_LOST);
-        pool.shutdown();
     }
 }

@@ -13,13 +13,14 @@ import java.util.Map;
 import java.util.NavigableMap;
 import java.util.TreeMap;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.Executor;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
 /** The event loop of a session, and its shutdown. */
-public final class Session {
+final class Session {
     static final Logger LOG = LoggerFactory.getLogger("example.wharf.Worker");
     static final long MS = 1_000_000;
     static final long SECOND = 1000 * MS;
@@ -51,11 +52,12 @@ public final class Session {
     private long abortedAt;
     private RpcException fatal;
     private volatile boolean ended;
+    private volatile Error crash;
 
-    public Session(SessionConfig config) {
+    Session(SessionConfig config, Executor handlers) {
         this.config = config;
         this.credit = new Credit(config.slots(), config.maxInFlight());
-        this.dispatcher = new Dispatcher(this);
+        this.dispatcher = new Dispatcher(this, handlers);
         liveness.contactAt = now;
     }
 
@@ -64,11 +66,14 @@ public final class Session {
     }
 
     /** Returns once the session has drained. Throws an error that another connection would get again. */
-    public void run() throws InterruptedException {
+    void run() throws InterruptedException {
         List<Runnable> burst = new ArrayList<>();
         long tickAt = now;
         try {
             while (!isFinished()) {
+                if (crash != null) {
+                    throw crash;
+                }
                 stream.connect();
                 Runnable first = events.poll(tickAt - clock(), NANOSECONDS);
                 readClock();
@@ -86,28 +91,29 @@ public final class Session {
                 advance();
             }
         } finally {
-            ended = true;
-            stream.disconnect();
-            dispatcher.close();
+            close();
         }
+    }
+
+    /** Gives up the stream and the jobs. It can be repeated. Throws the error that has ended the session, if any. */
+    void close() {
+        ended = true;
+        stream.disconnect();
+        dispatcher.close();
         if (fatal != null) {
             throw fatal;
         }
     }
 
-    /** Takes no more jobs, and ends once the running ones have. Any thread may call it. */
-    public void requestDrain() {
-        post(this::drain);
-    }
-
-    /** Also interrupts the handlers. Any thread may call it. */
-    public void requestAbort() {
-        post(() -> abort(null));
-    }
-
-    /** Returns whether the cluster has confirmed the session on its current stream. Any thread may call it. */
-    public boolean isConnected() {
-        return stream.attached;
+    /** Wraps another thread's task on which the session depends, so that an {@link Error} there ends the loop too. */
+    Runnable guarded(Runnable task) {
+        return () -> {
+            try {
+                task.run();
+            } catch (Error e) {
+                crash = e;
+            }
+        };
     }
 
     boolean hasEnded() {

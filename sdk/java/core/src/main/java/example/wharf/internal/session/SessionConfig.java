@@ -3,6 +3,7 @@ package example.wharf.internal.session;
 import com.google.protobuf.Message;
 import example.wharf.internal.Attempt;
 import example.wharf.internal.transport.Connection;
+import example.wharf.v1.Delivery;
 import example.wharf.v1.QueueKinds;
 import java.time.Duration;
 import java.util.List;
@@ -15,7 +16,7 @@ import java.util.function.Function;
  * @param handler runs a job, and returns the request that ends its lease
  * @param slots the number of handlers that run at once
  * @param maxInFlight 0 to follow the speed of the handlers
- * @param timeout null for no limit on a handler
+ * @param timeout returns the limit on a job's handler, or null
  */
 public record SessionConfig(
         Connection connection,
@@ -26,4 +27,4 @@ public record SessionConfig(
         int slots,
         int maxInFlight,
         Duration maxSilence,
-        Duration timeout) {}
+        Function<Delivery, Duration> timeout) {}

@@ -150,11 +150,11 @@ final class Settlements {
         if (outcome instanceof Completion) {
             uploads.add(lease);
         }
-        var unused = session.config.connection().background(() -> {
+        var unused = session.config.connection().background(session.guarded(() -> {
             RpcException error =
                     new LeaseCalls(session, lease).settle(outcome, delay -> session.post(() -> delayed(lease, delay)));
             session.post(() -> uploaded(lease, error));
-        });
+        }));
     }
 
     private void uploaded(Lease lease, RpcException error) {

@@ -78,7 +78,7 @@ final class WorkStream {
         long patienceMs = backoff.patienceMs() + (PING_INTERVAL + 3 * spread()) / Session.MS;
         Stream stream = new Stream();
         current = stream;
-        var unused = session.config.connection().background(() -> stream.open(patienceMs));
+        var unused = session.config.connection().background(session.guarded(() -> stream.open(patienceMs)));
     }
 
     private void hello() {

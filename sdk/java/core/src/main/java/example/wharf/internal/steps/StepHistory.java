@@ -21,6 +21,9 @@ final class StepHistory {
     /** The cluster has the name of an undo. */
     boolean hasStoredUndo;
 
+    /** The stored undos, and those that this run has added. */
+    int undoCount;
+
     int lastOrder;
 
     private final Map<String, Step> signals = new HashMap<>();
@@ -31,6 +34,7 @@ final class StepHistory {
         for (Step entry : entries) {
             lastOrder = Math.max(lastOrder, entry.getOrder());
             hasUndo |= entry.getUndo();
+            undoCount += entry.getUndo() ? 1 : 0;
             switch (entry.getType()) {
                 case SIGNAL -> signals.put(entry.getName(), entry);
                 case MESSAGE -> messages.add(entry);

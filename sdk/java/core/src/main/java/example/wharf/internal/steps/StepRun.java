@@ -32,9 +32,15 @@ import java.util.Set;
 import java.util.TreeSet;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CancellationException;
+import java.util.function.Consumer;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /** The steps of one call of a handler. Only the handler's thread may use it. */
 public final class StepRun {
+    private static final Logger LOG = LoggerFactory.getLogger("example.wharf.Worker");
+    private static final int MAX_LOGGED_NAMES = 10;
+    private static final int MAX_UNDOS = 8192;
     private static final int MAX_NAME_BYTES = 256;
     private static final int MAX_VALUE_BYTES = 2 << 20;
 
@@ -42,6 +48,7 @@ public final class StepRun {
     private record Body(Callable<Content> function, StepRetry policy, boolean undo) {}
 
     private final Attempt attempt;
+    private final Consumer<String> check;
     private final Thread owner = Thread.currentThread();
     private final StepHistory history;
     private final Journal journal;
@@ -54,6 +61,9 @@ public final class StepRun {
     private final Set<String> readSignals = new TreeSet<>();
     private final Map<String, Body> undos = new LinkedHashMap<>();
 
+    /** The new calls that a rollback has failed, and whether another call had been cancelled before. */
+    private final Map<String, Boolean> skipped = new LinkedHashMap<>();
+
     /** The step whose function is running, or null. */
     private String inside;
     /** A call has failed with a cancellation. */
@@ -64,6 +74,12 @@ public final class StepRun {
     private volatile Throwable stop;
 
     public StepRun(Attempt attempt) {
+        this(attempt, name -> {});
+    }
+
+    /** The check gets the name of each function that is about to run. Its exception fails the attempt. */
+    public StepRun(Attempt attempt, Consumer<String> check) {
+        this.check = check;
         this.attempt = attempt;
         this.history = new StepHistory(attempt.delivery().getStepsList());
         this.journal = new Journal(attempt, history, undos::containsKey);
@@ -77,6 +93,7 @@ public final class StepRun {
     public Value step(String name, StepRetry policy, Callable<Content> function) {
         enter(name);
         if (isInterrupted(name)) {
+            noteSkipped(name);
             return interruption(name);
         }
         stopIfCancelled();
@@ -127,6 +144,11 @@ public final class StepRun {
     /** Calls a function and queues its record. Returns null if the step waits for another of its own attempts. */
     private CallOutcome execute(String name, Body body, int attempts) {
         stopIfHandlerIsInterrupted(null);
+        try {
+            check.accept(name);
+        } catch (RuntimeException e) {
+            throw halt(new AttemptFailure("STEP_INVALID", false, Classification.messageOf(e)));
+        }
         Content content;
         inside = name;
         try {
@@ -198,6 +220,7 @@ public final class StepRun {
         List<String> names = waits.stream().map(Wait::getName).toList();
         enter(first.getName());
         if (isInterrupted(first.getName())) {
+            noteSkipped(first.getName());
             return names.stream().map(this::interruption).toList();
         }
         stopIfCancelled();
@@ -316,6 +339,9 @@ public final class StepRun {
     public void undo(String name, StepRetry policy, Callable<Content> function) {
         enter(name);
         Step step = claim(name, Step.Type.RUN, true);
+        if (step == null && ++history.undoCount > MAX_UNDOS) {
+            throw tooManyUndos(name);
+        }
         undos.put(name, new Body(function, policy, true));
         history.hasUndo = true;
         journal.queueUnrecorded();
@@ -327,8 +353,18 @@ public final class StepRun {
         }
     }
 
+    /** In a rollback, it ends only the replay, so that the earlier undos run. */
+    private RuntimeException tooManyUndos(String name) {
+        String problem = "undo \"" + name + "\" exceeds the limit of " + MAX_UNDOS + " undos";
+        if (!isRollingBack()) {
+            return misuse("STEP_LIMIT", problem + "; undo several effects with one");
+        }
+        LOG.warn("{}, so the rollback skips it", problem);
+        return new AttemptFailure("STEP_LIMIT", true, problem);
+    }
+
     /** Replays the handler to collect the undos, because only their names are stored, and runs them newest first. */
-    public void rollBack(Callable<?> handler) {
+    public void rollBack(Callable<?> handler) throws Exception {
         Throwable ending = null;
         try {
             handler.call();
@@ -339,11 +375,13 @@ public final class StepRun {
         stopIfHandlerIsInterrupted(null); // That may have ended the replay early.
         for (Step step : attempt.delivery().getStepsList()) {
             if (step.getUndo() && step.getStatus() != Step.Status.COMPLETED && !undos.containsKey(step.getName())) {
-                throw misuse(
-                        "UNDO_MISSING",
-                        "the handler no longer registers the undo \"" + step.getName()
-                                + "\"; restore it, or remove a step that was added before it, and retry the job."
-                                + (ending == null ? "" : " Its replay threw " + ending));
+                // An exception that no cancellation has caused may be temporary, so the undo need not be gone.
+                if (ending instanceof Exception early
+                        && !cancelled
+                        && !Classification.of(early).rollBack()) {
+                    throw early;
+                }
+                throw missingUndo(step.getName(), ending);
             }
         }
         List<String> names = new ArrayList<>(undos.keySet());
@@ -357,11 +395,44 @@ public final class StepRun {
                 throw halt(failure);
             }
         }
+        logSkipped();
+    }
+
+    private RuntimeException missingUndo(String name, Throwable ending) {
+        String advice = skipped.keySet().stream()
+                .findFirst()
+                .map(added -> "step \"" + added
+                        + "\" has no record, so remove it if a deploy has added it, or else restore the undo")
+                .orElse("restore it, or remove a step that was added before it");
+        return misuse(
+                "UNDO_MISSING",
+                "the handler no longer registers the undo \"" + name + "\"; " + advice + ", and retry the job."
+                        + (ending == null ? "" : " Its replay threw " + ending));
+    }
+
+    private void noteSkipped(String name) {
+        if (!history.steps.containsKey(name)) {
+            skipped.putIfAbsent(name, cancelled);
+        }
+    }
+
+    /** Leaves out the call that the rollback has interrupted. Those after it are in catch or finally blocks. */
+    private void logSkipped() {
+        List<String> names = skipped.keySet().stream().filter(skipped::get).toList();
+        if (!names.isEmpty()) {
+            LOG.warn(
+                    "the rollback of job {}/{} skipped {} steps: {}; to clean up in a rollback, use JobContext.undo",
+                    attempt.delivery().getPackage().getQueue(),
+                    attempt.delivery().getPackage().getId(),
+                    names.size(),
+                    names.subList(0, Math.min(names.size(), MAX_LOGGED_NAMES)));
+        }
     }
 
     /** Fails a call that a rollback cannot replay. Of several children, those that have finished keep their values. */
     private CallOutcome interrupt(List<String> names) {
         replayed = true;
+        noteSkipped(names.get(0));
         CallOutcome outcome = new CallOutcome();
         for (String name : names) {
             Step step = history.steps.get(name);

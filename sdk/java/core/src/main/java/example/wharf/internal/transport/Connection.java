@@ -5,13 +5,13 @@ import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
 import io.grpc.Deadline;
 import io.grpc.MethodDescriptor;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.RejectedExecutionException;
-import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -29,15 +29,22 @@ public final class Connection implements AutoCloseable {
     final Nodes nodes;
     /** Set once a call has had a response other than an error. */
     volatile boolean accepted;
+    /** The first of the exchanges whose listeners have not learnt of their end. It needs the monitor. */
+    Exchange<?, ?> unreported;
+
+    private volatile boolean broken;
+    /** Null until a link needs them. They need the monitor. */
+    private EventLoops eventLoops;
 
     private final ExecutorService background = Executors.newCachedThreadPool(daemons("wharf-call"));
-    private final ScheduledExecutorService timer =
+    private final ScheduledThreadPoolExecutor timer =
             new ScheduledThreadPoolExecutor(1, daemons("wharf-connection"), new ThreadPoolExecutor.DiscardPolicy());
 
     /** Validates the settings, and reads their files. */
     @SuppressWarnings("FutureReturnValueIgnored")
     public Connection(Settings settings) {
         settings.validate();
+        Libraries.check();
         this.settings = settings;
         this.nodes = new Nodes(this, Identity.load(settings, null));
         // With a fixed delay, ticks do not catch up after a pause of this process, so that is not blamed on a node.
@@ -105,11 +112,17 @@ public final class Connection implements AutoCloseable {
             }
             Future<RpcException> search;
             synchronized (this) {
-                Link link = nodes.current();
-                if (link != null) {
-                    return new Exchange<>(link.withCapacity(call), call, false);
+                try {
+                    timer.prestartCoreThread(); // A full heap can end it, and prevent its replacement.
+                    Link link = nodes.current();
+                    if (link != null) {
+                        return new Exchange<>(link.withCapacity(call), call, false);
+                    }
+                    search = nodes.search();
+                } catch (Error e) {
+                    reset();
+                    throw e;
                 }
-                search = nodes.search();
             }
             try {
                 RpcException failure = search.get(deadline.timeRemaining(NANOSECONDS), NANOSECONDS);
@@ -161,7 +174,7 @@ public final class Connection implements AutoCloseable {
      * response or a failed handshake more likely means a wrong configuration.
      */
     public boolean isOutage(RpcException error) {
-        return isRetryable(error) || error.is("TLS_FAILED") || error.fromProxy();
+        return isRetryable(error) || error.isOutage();
     }
 
     /** Runs a blocking task in another thread. Cancelling the future interrupts it. */
@@ -185,11 +198,72 @@ public final class Connection implements AutoCloseable {
     /** Runs a short task outside the monitor. */
     @SuppressWarnings("FutureReturnValueIgnored")
     void later(long delayMs, Runnable task) {
-        timer.schedule(task, delayMs, MILLISECONDS);
+        timer.schedule(
+                () -> {
+                    try {
+                        task.run();
+                    } catch (Error e) {
+                        reset();
+                    }
+                },
+                delayMs,
+                MILLISECONDS);
     }
 
-    private synchronized void tick() {
-        nodes.tick();
+    /**
+     * Replaces all links at the next tick, and lets their calls retry. An {@link Error}, as from a full heap, can drop an event
+     * that a link or a search waits for. This method needs no memory.
+     */
+    public void reset() {
+        broken = true;
+    }
+
+    private void tick() {
+        try {
+            if (broken) {
+                broken = false;
+                repair();
+            }
+            synchronized (this) {
+                nodes.tick();
+            }
+        } catch (Error | RuntimeException e) { // The timer would never tick again.
+            reset();
+        }
+    }
+
+    private void repair() {
+        List<Link> links;
+        List<Exchange<?, ?>> ended = new ArrayList<>();
+        synchronized (this) {
+            links = nodes.abandon();
+            if (eventLoops != null) {
+                eventLoops.abort();
+                eventLoops = null;
+            }
+            links.forEach(link -> ended.addAll(link.exchanges));
+            for (Exchange<?, ?> each = unreported; each != null; each = each.nextUnreported) {
+                ended.add(each);
+            }
+        }
+        ended.forEach(Exchange::abandon);
+        synchronized (this) {
+            links.forEach(link -> link.exchanges.clear());
+            while (unreported != null && ended.contains(unreported)) {
+                unreported = unreported.nextUnreported;
+            }
+        }
+        for (Link link : links) {
+            later(0, link.channel::shutdownNow); // It can throw if its thread is dead.
+        }
+    }
+
+    /** Needs the monitor. */
+    EventLoops eventLoops() {
+        if (eventLoops == null) {
+            eventLoops = new EventLoops(this::reset);
+        }
+        return eventLoops;
     }
 
     /** Ends all calls, and closes the connections. */
@@ -200,6 +274,11 @@ public final class Connection implements AutoCloseable {
             links = nodes.close();
         }
         links.forEach(link -> link.channel.shutdownNow());
+        synchronized (this) {
+            if (eventLoops != null) {
+                eventLoops.close();
+            }
+        }
         timer.shutdown();
         background.shutdown();
     }

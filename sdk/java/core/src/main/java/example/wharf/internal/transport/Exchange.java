@@ -12,6 +12,7 @@ import io.grpc.Metadata;
 import io.grpc.Status;
 import io.grpc.Status.Code;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicReference;
 
 /** One attempt at an RPC, on one link. One thread at a time may send on it, and any thread may cancel it. */
 public final class Exchange<Q, R> {
@@ -37,6 +38,7 @@ public final class Exchange<Q, R> {
 
     long stalledMs;
     long connectingMs;
+    Exchange<?, ?> nextUnreported;
     private int unanswered;
     private RpcException aborted;
 
@@ -47,6 +49,8 @@ public final class Exchange<Q, R> {
     private final Context.CancellableContext context = Context.ROOT.withCancellation();
 
     private ClientCall<Q, R> grpc;
+    /** Null before the start, and once it has learnt of the end. */
+    private final AtomicReference<Listener<R>> listener = new AtomicReference<>();
 
     /** Needs the connection's monitor. */
     Exchange(Link link, Call<Q, R> call, boolean probe) {
@@ -69,13 +73,14 @@ public final class Exchange<Q, R> {
 
     /** Starts the RPC. Responses arrive only after {@link #request}. */
     public void start(Listener<R> listener) {
+        this.listener.set(listener);
         Context previous = context.attach();
         try {
             grpc = link.channel.newCall(call.method(), call.options().withStreamTracerFactory(new Tracing()));
         } finally {
             context.detach(previous);
         }
-        grpc.start(new Callbacks(listener), headers);
+        grpc.start(new Callbacks(), headers);
     }
 
     /** Allows this many more responses. */
@@ -158,6 +163,24 @@ public final class Exchange<Q, R> {
         }
     }
 
+    /** Ends the RPC without the help of its channel, whose threads may be dead. */
+    void abandon() {
+        report(RpcException.of(Code.UNAVAILABLE, "", "the connection was reset after an error in this process")
+                .unknown(true));
+    }
+
+    private void report(RpcException error) {
+        Listener<R> open = listener.getAndSet(null);
+        try {
+            if (open != null) {
+                open.onClose(error);
+            }
+        } catch (Error e) {
+            listener.set(open);
+            throw e;
+        }
+    }
+
     boolean isDue() {
         return unanswered > 0 && call.patienceMs() > 0;
     }
@@ -234,12 +257,6 @@ public final class Exchange<Q, R> {
     }
 
     private final class Callbacks extends ClientCall.Listener<R> {
-        private final Listener<R> listener;
-
-        Callbacks(Listener<R> listener) {
-            this.listener = listener;
-        }
-
         @Override
         public void onHeaders(Metadata metadata) {
             synchronized (connection) {
@@ -253,18 +270,29 @@ public final class Exchange<Q, R> {
             synchronized (connection) {
                 answered();
             }
-            listener.onMessage(response);
+            Listener<R> open = listener.get();
+            if (open != null) {
+                open.onMessage(response);
+            }
         }
 
         @Override
         public void onClose(Status status, Metadata trailers) {
-            RpcException error;
-            synchronized (connection) {
-                connection.nodes.learn(link, trailers);
-                error = status.isOk() ? null : failed(status, trailers);
-                unregister(false);
+            try {
+                RpcException error;
+                synchronized (connection) {
+                    connection.nodes.learn(link, trailers);
+                    error = status.isOk() ? null : failed(status, trailers);
+                    unregister(false);
+                }
+                report(error);
+            } catch (Error e) {
+                synchronized (connection) { // A linked list needs no memory.
+                    nextUnreported = connection.unreported;
+                    connection.unreported = Exchange.this;
+                }
+                connection.reset();
             }
-            listener.onClose(error);
         }
     }
 

@@ -91,7 +91,7 @@ public final class FailoverChannel extends Channel {
                                 ? connection.call(method, request)
                                 : connection.call(method, request, deadline),
                         null);
-            } catch (RuntimeException e) {
+            } catch (RuntimeException | Error e) {
                 end(null, e instanceof RpcException known ? known : RpcException.of(Code.INTERNAL, "", e.toString()));
             }
         }

@@ -4,6 +4,7 @@ import example.wharf.v1.ClusterServiceGrpc;
 import example.wharf.v1.GetStatusRequest;
 import io.grpc.Grpc;
 import io.grpc.ManagedChannel;
+import io.grpc.ManagedChannelBuilder;
 import io.grpc.Status.Code;
 import java.util.ArrayList;
 import java.util.HashSet;
@@ -62,9 +63,12 @@ final class Link {
         this.identity = connection.nodes.identity;
         this.trusted = connection.settings.seeds().contains(address);
         this.hinted = !trusted;
-        this.channel = Grpc.newChannelBuilder(
-                        "dns:///" + address.replace("[", "%5B").replace("]", "%5D"), identity.credentials)
-                .directExecutor()
+        ManagedChannelBuilder<?> builder = Grpc.newChannelBuilder(
+                "dns:///" + address.replace("[", "%5B").replace("]", "%5D"), identity.credentials);
+        if (builder.getClass().getName().equals(EventLoops.BUILDER)) {
+            connection.eventLoops().applyTo(builder);
+        }
+        this.channel = builder.directExecutor()
                 .disableRetry()
                 .disableServiceConfigLookUp()
                 .defaultServiceConfig(SHUFFLE)

@@ -236,6 +236,16 @@ final class Nodes {
         }
     }
 
+    /** Forgets all work in progress, and returns the links, whose exchanges and channels the caller must end. */
+    List<Link> abandon() {
+        open.forEach(this::retire);
+        checkingHint = false;
+        if (search != null) {
+            search.end.complete(null); // Its callers start another.
+        }
+        return List.copyOf(open);
+    }
+
     /** Returns the links, whose channels the caller must close. */
     List<Link> close() {
         closed = true;

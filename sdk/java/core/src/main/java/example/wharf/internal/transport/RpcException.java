@@ -174,6 +174,11 @@ public final class RpcException extends WharfException {
         return (hasCode(Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED) && !is("TLS_FAILED")) || is("OVERLOADED");
     }
 
+    /** Returns whether the request has not reached a cluster that could serve it. */
+    public boolean isOutage() {
+        return isTransient() || is("TLS_FAILED") || fromProxy();
+    }
+
     /** Returns whether a quota's submit rate has refused the request for a known time. */
     public boolean isRateLimit() {
         return is("QUOTA_EXCEEDED")

@@ -4,7 +4,7 @@ import example.wharf.JobContext;
 import example.wharf.NewJob;
 import example.wharf.Recurrence;
 import example.wharf.Worker;
-import example.wharf.internal.Codec;
+import example.wharf.internal.Kinds;
 import example.wharf.internal.Protos;
 import example.wharf.spring.Recurring;
 import example.wharf.spring.WharfListener;
@@ -144,7 +144,7 @@ final class ListenerMethod {
         }
         return recurring != null
                 ? method.getName()
-                : Codec.kindOf(ResolvableType.forType(payload).toClass());
+                : Kinds.of(ResolvableType.forType(payload).toClass());
     }
 
     private Optional<Recurrence> recurrence(Type payload) {
