@@ -32,4 +32,22 @@ public @interface WharfListener {
      * {@code wharf.worker.concurrency}.
      */
     int concurrency() default 0;
+
+    /** Like {@link #concurrency}, as text with property placeholders. */
+    String concurrencyString() default "";
+
+    /**
+     * The number of attempts, for the jobs that were submitted without their own. Default: the queue's. Like the attributes
+     * below, it can have property placeholders.
+     */
+    String maxAttempts() default "";
+
+    /** The delay before the second attempt, such as {@code 10s}, which then doubles. Default: the queue's backoff. */
+    String backoff() default "";
+
+    /** The longest delay of {@link #backoff}. Default: 5 minutes, or the first delay if that is longer. */
+    String maxBackoff() default "";
+
+    /** The time after which the method is interrupted, such as {@code 5m}. Default: {@code wharf.worker.job-timeout}. */
+    String timeout() default "";
 }

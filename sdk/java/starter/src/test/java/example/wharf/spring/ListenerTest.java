@@ -21,9 +21,11 @@ import jakarta.annotation.PreDestroy;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -73,6 +75,27 @@ class ListenerTest {
         void daily() {}
     }
 
+    static class Never {
+        @WharfListener(queue = "${queue}")
+        @Recurring(cron = "0 0 0 31 2 *")
+        void never() {}
+    }
+
+    static class Limited {
+        final List<String> attempts = new CopyOnWriteArrayList<>();
+
+        @WharfListener(
+                queue = "${queue}",
+                concurrencyString = "${threads}",
+                maxAttempts = "${attempts}",
+                backoff = "${backoff:0s}",
+                timeout = "${timeout:50ms}")
+        void hang(JobContext context) throws InterruptedException {
+            attempts.add(context.attempt() + "/" + context.maxAttempts());
+            new CountDownLatch(1).await();
+        }
+    }
+
     static class Unsupported {
         @WharfListener(queue = "q")
         @Recurring(cron = "*/10 * * * * *")
@@ -107,7 +130,7 @@ class ListenerTest {
     }
 
     /** The type of the indicator depends on the version of Spring Boot. */
-    private static String health(ApplicationContext context) {
+    static String health(ApplicationContext context) {
         Object indicator = context.getBean("wharfHealthIndicator");
         return String.valueOf(ReflectionUtils.invokeMethod(
                 ClassUtils.getMethod(indicator.getClass().getInterfaces()[0], "health"), indicator));
@@ -225,5 +248,57 @@ class ListenerTest {
             until(() -> health(context).contains("worker=stopped"));
             assertThat(health(context)).startsWith("DOWN").contains("drained");
         }
+    }
+
+    @Test
+    void aDateThatNeverComesStopsNoListener() throws Exception {
+        node.client().ensureQueue(queue);
+        try (var context = Applications.run(node.addr(), List.of(Never.class, Reports.class), "queue=" + queue)) {
+            until(() -> node.run("schedule", "list").contains(queue + ".daily"));
+            assertThat(node.client()
+                            .submit(NewJob.of(queue, null).kind("never"))
+                            .await(Duration.ofMinutes(1))
+                            .getState())
+                    .isEqualTo(State.COMPLETED);
+            assertThat(health(context)).startsWith("UP");
+        }
+    }
+
+    @Test
+    void aListenerHasItsOwnAttemptsAndTimeout() {
+        try (var context =
+                Applications.run(node.addr(), List.of(Limited.class), "queue=" + queue, "threads=3", "attempts=2")) {
+            assertThat(node.client()
+                            .submit(queue, null)
+                            .await()
+                            .getLastFailure()
+                            .getCode())
+                    .isEqualTo("timeout");
+            node.client().submit(NewJob.of(queue, null).maxAttempts(1)).await();
+            assertThat(context.getBean(Limited.class).attempts).containsExactly("1/2", "2/2", "1/1");
+            assertThat(workers())
+                    .extracting(example.wharf.v1.Worker::getConcurrency)
+                    .containsExactly(3);
+        }
+    }
+
+    @Test
+    void aListenerHasItsOwnBackoff() throws Exception {
+        try (var context = Applications.run(
+                node.addr(), List.of(Limited.class), "queue=" + queue, "threads=1", "attempts=2", "backoff=10d")) {
+            JobHandle job = node.client().submit(queue, null);
+            until(() -> job.get().hasLastFailure());
+            assertThat(Duration.ofSeconds(job.get().getNotBefore().getSeconds()
+                                    - job.get().getCreateTime().getSeconds())
+                            .toDays())
+                    .isBetween(9L, 11L);
+        }
+    }
+
+    @Test
+    void anInvalidNumberStopsTheStart() {
+        assertThatThrownBy(() ->
+                        Applications.run(node.addr(), List.of(Limited.class), "queue=q", "threads=1", "attempts=many"))
+                .hasStackTraceContaining("Limited.hang: maxAttempts has the invalid value \"many\"");
     }
 }

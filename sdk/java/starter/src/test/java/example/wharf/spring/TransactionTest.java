@@ -5,14 +5,18 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.zaxxer.hikari.HikariDataSource;
+import example.wharf.JobContext;
 import example.wharf.NewJob;
+import example.wharf.RetryAfterException;
 import example.wharf.support.Database;
 import example.wharf.testing.WharfExtension;
 import example.wharf.testing.WharfNode;
 import example.wharf.v1.State;
 import java.io.IOException;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.Consumer;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.AfterAll;
@@ -20,6 +24,7 @@ import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
@@ -71,6 +76,45 @@ class TransactionTest {
         @WharfListener(queue = "mail")
         public boolean welcome() {
             return TransactionSynchronizationManager.isActualTransactionActive();
+        }
+    }
+
+    static class Orders {
+        final List<String> ran = new CopyOnWriteArrayList<>();
+
+        public List<String> ran() {
+            return ran;
+        }
+
+        @Transactional
+        @WharfListener(queue = "orders", kind = "writable")
+        public void writable(JobContext context) {
+            try {
+                context.step("reserve", () -> ran.add("writable"));
+            } catch (RuntimeException e) {
+                ran.add("caught");
+            }
+        }
+
+        @Transactional(readOnly = true)
+        @WharfListener(queue = "orders", kind = "read-only")
+        public void readOnly(JobContext context) {
+            context.step("reserve", () -> ran.add("read-only"));
+        }
+    }
+
+    static class Replays {
+        @Autowired
+        PlatformTransactionManager manager;
+
+        @WharfListener(queue = "replays")
+        public String replay(JobContext context) {
+            var transaction = new TransactionTemplate(manager);
+            if (context.attempt() == 1) {
+                context.step("reserve", String.class, () -> transaction.execute(status -> "first"));
+                throw new RetryAfterException(Duration.ZERO, "again");
+            }
+            return transaction.execute(status -> context.step("reserve", String.class, () -> "second"));
         }
     }
 
@@ -213,6 +257,24 @@ class TransactionTest {
             assertThatThrownBy(() -> transaction.execute(
                             status -> context.getBean(Wharf.class).enqueue("mail", null)))
                     .hasMessageContaining("must be a bean");
+        }
+    }
+
+    @Test
+    void aStepDoesNotStartInAWritableTransaction() {
+        try (var context = Applications.run(node.addr(), List.of(Storage.class, Orders.class, Replays.class))) {
+            NewJob job = NewJob.of("orders", null).maxAttempts(1);
+            assertThat(node.client()
+                            .submit(job.kind("writable"))
+                            .await()
+                            .getLastFailure()
+                            .getMessage())
+                    .contains("step \"reserve\"", "@Transactional");
+            assertThat(node.client().submit(job.kind("read-only")).await().getState())
+                    .isEqualTo(State.COMPLETED);
+            assertThat(context.getBean(Orders.class).ran()).containsExactly("caught", "read-only");
+            assertThat(node.client().submit("replays", null).result(String.class))
+                    .isEqualTo("first");
         }
     }
 }

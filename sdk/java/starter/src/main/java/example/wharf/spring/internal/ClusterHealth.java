@@ -11,13 +11,13 @@ import java.util.LinkedHashMap;
 import java.util.Map;
 import org.springframework.core.NestedExceptionUtils;
 
-/** The health of the connection and the worker, in a form that suits Spring Boot 3 and 4. */
-record ClusterHealth(WharfClient client, WorkerLifecycle lifecycle) {
+/** The health of the connection, the worker and the relay, for Spring Boot 3 and 4. The outbox is null unless it is enabled. */
+record ClusterHealth(WharfClient client, WorkerLifecycle lifecycle, TransactionalOutbox outbox) {
     private static final long TIMEOUT_SECONDS = 3;
 
     record Report(String status, Map<String, Object> details) {}
 
-    /** Reports DOWN without a leader, and after the worker has stopped although the application is still running. */
+    /** Reports DOWN without a leader, and after the worker or the relay has stopped although the application is still running. */
     Report check() {
         Map<String, Object> details = new LinkedHashMap<>();
         try {
@@ -42,6 +42,9 @@ record ClusterHealth(WharfClient client, WorkerLifecycle lifecycle) {
                                 .join());
             }
         });
+        if (outbox != null && outbox.relayHasEnded()) {
+            details.put("error", "the outbox's relay has ended; restart the application to submit its jobs");
+        }
         return new Report(details.containsKey("error") ? "DOWN" : "UP", details);
     }
 

@@ -1,10 +1,10 @@
 package example.wharf.spring.internal;
 
+import example.wharf.HandlerOptions;
 import example.wharf.JobContext;
 import example.wharf.NewJob;
 import example.wharf.Recurrence;
 import example.wharf.Worker;
-import example.wharf.internal.Kinds;
 import example.wharf.internal.Protos;
 import example.wharf.spring.Recurring;
 import example.wharf.spring.WharfListener;
@@ -12,6 +12,7 @@ import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Type;
 import java.time.DateTimeException;
+import java.time.Duration;
 import java.time.ZoneId;
 import java.util.ArrayList;
 import java.util.List;
@@ -20,7 +21,10 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Future;
+import java.util.function.Function;
 import java.util.stream.Stream;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 import org.springframework.aop.framework.autoproxy.AutoProxyUtils;
 import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.aop.support.AopUtils;
@@ -28,7 +32,6 @@ import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.boot.convert.DurationStyle;
 import org.springframework.core.GenericTypeResolver;
 import org.springframework.core.MethodIntrospector;
-import org.springframework.core.ResolvableType;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.core.annotation.AnnotationUtils;
 import org.springframework.scheduling.annotation.Async;
@@ -37,12 +40,15 @@ import org.springframework.util.ReflectionUtils;
 
 /** A bean's method with {@link WharfListener}. */
 final class ListenerMethod {
+    private static final Logger LOG = LoggerFactory.getLogger(WharfListener.class);
+
     private final ConfigurableListableBeanFactory beans;
     private final String beanName;
     private final Class<?> beanType;
     private final Method method;
     private final WharfListener listener;
     private final Recurring recurring;
+    private int concurrency;
 
     private ListenerMethod(
             ConfigurableListableBeanFactory beans,
@@ -88,8 +94,9 @@ final class ListenerMethod {
         return Protos.canonical(resolve(listener.queue()));
     }
 
+    /** Returns 0 if the listener sets none. It is known after {@link #register}. */
     int concurrency() {
-        return listener.concurrency();
+        return concurrency;
     }
 
     boolean isRecurring() {
@@ -100,11 +107,13 @@ final class ListenerMethod {
     void register(Worker.Builder worker) {
         try {
             Type payload = payloadType();
-            String kind = kind(payload);
+            String kind = kind();
+            concurrency = readConcurrency();
             Method invocable = AopUtils.selectInvocableMethod(
                     method, beans.getBean(beanName).getClass());
             ReflectionUtils.makeAccessible(invocable);
-            worker.handle(queue(), kind, payload, (arguments, context) -> invoke(invocable, arguments, context));
+            worker.handle(
+                    queue(), kind, payload, options(), (arguments, context) -> invoke(invocable, arguments, context));
             if (recurring != null) {
                 recurrence(payload)
                         .ifPresent(recurrence -> worker.recurring(
@@ -138,13 +147,46 @@ final class ListenerMethod {
         return payloads.isEmpty() ? Void.class : GenericTypeResolver.resolveType(payloads.get(0), beanType);
     }
 
-    private String kind(Type payload) {
+    /** Returns null if the payload's type decides. */
+    private String kind() {
         if (!listener.kind().isEmpty()) {
             return resolve(listener.kind());
         }
-        return recurring != null
-                ? method.getName()
-                : Kinds.of(ResolvableType.forType(payload).toClass());
+        return recurring != null ? method.getName() : null;
+    }
+
+    private int readConcurrency() {
+        Optional<Integer> text = attribute("concurrencyString", listener.concurrencyString(), Integer::valueOf);
+        if (text.isPresent() && listener.concurrency() != 0) {
+            throw new IllegalArgumentException("it sets both concurrency and concurrencyString");
+        }
+        return text.orElse(listener.concurrency());
+    }
+
+    private HandlerOptions options() {
+        HandlerOptions options = HandlerOptions.defaults();
+        options = attribute("maxAttempts", listener.maxAttempts(), Integer::valueOf)
+                .map(options::maxAttempts)
+                .orElse(options);
+        options = attribute("timeout", listener.timeout(), DurationStyle::detectAndParse)
+                .map(options::timeout)
+                .orElse(options);
+        Optional<Duration> first = attribute("backoff", listener.backoff(), DurationStyle::detectAndParse);
+        Optional<Duration> limit = attribute("maxBackoff", listener.maxBackoff(), DurationStyle::detectAndParse);
+        return limit.isEmpty()
+                ? first.map(options::backoff).orElse(options)
+                : options.backoff(
+                        first.orElseThrow(() -> new IllegalArgumentException("maxBackoff needs a backoff")),
+                        limit.get());
+    }
+
+    private <T> Optional<T> attribute(String name, String text, Function<String, T> parse) {
+        String value = resolve(text);
+        try {
+            return value.isEmpty() ? Optional.empty() : Optional.of(parse.apply(value));
+        } catch (IllegalArgumentException e) {
+            throw new IllegalArgumentException(name + " has the invalid value \"" + value + "\"", e);
+        }
     }
 
     private Optional<Recurrence> recurrence(Type payload) {
@@ -154,6 +196,10 @@ final class ListenerMethod {
             throw new IllegalArgumentException("@Recurring needs either cron or every, and a method without a payload");
         }
         if (cron.equals("-")) {
+            return Optional.empty();
+        }
+        if (SpringCron.neverFires(cron)) {
+            LOG.warn("{} is not scheduled, because no date matches its cron expression \"{}\"", this, cron);
             return Optional.empty();
         }
         Recurrence recurrence = cron.isEmpty()

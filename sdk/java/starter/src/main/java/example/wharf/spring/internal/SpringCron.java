@@ -50,6 +50,12 @@ final class SpringCron {
 
     private SpringCron() {}
 
+    /** Spring accepts a date such as February 31, which teams use to turn a schedule off. The cluster would refuse it. */
+    static boolean neverFires(String expression) {
+        return CronExpression.isValidExpression(expression)
+                && CronExpression.parse(expression).next(START) == null;
+    }
+
     static String toCrontab(String expression) {
         String[] fields = StringUtils.tokenizeToStringArray(expression, " \t");
         if (fields.length == CRONTAB_FIELDS) {

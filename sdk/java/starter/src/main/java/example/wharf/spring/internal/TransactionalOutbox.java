@@ -5,54 +5,143 @@ import example.wharf.outbox.Outbox;
 import example.wharf.outbox.Relay;
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.sql.Statement;
+import java.util.List;
 import javax.sql.DataSource;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
+import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.context.SmartLifecycle;
 import org.springframework.jdbc.UncategorizedSQLException;
+import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 
 /** Writes to the outbox in Spring's current transaction, and runs its relay. */
 final class TransactionalOutbox implements SmartLifecycle {
+    private static final Logger LOG = LoggerFactory.getLogger(Outbox.class);
+
+    private interface Work<T> {
+        T run(Connection connection) throws SQLException;
+    }
+
     private final Outbox outbox;
     private final DataSource dataSource;
     private final WharfProperties.OutboxProperties properties;
-    private Relay relay;
+    /** It has the bean only if the properties ask for the table. */
+    private final ObjectProvider<OutboxTable> table;
 
-    TransactionalOutbox(Outbox outbox, DataSource dataSource, WharfProperties.OutboxProperties properties) {
+    private volatile boolean hasTable;
+    private volatile Relay relay;
+
+    TransactionalOutbox(
+            Outbox outbox,
+            DataSource dataSource,
+            WharfProperties.OutboxProperties properties,
+            ObjectProvider<OutboxTable> table) {
         this.outbox = outbox;
         this.dataSource = dataSource;
         this.properties = properties;
-    }
-
-    void createTable() throws SQLException {
-        try (Connection connection = dataSource.getConnection();
-                Statement statement = connection.createStatement()) {
-            statement.execute(Outbox.schema(connection));
-            if (!connection.getAutoCommit()) {
-                connection.commit();
-            }
+        this.table = table;
+        if (isRouting(dataSource)) {
+            LOG.warn("the outbox has a routing DataSource, but its relay reads only the target that a thread without a"
+                    + " tenant gets; jobs in the others never run unless you call Outbox.startRelay for each");
         }
     }
 
-    String enqueue(NewJob job) {
+    private static boolean isRouting(DataSource dataSource) {
+        try {
+            return dataSource.isWrapperFor(AbstractRoutingDataSource.class);
+        } catch (SQLException | UnsupportedOperationException e) {
+            return false;
+        }
+    }
+
+    List<String> enqueue(List<NewJob> jobs) {
         if (!Transactions.isOpenOn(dataSource)) {
             throw new IllegalStateException(
                     "enqueue was called in a transaction that does not include the outbox's DataSource;"
                             + " use that DataSource's transaction manager, which must be a bean,"
                             + " or call WharfClient.submit to submit the job at once");
         }
-        Connection connection = DataSourceUtils.getConnection(dataSource);
+        return add(jobs);
+    }
+
+    List<String> add(List<NewJob> jobs) {
+        return write("cannot add the job to wharf_outbox", connection -> outbox.enqueueAll(connection, jobs));
+    }
+
+    boolean withdraw(String queue, String id) {
+        return write("cannot remove the job from wharf_outbox", connection -> outbox.withdraw(connection, queue, id));
+    }
+
+    /**
+     * Joins the open transaction, or else commits at once. After a transaction, the thread still holds its connection. It uses
+     * that one, because threads that each wait for a second would deadlock a full pool.
+     */
+    private <T> T write(String problem, Work<T> work) {
+        createTable();
         try {
-            return outbox.enqueue(connection, job);
+            if (!Transactions.isOpenOn(dataSource)) {
+                if (Transactions.leftOver(dataSource).orElse(null) instanceof ConnectionHolder holder) {
+                    return commit(holder.getConnection(), work);
+                }
+                try (Connection connection = dataSource.getConnection()) {
+                    return commit(connection, work);
+                }
+            }
+            Connection connection = DataSourceUtils.getConnection(dataSource);
+            try {
+                return work.run(connection);
+            } finally {
+                DataSourceUtils.releaseConnection(connection, dataSource);
+            }
         } catch (SQLException e) {
-            throw new UncategorizedSQLException("cannot add the job to wharf_outbox", null, e);
-        } finally {
-            DataSourceUtils.releaseConnection(connection, dataSource);
+            throw new UncategorizedSQLException(problem, null, e);
         }
+    }
+
+    /** Runs the work in a transaction of its own, and restores the connection's settings. */
+    private static <T> T commit(Connection connection, Work<T> work) throws SQLException {
+        boolean autoCommit = connection.getAutoCommit();
+        boolean readOnly = connection.isReadOnly();
+        connection.setAutoCommit(false);
+        try {
+            connection.commit(); // A callback's own statements can have begun a transaction.
+            connection.setReadOnly(false);
+            T result = work.run(connection);
+            connection.commit();
+            return result;
+        } finally {
+            connection.rollback();
+            connection.setReadOnly(readOnly);
+            connection.setAutoCommit(autoCommit);
+        }
+    }
+
+    private void createTable() {
+        if (!hasTable) {
+            var unused = table.getIfAvailable();
+            hasTable = true;
+        }
+    }
+
+    /** Returns the age of the oldest row in seconds, or NaN while the database is down. */
+    double oldestAge() {
+        try (Connection connection = dataSource.getConnection()) {
+            return Outbox.oldestAge(connection).toMillis() / 1000.0;
+        } catch (SQLException e) {
+            return Double.NaN;
+        }
+    }
+
+    boolean relayHasEnded() {
+        Relay started = relay;
+        return started != null && !started.isRunning();
     }
 
     @Override
     public synchronized void start() {
+        createTable();
         if (properties.relay() && relay == null) {
             relay = outbox.startRelay(dataSource, properties.poll());
         }

@@ -1,8 +1,12 @@
 package example.wharf.spring.internal;
 
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.Set;
 import javax.sql.DataSource;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.core.Ordered;
@@ -11,13 +15,14 @@ import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionSynchronizationUtils;
 
 /**
  * Tracks which of a thread's transactions have ended. While Spring runs the callbacks after a commit, it still reports the
  * transaction as active and hands out its connection, but nothing commits what is written there. To tell the difference, this
  * class listens to every transaction manager bean, and gives each new transaction a callback that runs before all others.
  */
-final class Transactions implements BeanPostProcessor {
+public final class Transactions implements BeanPostProcessor {
     /** Oldest first. It is unset outside a transaction. */
     private static final ThreadLocal<List<Tracked>> BEGUN = new ThreadLocal<>();
 
@@ -30,7 +35,7 @@ final class Transactions implements BeanPostProcessor {
     }
 
     /** Returns whether the thread is in a transaction that can still commit or roll back. */
-    static boolean isOpen() {
+    public static boolean isOpen() {
         if (!TransactionSynchronizationManager.isActualTransactionActive()
                 || !TransactionSynchronizationManager.isSynchronizationActive()) {
             return false;
@@ -49,6 +54,35 @@ final class Transactions implements BeanPostProcessor {
                         .findFirst()
                         .filter(owner -> !owner.ended)
                         .isPresent();
+    }
+
+    /** Returns whether the thread runs a callback after the end of a transaction, which still holds its resources. */
+    static boolean hasEnded() {
+        return BEGUN.get() != null && BEGUN.get().stream().anyMatch(transaction -> transaction.ended);
+    }
+
+    /** Returns what a transaction that has ended still holds of this DataSource, even if the callback has suspended it. */
+    static Optional<Object> leftOver(DataSource dataSource) {
+        Object key = TransactionSynchronizationUtils.unwrapResourceIfNecessary(dataSource);
+        Set<Object> owned = new HashSet<>();
+        for (Tracked transaction : Objects.requireNonNullElse(BEGUN.get(), List.<Tracked>of())) {
+            Object holder = transaction.resources.get(key);
+            if (holder != null && owned.add(holder) && transaction.ended) { // The oldest that has it is its owner.
+                return Optional.of(holder);
+            }
+        }
+        return Optional.empty();
+    }
+
+    /** A step is recorded when its function returns, so a later rollback would undo work that no retry repeats. */
+    static void checkStep(String name) {
+        if (isOpen() && !TransactionSynchronizationManager.isCurrentTransactionReadOnly()) {
+            throw new IllegalStateException("step \"" + name
+                    + "\" cannot start inside a transaction, because a rollback would undo its work while it stays"
+                    + " recorded. Remove @Transactional from the listener, or override that of its class with"
+                    + " @Transactional(propagation = NOT_SUPPORTED), and open the transaction inside the step:"
+                    + " context.step(\"" + name + "\", () -> otherBean.transactionalMethod())");
+        }
     }
 
     /** Leaves out suspended transactions, whose resources are not bound to the thread. */

@@ -4,12 +4,16 @@ import example.wharf.JobInterceptor;
 import example.wharf.SubmitInterceptor;
 import example.wharf.WharfClient;
 import example.wharf.outbox.Outbox;
+import example.wharf.spring.RecordingWharf;
 import example.wharf.spring.Wharf;
 import example.wharf.spring.WharfClientCustomizer;
+import io.micrometer.core.instrument.TimeGauge;
+import io.micrometer.core.instrument.binder.MeterBinder;
 import io.micrometer.observation.ObservationRegistry;
 import io.micrometer.tracing.Tracer;
 import io.micrometer.tracing.propagation.Propagator;
 import java.sql.SQLException;
+import java.util.concurrent.TimeUnit;
 import javax.sql.DataSource;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
@@ -17,6 +21,7 @@ import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnMissingBean;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.boot.sql.init.dependency.DependsOnDatabaseInitialization;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
@@ -69,24 +74,56 @@ public class WharfAutoConfiguration {
     }
 
     @Bean
-    ClusterHealth wharfClusterHealth(WharfClient client, WorkerLifecycle worker) {
-        return new ClusterHealth(client, worker);
+    ClusterHealth wharfClusterHealth(
+            WharfClient client, WorkerLifecycle worker, ObjectProvider<TransactionalOutbox> outbox) {
+        return new ClusterHealth(client, worker, outbox.getIfAvailable());
     }
 
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = "org.springframework.jdbc.datasource.DataSourceUtils")
     @ConditionalOnProperty("wharf.outbox.enabled")
+    @ConditionalOnMissingBean(RecordingWharf.class)
     static class OutboxConfiguration {
         @Bean
+        @ConditionalOnProperty("wharf.outbox.create-table")
+        @DependsOnDatabaseInitialization
+        OutboxTable wharfOutboxTable(DataSource dataSource) throws SQLException {
+            return new OutboxTable(dataSource);
+        }
+
+        @Bean
         TransactionalOutbox wharfOutbox(
-                WharfClient client, DataSource dataSource, WharfProperties properties, Environment environment)
-                throws SQLException {
+                WharfClient client,
+                DataSource dataSource,
+                WharfProperties properties,
+                Environment environment,
+                ObjectProvider<OutboxTable> table) {
             var outbox = new TransactionalOutbox(
-                    new Outbox(client, properties.applicationName(environment)), dataSource, properties.outbox());
-            if (properties.outbox().createTable()) {
-                outbox.createTable();
-            }
+                    new Outbox(client, properties.applicationName(environment)),
+                    dataSource,
+                    properties.outbox(),
+                    table);
+            client.cancelInOutbox(outbox::withdraw);
             return outbox;
+        }
+    }
+
+    @Configuration(proxyBeanMethods = false)
+    @ConditionalOnClass(
+            name = {
+                "io.micrometer.core.instrument.binder.MeterBinder",
+                "org.springframework.jdbc.datasource.DataSourceUtils"
+            })
+    @ConditionalOnProperty("wharf.outbox.enabled")
+    @ConditionalOnMissingBean(RecordingWharf.class)
+    static class MetricsConfiguration {
+        /** The registry is created early, and a DataSource can depend on it. */
+        @Bean
+        MeterBinder wharfOutboxMetrics(ObjectProvider<TransactionalOutbox> outbox) {
+            return registry -> TimeGauge.builder(
+                            "wharf.outbox.oldest.age", () -> outbox.getObject().oldestAge(), TimeUnit.SECONDS)
+                    .description("Age of the oldest row in wharf_outbox")
+                    .register(registry);
         }
     }
 
@@ -102,6 +139,7 @@ public class WharfAutoConfiguration {
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = "org.springframework.boot.actuate.health.HealthIndicator")
     @ConditionalOnProperty(name = "management.health.wharf.enabled", matchIfMissing = true)
+    @ConditionalOnMissingBean(RecordingWharf.class)
     static class Boot3HealthConfiguration {
         @Bean
         @ConditionalOnMissingBean(name = "wharfHealthIndicator")
@@ -118,6 +156,7 @@ public class WharfAutoConfiguration {
     @Configuration(proxyBeanMethods = false)
     @ConditionalOnClass(name = "org.springframework.boot.health.contributor.HealthIndicator")
     @ConditionalOnProperty(name = "management.health.wharf.enabled", matchIfMissing = true)
+    @ConditionalOnMissingBean(RecordingWharf.class)
     static class Boot4HealthConfiguration {
         @Bean
         @ConditionalOnMissingBean(name = "wharfHealthIndicator")

@@ -3,6 +3,7 @@ package example.wharf.spring.internal;
 import example.wharf.JobInterceptor;
 import example.wharf.WharfClient;
 import example.wharf.Worker;
+import example.wharf.spring.RecordingWharf;
 import java.util.List;
 import java.util.Optional;
 import java.util.stream.Collectors;
@@ -52,6 +53,7 @@ final class WorkerLifecycle implements SmartLifecycle, ApplicationListener<Appli
         Worker.Builder configured = client.newWorker()
                 .application(application)
                 .name(settings.name())
+                .beforeStep(Transactions::checkStep)
                 .drainTimeout(settings.drainTimeout())
                 .maxSilence(settings.maxSilence());
         Optional.ofNullable(settings.jobTimeout()).ifPresent(configured::jobTimeout);
@@ -60,7 +62,8 @@ final class WorkerLifecycle implements SmartLifecycle, ApplicationListener<Appli
         listeners.stream()
                 .collect(Collectors.groupingBy(ListenerMethod::queue))
                 .forEach((queue, own) -> configured.concurrency(queue, concurrency(queue, own)));
-        builder = settings.enabled() && !listeners.isEmpty() ? configured : null;
+        boolean recording = context.getBeanNamesForType(RecordingWharf.class).length > 0;
+        builder = settings.enabled() && !recording && !listeners.isEmpty() ? configured : null;
         running = true;
         startIfReady();
     }

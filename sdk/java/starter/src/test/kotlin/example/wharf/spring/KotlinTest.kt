@@ -1,0 +1,83 @@
+package example.wharf.spring
+
+import com.fasterxml.jackson.annotation.JsonProperty
+import com.fasterxml.jackson.annotation.JsonTypeInfo
+import com.fasterxml.jackson.databind.PropertyNamingStrategies
+import com.fasterxml.jackson.databind.annotation.JsonNaming
+import com.fasterxml.jackson.module.kotlin.registerKotlinModule
+import example.wharf.JobContext
+import example.wharf.JobKind
+import example.wharf.NewJob
+import example.wharf.WharfClient
+import example.wharf.testing.HandlerRunner
+import example.wharf.testing.WharfExtension
+import example.wharf.testing.WharfNode
+import org.assertj.core.api.Assertions.assertThat
+import org.junit.jupiter.api.Test
+import org.junit.jupiter.api.extension.ExtendWith
+
+@ExtendWith(WharfExtension::class)
+class KotlinTest {
+    @JobKind("purge")
+    @JsonNaming(PropertyNamingStrategies.SnakeCaseStrategy::class)
+    data class Purge(val userId: Long, val isDryRun: Boolean, val limit: Int = 10, var isUrgent: Boolean? = null) {
+        var isLogged = false
+        val isLarge get() = limit > 100
+    }
+
+    @JvmInline
+    value class UserId(val value: Long)
+
+    @JobKind("event")
+    @JsonTypeInfo(use = JsonTypeInfo.Id.SIMPLE_NAME)
+    sealed interface Event
+
+    data class Created(val user: UserId, @JsonProperty("admin_flag") val isAdmin: Boolean) : Event
+
+    data object Reset : Event
+
+    class Listeners {
+        @WharfListener(queue = "q")
+        fun purge(job: Purge, context: JobContext) = "${context.step("copy", Purge::class.java) { job }} ${job.isLogged}"
+
+        @WharfListener(queue = "q")
+        fun on(event: Event) = event.toString()
+    }
+
+    private val purge = Purge(7, isDryRun = true, isUrgent = true).apply { isLogged = true }
+
+    private fun keys(client: WharfClient, payload: Any) =
+        WharfClient.newObjectMapper().readTree(client.encode(NewJob.of("q", payload)).payload.toByteArray()).fieldNames().asSequence().toList()
+
+    @Test
+    fun payloadsArriveAsTheyWereSent(node: WharfNode) {
+        Applications.run(node.addr(), listOf(Listeners::class.java)).use { context ->
+            val wharf = context.getBean(Wharf::class.java)
+            assertThat(wharf.enqueue("q", purge).result(String::class.java)).isEqualTo("$purge true")
+            for (event in listOf(Created(UserId(7), true), Reset)) {
+                assertThat(wharf.enqueue("q", event).result(String::class.java)).isEqualTo("$event")
+            }
+        }
+    }
+
+    @Test
+    fun aFlagHasEitherKeyAndAMissingKeyItsDefault(runner: HandlerRunner) {
+        for (prefix in listOf("", "is_")) {
+            val payload = mapOf("user_id" to 7) + listOf("dry_run", "urgent", "logged").map { prefix + it to true }
+            val outcome = runner.handle(NewJob.of("q", payload).kind("purge"), Purge::class.java, Listeners()::purge)
+            assertThat(outcome.result(String::class.java)).isEqualTo("$purge true")
+        }
+    }
+
+    @Test
+    fun theKeysChangeOnlyIfTheApplicationAsksForThat() {
+        WharfClient.builder().environment(mapOf()).build().use { client ->
+            assertThat(keys(client, purge)).containsExactlyInAnyOrder("user_id", "dry_run", "limit", "urgent", "logged", "large")
+            assertThat(keys(client, Created(UserId(7), true))).containsExactlyInAnyOrder("@type", "user", "admin_flag")
+        }
+        val own = WharfClient.newObjectMapper().registerKotlinModule()
+        WharfClient.builder().environment(mapOf()).objectMapper(own).build().use { client ->
+            assertThat(keys(client, purge)).contains("is_dry_run")
+        }
+    }
+}
