@@ -32,7 +32,9 @@ class KotlinTest {
     @JsonTypeInfo(use = JsonTypeInfo.Id.SIMPLE_NAME)
     sealed interface Event
 
-    data class Created(val user: UserId, @JsonProperty("admin_flag") val isAdmin: Boolean) : Event
+    data class Created(val user: UserId, val isAdmin: Boolean) : Event
+
+    data class Promoted(@param:JsonProperty("admin_flag") val isAdmin: Boolean) : Event
 
     data object Reset : Event
 
@@ -54,7 +56,7 @@ class KotlinTest {
         Applications.run(node.addr(), listOf(Listeners::class.java)).use { context ->
             val wharf = context.getBean(Wharf::class.java)
             assertThat(wharf.enqueue("q", purge).result(String::class.java)).isEqualTo("$purge true")
-            for (event in listOf(Created(UserId(7), true), Reset)) {
+            for (event in listOf(Created(UserId(7), true), Promoted(true), Reset)) {
                 assertThat(wharf.enqueue("q", event).result(String::class.java)).isEqualTo("$event")
             }
         }
@@ -73,7 +75,8 @@ class KotlinTest {
     fun theKeysChangeOnlyIfTheApplicationAsksForThat() {
         WharfClient.builder().environment(mapOf()).build().use { client ->
             assertThat(keys(client, purge)).containsExactlyInAnyOrder("user_id", "dry_run", "limit", "urgent", "logged", "large")
-            assertThat(keys(client, Created(UserId(7), true))).containsExactlyInAnyOrder("@type", "user", "admin_flag")
+            assertThat(keys(client, Created(UserId(7), true))).containsExactlyInAnyOrder("@type", "user", "admin")
+            assertThat(keys(client, Promoted(true))).containsExactlyInAnyOrder("@type", "admin_flag")
         }
         val own = WharfClient.newObjectMapper().registerKotlinModule()
         WharfClient.builder().environment(mapOf()).objectMapper(own).build().use { client ->
