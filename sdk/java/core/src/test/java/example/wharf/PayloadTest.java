@@ -3,11 +3,15 @@ package example.wharf;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import com.fasterxml.jackson.annotation.JsonBackReference;
 import com.fasterxml.jackson.annotation.JsonCreator;
+import com.fasterxml.jackson.annotation.JsonIdentityInfo;
 import com.fasterxml.jackson.annotation.JsonIgnore;
+import com.fasterxml.jackson.annotation.JsonManagedReference;
 import com.fasterxml.jackson.annotation.JsonProperty;
 import com.fasterxml.jackson.annotation.JsonTypeInfo;
 import com.fasterxml.jackson.annotation.JsonTypeName;
+import com.fasterxml.jackson.annotation.ObjectIdGenerators;
 import com.fasterxml.jackson.core.type.TypeReference;
 import com.fasterxml.jackson.databind.PropertyNamingStrategies;
 import com.fasterxml.jackson.databind.annotation.JsonNaming;
@@ -66,6 +70,19 @@ class PayloadTest {
         @JsonProperty(access = JsonProperty.Access.READ_ONLY)
         public boolean isFree() {
             return cents == 0;
+        }
+    }
+
+    @JsonIdentityInfo(generator = ObjectIdGenerators.IntSequenceGenerator.class)
+    public static final class Node {
+        @JsonManagedReference
+        public List<Node> children = List.of();
+
+        @JsonBackReference
+        public Node parent;
+
+        public boolean isLeaf() {
+            return children.isEmpty();
         }
     }
 
@@ -165,7 +182,8 @@ class PayloadTest {
                         .handle(new NamedPurge(7, true), (purge, context) -> purge.isDryRun())
                         .result(Boolean.class))
                 .isTrue();
-        for (Object payload : List.of(new Login(), new Legacy(), new Unsent(1, null), new SharedInvoice(1))) {
+        for (Object payload :
+                List.of(new Login(), new Legacy(), new Node(), new Unsent(1, null), new SharedInvoice(1))) {
             assertThat(deliver(payload, payload.getClass()).ending()).isEqualTo(Ending.COMPLETED);
         }
     }

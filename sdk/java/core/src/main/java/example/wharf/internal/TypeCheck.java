@@ -1,5 +1,6 @@
 package example.wharf.internal;
 
+import com.fasterxml.jackson.annotation.JsonBackReference;
 import com.fasterxml.jackson.annotation.JsonProperty;
 import com.fasterxml.jackson.annotation.JsonTypeInfo;
 import com.fasterxml.jackson.databind.BeanDescription;
@@ -61,7 +62,7 @@ final class TypeCheck {
         }
         try {
             inspect(type);
-        } catch (JsonMappingException | IllegalArgumentException e) {
+        } catch (JsonMappingException | RuntimeException e) {
             // Jackson cannot read or write the class at all, and reports that for the value itself.
         }
     }
@@ -90,7 +91,7 @@ final class TypeCheck {
                 && !bean.getValueInstantiator().canCreateUsingDelegate()) {
             List<SettableBeanProperty> read = new ArrayList<>();
             bean.properties().forEachRemaining(read::add);
-            read.removeIf(property -> property.isIgnorable() || property.getInjectableValueId() != null);
+            read.removeIf(property -> !comesFromJson(property));
             read.stream()
                     .filter(property -> property.getAnnotation(JsonDeserialize.class) == null)
                     .forEach(property -> visit(property.getType()));
@@ -100,6 +101,14 @@ final class TypeCheck {
                         + "; add the dependency com.fasterxml.jackson.module:jackson-module-kotlin");
             }
         }
+    }
+
+    /** Jackson itself supplies injected values, back references and the ids of objects. */
+    private static boolean comesFromJson(SettableBeanProperty property) {
+        return !property.isIgnorable()
+                && property.getMember() != null
+                && property.getInjectableValueId() == null
+                && property.getAnnotation(JsonBackReference.class) == null;
     }
 
     /**
@@ -121,13 +130,16 @@ final class TypeCheck {
             Set<String> keys = new HashSet<>(Set.of(property.getName()));
             property.findAliases(config).forEach(alias -> keys.add(alias.getSimpleName()));
             unread.removeAll(keys);
-            JsonProperty declared = property.getAnnotation(JsonProperty.class);
+            JsonProperty named = property.getAnnotation(JsonProperty.class);
             if (keys.stream().noneMatch(written::contains)
-                    && (declared == null || declared.access() != JsonProperty.Access.WRITE_ONLY)) {
+                    && (named == null || named.access() != JsonProperty.Access.WRITE_ONLY)) {
                 unwritten.add(property.getName());
             }
         }
         Set<String> declared = declaredKeys(description);
+        read.stream()
+                .flatMap(property -> Stream.ofNullable(property.getAnnotation(JsonTypeInfo.class)))
+                .forEach(subtype -> declared.add(subtype.property()));
         unread.removeAll(declared);
         unwritten.removeAll(declared);
         if (!unread.isEmpty() && !unwritten.isEmpty()) {

@@ -27,7 +27,7 @@ final class TransactionalOutbox implements SmartLifecycle {
     private final Outbox outbox;
     private final DataSource dataSource;
     private final WharfProperties.OutboxProperties properties;
-    /** It has the bean only if the properties ask for the table. */
+    /** The first use asks for it, so that a migration can depend on a bean that uses the outbox. */
     private final ObjectProvider<OutboxTable> table;
 
     private volatile boolean hasTable;
@@ -119,7 +119,7 @@ final class TransactionalOutbox implements SmartLifecycle {
     }
 
     private void createTable() {
-        if (!hasTable) {
+        if (properties.createTable() && !hasTable) {
             var unused = table.getIfAvailable();
             hasTable = true;
         }

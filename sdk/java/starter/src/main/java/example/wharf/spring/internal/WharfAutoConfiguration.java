@@ -85,10 +85,9 @@ public class WharfAutoConfiguration {
     @ConditionalOnMissingBean(RecordingWharf.class)
     static class OutboxConfiguration {
         @Bean
-        @ConditionalOnProperty("wharf.outbox.create-table")
         @DependsOnDatabaseInitialization
-        OutboxTable wharfOutboxTable(DataSource dataSource) throws SQLException {
-            return new OutboxTable(dataSource);
+        OutboxTable wharfOutboxTable(DataSource dataSource, WharfProperties properties) throws SQLException {
+            return new OutboxTable(dataSource, properties.outbox().createTable());
         }
 
         @Bean
