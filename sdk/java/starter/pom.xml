@@ -174,6 +174,7 @@
       <properties>
         <spring-boot.version>${spring-boot-4.version}</spring-boot.version>
         <other.health>spring-boot-actuator</other.health>
+        <kotlin.compiler.daemon>false</kotlin.compiler.daemon>
       </properties>
       <dependencies>
         <dependency>
