@@ -151,6 +151,12 @@ def test_numbers_of_other_languages(hint, text, value):
     assert b"wharf._tasks" not in pickle.dumps(loaded), "a private subclass has reached the task"
 
 
+def test_a_task_gets_the_digits_of_its_payload():
+    task = echo(Decimal)
+    assert run_handler(task.handle, b'{"value": 19.90}').result == "19.90"
+    assert repr(task.package(Decimal(0))._decode_result(b"19.90", "application/json")) == "Decimal('19.90')"
+
+
 def test_a_model_gets_exact_numbers():
     pydantic = pytest.importorskip("pydantic")
     price = (Decimal, pydantic.Field(alias="unitPrice"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from typing import Any
 
 JSON = "application/json"
@@ -30,10 +31,10 @@ def encode(value: object) -> tuple[bytes, str]:
     return _to_json(value).encode(), JSON
 
 
-def decode(data: bytes, content_type: str) -> Any:
+def decode(data: bytes, content_type: str, loads: Callable[[bytes], Any] = json.loads) -> Any:
     media_type = content_type.partition(";")[0].strip().lower()
     if media_type == JSON or media_type.endswith("+json"):
-        return json.loads(data)
+        return loads(data)
     if media_type.startswith("text/"):
         return data.decode()
     return data if data or content_type else None

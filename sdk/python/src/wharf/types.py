@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import enum
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
@@ -154,8 +154,8 @@ class NewPackage:
         """The package that a handler's `call` submits."""
         return self
 
-    def _load_result(self, value: object) -> Any:
-        return value
+    def _decode_result(self, data: bytes, content_type: str) -> Any:
+        return _encoding.decode(data, content_type)
 
 
 @dataclass(frozen=True)
@@ -342,12 +342,15 @@ class Package:
 
     def result(self) -> Any:
         """The handler's return value: parsed JSON, text, bytes or None. Raises `NoResult` if there is none."""
+        return self._result(json.loads)
+
+    def _result(self, loads: Callable[[bytes], Any]) -> Any:
         detail = f": {self.last_failure.message}" if self.last_failure else ""
         match self.state:
             case State.COMPLETED if self.result_evicted:
                 raise errors.ResultEvicted(self, "completed, but its result is no longer stored")
             case State.COMPLETED:
-                return _encoding.decode(self._readable(self.result_bytes), self.result_content_type)
+                return _encoding.decode(self._readable(self.result_bytes), self.result_content_type, loads)
             case State.DEAD:
                 raise errors.PackageFailed(self, f"failed{detail}")
             case State.CANCELLED:

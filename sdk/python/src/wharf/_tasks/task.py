@@ -16,6 +16,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar
 
+from .. import _encoding
 from .._async_client import AsyncSubmitted
 from .._client import Submitted
 from .._convert import Duration
@@ -82,9 +83,10 @@ class AppPackage(NewPackage):
         with submitting(self.app._submit_middleware, [self]) as (package,):
             return package
 
-    def _load_result(self, value: object) -> Any:
-        task = self.app.tasks.get(self.options.get("kind") or "")
-        return value if task is None else task._load_result(value)
+    def _decode_result(self, data: bytes, content_type: str) -> Any:
+        if (task := self.app.tasks.get(self.options.get("kind") or "")) is None:
+            return super()._decode_result(data, content_type)
+        return task._load_result(_encoding.decode(data, content_type, _loads))
 
 
 @dataclass
@@ -95,7 +97,7 @@ class Job(Submitted, Generic[R]):
 
     def result(self, timeout: Duration | None = None) -> R:
         """Waits for the task and returns its return value. Raises `NoResult` if it does not complete."""
-        return self._load(super().result(timeout))
+        return self._load(self.wait(timeout)._result(_loads))
 
 
 @dataclass
@@ -106,7 +108,7 @@ class AsyncJob(AsyncSubmitted, Generic[R]):
 
     async def result(self, timeout: Duration | None = None) -> R:
         """Waits for the task and returns its return value. Raises `NoResult` if it does not complete."""
-        return self._load(await super().result(timeout))
+        return self._load((await self.wait(timeout))._result(_loads))
 
 
 class BaseTask(Generic[P, R]):
@@ -201,7 +203,7 @@ class BaseTask(Generic[P, R]):
 
     def _load_arguments(self, delivery: Delivery | AsyncDelivery) -> tuple[Sequence[Any], Mapping[str, Any]]:
         try:
-            if not isinstance(payload := delivery.json() if delivery.payload else {}, dict):
+            if not isinstance(payload := _loads(delivery.payload) if delivery.payload else {}, dict):
                 raise TypeError("the payload must be a JSON object of arguments by name")
             arguments = self._signature().load_arguments(payload)
             if label := delivery._package.labels.get(zones.LABEL):
@@ -285,6 +287,12 @@ def _resolve(function: Callable[..., Any], name: str, decorator_args: Sequence[s
     from .signature import signature_of  # Programs without tasks do not load msgspec.
 
     return signature_of(function, name, decorator_args)
+
+
+def _loads(data: bytes) -> Any:
+    from .codec import loads
+
+    return loads(data)
 
 
 def module_name(module: str) -> str:

@@ -39,7 +39,7 @@ type plain struct {
 
 func (plain) Kind() string { return "jobs.plain" }
 
-var values = plain{"19.9", 1e-7, new(big.Int).Exp(big.NewInt(10), big.NewInt(30), nil), []byte{0, 0xfb, 0xff}, map[string]int64{"a": 1 << 60}, nil}
+var values = plain{"1.123456789012345678900", 1e-7, new(big.Int).Exp(big.NewInt(10), big.NewInt(30), nil), []byte{0, 0xfb, 0xff}, map[string]int64{"a": 1 << 60}, nil}
 
 func expect(actual plain) error {
 	if !reflect.DeepEqual(actual, values) {

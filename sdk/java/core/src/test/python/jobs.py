@@ -55,7 +55,7 @@ class Rich:
     tags: set[str]
 
 
-PLAIN = Plain(Decimal("19.9"), 1e-7, 10**30, b"\0\xfb\xff", {"a": 2**60}, None)
+PLAIN = Plain(Decimal("1.123456789012345678900"), 1e-7, 10**30, b"\0\xfb\xff", {"a": 2**60}, None)
 RICH = Rich(
     [timedelta(0), timedelta(seconds=90.5), timedelta(days=-400, microseconds=1)],
     UUID(int=7),

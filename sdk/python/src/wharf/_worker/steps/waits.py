@@ -188,7 +188,7 @@ class Children(_Wait):
 
     def _result(self, step: proto.Step) -> Any:
         if step.status == proto.Step.COMPLETED:
-            return self._packages[step.name]._load_result(_encoding.decode(step.value, step.content_type))
+            return self._packages[step.name]._decode_result(step.value, step.content_type)
         if step.error_code == "STEP_LIMIT":
             self.run.fail("STEP_LIMIT", f"the result of step {step.name!r} cannot be recorded: {step.error}")
         cls = ChildTimeout if step.error_code == "CHILD_TIMEOUT" else ChildFailed

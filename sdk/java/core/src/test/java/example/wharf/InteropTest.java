@@ -70,7 +70,7 @@ class InteropTest {
 
     /** The peers have the same values. */
     private static final Plain PLAIN = new Plain(
-            new BigDecimal("19.9"),
+            new BigDecimal("1.123456789012345678900"),
             1e-7,
             BigInteger.TEN.pow(30),
             new byte[] {0, -5, -1},
