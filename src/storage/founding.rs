@@ -95,6 +95,8 @@ mod tests {
         };
         open(11).update(|founding| founding.formed_alone = true).unwrap();
         open(11).update(|founding| founding.expected = 7).unwrap();
+        assert_eq!(open(11).get(), Founding { listens: false, formed_alone: true, expected: 7 });
+        open(11).update(|founding| founding.listens = true).unwrap();
         assert_eq!(open(11).get(), Founding { listens: true, formed_alone: true, expected: 7 });
         assert_eq!(open(12).get(), Founding::default());
         open(11).update(|founding| *founding = Founding::default()).unwrap();

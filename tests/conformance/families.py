@@ -6,9 +6,9 @@ makes its job DEAD. Whenever all jobs of the family wait, the seed chooses what 
 
 import itertools
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 
@@ -72,6 +72,7 @@ class Child:
     index: int | None
     """Its position in `call_all`."""
     races: bool
+    program: Program
 
 
 def descendants(parent: Job, program: Program, races: bool = False) -> Iterator[Child]:
@@ -82,7 +83,7 @@ def descendants(parent: Job, program: Program, races: bool = False) -> Iterator[
     for index, part in enumerate(program["of"]):
         position = index if program["op"] == "call_all" else None
         job = parent.child(program["name"] if position is None else f"{program['name']}.{index}")
-        yield Child(job, parent, program["name"], position, races)
+        yield Child(job, parent, program["name"], position, races, part)
         yield from descendants(job, part)
 
 
@@ -133,6 +134,7 @@ class Family:
     def _next_moves(self) -> list[Move] | bool:
         """Returns False while a job can go on by itself, and True at the end."""
         packages = {each.id: each for each in self._worker.client.list_packages(self._worker.queue)}
+        self._add_resubmitted(packages)
         self._states = {job.id: packages[job.id].state for job in self._jobs if job.id in packages}
         moves: list[Move] = []
         for job in (job for job in self._jobs if job.id in packages):
@@ -146,6 +148,16 @@ class Family:
         if self._may_retry and self._states[self.root.id] == "DEAD":
             moves.append(self._retry)
         return moves or (set(self._states.values()) <= set(ENDED) and not any(map(self._owes_rollback, self._children)))
+
+    def _add_resubmitted(self, ids: Iterable[str]) -> None:
+        """A retried parent submits a cancelled child again, with a suffix after its id."""
+        for id in sorted(ids):
+            known = {child.job.id: child for child in self._children}
+            if id not in known and (former := known.get(id.rpartition("#")[0])):
+                child = replace(former, job=self._worker.job(id))
+                added = [child, *descendants(child.job, child.program)]
+                self._children += added
+                self._jobs += [each.job for each in added]
 
     def _wait_moves(self, job: Job) -> Iterator[Move]:
         for each in job.client.steps(*job.ref):

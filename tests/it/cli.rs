@@ -31,7 +31,7 @@ impl CommandOutput {
 
     /// Asserts success and returns stdout.
     pub fn ok(&self) -> &str {
-        assert_eq!(self.exit, 0, "{}: {}", self.command_line, self.err);
+        assert_eq!(self.exit, 0, "{}: {}{}", self.command_line, self.out, self.err);
         self.out.trim_end()
     }
 

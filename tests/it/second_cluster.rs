@@ -129,7 +129,8 @@ async fn a_second_cluster_stops_when_the_members_call_and_keeps_its_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_founders_form_no_cluster_once_a_standby_has_called_one() {
-    let mut ctx = TestContext::new().await;
+    let env = vec![("WHARF_STANDALONE".to_owned(), "false".into())];
+    let mut ctx = TestContext::with(Options { env, ..Options::new(binary()) }).await;
     ctx.cluster.join(4).await.unwrap();
     wait::until("the standby", SOON, || async { ctx.cluster.status(4).await.ok() }).await.unwrap();
     let (addrs, peer) = (ctx.cluster.addrs(), ctx.cluster.peer_addr(4).unwrap());
@@ -139,10 +140,11 @@ async fn wiped_founders_form_no_cluster_once_a_standby_has_called_one() {
         ctx.cluster.wipe(node).await.unwrap();
     }
     ctx.cluster.spawn(1).unwrap();
-    wait_until_refused(&ctx).await;
+    wait_alarm(&ctx, 4, "NODE_WIPED").await;
 
     ctx.cluster.kill(4).await.unwrap();
     [2, 3].into_iter().for_each(|node| ctx.cluster.spawn(node).unwrap());
+    wait_until_refused(&ctx).await;
     for node in [2, 3] {
         let refuses =
             || async { ctx.cluster.status(node).await.ok().filter(|it| it.waiting.contains("lost its data")) };

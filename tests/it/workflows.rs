@@ -106,7 +106,7 @@ async fn a_graceful_cancellation_interrupts_a_wait_or_the_next_step() {
     assert_eq!(state(&ctx, QUEUE, "running").await, State::Cancelled);
     run(&ctx, "submit jobs x --id waiting").await.ok();
     until(&ctx, "waiting", |package| package.suspended).await;
-    run(&ctx, "cancel jobs --kind mail --graceful").await.fails(2);
+    assert_eq!(run(&ctx, "cancel jobs --kind mail --graceful").await.ok(), "0");
     run(&ctx, "cancel jobs waiting --deadline 1h").await.fails(2);
     run(&ctx, "cancel jobs waiting --graceful --deadline 1h --reason late").await.ok();
     assert_eq!(state(&ctx, QUEUE, "waiting").await, State::Cancelled);

@@ -53,6 +53,8 @@ pub struct Filter {
     pub schedule: String,
     pub created: Option<Range<Wall>>,
     pub failed: Option<Range<Wall>>,
+    /// Also match the DEAD records that lists leave out because their jobs have moved on.
+    pub takes_past_deaths: bool,
 }
 
 impl Filter {
@@ -348,7 +350,19 @@ impl Machine {
     }
 
     fn matches(&self, filter: &Filter, slot: Slot, package: &Package) -> bool {
-        let Filter { queue, origin, ids, wanted, conditions, group, batch, schedule, created, failed } = filter;
+        let Filter {
+            queue,
+            origin,
+            ids,
+            wanted,
+            conditions,
+            group,
+            batch,
+            schedule,
+            created,
+            failed,
+            takes_past_deaths,
+        } = filter;
         let body = &package.body;
         let selects_jobs = queue.is_empty();
         let died_in = || dead_letter_origin(package).filter(|_| !(selects_jobs && package.is_restored_duplicate()));
@@ -380,7 +394,7 @@ impl Machine {
                 .as_ref()
                 .is_none_or(|times| package.last_failure().is_some_and(|failure| times.contains(&failure.time)))
             && (!selects_jobs || (!package.moved() && self.current_record(slot) == slot))
-            && self.is_listed(slot, wanted, !ids.is_empty())
+            && (*takes_past_deaths || self.is_listed(slot, wanted, !ids.is_empty()))
     }
 
     /// An earlier batch with the same name does not count.

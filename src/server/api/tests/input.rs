@@ -128,7 +128,7 @@ async fn backoffs_route_ttls_and_retention_are_bounded() {
     let created = node.create("slow", v1::QueueSettings { backoff, ..Default::default() }).await;
     assert_bad(created.unwrap_err(), "settings.backoff.max", OUT_OF_RANGE);
     let kept = node.create("kept", v1::QueueSettings { keep_finished: Some(FOREVER), ..Default::default() }).await;
-    assert_bad(kept.unwrap_err(), "settings.keep_finished", "must be 0 to");
+    assert_bad(kept.unwrap_err(), "settings.keep_finished", "must be 0ms to 3650d");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

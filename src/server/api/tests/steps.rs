@@ -94,3 +94,24 @@ async fn a_package_at_its_limits_keeps_its_steps_and_its_lease() {
     cluster.call(&token, v1::ReleasePackageRequest { held }).await.unwrap();
     assert_eq!(leased(&cluster, &token).await.1.steps.len(), limits::MAX_STEPS);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undos_have_their_own_limit() {
+    let (cluster, token) = start().await;
+    let (held, _) = leased(&cluster, &token).await;
+    let observation = Some(v1::Observation { action: Some(v1::observation::Action::Undo(true)) });
+    let undo = |n: usize| v1::StepRecord {
+        held: held.clone(),
+        name: n.to_string(),
+        observation: observation.clone(),
+        ..Default::default()
+    };
+    let step = v1::StepRecord { status: v1::step::Status::Completed.into(), observation: None, ..undo(usize::MAX) };
+    let mut outcomes = Vec::new();
+    for records in (0..=limits::MAX_UNDOS).map(undo).chain([step]).collect::<Vec<_>>().chunks(500) {
+        outcomes
+            .extend(cluster.call(&token, v1::RecordStepsRequest { records: records.into() }).await.unwrap().outcomes);
+    }
+    let refused = outcomes.iter().enumerate().filter(|(_, outcome)| outcome.status.is_some()).map(|(n, _)| n);
+    assert_eq!(refused.collect::<Vec<_>>(), [limits::MAX_UNDOS]);
+}

@@ -23,6 +23,7 @@ use wharf_base::proto::internal as pb;
 use wharf_base::types::NodeId;
 
 use super::membership::bootstrap::BootstrapNode;
+use super::membership::catch_up::CatchUp;
 use crate::raft::apply::Raft;
 use crate::raft::common::{Alarms, Fatal, Member, Refused};
 use crate::raft::transport::{Channels, PeerView, Peers, Purpose, convert};
@@ -36,6 +37,7 @@ pub struct Prober {
     pub peers: Arc<Peers>,
     pub channels: Arc<Channels>,
     pub alarms: Arc<Alarms>,
+    pub catch_up: Arc<CatchUp>,
     /// How long a node without peers waits for a probe before it takes part in Raft.
     pub listen_for: Duration,
     pub configured: Vec<BootstrapNode>,
@@ -168,7 +170,7 @@ impl Prober {
             envelope: Some(self.peers.envelope(node, incarnation)),
             member: Some(convert::member_to_proto(self.peers.node, &self.peers.own)),
             is_copy: original(&self.findings.lock()).is_some(),
-            from_leader: self.raft.metrics().borrow_watched().last_quorum_acked.is_some(),
+            has_leader: self.catch_up.check().is_none(),
             ..pb::ProbeRequest::default()
         };
         let mut client = self.channels.client(node, addr, purpose);

@@ -169,7 +169,7 @@ impl Peer for Service {
 
     async fn append(&self, request: Request<pb::AppendRequest>) -> Result<Response<pb::AppendResponse>, Status> {
         let mut request = request.into_inner();
-        let (from, lacks_quorum) = (self.peers.check(request.envelope.take())?, request.lacks_quorum);
+        let (from, lacks_quorum) = (self.peers.check_leader(request.envelope.take())?, request.lacks_quorum);
         let response = self.raft.append_entries(self.guard.admit(request).await?).await.map_err(stopped)?;
         if !lacks_quorum {
             self.peers.record_heartbeat(from);
@@ -261,7 +261,7 @@ impl Peer for Service {
         }
         let initialized = self.raft.is_initialized().await.map_err(stopped)?;
         let ours = self.peers.cluster_id();
-        if request.from_leader {
+        if request.has_leader {
             self.peers.mistaken_by_leader(envelope.to_incarnation);
         }
         self.peers.mistaken_for(envelope.to_incarnation);
@@ -325,7 +325,7 @@ impl Requests {
         if let Some(inbound) = &self.inbound {
             inbound.record_request();
         } else {
-            let from = self.guard.peers.check(message.envelope.clone())?;
+            let from = self.guard.peers.check_leader(message.envelope.clone())?;
             self.inbound = Some(self.guard.peers.inbound(from));
         }
         self.window.enter(prost::Message::encoded_len(&message)).await;

@@ -333,10 +333,8 @@ impl Node {
     /// Spawns the tasks that detect moved, wiped, copied and stale members, and lagging standbys.
     fn spawn_member_checks(&self, configured: Vec<BootstrapNode>, listen_for: Duration) {
         let Base { peers, channels, alarms, fatal, .. } = self.base.clone();
-        let findings = Default::default();
-        tokio::spawn(
-            Prober { raft: self.raft.clone(), peers, channels, alarms, listen_for, configured, findings, fatal }.run(),
-        );
+        let (raft, catch_up, findings) = (self.raft.clone(), Arc::clone(&self.reconfig.catch_up), Default::default());
+        tokio::spawn(Prober { raft, peers, channels, alarms, catch_up, listen_for, configured, findings, fatal }.run());
         let Base { peers, disk, standing, alarms, state, .. } = self.base.clone();
         let (raft, reads) = (self.raft.clone(), Arc::clone(&self.reads));
         tokio::spawn(Admission { raft, peers, reads, disk, standing, alarms, blocking: state.blocking }.run());

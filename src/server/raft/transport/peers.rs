@@ -281,7 +281,15 @@ impl Peers {
         }
     }
 
-    /// The same, for a caller that leads its cluster.
+    /// Like [`Self::check`], for a request that only a leader sends.
+    pub fn check_leader(&self, envelope: Option<pb::Envelope>) -> Result<NodeId, Status> {
+        if let Some(envelope) = envelope.as_ref().filter(|envelope| envelope.to_node == self.node) {
+            self.mistaken_by_leader(envelope.to_incarnation);
+        }
+        self.check(envelope)
+    }
+
+    /// Like [`Self::mistaken_for`], for a caller that leads its cluster, or speaks for its leader by being caught up with it.
     pub fn mistaken_by_leader(&self, incarnation: u64) {
         if incarnation != 0
             && incarnation != self.own.incarnation

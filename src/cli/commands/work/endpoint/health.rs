@@ -123,7 +123,7 @@ mod tests {
             ("a deploy on a quiet queue", "+AAAAAA+", "+......+"),
             ("a package that crashes the application", "A+A+AAA", ".+.+AAA"),
             ("a bad package that is left alone", "A+AAA", ".+.AA"),
-            ("many bad packages among good ones", "abcd+abcd+abcdabcd", "....+....+abcdabcd"),
+            ("many bad packages among good ones", "abcd+abcd+abcd+abcd", "....+....+abcd+abcd"),
             ("an outage after bad packages", "ab+ab+abcdefcdef", "..+..+ab........"),
             ("two outages", "ABCABC+ABCABCABC", "......+........."),
         ] {

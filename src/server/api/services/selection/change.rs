@@ -192,14 +192,24 @@ impl Change<'_> {
     }
 }
 
+/// Whether a purge with this filter must remove the same records as `PurgePackages`.
+fn names_only_states(filter: &v1::PackageFilter) -> bool {
+    let (queue, states, max_revision) = (filter.queue.clone(), filter.states.clone(), filter.max_revision);
+    !queue.is_empty()
+        && !states.is_empty()
+        && *filter == v1::PackageFilter { queue, states, max_revision, ..Default::default() }
+}
+
 impl Rpc for v1::ChangePackagesRequest {
     fn placement(&self) -> Placement {
         if self.validate_only { Placement::LeaderRead } else { Placement::Leader }
     }
 
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let (selection, mut problems) = (Selection::of(self.filter.clone())?, Problems::default());
+        let (mut selection, mut problems) = (Selection::of(self.filter.clone())?, Problems::default());
         let action = Action::try_from(self.action).unwrap_or_default();
+        selection.filter.takes_past_deaths =
+            action == Action::Purge && self.filter.as_ref().is_some_and(names_only_states);
         if action == Action::Unspecified {
             problems.bad(At::Top, "action", "must be RETRY, RUN_NOW, CANCEL, CANCEL_GRACEFULLY, PURGE or WAKE");
         }

@@ -50,7 +50,8 @@ async fn recovery_applies_beyond_the_read_ahead_unless_it_runs_inline() {
     let (disk, count) = (SimDisk::new(), BATCHES_AHEAD as u64 + 3);
     commit(&disk, 0..count, Kind::Blank, vec![0; limits::MAX_APPEND_BYTES as usize].into());
     assert_eq!(start(&disk, Blocking::Threads, None).await, Ok((None, count)));
-    assert_eq!(start(&disk, Blocking::Inline, None).await, Ok((None, BATCHES_AHEAD as u64)));
+    // An entry costs more than its payload, so one fewer fits in the bytes.
+    assert_eq!(start(&disk, Blocking::Inline, None).await, Ok((None, BATCHES_AHEAD as u64 - 1)));
 }
 
 #[tokio::test]

@@ -47,7 +47,7 @@ impl Receiver {
     pub async fn receive(self: &Arc<Self>, mut chunks: Chunks) -> Result<pb::SnapshotResponse, Status> {
         let head = next(&mut chunks).await?.and_then(|first| first.head);
         let mut head = head.ok_or_else(|| Status::invalid_argument("the snapshot stream has no header"))?;
-        let from = self.peers.check(head.envelope.take())?;
+        let from = self.peers.check_leader(head.envelope.take())?;
         let vote = convert::vote(head.vote.take())?;
         self.peers.eligibility.informed().await.check_follow(vote.leader_id.term)?;
         let membership = convert::membership(head.membership.take().unwrap_or_default())?;
