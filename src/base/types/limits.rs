@@ -400,7 +400,7 @@ pub const MAX_FLUSH_BYTES: usize = 8 << 20;
 /// Size of one read from a segment.
 pub const LOG_READ_BYTES: u64 = 1 << 20;
 /// At startup, about this much log is read ahead of apply, and at most as much waits to be confirmed as committed.
-pub const REPLAY_AHEAD_BYTES: usize = 32 << 20;
+pub const REPLAY_AHEAD_BYTES: usize = 16 << 20;
 /// On a full disk, the log retries allocating its next segment this often.
 pub const LOG_RETRY_MS: u64 = 1_000;
 /// Snapshots kept on disk, and the size of a frame in a snapshot file.

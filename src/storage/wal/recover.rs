@@ -171,7 +171,8 @@ fn recover_segments(
     }
     let Some(last) = numbers.last().copied() else { return Err(Error::NoLog { dir: dir.to_path_buf() }) };
 
-    let mut bytes = Vec::new();
+    // Segments grow, and a buffer that grew with them would leave as much again to the allocator.
+    let mut bytes = Vec::with_capacity(open(last)?.capacity as usize);
     for number in &numbers {
         let segment = open(*number)?;
         segment.read_all(&mut bytes)?;
