@@ -203,6 +203,8 @@ class Family:
     def _check_offered(self, child: Child) -> None:
         """Only its parent can undo a completed child. The handler need not see the result of one that lost a race."""
         parent = child.parent
+        if any(id.rpartition("#")[0] == parent.id for id in self._states):
+            return  # It had no undos, and submitting it again has discarded its steps.
         [status] = [each.status for each in parent.steps("CALL") if each.child and each.child[1] == child.job.id]
         assert status == "COMPLETED", f"{child.job.id} has completed, but its parent's step is {status}"
         if child.races or not (self._states[parent.id] == "COMPLETED" or parent.steps("ROLLBACK")):
