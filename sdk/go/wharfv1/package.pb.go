@@ -616,7 +616,9 @@ type Package struct {
 	Progress *Progress `protobuf:"bytes,34,opt,name=progress,proto3" json:"progress,omitempty"`
 	// True if it is SCHEDULED because its handler has suspended it, or it is parked. `not_before` is then its next timer, if it
 	// has one. Not set in events.
-	Suspended     bool `protobuf:"varint,35,opt,name=suspended,proto3" json:"suspended,omitempty"`
+	Suspended bool `protobuf:"varint,35,opt,name=suspended,proto3" json:"suspended,omitempty"`
+	// While it waits for a worker of another release: why the last worker could not run it.
+	Unrunnable    string `protobuf:"bytes,36,opt,name=unrunnable,proto3" json:"unrunnable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -894,6 +896,13 @@ func (x *Package) GetSuspended() bool {
 		return x.Suspended
 	}
 	return false
+}
+
+func (x *Package) GetUnrunnable() string {
+	if x != nil {
+		return x.Unrunnable
+	}
+	return ""
 }
 
 // How far a handler has got.
@@ -3835,7 +3844,7 @@ const file_wharf_v1_package_proto_rawDesc = "" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
 	"\x04code\x18\x03 \x01(\tR\x04code\x12.\n" +
 	"\x04time\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x12\x16\n" +
-	"\x06worker\x18\x05 \x01(\tR\x06worker\"\xba\n" +
+	"\x06worker\x18\x05 \x01(\tR\x06worker\"\xda\n" +
 	"\n" +
 	"\aPackage\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
@@ -3881,7 +3890,10 @@ const file_wharf_v1_package_proto_rawDesc = "" +
 	"\x05batch\x18  \x01(\tR\x05batch\x12'\n" +
 	"\x06inputs\x18! \x03(\v2\x0f.wharf.v1.InputR\x06inputs\x12.\n" +
 	"\bprogress\x18\" \x01(\v2\x12.wharf.v1.ProgressR\bprogress\x12\x1c\n" +
-	"\tsuspended\x18# \x01(\bR\tsuspended\x1a9\n" +
+	"\tsuspended\x18# \x01(\bR\tsuspended\x12\x1e\n" +
+	"\n" +
+	"unrunnable\x18$ \x01(\tR\n" +
+	"unrunnable\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"p\n" +

@@ -712,8 +712,8 @@ type SuspendPackageRequest struct {
 	WakeOnAny bool `protobuf:"varint,4,opt,name=wake_on_any,json=wakeOnAny,proto3" json:"wake_on_any,omitempty"`
 	// Completing these waits earns no further attempts (see `StepRecord.order`). For waits that follow the last attempt's failure.
 	NoProgress bool `protobuf:"varint,5,opt,name=no_progress,json=noProgress,proto3" json:"no_progress,omitempty"`
-	// With `snooze`: why this worker cannot run the package, if one of another release might. It becomes the package's last failure, with
-	// the code `UNRUNNABLE`, and costs no attempt. Until its next delivery, a new package with its unique key, or the next occurrence of
+	// With `snooze`: why this worker cannot run the package, if one of another release might. It becomes `Package.unrunnable`, and is
+	// grouped with failures under the code `UNRUNNABLE`. Until its next delivery, a different package with its unique key, or the next occurrence of
 	// its schedule, can replace it. Ignored before machine version 9.
 	Unrunnable    string `protobuf:"bytes,6,opt,name=unrunnable,proto3" json:"unrunnable,omitempty"`
 	unknownFields protoimpl.UnknownFields

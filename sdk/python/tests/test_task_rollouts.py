@@ -63,8 +63,7 @@ def test_an_old_worker_spends_no_attempt(node, client, queue, caplog, function, 
     with old_release(node, queue, function, **options).background():
         first = until(lambda: job.get().fence)
         until(lambda: (now := job.get()).fence > first or now.state == "DEAD")
-    failure = job.get().last_failure
-    assert (failure.code, problem in failure.message) == ("UNRUNNABLE", True)
+    assert problem in until(lambda: job.get().unrunnable)
     new = wharf.Worker(node.addr)
     new.handler(queue)(lambda package: package.attempt)
     with new.background():

@@ -30,8 +30,7 @@ test("an unknown key waits for a newer worker without spending an attempt, and a
   const job = await next.submit(node.client, { cents: 5, tip: 2 });
   await until(async () => (assert.notEqual((await job.get()).state, "DEAD"), oldParse.mock.callCount() > 3));
   assert.equal(logs.filter((line) => line.includes("task charge: unexpected argument 'tip'; snoozing")).length, 1);
-  const { code, message } = (await job.get()).lastFailure;
-  assert.deepEqual([code, message], ["UNRUNNABLE", "task charge: unexpected argument 'tip'"]);
+  assert.equal(await until(async () => (await job.get()).unrunnable), "task charge: unexpected argument 'tip'");
   node.worker(t, (worker) => worker.task(next, ({ cents, tip }, pkg) => [cents + tip, pkg.attempt]));
   assert.deepEqual(await job.result(), [7, 1]);
 });

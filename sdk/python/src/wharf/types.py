@@ -326,6 +326,8 @@ class Package:
     inputs: list[Input]
     progress: Progress | None = None
     suspended: bool = False
+    unrunnable: str = ""
+    """While it waits for a worker of another release: why the last worker could not run it."""
 
     @property
     def batch_counts(self) -> BatchCounts | None:

@@ -16,8 +16,7 @@ def test_an_unknown_task_waits_for_a_newer_worker(new_app, worker, client, tasks
     old = worker(new_app(**settings, shop_lacks=["echo"]), name="old@test")
     result = app.send_task("echo", [1])
     until(lambda: client.get(tasks, result.id).state in ("SCHEDULED", "DEAD"))
-    failure = client.get(tasks, result.id).last_failure
-    assert (failure.code, failure.message) == ("UNRUNNABLE", "this worker has no task named 'echo'")
+    assert until(lambda: client.get(tasks, result.id).unrunnable) == "this worker has no task named 'echo'"
     assert app.send_task("divide", [4, 2]).get(SOON) == 2
     worker(app, name="new@test")
     assert result.get(SOON) == 1

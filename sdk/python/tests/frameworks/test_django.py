@@ -60,7 +60,7 @@ def test_waiting_for_another_release_is_not_an_error(tasks, wharf_client):
     held = proto.Held(queue="default", id=delivery.package.id, fence=delivery.fence)
     snooze = proto.SuspendPackageRequest(held=held, snooze={"nanos": 1_000_000}, unrunnable="no such task")
     wharf_client.rpc(snooze, proto.SuspendPackageResponse)
-    assert wharf_client.get("default", held.id).last_failure.code == "UNRUNNABLE"
+    until(lambda: wharf_client.get("default", held.id).unrunnable)
     assert tasks.add.get_result(result.id).errors == []
     with default_task_backend.worker().background():
         assert (finished(result).return_value, result.errors) == (3, [])

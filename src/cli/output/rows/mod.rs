@@ -202,7 +202,13 @@ impl Failure {
 impl From<client::Package> for Package {
     fn from(package: client::Package) -> Self {
         let state = state(package.state());
-        let last_failure = package.last_failure.map(|failure| Failure {
+        let unrunnable = Some(package.unrunnable).filter(|reason| !reason.is_empty()).map(|message| v1::Failure {
+            cause: v1::Cause::Released.into(),
+            message,
+            code: "UNRUNNABLE".to_owned(),
+            ..Default::default()
+        });
+        let last_failure = package.last_failure.or(unrunnable).map(|failure| Failure {
             cause: cause(failure.cause()),
             message: failure.message,
             code: failure.code,

@@ -17,6 +17,7 @@
  *   replyTo: string, forwardTo: string, state: string, attempts: number, fence: string, worker: string,
  *   session: string, leaseExpireTime?: string, createTime?: string, finishTime?: string, checkpoint: string,
  *   result: string, resultContentType: string, resultEvicted: boolean, movedTo: string, lastFailure?: Failure,
+ *   unrunnable?: string,
  *   createRevision: string, revision: string, redacted: boolean, groupKey: string, uniqueKey: string, batch: string,
  *   inputs: Input[], progress?: { fraction: number, message: string, time?: string }, suspended: boolean }} Package
  * @typedef {{ name: string, type: string, status: string, value: string, contentType: string, error: string,

@@ -77,7 +77,7 @@ function payloadText({ preview, payloadBytes = "0" }) {
 
 /** @type {(row: FoundPackage) => string} */
 const errorText = ({ error, package: item }) =>
-  error ?? firstLine(item.lastFailure?.message ?? item.labels["wharf.error"] ?? "");
+  error ?? firstLine(item.lastFailure?.message ?? item.labels["wharf.error"] ?? item.unrunnable ?? "");
 
 /** @type {(row: FoundPackage) => Child} A dead letter shows the attempts that it had in its origin queue. */
 const attemptsText = ({ package: item, originQueue }) =>

@@ -148,9 +148,13 @@ pub fn package(view: &PackageView, with_payload: bool) -> v1::Package {
         fence: fence.0,
         create_revision: create_revision.0,
         revision: revision.0,
-        last_failure: last_failure.as_ref().map(failure),
         ..Default::default()
     };
+    match last_failure {
+        Some(last) if !last.is_unrunnable() => package.last_failure = Some(failure(last)),
+        Some(last) if matches!(state, State::Scheduled | State::Ready) => package.unrunnable = last.message.to_string(),
+        _ => {}
+    }
     let Some(body) = body else {
         // Only a tombstone remains.
         package.result_evicted = state == State::Completed;

@@ -115,8 +115,6 @@ def current_record(client: Client, queue: str, id: str) -> Package:
 
 def from_package(task: AnyTask, id: str, package: Package) -> AnyResult:
     completed, failure = package.state is State.COMPLETED, package.last_failure
-    if failure and failure.code == "UNRUNNABLE":  # It has only waited for a worker of another release.
-        failure = None
     stored: dict[str, Any] = {}
     with suppress(BadArguments):  # The result's error reports it.
         stored = (package.result() or {}) if completed else arguments(task, package.payload)
