@@ -73,6 +73,24 @@ class PayloadTest {
         }
     }
 
+    public static class User {
+        public String name = "ada";
+
+        public void setPassword(String password) {}
+
+        public String getDisplayName() {
+            return "Dr " + name;
+        }
+    }
+
+    public static final class DeclaredUser extends User {
+        @Override
+        @JsonProperty(access = JsonProperty.Access.READ_ONLY)
+        public String getDisplayName() {
+            return super.getDisplayName();
+        }
+    }
+
     @JsonIdentityInfo(generator = ObjectIdGenerators.IntSequenceGenerator.class)
     public static final class Node {
         @JsonManagedReference
@@ -186,6 +204,22 @@ class PayloadTest {
                 List.of(new Login(), new Legacy(), new Node(), new Unsent(1, null), new SharedInvoice(1))) {
             assertThat(deliver(payload, payload.getClass()).ending()).isEqualTo(Ending.COMPLETED);
         }
+    }
+
+    @Test
+    void theAdviceOfARefusalKeepsQueuedJobsRunning() {
+        assertThatThrownBy(() -> register(User.class)).hasMessageContaining("@JsonProperty(access = READ_ONLY)");
+        assertThatThrownBy(() -> register(Purge.class)).hasMessageContaining("@JsonProperty(\"dryRun\")");
+        Map.of(new User(), new DeclaredUser(), new Purge(7, true), new NamedPurge(7, true))
+                .forEach((queued, fixed) -> {
+                    NewJob job = NewJob.of("q", queued).kind("kind");
+                    assertThat(CLIENT.encode(NewJob.of("q", fixed)).getPayload())
+                            .isEqualTo(CLIENT.encode(job).getPayload());
+                    assertThat(new HandlerRunner()
+                                    .handle(job, (Type) fixed.getClass(), (payload, context) -> null)
+                                    .ending())
+                            .isEqualTo(Ending.COMPLETED);
+                });
     }
 
     @Test

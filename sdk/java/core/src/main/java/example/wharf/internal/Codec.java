@@ -42,14 +42,16 @@ public final class Codec {
     private static final Logger LOG = LoggerFactory.getLogger("example.wharf.WharfClient");
 
     private final ObjectMapper mapper;
+    private final ObjectMapper reading;
     private final ObjectReader lenient;
     private final ObjectReader strict;
     private final Set<JavaType> checked = ConcurrentHashMap.newKeySet();
     private final Set<String> logged = ConcurrentHashMap.newKeySet();
 
-    public Codec(ObjectMapper configured) {
-        this.mapper = KotlinSupport.addTo(configured);
-        this.lenient = mapper.reader()
+    public Codec(ObjectMapper mapper) {
+        this.mapper = mapper;
+        this.reading = KotlinSupport.readerFor(mapper);
+        this.lenient = reading.reader()
                 .with(DeserializationFeature.FAIL_ON_TRAILING_TOKENS)
                 .without(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES);
         this.strict =
@@ -74,7 +76,7 @@ public final class Codec {
 
     /** Throws IllegalArgumentException if a handler's payload of this type would not arrive as it was sent. */
     public void checkPayload(JavaType type) {
-        TypeCheck check = new TypeCheck(mapper, type);
+        TypeCheck check = new TypeCheck(mapper, reading, type);
         if (!check.problems.isEmpty()) {
             throw new IllegalArgumentException(String.join("; ", check.problems));
         }
@@ -84,7 +86,7 @@ public final class Codec {
     /** Other types first appear while the application runs, when it is too late to refuse them. */
     private void warnOnce(JavaType type) {
         if (!checked.contains(type) && checked.add(type)) {
-            TypeCheck check = new TypeCheck(mapper, type);
+            TypeCheck check = new TypeCheck(mapper, reading, type);
             Stream.concat(check.problems.stream(), check.warnings.stream())
                     .filter(logged::add)
                     .forEach(LOG::warn);
@@ -134,7 +136,7 @@ public final class Codec {
 
     /** Returns those of the keys for which the type has a primitive property, which cannot show that its key is missing. */
     public List<String> primitiveProperties(JavaType type, Collection<String> keys) {
-        return mapper.getDeserializationConfig().introspect(type).findProperties().stream()
+        return reading.getDeserializationConfig().introspect(type).findProperties().stream()
                 .filter(property -> property.getRawPrimaryType().isPrimitive() && keys.contains(property.getName()))
                 .map(BeanPropertyDefinition::getName)
                 .toList();

@@ -1,6 +1,7 @@
 package example.wharf.internal;
 
 import com.fasterxml.jackson.annotation.JsonBackReference;
+import com.fasterxml.jackson.annotation.JsonIgnore;
 import com.fasterxml.jackson.annotation.JsonProperty;
 import com.fasterxml.jackson.annotation.JsonTypeInfo;
 import com.fasterxml.jackson.databind.BeanDescription;
@@ -13,6 +14,9 @@ import com.fasterxml.jackson.databind.deser.AbstractDeserializer;
 import com.fasterxml.jackson.databind.deser.BeanDeserializerBase;
 import com.fasterxml.jackson.databind.deser.DefaultDeserializationContext;
 import com.fasterxml.jackson.databind.deser.SettableBeanProperty;
+import com.fasterxml.jackson.databind.deser.ValueInstantiator;
+import com.fasterxml.jackson.databind.introspect.AnnotatedField;
+import com.fasterxml.jackson.databind.introspect.AnnotatedMethod;
 import com.fasterxml.jackson.databind.ser.BeanPropertyWriter;
 import com.fasterxml.jackson.databind.ser.PropertyWriter;
 import com.fasterxml.jackson.databind.ser.std.BeanSerializerBase;
@@ -34,6 +38,7 @@ import java.util.stream.Stream;
 final class TypeCheck {
     private static final String JACKSON_3 = "tools.jackson.databind.annotation";
     private static final String JACKSON_2 = "com.fasterxml.jackson.databind.annotation";
+    private static final String KOTLIN_MODULE = "com.fasterxml.jackson.module:jackson-module-kotlin";
 
     /** Why a value would not arrive as it was sent. */
     final Set<String> problems = new TreeSet<>();
@@ -41,13 +46,15 @@ final class TypeCheck {
     final Set<String> warnings = new TreeSet<>();
 
     private final ObjectMapper mapper;
+    private final ObjectMapper reading;
     private final DeserializationConfig config;
     private final Set<Class<?>> classes = new HashSet<>();
     private final Set<JavaType> seen = new HashSet<>();
 
-    TypeCheck(ObjectMapper mapper, JavaType root) {
+    TypeCheck(ObjectMapper mapper, ObjectMapper reading, JavaType root) {
         this.mapper = mapper;
-        this.config = mapper.getDeserializationConfig();
+        this.reading = reading;
+        this.config = reading.getDeserializationConfig();
         visit(root);
     }
 
@@ -79,7 +86,7 @@ final class TypeCheck {
                     .collectAndResolveSubtypesByTypeId(config, description.getClassInfo())
                     .forEach(subtype -> visit(mapper.constructType(subtype.getType())));
         }
-        Object deserializer = ((DefaultDeserializationContext) mapper.getDeserializationContext())
+        Object deserializer = ((DefaultDeserializationContext) reading.getDeserializationContext())
                 .createDummyInstance(config)
                 .findNonContextualValueDeserializer(type);
         // A property of such a type can have its own @JsonTypeInfo, or always be null.
@@ -96,9 +103,43 @@ final class TypeCheck {
                     .filter(property -> property.getAnnotation(JsonDeserialize.class) == null)
                     .forEach(property -> visit(property.getType()));
             checkKeys(description, read);
-            if (KotlinSupport.losesDefaults(mapper, raw)) {
-                warnings.add("a missing key does not get its Kotlin default in " + raw.getName()
-                        + "; add the dependency com.fasterxml.jackson.module:jackson-module-kotlin");
+            if (KotlinSupport.isKotlin(raw) && !KotlinSupport.hasModule(mapper)) {
+                checkKotlin(description, bean.getValueInstantiator(), polymorphic);
+            }
+        }
+    }
+
+    private void checkKotlin(BeanDescription description, ValueInstantiator instantiator, boolean polymorphic)
+            throws JsonMappingException {
+        Class<?> raw = description.getBeanClass();
+        if (!instantiator.canInstantiate() && !polymorphic) {
+            problems.add("Jackson cannot create a " + raw.getName()
+                    + "; replace a value class with its underlying type, and kotlin.time.Duration with java.time.Duration."
+                    + " Another class needs a @JsonCreator, or the dependency " + KOTLIN_MODULE);
+        }
+        if (reading.equals(mapper)
+                && KotlinDefaults.constructorFor(instantiator).isPresent()) {
+            warnings.add("a missing key does not get its Kotlin default in " + raw.getName() + "; add the dependency "
+                    + KOTLIN_MODULE);
+        }
+        // The getter of `val isAdmin: Int` is isAdmin(), which Jackson takes for one only if it returns a boolean.
+        Set<String> known = declaredKeys(description);
+        List<PropertyWriter> writers = writers(mapper, description.getType());
+        writers.stream()
+                .flatMap(writer -> Stream.ofNullable(writer.getMember()))
+                .forEach(member -> known.add(member.getName()));
+        for (AnnotatedField field : description.getClassInfo().fields()) {
+            AnnotatedMethod getter = description.findMethod(field.getName(), new Class<?>[0]);
+            if (field.getName().matches("is\\P{Ll}.*")
+                    && !writers.isEmpty()
+                    && !known.contains(field.getName())
+                    && !field.isTransient()
+                    && field.getRawType() != boolean.class
+                    && field.getRawType() != Boolean.class
+                    && getter != null
+                    && !getter.hasAnnotation(JsonIgnore.class)) {
+                problems.add(raw.getName() + " never writes its property " + field.getName()
+                        + "; annotate it with @get:JsonProperty(\"" + field.getName() + "\") or @get:JsonIgnore");
             }
         }
     }
@@ -145,9 +186,31 @@ final class TypeCheck {
         if (!unread.isEmpty() && !unwritten.isEmpty()) {
             problems.add(description.getBeanClass().getName() + " writes the keys " + unread
                     + " that it cannot read, and reads the keys " + unwritten
-                    + " that it never writes; give a value's getter and parameter the same name with @JsonProperty,"
-                    + " or mark a derived getter with @JsonProperty(access = READ_ONLY)");
+                    + " that it never writes. "
+                    + advice(description.getBeanClass(), unread.iterator().next()));
         }
+    }
+
+    /** Queued jobs have the written key, so no fix may make it unknown. */
+    private String advice(Class<?> type, String written) {
+        boolean kotlin = KotlinSupport.isKotlin(type);
+        String derived = "If " + written + " is derived, mark its getter with @" + (kotlin ? "get:" : "")
+                + "JsonProperty(access = READ_ONLY). ";
+        if (kotlin && written.contains("-")) {
+            String name = "JsonProperty(\"" + written.substring(0, written.indexOf('-')) + "\")";
+            return derived + "If it holds a value class, annotate the property with @get:" + name
+                    + ", a var also with @set:" + name + ", and for queued jobs with @get:JsonAlias(\"" + written
+                    + "\")";
+        }
+        String name = "JsonProperty(\"" + written + "\")";
+        return derived + "Otherwise keep that key, which queued jobs have: annotate "
+                + (kotlin
+                        ? "the property with @get:" + name + " and @param:" + name
+                        : "its parameter or setter with @" + name)
+                + (kotlin && reading.equals(mapper) && !KotlinSupport.hasModule(mapper)
+                        ? ". For a flag such as isActive, it is enough to add Jackson 2's Kotlin module, "
+                                + KOTLIN_MODULE
+                        : "");
     }
 
     /** Returns the keys that the class ignores in either direction, and that of its subtype. */

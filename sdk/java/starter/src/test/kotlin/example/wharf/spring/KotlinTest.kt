@@ -13,6 +13,7 @@ import example.wharf.testing.HandlerRunner
 import example.wharf.testing.WharfExtension
 import example.wharf.testing.WharfNode
 import org.assertj.core.api.Assertions.assertThat
+import org.assertj.core.api.Assertions.assertThatThrownBy
 import org.junit.jupiter.api.Test
 import org.junit.jupiter.api.extension.ExtendWith
 
@@ -32,7 +33,7 @@ class KotlinTest {
     @JsonTypeInfo(use = JsonTypeInfo.Id.SIMPLE_NAME)
     sealed interface Event
 
-    data class Created(val user: UserId, val isAdmin: Boolean) : Event
+    data class Created(@get:JsonProperty("user") val user: UserId, val isAdmin: Boolean) : Event
 
     data class Promoted(@param:JsonProperty("admin_flag") val isAdmin: Boolean) : Event
 
@@ -44,6 +45,11 @@ class KotlinTest {
 
         @WharfListener(queue = "q")
         fun on(event: Event) = event.toString()
+    }
+
+    class Suspending {
+        @WharfListener(queue = "q")
+        suspend fun purge(job: Purge) = job.userId
     }
 
     private val purge = Purge(7, isDryRun = true, isUrgent = true).apply { isLogged = true }
@@ -63,6 +69,13 @@ class KotlinTest {
     }
 
     @Test
+    fun aSuspendingListenerStopsTheStart(node: WharfNode) {
+        assertThatThrownBy { Applications.run(node.addr(), listOf(Suspending::class.java)).close() }
+            .hasStackTraceContaining("Suspending.purge")
+            .hasStackTraceContaining("runBlocking")
+    }
+
+    @Test
     fun aFlagHasEitherKeyAndAMissingKeyItsDefault(runner: HandlerRunner) {
         for (prefix in listOf("", "is_")) {
             val payload = mapOf("user_id" to 7) + listOf("dry_run", "urgent", "logged").map { prefix + it to true }
@@ -76,7 +89,7 @@ class KotlinTest {
         WharfClient.builder().environment(mapOf()).build().use { client ->
             assertThat(keys(client, purge)).containsExactlyInAnyOrder("user_id", "dry_run", "limit", "urgent", "logged", "large")
             assertThat(keys(client, Created(UserId(7), true))).containsExactlyInAnyOrder("@type", "user", "admin")
-            assertThat(keys(client, Promoted(true))).containsExactlyInAnyOrder("@type", "admin_flag")
+            assertThat(keys(client, Promoted(true))).containsExactlyInAnyOrder("@type", "admin")
         }
         val own = WharfClient.newObjectMapper().registerKotlinModule()
         WharfClient.builder().environment(mapOf()).objectMapper(own).build().use { client ->

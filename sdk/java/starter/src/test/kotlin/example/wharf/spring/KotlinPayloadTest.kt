@@ -1,0 +1,110 @@
+package example.wharf.spring
+
+import com.fasterxml.jackson.annotation.JsonAlias
+import com.fasterxml.jackson.annotation.JsonInclude
+import com.fasterxml.jackson.annotation.JsonInclude.Include
+import com.fasterxml.jackson.annotation.JsonProperty
+import example.wharf.NewJob
+import example.wharf.WharfClient
+import example.wharf.testing.HandlerRunner
+import org.assertj.core.api.Assertions.assertThat
+import org.assertj.core.api.Assertions.assertThatThrownBy
+import org.junit.jupiter.api.Test
+import java.time.Instant
+import kotlin.time.Duration
+import kotlin.time.Duration.Companion.seconds
+
+/** Kotlin's module is on the class path. The oracle is a mapper without it, with which queued jobs were written. */
+class KotlinPayloadTest {
+    @JvmInline
+    value class UserId(val value: Long)
+
+    @JsonInclude(Include.NON_NULL)
+    data class NonNull(val id: Long, val coupon: String? = "WELCOME", val locale: String = "en", val limit: Int = 10)
+
+    @JsonInclude(Include.NON_DEFAULT)
+    data class NonDefault(val id: Long, val retries: Int = 3, val isLoud: Boolean = true)
+
+    data class NonEmpty(val id: Long, @get:JsonInclude(Include.NON_EMPTY) val channels: List<String>? = listOf("mail"))
+
+    data class NoArguments(var id: Long, var locale: String) {
+        constructor() : this(0, "en")
+    }
+
+    data class Order(val id: Long, val paid: Instant?) {
+        val isPaid get() = paid != null
+        val buyer get() = UserId(id)
+    }
+
+    data class Task(val id: Long, val name: String) {
+        var isDone = false
+            private set
+
+        fun finish() = apply { isDone = true }
+
+        override fun toString() = "$id $isDone"
+    }
+
+    data class Delay(@get:JvmName("getTime") @set:JvmName("setTime") var time: Duration = Duration.ZERO, var id: Long = 0)
+
+    data class Timeout(val id: Long, val time: Duration)
+
+    data class NamedTimeout(val id: Long, @get:JsonProperty("time") @get:JsonAlias("time-UwyO8pc") val time: Duration, val tries: Int = 3)
+
+    data class Owner(@get:JsonProperty("user") @set:JsonProperty("user") var user: UserId = UserId(0), var id: Long = 0)
+
+    data class Users(val id: Long, val users: List<UserId>)
+
+    data class Level(val id: Long, val isAdmin: Int)
+
+    data class Due(val id: Long, private val zone: String? = null) {
+        val day get() = id / 24
+    }
+
+    data class DeclaredDue(val id: Long, private val zone: String? = null) {
+        @get:JsonProperty(access = JsonProperty.Access.READ_ONLY)
+        val day get() = id / 24
+    }
+
+    private val plain = WharfClient.newObjectMapper()
+
+    private fun deliver(payload: Any, type: Class<*> = payload.javaClass) =
+        HandlerRunner().handle<Any>(NewJob.of("q", payload).kind("kind"), type) { job, _ -> "$job" }.result(String::class.java)
+
+    @Test
+    fun theModuleChangesNeitherTheBytesNorTheValue() {
+        val payloads = listOf(
+            NonNull(1, coupon = null), NonDefault(1, 0, false), NoArguments(1, "de"), Order(1, Instant.EPOCH), Task(1, "a").finish(),
+            Delay(5.seconds), NamedTimeout(1, 5.seconds), Owner(UserId(7)), DeclaredDue(48), "a" to 1,
+        )
+        WharfClient.builder().environment(mapOf()).build().use { client ->
+            for (payload in payloads) {
+                assertThat(client.encode(NewJob.of("q", payload)).payload.toStringUtf8()).isEqualTo(plain.writeValueAsString(payload))
+                assertThat(deliver(payload)).isEqualTo("$payload")
+            }
+        }
+    }
+
+    @Test
+    fun onlyAKeyThatIsAlwaysWrittenGetsItsDefault() {
+        assertThat(deliver(mapOf("id" to 1), NonNull::class.java)).isEqualTo("${NonNull(1, coupon = null)}")
+        assertThat(deliver(NonEmpty(1, listOf()))).isEqualTo("${NonEmpty(1, null)}")
+        assertThat(deliver(mapOf("id" to 1), NoArguments::class.java)).isEqualTo("${NoArguments(1, "en")}")
+    }
+
+    @Test
+    fun aTypeThatWouldLoseAValueIsRefused() {
+        assertThatThrownBy { deliver(Timeout(1, 5.seconds)) }.hasMessageContainingAll("value class", "@get:JsonProperty", "@get:JsonAlias")
+        assertThatThrownBy { deliver(Users(1, listOf())) }.hasMessageContainingAll("UserId", "cannot create")
+        assertThatThrownBy { deliver(5.seconds) }.hasMessageContainingAll("kotlin.time.Duration", "cannot create")
+        assertThatThrownBy { deliver(Level(1, 2)) }.hasMessageContaining("@get:JsonProperty(\"isAdmin\")")
+        assertThatThrownBy { deliver(Due(48)) }.hasMessageContaining("@get:JsonProperty(access = READ_ONLY)")
+    }
+
+    @Test
+    fun theAdviceKeepsQueuedJobsRunning() {
+        assertThat(deliver(Timeout(1, 5.seconds), NamedTimeout::class.java)).isEqualTo("${NamedTimeout(1, 5.seconds)}")
+        assertThat(plain.writeValueAsString(DeclaredDue(48))).isEqualTo(plain.writeValueAsString(Due(48)))
+        assertThat(deliver(Due(48), DeclaredDue::class.java)).isEqualTo("${DeclaredDue(48)}")
+    }
+}
