@@ -32,7 +32,9 @@ import java.util.function.BiPredicate;
 
 /** Refers to a submitted job. Its methods throw {@link WharfException} if the request fails. */
 public final class JobHandle {
+    /** Null if the job is only recorded. */
     private final Connection connection;
+
     private final Codec codec;
     private final BiPredicate<String, String> withdraw;
     private final String queue;
@@ -52,6 +54,25 @@ public final class JobHandle {
         this.queue = Objects.requireNonNull(queue, "queue");
         this.id = Objects.requireNonNull(id, "id");
         this.duplicate = duplicate;
+    }
+
+    /**
+     * Returns a handle for a job that a test double has only recorded. Cancelling it runs the action, and the other methods that
+     * need a cluster throw IllegalStateException.
+     */
+    public JobHandle recorded(Runnable onCancel) {
+        BiPredicate<String, String> remove = (sameQueue, sameId) -> {
+            onCancel.run();
+            return true;
+        };
+        return new JobHandle(null, codec, remove, queue, id, duplicate);
+    }
+
+    private Connection connection() {
+        if (connection == null) {
+            throw new IllegalStateException("job " + this + " was only recorded, so no cluster knows it");
+        }
+        return connection;
     }
 
     public String queue() {
@@ -75,7 +96,7 @@ public final class JobHandle {
                 .setId(id)
                 .setWithPayload(true)
                 .build();
-        return connection
+        return connection()
                 .call(PackageServiceGrpc.getGetPackageMethod(), request)
                 .getPackage();
     }
@@ -90,7 +111,7 @@ public final class JobHandle {
         Deadline deadline =
                 timeout == null ? Connection.never() : Deadline.after(NANOSECONDS.convert(timeout), NANOSECONDS);
         var request = WaitPackageRequest.newBuilder().setQueue(queue).setId(id).build();
-        return connection
+        return connection()
                 .call(PackageServiceGrpc.getWaitPackageMethod(), request, deadline)
                 .getPackage();
     }
@@ -163,7 +184,9 @@ public final class JobHandle {
 
     /** The job can be in the outbox, and a relay can submit it until its row is gone. So the cluster is asked twice. */
     private <Q> void cancel(MethodDescriptor<Q, ?> method, Q request) {
-        if (refusal(method, request) != null) {
+        if (connection == null) {
+            var unused = withdraw.test(queue, id);
+        } else if (refusal(method, request) != null) {
             boolean withdrawn = withdraw.test(queue, id);
             RpcException unknown = refusal(method, request);
             if (unknown != null && !withdrawn) {
@@ -175,7 +198,7 @@ public final class JobHandle {
     /** Makes the call, and returns its error if the cluster does not know the job. */
     private <Q> RpcException refusal(MethodDescriptor<Q, ?> method, Q request) {
         try {
-            connection.call(method, request);
+            connection().call(method, request);
             return null;
         } catch (RpcException e) {
             if (!e.is("PACKAGE_NOT_FOUND", "QUEUE_NOT_FOUND")) {
@@ -195,7 +218,7 @@ public final class JobHandle {
                 .setValue(content.data())
                 .setContentType(content.contentType())
                 .setKey(UUID.randomUUID().toString());
-        connection.call(StepServiceGrpc.getSignalPackageMethod(), request.build());
+        connection().call(StepServiceGrpc.getSignalPackageMethod(), request.build());
     }
 
     /** Appends a message for {@link JobContext#receive} to the job's mailbox. */
@@ -213,7 +236,7 @@ public final class JobHandle {
                 .setValue(content.data())
                 .setContentType(content.contentType())
                 .setKey(key);
-        connection.call(WorkflowServiceGrpc.getSendMessageMethod(), request.build());
+        connection().call(WorkflowServiceGrpc.getSendMessageMethod(), request.build());
     }
 
     @Override

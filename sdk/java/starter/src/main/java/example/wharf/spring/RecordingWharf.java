@@ -14,8 +14,8 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
  * A {@link Wharf} for tests, which needs no cluster and no particular database. With {@code @Import(RecordingWharf.class)}, an
  * application starts no worker, relay or outbox, but still checks its listeners.
  *
- * <p>A job is listed as soon as it is enqueued, so a {@code @Transactional} test sees it. A rollback removes it again. The
- * handles have a queue and an id, but no cluster knows them.
+ * <p>A job is listed as soon as it is enqueued, so a {@code @Transactional} test sees it. A rollback removes it again. So does
+ * cancelling its handle. No cluster knows the job, so the handle's other requests throw IllegalStateException.
  */
 public class RecordingWharf implements Wharf {
     private final WharfClient client;
@@ -39,7 +39,7 @@ public class RecordingWharf implements Wharf {
                 }
             });
         }
-        return client.job(job.options().getQueue(), recorded.options().getId());
+        return client.job(job.options().getQueue(), recorded.options().getId()).recorded(() -> jobs.remove(recorded));
     }
 
     /** Returns the jobs with their options, oldest first. */

@@ -67,6 +67,17 @@ class RecordingWharfTest {
     }
 
     @Test
+    void aHandleNeverContactsTheCluster() {
+        var kept = wharf.enqueue("mail", "a");
+        wharf.enqueue("mail", "b").cancel("not needed");
+        wharf.enqueue("mail", "c").cancelGracefully("not needed", null);
+        assertThat(wharf.payloads("mail")).containsExactly("a");
+        assertThatThrownBy(kept::await)
+                .isInstanceOf(IllegalStateException.class)
+                .hasMessageContaining("only recorded");
+    }
+
+    @Test
     void nothingIsStarted(@Autowired ApplicationContext context) {
         assertThat(context.getBeanDefinitionNames()).doesNotContain("wharfOutbox", "wharfHealthIndicator");
         assertThat(Thread.getAllStackTraces().keySet())
