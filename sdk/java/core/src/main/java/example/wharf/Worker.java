@@ -34,6 +34,7 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
+import java.util.stream.Stream;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
@@ -208,7 +209,7 @@ public final class Worker implements AutoCloseable {
                 throw new IllegalArgumentException("queue " + queue + " already has a handler "
                         + (named.isEmpty()
                                 ? "without a kind; annotate the payload classes with @JobKind"
-                                : "for the kind " + named));
+                                : "for the kind " + named + inheritance(canonical, named, payload)));
             }
             encoder.codec().checkPayload(payload);
             var policy = new Policy(options.maxAttempts, options.backoff, options.maxBackoff, options.timeout);
@@ -218,6 +219,22 @@ public final class Worker implements AutoCloseable {
                 withoutKind.put(canonical, new Route(canonical, "", payload, policy, untyped));
             }
             return this;
+        }
+
+        /** Explains a conflict in which either handler's payload class has the kind from its sealed supertype. */
+        private String inheritance(String queue, String kind, JavaType added) {
+            Stream<JavaType> existing = routes.stream()
+                    .filter(route -> route.queue().equals(queue) && route.kind().equals(kind))
+                    .map(Route::payloadType);
+            return Stream.concat(Stream.of(added), existing)
+                    .map(JavaType::getRawClass)
+                    .filter(type -> !type.isAnnotationPresent(JobKind.class)
+                            && Kinds.of(type).equals(kind))
+                    .findFirst()
+                    .map(
+                            type -> ", which " + type.getName()
+                                    + " inherits from its sealed supertype; annotate it with @JobKind(\"\") to keep its jobs without a kind")
+                    .orElse("");
         }
 
         private boolean hasRoute(String queue, String kind) {

@@ -2,9 +2,12 @@ package example.wharf.spring.internal;
 
 import example.wharf.HandlerOptions;
 import example.wharf.JobContext;
+import example.wharf.JobHandle;
 import example.wharf.NewJob;
 import example.wharf.Recurrence;
+import example.wharf.WharfClient;
 import example.wharf.Worker;
+import example.wharf.internal.Kinds;
 import example.wharf.internal.Protos;
 import example.wharf.spring.Recurring;
 import example.wharf.spring.WharfListener;
@@ -32,6 +35,7 @@ import org.springframework.beans.factory.config.ConfigurableListableBeanFactory;
 import org.springframework.boot.convert.DurationStyle;
 import org.springframework.core.GenericTypeResolver;
 import org.springframework.core.MethodIntrospector;
+import org.springframework.core.ResolvableType;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.core.annotation.AnnotationUtils;
 import org.springframework.scheduling.annotation.Async;
@@ -103,11 +107,18 @@ final class ListenerMethod {
         return recurring != null;
     }
 
-    /** Adds the handler and its schedule. An error names the method. */
-    void register(Worker.Builder worker) {
+    /** Adds the handler and its schedule. An error names the method, and an earlier one with the same queue and kind. */
+    void register(WharfClient client, Worker.Builder worker, Map<List<String>, ListenerMethod> registered) {
+        ListenerMethod other = null;
         try {
+            checkSynchronous();
+            checkResult(client);
             Type payload = payloadType();
             String kind = kind();
+            String named = kind != null
+                    ? kind
+                    : Kinds.of(ResolvableType.forType(payload).toClass());
+            other = registered.putIfAbsent(List.of(queue(), named), this);
             concurrency = readConcurrency();
             Method invocable = AopUtils.selectInvocableMethod(
                     method, beans.getBean(beanName).getClass());
@@ -120,7 +131,10 @@ final class ListenerMethod {
                                 recurrence, NewJob.of(queue(), Map.of()).kind(kind)));
             }
         } catch (IllegalArgumentException | IllegalStateException | DateTimeException e) {
-            throw new IllegalStateException("cannot use the listener " + this + ": " + e.getMessage(), e);
+            throw new IllegalStateException(
+                    "cannot use the listener " + this + (other == null ? "" : " beside " + other) + ": "
+                            + e.getMessage(),
+                    e);
         }
     }
 
@@ -133,6 +147,15 @@ final class ListenerMethod {
             throw new IllegalArgumentException(
                     "it can take only one payload and a JobContext; put the values into a record");
         }
+        return payloads.isEmpty() ? Void.class : GenericTypeResolver.resolveType(payloads.get(0), beanType);
+    }
+
+    private void checkSynchronous() {
+        if (Stream.of(method.getParameterTypes())
+                .anyMatch(type -> type.getName().equals("kotlin.coroutines.Continuation"))) {
+            throw new IllegalArgumentException(
+                    "it is a suspend function; remove the modifier, and use runBlocking in the method");
+        }
         Class<?> result = method.getReturnType();
         boolean reactive = ClassUtils.getAllInterfacesForClassAsSet(result).stream()
                 .anyMatch(type -> type.getSimpleName().endsWith("Publisher"));
@@ -144,7 +167,18 @@ final class ListenerMethod {
             throw new IllegalArgumentException(
                     "it is asynchronous, so its job would be completed before its work; wait for the result in the method");
         }
-        return payloads.isEmpty() ? Void.class : GenericTypeResolver.resolveType(payloads.get(0), beanType);
+    }
+
+    /** A Kotlin function such as {@code fun f() = wharf.enqueue(job)} returns a handle by accident. */
+    private void checkResult(WharfClient client) {
+        if (method.getReturnType() == JobHandle.class) {
+            try {
+                var unused = client.encode(NewJob.of(queue(), client.job(queue(), "result")));
+            } catch (IllegalArgumentException e) {
+                throw new IllegalArgumentException(
+                        "it returns a JobHandle, which cannot be stored as a result; return its id, or nothing", e);
+            }
+        }
     }
 
     /** Returns null if the payload's type decides. */

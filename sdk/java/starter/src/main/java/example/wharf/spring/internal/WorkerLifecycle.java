@@ -4,7 +4,9 @@ import example.wharf.JobInterceptor;
 import example.wharf.WharfClient;
 import example.wharf.Worker;
 import example.wharf.spring.RecordingWharf;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.stream.Collectors;
 import org.springframework.beans.factory.ObjectProvider;
@@ -58,7 +60,8 @@ final class WorkerLifecycle implements SmartLifecycle, ApplicationListener<Appli
                 .maxSilence(settings.maxSilence());
         Optional.ofNullable(settings.jobTimeout()).ifPresent(configured::jobTimeout);
         interceptors.orderedStream().forEach(configured::interceptor);
-        listeners.forEach(listener -> listener.register(configured));
+        Map<List<String>, ListenerMethod> registered = new HashMap<>();
+        listeners.forEach(listener -> listener.register(client, configured, registered));
         listeners.stream()
                 .collect(Collectors.groupingBy(ListenerMethod::queue))
                 .forEach((queue, own) -> configured.concurrency(queue, concurrency(queue, own)));
