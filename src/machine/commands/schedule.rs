@@ -60,7 +60,7 @@ impl Machine {
             }
             Some(Change::Trigger(time)) => {
                 let id = format!("{name}@{time}#{}", self.state.revision.0 + 1);
-                if let Some(holder) = self.submit_scheduled(&name, id, time)?.holder {
+                if let Some(holder) = self.submit_scheduled(&name, id, time, false)?.holder {
                     let view = ScheduleView {
                         last_id: holder.to_string(),
                         ..ScheduleView::clone(&self.state.schedules[&name])
@@ -187,9 +187,9 @@ impl Machine {
         let outcome = match time.as_str() {
             "" => None,
             _ if skips => Some(Ok(true)),
-            time => {
-                Some(self.submit_scheduled(&name, format!("{name}@{time}"), time).map(|submitted| submitted.duplicate))
-            }
+            time => Some(
+                self.submit_scheduled(&name, format!("{name}@{time}"), time, true).map(|submitted| submitted.duplicate),
+            ),
         };
         self.change_schedule(&name, |schedule| {
             (schedule.handled, schedule.due) = (Wall(*until), Wall(*due));
@@ -229,7 +229,8 @@ impl Machine {
         })
     }
 
-    fn submit_scheduled(&mut self, name: &QueueName, id: String, time: &str) -> Result<Submitted> {
+    /// Only an occurrence that `is_timed` replaces an unrunnable one. A trigger runs beside it.
+    fn submit_scheduled(&mut self, name: &QueueName, id: String, time: &str, is_timed: bool) -> Result<Submitted> {
         let mut package = NewPackage { id, ..self.state.schedules[name].stored.package.clone().unwrap_or_default() };
         self.check_not_suspended(Referrer::Schedule, name)?;
         if let Some(owner) = self
@@ -245,7 +246,7 @@ impl Machine {
         package.labels.insert("wharf.scheduled-time".to_owned(), time.to_owned());
         let submitted = self.admit(Origin::Schedule, self.index.queue(&package.queue), &(&package).into())?;
         if !submitted.duplicate {
-            if let Some(slot) = self.unrunnable_occurrence(&self.state.schedules[name]) {
+            if let Some(slot) = self.unrunnable_occurrence(&self.state.schedules[name]).filter(|_| is_timed) {
                 self.remove_replaced(slot, &package.id.as_str().into());
             }
             let running = self.running(&self.state.schedules[name]).take(MAX_RUNNING - 1).cloned();
