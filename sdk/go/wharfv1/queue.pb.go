@@ -846,9 +846,7 @@ type QueueStats struct {
 	// Number of paused groups.
 	PausedGroups uint64 `protobuf:"varint,19,opt,name=paused_groups,json=pausedGroups,proto3" json:"paused_groups,omitempty"`
 	// Set while a handler has paused the queue's deliveries: when they resume. Resuming the queue ends this pause too.
-	ResumeTime *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=resume_time,json=resumeTime,proto3" json:"resume_time,omitempty"`
-	// The kinds that have READY packages, and that none of the queue's workers takes. At most 20. Empty if it has no worker.
-	UnservedKinds []string `protobuf:"bytes,24,rep,name=unserved_kinds,json=unservedKinds,proto3" json:"unserved_kinds,omitempty"`
+	ResumeTime    *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=resume_time,json=resumeTime,proto3" json:"resume_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1044,13 +1042,6 @@ func (x *QueueStats) GetResumeTime() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *QueueStats) GetUnservedKinds() []string {
-	if x != nil {
-		return x.UnservedKinds
-	}
-	return nil
-}
-
 // A named, durable queue of packages. `UpdateQueue` reads only `name` and `settings`.
 type Queue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1067,7 +1058,9 @@ type Queue struct {
 	// Current statistics.
 	Stats *QueueStats `protobuf:"bytes,6,opt,name=stats,proto3" json:"stats,omitempty"`
 	// Revision of the last change to `settings`, `paused` or `sealed`. Package activity does not change it.
-	Revision      uint64 `protobuf:"varint,7,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision uint64 `protobuf:"varint,7,opt,name=revision,proto3" json:"revision,omitempty"`
+	// The kinds that have READY packages, and that none of the queue's workers takes. At most 20. Empty if it has no worker.
+	UnservedKinds []string `protobuf:"bytes,8,rep,name=unserved_kinds,json=unservedKinds,proto3" json:"unserved_kinds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1149,6 +1142,13 @@ func (x *Queue) GetRevision() uint64 {
 		return x.Revision
 	}
 	return 0
+}
+
+func (x *Queue) GetUnservedKinds() []string {
+	if x != nil {
+		return x.UnservedKinds
+	}
+	return nil
 }
 
 // Request message for `CreateQueue`.
@@ -2872,7 +2872,7 @@ const file_wharf_v1_queue_proto_rawDesc = "" +
 	"\x06period\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06period\x12\x14\n" +
 	"\x05burst\x18\x03 \x01(\rR\x05burst\"\x1d\n" +
 	"\x05Names\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\xbf\x06\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\x98\x06\n" +
 	"\n" +
 	"QueueStats\x12\x1c\n" +
 	"\tscheduled\x18\x01 \x01(\x04R\tscheduled\x12\x14\n" +
@@ -2900,8 +2900,7 @@ const file_wharf_v1_queue_proto_rawDesc = "" +
 	"\tsuspended\x18\x12 \x01(\x04R\tsuspended\x12#\n" +
 	"\rpaused_groups\x18\x13 \x01(\x04R\fpausedGroups\x12;\n" +
 	"\vresume_time\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"resumeTime\x12%\n" +
-	"\x0eunserved_kinds\x18\x18 \x03(\tR\runservedKinds\"\xde\x01\n" +
+	"resumeTime\"\x85\x02\n" +
 	"\x05Queue\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x123\n" +
 	"\bsettings\x18\x02 \x01(\v2\x17.wharf.v1.QueueSettingsR\bsettings\x12\x16\n" +
@@ -2909,7 +2908,8 @@ const file_wharf_v1_queue_proto_rawDesc = "" +
 	"\x06sealed\x18\x04 \x01(\bR\x06sealed\x12\x14\n" +
 	"\x05ended\x18\x05 \x01(\bR\x05ended\x12*\n" +
 	"\x05stats\x18\x06 \x01(\v2\x14.wharf.v1.QueueStatsR\x05stats\x12\x1a\n" +
-	"\brevision\x18\a \x01(\x04R\brevision\"]\n" +
+	"\brevision\x18\a \x01(\x04R\brevision\x12%\n" +
+	"\x0eunserved_kinds\x18\b \x03(\tR\runservedKinds\"]\n" +
 	"\x12CreateQueueRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x123\n" +
 	"\bsettings\x18\x02 \x01(\v2\x17.wharf.v1.QueueSettingsR\bsettings\"X\n" +

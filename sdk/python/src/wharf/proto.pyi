@@ -877,8 +877,7 @@ class QueueStats(_Message):
     suspended: _b.int
     paused_groups: _b.int
     resume_time: _t.Any
-    unserved_kinds: _c.RepeatedScalarFieldContainer[_b.str]
-    def __init__(self, *, scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., dead_letters: _t.Any = ..., ready_dead_letters: _t.Any = ..., stranded: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., bytes: _t.Any = ..., oldest_ready_age: _t.Any = ..., workers: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ..., fail_rate: _t.Any = ..., time_to_drain: _t.Any = ..., groups: _t.Any = ..., throttled: _t.Any = ..., retrying: _t.Any = ..., suspended: _t.Any = ..., paused_groups: _t.Any = ..., resume_time: _t.Any = ..., unserved_kinds: _t.Any = ...) -> None: ...
+    def __init__(self, *, scheduled: _t.Any = ..., ready: _t.Any = ..., leased: _t.Any = ..., completed: _t.Any = ..., dead: _t.Any = ..., dead_letters: _t.Any = ..., ready_dead_letters: _t.Any = ..., stranded: _t.Any = ..., cancelled: _t.Any = ..., expired: _t.Any = ..., bytes: _t.Any = ..., oldest_ready_age: _t.Any = ..., workers: _t.Any = ..., submit_rate: _t.Any = ..., complete_rate: _t.Any = ..., fail_rate: _t.Any = ..., time_to_drain: _t.Any = ..., groups: _t.Any = ..., throttled: _t.Any = ..., retrying: _t.Any = ..., suspended: _t.Any = ..., paused_groups: _t.Any = ..., resume_time: _t.Any = ...) -> None: ...
 
 class Queue(_Message):
     name: _b.str
@@ -888,7 +887,8 @@ class Queue(_Message):
     ended: _b.bool
     stats: QueueStats
     revision: _b.int
-    def __init__(self, *, name: _t.Any = ..., settings: _t.Any = ..., paused: _t.Any = ..., sealed: _t.Any = ..., ended: _t.Any = ..., stats: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+    unserved_kinds: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, name: _t.Any = ..., settings: _t.Any = ..., paused: _t.Any = ..., sealed: _t.Any = ..., ended: _t.Any = ..., stats: _t.Any = ..., revision: _t.Any = ..., unserved_kinds: _t.Any = ...) -> None: ...
 
 class CreateQueueRequest(_Message):
     name: _b.str

@@ -352,9 +352,11 @@ fn workers(facts: &Facts, problems: &mut Problems) -> String {
     if let more @ 1.. = unattended.count() {
         problems.add(Level::Warning, format!("{more} more queues have no worker"), "see `wharf queue list`");
     }
-    let kinds = queues.into_iter().flatten().filter(|queue| !queue.paused).filter_map(|queue| {
-        Some((&queue.name, Some(&queue.stats.as_ref()?.unserved_kinds).filter(|kinds| !kinds.is_empty())?))
-    });
+    let kinds = queues
+        .into_iter()
+        .flatten()
+        .filter(|queue| !queue.paused)
+        .filter_map(|queue| Some((&queue.name, Some(&queue.unserved_kinds).filter(|kinds| !kinds.is_empty())?)));
     for (name, kinds) in kinds.take(MAX_QUEUES_SHOWN) {
         let shown = |kind: &String| if kind.is_empty() { "no kind".to_owned() } else { format!("`{kind}`") };
         let listed = kinds.iter().map(shown).collect::<Vec<_>>().join(", ");

@@ -126,7 +126,7 @@ impl From<client::Queue> for Queue {
                 completed: stats.completed,
                 dead: stats.dead,
                 dead_letters: stats.dead_letters,
-                unserved_kinds: stats.unserved_kinds,
+                unserved_kinds: queue.unserved_kinds,
                 stranded: stats.stranded,
                 cancelled: stats.cancelled,
                 expired: stats.expired,

@@ -6,11 +6,11 @@
  *   deadLetters: string, readyDeadLetters?: string, stranded: string,
  *   expired: string, bytes: string, oldestReadyAge?: string, workers: string, submitRate: number,
  *   completeRate: number, failRate: number, timeToDrain?: string, groups: string, pausedGroups: string, resumeTime?: string,
- *   throttled: boolean, retrying: string, suspended: string, unservedKinds: string[] }} Stats
+ *   throttled: boolean, retrying: string, suspended: string }} Stats
  * @typedef {{ deadLetterQueue: string, groupConcurrency: number, groupRateLimit?: RateLimit,
  *   groups?: { limits: Record<string, GroupLimits> }, [setting: string]: unknown }} Settings
  * @typedef {{ name: string, settings: Settings, paused: boolean, sealed: boolean, ended: boolean, stats: Stats,
- *   revision: string }} Queue
+ *   revision: string, unservedKinds: string[] }} Queue
  * @typedef {{ cause: string, message: string, code: string, time?: string, worker: string }} Failure
  * @typedef {{ queue: string, id: string, kind: string, payload: string, contentType: string,
  *   labels: Record<string, string>, priority: number, notBefore?: string, expireTime?: string, maxAttempts: number,

@@ -73,8 +73,8 @@ export function queuePage(name) {
           can("submit", name) && button("Submit a package", () => submitPackage(name), { class: "primary" }),
         ],
       }),
-      loaded(queue, ({ stats, settings }) => [
-        unservedNotice(stats.unservedKinds),
+      loaded(queue, ({ stats, settings, unservedKinds }) => [
+        unservedNotice(unservedKinds),
         statTiles(stats, name),
         charts(),
         card("Packages", packages()),

@@ -292,6 +292,7 @@ pub fn queue(view: &QueueView, rate: Rate) -> v1::Queue {
         ended: view.ended,
         stats: Some(queue_stats(view, rate)),
         revision: view.revision.0,
+        unserved_kinds: Vec::new(),
     }
 }
 
@@ -331,7 +332,6 @@ pub fn queue_stats(view: &QueueView, rate: Rate) -> v1::QueueStats {
         resume_time: None,
         dead_letters: 0,
         ready_dead_letters: 0,
-        unserved_kinds: Vec::new(),
         stranded: 0,
         cancelled,
         expired,

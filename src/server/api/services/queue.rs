@@ -64,8 +64,6 @@ pub(super) fn add_stats(core: &Core, queue: &str, stats: &mut v1::QueueStats) {
         stats.dead_letters += machine.dead_letters_of(queue);
         stats.ready_dead_letters += machine.ready_dead_letters_in(queue);
         stats.stranded += machine.stranded_in(queue);
-        stats.unserved_kinds.extend(machine.unserved_kinds(queue));
-        stats.unserved_kinds.truncate(MAX_UNSERVED_KINDS);
         let pauses = machine.pauses(queue);
         stats.paused_groups += pauses.groups;
         stats.resume_time = pauses.resume.map(convert::timestamp);
@@ -74,6 +72,8 @@ pub(super) fn add_stats(core: &Core, queue: &str, stats: &mut v1::QueueStats) {
 
 pub(super) fn with_all_stats(core: &Core, mut queue: v1::Queue) -> v1::Queue {
     add_stats(core, &queue.name, queue.stats.get_or_insert_default());
+    queue.unserved_kinds = core.raft.view(|machine| machine.unserved_kinds(&queue.name));
+    queue.unserved_kinds.truncate(MAX_UNSERVED_KINDS);
     queue
 }
 

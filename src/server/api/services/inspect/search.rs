@@ -104,7 +104,6 @@ fn total(queues: &[(&QueueView, Rate)]) -> v1::QueueStats {
         dead: count(|view| view.dead),
         dead_letters: 0,
         ready_dead_letters: 0,
-        unserved_kinds: Vec::new(),
         stranded: 0,
         cancelled: count(|view| view.cancelled),
         expired: count(|view| view.expired),
