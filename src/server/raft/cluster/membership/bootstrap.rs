@@ -18,7 +18,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{InitializeError, RaftError};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use wharf_base::proto::internal as pb;
 use wharf_base::types::{NodeId, limits};
 
@@ -96,7 +96,10 @@ impl Bootstrap {
                 }
             }
             let jitter = self.peers.env().random.next() % limits::BOOTSTRAP_RETRY_MS;
-            sleep(Duration::from_millis(limits::BOOTSTRAP_RETRY_MS + jitter)).await;
+            // A node that has been added must stop reporting that it waits.
+            let mut view = self.raft.server_metrics();
+            let joined = async { while !self.knows_members() && view.changed().await.is_ok() {} };
+            let _ = timeout(Duration::from_millis(limits::BOOTSTRAP_RETRY_MS + jitter), joined).await;
         }
         self.peers.set_waiting(None);
         self.peers.set_needs_operator(false);
