@@ -675,8 +675,8 @@ fn paths_cited_in_docs_exist() {
         is_path && (is_source || is_from_root)
     };
     let (mut problems, mut checked) = (Vec::new(), 0);
-    for name in paths.iter().filter(|path| *path == "README.md" || (path.starts_with("docs/") && path.ends_with(".md")))
-    {
+    let places = ["README.md", "SECURITY.md", "docs/", "tests/testkit/"];
+    for name in paths.iter().filter(|path| path.ends_with(".md") && places.iter().any(|at| path.starts_with(at))) {
         for (number, line) in prose(&root().join(name)) {
             for cited in line.split('`').skip(1).step_by(2).filter(is_citation) {
                 checked += 1;

@@ -1,5 +1,5 @@
 //! Records and loads histories: what clients, workers and the test itself did and observed, as JSON lines. The format is
-//! described in `docs/development/histories.md`.
+//! described in `tests/testkit/histories.md`.
 //!
 //! Several processes may append to one file, so each line is a single write. Times are microseconds since the Unix epoch, and two
 //! processes on one machine can differ by about a millisecond. Checkers therefore rely on the order of lines only within one
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn the_documented_examples_cover_every_event_and_round_trip() {
-        let page = include_str!("../../docs/development/histories.md");
+        let page = include_str!("histories.md");
         let mut shown = BTreeSet::new();
         for line in page.lines().filter(|line| line.starts_with('{')) {
             let value: serde_json::Value = serde_json::from_str(line).unwrap();
@@ -264,7 +264,7 @@ mod tests {
         let words = [names::<Answer>(r#""?""#), names::<Settlement>(r#""?""#), names::<Verdict>(r#""?""#)];
         let others = [names::<Fault>(r#""?""#), names::<Incident>(r#""?""#), events];
         for word in words.into_iter().chain(others).flatten() {
-            assert!(page.contains(&format!("`{word}`")), "docs/development/histories.md does not mention {word}");
+            assert!(page.contains(&format!("`{word}`")), "tests/testkit/histories.md does not mention {word}");
         }
     }
 

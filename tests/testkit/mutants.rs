@@ -26,7 +26,7 @@ pub enum Layer {
 /// A planted fault, the guarantee that it breaks, and the test that catches it.
 pub struct Planted {
     pub mutant: Mutant,
-    /// The guarantee that it breaks, as docs/development/testing.md lists it.
+    /// The guarantee that it breaks, as tests/testkit/mutants.md lists it.
     pub promise: &'static str,
     pub layer: Layer,
     /// A test name filter, which for a unit test starts with its crate. For the simulation, a part of the violation's text.
@@ -165,7 +165,7 @@ mod tests {
         assert_eq!(known, ALL.iter().copied().collect());
         assert_eq!(TABLE.len(), ALL.len(), "a mutant is listed twice");
         assert!(ALL.len() >= 20);
-        let page = include_str!("../../docs/development/testing.md");
+        let page = include_str!("mutants.md");
         let (_, rows) = page.split_once("| mutant |").expect("the page has the table");
         assert_eq!(rows.lines().take_while(|row| !row.is_empty()).count(), TABLE.len() + 2, "unexpected rows");
         for planted in TABLE {
@@ -174,7 +174,7 @@ mod tests {
                 Layer::Simulation => "simulation",
             };
             let row = format!("| `{}` | {} | {layer} |", name(planted.mutant), planted.promise);
-            assert!(page.contains(&row), "docs/development/testing.md lacks the row\n{row}");
+            assert!(page.contains(&row), "tests/testkit/mutants.md lacks the row\n{row}");
         }
     }
 }

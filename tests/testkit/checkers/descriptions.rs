@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn every_invariant_has_the_documented_description() {
-        let page = include_str!("../../../docs/development/histories.md");
+        let page = include_str!("../histories.md");
         for name in invariants() {
             let (start, end) = (format!("| {name} |"), format!("| {} |", describe(name).expect(name)));
             assert!(page.lines().any(|row| row.starts_with(&start) && row.ends_with(&end)), "{name}");

@@ -208,10 +208,7 @@ mod tests {
                 let found = checker(&story(text));
                 assert!(!found.is_empty(), "this was accepted:\n{text}");
                 let row = format!("| {} |", found[0].invariant);
-                assert!(
-                    include_str!("../../../docs/development/histories.md").contains(&row),
-                    "docs/development/histories.md lacks {row}"
-                );
+                assert!(include_str!("../histories.md").contains(&row), "tests/testkit/histories.md lacks {row}");
                 broken.extend(found.iter().map(|violation| violation.invariant));
             }
         }

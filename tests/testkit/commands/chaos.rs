@@ -32,7 +32,7 @@ Examples:
   wharf chaos --only kill,freeze         only these kinds
   wharf chaos --only certificates,kill   with TLS and authentication
   wharf chaos check wharf-chaos-7        check a finished run again
-  wharf chaos check history.jsonl        check a history file (docs/development/histories.md)
+  wharf chaos check history.jsonl        check a history file (tests/testkit/histories.md)
 
 Without root, user namespaces are tried, then loopback alone; the report names what was not covered.
 Exit codes: 0 pass (for the faults available here), 1 fail, 3 inconclusive (no violation, but a planned fault had no

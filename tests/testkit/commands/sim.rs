@@ -29,7 +29,7 @@ Examples:
   wharf sim --seeds 200 --from 1000     seeds 1000 to 1199, one per CPU at a time
   wharf sim --seed 7 --shrink           the fewest faults with which seed 7 still fails
   wharf sim --seed 7 --plan             print the planned faults
-  wharf sim --seed 7 --history 7.jsonl  save the history (docs/development/histories.md)
+  wharf sim --seed 7 --history 7.jsonl  save the history (tests/testkit/histories.md)
 
 Exit codes: 0 all pass, 1 at least one failed, 3 at least one was inconclusive (no violation, but a planned fault
 had no effect). WHARF_LOG=info shows the nodes' logs.")]

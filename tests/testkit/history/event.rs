@@ -1,4 +1,4 @@
-//! The events of a history. Their names and fields are a stored format, described in `docs/development/histories.md`.
+//! The events of a history. Their names and fields are a stored format, described in `tests/testkit/histories.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
