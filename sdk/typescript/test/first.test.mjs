@@ -101,6 +101,19 @@ for (const [method, wait] of Object.entries({
     assert.deepEqual(await job.result(), [0, 1]);
     assert.ok(last <= 4, `step ${last} has run`);
   });
+
+  test(`a ${method} wins between steps whose records are also committed at once`, async () => {
+    const ran = [];
+    const handler = (pkg) => {
+      const work = async () => {
+        for (let n = 0; n < 40; n++) await pkg.step(`${n}`, () => ran.push(n));
+      };
+      return pkg.first(() => wait(pkg), work);
+    };
+    const { result } = await invoke(handler, { signals: { stop: "now" }, messages: { stop: ["now"] } });
+    assert.deepEqual(result, [0, "now"]);
+    assert.deepEqual(ran, [0, 1]);
+  });
 }
 
 test("wake lets new code add a wait, and a decided race keeps its winner", async (t) => {

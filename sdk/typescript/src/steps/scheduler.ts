@@ -306,8 +306,10 @@ export class Scheduler {
 
   #ended(call: Call, { record, outcome }: Ending): void {
     const isWithheld = outcome?.handled && !this.#stop && this.#withheld.add([call, { record, outcome }], this.blocked);
-    if (isWithheld) this.#release(call);
-    else void this.#complete(call, { record, outcome });
+    if (isWithheld) return this.#release(call);
+    // The receipt can arrive before the next decision, which would then never see the record in flight.
+    if (outcome && this.#earliest()) this.#overtaken = true;
+    void this.#complete(call, { record, outcome });
   }
 
   /** Gives the outcome the next order, and commits it. */
