@@ -450,7 +450,8 @@ class Attempt(_Message):
     cause: _b.int
     charged: _b.bool
     failure: Failure
-    def __init__(self, *, fence: _t.Any = ..., worker: _t.Any = ..., session: _t.Any = ..., begin_time: _t.Any = ..., end_time: _t.Any = ..., state: _t.Any = ..., cause: _t.Any = ..., charged: _t.Any = ..., failure: _t.Any = ...) -> None: ...
+    run_duration: _t.Any
+    def __init__(self, *, fence: _t.Any = ..., worker: _t.Any = ..., session: _t.Any = ..., begin_time: _t.Any = ..., end_time: _t.Any = ..., state: _t.Any = ..., cause: _t.Any = ..., charged: _t.Any = ..., failure: _t.Any = ..., run_duration: _t.Any = ...) -> None: ...
 
 class HistoryEntry(_Message):
     package: Package
@@ -828,7 +829,8 @@ class QueueSettings(_Message):
     groups: LimitsByGroup
     park_backlog: _b.bool
     keep_dead: _t.Any
-    def __init__(self, *, lease: _t.Any = ..., max_run: _t.Any = ..., max_attempts: _t.Any = ..., backoff: _t.Any = ..., dead_letter_queue: _t.Any = ..., max_packages: _t.Any = ..., max_bytes: _t.Any = ..., max_payload: _t.Any = ..., max_result: _t.Any = ..., max_in_flight: _t.Any = ..., keep_finished: _t.Any = ..., keep_finished_count: _t.Any = ..., keep_finished_bytes: _t.Any = ..., dedup_window: _t.Any = ..., history: _t.Any = ..., default_priority: _t.Any = ..., expire_after_idle: _t.Any = ..., payload_schema: _t.Any = ..., allowed_kinds: _t.Any = ..., allowed_content_types: _t.Any = ..., required_labels: _t.Any = ..., group_concurrency: _t.Any = ..., dead_blocks_group: _t.Any = ..., rate_limit: _t.Any = ..., group_rate_limit: _t.Any = ..., kind_concurrency: _t.Any = ..., groups: _t.Any = ..., park_backlog: _t.Any = ..., keep_dead: _t.Any = ...) -> None: ...
+    history_details: _b.bool
+    def __init__(self, *, lease: _t.Any = ..., max_run: _t.Any = ..., max_attempts: _t.Any = ..., backoff: _t.Any = ..., dead_letter_queue: _t.Any = ..., max_packages: _t.Any = ..., max_bytes: _t.Any = ..., max_payload: _t.Any = ..., max_result: _t.Any = ..., max_in_flight: _t.Any = ..., keep_finished: _t.Any = ..., keep_finished_count: _t.Any = ..., keep_finished_bytes: _t.Any = ..., dedup_window: _t.Any = ..., history: _t.Any = ..., default_priority: _t.Any = ..., expire_after_idle: _t.Any = ..., payload_schema: _t.Any = ..., allowed_kinds: _t.Any = ..., allowed_content_types: _t.Any = ..., required_labels: _t.Any = ..., group_concurrency: _t.Any = ..., dead_blocks_group: _t.Any = ..., rate_limit: _t.Any = ..., group_rate_limit: _t.Any = ..., kind_concurrency: _t.Any = ..., groups: _t.Any = ..., park_backlog: _t.Any = ..., keep_dead: _t.Any = ..., history_details: _t.Any = ...) -> None: ...
 
 class KindConcurrency(_Message):
     limits: _t.MutableMapping[_b.str, _b.int]
@@ -1326,6 +1328,246 @@ class PurgeFailuresResponse(_Message):
     revision: _b.int
     def __init__(self, *, count: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
+class WorkRequest(_Message):
+    received_fence: _b.int
+    hello: Hello
+    done: Done
+    fail: Fail
+    extend: Extend
+    release: Release
+    set_credit: SetCredit
+    drain: Drain
+    ping: Ping
+    def __init__(self, *, received_fence: _t.Any = ..., hello: _t.Any = ..., done: _t.Any = ..., fail: _t.Any = ..., extend: _t.Any = ..., release: _t.Any = ..., set_credit: _t.Any = ..., drain: _t.Any = ..., ping: _t.Any = ...) -> None: ...
+
+class Hello(_Message):
+    worker: _b.str
+    session: _b.str
+    queues: _c.RepeatedScalarFieldContainer[_b.str]
+    kinds: _c.RepeatedScalarFieldContainer[_b.str]
+    labels: _t.MutableMapping[_b.str, _b.str]
+    max_in_flight: _b.int
+    max_in_flight_bytes: _b.int
+    concurrency: _b.int
+    held: _c.RepeatedCompositeFieldContainer[Held]
+    max_silence: _t.Any
+    subscriptions: _c.RepeatedCompositeFieldContainer[QueueKinds]
+    runs_batches: _b.bool
+    rolls_back: _b.bool
+    def __init__(self, *, worker: _t.Any = ..., session: _t.Any = ..., queues: _t.Any = ..., kinds: _t.Any = ..., labels: _t.Any = ..., max_in_flight: _t.Any = ..., max_in_flight_bytes: _t.Any = ..., concurrency: _t.Any = ..., held: _t.Any = ..., max_silence: _t.Any = ..., subscriptions: _t.Any = ..., runs_batches: _t.Any = ..., rolls_back: _t.Any = ...) -> None: ...
+
+class QueueKinds(_Message):
+    queue: _b.str
+    kinds: _c.RepeatedScalarFieldContainer[_b.str]
+    def __init__(self, *, queue: _t.Any = ..., kinds: _t.Any = ...) -> None: ...
+
+class Held(_Message):
+    queue: _b.str
+    id: _b.str
+    fence: _b.int
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ...) -> None: ...
+
+class Completion(_Message):
+    queue: _b.str
+    id: _b.str
+    fence: _b.int
+    result: _b.bytes
+    result_content_type: _b.str
+    children: _c.RepeatedCompositeFieldContainer[NewPackage]
+    report: RunReport
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., result: _t.Any = ..., result_content_type: _t.Any = ..., children: _t.Any = ..., report: _t.Any = ...) -> None: ...
+
+class RunReport(_Message):
+    duration_micros: _b.int
+    log: _b.bytes
+    dropped_log_bytes: _b.int
+    def __init__(self, *, duration_micros: _t.Any = ..., log: _t.Any = ..., dropped_log_bytes: _t.Any = ...) -> None: ...
+
+class Done(_Message):
+    completions: _c.RepeatedCompositeFieldContainer[Completion]
+    def __init__(self, *, completions: _t.Any = ...) -> None: ...
+
+class Failed(_Message):
+    queue: _b.str
+    id: _b.str
+    fence: _b.int
+    message: _b.str
+    code: _b.str
+    permanent: _b.bool
+    retry_delay: _t.Any
+    max_attempts: _b.int
+    report: RunReport
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., message: _t.Any = ..., code: _t.Any = ..., permanent: _t.Any = ..., retry_delay: _t.Any = ..., max_attempts: _t.Any = ..., report: _t.Any = ...) -> None: ...
+
+class Fail(_Message):
+    failed: _c.RepeatedCompositeFieldContainer[Failed]
+    def __init__(self, *, failed: _t.Any = ...) -> None: ...
+
+class Extension(_Message):
+    queue: _b.str
+    id: _b.str
+    fence: _b.int
+    by: _t.Any
+    checkpoint: _b.bytes
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., by: _t.Any = ..., checkpoint: _t.Any = ...) -> None: ...
+
+class Extend(_Message):
+    extensions: _c.RepeatedCompositeFieldContainer[Extension]
+    def __init__(self, *, extensions: _t.Any = ...) -> None: ...
+
+class Release(_Message):
+    held: _c.RepeatedCompositeFieldContainer[Held]
+    def __init__(self, *, held: _t.Any = ...) -> None: ...
+
+class SetCredit(_Message):
+    max_in_flight: _b.int
+    def __init__(self, *, max_in_flight: _t.Any = ...) -> None: ...
+
+class Drain(_Message):
+    def __init__(self) -> None: ...
+
+class Ping(_Message):
+    def __init__(self) -> None: ...
+
+class WorkResponse(_Message):
+    revision: _b.int
+    welcome: Welcome
+    deliver: Deliver
+    settled: Settled
+    recall: Recall
+    revoke: Revoke
+    end_of_work: EndOfWork
+    goaway: Goaway
+    pong: Pong
+    def __init__(self, *, revision: _t.Any = ..., welcome: _t.Any = ..., deliver: _t.Any = ..., settled: _t.Any = ..., recall: _t.Any = ..., revoke: _t.Any = ..., end_of_work: _t.Any = ..., goaway: _t.Any = ..., pong: _t.Any = ...) -> None: ...
+
+class Welcome(_Message):
+    session: _b.str
+    epoch: _b.int
+    term: _b.int
+    verdicts: _c.RepeatedCompositeFieldContainer[Verdict]
+    session_grace: _t.Any
+    def __init__(self, *, session: _t.Any = ..., epoch: _t.Any = ..., term: _t.Any = ..., verdicts: _t.Any = ..., session_grace: _t.Any = ...) -> None: ...
+
+class Verdict(_Message):
+    KIND_UNSPECIFIED: _b.int
+    KEEP: _b.int
+    GONE: _b.int
+    SETTLED: _b.int
+    queue: _b.str
+    id: _b.str
+    fence: _b.int
+    kind: _b.int
+    outcome: Status
+    state: _b.int
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., kind: _t.Any = ..., outcome: _t.Any = ..., state: _t.Any = ...) -> None: ...
+
+class Delivery(_Message):
+    package: Package
+    fence: _b.int
+    lease: _t.Any
+    attempt: _b.int
+    checkpoint: _b.bytes
+    redeliveries: _b.int
+    steps: _c.RepeatedCompositeFieldContainer[Step]
+    run_id: _b.str
+    above_limit: _b.bool
+    suspect: _b.bool
+    inherits_max_attempts: _b.bool
+    depth: _b.int
+    excused_attempts: _b.int
+    max_result: _b.int
+    capture_log: _b.bool
+    def __init__(self, *, package: _t.Any = ..., fence: _t.Any = ..., lease: _t.Any = ..., attempt: _t.Any = ..., checkpoint: _t.Any = ..., redeliveries: _t.Any = ..., steps: _t.Any = ..., run_id: _t.Any = ..., above_limit: _t.Any = ..., suspect: _t.Any = ..., inherits_max_attempts: _t.Any = ..., depth: _t.Any = ..., excused_attempts: _t.Any = ..., max_result: _t.Any = ..., capture_log: _t.Any = ...) -> None: ...
+
+class Deliver(_Message):
+    deliveries: _c.RepeatedCompositeFieldContainer[Delivery]
+    def __init__(self, *, deliveries: _t.Any = ...) -> None: ...
+
+class Outcome(_Message):
+    queue: _b.str
+    id: _b.str
+    fence: _b.int
+    status: Status
+    state: _b.int
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., status: _t.Any = ..., state: _t.Any = ...) -> None: ...
+
+class Settled(_Message):
+    outcomes: _c.RepeatedCompositeFieldContainer[Outcome]
+    def __init__(self, *, outcomes: _t.Any = ...) -> None: ...
+
+class Recall(_Message):
+    count: _b.int
+    def __init__(self, *, count: _t.Any = ...) -> None: ...
+
+class Revoke(_Message):
+    held: _c.RepeatedCompositeFieldContainer[Held]
+    reason: _b.str
+    def __init__(self, *, held: _t.Any = ..., reason: _t.Any = ...) -> None: ...
+
+class EndOfWork(_Message):
+    queue: _b.str
+    def __init__(self, *, queue: _t.Any = ...) -> None: ...
+
+class Goaway(_Message):
+    leader: _b.str
+    reason: _b.str
+    def __init__(self, *, leader: _t.Any = ..., reason: _t.Any = ...) -> None: ...
+
+class Pong(_Message):
+    workers: _b.int
+    def __init__(self, *, workers: _t.Any = ...) -> None: ...
+
+class LeasePackagesRequest(_Message):
+    worker: _b.str
+    session: _b.str
+    queues: _c.RepeatedScalarFieldContainer[_b.str]
+    kinds: _c.RepeatedScalarFieldContainer[_b.str]
+    labels: _t.MutableMapping[_b.str, _b.str]
+    max: _b.int
+    wait: _t.Any
+    received_fence: _b.int
+    def __init__(self, *, worker: _t.Any = ..., session: _t.Any = ..., queues: _t.Any = ..., kinds: _t.Any = ..., labels: _t.Any = ..., max: _t.Any = ..., wait: _t.Any = ..., received_fence: _t.Any = ...) -> None: ...
+
+class LeasePackagesResponse(_Message):
+    deliveries: _c.RepeatedCompositeFieldContainer[Delivery]
+    ended_queues: _c.RepeatedScalarFieldContainer[_b.str]
+    draining: _b.bool
+    revision: _b.int
+    def __init__(self, *, deliveries: _t.Any = ..., ended_queues: _t.Any = ..., draining: _t.Any = ..., revision: _t.Any = ...) -> None: ...
+
+class CompletePackageRequest(_Message):
+    completion: Completion
+    def __init__(self, *, completion: _t.Any = ...) -> None: ...
+
+class CompletePackageResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
+class FailPackageRequest(_Message):
+    failed: Failed
+    def __init__(self, *, failed: _t.Any = ...) -> None: ...
+
+class FailPackageResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
+class ExtendPackageRequest(_Message):
+    extension: Extension
+    def __init__(self, *, extension: _t.Any = ...) -> None: ...
+
+class ExtendPackageResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
+class ReleasePackageRequest(_Message):
+    held: Held
+    def __init__(self, *, held: _t.Any = ...) -> None: ...
+
+class ReleasePackageResponse(_Message):
+    revision: _b.int
+    def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
 class Group(_Message):
     key: _b.str
     ready: _b.int
@@ -1390,11 +1632,66 @@ class ReleaseAndPauseRequest(_Message):
     id: _b.str
     fence: _b.int
     duration: _t.Any
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., duration: _t.Any = ...) -> None: ...
+    report: RunReport
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., duration: _t.Any = ..., report: _t.Any = ...) -> None: ...
 
 class ReleaseAndPauseResponse(_Message):
     revision: _b.int
     def __init__(self, *, revision: _t.Any = ...) -> None: ...
+
+class SearchHistoryRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    since: _t.Any
+    until: _t.Any
+    page_size: _b.int
+    page_token: _b.str
+    contains: _b.str
+    kind: _b.str
+    labels: _t.MutableMapping[_b.str, _b.str]
+    states: _c.RepeatedScalarFieldContainer[_b.int]
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., since: _t.Any = ..., until: _t.Any = ..., page_size: _t.Any = ..., page_token: _t.Any = ..., contains: _t.Any = ..., kind: _t.Any = ..., labels: _t.Any = ..., states: _t.Any = ...) -> None: ...
+
+class SearchHistoryResponse(_Message):
+    entries: _c.RepeatedCompositeFieldContainer[HistoryEntry]
+    next_page_token: _b.str
+    node: _b.int
+    covered_revision: _b.int
+    gaps: _c.RepeatedCompositeFieldContainer[HistoryGap]
+    revision: _b.int
+    oldest_time: _t.Any
+    examined: _b.int
+    without_payload: _b.int
+    def __init__(self, *, entries: _t.Any = ..., next_page_token: _t.Any = ..., node: _t.Any = ..., covered_revision: _t.Any = ..., gaps: _t.Any = ..., revision: _t.Any = ..., oldest_time: _t.Any = ..., examined: _t.Any = ..., without_payload: _t.Any = ...) -> None: ...
+
+class GetJobHistoryRequest(_Message):
+    queue: _b.str
+    id: _b.str
+    create_time: _t.Any
+    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., create_time: _t.Any = ...) -> None: ...
+
+class JobRun(_Message):
+    attempt: Attempt
+    log: _b.str
+    dropped_log_bytes: _b.int
+    log_omission: _b.int
+    def __init__(self, *, attempt: _t.Any = ..., log: _t.Any = ..., dropped_log_bytes: _t.Any = ..., log_omission: _t.Any = ...) -> None: ...
+
+class JobHistory(_Message):
+    package: Package
+    payload_omission: _b.int
+    runs: _c.RepeatedCompositeFieldContainer[JobRun]
+    gaps: _c.RepeatedCompositeFieldContainer[HistoryGap]
+    has_earlier_runs: _b.bool
+    def __init__(self, *, package: _t.Any = ..., payload_omission: _t.Any = ..., runs: _t.Any = ..., gaps: _t.Any = ..., has_earlier_runs: _t.Any = ...) -> None: ...
+
+class GetJobHistoryResponse(_Message):
+    jobs: _c.RepeatedCompositeFieldContainer[JobHistory]
+    has_earlier_jobs: _b.bool
+    node: _b.int
+    covered_revision: _b.int
+    revision: _b.int
+    def __init__(self, *, jobs: _t.Any = ..., has_earlier_jobs: _t.Any = ..., node: _t.Any = ..., covered_revision: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
 class ListNodesRequest(_Message):
     def __init__(self) -> None: ...
@@ -1659,241 +1956,11 @@ class ListQuotasResponse(_Message):
     revision: _b.int
     def __init__(self, *, quotas: _t.Any = ..., revision: _t.Any = ...) -> None: ...
 
-class WorkRequest(_Message):
-    received_fence: _b.int
-    hello: Hello
-    done: Done
-    fail: Fail
-    extend: Extend
-    release: Release
-    set_credit: SetCredit
-    drain: Drain
-    ping: Ping
-    def __init__(self, *, received_fence: _t.Any = ..., hello: _t.Any = ..., done: _t.Any = ..., fail: _t.Any = ..., extend: _t.Any = ..., release: _t.Any = ..., set_credit: _t.Any = ..., drain: _t.Any = ..., ping: _t.Any = ...) -> None: ...
-
-class Hello(_Message):
-    worker: _b.str
-    session: _b.str
-    queues: _c.RepeatedScalarFieldContainer[_b.str]
-    kinds: _c.RepeatedScalarFieldContainer[_b.str]
-    labels: _t.MutableMapping[_b.str, _b.str]
-    max_in_flight: _b.int
-    max_in_flight_bytes: _b.int
-    concurrency: _b.int
-    held: _c.RepeatedCompositeFieldContainer[Held]
-    max_silence: _t.Any
-    subscriptions: _c.RepeatedCompositeFieldContainer[QueueKinds]
-    runs_batches: _b.bool
-    rolls_back: _b.bool
-    def __init__(self, *, worker: _t.Any = ..., session: _t.Any = ..., queues: _t.Any = ..., kinds: _t.Any = ..., labels: _t.Any = ..., max_in_flight: _t.Any = ..., max_in_flight_bytes: _t.Any = ..., concurrency: _t.Any = ..., held: _t.Any = ..., max_silence: _t.Any = ..., subscriptions: _t.Any = ..., runs_batches: _t.Any = ..., rolls_back: _t.Any = ...) -> None: ...
-
-class QueueKinds(_Message):
-    queue: _b.str
-    kinds: _c.RepeatedScalarFieldContainer[_b.str]
-    def __init__(self, *, queue: _t.Any = ..., kinds: _t.Any = ...) -> None: ...
-
-class Held(_Message):
-    queue: _b.str
-    id: _b.str
-    fence: _b.int
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ...) -> None: ...
-
-class Completion(_Message):
-    queue: _b.str
-    id: _b.str
-    fence: _b.int
-    result: _b.bytes
-    result_content_type: _b.str
-    children: _c.RepeatedCompositeFieldContainer[NewPackage]
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., result: _t.Any = ..., result_content_type: _t.Any = ..., children: _t.Any = ...) -> None: ...
-
-class Done(_Message):
-    completions: _c.RepeatedCompositeFieldContainer[Completion]
-    def __init__(self, *, completions: _t.Any = ...) -> None: ...
-
-class Failed(_Message):
-    queue: _b.str
-    id: _b.str
-    fence: _b.int
-    message: _b.str
-    code: _b.str
-    permanent: _b.bool
-    retry_delay: _t.Any
-    max_attempts: _b.int
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., message: _t.Any = ..., code: _t.Any = ..., permanent: _t.Any = ..., retry_delay: _t.Any = ..., max_attempts: _t.Any = ...) -> None: ...
-
-class Fail(_Message):
-    failed: _c.RepeatedCompositeFieldContainer[Failed]
-    def __init__(self, *, failed: _t.Any = ...) -> None: ...
-
-class Extension(_Message):
-    queue: _b.str
-    id: _b.str
-    fence: _b.int
-    by: _t.Any
-    checkpoint: _b.bytes
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., by: _t.Any = ..., checkpoint: _t.Any = ...) -> None: ...
-
-class Extend(_Message):
-    extensions: _c.RepeatedCompositeFieldContainer[Extension]
-    def __init__(self, *, extensions: _t.Any = ...) -> None: ...
-
-class Release(_Message):
-    held: _c.RepeatedCompositeFieldContainer[Held]
-    def __init__(self, *, held: _t.Any = ...) -> None: ...
-
-class SetCredit(_Message):
-    max_in_flight: _b.int
-    def __init__(self, *, max_in_flight: _t.Any = ...) -> None: ...
-
-class Drain(_Message):
-    def __init__(self) -> None: ...
-
-class Ping(_Message):
-    def __init__(self) -> None: ...
-
-class WorkResponse(_Message):
-    revision: _b.int
-    welcome: Welcome
-    deliver: Deliver
-    settled: Settled
-    recall: Recall
-    revoke: Revoke
-    end_of_work: EndOfWork
-    goaway: Goaway
-    pong: Pong
-    def __init__(self, *, revision: _t.Any = ..., welcome: _t.Any = ..., deliver: _t.Any = ..., settled: _t.Any = ..., recall: _t.Any = ..., revoke: _t.Any = ..., end_of_work: _t.Any = ..., goaway: _t.Any = ..., pong: _t.Any = ...) -> None: ...
-
-class Welcome(_Message):
-    session: _b.str
-    epoch: _b.int
-    term: _b.int
-    verdicts: _c.RepeatedCompositeFieldContainer[Verdict]
-    session_grace: _t.Any
-    def __init__(self, *, session: _t.Any = ..., epoch: _t.Any = ..., term: _t.Any = ..., verdicts: _t.Any = ..., session_grace: _t.Any = ...) -> None: ...
-
-class Verdict(_Message):
-    KIND_UNSPECIFIED: _b.int
-    KEEP: _b.int
-    GONE: _b.int
-    SETTLED: _b.int
-    queue: _b.str
-    id: _b.str
-    fence: _b.int
-    kind: _b.int
-    outcome: Status
-    state: _b.int
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., kind: _t.Any = ..., outcome: _t.Any = ..., state: _t.Any = ...) -> None: ...
-
-class Delivery(_Message):
-    package: Package
-    fence: _b.int
-    lease: _t.Any
-    attempt: _b.int
-    checkpoint: _b.bytes
-    redeliveries: _b.int
-    steps: _c.RepeatedCompositeFieldContainer[Step]
-    run_id: _b.str
-    above_limit: _b.bool
-    suspect: _b.bool
-    inherits_max_attempts: _b.bool
-    depth: _b.int
-    excused_attempts: _b.int
-    max_result: _b.int
-    def __init__(self, *, package: _t.Any = ..., fence: _t.Any = ..., lease: _t.Any = ..., attempt: _t.Any = ..., checkpoint: _t.Any = ..., redeliveries: _t.Any = ..., steps: _t.Any = ..., run_id: _t.Any = ..., above_limit: _t.Any = ..., suspect: _t.Any = ..., inherits_max_attempts: _t.Any = ..., depth: _t.Any = ..., excused_attempts: _t.Any = ..., max_result: _t.Any = ...) -> None: ...
-
-class Deliver(_Message):
-    deliveries: _c.RepeatedCompositeFieldContainer[Delivery]
-    def __init__(self, *, deliveries: _t.Any = ...) -> None: ...
-
-class Outcome(_Message):
-    queue: _b.str
-    id: _b.str
-    fence: _b.int
-    status: Status
-    state: _b.int
-    def __init__(self, *, queue: _t.Any = ..., id: _t.Any = ..., fence: _t.Any = ..., status: _t.Any = ..., state: _t.Any = ...) -> None: ...
-
-class Settled(_Message):
-    outcomes: _c.RepeatedCompositeFieldContainer[Outcome]
-    def __init__(self, *, outcomes: _t.Any = ...) -> None: ...
-
-class Recall(_Message):
-    count: _b.int
-    def __init__(self, *, count: _t.Any = ...) -> None: ...
-
-class Revoke(_Message):
-    held: _c.RepeatedCompositeFieldContainer[Held]
-    reason: _b.str
-    def __init__(self, *, held: _t.Any = ..., reason: _t.Any = ...) -> None: ...
-
-class EndOfWork(_Message):
-    queue: _b.str
-    def __init__(self, *, queue: _t.Any = ...) -> None: ...
-
-class Goaway(_Message):
-    leader: _b.str
-    reason: _b.str
-    def __init__(self, *, leader: _t.Any = ..., reason: _t.Any = ...) -> None: ...
-
-class Pong(_Message):
-    workers: _b.int
-    def __init__(self, *, workers: _t.Any = ...) -> None: ...
-
-class LeasePackagesRequest(_Message):
-    worker: _b.str
-    session: _b.str
-    queues: _c.RepeatedScalarFieldContainer[_b.str]
-    kinds: _c.RepeatedScalarFieldContainer[_b.str]
-    labels: _t.MutableMapping[_b.str, _b.str]
-    max: _b.int
-    wait: _t.Any
-    received_fence: _b.int
-    def __init__(self, *, worker: _t.Any = ..., session: _t.Any = ..., queues: _t.Any = ..., kinds: _t.Any = ..., labels: _t.Any = ..., max: _t.Any = ..., wait: _t.Any = ..., received_fence: _t.Any = ...) -> None: ...
-
-class LeasePackagesResponse(_Message):
-    deliveries: _c.RepeatedCompositeFieldContainer[Delivery]
-    ended_queues: _c.RepeatedScalarFieldContainer[_b.str]
-    draining: _b.bool
-    revision: _b.int
-    def __init__(self, *, deliveries: _t.Any = ..., ended_queues: _t.Any = ..., draining: _t.Any = ..., revision: _t.Any = ...) -> None: ...
-
-class CompletePackageRequest(_Message):
-    completion: Completion
-    def __init__(self, *, completion: _t.Any = ...) -> None: ...
-
-class CompletePackageResponse(_Message):
-    revision: _b.int
-    def __init__(self, *, revision: _t.Any = ...) -> None: ...
-
-class FailPackageRequest(_Message):
-    failed: Failed
-    def __init__(self, *, failed: _t.Any = ...) -> None: ...
-
-class FailPackageResponse(_Message):
-    revision: _b.int
-    def __init__(self, *, revision: _t.Any = ...) -> None: ...
-
-class ExtendPackageRequest(_Message):
-    extension: Extension
-    def __init__(self, *, extension: _t.Any = ...) -> None: ...
-
-class ExtendPackageResponse(_Message):
-    revision: _b.int
-    def __init__(self, *, revision: _t.Any = ...) -> None: ...
-
-class ReleasePackageRequest(_Message):
-    held: Held
-    def __init__(self, *, held: _t.Any = ...) -> None: ...
-
-class ReleasePackageResponse(_Message):
-    revision: _b.int
-    def __init__(self, *, revision: _t.Any = ...) -> None: ...
-
 class StartRollbackRequest(_Message):
     held: Held
     cause: _b.str
-    def __init__(self, *, held: _t.Any = ..., cause: _t.Any = ...) -> None: ...
+    report: RunReport
+    def __init__(self, *, held: _t.Any = ..., cause: _t.Any = ..., report: _t.Any = ...) -> None: ...
 
 class StartRollbackResponse(_Message):
     revision: _b.int
@@ -2271,7 +2338,8 @@ class SuspendPackageRequest(_Message):
     wake_on_any: _b.bool
     no_progress: _b.bool
     unrunnable: _b.str
-    def __init__(self, *, held: _t.Any = ..., waits: _t.Any = ..., snooze: _t.Any = ..., wake_on_any: _t.Any = ..., no_progress: _t.Any = ..., unrunnable: _t.Any = ...) -> None: ...
+    report: RunReport
+    def __init__(self, *, held: _t.Any = ..., waits: _t.Any = ..., snooze: _t.Any = ..., wake_on_any: _t.Any = ..., no_progress: _t.Any = ..., unrunnable: _t.Any = ..., report: _t.Any = ...) -> None: ...
 
 class SuspendPackageResponse(_Message):
     revision: _b.int
@@ -2397,7 +2465,8 @@ class ContinuePackageRequest(_Message):
     payload: _b.bytes
     content_type: _b.str
     read_signals: _c.RepeatedScalarFieldContainer[_b.str]
-    def __init__(self, *, held: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., read_signals: _t.Any = ...) -> None: ...
+    report: RunReport
+    def __init__(self, *, held: _t.Any = ..., payload: _t.Any = ..., content_type: _t.Any = ..., read_signals: _t.Any = ..., report: _t.Any = ...) -> None: ...
 
 class ContinuePackageResponse(_Message):
     revision: _b.int
