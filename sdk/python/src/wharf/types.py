@@ -130,6 +130,7 @@ class QueueSettings(TypedDict, total=False):
     groups: Mapping[str, GroupLimits] | None
     park_backlog: bool
     keep_dead: Duration | None
+    history_details: bool
 
 
 class NewPackage:

@@ -99,6 +99,12 @@ class Leases:
         elif kind == DONE:  # Middleware can suppress a failure that was signalled.
             lease.signalled = False
 
+    def fail_instead(self, lease: Lease, rejected: Any, failed: proto.Failed) -> None:
+        """Replaces a settlement that the cluster has rejected, and keeps the run's report from its message."""
+        if rejected.HasField("report"):
+            failed.report.CopyFrom(rejected.report)
+        self.settle(lease, FAIL, 0, failed.SerializeToString())
+
     def unblock(self, lease: Lease) -> None:
         """Sends a settlement that has waited for a unary call."""
         lease.upload = None
@@ -176,7 +182,7 @@ class Leases:
         elif kind == DONE and (error.code in _REJECTED or error.reason == "CHILD_REJECTED"):
             message = f"the completion was rejected: {error}"
             self._link.log(logging.ERROR, f"package {lease.queue}/{lease.id} failed: {message}")
-            self.settle(lease, FAIL, 0, proto.Failed(message=message[:4096], code=error.reason).SerializeToString())
+            self.fail_instead(lease, lease.completion(), proto.Failed(message=message[:4096], code=error.reason))
         elif kind == CHECKPOINT and error.code in _REJECTED:
             self._checkpointed(lease, kind, status.to_status(error))
         elif lease.upload is None:  # Otherwise the upload may be what ended the lease, and its outcome will say so.
@@ -246,7 +252,8 @@ def _batches(kind: int, leases: list[Lease]) -> Iterator[proto.WorkRequest]:
                 yield request
             request, items, size, children = proto.WorkRequest(), 0, 0, 0
             add = _items(request, kind).add
-        item = add(queue=lease.queue, id=lease.id, fence=lease.fence)
+        item = add()  # Assignments are faster than keyword arguments.
+        item.queue, item.id, item.fence = lease.queue, lease.id, lease.fence
         if body:
             item.MergeFromString(body)
         elif checkpoint:

@@ -259,7 +259,7 @@ class StepCalls:
                 permanent = error.reason in PERMANENT_REASONS
                 failed = proto.Failed(message=message, code=error.reason or error.code, permanent=permanent)
                 lease.upload = None
-                leases.settle(lease, _frames.FAIL, 0, failed.SerializeToString())
+                leases.fail_instead(lease, item.fill(_ENDINGS[lease.settlement]()), failed)
 
     def _send_reports(self, now: float) -> None:
         for fence, item in list(self._reports.items()):

@@ -12,9 +12,10 @@ from contextvars import copy_context
 from typing import TYPE_CHECKING, NoReturn
 
 from .. import _encoding, _tracing, proto
+from .._clock import monotonic
 from .._frames import CONTINUE, DONE, FAIL, PAUSE, RELEASE, ROLL_BACK, SUSPEND
 from .._transport.node import MAX_MESSAGE_BYTES
-from . import cluster, step_errors
+from . import capture, cluster, step_errors
 from .batch import BadResult, BatchDelivery
 from .delivery import CUT_OFF, BaseDelivery, PermanentFailure, RetryAfter
 from .exceptions import CANCEL_REQUESTED, pause_request, retry_delay
@@ -57,16 +58,26 @@ def run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Outc
 def _run(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Outcome:
     _tracing.current_package.set(None if handler.batching else delivery._package)
     cluster.enter(handler.cluster)
-    pid = os.getpid()
+    pid = handler.pid
     try:
         if tracer is None:
-            outcome = _returned(handler, delivery, call_handler(handler.function, delivery), pid)
+            outcome = _returned(handler, delivery, _call(handler, delivery), pid)
         else:
             with _span(tracer, delivery):
-                outcome = _returned(handler, delivery, call_handler(handler.function, delivery), pid)
+                outcome = _returned(handler, delivery, _call(handler, delivery), pid)
     except BaseException as error:
         return _announce(delivery, _raised(handler, delivery, error, pid), pid)
     return outcome if delivery._on_settlement is None else _announce(delivery, outcome, pid)
+
+
+def _call(handler: Handler, delivery: BaseDelivery) -> object:
+    if delivery._log is not capture.current.get():
+        capture.enter(delivery._log)
+    delivery._started = monotonic()
+    try:
+        return call_handler(handler.function, delivery)
+    finally:
+        delivery._ended = monotonic()
 
 
 def _announce(delivery: BaseDelivery, outcome: Outcome, pid: int) -> Outcome:
@@ -87,14 +98,24 @@ def _announce(delivery: BaseDelivery, outcome: Outcome, pid: int) -> Outcome:
 async def run_async(handler: Handler, delivery: BaseDelivery, tracer: Tracer | None) -> Outcome:
     _tracing.current_package.set(None if handler.batching else delivery._package)
     cluster.enter(handler.cluster)
-    pid = os.getpid()
+    pid = handler.pid
     try:
         if tracer is None:
-            return _returned(handler, delivery, await call_handler_async(handler.function, delivery), pid)
+            return _returned(handler, delivery, await _call_async(handler, delivery), pid)
         with _span(tracer, delivery):
-            return _returned(handler, delivery, await call_handler_async(handler.function, delivery), pid)
+            return _returned(handler, delivery, await _call_async(handler, delivery), pid)
     except BaseException as error:
         return _raised(handler, delivery, error, pid)
+
+
+async def _call_async(handler: Handler, delivery: BaseDelivery) -> object:
+    if delivery._log is not capture.current.get():
+        capture.enter(delivery._log)
+    delivery._started = monotonic()
+    try:
+        return await call_handler_async(handler.function, delivery)
+    finally:
+        delivery._ended = monotonic()
 
 
 def _span(tracer: Tracer, delivery: BaseDelivery) -> AbstractContextManager[None]:
@@ -185,7 +206,7 @@ def _completed(delivery: BaseDelivery, value: object, pid: int) -> Settlement:
 
 
 def _raised(
-    handler: Handler, delivery: BaseDelivery, error: BaseException, pid: int, sdk_frames: int = 2
+    handler: Handler, delivery: BaseDelivery, error: BaseException, pid: int, sdk_frames: int = 3
 ) -> Settlement:
     if os.getpid() != pid:
         _exit_fork(error)

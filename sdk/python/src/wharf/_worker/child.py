@@ -11,6 +11,7 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from multiprocessing.connection import Connection
@@ -25,6 +26,7 @@ from .endings import Ending, InThread
 from .handlers import Handlers
 from .reply import Reply
 from .retry import Retry
+from .run_log import RunLog
 
 PROGRESS_SECONDS = 0.25
 _PR_SET_PDEATHSIG = 1
@@ -68,12 +70,23 @@ def _resident_bytes() -> int:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
+class _ForwardedLog(RunLog):
+    """Sends each line to the parent at once, so that the log survives a crash or a timeout."""
+
+    def __init__(self, send: Callable[[str, object], None], fence: int) -> None:
+        super().__init__()
+        self._send, self._fence = send, fence
+
+    def add(self, line: bytes, dropped: int = 0) -> None:
+        self._send("log", (self._fence, line, dropped))
+
+
 class Child:
     def __init__(self, pipe: Connection, handlers: Handlers, max_memory: int | None) -> None:
         self._max_memory = max_memory
         self._pipe = pipe
         self._handlers = handlers
-        self._send_lock = threading.Lock()
+        self._send_lock = threading.RLock()  # A finalizer can log in a thread that holds it.
         self._deliveries: queue.SimpleQueue[BaseDelivery | Ending | None] = queue.SimpleQueue()
         self._requests: queue.SimpleQueue[Reply] = queue.SimpleQueue()
         self._current: BaseDelivery | None = None
@@ -101,9 +114,11 @@ class Child:
             else:
                 delivery._loop, delivery._on_retry = loop if handler.uses_loop else None, self._report_backoff
                 settlement = attempt.run(handler, delivery, self._tracer)
+            if delivery._log is not None:
+                delivery._log.close()
             too_large = self._max_memory is not None and _resident_bytes() > self._max_memory
             self._current = None
-            self._send("settle", (settlement, too_large, delivery._progress))
+            self._send("settle", (settlement, too_large, delivery._progress, delivery._started, delivery._ended))
 
     async def _run_async(self, delivery: BaseDelivery) -> attempt.Outcome:
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
@@ -149,6 +164,8 @@ class Child:
                     message = proto.Delivery.FromString(value)
                     handler = self._handlers.find(message.package.queue, message.package.kind)
                     delivery = (AsyncDelivery if handler.is_async else Delivery)(message, self._store)
+                    if message.capture_log:
+                        delivery._log = _ForwardedLog(self._send, message.fence)
                     self._deliveries.put(delivery)
                 elif kind == "report":
                     self._deliveries.put(Ending(Delivery(proto.Delivery.FromString(value[0]), _refuse), *value[1:]))

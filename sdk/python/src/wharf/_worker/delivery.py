@@ -21,6 +21,7 @@ from .exceptions import PermanentFailure as PermanentFailure
 from .exceptions import RetryAfter as RetryAfter
 from .reply import Reply
 from .retry import Retry
+from .run_log import RunLog
 from .steps import waits
 from .steps.asynchronous import AsyncDriver
 from .steps.blocking import BlockingDriver
@@ -52,9 +53,11 @@ class BaseDelivery:
         "_children",
         "_cut_off",
         "_driver",
+        "_ended",
         "_event",
         "_has_failed",
         "_is_offline",
+        "_log",
         "_loop",
         "_message",
         "_on_cancel",
@@ -66,6 +69,7 @@ class BaseDelivery:
         "_retry",
         "_root",
         "_run",
+        "_started",
         "_store",
     )
     _has_steps = True
@@ -89,6 +93,8 @@ class BaseDelivery:
         self._result_codec: Callable[[str, Callable[[], object]], ResultCodec] | None = None  # Set in a typed task.
         self._retry: Retry | None = None
         self._on_retry: Callable[[Retry], None] | None = None
+        self._started = self._ended = 0.0  # The monotonic times of the handler's call, or 0 before they are reached.
+        self._log: RunLog | None = None
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.queue}/{self.id}, attempt {self.attempt}>"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -45,6 +46,8 @@ class Handler:
     uses_loop: bool = False
     """A blocking handler gets the worker's event loop, for a coroutine that it may have to run."""
     cluster: Cluster | None = None
+    pid: int = 0
+    """The process that calls it. A handler that returns in another one has forked."""
 
 
 class Handlers:
@@ -90,11 +93,11 @@ class Handlers:
 
     def prepared(self) -> Handlers:
         """Returns a copy for one run in this process, with the hooks of the frameworks that it has imported."""
-        copy = Handlers()
+        copy, pid = Handlers(), os.getpid()
         copy.hooks = self.hooks
         for key, handler in self.by_key.items():
             function, uses_loop = _django_db.wrap(handler.function, handler.is_async), self._uses_loop(handler)
-            copy.by_key[key] = replace(handler, function=function, uses_loop=uses_loop, cluster=self.cluster)
+            copy.by_key[key] = replace(handler, function=function, uses_loop=uses_loop, cluster=self.cluster, pid=pid)
         return copy
 
     def need_loop(self) -> bool:

@@ -153,18 +153,23 @@ class Slot:
                 self._pipe.send(("run batch", [each._message.SerializeToString() for each in members.values()]))
             else:
                 self._pipe.send(("run", delivery._message.SerializeToString()))
+            delivery._started = monotonic()  # The child reports the exact times, unless it dies.
             while True:
                 if self._pipe.poll(POLL_SECONDS):
                     kind, value = self._pipe.recv()
                     if kind == "settle":
                         settlement: attempt.Outcome = value[0]
-                        too_large, delivery._progress = value[1:]
+                        too_large, delivery._progress, delivery._started, delivery._ended = value[1:]
                         self._packages_left = 0 if too_large else self._packages_left - 1
                         if signalled:  # Not earlier, so that a signal is repeated if its process is killed.
                             self._runtime.store(SIGNALLED, running.fence, b"")
                         return settlement
                     if kind == "progress":
                         delivery._progress = value
+                    elif kind == "log":
+                        fence, line, dropped = value
+                        if fence == running.fence and delivery._log is not None:  # An earlier run's thread can be late.
+                            delivery._log.add(line, dropped)
                     elif kind == "backoff":
                         delivery._retry = Retry({"initial": value[0], "max": value[1], "multiplier": value[2]})
                     elif value[0] == SIGNALLED:
@@ -187,6 +192,7 @@ class Slot:
                     self._pipe.send(("cancel members", lost))
                     for index, _ in lost:
                         del members[index]
+        delivery._ended = monotonic()
         status = self._reap(CANCEL_GRACE_SECONDS)
         if status >= 0:
             return attempt.failure(

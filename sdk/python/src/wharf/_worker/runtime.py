@@ -20,7 +20,7 @@ from .._config import Config
 from .._connection.session import Settings
 from .._transport import status
 from ..errors import Error, LeaseLost
-from . import attempt
+from . import attempt, run_report
 from .batch import BatchDelivery
 from .batcher import Batcher
 from .calls import Calls
@@ -29,6 +29,7 @@ from .endings import Ending, Endings, InThread
 from .handlers import Handler, Handlers
 from .pauses import Pauses
 from .reply import News, Reply
+from .run_log import RunLog
 
 CANCEL_GRACE_SECONDS = 5.0
 """How long a cancelled handler has to return."""
@@ -186,6 +187,8 @@ class Runtime:
             package, fence = message.package, message.fence
             handler = self._handlers.find(package.queue, package.kind)
             delivery = (AsyncDelivery if handler.is_async else Delivery)(message, self.store)
+            if message.capture_log:
+                delivery._log = RunLog()
             if handler.retry and message.inherits_max_attempts:  # Under the lock, so that no timeout precedes it.
                 delivery._limit_attempts(handler.retry(package.kind).max_attempts)
             started = self._running[fence] = Attempt(handler, delivery, session, fence, now)
@@ -241,10 +244,11 @@ class Runtime:
             held = {message.fence for message in messages if self._members.pop(message.fence, None)}
             batcher = self._batchers[running.session]
             leaders: dict[tuple[str, bytes], int] = {}
-            for message, (kind, count, body) in batcher.finish(messages, outcome, held):
+            for message, (kind, count, settled) in batcher.finish(messages, outcome, held):
+                body = run_report.appended(running.delivery, kind, settled)
                 # Each request would extend the pause. A suspect needs its own, because a release does not clear it.
                 if kind == _frames.PAUSE and not message.suspect:
-                    leader = leaders.setdefault((message.package.group_key, body), message.fence)
+                    leader = leaders.setdefault((message.package.group_key, settled), message.fence)
                     if leader != message.fence:
                         self._pauses.followers.setdefault(leader, []).append((message, body))
                         continue
@@ -259,7 +263,8 @@ class Runtime:
         if running.handler.batching:
             self._settle_batch(running, settlement)
         else:
-            self._send(_frames.pack(settlement[0], running.fence, 0, seconds, settlement[2]))
+            body = run_report.appended(running.delivery, settlement[0], settlement[2])
+            self._send(_frames.pack(settlement[0], running.fence, 0, seconds, body))
 
     def finish(self, running: Attempt, settlement: attempt.Outcome) -> None:
         with self._lock:
@@ -275,6 +280,7 @@ class Runtime:
             return
         # Each settlement is written at once, because the next handler may hold the GIL.
         kind, count, body = settlement
+        body = run_report.appended(running.delivery, kind, body)
         if kind != _frames.DONE and (report := running.delivery._progress) is not None:
             self._send(_frames.pack(_frames.PROGRESS, running.fence, body=report))
         self._send(_frames.pack(kind, running.fence, count, monotonic() - running.started, body))

@@ -1,0 +1,50 @@
+"""The end of the lines that one run of a handler has logged."""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+
+MAX_LOG_BYTES = 8 << 10
+
+
+class RunLog:
+    """Any thread can add lines. A line is one record, including its traceback."""
+
+    def __init__(self) -> None:
+        self.is_open = True
+        self._lock = threading.RLock()  # A finalizer or a signal handler can log in a thread that holds it.
+        self._lines: deque[bytes] = deque()
+        self._size = self._dropped = 0
+
+    def add(self, line: bytes, dropped: int = 0) -> None:
+        """`dropped` is the number of bytes that were already cut from the start of the line."""
+        with self._lock:
+            if self.is_open:
+                self._lines.append(line)
+                self._size += len(line)
+                self._dropped += dropped
+                self._trim(MAX_LOG_BYTES)
+
+    def close(self, limit: int = MAX_LOG_BYTES) -> tuple[bytes, int]:
+        """Returns at most `limit` bytes, and the number of earlier bytes that were dropped."""
+        with self._lock:
+            self.is_open = False
+            self._trim(limit)
+            return b"".join(self._lines), self._dropped
+
+    def _trim(self, limit: int) -> None:
+        while self._size > limit:
+            line = self._lines.popleft()
+            kept = b"" if self._lines else end_of(line, limit)
+            if kept:
+                self._lines.append(kept)
+            self._size -= len(line) - len(kept)
+            self._dropped += len(line) - len(kept)
+
+
+def end_of(line: bytes, limit: int) -> bytes:
+    """Returns at most the last `limit` bytes of UTF-8 text, starting at a character boundary."""
+    if len(line) <= limit:
+        return line
+    return line[len(line) - limit :].decode(errors="ignore").encode()
