@@ -16,15 +16,24 @@ def spread(values: Sequence[float]) -> str:
     return median if low == high else f"{median} ({low} to {high})"
 
 
+def extent(values: Sequence[float]) -> str:
+    """The range, or the value if all are alike."""
+    low, high = number(min(values)), number(max(values))
+    return low if low == high else f"{low} to {high}"
+
+
 def ratio(values: Sequence[float], baseline: Sequence[float]) -> str:
     """Divides the results of each round, which cancels the host's drift between rounds."""
     return spread([value / base for value, base in zip(values, baseline, strict=True)])
 
 
-def table(command: str, runs: int, header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+def grid(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     head, *body = (f"| {' | '.join(cells)} |" for cells in (header, *rows))
-    caption = f"`{command}`, {runs} {'run' if runs == 1 else 'runs'} per row:"
-    return "\n".join([caption, "", head, "|---" * len(header) + "|", *body])
+    return "\n".join([head, "|---" * len(header) + "|", *body])
+
+
+def table(command: str, runs: int, header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    return f"`{command}`, {runs} {'run' if runs == 1 else 'runs'} per row:\n\n{grid(header, rows)}"
 
 
 def replace_section(page: str, name: str, text: str) -> str:

@@ -1,68 +1,101 @@
 """Sections that compare Wharf with RabbitMQ and NATS, through `benches/compare`."""
 
+import json
+import tempfile
+from collections.abc import Sequence
 from functools import partial
+from pathlib import Path
 
 from .page import ratio, spread, table
 from .runner import ROOT, Json, Runner, values
+from .sizing import Results, System, take_turns
+from .throughput import throughput_table
 
 COMPARE = ROOT / "benches/compare/target/release/compare"
 NAMES = {"nats": "NATS", "rabbitmq": "RabbitMQ"}
+BOTH = tuple(NAMES)
+CONCURRENCY = {
+    "typical": "256 workers of 256",
+    "typical8": "256 workers of 8",
+    "typical1": "256 workers of 1",
+    "cycle": "4 workers of 256",
+}
+"""As `benches/compare/src/mode.rs` defines the modes."""
+FIRST_RATE = 8_000
 
 
-def compare(runner: Runner, arguments: str) -> dict[str, list[Json]]:
-    """Runs one mode, and returns the runs of each system, with Wharf first."""
+def label(runner: Runner, system: str) -> str:
+    """The name of a system, with the version that `compare/setup` has installed."""
+    if system == "wharf":
+        return "Wharf"
+    versions = dict(line.split() for line in (runner.peers / "wharf-peers").read_text().splitlines())
+    return f"{NAMES[system]} {versions[f'{system}-server'].split('-')[0]}"
+
+
+def compare(runner: Runner, systems: Sequence[str], arguments: str) -> dict[str, list[Json]]:
+    """Runs one mode, and returns the runs of each system."""
     if not COMPARE.exists():
         raise RuntimeError("run `cargo build --release --manifest-path benches/compare/Cargo.toml` first")
-    paths = ("--tree", runner.peers, "--wharf", runner.wharf)
-    results = runner.script(COMPARE, *paths, "--base-port", str(runner.base_port), *arguments.split())
-    labels = {peer: f"{name} {results['versions'][f'{peer}-server'].split('-')[0]}" for peer, name in NAMES.items()}
-    labels["wharf"] = "Wharf"
-    systems: dict[str, list[Json]] = {"Wharf": []}
-    for run in results["runs"]:
-        systems.setdefault(labels[run["system"]], []).append(run["figures"])
-    return systems
+    peers = ",".join(system for system in systems if system != "wharf")
+    command = [str(COMPARE), f"--tree={runner.peers}", f"--base-port={runner.base_port}", *arguments.split()]
+    command.append(f"--peers={peers}" if peers else "--peers")
+    if "wharf" in systems:
+        command.append(f"--wharf={runner.wharf}")
+    with tempfile.TemporaryDirectory() as directory:
+        path = Path(directory, "results.json")
+        runner.output(*command, "--json", path)
+        runs = json.loads(path.read_text())["runs"]
+    return {label(runner, system): [run["figures"] for run in runs if run["system"] == system] for system in systems}
 
 
-def throughput(runner: Runner, mode: str, peers: str, count: int) -> str:
-    arguments = f"--modes {mode} --peers {peers} --count {runner.scaled(count)}"
-    systems = compare(runner, arguments)
-    rows = []
-    for name, runs in systems.items():
-        rates = values(runs, "cycle_per_s")
-        lead = "" if name == "Wharf" else ratio(values(systems["Wharf"], "cycle_per_s"), rates)
-        rows.append([name, spread(rates), lead])
-    return table(f"compare {arguments}", runner.runs, ["System", "Cycles per second", "Wharf's ratio"], rows)
+def cycles(runner: Runner, mode: str, peers: Sequence[str], arguments: str = "") -> Results:
+    def time(system: str, count: int) -> float:
+        (runs,) = compare(runner, [system], f"--modes {mode} --runs 1 --count {count} {arguments}").values()
+        return count / values(runs, "cycle_per_s")[0]
+
+    systems = [System(label(runner, name), CONCURRENCY[mode], partial(time, name)) for name in ("wharf", *peers)]
+    return take_turns(runner, systems, FIRST_RATE)
 
 
-typical = partial(throughput, mode="typical", peers="nats,rabbitmq", count=50_000)
-typical8 = partial(throughput, mode="typical8", peers="nats,rabbitmq", count=30_000)
-typical1 = partial(throughput, mode="typical1", peers="nats,rabbitmq", count=20_000)
-batched = partial(throughput, mode="cycle", peers="nats", count=150_000)
+def throughput(runner: Runner, mode: str, peers: Sequence[str]) -> str:
+    return throughput_table(runner, f"compare --modes {mode}", {"Cycles per second": cycles(runner, mode, peers)})
+
+
+typical = partial(throughput, mode="typical", peers=BOTH)
+typical8 = partial(throughput, mode="typical8", peers=BOTH)
+typical1 = partial(throughput, mode="typical1", peers=BOTH)
+batched = partial(throughput, mode="cycle", peers=["nats"])
+
+PACED = "--modes rate1000 --seconds 5"
 
 
 def latency(runner: Runner) -> str:
-    arguments = "--modes rate1000 --peers nats --seconds 5"
-    ours, theirs = (systems := compare(runner, arguments)).values()
+    ours, theirs = (systems := compare(runner, ["wharf", "nats"], f"{PACED} --runs {runner.runs}")).values()
     rows = []
     for quantile in ("p50", "p99"):
         wharf, peer = values(ours, "e2e_ms", quantile), values(theirs, "e2e_ms", quantile)
         rows.append([quantile, spread(wharf), spread(peer), ratio(wharf, peer)])
     header = ["Submit to delivery, ms", *systems, "Wharf's ratio (lower is better)"]
-    return table(f"compare {arguments}", runner.runs, header, rows)
+    return table(f"compare {PACED}", runner.runs, header, rows)
+
+
+ROUND_TRIPS_MS = (1, 20)
 
 
 def network(runner: Runner) -> str:
-    """Typical jobs and latency with a delay between the nodes."""
-    peers, size = "--peers nats,rabbitmq", f"--count {runner.scaled(30_000)}"
+    """Typical jobs with a delay between the nodes."""
+    phases = {
+        f"Cycles per second at {round_trip} ms": cycles(runner, "typical", BOTH, f"--round-trip {round_trip}")
+        for round_trip in ROUND_TRIPS_MS
+    }
+    return throughput_table(runner, "compare --round-trip MS --modes typical", phases)
+
+
+def network_latency(runner: Runner) -> str:
     rows = []
-    for round_trip in (1, 20):
-        typical = compare(runner, f"--round-trip {round_trip} --modes typical {peers} {size}")
-        paced = compare(runner, f"--round-trip {round_trip} --modes rate1000 {peers} --seconds 5")
-        for name, runs in typical.items():
-            rates = values(runs, "cycle_per_s")
-            lead = "" if name == "Wharf" else ratio(values(typical["Wharf"], "cycle_per_s"), rates)
-            latencies = [spread(values(paced[name], "e2e_ms", quantile)) for quantile in ("p50", "p99")]
-            rows.append([f"{round_trip} ms", name, spread(rates), lead, *latencies])
-    header = ["Round trip", "System", "Typical cycles per second", "Wharf's ratio", "p50, ms", "p99, ms"]
-    command = f"compare --round-trip MS --modes typical,rate1000 {peers} {size} --seconds 5"
-    return table(command, runner.runs, header, rows)
+    for round_trip in ROUND_TRIPS_MS:
+        systems = compare(runner, ["wharf", *BOTH], f"--round-trip {round_trip} {PACED} --runs {runner.runs}")
+        for name, runs in systems.items():
+            latencies = [spread(values(runs, "e2e_ms", quantile)) for quantile in ("p50", "p99")]
+            rows.append([f"{round_trip} ms", name, *latencies])
+    return table(f"compare --round-trip MS {PACED}", runner.runs, ["Round trip", "System", "p50, ms", "p99, ms"], rows)

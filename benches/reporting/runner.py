@@ -6,7 +6,6 @@ import shlex
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -37,6 +36,8 @@ class Runner:
     peers: Path
     base_port: int
     runs: int
+    seconds: float
+    """The minimum duration of a throughput run."""
     scale: float
     deadline: float
 
@@ -49,13 +50,13 @@ class Runner:
         return left
 
     @contextmanager
-    def started(self, *command: str | Path) -> Iterator[subprocess.Popen[str]]:
+    def started(self, *command: str | Path, **variables: str) -> Iterator[subprocess.Popen[str]]:
         """Starts a process group without the caller's Wharf settings, and stops it at the end."""
         print("+", shlex.join(map(str, command)), file=sys.stderr)
         env = {name: value for name, value in os.environ.items() if not name.startswith("WHARF_")}
-        env["WHARF_BIN"] = str(self.wharf)
+        env.update(variables, WHARF_BIN=str(self.wharf))
         with subprocess.Popen(
-            command, cwd=ROOT, env=env, stdout=subprocess.PIPE, text=True, start_new_session=True
+            command, cwd=ROOT, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
         ) as process:
             try:
                 yield process
@@ -73,18 +74,7 @@ class Runner:
             raise RuntimeError(f"{command[0]} exited with status {process.returncode}\n{output}".strip())
         return output
 
-    def script(self, *command: str | Path) -> Json:
-        """Runs a comparison that takes `--runs N` and `--json FILE`."""
-        with tempfile.TemporaryDirectory() as directory:
-            path = Path(directory, "results.json")
-            self.output(*command, "--runs", str(self.runs), "--json", path)
-            results: Json = json.loads(path.read_text())
-        return results
-
-    def bench(self, arguments: str, *variants: str) -> dict[str, list[Json]]:
-        """Alternates between variants of `wharf bench`, and returns the runs of each."""
-        results: dict[str, list[Json]] = {variant: [] for variant in variants}
-        for variant in variants * self.runs:
-            output = self.output(self.wharf, "bench", "--json", *arguments.split(), *variant.split())
-            results[variant].append(json.loads(output))
+    def bench(self, arguments: str) -> Json:
+        """Runs `wharf bench` once."""
+        results: Json = json.loads(self.output(self.wharf, "bench", "--json", *arguments.split()))
         return results

@@ -1,65 +1,32 @@
 """Sections that run the comparisons in `benches/sdk`."""
 
-from statistics import median
+from functools import partial
 
-from .page import number, ratio, spread, table
-from .runner import Runner, values
+from .program import program
+from .runner import Runner
+from .sizing import take_turns
+from .throughput import throughput_table
 
-
-def worker_table(runner: Runner, command: str, systems: dict[str, list[float]]) -> str:
-    """The first system is Wharf."""
-    (name, ours), *others = systems.items()
-    rows = [[name, spread(ours), ""], *([other, spread(rates), ratio(ours, rates)] for other, rates in others)]
-    return table(command, runner.runs, ["System", "Jobs per second", "Wharf's ratio"], rows)
-
-
-def python(runner: Runner) -> str:
-    command = f"benches/sdk/python/run --jobs {runner.scaled(2_000)}"
-    names = {
-        "wharf": "Wharf",
-        "wharf_tasks": "Wharf, typed tasks",
-        "celery --pool=solo": "Celery, solo pool",
-        "celery --pool=prefork": "Celery, prefork pool",
-        "dramatiq": "Dramatiq",
-    }
-    runs = runner.script(*command.split())["runs"]
-    return worker_table(runner, command, {name: values(runs[system], "work") for system, name in names.items()})
+TITLES = {
+    "work": "Jobs per second",
+    "submit": "Single submits per second",
+    "solo": "Solo worker's tasks per second",
+    "prefork": "Prefork worker's tasks per second",
+    "queued": "Queued jobs per second",
+    "called": "Called jobs per second",
+}
 
 
-def typescript(runner: Runner) -> str:
-    return by_system(runner, f"benches/sdk/typescript/run --jobs {runner.scaled(20_000)} --concurrency 100")
+def compare(runner: Runner, path: str, first_rate: float, subject: str = "System", variants: bool = False) -> str:
+    with program(runner, path) as phases:
+        results = {TITLES[phase]: take_turns(runner, systems, first_rate) for phase, systems in phases.items()}
+    return throughput_table(runner, path, results, subject, variants)
 
 
-def go(runner: Runner) -> str:
-    return by_system(runner, f"benches/sdk/go/run --jobs {runner.scaled(50_000)}")
-
-
-def java(runner: Runner) -> str:
-    return by_system(runner, f"benches/sdk/java/run --jobs {runner.scaled(30_000)}")
-
-
-def by_system(runner: Runner, command: str) -> str:
-    systems: dict[str, list[float]] = {}
-    for run in runner.script(*command.split())["runs"]:
-        systems.setdefault(run["system"], []).append(run["work"])
-    return worker_table(runner, command, systems)
-
-
-def celery(runner: Runner) -> str:
-    command = f"benches/sdk/celery/run --only-throughput --tasks {runner.scaled(1_000)}"
-    rows = []
-    for pool, brokers in runner.script(*command.split())["runs"].items():
-        for index, name in enumerate((f"Worker with `{pool}`", "Its producer")):
-            ours, theirs = ([run[index] for run in brokers[broker]] for broker in ("Wharf", "RabbitMQ"))
-            rows.append([name, spread(ours), spread(theirs), ratio(ours, theirs)])
-    return table(command, runner.runs, ["Tasks per second", "Wharf", "RabbitMQ", "Wharf's ratio"], rows)
-
-
-def steps(runner: Runner) -> str:
-    command = f"benches/sdk/steps/run --seconds {runner.scale:g}"
-    rows = []
-    for mode, systems in runner.script(*command.split())["runs"].items():
-        for system, name in {"wharf": "Wharf", "dbos": "DBOS", "restate": "Restate"}.items():
-            lead = "" if system == "wharf" else number(median(systems["wharf"]) / median(systems[system]))
-            rows.append([mode.capitalize(), name, spread(systems[system]), lead])
-    return table(command, runner.runs, ["Mode", "System", "Jobs per second", "Wharf's ratio, of the medians"], rows)
+python = partial(compare, path="benches/sdk/python/run", first_rate=2_000)
+batches = partial(compare, path="benches/sdk/python/run-batches", first_rate=2_000, subject="Handler", variants=True)
+typescript = partial(compare, path="benches/sdk/typescript/run", first_rate=4_000)
+go = partial(compare, path="benches/sdk/go/run", first_rate=4_000)
+java = partial(compare, path="benches/sdk/java/run", first_rate=4_000)
+celery = partial(compare, path="benches/sdk/celery/run", first_rate=2_000, subject="Broker")
+steps = partial(compare, path="benches/sdk/steps/run", first_rate=200)

@@ -28,9 +28,9 @@ def noop(report: bool) -> None:
 
 
 def submit(tasks: int, countdown: int | None = None) -> float:
-    """Returns tasks per second. The first and the last task report when they run."""
-    noop.apply_async([True], countdown=countdown)  # This one also connects.
+    """Sends one task to connect, and returns the seconds for `tasks` more. The first and last report when they run."""
+    noop.apply_async([True], countdown=countdown)
     started = time.time()
-    for report in itertools.chain(itertools.repeat(False, tasks - 2), [True]):
+    for report in itertools.chain(itertools.repeat(False, tasks - 1), [True]):
         noop.apply_async([report], countdown=countdown)
-    return (tasks - 1) / (time.time() - started)
+    return time.time() - started

@@ -1,12 +1,10 @@
 """Runs one Celery application on Wharf and on RabbitMQ quorum queues: throughput, countdown memory and idle cost."""
 
 import argparse
-import json
 import os
 import re
 import signal
 import socket
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -17,21 +15,28 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
+from reporting.protocol import serve
+
 from wharf.testing import Cluster, free_port
 
 HERE = Path(__file__).parent
-POOLS = ("--pool=solo --concurrency=1", "--pool=prefork --concurrency=2")
+POOLS = {"solo": 1, "prefork": 2}
+"""The concurrency of each pool."""
 TIMEOUT_SECONDS = 900
 Process = subprocess.Popen[bytes]
-Rates = dict[str, list[tuple[float, float]]]
-"""For each broker, the worker's and the producer's tasks per second in each run."""
 
 
 @contextmanager
 def running(command: list[str], env: dict[str, str]) -> Iterator[Process]:
     with tempfile.TemporaryFile() as log:
         process = subprocess.Popen(
-            command, cwd=HERE, env=os.environ | env, stdout=log, stderr=log, start_new_session=True
+            command,
+            cwd=HERE,
+            env=os.environ | env,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
         )
         try:
             yield process
@@ -98,11 +103,14 @@ class Run:
         command = [sys.executable, "-c", f"import application; print(application.submit({tasks}, {countdown}))"]
         return float(subprocess.check_output(command, cwd=HERE, env=os.environ | self._env))
 
+    def purge(self) -> None:
+        command = [sys.executable, "-c", "import application; application.app.control.purge()"]
+        subprocess.run(command, cwd=HERE, env=os.environ | self._env, check=True)
+
     def worker(self, pool: str) -> AbstractContextManager[Process]:
-        options = [*pool.split(), f"--hostname={self._progress.name}", "--without-gossip", "--without-mingle"]
-        return running(
-            [sys.executable, "-m", "celery", "-A", "application", "worker", *options, "--without-heartbeat"], self._env
-        )
+        options = [f"--pool={pool}", f"--concurrency={POOLS[pool]}", f"--hostname={self._progress.name}"]
+        options += ["--without-gossip", "--without-mingle", "--without-heartbeat"]
+        return running([sys.executable, "-m", "celery", "-A", "application", "worker", *options], self._env)
 
     def seconds(self, worker: Process) -> float:
         """Waits for the submitted tasks, and returns the time from the first to the last."""
@@ -126,36 +134,33 @@ def log_entries(cluster: Cluster) -> float:
         return float(re.findall(r"^wharf_raft_committed_index\S* (\S+)$", response.read().decode(), re.M)[0])
 
 
-def throughput(brokers: dict[str, str], directory: Path, tasks: int, runs: int) -> dict[str, Rates]:
-    pools: dict[str, Rates] = {}
-    print("| Broker | Worker | Worker, tasks/s | Range | Producer, tasks/s |\n|---|---|--:|--:|--:|")
-    for pool in POOLS:
-        rates = pools[pool] = {name: [] for name in brokers}
-        for name in [*brokers] * runs:
-            run = Run(brokers[name], directory)
-            produced = run.submit(tasks)
-            with run.worker(pool) as worker:
-                rates[name].append(((tasks - 1) / run.seconds(worker), produced))
-        for name, results in rates.items():
-            work, submit = zip(*results, strict=True)
-            cells = f"{statistics.median(work):,.0f} | {min(work):,.0f} to {max(work):,.0f}"
-            print(f"| {name} | `{pool}` | {cells} | {statistics.median(submit):,.0f} |", flush=True)
-    return pools
+def throughput(brokers: dict[str, str], directory: Path) -> None:
+    def measure(phase: str, tasks: int, broker: str) -> float:
+        run = Run(brokers[broker], directory)
+        submit_seconds = run.submit(tasks)
+        if phase == "submit":
+            run.purge()
+            return submit_seconds
+        with run.worker(phase) as worker:
+            return run.seconds(worker)
+
+    phases = POOLS | {"submit": 1}
+    serve({phase: dict.fromkeys(brokers, concurrency) for phase, concurrency in phases.items()}, measure)
 
 
 def waiting(brokers: dict[str, str], cluster: Cluster, directory: Path, countdowns: int, idle: float) -> None:
-    print(f"\n| Broker | Worker, MiB | With {countdowns:,} countdowns | Idle CPU | Idle log entries |")
+    print(f"| Broker | Worker, MiB | With {countdowns:,} countdowns | Idle CPU | Idle log entries |")
     print("|---|--:|--:|--:|--:|")
     logged = log_entries(cluster)
     time.sleep(idle)
     print(f"| Wharf without a worker | | | | {log_entries(cluster) - logged:.0f} |")
     for name, broker in brokers.items():
         run = Run(broker, directory)
-        with run.worker(POOLS[1]) as worker:
-            run.submit(2)
+        with run.worker("prefork") as worker:
+            run.submit(1)
             run.seconds(worker)
             before, _ = usage(worker.pid)
-            run.submit(countdowns, countdown=86400)
+            run.submit(countdowns - 1, countdown=86400)
             (_, cpu), logged = usage(worker.pid), log_entries(cluster)
             time.sleep(idle)
             after, later_cpu = usage(worker.pid)
@@ -165,23 +170,19 @@ def waiting(brokers: dict[str, str], cluster: Cluster, directory: Path, countdow
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
-    parser.add_argument("--tasks", type=int, default=10_000, help="tasks per run")
-    parser.add_argument("--runs", type=int, default=3, help="runs per broker and pool; the table shows the median")
+    parser.add_argument(
+        "what", nargs="?", choices=("throughput", "waiting"), default="throughput", help="what to measure"
+    )
     parser.add_argument("--countdowns", type=int, default=100_000, help="pending countdowns")
     parser.add_argument("--idle", type=float, default=20, help="seconds for which the idle worker is watched")
-    parser.add_argument("--only-throughput", action="store_true", help="skip the countdowns and the idle worker")
-    parser.add_argument("--json", type=Path, help="also write every throughput run to this file")
     args = parser.parse_args()
-    if min(args.tasks, args.countdowns) < 2 or args.runs < 1 or args.idle <= 0:
-        parser.error("--tasks and --countdowns must be at least 2, and --runs and --idle positive")
-    with servers() as (brokers, _, directory):
-        runs = throughput(brokers, directory, args.tasks, args.runs)
-    if args.json:
-        args.json.write_text(json.dumps({"tasks": args.tasks, "runs": runs}, indent=2) + "\n")
-    if args.only_throughput:
-        return
+    if args.countdowns < 2 or args.idle <= 0:
+        parser.error("--countdowns must be at least 2, and --idle positive")
     with servers() as (brokers, cluster, directory):
-        waiting(brokers, cluster, directory, args.countdowns, args.idle)
+        if args.what == "throughput":
+            throughput(brokers, directory)
+        else:
+            waiting(brokers, cluster, directory, args.countdowns, args.idle)
 
 
 if __name__ == "__main__":

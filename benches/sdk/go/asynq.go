@@ -27,21 +27,25 @@ func runAsynq(ctx context.Context, t *trial, count int) error {
 		return err
 	}
 	defer redis.Stop()
-	connection := asynq.RedisClientOpt{Network: "unix", Addr: socket, PoolSize: 2 * t.Concurrency}
+	connection := asynq.RedisClientOpt{Network: "unix", Addr: socket, PoolSize: 2 * t.concurrency}
 	client := asynq.NewClient(connection)
 	defer client.Close()
+	enqueue := func(job args) error {
+		payload, err := json.Marshal(job)
+		if err == nil {
+			_, err = client.EnqueueContext(ctx, asynq.NewTask(job.Kind(), payload))
+		}
+		return err
+	}
+	if t.phase == phaseSubmit {
+		return t.submitEach(enqueue)
+	}
 	// asynq has no bulk call, but Redis syncs concurrent calls together.
-	err = t.submit(func(jobs []args) error {
+	err = t.fill(func(jobs []args) error {
 		var calls errgroup.Group
-		calls.SetLimit(t.Concurrency)
+		calls.SetLimit(t.concurrency)
 		for _, job := range jobs {
-			calls.Go(func() error {
-				payload, err := json.Marshal(job)
-				if err == nil {
-					_, err = client.EnqueueContext(ctx, asynq.NewTask(job.Kind(), payload))
-				}
-				return err
-			})
+			calls.Go(func() error { return enqueue(job) })
 		}
 		return calls.Wait()
 	})
@@ -59,7 +63,7 @@ func runAsynq(ctx context.Context, t *trial, count int) error {
 		stopping.Wait()
 	}()
 	for range count {
-		server := asynq.NewServer(connection, asynq.Config{Concurrency: t.Concurrency / count, LogLevel: asynq.WarnLevel})
+		server := asynq.NewServer(connection, asynq.Config{Concurrency: t.concurrency / count, LogLevel: asynq.WarnLevel})
 		servers = append(servers, server)
 		err := server.Start(asynq.HandlerFunc(func(_ context.Context, task *asynq.Task) error {
 			if err := json.Unmarshal(task.Payload(), new(args)); err != nil {

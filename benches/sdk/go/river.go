@@ -37,13 +37,19 @@ func runRiver(ctx context.Context, t *trial) error {
 	client, err := river.NewClient(riverpgxv5.New(pool), &river.Config{
 		FetchCooldown:     2 * time.Millisecond,
 		FetchPollInterval: 20 * time.Millisecond,
-		Queues:            map[string]river.QueueConfig{queue: {MaxWorkers: t.Concurrency}},
+		Queues:            map[string]river.QueueConfig{queue: {MaxWorkers: t.concurrency}},
 		Workers:           workers,
 	})
 	if err != nil {
 		return err
 	}
-	err = t.submit(func(jobs []args) error {
+	if t.phase == phaseSubmit {
+		return t.submitEach(func(job args) error {
+			_, err := client.Insert(ctx, job, nil)
+			return err
+		})
+	}
+	err = t.fill(func(jobs []args) error {
 		params := make([]river.InsertManyParams, len(jobs))
 		for i, job := range jobs {
 			params[i].Args = job

@@ -24,7 +24,13 @@ func runWharf(ctx context.Context, t *trial) error {
 	if _, err := queues.CreateQueue(ctx, &wharfv1.CreateQueueRequest{Name: queue}); err != nil {
 		return err
 	}
-	err = t.submit(func(jobs []args) error {
+	if t.phase == phaseSubmit {
+		return t.submitEach(func(job args) error {
+			_, err := client.Submit(ctx, queue, job)
+			return err
+		})
+	}
+	err = t.fill(func(jobs []args) error {
 		submissions := make([]wharf.Submission, len(jobs))
 		for i, job := range jobs {
 			submissions[i] = wharf.NewSubmission(queue, job)
@@ -36,7 +42,7 @@ func runWharf(ctx context.Context, t *trial) error {
 		return err
 	}
 
-	worker := wharf.NewWorker(client, wharf.WorkerConfig{Concurrency: t.Concurrency})
+	worker := wharf.NewWorker(client, wharf.WorkerConfig{Concurrency: t.concurrency})
 	wharf.Handle(worker, queue, func(context.Context, *wharf.Job[args]) error { return t.handle() })
 	var running sync.WaitGroup
 	defer running.Wait()

@@ -3,7 +3,6 @@
 import argparse
 import os
 import shutil
-import statistics
 import subprocess
 import tempfile
 import time
@@ -11,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import psycopg
+from reporting.protocol import serve
 
 import wharf
 from wharf.testing import Cluster
@@ -38,7 +38,7 @@ def postgres():
 
 
 def measure(addr, db, jobs, size):
-    """Returns jobs per second, from the start of the first until the last is completed."""
+    """Returns the seconds from the start of the first job until the last is completed."""
     worker, starts = wharf.Worker(addr), []
 
     def one(package):
@@ -66,24 +66,20 @@ def measure(addr, db, jobs, size):
         client.delete_queue("events")
     assert db.execute("SELECT count(*) FROM events").fetchone() == (jobs,)
     db.execute("DROP TABLE events")
-    return jobs / took
+    return took
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--jobs", type=int, default=10_000, help="a multiple of the size")
-    parser.add_argument("--size", type=int, default=500)
-    parser.add_argument("--runs", type=int, default=3)
+    parser.add_argument("--size", type=int, default=500, help="jobs per batch (default: %(default)s)")
     args = parser.parse_args()
-    rates = {0: [], args.size: []}
-    with postgres() as db, Cluster() as cluster:
-        for size in [*rates] * args.runs:
-            rates[size].append(measure(cluster.addr, db, args.jobs, size))
-    print("| Handler | Jobs per second | Range | Ratio |\n|---|---|---|---|")
-    for size, runs in rates.items():
-        name, median = f"Batches of {size}" if size else "Plain", statistics.median(runs)
-        ratio = median / statistics.median(rates[0])
-        print(f"| {name} | {median:,.0f} | {min(runs):,.0f} to {max(runs):,.0f} | {ratio:.1f}x |")
+    sizes = {"Plain": 0, f"Batches of {args.size}": args.size}
+
+    def run(_phase: str, jobs: int, handler: str) -> float:
+        with postgres() as db, Cluster() as cluster:
+            return measure(cluster.addr, db, jobs, sizes[handler])
+
+    serve({"work": dict.fromkeys(sizes, 1)}, run)
 
 
 if __name__ == "__main__":

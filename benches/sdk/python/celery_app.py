@@ -9,7 +9,7 @@ import redis
 
 import progress
 
-WORKER = [sys.executable, "-m", "celery", "--app", __name__, "--quiet", "worker", "--concurrency", "1"]
+WORKER = [sys.executable, "-m", "celery", "--app", __name__, "--quiet", "worker"]
 WORKER += ["--without-gossip", "--without-mingle", "--without-heartbeat", "--loglevel", "ERROR"]
 
 app = celery.Celery(broker=os.environ["REDIS_URL"])
@@ -21,9 +21,13 @@ def noop(n: int) -> None:
     progress.record()
 
 
-def submit(jobs: int) -> None:
+def submit(number: int) -> None:
+    noop.delay(n=number)
+
+
+def fill(jobs: int) -> None:
     for number in range(jobs):
-        noop.delay(n=number)
+        submit(number)
 
 
 def wait_until_acknowledged() -> None:

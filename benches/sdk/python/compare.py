@@ -1,27 +1,37 @@
-"""Measures no-op jobs per second with one worker: Wharf, and Celery and Dramatiq on Redis with `appendfsync always`."""
+"""Times one worker and one producer: Wharf, and Celery and Dramatiq on Redis with `appendfsync always`."""
 
 import argparse
 import importlib
-import json
-import multiprocessing
 import os
 import shutil
 import socket
-import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
-from importlib.metadata import version
+from functools import partial
 from pathlib import Path
+from types import ModuleType
 
+from reporting.protocol import in_new_process, serve
+
+import wharf
 from wharf.testing import Cluster, free_port
 
-SYSTEMS = ("wharf", "wharf_tasks", "celery --pool=solo", "celery --pool=prefork", "dramatiq")
-"""Each is the name of a module without its suffix `_app`, followed by arguments for its worker."""
+SYSTEMS = {
+    "Wharf": "wharf_app",
+    "Wharf, typed tasks": "wharf_tasks_app",
+    "Celery, solo pool": "celery_app --pool=solo --concurrency=1",
+    "Celery, prefork pool": "celery_app --pool=prefork --concurrency=1",
+    "Dramatiq": "dramatiq_app --threads=8",
+}
+"""Each has a module, followed by arguments for its worker."""
+PHASES = {
+    "work": dict.fromkeys(SYSTEMS, 1) | {"Dramatiq": 8},
+    "submit": dict.fromkeys(("Wharf, typed tasks", "Celery, solo pool", "Dramatiq"), 1),
+}
 TIMEOUT_SECONDS = 900
 
 
@@ -40,13 +50,15 @@ def running(command: list[str], log: Path) -> Iterator[subprocess.Popen[bytes]]:
 
 
 @contextmanager
-def server(system: str, nodes: int, directory: Path) -> Iterator[None]:
+def server(module: str, nodes: int, directory: Path) -> Iterator[None]:
     """Starts an empty server, and puts its address in the environment."""
-    if system.startswith("wharf"):
+    if module.startswith("wharf"):
         with Cluster(nodes) as cluster:
             os.environ["WHARF_ADDR"] = cluster.addr
             yield
         return
+    if not shutil.which("redis-server"):
+        raise RuntimeError("redis-server is not on PATH")
     port = free_port()
     command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--dir", str(directory), "--save", ""]
     with running([*command, "--appendonly", "yes", "--appendfsync", "always"], directory / "redis.log") as redis:
@@ -63,56 +75,45 @@ def is_listening(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def measure(system: str, jobs: int, nodes: int) -> dict[str, float]:
+def time_submits(app: ModuleType, jobs: int) -> float:
+    app.submit(0)  # This one also connects.
+    started = time.monotonic()
+    for number in range(jobs):
+        app.submit(number)
+    return time.monotonic() - started
+
+
+def time_worker(app: ModuleType, args: list[str], jobs: int, directory: Path) -> float:
+    progress = directory / "progress"
+    progress.touch()
+    os.environ.update(BENCH_JOBS=str(jobs), BENCH_PROGRESS=str(progress))
+    app.fill(jobs)
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    with running([*app.WORKER, *args], directory / "worker.log") as worker:
+        while len(times := progress.read_text().split()) < 2:
+            if worker.poll() is not None or time.monotonic() > deadline:
+                raise RuntimeError(f"the worker of {app.__name__} did not finish")
+            time.sleep(0.005)
+        app.wait_until_acknowledged()
+        return time.time() - float(times[0])
+
+
+def measure(phase: str, jobs: int, system: str, nodes: int) -> float:
     """One run. It needs a new process, because the applications read their addresses when they are imported."""
-    name, *args = system.split()
-    with tempfile.TemporaryDirectory() as path, server(name, nodes, directory := Path(path)):
-        progress = directory / "progress"
-        progress.touch()
-        os.environ.update(BENCH_JOBS=str(jobs), BENCH_PROGRESS=str(progress))
-        app = importlib.import_module(f"{name}_app")
-        started = time.time()
-        app.submit(jobs)
-        submitted = time.time()
-        with running([*app.WORKER, *args], directory / "worker.log") as worker:
-            while len(times := progress.read_text().split()) < 2:
-                if worker.poll() is not None or time.time() - submitted > TIMEOUT_SECONDS:
-                    raise RuntimeError(f"the {system} worker did not finish")
-                time.sleep(0.005)
-            app.wait_until_acknowledged()
-            return {"submit": jobs / (submitted - started), "work": jobs / (time.time() - float(times[0]))}
-
-
-def print_table(runs: dict[str, list[dict[str, float]]]) -> None:
-    print("| System | Worker, jobs/s | Range | Wharf's ratio | Producer, jobs/s |\n|---|--:|--:|--:|--:|")
-    baseline = statistics.median(run["work"] for run in runs["wharf"])
-    for system, results in runs.items():
-        rates = [run["work"] for run in results]
-        work, submit = statistics.median(rates), statistics.median(run["submit"] for run in results)
-        spread = f"{min(rates):,.0f} to {max(rates):,.0f}"
-        label = f"`{system}` {version(system.split()[0].partition('_')[0])}"
-        print(f"| {label} | {work:,.0f} | {spread} | {baseline / work:.1f}x | {submit:,.0f} |")
+    module, *args = SYSTEMS[system].split()
+    with tempfile.TemporaryDirectory() as path, server(module, nodes, directory := Path(path)):
+        app = importlib.import_module(module)
+        return time_submits(app, jobs) if phase == "submit" else time_worker(app, args, jobs, directory)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
-    parser.add_argument("--jobs", type=int, default=20_000, help="jobs per run")
-    parser.add_argument("--runs", type=int, default=3, help="runs per system; the table shows the median")
     parser.add_argument("--nodes", type=int, default=1, help="Wharf nodes; Redis always has one")
-    parser.add_argument("--json", type=Path, help="also write every run to this file")
     args = parser.parse_args()
-    if args.jobs < 2 or args.runs < 1 or args.nodes < 1:
-        parser.error("--jobs must be at least 2, and --runs and --nodes at least 1")
-    if not shutil.which("redis-server"):
-        parser.error("redis-server is not on PATH")
-    runs: dict[str, list[dict[str, float]]] = {system: [] for system in SYSTEMS}
-    for system in SYSTEMS * args.runs:
-        with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
-            runs[system].append(process.submit(measure, system, args.jobs, args.nodes).result())
-        print(f"{system}: {runs[system][-1]['work']:,.0f} jobs/s", file=sys.stderr)
-    print_table(runs)
-    if args.json:
-        args.json.write_text(json.dumps({"jobs": args.jobs, "nodes": args.nodes, "runs": runs}, indent=2) + "\n")
+    if args.nodes < 1:
+        parser.error("--nodes must be at least 1")
+    print(f"using the SDK in {Path(wharf.__file__).parent}", file=sys.stderr)
+    serve(PHASES, in_new_process(partial(measure, nodes=args.nodes)))
 
 
 if __name__ == "__main__":

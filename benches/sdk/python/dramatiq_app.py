@@ -1,4 +1,4 @@
-"""Dramatiq with its default middleware and 8 threads. It acknowledges a job after it returns."""
+"""Dramatiq with its default middleware. It acknowledges a job after it returns."""
 
 import os
 import sys
@@ -8,7 +8,7 @@ from dramatiq.brokers.redis import RedisBroker
 
 import progress
 
-WORKER = [sys.executable, "-m", "dramatiq", __name__, "--processes", "1", "--threads", "8"]
+WORKER = [sys.executable, "-m", "dramatiq", __name__, "--processes", "1"]
 
 broker = RedisBroker(url=os.environ["REDIS_URL"])
 dramatiq.set_broker(broker)
@@ -19,9 +19,13 @@ def noop(n: int) -> None:
     progress.record()
 
 
-def submit(jobs: int) -> None:
+def submit(number: int) -> None:
+    noop.send(n=number)
+
+
+def fill(jobs: int) -> None:
     for number in range(jobs):
-        noop.send(n=number)
+        submit(number)
 
 
 def wait_until_acknowledged() -> None:

@@ -13,7 +13,7 @@ def noop(package: wharf.Delivery) -> None:
     progress.record()
 
 
-def submit(jobs: int) -> None:
+def fill(jobs: int) -> None:
     with wharf.Client() as client:
         client.create_queue("noop")
         client.submit_many(wharf.NewPackage("noop", {"n": number}) for number in range(jobs))

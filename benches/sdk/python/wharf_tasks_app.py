@@ -15,9 +15,13 @@ def noop(n: int) -> None:
     progress.record()
 
 
-def submit(jobs: int) -> None:
-    for number in range(jobs):
-        noop.delay(number)
+def submit(number: int) -> None:
+    noop.delay(number)
+
+
+def fill(jobs: int) -> None:
+    app.client.create_queue("noop")
+    app.client.submit_many(noop.package(number) for number in range(jobs))
 
 
 def wait_until_acknowledged() -> None:

@@ -12,12 +12,9 @@ from typing import Any
 
 import psycopg
 from dbos import DBOS
-from harness import STEPS, RunJobs, check, increment, running, when_ready
+from harness import DBOS_MAX_CALLERS, STEPS, RunJobs, check, increment, running, when_ready
 
 from wharf.testing import free_port
-
-MAX_CALLERS = 16
-"""More threads would wait for the default pool of 20 connections."""
 
 step = DBOS.step()(increment)
 
@@ -56,7 +53,7 @@ def start(concurrency: int) -> Iterator[dict[str, RunJobs]]:
         for number, result in enumerate(callers.map(job, range(jobs))):
             check(number, result)
 
-    with postgresql() as url, ThreadPoolExecutor(min(concurrency, MAX_CALLERS)) as callers:
+    with postgresql() as url, ThreadPoolExecutor(min(concurrency, DBOS_MAX_CALLERS)) as callers:
         DBOS(config={"name": "bench", "system_database_url": url, "log_level": "ERROR", "enable_otlp": False})
         try:
             DBOS.launch()

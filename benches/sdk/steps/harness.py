@@ -12,6 +12,8 @@ from typing import Any, TypeVar
 
 STEPS = ("reserve", "charge", "ship")
 START_SECONDS = 60
+DBOS_MAX_CALLERS = 16
+"""More threads would wait for the default pool of 20 connections."""
 
 T = TypeVar("T")
 RunJobs = Callable[[int], None]

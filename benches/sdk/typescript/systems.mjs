@@ -1,4 +1,4 @@
-// The systems under test. Each can start a server, fill a queue and run a worker.
+// The systems under test. Each can start a server, fill a queue, submit single jobs and run a worker.
 
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -15,7 +15,8 @@ const BULK_JOBS = 1_000;
 /**
  * @typedef {object} System
  * @property {(nodes: number) => Promise<{ addr: string, close(): Promise<void> }>} serve
- * @property {(addr: string, payloads: object[]) => Promise<void>} submit
+ * @property {(addr: string, payloads: object[]) => Promise<void>} fill
+ * @property {(addr: string) => Promise<{ submit(payload: object): Promise<unknown>, close(): unknown }>} producer
  * @property {(addr: string, jobs: number, concurrency: number, handler: () => void) => Promise<number>} work
  *   Returns the time at which the server had acknowledged all jobs.
  */
@@ -28,11 +29,18 @@ export const SYSTEMS = {
   Wharf: {
     serve: (nodes) => Cluster.start(nodes),
 
-    async submit(addr, payloads) {
+    async producer(addr) {
+      const client = new wharf.Client({ addr });
+      await client.createQueue(QUEUE);
+      return { submit: (payload) => client.submit(QUEUE, payload), close: () => client.close() };
+    },
+
+    async fill(addr, payloads) {
       const client = new wharf.Client({ addr });
       await client.createQueue(QUEUE);
       await client.submitMany(payloads.map((payload) => ({ queue: QUEUE, payload })));
       await client.sealQueue(QUEUE);
+      client.close();
     },
 
     async work(addr, jobs, concurrency, handler) {
@@ -62,7 +70,12 @@ export const SYSTEMS = {
       return { addr: `127.0.0.1:${port}`, close };
     },
 
-    async submit(addr, payloads) {
+    async producer(addr) {
+      const queue = new bullmq.Queue(QUEUE, { connection: redis(addr) });
+      return { submit: (data) => queue.add("job", data, { removeOnComplete: true }), close: () => queue.close() };
+    },
+
+    async fill(addr, payloads) {
       const queue = new bullmq.Queue(QUEUE, { connection: redis(addr) });
       for (let start = 0; start < payloads.length; start += BULK_JOBS) {
         const bulk = payloads.slice(start, start + BULK_JOBS);

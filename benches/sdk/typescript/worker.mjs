@@ -1,4 +1,4 @@
-// Runs one worker until its queue is empty, and prints its rate. Arguments: system, address, jobs and concurrency.
+// Runs one worker until its queue is empty, and prints the seconds. Arguments: system, address, jobs and concurrency.
 
 import { SYSTEMS } from "./systems.mjs";
 
@@ -10,4 +10,4 @@ const finished = await SYSTEMS[system].work(addr, Number(jobs), Number(concurren
   runs++;
 });
 if (runs !== Number(jobs)) throw new Error(`the handler ran ${runs} times for ${jobs} jobs`);
-console.log((1_000 * runs) / (finished - started));
+console.log((finished - started) / 1_000);

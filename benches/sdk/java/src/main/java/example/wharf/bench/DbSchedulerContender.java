@@ -47,6 +47,11 @@ final class DbSchedulerContender implements Contender {
     }
 
     @Override
+    public void submitOne(int number) {
+        scheduler.schedule(task.instance(Integer.toString(number), number), Instant.now());
+    }
+
+    @Override
     public void startWorker(Runnable onJob) throws SQLException {
         postgres.server.query("ANALYZE");
         handler = onJob;

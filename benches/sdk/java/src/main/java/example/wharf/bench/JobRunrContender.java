@@ -51,6 +51,11 @@ public final class JobRunrContender implements Contender {
     }
 
     @Override
+    public void submitOne(int number) {
+        scheduler.enqueue(new Noop(number));
+    }
+
+    @Override
     public void startWorker(Runnable onJob) throws SQLException {
         postgres.server.query("ANALYZE");
         handler = onJob;

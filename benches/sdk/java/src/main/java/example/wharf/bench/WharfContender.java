@@ -23,6 +23,11 @@ final class WharfContender implements Contender {
     }
 
     @Override
+    public void submitOne(int number) {
+        node.client().submit("jobs", new Noop(number));
+    }
+
+    @Override
     public void startWorker(Runnable onJob) {
         worker = node.client()
                 .newWorker()
