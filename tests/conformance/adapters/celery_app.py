@@ -15,6 +15,7 @@ settings = connect(
         "cancellation",
         "fatal_errors",
         "flow_control",
+        "logs",
         "results",
         "retries",
         "steps",

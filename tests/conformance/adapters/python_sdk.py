@@ -1,5 +1,6 @@
 """The conformance adapter of the Python SDK. See ../README.md."""
 
+import logging
 import sys
 import time
 
@@ -12,6 +13,8 @@ is_async = "asyncio" in sys.argv or "uvloop" in sys.argv
 settings = connect(unsupported=[] if is_async else ["gather", "race"])
 timeout = settings.pop("timeout")
 client = wharf.Client(**settings, timeout=timeout)
+log = logging.getLogger("job")
+log.setLevel(logging.INFO)
 
 
 def submit(queue, id, job):
@@ -42,6 +45,11 @@ def work(queue, name, concurrency):
     def handle(package):
         job = package.json()
         send(event="started", id=package.id)
+        for number in range(job.get("log", 0)):
+            log.info("line %s %d %d", package.id, package.redeliveries, number)
+            time.sleep(0.002)
+        if job.get("snooze") and not package.redeliveries:
+            package.snooze(0.1)
         if job.get("steps"):
             package.step("first", lambda: send(event="step", id=package.id))
             package.sleep("nap", 0.1)

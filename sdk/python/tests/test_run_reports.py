@@ -1,0 +1,222 @@
+"""The durations and logs that each pool and each kind of ending report to the history."""
+
+import asyncio
+import logging
+import os
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
+
+import pytest
+
+import wharf
+from support import SOON, until
+from wharf import proto
+
+NOT_CAPTURED = 2
+log = logging.getLogger("reports")
+log.setLevel(logging.INFO)
+
+
+@pytest.fixture
+def queue(new_queue):
+    return new_queue(history_details=True, max_attempts=1)
+
+
+@pytest.fixture
+def work(node, queue, stack):
+    def start(handler, timeout=None, **options):
+        worker = wharf.Worker(node.addr, **options)
+        worker.handler(queue, timeout=timeout)(handler)
+        stack.enter_context(worker.background())
+
+    return start
+
+
+@pytest.fixture
+def runs(client, queue):
+    """The runs of a job, once it has finished. Each has a duration."""
+
+    def finished(id):
+        request = proto.GetJobHistoryRequest(queue=queue, id=id)
+        jobs = client.rpc(request, proto.GetJobHistoryResponse, idempotent=True).jobs
+        return jobs[0].runs if jobs and jobs[0].package.HasField("finish_time") else None
+
+    def read(id):
+        found = until(lambda: finished(id), f"the history of {id}")
+        assert all(run.attempt.run_duration.ToMicroseconds() > 0 for run in found)
+        return found
+
+    return read
+
+
+def messages(runs):
+    return [[line.split(" ", 2)[2] for line in run.log.splitlines()] for run in runs]
+
+
+def test_the_setting(client, queue):
+    assert client.get_queue(queue).settings["history_details"] is True
+    assert client.update_queue(queue, history_details=False).settings["history_details"] is False
+
+
+def test_child_tasks_and_threads_belong_to_their_job(client, queue, work, runs):
+    started, both = [], asyncio.Event()
+
+    async def child(id):
+        log.info("task %s", id)
+
+    async def handle(package):
+        started.append(package.id)
+        if len(started) == 2:
+            both.set()
+        await both.wait()
+        await asyncio.create_task(child(package.id))
+        await asyncio.to_thread(log.info, "thread %s", package.id)
+
+    work(handle, concurrency=2)
+    for id in "ab":
+        client.submit(queue, id=id)
+    for id in "ab":
+        assert messages(runs(id)) == [[f"task {id}", f"thread {id}"]]
+
+
+def test_a_later_job_gets_no_lines_of_an_earlier_one(client, queue, work, runs, stack):
+    contexts, shared = [], stack.enter_context(ThreadPoolExecutor(1))
+
+    def handle(package):
+        for context in contexts:
+            context.run(log.info, "late")
+        contexts.append(copy_context())
+        shared.submit(log.info, "unattributed").result()
+        log.info(package.id)
+
+    work(handle)
+    for id in "ab":
+        client.submit(queue, id=id)
+    assert [messages(runs(id)) for id in "ab"] == [[["a"]], [["b"]]]
+
+
+def test_steps_branches_and_undos_belong_to_their_run(client, queue, work, runs):
+    def handle(package):
+        log.info("top")
+        package.undo("undo", log.info, "undo")
+        package.first(lambda: package.step("step", log.info, "step"))
+        package.sleep("nap", 0.01)
+        raise wharf.RollBack("on purpose")
+
+    work(handle)
+    client.submit(queue, id="a")
+    assert messages(runs("a")) == [["top", "step"], ["top"], ["top", "undo"]]
+
+
+def test_a_pause_and_a_continuation(client, queue, work, runs):
+    deliveries = []
+
+    def handle(package):
+        deliveries.append(package)
+        log.info("run %d", len(deliveries))
+        if len(deliveries) == 1:
+            raise wharf.PauseGroup(0.01)
+        if len(deliveries) == 2:
+            package.continue_as("again")
+
+    work(handle)
+    client.submit(queue, id="a", group="g")
+    assert messages(runs("a")) == [["run 1"], ["run 2"], ["run 3"]]
+
+
+@pytest.mark.parametrize("ending", ["completion", "continuation"])
+def test_a_rejected_outcome_fails_with_its_report(client, queue, work, runs, ending):
+    client.update_queue(queue, max_result=10, max_payload=10)
+
+    def handle(package):
+        log.info("too large")
+        return "x" * 100 if ending == "completion" else package.continue_as("x" * 100)
+
+    work(handle)
+    assert client.submit(queue, id="a").wait(SOON).state == "DEAD"
+    assert messages(runs("a")) == [["too large"]]
+
+
+def test_a_timeout_reports_the_lines_so_far(client, queue, work, runs, stack):
+    release = threading.Event()
+
+    def handle(package):
+        log.info("stuck")
+        release.wait()
+
+    work(handle, timeout=1)
+    stack.callback(release.set)
+    assert client.submit(queue, id="a").wait(SOON).last_failure.code == "timeout"
+    assert messages(runs("a")) == [["stuck"]]
+
+
+def test_a_batch_reports_its_duration_and_no_log(node, client, queue, runs):
+    worker = wharf.Worker(node.addr)
+
+    @worker.batch_handler(queue, size=2, wait=3600)
+    def handle(packages):
+        log.info("shared")
+        return [None, ValueError("odd")]
+
+    client.submit_many(wharf.NewPackage(queue, id=id) for id in "ab")
+    with worker.background():
+        [completed], [failed] = runs("a"), runs("b")
+    assert completed.attempt.run_duration == failed.attempt.run_duration
+    assert completed.log_omission == failed.log_omission == NOT_CAPTURED
+
+
+POOL = """
+    import contextvars, logging, os, signal, time, wharf
+
+    logging.basicConfig(level="INFO")
+    worker, contexts = wharf.Worker(pool="process"), []
+
+    @worker.handler(os.environ["QUEUE"], timeout=3)
+    def handle(package):
+        for context in contexts:
+            context.run(logging.info, "late")
+        contexts.append(contextvars.copy_context())
+        logging.info(package.id)
+        if package.id == "forks":
+            if not (pid := os.fork()):
+                logging.info("in the fork")
+                os._exit(0)
+            os.waitpid(pid, 0)
+        if package.id == "killed":
+            os.kill(os.getpid(), signal.SIGKILL)
+        if package.id == "hangs":
+            time.sleep(3600)
+
+    if __name__ == "__main__":
+        worker.run()
+"""
+
+
+def test_a_pool_process_keeps_its_log_through_a_crash_or_timeout(node, client, queue, program, runs):
+    program(POOL, node.addr, QUEUE=queue)
+    for id, state in {"plain": "COMPLETED", "forks": "COMPLETED", "killed": "DEAD", "hangs": "DEAD"}.items():
+        assert client.submit(queue, id=id).wait(SOON).state == state
+        assert messages(runs(id)) == [[id]]
+
+
+TASKS = """
+import logging, os, wharf
+app, log = wharf.App(), logging.getLogger(__name__)
+
+@app.task(queue=os.environ["QUEUE"])
+async def greet() -> None:
+    log.debug("hidden")
+    log.info("hello")
+"""
+
+
+@pytest.mark.parametrize("pool", ["thread", "process"])
+def test_the_worker_command_captures_info_by_default(node, client, queue, program, runs, tmp_path, pool):
+    (tmp_path / "jobs.py").write_text(TASKS)
+    command = [sys.executable, "-m", "wharf", "worker", "jobs:app", "--pool", pool]
+    source = f"import os; os.chdir({os.fspath(tmp_path)!r}); os.execv({sys.executable!r}, {command})"
+    program(source, node.addr, QUEUE=queue)
+    client.submit(queue, kind="jobs.greet", id="a")
+    assert messages(runs("a")) == [["hello"]]
