@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"wharf.example/wharf/internal/attempt"
+	"wharf.example/wharf/internal/joblog"
 	"wharf.example/wharf/internal/periodic"
 	"wharf.example/wharf/internal/steps"
 )
@@ -49,6 +50,9 @@ func (w *Worker) execute(ctx context.Context, jobs []attempt.Job) []attempt.Outc
 	if h.batch != nil {
 		err = h.isolate(ctx, deliveries)
 	} else {
+		if jobs[0].Delivery.CaptureLog {
+			first.log = &joblog.Tail{}
+		}
 		run, ctx := steps.Start(leaseCtx, context.WithValue(ctx, deliveryKey{}, first), jobs[0], first.Logger)
 		summary, err = run.Close(h.isolate(ctx, deliveries))
 	}
@@ -56,6 +60,7 @@ func (w *Worker) execute(ctx context.Context, jobs []attempt.Job) []attempt.Outc
 	var failure error
 	for i, delivery := range deliveries {
 		o := delivery.outcome(err, h.batch != nil)
+		o.SetReport(delivery.report())
 		if o.Continue != nil {
 			o.Continue.ReadSignals = summary.ReadSignals
 		} else if o.Fail != nil && ctx.Err() == context.DeadlineExceeded {

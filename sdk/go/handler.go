@@ -54,6 +54,7 @@ func Handle[T any](w *Worker, queue string, handle func(context.Context, *Job[T]
 			if err != nil {
 				return err
 			}
+			defer recordDuration(time.Now(), jobs[0])
 			return steps.Handle(ctx, func(ctx context.Context) error { return handle(ctx, job) })
 		})
 	})
@@ -69,16 +70,18 @@ func HandleBatch[T any](w *Worker, queue string, config BatchConfig, handle func
 	w.register(queue, kind, &config, func(ctx context.Context, deliveries []*Delivery) error {
 		return intercept(ctx, w.config.BatchMiddleware, slices.Clone(deliveries), func(ctx context.Context) error {
 			var jobs []*Job[T]
+			decoded := make([]*Delivery, 0, len(deliveries)) // The handler may modify jobs.
 			for _, delivery := range deliveries {
 				if job, err := decodeJob[T](delivery, kind != ""); err != nil {
 					delivery.Fail(err)
 				} else {
-					jobs = append(jobs, job)
+					jobs, decoded = append(jobs, job), append(decoded, delivery)
 				}
 			}
 			if jobs == nil {
 				return nil
 			}
+			defer recordDuration(time.Now(), decoded...)
 			return handle(ctx, jobs)
 		})
 	})

@@ -5,14 +5,15 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"log/slog"
 	"sync"
+	"sync/atomic"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
 	"wharf.example/wharf/internal/attempt"
 	"wharf.example/wharf/internal/fault"
+	"wharf.example/wharf/internal/joblog"
 	"wharf.example/wharf/internal/steps"
 	"wharf.example/wharf/internal/transport"
 	"wharf.example/wharf/wharfv1"
@@ -42,6 +43,9 @@ type Delivery struct {
 	job    attempt.Job
 	worker *Worker
 
+	log            *joblog.Tail  // Nil unless the log is captured.
+	durationMicros atomic.Uint64 // Zero until the handler has returned.
+
 	mu       sync.Mutex
 	result   Raw
 	children []*wharfv1.NewPackage
@@ -64,11 +68,6 @@ func newDelivery(w *Worker, job attempt.Job) *Delivery {
 		Attempt: int(d.Attempt), MaxAttempts: int(p.MaxAttempts), Redeliveries: int(d.Redeliveries),
 		Fence: d.Fence, Checkpoint: d.Checkpoint, Package: p, job: job, worker: w,
 	}
-}
-
-// Logger returns the worker's logger with the job's attributes.
-func (d *Delivery) Logger() *slog.Logger {
-	return d.worker.config.Logger.With("queue", d.Queue, "id", d.ID, "kind", d.Kind, "attempt", d.Attempt)
 }
 
 // SetResult sets the value that is stored if the handler returns nil. An error fails the attempt, even if it is ignored.

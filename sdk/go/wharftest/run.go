@@ -156,6 +156,7 @@ func (l *lease) deliver() attempt.Job {
 func (l *lease) finish(end attempt.Outcome) Outcome {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	end.SetReport(nil) // Tests can compare Failure, so it must not have a duration.
 	o := Outcome{
 		Completed: end.Done != nil && l.rollback == nil, Result: wharf.Raw{Data: end.Done.GetResult(), ContentType: end.Done.GetResultContentType()},
 		Err: end.Err, Failure: end.Fail, Steps: map[string]wharf.Raw{}, Children: append(l.children, end.Done.GetChildren()...),

@@ -4,12 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"wharf.example/wharf"
 	"wharf.example/wharf/internal/testnode"
+	"wharf.example/wharf/wharfv1"
 )
 
 func workerOf(client *wharf.Client, handler func(context.Context, *wharf.Job[int]) error) *wharf.Worker {
@@ -111,4 +115,20 @@ func TestANodeThatCannotStartSaysWhy(t *testing.T) {
 	t.Setenv("WHARF_BIN", "./missing")
 	_, binary := testnode.Launch(t.TempDir())
 	prints(t, "true true", strings.Contains(flag.Error(), "--no-such-flag"), strings.Contains(binary.Error(), "set WHARF_BIN"))
+}
+
+func TestAJobLogsToTheWorkersLogger(t *testing.T) {
+	var output strings.Builder
+	worker := wharf.NewWorker(nil, wharf.WorkerConfig{Logger: slog.New(slog.NewTextHandler(&output, nil))})
+	wharf.Handle(worker, "q", func(_ context.Context, job *wharf.Job[int]) error {
+		job.Logger().Info("counting", "to", job.Args)
+		return errors.New("down")
+	})
+	outcome := Run(t, worker, Job{Queue: "q", Args: 3})
+	if !strings.Contains(output.String(), "msg=counting queue=q") {
+		t.Errorf("the output is %q", &output)
+	}
+	if !proto.Equal(outcome.Failure, &wharfv1.Failed{Message: "down"}) {
+		t.Errorf("the failure is %v", outcome.Failure)
+	}
 }

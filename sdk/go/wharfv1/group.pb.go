@@ -656,7 +656,9 @@ type ReleaseAndPauseRequest struct {
 	// Required. Fence of the lease.
 	Fence uint64 `protobuf:"varint,3,opt,name=fence,proto3" json:"fence,omitempty"`
 	// Required. Zero to 365 days.
-	Duration      *durationpb.Duration `protobuf:"bytes,4,opt,name=duration,proto3" json:"duration,omitempty"`
+	Duration *durationpb.Duration `protobuf:"bytes,4,opt,name=duration,proto3" json:"duration,omitempty"`
+	// The run's duration and log.
+	Report        *RunReport `protobuf:"bytes,5,opt,name=report,proto3" json:"report,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -719,6 +721,13 @@ func (x *ReleaseAndPauseRequest) GetDuration() *durationpb.Duration {
 	return nil
 }
 
+func (x *ReleaseAndPauseRequest) GetReport() *RunReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
 // Response message for `ReleaseAndPause`.
 type ReleaseAndPauseResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -770,7 +779,7 @@ var File_wharf_v1_group_proto protoreflect.FileDescriptor
 
 const file_wharf_v1_group_proto_rawDesc = "" +
 	"\n" +
-	"\x14wharf/v1/group.proto\x12\bwharf.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14wharf/v1/queue.proto\"\x9b\x02\n" +
+	"\x14wharf/v1/group.proto\x12\bwharf.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14wharf/v1/queue.proto\x1a\x15wharf/v1/worker.proto\"\x9b\x02\n" +
 	"\x05Group\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\x04R\x05ready\x12\x1c\n" +
@@ -812,12 +821,13 @@ const file_wharf_v1_group_proto_rawDesc = "" +
 	"\x12ListGroupsResponse\x12'\n" +
 	"\x06groups\x18\x01 \x03(\v2\x0f.wharf.v1.GroupR\x06groups\x12\x14\n" +
 	"\x05total\x18\x02 \x01(\x04R\x05total\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\x8b\x01\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xb8\x01\n" +
 	"\x16ReleaseAndPauseRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
 	"\x05fence\x18\x03 \x01(\x04R\x05fence\x125\n" +
-	"\bduration\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\bduration\"5\n" +
+	"\bduration\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\bduration\x12+\n" +
+	"\x06report\x18\x05 \x01(\v2\x13.wharf.v1.RunReportR\x06report\"5\n" +
 	"\x17ReleaseAndPauseResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision2\x90\x03\n" +
 	"\fGroupService\x12J\n" +
@@ -858,6 +868,7 @@ var file_wharf_v1_group_proto_goTypes = []any{
 	(*GroupLimits)(nil),             // 11: wharf.v1.GroupLimits
 	(*timestamppb.Timestamp)(nil),   // 12: google.protobuf.Timestamp
 	(*durationpb.Duration)(nil),     // 13: google.protobuf.Duration
+	(*RunReport)(nil),               // 14: wharf.v1.RunReport
 }
 var file_wharf_v1_group_proto_depIdxs = []int32{
 	11, // 0: wharf.v1.Group.limits:type_name -> wharf.v1.GroupLimits
@@ -869,21 +880,22 @@ var file_wharf_v1_group_proto_depIdxs = []int32{
 	0,  // 6: wharf.v1.ResumeGroupResponse.group:type_name -> wharf.v1.Group
 	0,  // 7: wharf.v1.ListGroupsResponse.groups:type_name -> wharf.v1.Group
 	13, // 8: wharf.v1.ReleaseAndPauseRequest.duration:type_name -> google.protobuf.Duration
-	1,  // 9: wharf.v1.GroupService.UpdateGroup:input_type -> wharf.v1.UpdateGroupRequest
-	3,  // 10: wharf.v1.GroupService.PauseGroup:input_type -> wharf.v1.PauseGroupRequest
-	5,  // 11: wharf.v1.GroupService.ResumeGroup:input_type -> wharf.v1.ResumeGroupRequest
-	7,  // 12: wharf.v1.GroupService.ListGroups:input_type -> wharf.v1.ListGroupsRequest
-	9,  // 13: wharf.v1.GroupService.ReleaseAndPause:input_type -> wharf.v1.ReleaseAndPauseRequest
-	2,  // 14: wharf.v1.GroupService.UpdateGroup:output_type -> wharf.v1.UpdateGroupResponse
-	4,  // 15: wharf.v1.GroupService.PauseGroup:output_type -> wharf.v1.PauseGroupResponse
-	6,  // 16: wharf.v1.GroupService.ResumeGroup:output_type -> wharf.v1.ResumeGroupResponse
-	8,  // 17: wharf.v1.GroupService.ListGroups:output_type -> wharf.v1.ListGroupsResponse
-	10, // 18: wharf.v1.GroupService.ReleaseAndPause:output_type -> wharf.v1.ReleaseAndPauseResponse
-	14, // [14:19] is the sub-list for method output_type
-	9,  // [9:14] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	14, // 9: wharf.v1.ReleaseAndPauseRequest.report:type_name -> wharf.v1.RunReport
+	1,  // 10: wharf.v1.GroupService.UpdateGroup:input_type -> wharf.v1.UpdateGroupRequest
+	3,  // 11: wharf.v1.GroupService.PauseGroup:input_type -> wharf.v1.PauseGroupRequest
+	5,  // 12: wharf.v1.GroupService.ResumeGroup:input_type -> wharf.v1.ResumeGroupRequest
+	7,  // 13: wharf.v1.GroupService.ListGroups:input_type -> wharf.v1.ListGroupsRequest
+	9,  // 14: wharf.v1.GroupService.ReleaseAndPause:input_type -> wharf.v1.ReleaseAndPauseRequest
+	2,  // 15: wharf.v1.GroupService.UpdateGroup:output_type -> wharf.v1.UpdateGroupResponse
+	4,  // 16: wharf.v1.GroupService.PauseGroup:output_type -> wharf.v1.PauseGroupResponse
+	6,  // 17: wharf.v1.GroupService.ResumeGroup:output_type -> wharf.v1.ResumeGroupResponse
+	8,  // 18: wharf.v1.GroupService.ListGroups:output_type -> wharf.v1.ListGroupsResponse
+	10, // 19: wharf.v1.GroupService.ReleaseAndPause:output_type -> wharf.v1.ReleaseAndPauseResponse
+	15, // [15:20] is the sub-list for method output_type
+	10, // [10:15] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_group_proto_init() }
@@ -892,6 +904,7 @@ func file_wharf_v1_group_proto_init() {
 		return
 	}
 	file_wharf_v1_queue_proto_init()
+	file_wharf_v1_worker_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

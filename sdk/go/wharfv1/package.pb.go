@@ -3342,7 +3342,9 @@ type Attempt struct {
 	// True if the lease counted as an attempt.
 	Charged bool `protobuf:"varint,8,opt,name=charged,proto3" json:"charged,omitempty"`
 	// The failure, if the lease failed and counted as an attempt.
-	Failure       *Failure `protobuf:"bytes,9,opt,name=failure,proto3" json:"failure,omitempty"`
+	Failure *Failure `protobuf:"bytes,9,opt,name=failure,proto3" json:"failure,omitempty"`
+	// How long the handler ran, as its worker reported. Unset if it did not.
+	RunDuration   *durationpb.Duration `protobuf:"bytes,10,opt,name=run_duration,json=runDuration,proto3" json:"run_duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3436,6 +3438,13 @@ func (x *Attempt) GetCharged() bool {
 func (x *Attempt) GetFailure() *Failure {
 	if x != nil {
 		return x.Failure
+	}
+	return nil
+}
+
+func (x *Attempt) GetRunDuration() *durationpb.Duration {
+	if x != nil {
+		return x.RunDuration
 	}
 	return nil
 }
@@ -4101,7 +4110,7 @@ const file_wharf_v1_package_proto_rawDesc = "" +
 	"\x05until\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x1b\n" +
 	"\tpage_size\x18\x05 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x06 \x01(\tR\tpageToken\"\xd8\x02\n" +
+	"page_token\x18\x06 \x01(\tR\tpageToken\"\x96\x03\n" +
 	"\aAttempt\x12\x14\n" +
 	"\x05fence\x18\x01 \x01(\x04R\x05fence\x12\x16\n" +
 	"\x06worker\x18\x02 \x01(\tR\x06worker\x12\x18\n" +
@@ -4112,7 +4121,9 @@ const file_wharf_v1_package_proto_rawDesc = "" +
 	"\x05state\x18\x06 \x01(\x0e2\x0f.wharf.v1.StateR\x05state\x12%\n" +
 	"\x05cause\x18\a \x01(\x0e2\x0f.wharf.v1.CauseR\x05cause\x12\x18\n" +
 	"\acharged\x18\b \x01(\bR\acharged\x12+\n" +
-	"\afailure\x18\t \x01(\v2\x11.wharf.v1.FailureR\afailure\"j\n" +
+	"\afailure\x18\t \x01(\v2\x11.wharf.v1.FailureR\afailure\x12<\n" +
+	"\frun_duration\x18\n" +
+	" \x01(\v2\x19.google.protobuf.DurationR\vrunDuration\"j\n" +
 	"\fHistoryEntry\x12+\n" +
 	"\apackage\x18\x01 \x01(\v2\x11.wharf.v1.PackageR\apackage\x12-\n" +
 	"\battempts\x18\x02 \x03(\v2\x11.wharf.v1.AttemptR\battempts\"\x82\x01\n" +
@@ -4331,43 +4342,44 @@ var file_wharf_v1_package_proto_depIdxs = []int32{
 	0,  // 53: wharf.v1.Attempt.state:type_name -> wharf.v1.State
 	1,  // 54: wharf.v1.Attempt.cause:type_name -> wharf.v1.Cause
 	5,  // 55: wharf.v1.Attempt.failure:type_name -> wharf.v1.Failure
-	6,  // 56: wharf.v1.HistoryEntry.package:type_name -> wharf.v1.Package
-	37, // 57: wharf.v1.HistoryEntry.attempts:type_name -> wharf.v1.Attempt
-	47, // 58: wharf.v1.HistoryGap.time:type_name -> google.protobuf.Timestamp
-	38, // 59: wharf.v1.ListHistoryResponse.entries:type_name -> wharf.v1.HistoryEntry
-	39, // 60: wharf.v1.ListHistoryResponse.gaps:type_name -> wharf.v1.HistoryGap
-	0,  // 61: wharf.v1.ExplainPackageResponse.state:type_name -> wharf.v1.State
-	43, // 62: wharf.v1.ExplainPackageResponse.reasons:type_name -> wharf.v1.Reason
-	4,  // 63: wharf.v1.Reason.code:type_name -> wharf.v1.Reason.Code
-	13, // 64: wharf.v1.PackageService.Submit:input_type -> wharf.v1.SubmitRequest
-	16, // 65: wharf.v1.PackageService.SubmitStream:input_type -> wharf.v1.SubmitStreamRequest
-	18, // 66: wharf.v1.PackageService.GetPackage:input_type -> wharf.v1.GetPackageRequest
-	20, // 67: wharf.v1.PackageService.ListPackages:input_type -> wharf.v1.ListPackagesRequest
-	24, // 68: wharf.v1.PackageService.WaitPackage:input_type -> wharf.v1.WaitPackageRequest
-	22, // 69: wharf.v1.PackageService.CallPackage:input_type -> wharf.v1.CallPackageRequest
-	26, // 70: wharf.v1.PackageService.CancelPackage:input_type -> wharf.v1.CancelPackageRequest
-	28, // 71: wharf.v1.PackageService.RetryPackage:input_type -> wharf.v1.RetryPackageRequest
-	30, // 72: wharf.v1.PackageService.PurgePackages:input_type -> wharf.v1.PurgePackagesRequest
-	32, // 73: wharf.v1.PackageService.Watch:input_type -> wharf.v1.WatchRequest
-	36, // 74: wharf.v1.PackageService.ListHistory:input_type -> wharf.v1.ListHistoryRequest
-	41, // 75: wharf.v1.PackageService.ExplainPackage:input_type -> wharf.v1.ExplainPackageRequest
-	15, // 76: wharf.v1.PackageService.Submit:output_type -> wharf.v1.SubmitResponse
-	17, // 77: wharf.v1.PackageService.SubmitStream:output_type -> wharf.v1.SubmitStreamResponse
-	19, // 78: wharf.v1.PackageService.GetPackage:output_type -> wharf.v1.GetPackageResponse
-	21, // 79: wharf.v1.PackageService.ListPackages:output_type -> wharf.v1.ListPackagesResponse
-	25, // 80: wharf.v1.PackageService.WaitPackage:output_type -> wharf.v1.WaitPackageResponse
-	23, // 81: wharf.v1.PackageService.CallPackage:output_type -> wharf.v1.CallPackageResponse
-	27, // 82: wharf.v1.PackageService.CancelPackage:output_type -> wharf.v1.CancelPackageResponse
-	29, // 83: wharf.v1.PackageService.RetryPackage:output_type -> wharf.v1.RetryPackageResponse
-	31, // 84: wharf.v1.PackageService.PurgePackages:output_type -> wharf.v1.PurgePackagesResponse
-	35, // 85: wharf.v1.PackageService.Watch:output_type -> wharf.v1.WatchResponse
-	40, // 86: wharf.v1.PackageService.ListHistory:output_type -> wharf.v1.ListHistoryResponse
-	42, // 87: wharf.v1.PackageService.ExplainPackage:output_type -> wharf.v1.ExplainPackageResponse
-	76, // [76:88] is the sub-list for method output_type
-	64, // [64:76] is the sub-list for method input_type
-	64, // [64:64] is the sub-list for extension type_name
-	64, // [64:64] is the sub-list for extension extendee
-	0,  // [0:64] is the sub-list for field type_name
+	48, // 56: wharf.v1.Attempt.run_duration:type_name -> google.protobuf.Duration
+	6,  // 57: wharf.v1.HistoryEntry.package:type_name -> wharf.v1.Package
+	37, // 58: wharf.v1.HistoryEntry.attempts:type_name -> wharf.v1.Attempt
+	47, // 59: wharf.v1.HistoryGap.time:type_name -> google.protobuf.Timestamp
+	38, // 60: wharf.v1.ListHistoryResponse.entries:type_name -> wharf.v1.HistoryEntry
+	39, // 61: wharf.v1.ListHistoryResponse.gaps:type_name -> wharf.v1.HistoryGap
+	0,  // 62: wharf.v1.ExplainPackageResponse.state:type_name -> wharf.v1.State
+	43, // 63: wharf.v1.ExplainPackageResponse.reasons:type_name -> wharf.v1.Reason
+	4,  // 64: wharf.v1.Reason.code:type_name -> wharf.v1.Reason.Code
+	13, // 65: wharf.v1.PackageService.Submit:input_type -> wharf.v1.SubmitRequest
+	16, // 66: wharf.v1.PackageService.SubmitStream:input_type -> wharf.v1.SubmitStreamRequest
+	18, // 67: wharf.v1.PackageService.GetPackage:input_type -> wharf.v1.GetPackageRequest
+	20, // 68: wharf.v1.PackageService.ListPackages:input_type -> wharf.v1.ListPackagesRequest
+	24, // 69: wharf.v1.PackageService.WaitPackage:input_type -> wharf.v1.WaitPackageRequest
+	22, // 70: wharf.v1.PackageService.CallPackage:input_type -> wharf.v1.CallPackageRequest
+	26, // 71: wharf.v1.PackageService.CancelPackage:input_type -> wharf.v1.CancelPackageRequest
+	28, // 72: wharf.v1.PackageService.RetryPackage:input_type -> wharf.v1.RetryPackageRequest
+	30, // 73: wharf.v1.PackageService.PurgePackages:input_type -> wharf.v1.PurgePackagesRequest
+	32, // 74: wharf.v1.PackageService.Watch:input_type -> wharf.v1.WatchRequest
+	36, // 75: wharf.v1.PackageService.ListHistory:input_type -> wharf.v1.ListHistoryRequest
+	41, // 76: wharf.v1.PackageService.ExplainPackage:input_type -> wharf.v1.ExplainPackageRequest
+	15, // 77: wharf.v1.PackageService.Submit:output_type -> wharf.v1.SubmitResponse
+	17, // 78: wharf.v1.PackageService.SubmitStream:output_type -> wharf.v1.SubmitStreamResponse
+	19, // 79: wharf.v1.PackageService.GetPackage:output_type -> wharf.v1.GetPackageResponse
+	21, // 80: wharf.v1.PackageService.ListPackages:output_type -> wharf.v1.ListPackagesResponse
+	25, // 81: wharf.v1.PackageService.WaitPackage:output_type -> wharf.v1.WaitPackageResponse
+	23, // 82: wharf.v1.PackageService.CallPackage:output_type -> wharf.v1.CallPackageResponse
+	27, // 83: wharf.v1.PackageService.CancelPackage:output_type -> wharf.v1.CancelPackageResponse
+	29, // 84: wharf.v1.PackageService.RetryPackage:output_type -> wharf.v1.RetryPackageResponse
+	31, // 85: wharf.v1.PackageService.PurgePackages:output_type -> wharf.v1.PurgePackagesResponse
+	35, // 86: wharf.v1.PackageService.Watch:output_type -> wharf.v1.WatchResponse
+	40, // 87: wharf.v1.PackageService.ListHistory:output_type -> wharf.v1.ListHistoryResponse
+	42, // 88: wharf.v1.PackageService.ExplainPackage:output_type -> wharf.v1.ExplainPackageResponse
+	77, // [77:89] is the sub-list for method output_type
+	65, // [65:77] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_package_proto_init() }

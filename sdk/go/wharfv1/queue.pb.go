@@ -300,9 +300,12 @@ type QueueSettings struct {
 	ParkBacklog *bool `protobuf:"varint,30,opt,name=park_backlog,json=parkBacklog,proto3,oneof" json:"park_backlog,omitempty"`
 	// Purge DEAD packages and dead letters this long after they died. It applies to those that the queue stores, and to its own jobs
 	// in dead-letter queues. Positive and at most 3,650 days. Default: never. Needs machine version 9.
-	KeepDead      *durationpb.Duration `protobuf:"bytes,31,opt,name=keep_dead,json=keepDead,proto3" json:"keep_dead,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	KeepDead *durationpb.Duration `protobuf:"bytes,31,opt,name=keep_dead,json=keepDead,proto3" json:"keep_dead,omitempty"`
+	// Record every package, whatever `history` says, with its payload and its handlers' logs (see `HistoryService`). They remain until
+	// the history expires, even after a purge. Default: false. Needs machine version 9.
+	HistoryDetails *bool `protobuf:"varint,32,opt,name=history_details,json=historyDetails,proto3,oneof" json:"history_details,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *QueueSettings) Reset() {
@@ -536,6 +539,13 @@ func (x *QueueSettings) GetKeepDead() *durationpb.Duration {
 		return x.KeepDead
 	}
 	return nil
+}
+
+func (x *QueueSettings) GetHistoryDetails() bool {
+	if x != nil && x.HistoryDetails != nil {
+		return *x.HistoryDetails
+	}
+	return false
 }
 
 // Concurrency limits by kind. The wrapper distinguishes an unset map from an empty one.
@@ -2802,7 +2812,7 @@ const file_wharf_v1_queue_proto_rawDesc = "" +
 	"\n" +
 	"multiplier\x18\x03 \x01(\x01H\x00R\n" +
 	"multiplier\x88\x01\x01B\r\n" +
-	"\v_multiplier\"\xc2\r\n" +
+	"\v_multiplier\"\x84\x0e\n" +
 	"\rQueueSettings\x12/\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\x05lease\x122\n" +
 	"\amax_run\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06maxRun\x12&\n" +
@@ -2837,7 +2847,8 @@ const file_wharf_v1_queue_proto_rawDesc = "" +
 	"\x10kind_concurrency\x18\x1c \x01(\v2\x19.wharf.v1.KindConcurrencyR\x0fkindConcurrency\x12/\n" +
 	"\x06groups\x18\x1d \x01(\v2\x17.wharf.v1.LimitsByGroupR\x06groups\x12&\n" +
 	"\fpark_backlog\x18\x1e \x01(\bH\fR\vparkBacklog\x88\x01\x01\x126\n" +
-	"\tkeep_dead\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\bkeepDeadB\x0f\n" +
+	"\tkeep_dead\x18\x1f \x01(\v2\x19.google.protobuf.DurationR\bkeepDead\x12,\n" +
+	"\x0fhistory_details\x18  \x01(\bH\rR\x0ehistoryDetails\x88\x01\x01B\x0f\n" +
 	"\r_max_attemptsB\x0f\n" +
 	"\r_max_packagesB\f\n" +
 	"\n" +
@@ -2851,7 +2862,8 @@ const file_wharf_v1_queue_proto_rawDesc = "" +
 	"\x0f_payload_schemaB\x14\n" +
 	"\x12_group_concurrencyB\x14\n" +
 	"\x12_dead_blocks_groupB\x0f\n" +
-	"\r_park_backlog\"\x8b\x01\n" +
+	"\r_park_backlogB\x12\n" +
+	"\x10_history_details\"\x8b\x01\n" +
 	"\x0fKindConcurrency\x12=\n" +
 	"\x06limits\x18\x01 \x03(\v2%.wharf.v1.KindConcurrency.LimitsEntryR\x06limits\x1a9\n" +
 	"\vLimitsEntry\x12\x10\n" +

@@ -29,7 +29,9 @@ type StartRollbackRequest struct {
 	// Required. The lease.
 	Held *Held `protobuf:"bytes,1,opt,name=held,proto3" json:"held,omitempty"`
 	// Why the handler gave up. Truncated to 1,024 bytes. If it is empty and the package is being cancelled, the cause is that.
-	Cause         string `protobuf:"bytes,2,opt,name=cause,proto3" json:"cause,omitempty"`
+	Cause string `protobuf:"bytes,2,opt,name=cause,proto3" json:"cause,omitempty"`
+	// The run's duration and log.
+	Report        *RunReport `protobuf:"bytes,3,opt,name=report,proto3" json:"report,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -76,6 +78,13 @@ func (x *StartRollbackRequest) GetCause() string {
 		return x.Cause
 	}
 	return ""
+}
+
+func (x *StartRollbackRequest) GetReport() *RunReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
 }
 
 // Response message for `StartRollback`.
@@ -128,10 +137,11 @@ var File_wharf_v1_rollback_proto protoreflect.FileDescriptor
 
 const file_wharf_v1_rollback_proto_rawDesc = "" +
 	"\n" +
-	"\x17wharf/v1/rollback.proto\x12\bwharf.v1\x1a\x15wharf/v1/worker.proto\"P\n" +
+	"\x17wharf/v1/rollback.proto\x12\bwharf.v1\x1a\x15wharf/v1/worker.proto\"}\n" +
 	"\x14StartRollbackRequest\x12\"\n" +
 	"\x04held\x18\x01 \x01(\v2\x0e.wharf.v1.HeldR\x04held\x12\x14\n" +
-	"\x05cause\x18\x02 \x01(\tR\x05cause\"3\n" +
+	"\x05cause\x18\x02 \x01(\tR\x05cause\x12+\n" +
+	"\x06report\x18\x03 \x01(\v2\x13.wharf.v1.RunReportR\x06report\"3\n" +
 	"\x15StartRollbackResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision2c\n" +
 	"\x0fRollbackService\x12P\n" +
@@ -155,16 +165,18 @@ var file_wharf_v1_rollback_proto_goTypes = []any{
 	(*StartRollbackRequest)(nil),  // 0: wharf.v1.StartRollbackRequest
 	(*StartRollbackResponse)(nil), // 1: wharf.v1.StartRollbackResponse
 	(*Held)(nil),                  // 2: wharf.v1.Held
+	(*RunReport)(nil),             // 3: wharf.v1.RunReport
 }
 var file_wharf_v1_rollback_proto_depIdxs = []int32{
 	2, // 0: wharf.v1.StartRollbackRequest.held:type_name -> wharf.v1.Held
-	0, // 1: wharf.v1.RollbackService.StartRollback:input_type -> wharf.v1.StartRollbackRequest
-	1, // 2: wharf.v1.RollbackService.StartRollback:output_type -> wharf.v1.StartRollbackResponse
-	2, // [2:3] is the sub-list for method output_type
-	1, // [1:2] is the sub-list for method input_type
-	1, // [1:1] is the sub-list for extension type_name
-	1, // [1:1] is the sub-list for extension extendee
-	0, // [0:1] is the sub-list for field type_name
+	3, // 1: wharf.v1.StartRollbackRequest.report:type_name -> wharf.v1.RunReport
+	0, // 2: wharf.v1.RollbackService.StartRollback:input_type -> wharf.v1.StartRollbackRequest
+	1, // 3: wharf.v1.RollbackService.StartRollback:output_type -> wharf.v1.StartRollbackResponse
+	3, // [3:4] is the sub-list for method output_type
+	2, // [2:3] is the sub-list for method input_type
+	2, // [2:2] is the sub-list for extension type_name
+	2, // [2:2] is the sub-list for extension extendee
+	0, // [0:2] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_rollback_proto_init() }

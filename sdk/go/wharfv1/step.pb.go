@@ -715,7 +715,9 @@ type SuspendPackageRequest struct {
 	// With `snooze`: why this worker cannot run the package, if one of another release might. It becomes `Package.unrunnable`, and is
 	// grouped with failures under the code `UNRUNNABLE`. Until its next delivery, a different package with its unique key, or the next occurrence of
 	// its schedule, can replace it. Ignored before machine version 9.
-	Unrunnable    string `protobuf:"bytes,6,opt,name=unrunnable,proto3" json:"unrunnable,omitempty"`
+	Unrunnable string `protobuf:"bytes,6,opt,name=unrunnable,proto3" json:"unrunnable,omitempty"`
+	// The run's duration and log.
+	Report        *RunReport `protobuf:"bytes,7,opt,name=report,proto3" json:"report,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -790,6 +792,13 @@ func (x *SuspendPackageRequest) GetUnrunnable() string {
 		return x.Unrunnable
 	}
 	return ""
+}
+
+func (x *SuspendPackageRequest) GetReport() *RunReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
 }
 
 // Response message for `SuspendPackage`.
@@ -1284,7 +1293,7 @@ const file_wharf_v1_step_proto_rawDesc = "" +
 	"\x06resume\x18\b \x01(\bH\x00R\x06resume\x123\n" +
 	"\atimeout\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12\x14\n" +
 	"\x05group\x18\t \x01(\rR\x05groupB\b\n" +
-	"\x06target\"\xf5\x01\n" +
+	"\x06target\"\xa2\x02\n" +
 	"\x15SuspendPackageRequest\x12\"\n" +
 	"\x04held\x18\x01 \x01(\v2\x0e.wharf.v1.HeldR\x04held\x12$\n" +
 	"\x05waits\x18\x02 \x03(\v2\x0e.wharf.v1.WaitR\x05waits\x121\n" +
@@ -1294,7 +1303,8 @@ const file_wharf_v1_step_proto_rawDesc = "" +
 	"noProgress\x12\x1e\n" +
 	"\n" +
 	"unrunnable\x18\x06 \x01(\tR\n" +
-	"unrunnable\"4\n" +
+	"unrunnable\x12+\n" +
+	"\x06report\x18\a \x01(\v2\x13.wharf.v1.RunReportR\x06report\"4\n" +
 	"\x16SuspendPackageResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\"\x9b\x01\n" +
 	"\x14SignalPackageRequest\x12\x14\n" +
@@ -1365,7 +1375,8 @@ var file_wharf_v1_step_proto_goTypes = []any{
 	(*Outcome)(nil),                // 17: wharf.v1.Outcome
 	(*timestamppb.Timestamp)(nil),  // 18: google.protobuf.Timestamp
 	(*NewPackage)(nil),             // 19: wharf.v1.NewPackage
-	(*Step)(nil),                   // 20: wharf.v1.Step
+	(*RunReport)(nil),              // 20: wharf.v1.RunReport
+	(*Step)(nil),                   // 21: wharf.v1.Step
 }
 var file_wharf_v1_step_proto_depIdxs = []int32{
 	14, // 0: wharf.v1.StepRecord.held:type_name -> wharf.v1.Held
@@ -1382,23 +1393,24 @@ var file_wharf_v1_step_proto_depIdxs = []int32{
 	14, // 11: wharf.v1.SuspendPackageRequest.held:type_name -> wharf.v1.Held
 	5,  // 12: wharf.v1.SuspendPackageRequest.waits:type_name -> wharf.v1.Wait
 	16, // 13: wharf.v1.SuspendPackageRequest.snooze:type_name -> google.protobuf.Duration
-	20, // 14: wharf.v1.ListStepsResponse.steps:type_name -> wharf.v1.Step
-	14, // 15: wharf.v1.ReportProgressRequest.held:type_name -> wharf.v1.Held
-	2,  // 16: wharf.v1.StepService.RecordSteps:input_type -> wharf.v1.RecordStepsRequest
-	6,  // 17: wharf.v1.StepService.SuspendPackage:input_type -> wharf.v1.SuspendPackageRequest
-	8,  // 18: wharf.v1.StepService.SignalPackage:input_type -> wharf.v1.SignalPackageRequest
-	10, // 19: wharf.v1.StepService.ListSteps:input_type -> wharf.v1.ListStepsRequest
-	12, // 20: wharf.v1.StepService.ReportProgress:input_type -> wharf.v1.ReportProgressRequest
-	3,  // 21: wharf.v1.StepService.RecordSteps:output_type -> wharf.v1.RecordStepsResponse
-	7,  // 22: wharf.v1.StepService.SuspendPackage:output_type -> wharf.v1.SuspendPackageResponse
-	9,  // 23: wharf.v1.StepService.SignalPackage:output_type -> wharf.v1.SignalPackageResponse
-	11, // 24: wharf.v1.StepService.ListSteps:output_type -> wharf.v1.ListStepsResponse
-	13, // 25: wharf.v1.StepService.ReportProgress:output_type -> wharf.v1.ReportProgressResponse
-	21, // [21:26] is the sub-list for method output_type
-	16, // [16:21] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	20, // 14: wharf.v1.SuspendPackageRequest.report:type_name -> wharf.v1.RunReport
+	21, // 15: wharf.v1.ListStepsResponse.steps:type_name -> wharf.v1.Step
+	14, // 16: wharf.v1.ReportProgressRequest.held:type_name -> wharf.v1.Held
+	2,  // 17: wharf.v1.StepService.RecordSteps:input_type -> wharf.v1.RecordStepsRequest
+	6,  // 18: wharf.v1.StepService.SuspendPackage:input_type -> wharf.v1.SuspendPackageRequest
+	8,  // 19: wharf.v1.StepService.SignalPackage:input_type -> wharf.v1.SignalPackageRequest
+	10, // 20: wharf.v1.StepService.ListSteps:input_type -> wharf.v1.ListStepsRequest
+	12, // 21: wharf.v1.StepService.ReportProgress:input_type -> wharf.v1.ReportProgressRequest
+	3,  // 22: wharf.v1.StepService.RecordSteps:output_type -> wharf.v1.RecordStepsResponse
+	7,  // 23: wharf.v1.StepService.SuspendPackage:output_type -> wharf.v1.SuspendPackageResponse
+	9,  // 24: wharf.v1.StepService.SignalPackage:output_type -> wharf.v1.SignalPackageResponse
+	11, // 25: wharf.v1.StepService.ListSteps:output_type -> wharf.v1.ListStepsResponse
+	13, // 26: wharf.v1.StepService.ReportProgress:output_type -> wharf.v1.ReportProgressResponse
+	22, // [22:27] is the sub-list for method output_type
+	17, // [17:22] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_step_proto_init() }

@@ -79,7 +79,7 @@ func (x Verdict_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Verdict_Kind.Descriptor instead.
 func (Verdict_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{16, 0}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{17, 0}
 }
 
 // A message from the worker on the `Work` stream.
@@ -611,7 +611,9 @@ type Completion struct {
 	// A child without an id gets the id `parent#fence.index`, which is the same on a retry. Children ignore
 	// `max_packages`, `max_bytes` and the seal of the parent's own queue. If a child's queue rejects it for another
 	// reason, the completion fails with `CHILD_REJECTED`.
-	Children      []*NewPackage `protobuf:"bytes,6,rep,name=children,proto3" json:"children,omitempty"`
+	Children []*NewPackage `protobuf:"bytes,6,rep,name=children,proto3" json:"children,omitempty"`
+	// The run's duration and log.
+	Report        *RunReport `protobuf:"bytes,7,opt,name=report,proto3" json:"report,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -688,6 +690,79 @@ func (x *Completion) GetChildren() []*NewPackage {
 	return nil
 }
 
+func (x *Completion) GetReport() *RunReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
+// What a worker reports about one run of a handler, with its outcome. It goes to the history and the metrics, and never causes
+// the outcome to be refused. Ignored before machine version 9.
+type RunReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// How long the handler ran, in microseconds, without the time that the package was prefetched. 0 means unknown.
+	DurationMicros uint64 `protobuf:"varint,1,opt,name=duration_micros,json=durationMicros,proto3" json:"duration_micros,omitempty"`
+	// If `Delivery.capture_log` is set: the lines that the handler logged during this run, as UTF-8. The server keeps the last
+	// 8 KiB. Empty means that the handler logged nothing, and unset that the worker did not capture its lines.
+	Log []byte `protobuf:"bytes,2,opt,name=log,proto3,oneof" json:"log,omitempty"`
+	// Number of earlier bytes that the worker left out of `log`.
+	DroppedLogBytes uint64 `protobuf:"varint,3,opt,name=dropped_log_bytes,json=droppedLogBytes,proto3" json:"dropped_log_bytes,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *RunReport) Reset() {
+	*x = RunReport{}
+	mi := &file_wharf_v1_worker_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunReport) ProtoMessage() {}
+
+func (x *RunReport) ProtoReflect() protoreflect.Message {
+	mi := &file_wharf_v1_worker_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunReport.ProtoReflect.Descriptor instead.
+func (*RunReport) Descriptor() ([]byte, []int) {
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *RunReport) GetDurationMicros() uint64 {
+	if x != nil {
+		return x.DurationMicros
+	}
+	return 0
+}
+
+func (x *RunReport) GetLog() []byte {
+	if x != nil {
+		return x.Log
+	}
+	return nil
+}
+
+func (x *RunReport) GetDroppedLogBytes() uint64 {
+	if x != nil {
+		return x.DroppedLogBytes
+	}
+	return 0
+}
+
 // Completes packages.
 type Done struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -699,7 +774,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[5]
+	mi := &file_wharf_v1_worker_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -711,7 +786,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[5]
+	mi := &file_wharf_v1_worker_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -724,7 +799,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{5}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Done) GetCompletions() []*Completion {
@@ -753,14 +828,16 @@ type Failed struct {
 	RetryDelay *durationpb.Duration `protobuf:"bytes,7,opt,name=retry_delay,json=retryDelay,proto3" json:"retry_delay,omitempty"`
 	// The handler's limit on attempts, or 0. A package that has no `max_attempts` of its own takes this one, before the
 	// attempt is counted. It has no effect before machine version 7.
-	MaxAttempts   uint32 `protobuf:"varint,8,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
+	MaxAttempts uint32 `protobuf:"varint,8,opt,name=max_attempts,json=maxAttempts,proto3" json:"max_attempts,omitempty"`
+	// The run's duration and log.
+	Report        *RunReport `protobuf:"bytes,9,opt,name=report,proto3" json:"report,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Failed) Reset() {
 	*x = Failed{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[6]
+	mi := &file_wharf_v1_worker_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -772,7 +849,7 @@ func (x *Failed) String() string {
 func (*Failed) ProtoMessage() {}
 
 func (x *Failed) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[6]
+	mi := &file_wharf_v1_worker_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -785,7 +862,7 @@ func (x *Failed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failed.ProtoReflect.Descriptor instead.
 func (*Failed) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{6}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Failed) GetQueue() string {
@@ -844,6 +921,13 @@ func (x *Failed) GetMaxAttempts() uint32 {
 	return 0
 }
 
+func (x *Failed) GetReport() *RunReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
 // Reports failed attempts.
 type Fail struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -855,7 +939,7 @@ type Fail struct {
 
 func (x *Fail) Reset() {
 	*x = Fail{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[7]
+	mi := &file_wharf_v1_worker_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -867,7 +951,7 @@ func (x *Fail) String() string {
 func (*Fail) ProtoMessage() {}
 
 func (x *Fail) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[7]
+	mi := &file_wharf_v1_worker_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -880,7 +964,7 @@ func (x *Fail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fail.ProtoReflect.Descriptor instead.
 func (*Fail) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{7}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Fail) GetFailed() []*Failed {
@@ -911,7 +995,7 @@ type Extension struct {
 
 func (x *Extension) Reset() {
 	*x = Extension{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[8]
+	mi := &file_wharf_v1_worker_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -923,7 +1007,7 @@ func (x *Extension) String() string {
 func (*Extension) ProtoMessage() {}
 
 func (x *Extension) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[8]
+	mi := &file_wharf_v1_worker_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -936,7 +1020,7 @@ func (x *Extension) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extension.ProtoReflect.Descriptor instead.
 func (*Extension) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{8}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Extension) GetQueue() string {
@@ -985,7 +1069,7 @@ type Extend struct {
 
 func (x *Extend) Reset() {
 	*x = Extend{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[9]
+	mi := &file_wharf_v1_worker_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -997,7 +1081,7 @@ func (x *Extend) String() string {
 func (*Extend) ProtoMessage() {}
 
 func (x *Extend) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[9]
+	mi := &file_wharf_v1_worker_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1010,7 +1094,7 @@ func (x *Extend) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extend.ProtoReflect.Descriptor instead.
 func (*Extend) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{9}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Extend) GetExtensions() []*Extension {
@@ -1034,7 +1118,7 @@ type Release struct {
 
 func (x *Release) Reset() {
 	*x = Release{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[10]
+	mi := &file_wharf_v1_worker_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1046,7 +1130,7 @@ func (x *Release) String() string {
 func (*Release) ProtoMessage() {}
 
 func (x *Release) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[10]
+	mi := &file_wharf_v1_worker_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1059,7 +1143,7 @@ func (x *Release) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Release.ProtoReflect.Descriptor instead.
 func (*Release) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{10}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Release) GetHeld() []*Held {
@@ -1084,7 +1168,7 @@ type SetCredit struct {
 
 func (x *SetCredit) Reset() {
 	*x = SetCredit{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[11]
+	mi := &file_wharf_v1_worker_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1096,7 +1180,7 @@ func (x *SetCredit) String() string {
 func (*SetCredit) ProtoMessage() {}
 
 func (x *SetCredit) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[11]
+	mi := &file_wharf_v1_worker_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1109,7 +1193,7 @@ func (x *SetCredit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredit.ProtoReflect.Descriptor instead.
 func (*SetCredit) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{11}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SetCredit) GetMaxInFlight() uint32 {
@@ -1128,7 +1212,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[12]
+	mi := &file_wharf_v1_worker_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1140,7 +1224,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[12]
+	mi := &file_wharf_v1_worker_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1153,7 +1237,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{12}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{13}
 }
 
 // Heartbeat. The server replies with `Pong`. The first `Ping` enables the liveness check described on `Work`.
@@ -1165,7 +1249,7 @@ type Ping struct {
 
 func (x *Ping) Reset() {
 	*x = Ping{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[13]
+	mi := &file_wharf_v1_worker_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1177,7 +1261,7 @@ func (x *Ping) String() string {
 func (*Ping) ProtoMessage() {}
 
 func (x *Ping) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[13]
+	mi := &file_wharf_v1_worker_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1190,7 +1274,7 @@ func (x *Ping) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ping.ProtoReflect.Descriptor instead.
 func (*Ping) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{13}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{14}
 }
 
 // A message from the server on the `Work` stream.
@@ -1217,7 +1301,7 @@ type WorkResponse struct {
 
 func (x *WorkResponse) Reset() {
 	*x = WorkResponse{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[14]
+	mi := &file_wharf_v1_worker_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1313,7 @@ func (x *WorkResponse) String() string {
 func (*WorkResponse) ProtoMessage() {}
 
 func (x *WorkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[14]
+	mi := &file_wharf_v1_worker_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1326,7 @@ func (x *WorkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkResponse.ProtoReflect.Descriptor instead.
 func (*WorkResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{14}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WorkResponse) GetRevision() uint64 {
@@ -1410,7 +1494,7 @@ type Welcome struct {
 
 func (x *Welcome) Reset() {
 	*x = Welcome{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[15]
+	mi := &file_wharf_v1_worker_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1422,7 +1506,7 @@ func (x *Welcome) String() string {
 func (*Welcome) ProtoMessage() {}
 
 func (x *Welcome) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[15]
+	mi := &file_wharf_v1_worker_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1435,7 +1519,7 @@ func (x *Welcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Welcome.ProtoReflect.Descriptor instead.
 func (*Welcome) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{15}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Welcome) GetSession() string {
@@ -1494,7 +1578,7 @@ type Verdict struct {
 
 func (x *Verdict) Reset() {
 	*x = Verdict{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[16]
+	mi := &file_wharf_v1_worker_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1506,7 +1590,7 @@ func (x *Verdict) String() string {
 func (*Verdict) ProtoMessage() {}
 
 func (x *Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[16]
+	mi := &file_wharf_v1_worker_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1519,7 +1603,7 @@ func (x *Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
 func (*Verdict) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{16}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Verdict) GetQueue() string {
@@ -1599,14 +1683,16 @@ type Delivery struct {
 	// they no longer count against the limit.
 	ExcusedAttempts uint32 `protobuf:"varint,13,opt,name=excused_attempts,json=excusedAttempts,proto3" json:"excused_attempts,omitempty"`
 	// The queue's `max_result`, in bytes. Unset before version 0.3.
-	MaxResult     *uint32 `protobuf:"varint,14,opt,name=max_result,json=maxResult,proto3,oneof" json:"max_result,omitempty"`
+	MaxResult *uint32 `protobuf:"varint,14,opt,name=max_result,json=maxResult,proto3,oneof" json:"max_result,omitempty"`
+	// The queue has `history_details`, so the worker should send the handler's lines in `RunReport.log`.
+	CaptureLog    bool `protobuf:"varint,15,opt,name=capture_log,json=captureLog,proto3" json:"capture_log,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[17]
+	mi := &file_wharf_v1_worker_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1618,7 +1704,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[17]
+	mi := &file_wharf_v1_worker_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1631,7 +1717,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{17}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Delivery) GetPackage() *Package {
@@ -1732,6 +1818,13 @@ func (x *Delivery) GetMaxResult() uint32 {
 	return 0
 }
 
+func (x *Delivery) GetCaptureLog() bool {
+	if x != nil {
+		return x.CaptureLog
+	}
+	return false
+}
+
 // Delivers packages to the worker.
 type Deliver struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1743,7 +1836,7 @@ type Deliver struct {
 
 func (x *Deliver) Reset() {
 	*x = Deliver{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[18]
+	mi := &file_wharf_v1_worker_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1755,7 +1848,7 @@ func (x *Deliver) String() string {
 func (*Deliver) ProtoMessage() {}
 
 func (x *Deliver) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[18]
+	mi := &file_wharf_v1_worker_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1768,7 +1861,7 @@ func (x *Deliver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deliver.ProtoReflect.Descriptor instead.
 func (*Deliver) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{18}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Deliver) GetDeliveries() []*Delivery {
@@ -1798,7 +1891,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[19]
+	mi := &file_wharf_v1_worker_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1810,7 +1903,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[19]
+	mi := &file_wharf_v1_worker_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1823,7 +1916,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{19}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Outcome) GetQueue() string {
@@ -1873,7 +1966,7 @@ type Settled struct {
 
 func (x *Settled) Reset() {
 	*x = Settled{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[20]
+	mi := &file_wharf_v1_worker_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1885,7 +1978,7 @@ func (x *Settled) String() string {
 func (*Settled) ProtoMessage() {}
 
 func (x *Settled) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[20]
+	mi := &file_wharf_v1_worker_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1898,7 +1991,7 @@ func (x *Settled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settled.ProtoReflect.Descriptor instead.
 func (*Settled) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{20}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Settled) GetOutcomes() []*Outcome {
@@ -1922,7 +2015,7 @@ type Recall struct {
 
 func (x *Recall) Reset() {
 	*x = Recall{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[21]
+	mi := &file_wharf_v1_worker_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1934,7 +2027,7 @@ func (x *Recall) String() string {
 func (*Recall) ProtoMessage() {}
 
 func (x *Recall) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[21]
+	mi := &file_wharf_v1_worker_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1947,7 +2040,7 @@ func (x *Recall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recall.ProtoReflect.Descriptor instead.
 func (*Recall) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{21}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Recall) GetCount() uint32 {
@@ -1971,7 +2064,7 @@ type Revoke struct {
 
 func (x *Revoke) Reset() {
 	*x = Revoke{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[22]
+	mi := &file_wharf_v1_worker_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2076,7 @@ func (x *Revoke) String() string {
 func (*Revoke) ProtoMessage() {}
 
 func (x *Revoke) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[22]
+	mi := &file_wharf_v1_worker_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2089,7 @@ func (x *Revoke) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Revoke.ProtoReflect.Descriptor instead.
 func (*Revoke) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{22}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Revoke) GetHeld() []*Held {
@@ -2025,7 +2118,7 @@ type EndOfWork struct {
 
 func (x *EndOfWork) Reset() {
 	*x = EndOfWork{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[23]
+	mi := &file_wharf_v1_worker_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2037,7 +2130,7 @@ func (x *EndOfWork) String() string {
 func (*EndOfWork) ProtoMessage() {}
 
 func (x *EndOfWork) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[23]
+	mi := &file_wharf_v1_worker_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2050,7 +2143,7 @@ func (x *EndOfWork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndOfWork.ProtoReflect.Descriptor instead.
 func (*EndOfWork) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{23}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *EndOfWork) GetQueue() string {
@@ -2074,7 +2167,7 @@ type Goaway struct {
 
 func (x *Goaway) Reset() {
 	*x = Goaway{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[24]
+	mi := &file_wharf_v1_worker_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2086,7 +2179,7 @@ func (x *Goaway) String() string {
 func (*Goaway) ProtoMessage() {}
 
 func (x *Goaway) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[24]
+	mi := &file_wharf_v1_worker_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2099,7 +2192,7 @@ func (x *Goaway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Goaway.ProtoReflect.Descriptor instead.
 func (*Goaway) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{24}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Goaway) GetLeader() string {
@@ -2128,7 +2221,7 @@ type Pong struct {
 
 func (x *Pong) Reset() {
 	*x = Pong{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[25]
+	mi := &file_wharf_v1_worker_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2140,7 +2233,7 @@ func (x *Pong) String() string {
 func (*Pong) ProtoMessage() {}
 
 func (x *Pong) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[25]
+	mi := &file_wharf_v1_worker_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2153,7 +2246,7 @@ func (x *Pong) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pong.ProtoReflect.Descriptor instead.
 func (*Pong) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{25}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Pong) GetWorkers() uint32 {
@@ -2195,7 +2288,7 @@ type LeasePackagesRequest struct {
 
 func (x *LeasePackagesRequest) Reset() {
 	*x = LeasePackagesRequest{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[26]
+	mi := &file_wharf_v1_worker_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2300,7 @@ func (x *LeasePackagesRequest) String() string {
 func (*LeasePackagesRequest) ProtoMessage() {}
 
 func (x *LeasePackagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[26]
+	mi := &file_wharf_v1_worker_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2313,7 @@ func (x *LeasePackagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeasePackagesRequest.ProtoReflect.Descriptor instead.
 func (*LeasePackagesRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{26}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LeasePackagesRequest) GetWorker() string {
@@ -2297,7 +2390,7 @@ type LeasePackagesResponse struct {
 
 func (x *LeasePackagesResponse) Reset() {
 	*x = LeasePackagesResponse{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[27]
+	mi := &file_wharf_v1_worker_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2309,7 +2402,7 @@ func (x *LeasePackagesResponse) String() string {
 func (*LeasePackagesResponse) ProtoMessage() {}
 
 func (x *LeasePackagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[27]
+	mi := &file_wharf_v1_worker_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2322,7 +2415,7 @@ func (x *LeasePackagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeasePackagesResponse.ProtoReflect.Descriptor instead.
 func (*LeasePackagesResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{27}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LeasePackagesResponse) GetDeliveries() []*Delivery {
@@ -2364,7 +2457,7 @@ type CompletePackageRequest struct {
 
 func (x *CompletePackageRequest) Reset() {
 	*x = CompletePackageRequest{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[28]
+	mi := &file_wharf_v1_worker_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2376,7 +2469,7 @@ func (x *CompletePackageRequest) String() string {
 func (*CompletePackageRequest) ProtoMessage() {}
 
 func (x *CompletePackageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[28]
+	mi := &file_wharf_v1_worker_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2389,7 +2482,7 @@ func (x *CompletePackageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompletePackageRequest.ProtoReflect.Descriptor instead.
 func (*CompletePackageRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{28}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *CompletePackageRequest) GetCompletion() *Completion {
@@ -2410,7 +2503,7 @@ type CompletePackageResponse struct {
 
 func (x *CompletePackageResponse) Reset() {
 	*x = CompletePackageResponse{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[29]
+	mi := &file_wharf_v1_worker_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2422,7 +2515,7 @@ func (x *CompletePackageResponse) String() string {
 func (*CompletePackageResponse) ProtoMessage() {}
 
 func (x *CompletePackageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[29]
+	mi := &file_wharf_v1_worker_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2435,7 +2528,7 @@ func (x *CompletePackageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompletePackageResponse.ProtoReflect.Descriptor instead.
 func (*CompletePackageResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{29}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CompletePackageResponse) GetRevision() uint64 {
@@ -2456,7 +2549,7 @@ type FailPackageRequest struct {
 
 func (x *FailPackageRequest) Reset() {
 	*x = FailPackageRequest{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[30]
+	mi := &file_wharf_v1_worker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2468,7 +2561,7 @@ func (x *FailPackageRequest) String() string {
 func (*FailPackageRequest) ProtoMessage() {}
 
 func (x *FailPackageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[30]
+	mi := &file_wharf_v1_worker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2481,7 +2574,7 @@ func (x *FailPackageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailPackageRequest.ProtoReflect.Descriptor instead.
 func (*FailPackageRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{30}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FailPackageRequest) GetFailed() *Failed {
@@ -2502,7 +2595,7 @@ type FailPackageResponse struct {
 
 func (x *FailPackageResponse) Reset() {
 	*x = FailPackageResponse{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[31]
+	mi := &file_wharf_v1_worker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2514,7 +2607,7 @@ func (x *FailPackageResponse) String() string {
 func (*FailPackageResponse) ProtoMessage() {}
 
 func (x *FailPackageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[31]
+	mi := &file_wharf_v1_worker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2527,7 +2620,7 @@ func (x *FailPackageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailPackageResponse.ProtoReflect.Descriptor instead.
 func (*FailPackageResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{31}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FailPackageResponse) GetRevision() uint64 {
@@ -2548,7 +2641,7 @@ type ExtendPackageRequest struct {
 
 func (x *ExtendPackageRequest) Reset() {
 	*x = ExtendPackageRequest{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[32]
+	mi := &file_wharf_v1_worker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2560,7 +2653,7 @@ func (x *ExtendPackageRequest) String() string {
 func (*ExtendPackageRequest) ProtoMessage() {}
 
 func (x *ExtendPackageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[32]
+	mi := &file_wharf_v1_worker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2573,7 +2666,7 @@ func (x *ExtendPackageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendPackageRequest.ProtoReflect.Descriptor instead.
 func (*ExtendPackageRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{32}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ExtendPackageRequest) GetExtension() *Extension {
@@ -2594,7 +2687,7 @@ type ExtendPackageResponse struct {
 
 func (x *ExtendPackageResponse) Reset() {
 	*x = ExtendPackageResponse{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[33]
+	mi := &file_wharf_v1_worker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2606,7 +2699,7 @@ func (x *ExtendPackageResponse) String() string {
 func (*ExtendPackageResponse) ProtoMessage() {}
 
 func (x *ExtendPackageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[33]
+	mi := &file_wharf_v1_worker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2619,7 +2712,7 @@ func (x *ExtendPackageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendPackageResponse.ProtoReflect.Descriptor instead.
 func (*ExtendPackageResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{33}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ExtendPackageResponse) GetRevision() uint64 {
@@ -2640,7 +2733,7 @@ type ReleasePackageRequest struct {
 
 func (x *ReleasePackageRequest) Reset() {
 	*x = ReleasePackageRequest{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[34]
+	mi := &file_wharf_v1_worker_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2652,7 +2745,7 @@ func (x *ReleasePackageRequest) String() string {
 func (*ReleasePackageRequest) ProtoMessage() {}
 
 func (x *ReleasePackageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[34]
+	mi := &file_wharf_v1_worker_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2665,7 +2758,7 @@ func (x *ReleasePackageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleasePackageRequest.ProtoReflect.Descriptor instead.
 func (*ReleasePackageRequest) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{34}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReleasePackageRequest) GetHeld() *Held {
@@ -2686,7 +2779,7 @@ type ReleasePackageResponse struct {
 
 func (x *ReleasePackageResponse) Reset() {
 	*x = ReleasePackageResponse{}
-	mi := &file_wharf_v1_worker_proto_msgTypes[35]
+	mi := &file_wharf_v1_worker_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2698,7 +2791,7 @@ func (x *ReleasePackageResponse) String() string {
 func (*ReleasePackageResponse) ProtoMessage() {}
 
 func (x *ReleasePackageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_wharf_v1_worker_proto_msgTypes[35]
+	mi := &file_wharf_v1_worker_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2711,7 +2804,7 @@ func (x *ReleasePackageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleasePackageResponse.ProtoReflect.Descriptor instead.
 func (*ReleasePackageResponse) Descriptor() ([]byte, []int) {
-	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{35}
+	return file_wharf_v1_worker_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ReleasePackageResponse) GetRevision() uint64 {
@@ -2765,7 +2858,7 @@ const file_wharf_v1_worker_proto_rawDesc = "" +
 	"\x04Held\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
-	"\x05fence\x18\x03 \x01(\x04R\x05fence\"\xc2\x01\n" +
+	"\x05fence\x18\x03 \x01(\x04R\x05fence\"\xef\x01\n" +
 	"\n" +
 	"Completion\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
@@ -2773,9 +2866,15 @@ const file_wharf_v1_worker_proto_rawDesc = "" +
 	"\x05fence\x18\x03 \x01(\x04R\x05fence\x12\x16\n" +
 	"\x06result\x18\x04 \x01(\fR\x06result\x12.\n" +
 	"\x13result_content_type\x18\x05 \x01(\tR\x11resultContentType\x120\n" +
-	"\bchildren\x18\x06 \x03(\v2\x14.wharf.v1.NewPackageR\bchildren\">\n" +
+	"\bchildren\x18\x06 \x03(\v2\x14.wharf.v1.NewPackageR\bchildren\x12+\n" +
+	"\x06report\x18\a \x01(\v2\x13.wharf.v1.RunReportR\x06report\"\x7f\n" +
+	"\tRunReport\x12'\n" +
+	"\x0fduration_micros\x18\x01 \x01(\x04R\x0edurationMicros\x12\x15\n" +
+	"\x03log\x18\x02 \x01(\fH\x00R\x03log\x88\x01\x01\x12*\n" +
+	"\x11dropped_log_bytes\x18\x03 \x01(\x04R\x0fdroppedLogBytesB\x06\n" +
+	"\x04_log\">\n" +
 	"\x04Done\x126\n" +
-	"\vcompletions\x18\x01 \x03(\v2\x14.wharf.v1.CompletionR\vcompletions\"\xef\x01\n" +
+	"\vcompletions\x18\x01 \x03(\v2\x14.wharf.v1.CompletionR\vcompletions\"\x9c\x02\n" +
 	"\x06Failed\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x14\n" +
@@ -2785,7 +2884,8 @@ const file_wharf_v1_worker_proto_rawDesc = "" +
 	"\tpermanent\x18\x06 \x01(\bR\tpermanent\x12:\n" +
 	"\vretry_delay\x18\a \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"retryDelay\x12!\n" +
-	"\fmax_attempts\x18\b \x01(\rR\vmaxAttempts\"0\n" +
+	"\fmax_attempts\x18\b \x01(\rR\vmaxAttempts\x12+\n" +
+	"\x06report\x18\t \x01(\v2\x13.wharf.v1.RunReportR\x06report\"0\n" +
 	"\x04Fail\x12(\n" +
 	"\x06failed\x18\x01 \x03(\v2\x10.wharf.v1.FailedR\x06failed\"\x92\x01\n" +
 	"\tExtension\x12\x14\n" +
@@ -2835,7 +2935,7 @@ const file_wharf_v1_worker_proto_rawDesc = "" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\b\n" +
 	"\x04KEEP\x10\x01\x12\b\n" +
 	"\x04GONE\x10\x02\x12\v\n" +
-	"\aSETTLED\x10\x03\"\xfc\x03\n" +
+	"\aSETTLED\x10\x03\"\x9d\x04\n" +
 	"\bDelivery\x12+\n" +
 	"\apackage\x18\x01 \x01(\v2\x11.wharf.v1.PackageR\apackage\x12\x14\n" +
 	"\x05fence\x18\x02 \x01(\x04R\x05fence\x12/\n" +
@@ -2855,7 +2955,9 @@ const file_wharf_v1_worker_proto_rawDesc = "" +
 	"\x05depth\x18\f \x01(\rR\x05depth\x12)\n" +
 	"\x10excused_attempts\x18\r \x01(\rR\x0fexcusedAttempts\x12\"\n" +
 	"\n" +
-	"max_result\x18\x0e \x01(\rH\x00R\tmaxResult\x88\x01\x01B\r\n" +
+	"max_result\x18\x0e \x01(\rH\x00R\tmaxResult\x88\x01\x01\x12\x1f\n" +
+	"\vcapture_log\x18\x0f \x01(\bR\n" +
+	"captureLogB\r\n" +
 	"\v_max_result\"=\n" +
 	"\aDeliver\x122\n" +
 	"\n" +
@@ -2941,7 +3043,7 @@ func file_wharf_v1_worker_proto_rawDescGZIP() []byte {
 }
 
 var file_wharf_v1_worker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_wharf_v1_worker_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_wharf_v1_worker_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_wharf_v1_worker_proto_goTypes = []any{
 	(Verdict_Kind)(0),               // 0: wharf.v1.Verdict.Kind
 	(*WorkRequest)(nil),             // 1: wharf.v1.WorkRequest
@@ -2949,111 +3051,114 @@ var file_wharf_v1_worker_proto_goTypes = []any{
 	(*QueueKinds)(nil),              // 3: wharf.v1.QueueKinds
 	(*Held)(nil),                    // 4: wharf.v1.Held
 	(*Completion)(nil),              // 5: wharf.v1.Completion
-	(*Done)(nil),                    // 6: wharf.v1.Done
-	(*Failed)(nil),                  // 7: wharf.v1.Failed
-	(*Fail)(nil),                    // 8: wharf.v1.Fail
-	(*Extension)(nil),               // 9: wharf.v1.Extension
-	(*Extend)(nil),                  // 10: wharf.v1.Extend
-	(*Release)(nil),                 // 11: wharf.v1.Release
-	(*SetCredit)(nil),               // 12: wharf.v1.SetCredit
-	(*Drain)(nil),                   // 13: wharf.v1.Drain
-	(*Ping)(nil),                    // 14: wharf.v1.Ping
-	(*WorkResponse)(nil),            // 15: wharf.v1.WorkResponse
-	(*Welcome)(nil),                 // 16: wharf.v1.Welcome
-	(*Verdict)(nil),                 // 17: wharf.v1.Verdict
-	(*Delivery)(nil),                // 18: wharf.v1.Delivery
-	(*Deliver)(nil),                 // 19: wharf.v1.Deliver
-	(*Outcome)(nil),                 // 20: wharf.v1.Outcome
-	(*Settled)(nil),                 // 21: wharf.v1.Settled
-	(*Recall)(nil),                  // 22: wharf.v1.Recall
-	(*Revoke)(nil),                  // 23: wharf.v1.Revoke
-	(*EndOfWork)(nil),               // 24: wharf.v1.EndOfWork
-	(*Goaway)(nil),                  // 25: wharf.v1.Goaway
-	(*Pong)(nil),                    // 26: wharf.v1.Pong
-	(*LeasePackagesRequest)(nil),    // 27: wharf.v1.LeasePackagesRequest
-	(*LeasePackagesResponse)(nil),   // 28: wharf.v1.LeasePackagesResponse
-	(*CompletePackageRequest)(nil),  // 29: wharf.v1.CompletePackageRequest
-	(*CompletePackageResponse)(nil), // 30: wharf.v1.CompletePackageResponse
-	(*FailPackageRequest)(nil),      // 31: wharf.v1.FailPackageRequest
-	(*FailPackageResponse)(nil),     // 32: wharf.v1.FailPackageResponse
-	(*ExtendPackageRequest)(nil),    // 33: wharf.v1.ExtendPackageRequest
-	(*ExtendPackageResponse)(nil),   // 34: wharf.v1.ExtendPackageResponse
-	(*ReleasePackageRequest)(nil),   // 35: wharf.v1.ReleasePackageRequest
-	(*ReleasePackageResponse)(nil),  // 36: wharf.v1.ReleasePackageResponse
-	nil,                             // 37: wharf.v1.Hello.LabelsEntry
-	nil,                             // 38: wharf.v1.LeasePackagesRequest.LabelsEntry
-	(*durationpb.Duration)(nil),     // 39: google.protobuf.Duration
-	(*NewPackage)(nil),              // 40: wharf.v1.NewPackage
-	(*status.Status)(nil),           // 41: google.rpc.Status
-	(State)(0),                      // 42: wharf.v1.State
-	(*Package)(nil),                 // 43: wharf.v1.Package
-	(*Step)(nil),                    // 44: wharf.v1.Step
+	(*RunReport)(nil),               // 6: wharf.v1.RunReport
+	(*Done)(nil),                    // 7: wharf.v1.Done
+	(*Failed)(nil),                  // 8: wharf.v1.Failed
+	(*Fail)(nil),                    // 9: wharf.v1.Fail
+	(*Extension)(nil),               // 10: wharf.v1.Extension
+	(*Extend)(nil),                  // 11: wharf.v1.Extend
+	(*Release)(nil),                 // 12: wharf.v1.Release
+	(*SetCredit)(nil),               // 13: wharf.v1.SetCredit
+	(*Drain)(nil),                   // 14: wharf.v1.Drain
+	(*Ping)(nil),                    // 15: wharf.v1.Ping
+	(*WorkResponse)(nil),            // 16: wharf.v1.WorkResponse
+	(*Welcome)(nil),                 // 17: wharf.v1.Welcome
+	(*Verdict)(nil),                 // 18: wharf.v1.Verdict
+	(*Delivery)(nil),                // 19: wharf.v1.Delivery
+	(*Deliver)(nil),                 // 20: wharf.v1.Deliver
+	(*Outcome)(nil),                 // 21: wharf.v1.Outcome
+	(*Settled)(nil),                 // 22: wharf.v1.Settled
+	(*Recall)(nil),                  // 23: wharf.v1.Recall
+	(*Revoke)(nil),                  // 24: wharf.v1.Revoke
+	(*EndOfWork)(nil),               // 25: wharf.v1.EndOfWork
+	(*Goaway)(nil),                  // 26: wharf.v1.Goaway
+	(*Pong)(nil),                    // 27: wharf.v1.Pong
+	(*LeasePackagesRequest)(nil),    // 28: wharf.v1.LeasePackagesRequest
+	(*LeasePackagesResponse)(nil),   // 29: wharf.v1.LeasePackagesResponse
+	(*CompletePackageRequest)(nil),  // 30: wharf.v1.CompletePackageRequest
+	(*CompletePackageResponse)(nil), // 31: wharf.v1.CompletePackageResponse
+	(*FailPackageRequest)(nil),      // 32: wharf.v1.FailPackageRequest
+	(*FailPackageResponse)(nil),     // 33: wharf.v1.FailPackageResponse
+	(*ExtendPackageRequest)(nil),    // 34: wharf.v1.ExtendPackageRequest
+	(*ExtendPackageResponse)(nil),   // 35: wharf.v1.ExtendPackageResponse
+	(*ReleasePackageRequest)(nil),   // 36: wharf.v1.ReleasePackageRequest
+	(*ReleasePackageResponse)(nil),  // 37: wharf.v1.ReleasePackageResponse
+	nil,                             // 38: wharf.v1.Hello.LabelsEntry
+	nil,                             // 39: wharf.v1.LeasePackagesRequest.LabelsEntry
+	(*durationpb.Duration)(nil),     // 40: google.protobuf.Duration
+	(*NewPackage)(nil),              // 41: wharf.v1.NewPackage
+	(*status.Status)(nil),           // 42: google.rpc.Status
+	(State)(0),                      // 43: wharf.v1.State
+	(*Package)(nil),                 // 44: wharf.v1.Package
+	(*Step)(nil),                    // 45: wharf.v1.Step
 }
 var file_wharf_v1_worker_proto_depIdxs = []int32{
 	2,  // 0: wharf.v1.WorkRequest.hello:type_name -> wharf.v1.Hello
-	6,  // 1: wharf.v1.WorkRequest.done:type_name -> wharf.v1.Done
-	8,  // 2: wharf.v1.WorkRequest.fail:type_name -> wharf.v1.Fail
-	10, // 3: wharf.v1.WorkRequest.extend:type_name -> wharf.v1.Extend
-	11, // 4: wharf.v1.WorkRequest.release:type_name -> wharf.v1.Release
-	12, // 5: wharf.v1.WorkRequest.set_credit:type_name -> wharf.v1.SetCredit
-	13, // 6: wharf.v1.WorkRequest.drain:type_name -> wharf.v1.Drain
-	14, // 7: wharf.v1.WorkRequest.ping:type_name -> wharf.v1.Ping
-	37, // 8: wharf.v1.Hello.labels:type_name -> wharf.v1.Hello.LabelsEntry
+	7,  // 1: wharf.v1.WorkRequest.done:type_name -> wharf.v1.Done
+	9,  // 2: wharf.v1.WorkRequest.fail:type_name -> wharf.v1.Fail
+	11, // 3: wharf.v1.WorkRequest.extend:type_name -> wharf.v1.Extend
+	12, // 4: wharf.v1.WorkRequest.release:type_name -> wharf.v1.Release
+	13, // 5: wharf.v1.WorkRequest.set_credit:type_name -> wharf.v1.SetCredit
+	14, // 6: wharf.v1.WorkRequest.drain:type_name -> wharf.v1.Drain
+	15, // 7: wharf.v1.WorkRequest.ping:type_name -> wharf.v1.Ping
+	38, // 8: wharf.v1.Hello.labels:type_name -> wharf.v1.Hello.LabelsEntry
 	4,  // 9: wharf.v1.Hello.held:type_name -> wharf.v1.Held
-	39, // 10: wharf.v1.Hello.max_silence:type_name -> google.protobuf.Duration
+	40, // 10: wharf.v1.Hello.max_silence:type_name -> google.protobuf.Duration
 	3,  // 11: wharf.v1.Hello.subscriptions:type_name -> wharf.v1.QueueKinds
-	40, // 12: wharf.v1.Completion.children:type_name -> wharf.v1.NewPackage
-	5,  // 13: wharf.v1.Done.completions:type_name -> wharf.v1.Completion
-	39, // 14: wharf.v1.Failed.retry_delay:type_name -> google.protobuf.Duration
-	7,  // 15: wharf.v1.Fail.failed:type_name -> wharf.v1.Failed
-	39, // 16: wharf.v1.Extension.by:type_name -> google.protobuf.Duration
-	9,  // 17: wharf.v1.Extend.extensions:type_name -> wharf.v1.Extension
-	4,  // 18: wharf.v1.Release.held:type_name -> wharf.v1.Held
-	16, // 19: wharf.v1.WorkResponse.welcome:type_name -> wharf.v1.Welcome
-	19, // 20: wharf.v1.WorkResponse.deliver:type_name -> wharf.v1.Deliver
-	21, // 21: wharf.v1.WorkResponse.settled:type_name -> wharf.v1.Settled
-	22, // 22: wharf.v1.WorkResponse.recall:type_name -> wharf.v1.Recall
-	23, // 23: wharf.v1.WorkResponse.revoke:type_name -> wharf.v1.Revoke
-	24, // 24: wharf.v1.WorkResponse.end_of_work:type_name -> wharf.v1.EndOfWork
-	25, // 25: wharf.v1.WorkResponse.goaway:type_name -> wharf.v1.Goaway
-	26, // 26: wharf.v1.WorkResponse.pong:type_name -> wharf.v1.Pong
-	17, // 27: wharf.v1.Welcome.verdicts:type_name -> wharf.v1.Verdict
-	39, // 28: wharf.v1.Welcome.session_grace:type_name -> google.protobuf.Duration
-	0,  // 29: wharf.v1.Verdict.kind:type_name -> wharf.v1.Verdict.Kind
-	41, // 30: wharf.v1.Verdict.outcome:type_name -> google.rpc.Status
-	42, // 31: wharf.v1.Verdict.state:type_name -> wharf.v1.State
-	43, // 32: wharf.v1.Delivery.package:type_name -> wharf.v1.Package
-	39, // 33: wharf.v1.Delivery.lease:type_name -> google.protobuf.Duration
-	44, // 34: wharf.v1.Delivery.steps:type_name -> wharf.v1.Step
-	18, // 35: wharf.v1.Deliver.deliveries:type_name -> wharf.v1.Delivery
-	41, // 36: wharf.v1.Outcome.status:type_name -> google.rpc.Status
-	42, // 37: wharf.v1.Outcome.state:type_name -> wharf.v1.State
-	20, // 38: wharf.v1.Settled.outcomes:type_name -> wharf.v1.Outcome
-	4,  // 39: wharf.v1.Revoke.held:type_name -> wharf.v1.Held
-	38, // 40: wharf.v1.LeasePackagesRequest.labels:type_name -> wharf.v1.LeasePackagesRequest.LabelsEntry
-	39, // 41: wharf.v1.LeasePackagesRequest.wait:type_name -> google.protobuf.Duration
-	18, // 42: wharf.v1.LeasePackagesResponse.deliveries:type_name -> wharf.v1.Delivery
-	5,  // 43: wharf.v1.CompletePackageRequest.completion:type_name -> wharf.v1.Completion
-	7,  // 44: wharf.v1.FailPackageRequest.failed:type_name -> wharf.v1.Failed
-	9,  // 45: wharf.v1.ExtendPackageRequest.extension:type_name -> wharf.v1.Extension
-	4,  // 46: wharf.v1.ReleasePackageRequest.held:type_name -> wharf.v1.Held
-	1,  // 47: wharf.v1.WorkerService.Work:input_type -> wharf.v1.WorkRequest
-	27, // 48: wharf.v1.WorkerService.LeasePackages:input_type -> wharf.v1.LeasePackagesRequest
-	29, // 49: wharf.v1.WorkerService.CompletePackage:input_type -> wharf.v1.CompletePackageRequest
-	31, // 50: wharf.v1.WorkerService.FailPackage:input_type -> wharf.v1.FailPackageRequest
-	33, // 51: wharf.v1.WorkerService.ExtendPackage:input_type -> wharf.v1.ExtendPackageRequest
-	35, // 52: wharf.v1.WorkerService.ReleasePackage:input_type -> wharf.v1.ReleasePackageRequest
-	15, // 53: wharf.v1.WorkerService.Work:output_type -> wharf.v1.WorkResponse
-	28, // 54: wharf.v1.WorkerService.LeasePackages:output_type -> wharf.v1.LeasePackagesResponse
-	30, // 55: wharf.v1.WorkerService.CompletePackage:output_type -> wharf.v1.CompletePackageResponse
-	32, // 56: wharf.v1.WorkerService.FailPackage:output_type -> wharf.v1.FailPackageResponse
-	34, // 57: wharf.v1.WorkerService.ExtendPackage:output_type -> wharf.v1.ExtendPackageResponse
-	36, // 58: wharf.v1.WorkerService.ReleasePackage:output_type -> wharf.v1.ReleasePackageResponse
-	53, // [53:59] is the sub-list for method output_type
-	47, // [47:53] is the sub-list for method input_type
-	47, // [47:47] is the sub-list for extension type_name
-	47, // [47:47] is the sub-list for extension extendee
-	0,  // [0:47] is the sub-list for field type_name
+	41, // 12: wharf.v1.Completion.children:type_name -> wharf.v1.NewPackage
+	6,  // 13: wharf.v1.Completion.report:type_name -> wharf.v1.RunReport
+	5,  // 14: wharf.v1.Done.completions:type_name -> wharf.v1.Completion
+	40, // 15: wharf.v1.Failed.retry_delay:type_name -> google.protobuf.Duration
+	6,  // 16: wharf.v1.Failed.report:type_name -> wharf.v1.RunReport
+	8,  // 17: wharf.v1.Fail.failed:type_name -> wharf.v1.Failed
+	40, // 18: wharf.v1.Extension.by:type_name -> google.protobuf.Duration
+	10, // 19: wharf.v1.Extend.extensions:type_name -> wharf.v1.Extension
+	4,  // 20: wharf.v1.Release.held:type_name -> wharf.v1.Held
+	17, // 21: wharf.v1.WorkResponse.welcome:type_name -> wharf.v1.Welcome
+	20, // 22: wharf.v1.WorkResponse.deliver:type_name -> wharf.v1.Deliver
+	22, // 23: wharf.v1.WorkResponse.settled:type_name -> wharf.v1.Settled
+	23, // 24: wharf.v1.WorkResponse.recall:type_name -> wharf.v1.Recall
+	24, // 25: wharf.v1.WorkResponse.revoke:type_name -> wharf.v1.Revoke
+	25, // 26: wharf.v1.WorkResponse.end_of_work:type_name -> wharf.v1.EndOfWork
+	26, // 27: wharf.v1.WorkResponse.goaway:type_name -> wharf.v1.Goaway
+	27, // 28: wharf.v1.WorkResponse.pong:type_name -> wharf.v1.Pong
+	18, // 29: wharf.v1.Welcome.verdicts:type_name -> wharf.v1.Verdict
+	40, // 30: wharf.v1.Welcome.session_grace:type_name -> google.protobuf.Duration
+	0,  // 31: wharf.v1.Verdict.kind:type_name -> wharf.v1.Verdict.Kind
+	42, // 32: wharf.v1.Verdict.outcome:type_name -> google.rpc.Status
+	43, // 33: wharf.v1.Verdict.state:type_name -> wharf.v1.State
+	44, // 34: wharf.v1.Delivery.package:type_name -> wharf.v1.Package
+	40, // 35: wharf.v1.Delivery.lease:type_name -> google.protobuf.Duration
+	45, // 36: wharf.v1.Delivery.steps:type_name -> wharf.v1.Step
+	19, // 37: wharf.v1.Deliver.deliveries:type_name -> wharf.v1.Delivery
+	42, // 38: wharf.v1.Outcome.status:type_name -> google.rpc.Status
+	43, // 39: wharf.v1.Outcome.state:type_name -> wharf.v1.State
+	21, // 40: wharf.v1.Settled.outcomes:type_name -> wharf.v1.Outcome
+	4,  // 41: wharf.v1.Revoke.held:type_name -> wharf.v1.Held
+	39, // 42: wharf.v1.LeasePackagesRequest.labels:type_name -> wharf.v1.LeasePackagesRequest.LabelsEntry
+	40, // 43: wharf.v1.LeasePackagesRequest.wait:type_name -> google.protobuf.Duration
+	19, // 44: wharf.v1.LeasePackagesResponse.deliveries:type_name -> wharf.v1.Delivery
+	5,  // 45: wharf.v1.CompletePackageRequest.completion:type_name -> wharf.v1.Completion
+	8,  // 46: wharf.v1.FailPackageRequest.failed:type_name -> wharf.v1.Failed
+	10, // 47: wharf.v1.ExtendPackageRequest.extension:type_name -> wharf.v1.Extension
+	4,  // 48: wharf.v1.ReleasePackageRequest.held:type_name -> wharf.v1.Held
+	1,  // 49: wharf.v1.WorkerService.Work:input_type -> wharf.v1.WorkRequest
+	28, // 50: wharf.v1.WorkerService.LeasePackages:input_type -> wharf.v1.LeasePackagesRequest
+	30, // 51: wharf.v1.WorkerService.CompletePackage:input_type -> wharf.v1.CompletePackageRequest
+	32, // 52: wharf.v1.WorkerService.FailPackage:input_type -> wharf.v1.FailPackageRequest
+	34, // 53: wharf.v1.WorkerService.ExtendPackage:input_type -> wharf.v1.ExtendPackageRequest
+	36, // 54: wharf.v1.WorkerService.ReleasePackage:input_type -> wharf.v1.ReleasePackageRequest
+	16, // 55: wharf.v1.WorkerService.Work:output_type -> wharf.v1.WorkResponse
+	29, // 56: wharf.v1.WorkerService.LeasePackages:output_type -> wharf.v1.LeasePackagesResponse
+	31, // 57: wharf.v1.WorkerService.CompletePackage:output_type -> wharf.v1.CompletePackageResponse
+	33, // 58: wharf.v1.WorkerService.FailPackage:output_type -> wharf.v1.FailPackageResponse
+	35, // 59: wharf.v1.WorkerService.ExtendPackage:output_type -> wharf.v1.ExtendPackageResponse
+	37, // 60: wharf.v1.WorkerService.ReleasePackage:output_type -> wharf.v1.ReleasePackageResponse
+	55, // [55:61] is the sub-list for method output_type
+	49, // [49:55] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_worker_proto_init() }
@@ -3072,7 +3177,8 @@ func file_wharf_v1_worker_proto_init() {
 		(*WorkRequest_Drain)(nil),
 		(*WorkRequest_Ping)(nil),
 	}
-	file_wharf_v1_worker_proto_msgTypes[14].OneofWrappers = []any{
+	file_wharf_v1_worker_proto_msgTypes[5].OneofWrappers = []any{}
+	file_wharf_v1_worker_proto_msgTypes[15].OneofWrappers = []any{
 		(*WorkResponse_Welcome)(nil),
 		(*WorkResponse_Deliver)(nil),
 		(*WorkResponse_Settled)(nil),
@@ -3082,15 +3188,15 @@ func file_wharf_v1_worker_proto_init() {
 		(*WorkResponse_Goaway)(nil),
 		(*WorkResponse_Pong)(nil),
 	}
-	file_wharf_v1_worker_proto_msgTypes[17].OneofWrappers = []any{}
-	file_wharf_v1_worker_proto_msgTypes[26].OneofWrappers = []any{}
+	file_wharf_v1_worker_proto_msgTypes[18].OneofWrappers = []any{}
+	file_wharf_v1_worker_proto_msgTypes[27].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_wharf_v1_worker_proto_rawDesc), len(file_wharf_v1_worker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   38,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

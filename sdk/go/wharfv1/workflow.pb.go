@@ -208,7 +208,9 @@ type ContinuePackageRequest struct {
 	// Its content type, at most 256 bytes.
 	ContentType string `protobuf:"bytes,3,opt,name=content_type,json=contentType,proto3" json:"content_type,omitempty"`
 	// The signals that the handler has read. They are removed, so their names can be used again.
-	ReadSignals   []string `protobuf:"bytes,4,rep,name=read_signals,json=readSignals,proto3" json:"read_signals,omitempty"`
+	ReadSignals []string `protobuf:"bytes,4,rep,name=read_signals,json=readSignals,proto3" json:"read_signals,omitempty"`
+	// The run's duration and log.
+	Report        *RunReport `protobuf:"bytes,5,opt,name=report,proto3" json:"report,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -267,6 +269,13 @@ func (x *ContinuePackageRequest) GetContentType() string {
 func (x *ContinuePackageRequest) GetReadSignals() []string {
 	if x != nil {
 		return x.ReadSignals
+	}
+	return nil
+}
+
+func (x *ContinuePackageRequest) GetReport() *RunReport {
+	if x != nil {
+		return x.Report
 	}
 	return nil
 }
@@ -700,12 +709,13 @@ const file_wharf_v1_workflow_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\tduplicate\x18\x02 \x01(\bR\tduplicate\x12\x18\n" +
 	"\astarted\x18\x03 \x01(\bR\astarted\x12\x1a\n" +
-	"\brevision\x18\x04 \x01(\x04R\brevision\"\x9c\x01\n" +
+	"\brevision\x18\x04 \x01(\x04R\brevision\"\xc9\x01\n" +
 	"\x16ContinuePackageRequest\x12\"\n" +
 	"\x04held\x18\x01 \x01(\v2\x0e.wharf.v1.HeldR\x04held\x12\x18\n" +
 	"\apayload\x18\x02 \x01(\fR\apayload\x12!\n" +
 	"\fcontent_type\x18\x03 \x01(\tR\vcontentType\x12!\n" +
-	"\fread_signals\x18\x04 \x03(\tR\vreadSignals\"5\n" +
+	"\fread_signals\x18\x04 \x03(\tR\vreadSignals\x12+\n" +
+	"\x06report\x18\x05 \x01(\v2\x13.wharf.v1.RunReportR\x06report\"5\n" +
 	"\x17ContinuePackageResponse\x12\x1a\n" +
 	"\brevision\x18\x01 \x01(\x04R\brevision\"\x91\x01\n" +
 	"\x1aRequestCancellationRequest\x12\x14\n" +
@@ -764,29 +774,31 @@ var file_wharf_v1_workflow_proto_goTypes = []any{
 	(*EndSleepResponse)(nil),            // 9: wharf.v1.EndSleepResponse
 	(*NewPackage)(nil),                  // 10: wharf.v1.NewPackage
 	(*Held)(nil),                        // 11: wharf.v1.Held
-	(*durationpb.Duration)(nil),         // 12: google.protobuf.Duration
-	(*Package)(nil),                     // 13: wharf.v1.Package
+	(*RunReport)(nil),                   // 12: wharf.v1.RunReport
+	(*durationpb.Duration)(nil),         // 13: google.protobuf.Duration
+	(*Package)(nil),                     // 14: wharf.v1.Package
 }
 var file_wharf_v1_workflow_proto_depIdxs = []int32{
 	10, // 0: wharf.v1.SendMessageRequest.start:type_name -> wharf.v1.NewPackage
 	11, // 1: wharf.v1.ContinuePackageRequest.held:type_name -> wharf.v1.Held
-	12, // 2: wharf.v1.RequestCancellationRequest.deadline:type_name -> google.protobuf.Duration
-	13, // 3: wharf.v1.RequestCancellationResponse.package:type_name -> wharf.v1.Package
-	0,  // 4: wharf.v1.WorkflowService.SendMessage:input_type -> wharf.v1.SendMessageRequest
-	2,  // 5: wharf.v1.WorkflowService.ContinuePackage:input_type -> wharf.v1.ContinuePackageRequest
-	4,  // 6: wharf.v1.WorkflowService.RequestCancellation:input_type -> wharf.v1.RequestCancellationRequest
-	6,  // 7: wharf.v1.WorkflowService.RetryFromStep:input_type -> wharf.v1.RetryFromStepRequest
-	8,  // 8: wharf.v1.WorkflowService.EndSleep:input_type -> wharf.v1.EndSleepRequest
-	1,  // 9: wharf.v1.WorkflowService.SendMessage:output_type -> wharf.v1.SendMessageResponse
-	3,  // 10: wharf.v1.WorkflowService.ContinuePackage:output_type -> wharf.v1.ContinuePackageResponse
-	5,  // 11: wharf.v1.WorkflowService.RequestCancellation:output_type -> wharf.v1.RequestCancellationResponse
-	7,  // 12: wharf.v1.WorkflowService.RetryFromStep:output_type -> wharf.v1.RetryFromStepResponse
-	9,  // 13: wharf.v1.WorkflowService.EndSleep:output_type -> wharf.v1.EndSleepResponse
-	9,  // [9:14] is the sub-list for method output_type
-	4,  // [4:9] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	12, // 2: wharf.v1.ContinuePackageRequest.report:type_name -> wharf.v1.RunReport
+	13, // 3: wharf.v1.RequestCancellationRequest.deadline:type_name -> google.protobuf.Duration
+	14, // 4: wharf.v1.RequestCancellationResponse.package:type_name -> wharf.v1.Package
+	0,  // 5: wharf.v1.WorkflowService.SendMessage:input_type -> wharf.v1.SendMessageRequest
+	2,  // 6: wharf.v1.WorkflowService.ContinuePackage:input_type -> wharf.v1.ContinuePackageRequest
+	4,  // 7: wharf.v1.WorkflowService.RequestCancellation:input_type -> wharf.v1.RequestCancellationRequest
+	6,  // 8: wharf.v1.WorkflowService.RetryFromStep:input_type -> wharf.v1.RetryFromStepRequest
+	8,  // 9: wharf.v1.WorkflowService.EndSleep:input_type -> wharf.v1.EndSleepRequest
+	1,  // 10: wharf.v1.WorkflowService.SendMessage:output_type -> wharf.v1.SendMessageResponse
+	3,  // 11: wharf.v1.WorkflowService.ContinuePackage:output_type -> wharf.v1.ContinuePackageResponse
+	5,  // 12: wharf.v1.WorkflowService.RequestCancellation:output_type -> wharf.v1.RequestCancellationResponse
+	7,  // 13: wharf.v1.WorkflowService.RetryFromStep:output_type -> wharf.v1.RetryFromStepResponse
+	9,  // 14: wharf.v1.WorkflowService.EndSleep:output_type -> wharf.v1.EndSleepResponse
+	10, // [10:15] is the sub-list for method output_type
+	5,  // [5:10] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_wharf_v1_workflow_proto_init() }

@@ -17,6 +17,8 @@ var errOnPurpose = errors.New("failed on purpose")
 
 type instructions struct {
 	Steps, Pause, Permanent bool
+	Snooze                  bool
+	Log                     int
 	Seconds                 float64
 	Gate                    string
 	Failures                int
@@ -42,6 +44,13 @@ func (c command) work(ctx context.Context, client *wharf.Client) error {
 
 func (c command) handle(ctx context.Context, job *wharf.Job[instructions]) error {
 	send(object{"event": "started", "id": job.ID})
+	for number := range job.Args.Log {
+		job.Logger().Info(fmt.Sprintf("line %s %d %d", job.ID, job.Redeliveries, number))
+		time.Sleep(2 * time.Millisecond)
+	}
+	if job.Args.Snooze && job.Redeliveries == 0 {
+		return wharf.Snooze(100 * time.Millisecond)
+	}
 	if job.Args.Steps {
 		if err := runSteps(ctx, job.ID); err != nil {
 			return err

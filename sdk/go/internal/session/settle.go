@@ -112,7 +112,7 @@ func (s *session) nextRequest(l *lease) (request, transport.Weight) {
 	}
 	if o := l.outcome; o != nil && !l.uploading && !s.now.Before(l.resendAt) {
 		kind, weight := l.request(), weight
-		if weight.Bytes += len(o.Fail.GetMessage()); kind == done {
+		if weight.Bytes += len(o.Fail.GetMessage()) + len(o.Fail.GetReport().GetLog()); kind == done {
 			weight = weigh(o.Done)
 		}
 		// A large completion would hold up extensions, and a proxy can report only for a unary call that it is too large.
@@ -208,6 +208,8 @@ func (s *session) rejected(l *lease, what string, err error) {
 		s.lose(l, fault.From(err).Message)
 		return
 	}
+	failure := attempt.OutcomeOf(attempt.Rejected(what, err))
+	failure.SetReport(l.outcome.Report())
 	l.outcome = nil
-	s.settle(l, attempt.OutcomeOf(attempt.Rejected(what, err)))
+	s.settle(l, failure)
 }

@@ -59,7 +59,7 @@ func (s *session) upload(l *lease) {
 				if err == nil {
 					s.settle(follower, attempt.Outcome{})
 				} else {
-					s.settle(follower, attempt.Outcome{Pause: &wharfv1.ReleaseAndPauseRequest{Duration: outcome.Pause.Duration}})
+					s.settle(follower, attempt.Outcome{Pause: &wharfv1.ReleaseAndPauseRequest{Duration: outcome.Pause.Duration, Report: outcome.Pause.Report}})
 				}
 			}
 			l.followers = nil
@@ -80,7 +80,7 @@ func (l *lease) sendOutcome(ctx context.Context, o attempt.Outcome) (what string
 		// Uploads share a link, so only its own timeout, which allows for all of them, may end this one.
 		ctx, cancel := context.WithTimeout(ctx, transport.NoDeadline)
 		defer cancel()
-		_, err = wharfv1.NewWorkerServiceClient(conn).CompletePackage(ctx, &wharfv1.CompletePackageRequest{Completion: o.Done})
+		_, err = wharfv1.NewWorkerServiceClient(conn).CompletePackage(ctx, completeRequest(o.Done))
 		return "the completion", 0, err
 	case o.Suspend != nil:
 		o.Suspend.Held = held
@@ -100,6 +100,16 @@ func (l *lease) sendOutcome(ctx context.Context, o attempt.Outcome) (what string
 	o.Pause.Queue, o.Pause.Id, o.Pause.Fence = held.Queue, held.Id, held.Fence
 	response, err := wharfv1.NewGroupServiceClient(conn).ReleaseAndPause(ctx, o.Pause)
 	return "the pause", response.GetRevision(), err
+}
+
+// completeRequest leaves out a report that would make the request too large.
+func completeRequest(completion *wharfv1.Completion) *wharfv1.CompletePackageRequest {
+	request := &wharfv1.CompletePackageRequest{Completion: completion}
+	if proto.Size(request) > transport.MaxMessageBytes {
+		request = proto.CloneOf(request)
+		request.Completion.Report = nil
+	}
+	return request
 }
 
 // persist repeats a lease's call after each temporary error that again accepts.
