@@ -8,6 +8,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.Callable;
+import org.slf4j.Logger;
+import org.slf4j.LoggerFactory;
 
 /**
  * The job that a handler is running, and its durable steps.
@@ -56,6 +58,16 @@ public interface JobContext {
     /** Returns the lease's fencing token. A later lease of the job has a higher one. */
     default long fence() {
         return delivery().getFence();
+    }
+
+    /**
+     * Returns the job's logger, which any thread can use. It forwards to the logger {@code example.wharf.JobContext}.
+     *
+     * <p>If the queue has {@code history_details}, the last 8 KiB that one run logs also go to the job's history. That
+     * includes INFO and above, whatever the level of the other logger, and the lower levels that it enables.
+     */
+    default Logger logger() {
+        return LoggerFactory.getLogger(JobContext.class);
     }
 
     /**

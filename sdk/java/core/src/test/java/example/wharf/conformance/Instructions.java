@@ -16,6 +16,14 @@ record Instructions(String worker) implements JobHandler<JsonNode> {
     @Override
     public Object handle(JsonNode job, JobContext context) throws InterruptedException {
         Adapter.send("event", "started", "id", context.id());
+        int redeliveries = context.delivery().getRedeliveries();
+        for (int number = 0; number < job.path("log").asInt(); number++) {
+            context.logger().info("line {} {} {}", context.id(), redeliveries, number);
+            Thread.sleep(2);
+        }
+        if (job.path("snooze").asBoolean() && redeliveries == 0) {
+            context.snooze(Duration.ofMillis(100));
+        }
         if (job.path("steps").asBoolean()) {
             context.step("first", () -> Adapter.send("event", "step", "id", context.id()));
             context.sleep("nap", Duration.ofMillis(100));

@@ -9,12 +9,14 @@ import example.wharf.internal.AttemptFailure;
 import example.wharf.internal.Classification;
 import example.wharf.internal.JobEncoder;
 import example.wharf.internal.Protos;
+import example.wharf.internal.Reports;
 import example.wharf.internal.Suspension;
 import example.wharf.internal.steps.StepRun;
 import example.wharf.v1.Completion;
 import example.wharf.v1.Delivery;
 import example.wharf.v1.Failed;
 import example.wharf.v1.Package;
+import example.wharf.v1.RunReport;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -76,7 +78,7 @@ public final class JobRunner {
         Policy policy = policy(delivery);
         StepRun steps = new StepRun(attempt, stepCheck);
         RunningJob context = new RunningJob(attempt, steps, encoder, policy);
-        Completion completion = null;
+        Completion.Builder completion = null;
         Throwable thrown = null;
         try {
             completion = context.completion(intercept(0, context, () -> handle(delivery, context, steps)));
@@ -84,10 +86,11 @@ public final class JobRunner {
             thrown = e;
         }
         Throwable error = steps.close(thrown);
+        RunReport report = context.report();
         if (error == null) {
-            return new Result(completion, null);
+            return new Result((report == null ? completion : completion.setReport(report)).build(), null);
         } else if (error instanceof Suspension suspension) {
-            return new Result(suspension.request(), null);
+            return new Result(Reports.with(suspension.request(), report), null);
         }
         Interruption interruption = attempt.interruption();
         if (interruption != null && interruption != Interruption.TIMEOUT) {
@@ -97,6 +100,9 @@ public final class JobRunner {
         LOG.error("job {}/{} failed in attempt {}", context.queue(), context.id(), context.attempt(), error);
         Failed.Builder failed = Classification.failed(delivery, error).toBuilder();
         policy.apply(delivery, failed);
+        if (report != null) {
+            failed.setReport(report);
+        }
         return new Result((interruption == null ? failed : failed.setCode("timeout")).build(), error);
     }
 
@@ -106,7 +112,7 @@ public final class JobRunner {
                 : interceptors.get(index).intercept(context, () -> intercept(index + 1, context, handler));
     }
 
-    private Object handle(Delivery delivery, JobContext context, StepRun steps) throws Exception {
+    private Object handle(Delivery delivery, RunningJob context, StepRun steps) throws Exception {
         Route route = route(delivery);
         if (route == null) {
             throw arguments.unknownKind(delivery);
@@ -119,12 +125,15 @@ public final class JobRunner {
                             + route.policy().maxAttempts() + " attempts of its handler");
         }
         Object payload = arguments.decode(delivery, route);
+        long start = System.nanoTime();
         try {
             return call(route, payload, context, steps);
         } catch (RunningJob.Undecodable e) { // A worker of another release may have stored the value.
             steps.rethrowStop();
             arguments.snoozeIfUnknownVariant(delivery, e.what, e.getCause());
             throw e;
+        } finally {
+            context.recordDuration(System.nanoTime() - start);
         }
     }
 

@@ -21,6 +21,7 @@ import example.wharf.v1.Completion;
 import example.wharf.v1.Delivery;
 import example.wharf.v1.Input;
 import example.wharf.v1.NewPackage;
+import example.wharf.v1.RunReport;
 import example.wharf.v1.Step;
 import example.wharf.v1.Wait;
 import java.io.IOException;
@@ -34,6 +35,8 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.Callable;
+import java.util.concurrent.TimeUnit;
+import org.slf4j.Logger;
 
 /** The context of one call of a handler. It converts values, and leaves the rules of steps to {@link StepRun}. */
 final class RunningJob implements JobContext {
@@ -47,7 +50,12 @@ final class RunningJob implements JobContext {
     private final Policy policy;
     private final Codec codec;
     private final List<NewPackage> children = Collections.synchronizedList(new ArrayList<>(0));
+    /** Null unless the log is captured. */
+    private final LogTail log;
+
     private volatile ByteString checkpoint;
+    /** Zero until the handler has returned. */
+    private volatile long durationMicros;
 
     RunningJob(Attempt attempt, StepRun steps, JobEncoder encoder, Policy policy) {
         this.policy = policy;
@@ -57,14 +65,15 @@ final class RunningJob implements JobContext {
         this.encoder = encoder;
         this.codec = encoder.codec();
         this.checkpoint = delivery.getCheckpoint();
+        this.log = delivery.getCaptureLog() ? new LogTail() : null;
     }
 
     /** Returns the request that completes the job. A rollback has no result and no children. */
-    Completion completion(Object result) {
+    Completion.Builder completion(Object result) {
         Completion.Builder completion =
                 Completion.newBuilder().setQueue(queue()).setId(id()).setFence(fence());
         if (steps.isRollingBack()) {
-            return completion.build();
+            return completion;
         }
         Content content;
         try {
@@ -80,8 +89,25 @@ final class RunningJob implements JobContext {
         return completion
                 .setResult(content.data())
                 .setResultContentType(content.contentType())
-                .addAllChildren(children)
-                .build();
+                .addAllChildren(children);
+    }
+
+    void recordDuration(long nanos) {
+        durationMicros = Math.max(TimeUnit.NANOSECONDS.toMicros(nanos), 1);
+    }
+
+    /** Ends the capture of the log. Returns null if the handler was not called. */
+    RunReport report() {
+        RunReport.Builder report = RunReport.newBuilder().setDurationMicros(durationMicros);
+        if (log != null) {
+            log.close(report);
+        }
+        return report.getDurationMicros() == 0 ? null : report.build();
+    }
+
+    @Override
+    public Logger logger() {
+        return new JobLogger(log, JobContext.super.logger());
     }
 
     @Override

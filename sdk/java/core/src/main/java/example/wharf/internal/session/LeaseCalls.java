@@ -5,10 +5,12 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import com.google.protobuf.ByteString;
 import com.google.protobuf.Message;
 import example.wharf.internal.Attempt.Interruption;
+import example.wharf.internal.Reports;
 import example.wharf.internal.Suspension;
 import example.wharf.internal.transport.Backoff;
 import example.wharf.internal.transport.Call;
 import example.wharf.internal.transport.Connection;
+import example.wharf.internal.transport.Limits;
 import example.wharf.internal.transport.RpcException;
 import example.wharf.internal.transport.Weight;
 import example.wharf.v1.CompletePackageRequest;
@@ -40,6 +42,8 @@ import java.util.function.Supplier;
 record LeaseCalls(Session session, Lease lease) {
     /** How long a handler waits for capacity. */
     private static final Duration REFUSAL_WAIT = Duration.ofMinutes(1);
+    /** The tag and the length that a request adds to a completion. */
+    private static final int ENVELOPE_BYTES = 6;
 
     /** Returns whether the lease is still valid, and the same request can succeed later. */
     static boolean isTemporary(RpcException error) {
@@ -64,7 +68,7 @@ record LeaseCalls(Session session, Lease lease) {
         Backoff backoff = new Backoff();
         while (true) {
             try {
-                send(outcome);
+                send(fit(outcome));
                 return null;
             } catch (RpcException e) {
                 if (!isTemporary(e) || session.hasEnded()) {
@@ -74,6 +78,13 @@ record LeaseCalls(Session session, Lease lease) {
                 Backoff.sleep(backoff.nextMs(e), Connection.never());
             }
         }
+    }
+
+    /** Leaves out a report that would make the request too large. */
+    static Message fit(Message outcome) {
+        return outcome.getSerializedSize() > Limits.MESSAGE_BYTES - ENVELOPE_BYTES
+                ? Reports.with(outcome, null)
+                : outcome;
     }
 
     private void send(Message outcome) {

@@ -3,6 +3,7 @@ package example.wharf.internal.session;
 import com.google.protobuf.Message;
 import example.wharf.internal.AttemptFailure;
 import example.wharf.internal.Classification;
+import example.wharf.internal.Reports;
 import example.wharf.internal.transport.Limits;
 import example.wharf.internal.transport.RpcException;
 import example.wharf.internal.transport.Weight;
@@ -218,8 +219,9 @@ final class Settlements {
         var failure = AttemptFailure.rejected(
                 lease.outcome instanceof Completion ? "the completion" : "the suspension", error);
         Session.LOG.error("job {} failed: {}", lease, failure.getMessage());
+        Message failed = Reports.with(Classification.failed(lease.delivery(), failure), Reports.of(lease.outcome));
         lease.outcome = null;
-        settle(lease, Classification.failed(lease.delivery(), failure));
+        settle(lease, failed);
     }
 
     /** Applies the verdicts of a Welcome, and resends everything that had no outcome. */

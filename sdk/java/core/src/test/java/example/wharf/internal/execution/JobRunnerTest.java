@@ -4,19 +4,28 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import com.google.protobuf.ByteString;
 import com.google.protobuf.Message;
+import example.wharf.JobContext;
 import example.wharf.JobHandler;
+import example.wharf.RollBackException;
 import example.wharf.internal.Attempt;
 import example.wharf.internal.Codec;
 import example.wharf.internal.JobEncoder;
 import example.wharf.internal.Protos;
+import example.wharf.internal.Reports;
+import example.wharf.v1.Completion;
+import example.wharf.v1.ContinuePackageRequest;
 import example.wharf.v1.Delivery;
 import example.wharf.v1.Failed;
 import example.wharf.v1.Package;
+import example.wharf.v1.RunReport;
+import example.wharf.v1.StartRollbackRequest;
 import example.wharf.v1.StepRecord;
 import example.wharf.v1.SuspendPackageRequest;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
+import java.util.function.Consumer;
 import org.junit.jupiter.api.Test;
 
 /** The requests that end a lease. */
@@ -77,6 +86,41 @@ class JobRunnerTest {
         assertThat(reason("subtract", "{}")).contains("no handler", "subtract");
         assertThat(reason("add", "{\"b\": 1}")).contains("the key \"b\"");
         assertThat(reason("add", "{}")).isEmpty();
+    }
+
+    @Test
+    void everyOutcomeHasAReport() {
+        Map<Class<?>, Consumer<JobContext>> endings = Map.of(
+                Completion.class, context -> {},
+                Failed.class,
+                        context -> {
+                            throw new IllegalStateException("down");
+                        },
+                SuspendPackageRequest.class, context -> context.sleep("nap", Duration.ofSeconds(1)),
+                ContinuePackageRequest.class, context -> context.continueAs(new Add(1)),
+                StartRollbackRequest.class,
+                        context -> {
+                            throw new RollBackException("sold out");
+                        });
+        endings.forEach((type, ending) -> {
+            Message request = run(delivery("add", "{}").setCaptureLog(true), (add, context) -> {
+                context.logger().info("adding {}", add);
+                ending.accept(context);
+                return null;
+            });
+            assertThat(request).isInstanceOf(type);
+            RunReport report = Reports.of(request);
+            assertThat(report.getDurationMicros()).isPositive();
+            assertThat(report.getLog().toStringUtf8()).endsWith("Z INFO adding Add[a=0]\n");
+        });
+    }
+
+    @Test
+    void aHandlerThatWasNotCalledHasNoReport() {
+        for (var delivery : List.of(delivery("subtract", "{}"), delivery("add", "{\"b\": 1}"), delivery("add", "["))) {
+            assertThat(Reports.of(run(delivery.setCaptureLog(true), (add, context) -> null)))
+                    .isNull();
+        }
     }
 
     @Test
