@@ -114,6 +114,7 @@ export { Delivery, type Winner } from "./worker/delivery";
 export type { BatchHandler, BatchHandlerOptions, BatchMiddleware } from "./worker/handlers";
 export type { Handler, HandlerMiddleware, HandlerOptions } from "./worker/handlers";
 export type { Invocation, InvokeOptions } from "./worker/invoke";
+export type { JobLogger } from "./worker/logger";
 export type { ErrorFilter } from "./worker/retry";
 export type { Logger } from "./worker/runtime";
 export { Worker, type WorkerOptions } from "./worker/worker";

@@ -5,6 +5,8 @@ export const MAX_PAYLOAD_BYTES = 8 << 20;
 export const MAX_CHECKPOINT_BYTES = 64 << 10;
 export const MAX_FAILURE_BYTES = 4_096;
 export const MAX_FAILURE_CODE_BYTES = 256;
+/** The end of a run's log that is sent with its outcome. */
+export const MAX_LOG_BYTES = 8 << 10;
 export const MAX_STEP_NAME_BYTES = 256;
 /** Steps and signals of one package, and the size of their names and values. */
 export const MAX_STEPS = 2_048;

@@ -13,6 +13,8 @@ const { Client, PauseGroupError, PermanentError, Worker } = load("../../../sdk/t
 load("../../../sdk/typescript/dist/steps/withheld.js").Withheld.limitMs = 3_600_000;
 
 const send = (message) => console.log(JSON.stringify(message));
+// Standard output carries the protocol, so the lines of `pkg.log.info` must not reach the console.
+const logger = { info() {}, warn: console.warn, error: console.error };
 let client, settings;
 
 function describe(error) {
@@ -24,6 +26,11 @@ async function handle(pkg, name) {
   const { id } = pkg;
   const job = pkg.json();
   send({ event: "started", id });
+  for (let number = 0; number < (job.log ?? 0); number++) {
+    pkg.log.info("line %s %d %d", id, pkg.redeliveries, number);
+    await sleep(2);
+  }
+  if (job.snooze && pkg.redeliveries === 0) pkg.snooze(100);
   if (job.steps) {
     await pkg.step("first", () => send({ event: "step", id }));
     await pkg.sleep("nap", 100);
@@ -61,7 +68,7 @@ const commands = {
     }
   },
   async work({ queue, name, concurrency }) {
-    const worker = new Worker({ ...settings, name, concurrency });
+    const worker = new Worker({ ...settings, name, concurrency, logger });
     worker.handler(queue, (pkg) => handle(pkg, name));
     await worker.run();
   },

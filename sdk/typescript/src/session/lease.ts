@@ -1,7 +1,7 @@
 /** One held lease, and the requests that carry leases in batches. */
 
 import { toBytes } from "../content";
-import type { CompletionInit, WorkRequestInit } from "../generated/proto";
+import type { CompletionInit, RunReportInit, WorkRequestInit } from "../generated/proto";
 import { BATCH_BYTES, MAX_BATCH_ITEMS } from "../limits";
 import type { ProgressSender } from "./progress";
 import type { Settlement } from "./protocol";
@@ -19,6 +19,8 @@ export class Lease {
   /** The streams that have broken while its completion awaited an outcome. */
   breaks = 0;
   settlement: Settlement | undefined;
+  /** It stays if the settlement is rejected and replaced by a failure. */
+  report: RunReportInit | undefined;
   /** The newest checkpoint that is not yet committed, and the one that the outstanding extension carries. */
   checkpoint: Checkpoint | undefined;
   sentCheckpoint: Checkpoint | undefined;
@@ -55,15 +57,16 @@ export class Lease {
     const { settlement } = this;
     const key = this.queue.length + this.id.length;
     if (kind === "extend") return key + (this.sentCheckpoint?.data.length ?? 0);
-    if (settlement?.kind === "fail") return key + (settlement.failure.message?.length ?? 0);
+    const base = key + (this.report?.log?.length ?? 0);
+    if (settlement?.kind === "fail") return base + (settlement.failure.message?.length ?? 0);
     if (settlement?.kind !== "done") return key;
-    return (settlement.children ?? []).reduce((sum, child) => sum + child.length, key + settlement.result.data.length);
+    return (settlement.children ?? []).reduce((sum, child) => sum + child.length, base + settlement.result.data.length);
   }
 
   completion(): CompletionInit {
-    const { queue, id, fence } = this;
+    const { queue, id, fence, report } = this;
     const { result, children } = this.settlement as Extract<Settlement, { kind: "done" }>;
-    return { queue, id, fence, result: toBytes(result.data), resultContentType: result.contentType, children };
+    return { queue, id, fence, result: toBytes(result.data), resultContentType: result.contentType, children, report };
   }
 }
 
@@ -95,7 +98,7 @@ function request(kind: RequestKind, leases: Lease[]): WorkRequestInit {
       return { done: { completions: leases.map((lease) => lease.completion()) } };
     case "fail": {
       const failure = ({ settlement }: Lease): object => (settlement?.kind === "fail" ? settlement.failure : {});
-      return { fail: { failed: leases.map((lease) => ({ ...held(lease), ...failure(lease) })) } };
+      return { fail: { failed: leases.map((lease) => ({ ...held(lease), ...failure(lease), report: lease.report })) } };
     }
     case "release":
       return { release: { held: leases.map(held) } };

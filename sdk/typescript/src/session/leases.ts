@@ -5,7 +5,7 @@ import { isLeaseEnded, isTransient, leaseLostError, type WharfError } from "../e
 import type { Delivery, Verdict, WorkRequestInit } from "../generated/proto";
 import { BATCH_BYTES } from "../limits";
 import { batches, Lease, type Checkpoint, type RequestKind } from "./lease";
-import { rejection, type Notify, type Settlement, type Suspension } from "./protocol";
+import { rejection, toRunReport, type Notify, type Settlement, type Suspension } from "./protocol";
 import type { Tickets } from "./tickets";
 import { Window } from "./window";
 
@@ -74,6 +74,7 @@ export class Leases {
 
   settle(lease: Lease, settlement: Settlement): void {
     lease.settlement = settlement;
+    lease.report ??= toRunReport(settlement);
     lease.progress?.close(settlement.kind === "fail" || settlement.kind === "suspend");
     this.#due.add(lease);
     if (settlement.kind === "fail") settlement.failure.maxAttempts = lease.maxAttempts;

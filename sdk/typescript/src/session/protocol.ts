@@ -7,7 +7,14 @@ import type { MessagePort } from "node:worker_threads";
 import type { Config } from "../config";
 import type { Content } from "../content";
 import type { ErrorFields } from "../errors";
-import type { ContinuePackageRequestInit, FailedInit, Inbox, StepRecordInit, WaitInit } from "../generated/proto";
+import type {
+  ContinuePackageRequestInit,
+  FailedInit,
+  Inbox,
+  RunReportInit,
+  StepRecordInit,
+  WaitInit,
+} from "../generated/proto";
 import type { Subscription } from "./subscriptions";
 
 /** The worker's options that concern the connection thread. */
@@ -46,8 +53,17 @@ export interface ThreadData {
   heartbeat: Int32Array;
 }
 
+export type CapturedLog = Pick<RunReportInit, "log" | "droppedLogBytes">;
+
+/** The parts of a `RunReport`. A settlement has them directly, because a nested object is slower to post. */
+interface Measured {
+  /** How long the handler ran. Unset if it never started. */
+  micros?: number;
+  captured?: CapturedLog;
+}
+
 /** Ends a lease without an attempt: for waits, a snooze, `continueAs` or the start of a rollback. */
-export interface Suspension {
+export interface Suspension extends Measured {
   kind: "suspend";
   waits: WaitInit[];
   snooze: number | undefined;
@@ -57,15 +73,17 @@ export interface Suspension {
   pauses?: { queue: string; group: string };
   /** The package is in a batch, and can be released after another's equal pause. */
   sharesPause?: boolean;
-  continuation?: Omit<ContinuePackageRequestInit, "held">;
+  continuation?: Omit<ContinuePackageRequestInit, "held" | "report">;
   rollback?: { cause: string };
 }
 
-export type Settlement =
+type Outcome =
   | { kind: "done"; result: Content; children: Uint8Array[] | undefined }
   | { kind: "fail"; failure: Pick<FailedInit, "message" | "code" | "permanent" | "retryDelay" | "maxAttempts"> }
   | Suspension
   | { kind: "release" };
+
+export type Settlement = Outcome & Measured;
 
 export type StepRecord = Omit<StepRecordInit, "held"> & { name: string };
 
@@ -125,6 +143,16 @@ export type Notify = (notice: Notice) => void;
 /** Copies bytes for a message. Posting a view would copy all of the memory behind it, such as Node's Buffer pool. */
 export function isolate(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes);
+}
+
+/** At least 1, because 0 means that the duration is unknown. */
+export function toMicros(ms: number): number {
+  return Math.max(1, Math.round(ms * 1_000));
+}
+
+export function toRunReport({ micros, captured }: Settlement): RunReportInit | undefined {
+  if (micros === undefined) return undefined;
+  return captured ? { durationMicros: micros, ...captured } : { durationMicros: micros };
 }
 
 /** The failure of an attempt whose step or suspension the cluster has rejected. */

@@ -8,7 +8,7 @@ import { Backoff } from "../transport/backoff";
 import type { Nodes } from "../transport/nodes";
 import { unary, type Policy } from "../transport/unary";
 import { itemError } from "../wire/status";
-import type { Receipt, StepRecord, Suspension } from "./protocol";
+import { toRunReport, type Receipt, type StepRecord, type Suspension } from "./protocol";
 
 /** Further records wait, and share the next request. */
 const MAX_REQUESTS = 4;
@@ -57,20 +57,23 @@ export class StepCalls {
   suspend(held: Held, suspension: Suspension, signal: AbortSignal): Promise<unknown> {
     const { waits, snooze, unrunnable, continuation, rollback } = suspension;
     const options = { timeout: Infinity, signal };
+    const report = toRunReport(suspension);
     if (rollback) {
-      return persist(() => unary(this.nodes, "RollbackService/StartRollback", { held, ...rollback }, POLICY, options));
+      const request = { held, ...rollback, report };
+      return persist(() => unary(this.nodes, "RollbackService/StartRollback", request, POLICY, options));
     }
-    const request = { held, waits, snooze, unrunnable, wakeOnAny: true };
+    const request = { held, waits, snooze, unrunnable, wakeOnAny: true, report };
     return persist(() =>
       continuation
-        ? unary(this.nodes, "WorkflowService/ContinuePackage", { held, ...continuation }, POLICY, options)
+        ? unary(this.nodes, "WorkflowService/ContinuePackage", { held, ...continuation, report }, POLICY, options)
         : unary(this.nodes, "StepService/SuspendPackage", request, POLICY, options),
     );
   }
 
   /** Resolves to the revision of the pause. */
-  async pause(held: Held, duration: number | undefined): Promise<number> {
-    const [request, options] = [{ ...held, duration }, { timeout: Infinity }];
+  async pause(held: Held, suspension: Suspension): Promise<number> {
+    const request = { ...held, duration: suspension.snooze, report: toRunReport(suspension) };
+    const options = { timeout: Infinity };
     return (await persist(() => unary(this.nodes, "GroupService/ReleaseAndPause", request, POLICY, options))).revision;
   }
 

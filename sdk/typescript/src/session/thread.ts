@@ -9,7 +9,7 @@ import { IDEMPOTENT, unary } from "../transport/unary";
 import { held, type Lease } from "./lease";
 import { MissingQueues } from "./missing";
 import { ProgressSender } from "./progress";
-import type { Command, Notice, Settings, ThreadData } from "./protocol";
+import type { Command, Notice, Settings, Suspension, ThreadData } from "./protocol";
 import { Session, type SessionContext } from "./session";
 import { StepCalls } from "./steps";
 import type { Subscription } from "./subscriptions";
@@ -112,7 +112,7 @@ class ConnectionThread implements SessionContext {
     const { fence } = command;
     if (command.type === "settle") this.#turns.slotFreed(performance.now());
     if (command.type === "settle" && command.settlement.kind === "suspend" && command.settlement.pauses) {
-      void this.#pause(fence, command.settlement.snooze);
+      void this.#pause(fence, command.settlement);
     }
     for (const session of this.#sessions) {
       const lease = session.leases.byFence.get(fence);
@@ -134,9 +134,9 @@ class ConnectionThread implements SessionContext {
     }
   }
 
-  async #pause(fence: number, duration: number | undefined): Promise<void> {
+  async #pause(fence: number, suspension: Suspension): Promise<void> {
     const lease = this.#sessions.map(({ leases }) => leases.byFence.get(fence)).find(Boolean);
-    const revision = lease ? await (lease.pause = this.#steps.pause(held(lease), duration)).catch(() => 0) : 0;
+    const revision = lease ? await (lease.pause = this.#steps.pause(held(lease), suspension)).catch(() => 0) : 0;
     this.notify({ type: "paused", fence, revision });
   }
 

@@ -7,7 +7,8 @@ import { clientError, deadlineError, leaseLostError, PauseGroupError, RetryAfter
 import type * as proto from "../generated/proto";
 import { MAX_CHECKPOINT_BYTES, MAX_TIMER_MS } from "../limits";
 import { encodePackage, type NewPackage, type PackageOptions } from "../package";
-import { isolate, type Level, type Receipt, type Report, type Settlement, type StepRecord } from "../session/protocol";
+import { isolate, toMicros } from "../session/protocol";
+import type { Level, Receipt, Report, Settlement, StepRecord } from "../session/protocol";
 import { CANCEL_REQUESTED, Suspended } from "../steps/errors";
 import type { StepsOwner } from "../steps/execution";
 import { inOwnFlow } from "../steps/flow";
@@ -16,6 +17,8 @@ import { applyLimit } from "../task-attempts";
 import { traceAttempt, type Trace } from "../tracing";
 import { Delivery, type DeliveryOwner } from "./delivery";
 import type { Handler, Registration } from "./handlers";
+import { EMPTY_LOG, LogTail } from "./log-tail";
+import type { LogMethod, Output } from "./logger";
 import { ProgressThrottle } from "./progress";
 import type { Retry } from "./retry";
 import { completed, describe, failed, thrown } from "./settlement";
@@ -25,6 +28,8 @@ export const ABORT_GRACE_MS = 5_000;
 
 export interface AttemptOwner {
   readonly concurrency: number;
+  /** Receives what handlers log. */
+  readonly output: Output;
   /** Handles the pending notices of the connection thread, without waiting for the event loop. */
   poll(): void;
   settle(fence: number, settlement: Settlement, busyMs: number, maxAttempts?: number): void;
@@ -55,6 +60,7 @@ export class Attempt implements DeliveryOwner, StepsOwner {
   #children: Uint8Array[] | undefined;
   #timer: NodeJS.Timeout | undefined;
   #progress: ProgressThrottle | undefined;
+  #logTail: LogTail | undefined;
   #retry: Retry | undefined;
   #maxAttempts: number | undefined;
   #returned = false;
@@ -185,6 +191,11 @@ export class Attempt implements DeliveryOwner, StepsOwner {
     this.#progress.report(fraction, message);
   }
 
+  output(method: LogMethod, message: string): void {
+    if (this.message.captureLog) (this.#logTail ??= new LogTail()).add(method, message);
+    this.owner.output(method, message);
+  }
+
   get steps(): Steps {
     if (!this.startedSteps) {
       this.#checkRunning("a step");
@@ -298,8 +309,11 @@ export class Attempt implements DeliveryOwner, StepsOwner {
     if (settlement.kind === "fail" && !settlement.failure.permanent) {
       settlement.failure.retryDelay ??= this.#retry?.delay(this.delivery.attempt);
     }
+    const runMs = performance.now() - this.#startedAt;
+    settlement.micros = toMicros(runMs);
+    if (this.message.captureLog) settlement.captured = this.#logTail?.captured() ?? EMPTY_LOG;
     // Synchronous code occupies every slot, because nothing else runs meanwhile.
-    const busyMs = performance.now() - this.#startedAt + this.#blockedMs * (this.owner.concurrency - 1);
+    const busyMs = runMs + this.#blockedMs * (this.owner.concurrency - 1);
     this.owner.settle(this.delivery.fence, settlement, busyMs, this.#maxAttempts);
     if (settlement.kind === "fail" && settlement.failure.code !== CANCEL_REQUESTED) {
       this.owner.log(level, `${this.#name} failed on attempt ${this.delivery.attempt}: ${settlement.failure.message}`);

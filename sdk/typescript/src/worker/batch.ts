@@ -2,19 +2,22 @@
 
 import { AsyncResource } from "node:async_hooks";
 import { isNativeError } from "node:util/types";
-import { clearTimeout, setTimeout } from "../clock";
+import { clearTimeout, performance, setTimeout } from "../clock";
 import { clientError, deadlineError, leaseLostError, PauseGroupError, PermanentError } from "../errors";
 import type * as proto from "../generated/proto";
 import { MAX_TIMER_MS } from "../limits";
 import { encodePackage, type PackageOptions } from "../package";
-import { isolate, type Settlement } from "../session/protocol";
+import { isolate, toMicros, type Settlement } from "../session/protocol";
 import { producerLabels, traceBatch, type Trace } from "../tracing";
 import { ABORT_GRACE_MS, type AttemptOwner } from "./attempt";
 import { Delivery, type DeliveryOwner } from "./delivery";
 import type { BatchRegistration } from "./handlers";
+import type { LogMethod } from "./logger";
 import { completed, failed, paused, thrown } from "./settlement";
 
-type BatchOwner = Pick<AttemptOwner, "poll" | "settle" | "aborted" | "log"> & { vacate(batch: BatchAttempt): void };
+interface BatchOwner extends Pick<AttemptOwner, "poll" | "settle" | "aborted" | "log" | "output"> {
+  vacate(batch: BatchAttempt): void;
+}
 
 /** One package of a batch. */
 export class Member implements DeliveryOwner {
@@ -28,7 +31,7 @@ export class Member implements DeliveryOwner {
 
   constructor(
     readonly message: proto.Delivery,
-    private readonly owner: Pick<BatchOwner, "poll" | "log">,
+    private readonly owner: Pick<BatchOwner, "poll" | "log" | "output">,
   ) {
     this.delivery = new Delivery(message.package!, message, this);
   }
@@ -55,6 +58,11 @@ export class Member implements DeliveryOwner {
 
   /** A batch reports no progress. */
   progress(): void {}
+
+  /** A batch's lines are not captured. */
+  output(method: LogMethod, message: string): void {
+    this.owner.output(method, message);
+  }
 
   isCancelled(): boolean {
     this.owner.poll();
@@ -126,6 +134,9 @@ export class BatchAttempt {
   /** The members whose leases this attempt has yet to settle, by fence. */
   readonly #held: Map<number, Member>;
   readonly #trace: Trace;
+  readonly #startedAt: number;
+  /** The duration that all members report. The first settlement fixes it. */
+  #micros: number | undefined;
   #timer: NodeJS.Timeout | undefined;
 
   constructor(
@@ -137,6 +148,7 @@ export class BatchAttempt {
     this.#members = messages.map((message) => new Member(message, owner));
     this.#held = new Map(this.#members.map((member) => [member.message.fence, member]));
     this.#trace = traceBatch(messages.map((message) => message.package!));
+    this.#startedAt = performance.now();
   }
 
   async run(): Promise<void> {
@@ -215,8 +227,12 @@ export class BatchAttempt {
     if (failure) this.owner.log("error", `${subject} failed: ${failure.message}`);
   }
 
-  #settle(member: Member, settlement: () => Settlement): void {
+  #settle(member: Member, outcome: () => Settlement): void {
     const { fence } = member.message;
-    if (this.#held.delete(fence)) this.owner.settle(fence, member.aborted ? { kind: "release" } : settlement(), 0);
+    if (!this.#held.delete(fence)) return;
+    this.#micros ??= toMicros(performance.now() - this.#startedAt);
+    const settlement: Settlement = member.aborted ? { kind: "release" } : outcome();
+    settlement.micros = this.#micros;
+    this.owner.settle(fence, settlement, 0);
   }
 }

@@ -15,6 +15,7 @@ import type {
   WaitSignalOptions,
 } from "../steps/steps";
 import type { TaskResult } from "../task";
+import { createJobLogger, type JobLogger, type LogMethod } from "./logger";
 
 /** What a delivery needs from the attempt that runs it. */
 export interface DeliveryOwner {
@@ -22,6 +23,7 @@ export interface DeliveryOwner {
   readonly steps: Steps;
   readonly startedSteps: Steps | undefined;
   isCancelled(): boolean;
+  output(method: LogMethod, message: string): void;
   progress(fraction: number, message: string): void;
   saveCheckpoint(value: unknown): Promise<void>;
   addChild(queue: string, payload: unknown, options: PackageOptions | undefined): void;
@@ -65,6 +67,7 @@ export class Delivery extends PayloadReader {
   readonly lastFailure: proto.Failure | undefined;
   readonly #message: proto.Delivery;
   readonly #owner: DeliveryOwner;
+  #log: JobLogger | undefined;
 
   /** @internal */
   constructor(pkg: proto.Package, message: proto.Delivery, owner: DeliveryOwner) {
@@ -100,6 +103,22 @@ export class Delivery extends PayloadReader {
   /** Set if the package is the callback of a batch. */
   get batchCounts(): BatchCounts | undefined {
     return toBatchCounts(this.labels);
+  }
+
+  /**
+   * Writes to the worker's `logger`, or to the console if it has none. If the queue has `historyDetails`, the last 8 KiB
+   * of each run are also kept in the package's history, except in a batch handler.
+   *
+   * @example
+   * pkg.log.info("resizing %s to %d pixels", name, width);
+   */
+  get log(): JobLogger {
+    return (this.#log ??= createJobLogger((method, message) => this.#owner.output(method, message)));
+  }
+
+  /** Middleware can replace the logger. Only what reaches the original one is kept in the history. */
+  set log(logger: JobLogger) {
+    this.#log = logger;
   }
 
   /** Aborts when the package is cancelled, the lease is lost, the handler times out, or the worker stops at once. */

@@ -12,6 +12,7 @@ import { decode, EMPTY } from "../wire/fields";
 import { Attempt } from "./attempt";
 import { callBatch, isError, Member } from "./batch";
 import type { Handlers, Registration } from "./handlers";
+import type { Output } from "./logger";
 
 /** The defaults of a queue. */
 const MAX_ATTEMPTS = 5;
@@ -52,24 +53,34 @@ export interface Invocation<Result = unknown> {
 interface Run extends Pick<Invocation, "checkpoints" | "progress"> {
   pkg: proto.Package;
   registration: Registration;
+  output: Output;
   options: InvokeOptions;
   steps: LocalSteps;
   /** The last delivery has handled the failure of a function. A replay gets only a copy of that error. */
   needsReplay?: boolean;
 }
 
-export function invoke(handlers: Handlers, input: NewPackage, options: InvokeOptions): Promise<Invocation> {
-  return complete(prepare(handlers, decode(proto.readNewPackage, encodePackage(input, undefined)), options));
+export function invoke(
+  handlers: Handlers,
+  output: Output,
+  input: NewPackage,
+  options: InvokeOptions,
+): Promise<Invocation> {
+  return complete(prepare(handlers, output, decode(proto.readNewPackage, encodePackage(input, undefined)), options));
 }
 
-export async function invokeBatch(handlers: Handlers, inputs: readonly NewPackage[]): Promise<(Invocation | Error)[]> {
+export async function invokeBatch(
+  handlers: Handlers,
+  output: Output,
+  inputs: readonly NewPackage[],
+): Promise<(Invocation | Error)[]> {
   const packages = inputs.map((input) => toLeased(decode(proto.readNewPackage, encodePackage(input, undefined)), []));
   const matches = packages.map(({ queue, kind }) => handlers.batches[handlers.findBatch(queue, kind)]);
   const [registration, ...others] = new Set(matches);
   if (!registration || others.length > 0) throw clientError("no batch handler takes all of these packages", "NOT_FOUND");
   const members = packages.map((pkg, index) => {
     const message = { ...decode(proto.readDelivery, EMPTY), package: pkg, fence: index + 1, attempt: 1 };
-    return new Member(message, { poll() {}, log() {} });
+    return new Member(message, { poll() {}, log() {}, output });
   });
   return (await callBatch(registration, members)).map((outcome, index) => {
     if (isError(outcome)) return outcome;
@@ -80,12 +91,12 @@ export async function invokeBatch(handlers: Handlers, inputs: readonly NewPackag
   });
 }
 
-function prepare(handlers: Handlers, sent: proto.NewPackage, options: InvokeOptions): Run {
+function prepare(handlers: Handlers, output: Output, sent: proto.NewPackage, options: InvokeOptions): Run {
   const pkg = toLeased(sent, options.inputs ?? []);
   const registration = handlers.find(pkg.queue, pkg.kind);
   if (!registration) throw clientError(`queue ${pkg.queue} has no handler for the kind \`${pkg.kind}\``, "NOT_FOUND");
   const steps = new LocalSteps(options, (child) =>
-    complete(prepare(handlers, child, { signal: options.signal })).then((invocation) => {
+    complete(prepare(handlers, output, child, { signal: options.signal })).then((invocation) => {
       const { result, snoozed, paused, continued, rolledBack } = invocation;
       if (rolledBack) throw new PermanentError(rolledBack.cause, { code: "ROLLED_BACK" });
       if (continued) throw clientError("the child has called continueAs; pass its result in the option calls");
@@ -94,7 +105,7 @@ function prepare(handlers: Handlers, sent: proto.NewPackage, options: InvokeOpti
       return result;
     }),
   );
-  return { pkg, registration, options, steps, checkpoints: [], progress: [] };
+  return { pkg, registration, output, options, steps, checkpoints: [], progress: [] };
 }
 
 async function complete(run: Run): Promise<Invocation> {
@@ -145,6 +156,7 @@ function deliver(run: Run, redeliveries: number): Promise<Extract<Settlement, { 
     const abort = (): void => attempt.abort(signal?.reason as Error, { kind: "release" });
     const attempt: Attempt = new Attempt(pkg, message, {
       concurrency: 1,
+      output: run.output,
       poll() {},
       aborted() {},
       log() {},

@@ -26,6 +26,7 @@ import { Attempt, type AttemptOwner } from "./attempt";
 import { BatchAttempt } from "./batch";
 import { Batcher } from "./batcher";
 import type { Handlers } from "./handlers";
+import type { Output } from "./logger";
 import { Pauses } from "./pauses";
 
 const HEARTBEAT_MS = 250;
@@ -34,14 +35,18 @@ const SLICE_MS = 10;
 /** How long an immediate stop waits, after its last handler, for the cluster to confirm the releases. */
 const STOP_MS = 3_000;
 
-/** Receives the worker's messages. `console` and most logging libraries fit. */
-export type Logger = Record<Level, (message: string) => void>;
+/** Receives the messages of the worker and of `Delivery.log`. `console` and most logging libraries fit. */
+export type Logger = Record<Level, (message: string) => void> & {
+  /** Without it, a handler's debug messages go to `info`. */
+  debug?: (message: string) => void;
+};
 
 export interface RuntimeOptions {
   config: Config;
   settings: Settings;
   drainTimeout: number;
   logger: Logger;
+  output: Output;
 }
 
 interface PendingCheckpoint {
@@ -55,6 +60,7 @@ export class Runtime implements AttemptOwner {
   /** Settles when the run has ended. */
   readonly done: Promise<void>;
   readonly concurrency: number;
+  readonly output: Output;
   /** The async context of `run`. Without it, a handler would inherit that of the one whose end freed its slot. */
   readonly #scope = new AsyncResource("WharfWorker");
   readonly #port: MessagePort;
@@ -91,6 +97,7 @@ export class Runtime implements AttemptOwner {
     const shared = { tickets, heartbeat: this.#heartbeat, runningBatches: this.#runningBatches };
     const workerData: ThreadData = { port, config, settings, subscriptions, batches, ...shared };
     this.concurrency = settings.concurrency;
+    this.output = options.output;
     this.done = new Promise((resolve) => (this.#resolve = resolve));
     this.#tickets = new Tickets(tickets);
     this.#batchers = handlers.batches.map((registration) => new Batcher(registration, this.#tickets));

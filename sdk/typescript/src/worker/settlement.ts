@@ -12,7 +12,7 @@ import {
 } from "../limits";
 import { isolate, type Settlement, type Suspension } from "../session/protocol";
 
-/** Leaves space for the lease's key and the framing of 1,000 children. */
+/** Leaves space for the lease's key, the run's log and the framing of 1,000 children. */
 const MAX_COMPLETION_BYTES = MAX_MESSAGE_BYTES - (16 << 10);
 const MAX_SUMMARY_BYTES = 1_024;
 export const MAX_RETRY_DELAY_MS = 3_650 * 86_400_000;

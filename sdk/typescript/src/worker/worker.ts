@@ -11,6 +11,7 @@ import { tlsSource } from "../transport/credentials";
 import { Handlers, type Handler, type HandlerMiddleware, type HandlerOptions, type Registration } from "./handlers";
 import type { BatchHandler, BatchHandlerOptions } from "./handlers";
 import { invoke, invokeBatch, type Invocation, type InvokeOptions } from "./invoke";
+import { outputTo } from "./logger";
 import { Schedules } from "./periodic";
 import { Runtime, type Logger, type RuntimeOptions } from "./runtime";
 import { describe } from "./settlement";
@@ -42,7 +43,7 @@ export interface WorkerOptions extends ConnectionOptions {
   exitWhenEnded?: boolean;
   /** Drain on the first SIGTERM or SIGINT, and stop at once on the second. Default: true. */
   handleSignals?: boolean;
-  /** Default: warnings and errors go to the console. */
+  /** Default: the console gets the worker's warnings and errors, and everything from `Delivery.log`. */
   logger?: Logger;
   /** Wraps every handler. The first is the outermost. */
   middleware?: readonly HandlerMiddleware[];
@@ -86,6 +87,7 @@ export class Worker {
       config: resolveConfig(options),
       drainTimeout: positive(options.drainTimeout ?? 300_000, "drainTimeout"),
       logger: options.logger ?? DEFAULT_LOGGER,
+      output: outputTo(options.logger),
       settings: {
         name: options.name || process.env.WHARF_WORKER || `${hostname()}-${process.pid}`,
         labels: { ...options.labels },
@@ -197,12 +199,12 @@ export class Worker {
    * const { result, children } = await worker.invoke({ queue: "thumbnails", payload: { n: 21 } });
    */
   async invoke<Result = unknown>(pkg: NewPackage, options: InvokeOptions = {}): Promise<Invocation<Result>> {
-    return (await invoke(this.#handlers, pkg, options)) as Invocation<Result>;
+    return (await invoke(this.#handlers, this.#options.output, pkg, options)) as Invocation<Result>;
   }
 
   /** Like `invoke`, for one batch. Returns each package's outcome or error. */
   invokeBatch<Result = unknown>(packages: readonly NewPackage[]): Promise<(Invocation<Result> | Error)[]> {
-    return invokeBatch(this.#handlers, packages) as Promise<(Invocation<Result> | Error)[]>;
+    return invokeBatch(this.#handlers, this.#options.output, packages) as Promise<(Invocation<Result> | Error)[]>;
   }
 
   /**

@@ -1,0 +1,205 @@
+// `pkg.log`, and the report that goes with each outcome. The conformance suite has the scenarios common to all SDKs.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { format } from "node:util";
+import { defineTask, PauseGroupError, PermanentError, RollBack, Worker } from "wharf";
+import { resolveConfig } from "../dist/config.js";
+import { batches, Lease } from "../dist/session/lease.js";
+import { Nodes } from "../dist/transport/nodes.js";
+import { encodeRequest, READ, unary } from "../dist/transport/unary.js";
+import { LogTail } from "../dist/worker/log-tail.js";
+import { sharedNode, until } from "./support/fixtures.mjs";
+
+const LOG_BYTES = 8_192;
+const TIME = /^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z /gm;
+const METHODS = ["debug", "info", "log", "warn", "error"];
+
+const node = sharedNode();
+const invoke = (logger, handler) => new Worker({ logger }).handler("q", handler).invoke({ queue: "q" });
+const logEachLevel = (pkg) => METHODS.forEach((method) => pkg.log[method]("from %s", method));
+const withoutTimes = ({ log }) => log.replaceAll(TIME, "");
+
+/** A logger with these methods, which add to its `lines`. */
+function recorder(methods = ["info", "warn", "error"]) {
+  const logger = { lines: [] };
+  for (const method of methods) {
+    logger[method] = function (message) {
+      this.lines.push(`${method}: ${message}`);
+    };
+  }
+  return logger;
+}
+
+/** The package's runs, once the history has `count` of them. */
+async function runs(t, { queue, id }, count = 1) {
+  const nodes = new Nodes(resolveConfig({ addr: node.addr }), () => true);
+  t.after(() => nodes.close());
+  return until(async () => {
+    const { jobs } = await unary(nodes, "HistoryService/GetJobHistory", { queue, id }, READ, { timeout: 120_000 });
+    return jobs[0]?.runs.length >= count && jobs[0].runs;
+  });
+}
+
+async function start(t, handler) {
+  const queue = await node.queue({ historyDetails: true });
+  node.worker(t, (worker) => worker.handler(queue, handler));
+  return node.client.submit(queue, undefined, { maxAttempts: 1 });
+}
+
+function tailOf(...messages) {
+  const tail = new LogTail();
+  for (const message of messages) tail.add("info", message);
+  const { log, droppedLogBytes } = tail.captured();
+  const total = messages.reduce((sum, text) => sum + Buffer.byteLength(`2027-01-05T02:41:10.123Z INFO ${text}\n`), 0);
+  assert.equal(log.length + droppedLogBytes, total);
+  assert.ok(log.length <= LOG_BYTES);
+  return { log: new TextDecoder("utf-8", { fatal: true }).decode(log), bytes: log.length };
+}
+
+test("without a logger, each method writes to the same method of the console", async (t) => {
+  const lines = [];
+  for (const method of METHODS) t.mock.method(console, method, (message) => lines.push([method, message]));
+  await invoke(undefined, logEachLevel);
+  assert.deepEqual(
+    lines,
+    METHODS.map((method) => [method, `from ${method}`]),
+  );
+});
+
+test("the worker's logger gets every line, even if it has no debug level", async () => {
+  const [plain, full] = [recorder(), recorder(METHODS)];
+  await invoke(plain, logEachLevel);
+  await invoke(full, logEachLevel);
+  const others = ["info: from info", "info: from log", "warn: from warn", "error: from error"];
+  assert.deepEqual(plain.lines, ["info: from debug", ...others]);
+  assert.deepEqual(full.lines, ["debug: from debug", ...others]);
+});
+
+test("a value that cannot be formatted does not fail the handler or hide the other values", async () => {
+  const logger = recorder();
+  await invoke(logger, ({ log: { info } }) => {
+    info("%j", 1n);
+    info("before", { [Symbol.for("nodejs.util.inspect.custom")]: () => assert.fail() }, 2);
+  });
+  assert.deepEqual(logger.lines, ["info: %j 1n", "info: before [a value that cannot be formatted] 2"]);
+});
+
+test("middleware can replace the logger", async () => {
+  const logger = recorder();
+  const prefix = (pkg, next) => {
+    const { log } = pkg;
+    pkg.log = { ...log, info: (message) => log.info(pkg.id, message) };
+    return next();
+  };
+  const worker = new Worker({ logger, middleware: [prefix] }).handler("q", (pkg) => pkg.log.info("hello"));
+  await worker.invoke({ queue: "q", id: "a" });
+  assert.deepEqual(logger.lines, ["info: a hello"]);
+});
+
+test("invoke passes on the lines of children, and invokeBatch those of a batch", async () => {
+  const logger = recorder();
+  const worker = new Worker({ logger })
+    .handler("parents", (pkg) => pkg.call("child", "children"))
+    .handler("children", (pkg) => pkg.log.info("child"))
+    .batchHandler("rows", {}, ([pkg]) => pkg.log.info("batch"));
+  await worker.invoke({ queue: "parents" });
+  await worker.invokeBatch([{ queue: "rows" }]);
+  assert.deepEqual(logger.lines, ["info: child", "info: batch"]);
+});
+
+test("the tail drops whole messages, and counts bytes", () => {
+  const filling = "é".repeat(2_032) + "x"; // half of the limit, with the time and the level
+  assert.equal(tailOf("first", filling, filling).bytes, LOG_BYTES);
+  assert.equal(withoutTimes(tailOf(filling, `${filling}x`)), `INFO ${filling}x\n`);
+  assert.equal(withoutTimes(tailOf("x".repeat(LOG_BYTES), "last")), "INFO last\n");
+});
+
+test("the tail cuts a long message between characters", () => {
+  for (const character of ["x", "é", "€", "😀"]) {
+    for (const padding of ["", "y", "yy", "yyy"]) {
+      const kept = Math.floor((LOG_BYTES - 1 - padding.length) / Buffer.byteLength(character));
+      assert.equal(tailOf("first", character.repeat(10_000) + padding).log, `${character.repeat(kept)}${padding}\n`);
+    }
+  }
+});
+
+test("logs count towards the size of a request", () => {
+  const settlements = [
+    { kind: "done", result: { data: "", contentType: "" } },
+    { kind: "fail", failure: {} },
+  ];
+  for (const settlement of settlements) {
+    const report = { durationMicros: 1, log: new Uint8Array(LOG_BYTES) };
+    const lease = Object.assign(new Lease("q", "a", 1, 1, 1, 1), { settlement, report });
+    const requests = [...batches(settlement.kind, Array(1_000).fill(lease))];
+    const sizes = requests.map((request) => encodeRequest("WorkerService/Work", request).length);
+    assert.ok(sizes.reduce((sum, size) => sum + size) > 1_000 * LOG_BYTES);
+    assert.ok(Math.max(...sizes) < 300_000);
+  }
+});
+
+test("a task's lines reach the history with their levels and stacks, even if the worker's logger throws", async (t) => {
+  const task = defineTask({ name: "logging", queue: await node.queue({ historyDetails: true }) });
+  const error = new Error("broken");
+  const handler = (_, pkg) => {
+    logEachLevel(pkg);
+    pkg.log.error("lone \ud800", { n: 1 }, error);
+  };
+  const refuse = (message) => assert.match(message, /^wharf: /);
+  node.worker(t, (worker) => worker.task(task, handler), { logger: { info: refuse, warn: refuse, error: refuse } });
+  const job = await task.submit(node.client);
+  await job.result();
+  const [run] = await runs(t, job);
+  const levels = "DEBUG from debug\nINFO from info\nINFO from log\nWARN from warn\nERROR from error\n";
+  assert.equal(withoutTimes(run), `${levels}ERROR lone \ufffd { n: 1 } ${format(error)}\n`);
+  assert.equal(run.log.match(TIME).length, 6);
+});
+
+for (const [outcome, end] of Object.entries({
+  "a large result": () => "x".repeat(300_000),
+  "a rejected completion": (pkg) => pkg.addChild("missing"),
+  "a sleep": (pkg) => pkg.sleep("nap", 3_600_000),
+  "a rejected suspension": (pkg) => pkg.call("child", "missing"),
+  continueAs: (pkg) => (pkg.payload.length > 0 ? pkg.waitSignal("never") : pkg.continueAs("again")),
+  "the start of a rollback": () => Promise.reject(new RollBack("no stock")),
+  "a pause": () => Promise.reject(new PauseGroupError(3_600_000)),
+})) {
+  test(`the report goes with ${outcome}`, async (t) => {
+    let count = 0;
+    const job = await start(t, (pkg) => {
+      pkg.log.info("run", ++count);
+      return end(pkg);
+    });
+    const [run] = await runs(t, job);
+    assert.equal(withoutTimes(run), "INFO run 1\n");
+    assert.ok(run.attempt.runDuration > 0);
+  });
+}
+
+test("a timeout reports the lines so far, and later ones only reach the worker's logger", async (t) => {
+  const queue = await node.queue({ historyDetails: true });
+  const handler = (pkg) => {
+    pkg.log.info("early");
+    return new Promise((resolve) => pkg.signal.addEventListener("abort", () => resolve(pkg.log.info("late"))));
+  };
+  const { logs } = node.worker(t, (worker) => worker.handler(queue, { timeout: 1 }, handler));
+  const [run] = await runs(t, await node.client.submit(queue, undefined, { maxAttempts: 1 }));
+  assert.deepEqual([run.attempt.failure.code, withoutTimes(run)], ["TIMEOUT", "INFO early\n"]);
+  assert.ok(logs.includes("late"));
+});
+
+test("the packages of a batch report its duration and no log", async (t) => {
+  const queue = await node.queue({ historyDetails: true });
+  const jobs = await node.client.submitMany([{ queue }, { queue }]);
+  const handler = ([pkg]) => {
+    pkg.log.info("inserting");
+    return ["inserted", new PermanentError("duplicate")];
+  };
+  const { logs } = node.worker(t, (worker) => worker.batchHandler(queue, { size: 2, wait: Infinity }, handler));
+  const [[completed], [failed]] = await Promise.all(jobs.map((job) => runs(t, job)));
+  assert.ok(completed.attempt.runDuration > 0);
+  assert.equal(failed.attempt.runDuration, completed.attempt.runDuration);
+  assert.deepEqual([completed.logOmission, failed.logOmission], ["NOT_CAPTURED", "NOT_CAPTURED"]);
+  assert.ok(logs.includes("inserting"));
+});
