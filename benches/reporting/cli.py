@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from . import cluster, peers, sdks
 from .environment import environment
+from .history import history
 from .memory import memory
 from .page import replace_section
 from .runner import ROOT, Runner
@@ -34,6 +35,7 @@ SECTIONS = {
     "network": Section(peers.network),
     "network-latency": Section(peers.network_latency),
     "backlog": Section(cluster.backlog, runs=1),
+    "history": Section(history),
     "batched": Section(peers.batched),
     "failover": Section(cluster.failover),
     "tls": Section(cluster.tls),
@@ -60,7 +62,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--timeout", type=float, default=1800, help="seconds after which a section fails (default: %(default)s)")
     add("--resume", action="store_true", help="skip sections already measured with this version and these options")
     add("--no-write", action="store_true", help="only print the tables")
-    add("--base-port", type=int, default=24_000, help="first of 21 free loopback ports (default: %(default)s)")
+    add("--base-port", type=int, default=24_000, help="first of 23 free loopback ports (default: %(default)s)")
     args = parser.parse_intermixed_args()
     if not (args.wharf.is_file() and os.access(args.wharf, os.X_OK)):
         parser.error(f"{args.wharf} is not an executable file")

@@ -32,6 +32,7 @@ const PUBLIC: &[&str] = &[
     "wharf/v1/group.proto",
     "wharf/v1/provider.proto",
     "wharf/v1/sign_in.proto",
+    "wharf/v1/history.proto",
 ];
 const INTERNAL: &[&str] =
     &["wharf/internal/v1/stored.proto", "wharf/internal/v1/snapshot.proto", "wharf/internal/v1/peer.proto"];

@@ -135,11 +135,11 @@ impl CallWorker {
         }
         if let Some(length) = result.as_ref().err().and_then(Failure::pause_duration) {
             let (queue, id, duration) = (queue.clone(), id.clone(), Some(duration(length)));
-            let request = v1::ReleaseAndPauseRequest { queue, id, fence: lease.fence, duration };
+            let request = v1::ReleaseAndPauseRequest { queue, id, fence: lease.fence, duration, report: None };
             return self.client.call(Repeat::Safe, request).await.map(drop);
         }
         let result = result.map(|completion| completion.traced(lease.package.trace_context()));
-        match Settlement::of(queue, id, lease.fence, result) {
+        match Settlement::of(queue, id, lease.fence, result, None) {
             Settlement::Done(completion) => {
                 let request = v1::CompletePackageRequest { completion: Some(completion) };
                 self.client.call(Repeat::Safe, request).await.map(drop)

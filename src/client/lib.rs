@@ -74,6 +74,7 @@ mod failures;
 mod filter;
 mod follow;
 mod groups;
+mod history;
 mod ids;
 mod jobs;
 mod list;
@@ -123,12 +124,14 @@ pub use wharf_base::proto::v1::{
     Alarm, Alert, Attempt, Attribute, AttributeEvent, Backoff as BackoffSettings, Batch, Cause, ClaimMapping,
     ClusterSettings, Debounce, DeclaredQueue, Difference, Event, ExplainPackageResponse as Explanation,
     Failure as LastFailure, FailureGroup, FailureSelector, GetAuthResponse as AuthStatus,
-    GetCertificatePolicyResponse as CertificatePolicy, GetStatusResponse as NodeStatus, Group, GroupLimits, History,
-    HistoryEntry, HistoryGap, Input, KindConcurrency, LimitsByGroup, ListFailuresResponse as Failures,
+    GetCertificatePolicyResponse as CertificatePolicy, GetJobHistoryRequest as JobHistoryQuery,
+    GetJobHistoryResponse as JobHistories, GetStatusResponse as NodeStatus, Group, GroupLimits, History, HistoryEntry,
+    HistoryGap, Input, JobHistory, JobRun, KindConcurrency, LimitsByGroup, ListFailuresResponse as Failures,
     ListGroupsRequest as GroupQuery, ListGroupsResponse as Groups, ListHistoryRequest as HistoryQuery,
     ListHistoryResponse as HistoryPage, ListReferencesRequest as ReferenceQuery, Member, Names, NewPackage, NodeReport,
-    Package, PackageRef, Principal, Provider, Queue, QueueSettings, QueueStats, Quota, QuotaPolicy, QuotaUsage,
-    RateLimit, Reference, Route, RoutePolicy, Schedule, State, StateHash, Topology, Worker as WorkerInfo, alert,
+    Omission, Package, PackageRef, Principal, Provider, Queue, QueueSettings, QueueStats, Quota, QuotaPolicy,
+    QuotaUsage, RateLimit, Reference, Route, RoutePolicy, Schedule, SearchHistoryRequest as HistorySearch,
+    SearchHistoryResponse as HistoryMatches, State, StateHash, Topology, Worker as WorkerInfo, alert,
     batch::Status as BatchStatus, difference::Of as DifferenceOf, reference::Type as ReferenceType, route::Pattern,
     schedule, worker::Status as WorkerStatus,
 };

@@ -32,6 +32,10 @@ pub mod change {
     pub use crate::model::package::Carried;
 }
 
+pub mod details {
+    pub use crate::model::details::{DETAILED, Details, Log, Payload, Run};
+}
+
 pub mod explain {
     pub use crate::queries::explain::{Explanation, Why};
 }

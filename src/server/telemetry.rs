@@ -241,7 +241,10 @@ pub mod metric {
     pub const HISTORY_DISK_BYTES: &str = "history_disk_bytes";
     pub const HISTORY_COVERED_REVISION: &str = "history_covered_revision";
     pub const HISTORY_DROPPED_REVISIONS: &str = "history_dropped_revisions";
+    pub const HISTORY_DROPPED_DETAILS: &str = "history_dropped_details";
     pub const HISTORY_SET_ASIDE: &str = "history_set_aside";
+    pub const RUNS: &str = "runs";
+    pub const RUN_SECONDS: &str = "run_seconds";
 
     pub const DISK_FREE_BYTES: &str = "disk_free_bytes";
     pub const DISK_TOTAL_BYTES: &str = "disk_total_bytes";

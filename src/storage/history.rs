@@ -7,17 +7,21 @@
 //! Invariants: a row's key is derived from its event, so writes are idempotent. Rows and the covered revision are written
 //! atomically. Missing revisions are recorded as gaps. Age and size are bounded, and each namespace's oldest rows are deleted first.
 
+mod details;
 mod failing;
 mod kv;
 mod rows;
+mod search;
 mod shares;
 
 use std::path::Path;
 
+pub use details::{Log, Omission, Payload};
 use kv::{Kv, Memory, Sled, Writes};
 pub use rows::{Attempt, Failure, Finished, Gap, Row};
 use rows::{Bounds, Key};
-use shares::Shares;
+pub use search::{Content, Filter, Found};
+use shares::{Excess, Shares};
 use wharf_base::types::{Wall, limits};
 
 pub use crate::compat::history::*;
@@ -107,7 +111,8 @@ impl History {
         };
         let covered = number(COVERED)?;
         let sums = Totals { rows: number(ROWS)?, bytes: number(BYTES)? };
-        Ok(Self { kv, keep, covered, sums, shares: Shares::default(), unflushed: false })
+        let shares = Shares::load(&*kv)?;
+        Ok(Self { kv, keep, covered, sums, shares, unflushed: false })
     }
 
     /// The last revision that has been recorded, skipped or included in a gap. 0 for an empty store.
@@ -128,13 +133,15 @@ impl History {
         let mut writes = Writes::new();
         let mut sums = self.sums;
         for row in rows {
-            self.put(row, &mut writes, &mut sums)?;
+            let (key, before) = (row.key(), sums.bytes);
+            self.put(row, key.clone(), &mut writes, &mut sums)?;
+            self.shares.count(&key, sums.bytes as i64 - before as i64);
         }
         self.commit(writes, sums, self.covered.max(covered))
     }
 
-    fn put(&mut self, row: &Row, writes: &mut Writes, sums: &mut Totals) -> Result<(), Error> {
-        let (key, value) = (row.key(), row.to_bytes());
+    fn put(&self, row: &Row, key: Vec<u8>, writes: &mut Writes, sums: &mut Totals) -> Result<(), Error> {
+        let value = row.to_bytes();
         // A batch can have two rows with the same key. The second replaces the first.
         let before = match writes.get(&key) {
             Some(pending) => pending.clone(),
@@ -146,7 +153,6 @@ impl History {
         let size = |value: &[u8]| (key.len() + value.len()) as u64;
         sums.bytes = (sums.bytes + size(&value)).saturating_sub(before.as_deref().map_or(0, size));
         sums.rows += u64::from(matches!(row, Row::Finished(_)) && before.is_none());
-        self.shares.count(&key, true);
         for index in row.indexes() {
             let bytes = (index.len() + key.len()) as u64;
             // A replaced row may already have this index entry.
@@ -163,6 +169,7 @@ impl History {
         for (name, number) in [(COVERED, covered), (ROWS, sums.rows), (BYTES, sums.bytes)] {
             writes.insert(Key::meta(name), Some(number.to_be_bytes().to_vec()));
         }
+        self.shares.save(&mut writes);
         self.kv.apply(writes)?;
         (self.sums, self.covered, self.unflushed) = (sums, covered, true);
         Ok(())
@@ -191,26 +198,33 @@ impl History {
             is_old && oldest.len() < limits::HISTORY_TRIM_ROWS
         })?;
         let (by_size, has_more_old) = (oldest.is_empty(), oldest.len() == limits::HISTORY_TRIM_ROWS);
+        let mut enough = 0;
         if by_size && sums.bytes > self.keep.bytes {
-            oldest = self.shares.excess(&*self.kv)?;
+            if self.shares.total() != sums.bytes {
+                self.shares.recount(&*self.kv)?;
+                sums.bytes = self.shares.total();
+            }
+            let Excess { entries, bytes } = self.shares.excess(&*self.kv)?;
+            (oldest, enough) = (entries, self.keep.bytes.max(sums.bytes - bytes));
         }
         for (index, key) in oldest {
             let cursor =
                 Key::cursor_of(&index).ok_or_else(|| Error::Damaged("an index entry has no timestamp".to_owned()))?;
-            if by_size && sums.bytes <= self.keep.bytes {
+            if by_size && sums.bytes <= enough {
                 break;
             }
+            let before = sums.bytes;
             self.drop_row(&index, &key, cursor, &mut writes, &mut sums)?;
-            self.shares.count(&key, false);
+            self.shares.count(&key, sums.bytes as i64 - before as i64);
         }
         let more = has_more_old || (!writes.is_empty() && sums.bytes > self.keep.bytes);
-        if !writes.is_empty() {
+        if !writes.is_empty() || sums != self.sums {
             self.commit(writes, sums, self.covered)?;
         }
         Ok(more)
     }
 
-    /// Deletes a row and its index entries.
+    /// Deletes a row, its index entries and its log.
     fn drop_row(
         &self,
         index: &[u8],
@@ -230,6 +244,11 @@ impl History {
         if is_finished {
             drop(Key::time_key_from_age_key(index, key), key.len());
         }
+        if let Some(key) = Key::log_of(key)
+            && let Some(log) = self.kv.get(&key)?
+        {
+            drop(key, log.len());
+        }
         let Some(value) = self.kv.get(key)? else { return Ok(()) };
         if is_finished && Finished::from_bytes(&value)?.revision != cursor.revision {
             // The package finished again later, and the newer row has its own index entries.
@@ -242,51 +261,7 @@ impl History {
 
     /// Returns one page of finished packages, with their attempts.
     pub fn list(&self, query: &Query) -> Result<Page, Error> {
-        let mut page = Page { covered: self.covered, gaps: self.gaps()?, ..Page::default() };
-        let since = query.since.unwrap_or(Wall(0));
-        let before = query.after.unwrap_or(Cursor { finish: query.until.unwrap_or(Wall(u64::MAX)), revision: 0 });
-        let mut keys = Vec::new();
-        if query.id.is_empty() {
-            let bounds = Bounds::by_time(&query.queue, since, before);
-            let mut scan = |index: &[u8], key: &[u8]| {
-                keys.push((Key::cursor_of(index), key.to_vec()));
-                keys.len() <= query.page_size
-            };
-            self.kv.scan(&bounds, true, &mut scan)?;
-        } else {
-            // One id has few rows, so filter and sort them in memory.
-            let mut failure = None;
-            self.kv.scan(&Bounds::package(&query.queue, &query.id), true, &mut |key, value| {
-                match Finished::from_bytes(value).map(|finished| finished.place()) {
-                    Ok(cursor) if cursor.finish >= since && cursor < before => keys.push((Some(cursor), key.to_vec())),
-                    Ok(_) => {}
-                    Err(error) => failure = Some(error),
-                }
-                keys.len() < limits::HISTORY_PAGE
-            })?;
-            if let Some(failure) = failure {
-                return Err(failure);
-            }
-            keys.sort_by_key(|(cursor, _)| std::cmp::Reverse(*cursor));
-        }
-        let mut bytes = 0;
-        for (at, (cursor, key)) in keys.iter().enumerate() {
-            let cursor = cursor.ok_or_else(|| Error::Damaged("an index entry has no timestamp".to_owned()))?;
-            if at == query.page_size || bytes > limits::HISTORY_PAGE_BYTES {
-                page.next = at.checked_sub(1).and_then(|last| keys[last].0);
-                break;
-            }
-            let Some(value) = self.kv.get(key)? else { continue };
-            let finished = Finished::from_bytes(&value)?;
-            if finished.revision != cursor.revision {
-                continue;
-            }
-            bytes += value.len();
-            let leases = Bounds::attempts(&finished.queue, &finished.id, finished.create_revision, finished.fence);
-            let attempts = self.attempts(&leases, &mut bytes)?;
-            page.entries.push((finished, attempts));
-        }
-        Ok(page)
+        Ok(self.search(query, &Filter::default())?.page)
     }
 
     /// The latest recorded leases of a package that need not be finished, in order.
@@ -310,7 +285,7 @@ impl History {
     }
 
     /// The latest gaps, oldest first.
-    fn gaps(&self) -> Result<Vec<Gap>, Error> {
+    pub fn gaps(&self) -> Result<Vec<Gap>, Error> {
         let (mut gaps, mut failure) = (Vec::new(), None);
         self.kv.scan(&Bounds::gaps(), true, &mut |_, value| {
             match Gap::from_bytes(value) {

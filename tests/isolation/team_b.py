@@ -24,7 +24,7 @@ CONTENT = {"payload": SECRET.encode(), "kind": f"{SECRET}-kind", "labels": {"not
 VOLATILE_FIELD = re.compile(r"revision$|^fence$|^epoch$|^(finished_|memory_\w*)?bytes$|_rate$|_age$|^time_to_drain$")
 VOLATILE_TEXT = re.compile(r"\d{4}-\d\d-\d\dT[\d:.]+Z|127\.0\.0\.1:\d+|(?<=#)\d+")
 # Node status is public, and history is written asynchronously.
-UNCOMPARED = ("ListNodes", "ListHistory")
+UNCOMPARED = ("ListNodes", "ListHistory", "SearchHistory", "GetJobHistory")
 
 
 class TeamB:
@@ -92,7 +92,7 @@ class TeamB:
     def create(self, tag: str) -> None:
         jobs, events, paused, sealed = self.names(tag)["queue"]
         hidden = f"b/{tag}-{SECRET}"
-        settings = {"lease": HOUR, "keep_finished": HOUR, "history": "ALL"}
+        settings = {"lease": HOUR, "keep_finished": HOUR, "history": "ALL", "history_details": True}
         for name in (hidden, jobs, paused, sealed):
             self.do("CreateQueue", name=name, settings=settings)
         self.do("CreateQueue", name=events, settings={**settings, "dead_letter_queue": hidden})

@@ -28,6 +28,7 @@ mod full_disk;
 mod groups;
 mod harness;
 mod history;
+mod history_details;
 mod http;
 mod idle_waits;
 mod input;

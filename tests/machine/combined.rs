@@ -114,6 +114,7 @@ impl Run {
                     refusal: String::new(),
                     wake_on_any,
                     no_progress: wake_on_any && self.rng.random_bool(0.2),
+                    report: None,
                 })
             }
             5 => {
@@ -192,6 +193,7 @@ impl Run {
                 payload: vec![1; self.pick(&[0, 2_000])].into(),
                 content_type: self.pick(&["", "t"]).into(),
                 read_signals: vec![self.pick(&["go", "other"]).into()],
+                report: None,
             }),
             4 if self.rng.random_bool(0.7) => {
                 let payload = Some(vec![2; self.pick(&[0, 2_000])].into());
@@ -239,7 +241,11 @@ impl Run {
             1 => Op::PauseGroup(PauseGroup { queue, key, duration_ms: self.pick(&[None, Some(0), Some(500)]) }),
             2 => {
                 let (queue, id, fence) = self.any(|state| state == State::Leased)?;
-                Op::ReleaseAndPause(ReleaseAndPause { lease: Some(Lease { queue, id, fence }), duration_ms: 300 })
+                Op::ReleaseAndPause(ReleaseAndPause {
+                    lease: Some(Lease { queue, id, fence }),
+                    duration_ms: 300,
+                    report: None,
+                })
             }
             _ => {
                 let limits =

@@ -208,6 +208,7 @@ fn samples() -> Vec<Op> {
                 result: Bytes::from_static(b"\x01result"),
                 result_content_type: "text/plain".into(),
                 children: Vec::new(),
+                report: None,
             }],
         }),
         Op::Fail(Fail {
@@ -222,6 +223,7 @@ fn samples() -> Vec<Op> {
                 permanent: true,
                 retry_delay_ms: Some(0),
                 max_attempts: 0,
+                report: None,
             }],
         }),
         Op::Extend(Extend {
@@ -351,6 +353,7 @@ fn samples() -> Vec<Op> {
             refusal: "DISK_FULL".into(),
             wake_on_any: false,
             no_progress: false,
+            report: None,
         }),
         Op::SendMessage(SendMessage {
             message: Some(Signal { name: "m".into(), key: "k".into(), ..Signal::default() }),
@@ -372,6 +375,7 @@ fn samples() -> Vec<Op> {
             payload: "p".into(),
             content_type: "t".into(),
             read_signals: vec!["s".into()],
+            report: None,
         }),
         Op::RequestCancellation(RequestCancellation {
             takes_dead: false,
@@ -661,7 +665,7 @@ fn flow_samples() -> Vec<(&'static str, Op)> {
         ("", Op::UpdateGroup(internal::UpdateGroup { queue: queue(), key: key(), limits: Some(own), reset: true })),
         ("", pause(None)),
         (".resume", pause(Some(0))),
-        ("", Op::ReleaseAndPause(internal::ReleaseAndPause { lease, duration_ms: 1 << 33 })),
+        ("", Op::ReleaseAndPause(internal::ReleaseAndPause { lease, duration_ms: 1 << 33, report: None })),
         (".own_limits", Op::CreateQueue(CreateQueue { name: queue(), settings })),
     ]
 }
@@ -698,7 +702,7 @@ fn row_samples() -> [Op; 2] {
     let packages = vec![package(), minted, NewPackage::default()];
     let completion = |NewPackage { queue, id, payload: result, content_type: result_content_type, .. }| {
         let children = if id == "p1" { vec![package()] } else { Vec::new() };
-        Completion { queue, id, fence: 1 << 48, result, result_content_type, children }
+        Completion { queue, id, fence: 1 << 48, result, result_content_type, children, report: None }
     };
     let completions = packages.iter().cloned().map(completion).collect();
     [Op::Submit(Submit { packages, atomic: true }), Op::Complete(Complete { speaker: speaker(), completions })]

@@ -260,6 +260,7 @@ fn long_failure_messages_and_codes_are_truncated() {
         permanent: true,
         retry_delay_ms: None,
         max_attempts: 0,
+        report: None,
     };
     assert_ok(one(&mut harness, Op::Fail(Fail { speaker: speaker(), failed: vec![failed] })));
     let view = harness.machine.package("mail", "p1").expect("the DEAD package is kept");

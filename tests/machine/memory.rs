@@ -104,6 +104,7 @@ fn measure(shape: fn(&mut NewPackage, u64), fails: bool) -> (u64, u64) {
                 permanent: false,
                 retry_delay_ms: Some(60_000),
                 max_attempts: 0,
+                report: None,
             });
             apply(&mut machine, Op::Fail(Fail { speaker: None, failed: failed.collect() }));
         }

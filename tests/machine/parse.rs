@@ -329,6 +329,7 @@ pub fn queue_settings(args: &mut Args) -> Result<QueueSettings> {
         kind_concurrency: limits(args, "kind_limits", |limit| limit)?.map(|limits| KindConcurrency { limits }),
         groups: limits(args, "group_limits", |limit| GroupLimits { concurrency: Some(limit), rate_limit: None })?
             .map(|limits| LimitsByGroup { limits }),
+        history_details: args.text("history_details").map(|text| text == "yes"),
     })
 }
 

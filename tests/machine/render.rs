@@ -524,6 +524,7 @@ pub fn queue_settings(settings: &QueueSettings) -> String {
         "groups",
         "park_backlog",
         "keep_dead_ms",
+        "history_details",
     ];
     let text = optional.iter().fold(format!("{settings:?}"), |text, name| text.replace(&format!(", {name}: None"), ""));
     unwrapped(text, "QueueSettings ")

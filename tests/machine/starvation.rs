@@ -96,7 +96,7 @@ fn pause(harness: &Harness, export: &str, running: &mut Vec<Delivery>) -> Option
     let at = running.iter().position(|one| is_of_group_a(one) && seq(&one.body.id().to_string()) > seq(export))?;
     let Delivery { body, fence, .. } = running.remove(at);
     let lease = Some(Lease { queue: "q".into(), id: body.id().to_string(), fence: fence.0 });
-    Some(Op::ReleaseAndPause(ReleaseAndPause { lease, duration_ms: 1 }))
+    Some(Op::ReleaseAndPause(ReleaseAndPause { lease, duration_ms: 1, report: None }))
 }
 
 /// Exports without a group keep their kind full, and mail keeps each group full or throttled. Leases end in random order.

@@ -268,6 +268,17 @@ pub const HISTORY_KEEP_MS: u64 = 7 * 24 * 3_600_000;
 pub const HISTORY_MAX_BYTES: u64 = 256 << 20;
 /// Larger results are omitted from the history.
 pub const HISTORY_RESULT_BYTES: usize = 64 << 10;
+/// Larger payloads are omitted from the history.
+pub const HISTORY_PAYLOAD_BYTES: usize = 64 << 10;
+/// The end of a run's log that is kept.
+pub const RUN_LOG_BYTES: usize = 8 << 10;
+/// Payloads, logs and durations that a node buffers until its history records them. The oldest are dropped.
+pub const HISTORY_DETAILS_BYTES: usize = 32 << 20;
+/// Packages that one search of the history examines per call.
+pub const HISTORY_SEARCH_ROWS: u64 = 50_000;
+/// Kinds that get their own metrics of runs, per queue and in total. Further ones share a series.
+pub const MAX_KINDS_IN_METRICS_PER_QUEUE: usize = 100;
+pub const MAX_KINDS_IN_METRICS: usize = 500;
 /// Rows deleted per step when the history is trimmed.
 pub const HISTORY_TRIM_ROWS: usize = 1_000;
 /// The default and the largest page of history, and its approximate size limit.

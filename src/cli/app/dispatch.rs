@@ -10,7 +10,7 @@ use futures::future::LocalBoxFuture;
 use super::Cli;
 use crate::commands::{
     alert, attr, auth, backup, batch, bench, call, cancel, check, cluster, demo, dev, doctor, explain, failures, get,
-    group, health, history, list, login, persist, queue, quota, retry, route, schedule, serve, steps, submit,
+    group, health, history, list, login, logs, persist, queue, quota, retry, route, schedule, serve, steps, submit,
     subscribe, tls, token, topology, verify, wake, watch, work, worker,
 };
 use crate::exit::{Exit, Failure};
@@ -42,6 +42,7 @@ pub enum Command {
     Purge(Purge),
     Failures(failures::FailuresCommand),
     History(history::ShowHistory),
+    Logs(logs::Logs),
     Watch(watch::WatchPackages),
     Work(work::Work),
     #[command(hide = true)]
@@ -107,6 +108,7 @@ impl Command {
             Command::Backup(command) if !command.needs_cluster() => None,
             Command::Cluster(command) if command.is_offline() => None,
             Command::History(command) => Some(command.target(target)),
+            Command::Logs(command) => Some(command.target(target)),
             _ => Some(target.clone()),
         }
     }
@@ -160,6 +162,7 @@ pub fn dispatch(command: Command, target: &Target, explicit: Explicit) -> LocalB
         Command::Purge(command) => boxed!(command.run(&client()?).await),
         Command::Failures(command) => boxed!(command.run(&client()?).await),
         Command::History(command) => boxed!(command.run(target).await),
+        Command::Logs(command) => boxed!(command.run(target).await),
         Command::Watch(command) => boxed!(command.run(&client()?).await),
         Command::Work(command) => boxed!(command.run(&client()?).await),
         Command::Become(command) => command.run(),

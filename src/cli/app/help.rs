@@ -8,7 +8,7 @@ use clap::{Command, Error};
 pub const GROUPS: [(&str, &[&str]); 9] = [
     ("Everyday commands", &["submit", "work", "queue", "list", "get", "failures", "retry", "cancel", "schedule"]),
     ("Try it locally", &["demo", "dev", "bench"]),
-    ("Follow packages", &["call", "wait", "explain", "watch", "history", "count"]),
+    ("Follow packages", &["call", "wait", "explain", "watch", "history", "logs", "count"]),
     ("Workflows", &["steps", "signal", "send", "wake", "batch"]),
     ("Publish and subscribe", &["publish", "subscribe", "route", "persist"]),
     ("Manage queues and workers", &["apply", "export", "worker", "group", "purge", "alert", "attr"]),
@@ -40,10 +40,6 @@ pub fn suggest(error: &mut Error) {
         "status" => &[
             "`wharf queue list` shows the queues, and `wharf get QUEUE ID` one package",
             "`wharf cluster status` shows the nodes",
-        ],
-        "log" | "logs" => &[
-            "`wharf failures` shows errors, `wharf history` finished packages, and `wharf watch` changes as they happen",
-            "a handler's output goes to its worker, and a node logs to its standard error",
         ],
         "enqueue" => &["`wharf submit QUEUE PAYLOAD` adds a package to a queue"],
         _ if context(ContextKind::Usage).contains("wharf send ") => {
@@ -84,7 +80,6 @@ mod tests {
     fn the_words_of_other_tools_lead_to_the_right_command() {
         for (line, tip) in [
             ("status", "wharf cluster status"),
-            ("logs jobs", "wharf failures"),
             ("enqueue jobs hello", "wharf submit"),
             ("send jobs hello", "wharf submit"),
             ("send jobs --payload hello", "wharf submit"),

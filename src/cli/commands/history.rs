@@ -1,23 +1,27 @@
-//! `wharf history`: lists finished packages from a node's history store.
+//! `wharf history`: lists and searches the packages in a node's history, and prints their recorded payloads.
 
 use clap::Args;
-use wharf_client::{Client, History, HistoryGap, HistoryQuery};
+use clap::builder::NonEmptyStringValueParser;
+use wharf_client::{Client, Error, HistoryMatches, HistoryPage, HistoryQuery, HistorySearch, JobHistoryQuery};
 
-use crate::exit::Exit;
-use crate::input::args::{self, Output, Target};
+use crate::exit::{Exit, Failure};
+use crate::input::args::{self, AnyState, Output, Target};
 use crate::input::limit;
 use crate::output::{self, Format, rows};
-use crate::tools::packages;
+use crate::tools::{history, packages};
 
 /// Show finished packages from a node's history, newest first.
 #[derive(Args, Debug)]
 #[command(after_help = "\
-A queue's `history` setting selects which packages are recorded. Each node keeps them for `history.keep`.
+A queue's `history` setting selects which packages are recorded. With `history_details`, all are, with their
+payloads and logs. Each node keeps them for `history.keep`.
 After a purge of over 10,000 packages that never ran, one record with the code PURGED stands for the rest.
 
 Examples:
   wharf history jobs --since 1h
+  wharf history mail --contains 4142 --since 3d
   wharf history jobs --id 0190a…                one package, with its attempts
+  wharf history mail --id welcome-7 --payload | wharf submit mail --file -
   wharf history jobs --since 2030-01-31T08:00:00Z --limit 0 -o jsonl
   wharf history jobs --at 10.0.0.2:7411         the history of that node")]
 pub struct ShowHistory {
@@ -27,6 +31,21 @@ pub struct ShowHistory {
     /// Only the package with this id.
     #[arg(long, default_value = "", hide_default_value = true)]
     id: String,
+    /// Only packages whose payload contains this text, including unfinished ones. Needs `history_details` and `read-payload`.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true, value_parser = NonEmptyStringValueParser::new())]
+    contains: Option<String>,
+    /// Only packages of this kind.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    kind: Option<String>,
+    /// Only packages with this label. Can be repeated, and all must match.
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = args::label)]
+    labels: Vec<(String, String)>,
+    /// Only packages in this state. Can be repeated.
+    #[arg(long = "state", value_enum, value_name = "STATE", value_delimiter = ',')]
+    states: Vec<AnyState>,
+    /// Print only the recorded payload of --id. If several jobs had that id, it is that of the last one submitted up to --until.
+    #[arg(long, requires = "id", conflicts_with_all = ["contains", "kind", "labels", "states", "since", "limit"])]
+    payload: bool,
     /// Only packages that finished since this time, or this long ago.
     #[arg(long, value_name = "TIME|DURATION", value_parser = args::time_or_ago)]
     since: Option<prost_types::Timestamp>,
@@ -44,32 +63,45 @@ pub struct ShowHistory {
 }
 
 impl ShowHistory {
-    /// The node to read from: `--at` if it is given, and otherwise `--addr`.
     pub fn target(&self, target: &Target) -> Target {
-        target.at(if self.at.is_some() { self.at.as_slice() } else { &target.addr })
+        history::target(&self.at, target)
     }
 
     pub async fn run(self, target: &Target) -> anyhow::Result<Exit> {
-        let client = self.target(target).builder().follow_leader(self.at.is_none()).build()?;
-        let mut query = HistoryQuery {
+        let client = history::client(&self.at, target)?;
+        if self.payload {
+            return self.print_payload(&client).await;
+        }
+        let mut search = HistorySearch {
             queue: self.queue.clone(),
             id: self.id.clone(),
             since: self.since,
             until: self.until,
-            ..HistoryQuery::default()
+            contains: self.contains.clone().unwrap_or_default(),
+            kind: self.kind.clone().unwrap_or_default(),
+            labels: self.labels.iter().cloned().collect(),
+            states: self.states.iter().map(|state| state.state().into()).collect(),
+            ..HistorySearch::default()
         };
-        let mut entries = Vec::new();
-        let last = loop {
-            let left = if self.limit == 0 { usize::MAX } else { self.limit - entries.len() };
-            query.page_size = left.min(wharf_base::types::limits::HISTORY_PAGE) as u32;
-            let page = client.list_history(query.clone()).await?;
-            let more = !page.next_page_token.is_empty();
-            query.page_token.clone_from(&page.next_page_token);
-            entries.extend(page.entries.iter().cloned().map(rows::Ended::from));
-            if !more || (self.limit > 0 && entries.len() >= self.limit) {
-                break page;
+        let mut found = HistoryMatches::default();
+        loop {
+            let left = if self.limit == 0 { usize::MAX } else { self.limit - found.entries.len() };
+            search.page_size = left.min(wharf_base::types::limits::HISTORY_PAGE) as u32;
+            let mut page = self.page(&client, search.clone()).await?;
+            search.page_token.clone_from(&page.next_page_token);
+            found.entries.append(&mut page.entries);
+            found = HistoryMatches {
+                entries: found.entries,
+                examined: found.examined + page.examined,
+                without_payload: found.without_payload + page.without_payload,
+                oldest_time: page.oldest_time.or(found.oldest_time),
+                ..page
+            };
+            if search.page_token.is_empty() || (self.limit > 0 && found.entries.len() >= self.limit) {
+                break;
             }
-        };
+        }
+        let entries: Vec<_> = std::mem::take(&mut found.entries).into_iter().map(rows::Ended::from).collect();
         output::list(self.output.output, &entries)?;
         if self.output.output == Format::Table && !self.id.is_empty() {
             for entry in &entries {
@@ -77,9 +109,7 @@ impl ShowHistory {
                 output::list(Format::Table, &entry.attempts_made)?;
             }
         }
-        let more = if last.next_page_token.is_empty() { "" } else { "; use --limit 0 to show all entries" };
-        output::note(format_args!("history of node {}, up to revision {}{more}", last.node, last.covered_revision));
-        last.gaps.iter().for_each(note_gap);
+        self.note_coverage(&found);
         if !self.id.is_empty()
             && let Ok(Some(job)) = packages::moved(&client, &self.queue, &self.id).await
         {
@@ -88,39 +118,65 @@ impl ShowHistory {
                 job.current.queue, job.current.id, self.queue
             ));
         }
-        if entries.is_empty() {
-            self.explain_empty_result(&client).await;
+        if entries.is_empty() || found.without_payload > 0 {
+            history::note_settings(&client, &self.queue, self.contains.is_some()).await;
+        }
+        if entries.is_empty() && !self.id.is_empty() {
+            output::note("a package that never ran has no record of its own if it was part of a large purge");
         }
         Ok(Exit::Ok)
     }
 
-    /// Explains an empty result: the queue may not record these packages, or may not exist.
-    async fn explain_empty_result(&self, client: &Client) {
-        let queue = &self.queue;
-        match client.get_queue(queue).await {
-            Ok(found) => match found.settings.unwrap_or_default().history() {
-                History::All | History::Unspecified => {}
-                History::Failures => output::note(format_args!(
-                    "queue `{queue}` records only failures; to record all packages: wharf queue update {queue} --history all"
-                )),
-                History::None => output::note(format_args!(
-                    "queue `{queue}` records no history; to enable it: wharf queue update {queue} --history all"
-                )),
-            },
-            Err(error) if error.is_not_found() => output::note(format_args!("queue `{queue}` does not exist")),
-            // The command itself has succeeded.
-            Err(_) => {}
-        }
-        if !self.id.is_empty() {
-            output::note("a package that never ran has no record of its own if it was part of a large purge");
-        }
+    fn is_search(&self) -> bool {
+        self.contains.is_some() || self.kind.is_some() || !self.labels.is_empty() || !self.states.is_empty()
     }
-}
 
-fn note_gap(gap: &HistoryGap) {
-    let time = gap.time.and_then(output::time).unwrap_or_default();
-    let HistoryGap { from_revision, to_revision, .. } = gap;
-    output::note(format_args!(
-        "history is missing for revisions {from_revision} to {to_revision} (detected at {time})"
-    ));
+    /// Uses the call that every release has, unless the filters need a search.
+    async fn page(&self, client: &Client, search: HistorySearch) -> Result<HistoryMatches, Error> {
+        if self.is_search() {
+            return client.search_history(search).await;
+        }
+        let HistorySearch { queue, id, since, until, page_size, page_token, .. } = search;
+        let HistoryPage { entries, next_page_token, node, covered_revision, gaps, .. } =
+            client.list_history(HistoryQuery { queue, id, since, until, page_size, page_token }).await?;
+        Ok(HistoryMatches { entries, next_page_token, node, covered_revision, gaps, ..Default::default() })
+    }
+
+    fn note_coverage(&self, found: &HistoryMatches) {
+        let more = if found.next_page_token.is_empty() { "" } else { "; use --limit 0 to show all entries" };
+        output::note(format_args!("history of node {}, up to revision {}{more}", found.node, found.covered_revision));
+        if self.is_search() {
+            let oldest = found.oldest_time.and_then(output::time).map(|time| format!(", back to {time}"));
+            output::note(format_args!("packages searched: {}{}", found.examined, oldest.unwrap_or_default()));
+        }
+        if found.without_payload > 0 {
+            output::note(format_args!(
+                "packages whose payload is missing and was not searched: {} (not recorded, too large or in a gap)",
+                found.without_payload
+            ));
+        }
+        found.gaps.iter().for_each(history::note_gap);
+    }
+
+    async fn print_payload(&self, client: &Client) -> anyhow::Result<Exit> {
+        let (queue, id) = (&self.queue, &self.id);
+        let query = JobHistoryQuery { queue: queue.clone(), id: id.clone(), create_time: self.until };
+        let found = client.get_job_history(query).await?;
+        let missing = match found.jobs.first() {
+            None => format!("the history of node {} has no job {queue}/{id}", found.node),
+            Some(job) => match history::reason(job.payload_omission()) {
+                Some(reason) => format!("the payload of {queue}/{id} is {reason}"),
+                None => {
+                    if found.jobs.len() > 1 || found.has_earlier_jobs {
+                        let time = history::submitted(job);
+                        output::note(format_args!("this job was submitted at {time}; --until selects an earlier one"));
+                    }
+                    output::raw(job.package.as_ref().map_or(&[], |package| &package.payload))?;
+                    return Ok(Exit::Ok);
+                }
+            },
+        };
+        history::note_settings(client, queue, true).await;
+        Err(Failure::new(Exit::NotFound, missing).into())
+    }
 }

@@ -23,6 +23,7 @@ pub mod health;
 pub mod history;
 pub mod list;
 pub mod login;
+pub mod logs;
 pub mod persist;
 pub mod queue;
 pub mod quota;

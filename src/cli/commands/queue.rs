@@ -233,6 +233,10 @@ struct Settings {
     /// Which finished packages to record for `wharf history` [default: failures]
     #[arg(long, value_enum)]
     history: Option<History>,
+    /// Record every package with its payload and logs. They remain until the history expires, even after a purge [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(value_parser = wharf_base::input::boolean)]
+    history_details: Option<bool>,
     /// Priority of packages that do not set one [default: 4]
     #[arg(long, value_name = "0-9", value_parser = args::priority)]
     default_priority: Option<u32>,
@@ -490,6 +494,7 @@ impl Settings {
                 .then(|| flow::kind_limits(None, self.kind_concurrency.clone())),
             groups: None,
             park_backlog: self.park_backlog,
+            history_details: self.history_details,
             keep_dead: duration(self.keep_dead.flatten()),
             payload_schema: self.rules.schema()?,
             allowed_kinds: listed(&self.rules.allow_kinds, self.rules.any_kind),
@@ -519,6 +524,7 @@ impl Settings {
             ("park_backlog", self.park_backlog.is_some()),
             ("dedup_window", self.dedup_window.is_some()),
             ("history", self.history.is_some()),
+            ("history_details", self.history_details.is_some()),
             ("default_priority", self.default_priority.is_some()),
             ("expire_after_idle", self.expire_after_idle.is_some()),
             ("group_concurrency", self.group_concurrency.is_some()),

@@ -88,6 +88,8 @@ pub struct Queue {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub park_backlog: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_details: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub dedup_window: Option<Span>,
     #[serde(deserialize_with = "de::some_any_case", skip_serializing_if = "Option::is_none")]
     pub history: Option<HistoryMode>,
@@ -350,6 +352,7 @@ impl From<Queue> for QueueSettings {
             keep_finished_bytes: size(queue.keep_finished_bytes),
             keep_dead: span(queue.keep_dead),
             park_backlog: queue.park_backlog,
+            history_details: queue.history_details,
             dedup_window: span(queue.dedup_window),
             history: history.into(),
             default_priority: queue.default_priority,
@@ -410,6 +413,7 @@ impl From<QueueSettings> for Queue {
             keep_finished_bytes: size(settings.keep_finished_bytes),
             keep_dead: span(settings.keep_dead),
             park_backlog: settings.park_backlog,
+            history_details: settings.history_details,
             dedup_window: span(settings.dedup_window),
             history,
             default_priority: settings.default_priority,

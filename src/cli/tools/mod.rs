@@ -3,6 +3,7 @@
 pub mod authority;
 pub mod components;
 pub mod damage;
+pub mod history;
 pub mod http;
 pub mod job_record;
 pub mod local;

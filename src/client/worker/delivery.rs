@@ -15,6 +15,7 @@ use wharf_base::proto::v1;
 
 use super::context::Context;
 use super::event::Lease;
+use super::run_log::RunLog;
 use super::settle::truncated;
 use super::steps::failure::{CANCEL_REQUESTED, CHILD_TIMEOUT, MESSAGE_TIMEOUT, SIGNAL_TIMEOUT};
 use super::steps::{Shared, StepValue};
@@ -43,6 +44,7 @@ pub struct Delivery {
     pub(super) context: Option<Arc<Context>>,
     pub(super) steps: Vec<v1::Step>,
     pub(super) run_id: String,
+    log: RunLog,
     /// `None` for inline and batch handlers, which cannot use steps.
     pub(super) shared: Option<Arc<Shared>>,
 }
@@ -82,6 +84,7 @@ impl Delivery {
             context,
             steps: delivery.steps,
             run_id: delivery.run_id,
+            log: RunLog::new(delivery.capture_log),
             shared,
         };
         delivery.prepare_rollback();
@@ -91,6 +94,19 @@ impl Delivery {
     /// Identifies the lease, as in worker events.
     pub fn lease_name(&self) -> Lease {
         Lease { queue: self.package.queue.as_str().into(), id: self.package.id.as_str().into(), fence: self.fence }
+    }
+
+    /// A writer for this run's log. If the queue has `history_details`, its last 8 KiB are sent with the outcome, and
+    /// `wharf logs` shows them. Otherwise, and in a batch handler, the text is discarded.
+    ///
+    /// ```no_run
+    /// use std::io::Write;
+    /// # async fn example(job: wharf_client::Delivery) -> Result<(), wharf_client::Failure> {
+    /// writeln!(job.log(), "skipping customer {}: unsubscribed", 4142)?;
+    /// # Ok(()) }
+    /// ```
+    pub fn log(&self) -> RunLog {
+        self.log.clone()
     }
 
     /// A token that is cancelled when the lease is lost. The handler's result is then ignored, and its future is

@@ -23,7 +23,7 @@ use super::builder::RejectionHandler;
 use super::delivery::{Completion, Failure};
 use super::event::{Kind, Name};
 use super::pauses::Scope;
-use super::settle::{self, RefusalAction, Settlement};
+use super::settle::{self, RefusalAction, Report, Settlement};
 use super::window::{SMALL_BYTES, Window};
 use crate::Error;
 use crate::error::reason;
@@ -71,6 +71,8 @@ struct Entry {
     /// The duration that the handler last requested. `None` means the queue's setting.
     by: Option<Duration>,
     stage: Stage,
+    /// Set once the handler has returned. It goes with whatever outcome is sent.
+    report: Report,
     /// How many streams have broken while its settlement awaited an outcome.
     breaks: u8,
     /// The cluster has refused its settlement for lack of capacity.
@@ -93,7 +95,7 @@ impl Entry {
     /// Returns whether the settlement may be sent. Otherwise it waits for the window.
     fn pass(&self, window: &mut Window, now: Instant) -> bool {
         let Stage::Settling { result, .. } = &self.stage else { return true };
-        let size = settle::size_bytes(&self.name, result);
+        let size = settle::size_bytes(&self.name, result, &self.report);
         size <= SMALL_BYTES || settle::kind(result) == Kind::Release || window.admit(self.name.fence, size, now)
     }
 
@@ -193,6 +195,7 @@ impl Ledger {
             manual: false,
             by: None,
             stage,
+            report: None,
             breaks: 0,
             refused: false,
             in_flight: None,
@@ -227,11 +230,14 @@ impl Ledger {
 
     /// Runs `work` inline on the oldest prefetched package, and returns false if there is none. The lease becomes
     /// `Settling`, or `Running` if the package snoozes.
-    pub fn work_next(&mut self, work: impl FnOnce(&Name, Delivery) -> Result<Completion, Failure>) -> bool {
+    pub fn work_next(
+        &mut self,
+        work: impl FnOnce(&Name, Delivery, &mut Report) -> Result<Completion, Failure>,
+    ) -> bool {
         let Some(fence) = self.queued.pop_first() else { return false };
         let Some(entry) = self.leases.get_mut(&fence) else { return true };
         let Stage::Queued(delivery) = &mut entry.stage else { return true };
-        let result = settle::within_limits(work(&entry.name, std::mem::take(delivery)));
+        let result = settle::within_limits(work(&entry.name, std::mem::take(delivery), &mut entry.report));
         if result.as_ref().is_err_and(Failure::is_suspension) {
             entry.stage = Stage::Running(CancellationToken::new());
             return true;
@@ -239,6 +245,11 @@ impl Ledger {
         entry.stage = Stage::Settling { result, sent: false };
         self.unsent.insert(fence);
         true
+    }
+
+    /// The report of a lease's run, unless the lease has ended.
+    pub fn report_mut(&mut self, fence: u64) -> Option<&mut Report> {
+        self.leases.get_mut(&fence).map(|entry| &mut entry.report)
     }
 
     /// Records a handler's result. Returns false, and discards the result, if the lease has ended.
@@ -347,10 +358,10 @@ impl Ledger {
     /// proxy, which can report that only for a unary call.
     pub fn take_upload(&mut self) -> Option<v1::Completion> {
         std::iter::from_fn(|| self.uploads.pop()).find_map(|fence| {
-            let Entry { name, stage: Stage::Settling { result, .. }, .. } = &**self.leases.get(&fence)? else {
+            let Entry { name, report, stage: Stage::Settling { result, .. }, .. } = &**self.leases.get(&fence)? else {
                 return None;
             };
-            match Settlement::of(&name.queue.text(), &name.id.text(), fence, result.clone()) {
+            match Settlement::of(&name.queue.text(), &name.id.text(), fence, result.clone(), report.clone()) {
                 Settlement::Done(completion) => Some(completion),
                 Settlement::Fail(_) | Settlement::Release(_) => None,
             }
@@ -632,7 +643,7 @@ impl Ledger {
                 left.push(fence);
                 continue;
             }
-            bytes += settle::size_bytes(&entry.name, result);
+            bytes += settle::size_bytes(&entry.name, result, &entry.report);
             children += result.as_ref().map_or(0, |completion| completion.children.len());
             let full = bytes > limits::CLIENT_MESSAGE_BYTES || children > limits::MAX_PACKAGES_PER_SUBMIT;
             if count > 0 && full {
@@ -641,7 +652,7 @@ impl Ledger {
             }
             count += 1;
             *sent = true;
-            settle::add(&entry.name, result, &mut settlements);
+            settle::add(&entry.name, result, &entry.report, &mut settlements);
         }
         // In reverse, so that each insert is at the front.
         for fence in left.into_iter().rev() {

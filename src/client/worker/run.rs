@@ -57,9 +57,9 @@ pub(super) enum Handle {
 }
 
 enum Finished {
-    /// The fence, the result and the time that the handler took.
-    Package(u64, Ended, Duration),
-    Batch(Vec<Member>, BatchResult),
+    /// The fence, the result and the report of the run.
+    Package(u64, Ended, v1::RunReport),
+    Batch(Vec<Member>, BatchResult, v1::RunReport),
 }
 
 /// The fence, and the response to a unary call for its lease.
@@ -555,22 +555,26 @@ impl Runner {
     fn finished(&mut self, finished: Result<Finished, JoinError>, now: Instant) {
         match finished {
             // The ledger discards the result of a lost lease.
-            Ok(Finished::Package(fence, ended, took)) => {
-                self.conclude(fence, ended, now);
+            Ok(Finished::Package(fence, ended, report)) => {
+                let took = Duration::from_micros(report.duration_micros);
+                self.conclude(fence, ended, report, now);
                 // A draining worker takes no more packages, so its credit is irrelevant.
                 if let Some(prefetch) = self.prefetch.as_mut().filter(|_| self.draining.is_none()) {
                     self.credit_changed |= prefetch.finished(fence, took, Instant::now());
                     self.ledger.recall(prefetch.surplus(self.ledger.waiting()));
                 }
             }
-            Ok(Finished::Batch(members, result)) => self.conclude_batch(members, result, now),
+            Ok(Finished::Batch(members, result, report)) => self.conclude_batch(members, result, &report, now),
             // Handlers catch their panics, and only the end of the worker aborts them.
             Err(error) => tracing::error!(error = %error, "a handler's task failed"),
         }
     }
 
     /// Settles or suspends the lease of a handler that has returned.
-    fn conclude(&mut self, fence: u64, Ended { result, pause, reporter }: Ended, now: Instant) {
+    fn conclude(&mut self, fence: u64, Ended { result, pause, reporter }: Ended, report: v1::RunReport, now: Instant) {
+        if let Some(kept) = self.ledger.report_mut(fence) {
+            *kept = Some(report);
+        }
         let is_cancelled = self.signals.remove(&fence).is_some_and(|signal| signal.is_cancelled());
         // A handler may give up only because its token was cancelled, which must not start a rollback.
         if let Some(pause) = pause.filter(|pause| !(is_cancelled && matches!(pause, Pause::RollBack(_)))) {
@@ -592,12 +596,12 @@ impl Runner {
             self.pauses.request(fence, scope);
         }
         self.suspending.insert(fence, lease.clone());
-        let client = self.client.clone();
+        let (client, report) = (self.client.clone(), self.ledger.report_mut(fence).and_then(|report| report.clone()));
         self.suspensions.spawn(async move {
             if let Some(reporter) = reporter {
                 reporter.flush().await;
             }
-            (fence, steps::suspend(&client, held, pause).await)
+            (fence, steps::suspend(&client, held, pause, report).await)
         });
     }
 
@@ -641,11 +645,13 @@ impl Runner {
                 let observer = self.options.on_event.as_deref();
                 let mut suspensions = Vec::new();
                 while !matches!(suspensions.last(), Some((_, Pause::Group(_))))
-                    && self.ledger.work_next(|lease, delivery| {
+                    && self.ledger.work_next(|lease, delivery, report| {
                         observer.inspect(|observe| observe(&Event::Started { lease: lease.to_lease() }));
                         let delivery = Delivery::new(delivery, OnceLock::new(), None, None);
+                        let (log, began) = (delivery.log(), Instant::now());
                         let result = std::panic::catch_unwind(AssertUnwindSafe(|| handle(delivery)))
                             .unwrap_or_else(|panic| Err(panicked(&*panic)));
+                        *report = Some(log.report(began.elapsed()));
                         suspensions.extend(Pause::of(&result).map(|pause| (lease.fence, pause)));
                         result
                     })
@@ -666,11 +672,13 @@ impl Runner {
             let signal = cancelled.child_token();
             self.signals.insert(fence, signal.clone());
             let (driver, context) = (Driver::new(&self.context), self.context.clone());
-            let work = handle(Delivery::new(delivery, signal.into(), Some(context), Some(driver.shared())));
+            let delivery = Delivery::new(delivery, signal.into(), Some(context), Some(driver.shared()));
+            let (log, work) = (delivery.log(), handle(delivery));
             let grace = self.options.cancel_grace;
             self.tasks.spawn(async move {
+                let began = Instant::now();
                 let result = run_handler(driver.run(work), cancelled.cancelled(), grace).await;
-                Finished::Package(fence, driver.finish(result), now.elapsed())
+                Finished::Package(fence, driver.finish(result), log.report(began.elapsed()))
             });
         }
     }

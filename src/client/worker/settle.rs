@@ -12,6 +12,9 @@ use super::event::{Kind, Name};
 use crate::Error;
 use crate::error::reason;
 
+/// Absent if no handler has run.
+pub(crate) type Report = Option<v1::RunReport>;
+
 /// A handler's outcome as a protobuf message.
 #[derive(Clone, Debug)]
 pub(crate) enum Settlement {
@@ -21,7 +24,7 @@ pub(crate) enum Settlement {
 }
 
 impl Settlement {
-    pub fn of(queue: &str, id: &str, fence: u64, result: Result<Completion, Failure>) -> Self {
+    pub fn of(queue: &str, id: &str, fence: u64, result: Result<Completion, Failure>, report: Report) -> Self {
         let (queue, id) = (queue.to_owned(), id.to_owned());
         match result {
             Ok(completion) => Self::Done(v1::Completion {
@@ -31,6 +34,7 @@ impl Settlement {
                 result: completion.result,
                 result_content_type: completion.content_type,
                 children: completion.children,
+                report,
             }),
             Err(failure) => {
                 let Failure { message, code, then, origin: _ } = truncated(failure);
@@ -41,7 +45,17 @@ impl Settlement {
                     Then::Die | Then::RollBack => (true, None),
                     Then::Retry(delay) => (false, delay.map(duration)),
                 };
-                Self::Fail(v1::Failed { queue, id, fence, message, code, permanent, retry_delay, max_attempts: 0 })
+                Self::Fail(v1::Failed {
+                    queue,
+                    id,
+                    fence,
+                    message,
+                    code,
+                    permanent,
+                    retry_delay,
+                    max_attempts: 0,
+                    report,
+                })
             }
         }
     }
@@ -51,13 +65,13 @@ impl Settlement {
 const SETTLEMENTS: u32 = 1;
 
 /// Appends a settlement to an encoded list of the same kind.
-pub(super) fn add(lease: &Name, result: &Result<Completion, Failure>, others: &mut Written) {
+pub(super) fn add(lease: &Name, result: &Result<Completion, Failure>, report: &Report, others: &mut Written) {
     let failure = match result {
-        Ok(completion) => return add_done(lease, completion, others),
+        Ok(completion) => return add_done(lease, completion, report, others),
         Err(failure) => failure.clone(),
     };
     let fields = others.fields();
-    match Settlement::of(&lease.queue.text(), &lease.id.text(), lease.fence, Err(failure)) {
+    match Settlement::of(&lease.queue.text(), &lease.id.text(), lease.fence, Err(failure), report.clone()) {
         Settlement::Done(done) => message::encode(SETTLEMENTS, &done, fields),
         Settlement::Fail(failed) => message::encode(SETTLEMENTS, &failed, fields),
         Settlement::Release(held) => message::encode(SETTLEMENTS, &held, fields),
@@ -65,7 +79,7 @@ pub(super) fn add(lease: &Name, result: &Result<Completion, Failure>, others: &m
 }
 
 /// The fast path for completions, which encodes the fields without building a message.
-fn add_done(lease: &Name, completion: &Completion, others: &mut Written) {
+fn add_done(lease: &Name, completion: &Completion, report: &Report, others: &mut Written) {
     let Completion { result, content_type, children } = completion;
     let (queue, id, content_type) = (lease.queue.bytes(), lease.id.bytes(), content_type.as_bytes());
     let size = write::bytes_len(queue)
@@ -73,7 +87,8 @@ fn add_done(lease: &Name, completion: &Completion, others: &mut Written) {
         + write::number_len(lease.fence)
         + write::bytes_len(result)
         + write::bytes_len(content_type)
-        + message::encoded_len_repeated(6, children);
+        + message::encoded_len_repeated(6, children)
+        + message::encoded_len_repeated(7, report.as_slice());
     let fields = others.fields();
     write::head(SETTLEMENTS, size, fields);
     write::bytes(1, queue, fields);
@@ -83,15 +98,17 @@ fn add_done(lease: &Name, completion: &Completion, others: &mut Written) {
     let fields = others.fields();
     write::bytes(5, content_type, fields);
     message::encode_repeated(6, children, fields);
+    message::encode_repeated(7, report.as_slice(), fields);
 }
 
 /// The approximate encoded size of a settlement.
-pub(super) fn size_bytes(lease: &Name, result: &Result<Completion, Failure>) -> usize {
+pub(super) fn size_bytes(lease: &Name, result: &Result<Completion, Failure>, report: &Report) -> usize {
     let content = match result {
         Ok(completion) => completion.result.len() + children_bytes(&completion.children),
         Err(failure) => failure.message.len() + failure.code.len(),
     };
-    lease.queue.bytes().len() + lease.id.bytes().len() + content + 32
+    let log = report.as_ref().and_then(|report| report.log.as_ref()).map_or(0, |log| log.len());
+    lease.queue.bytes().len() + lease.id.bytes().len() + content + log + 32
 }
 
 pub(super) fn kind(result: &Result<Completion, Failure>) -> Kind {
@@ -191,7 +208,9 @@ mod tests {
     #[test]
     fn settlements_encode_as_with_prost() {
         let lease = Name { queue: "jobs".into(), id: "a".repeat(200).as_str().into(), fence: 1 << 40 };
-        let settled = |result| Settlement::of(&lease.queue.text(), &lease.id.text(), lease.fence, result);
+        let report = Some(v1::RunReport { duration_micros: 7, log: Some("a line\n".into()), dropped_log_bytes: 1 });
+        let settled =
+            |result| Settlement::of(&lease.queue.text(), &lease.id.text(), lease.fence, result, report.clone());
         let full = Completion::new("done").with_content_type("text/plain");
         let completions = [
             Completion::default(),
@@ -204,7 +223,7 @@ mod tests {
 
         let (mut written, mut done) = (Written::default(), v1::Done::default());
         for completion in completions {
-            add(&lease, &Ok(completion.clone()), &mut written);
+            add(&lease, &Ok(completion.clone()), &report, &mut written);
             let Settlement::Done(completion) = settled(Ok(completion)) else { panic!("it is done") };
             done.completions.push(completion);
         }
@@ -212,14 +231,14 @@ mod tests {
 
         let (mut written, mut fail) = (Written::default(), v1::Fail::default());
         for failure in failures {
-            add(&lease, &Err(failure.clone()), &mut written);
+            add(&lease, &Err(failure.clone()), &report, &mut written);
             let Settlement::Fail(failed) = settled(Err(failure)) else { panic!("it failed") };
             fail.failed.push(failed);
         }
         assert_eq!(written.to_vec(), fail.encode_to_vec());
 
         let mut written = Written::default();
-        add(&lease, &Err(Failure::release()), &mut written);
+        add(&lease, &Err(Failure::release()), &report, &mut written);
         let held = v1::Held { queue: "jobs".into(), id: "a".repeat(200), fence: 1 << 40 };
         assert_eq!(written.to_vec(), v1::Release { held: vec![held] }.encode_to_vec());
     }
@@ -231,7 +250,7 @@ mod tests {
         for id in others.iter().map(String::as_str).chain([minted]) {
             let lease = Name { queue: "jobs".into(), id: id.into(), fence: 7 };
             let mut written = Written::default();
-            add(&lease, &Ok(Completion::default()), &mut written);
+            add(&lease, &Ok(Completion::default()), &None, &mut written);
             let done = v1::Done::decode(&*written.to_vec()).expect("it decodes");
             assert_eq!(done.completions[0].id, id);
             assert_eq!(lease.to_lease().to_string(), format!("jobs/{id}#7"));

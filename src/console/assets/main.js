@@ -8,6 +8,7 @@ import { auth, can, finishProviderSignIn, providerSignIn, rejection, status } fr
 import { batchPage, batchesPage } from "./pages/batches.js";
 import { failuresPage } from "./pages/failures.js";
 import { flowPage } from "./pages/flow.js";
+import { historyPage, historyQueuesPage } from "./pages/history.js";
 import { overviewPage } from "./pages/overview.js";
 import { packagePage } from "./pages/package.js";
 import { packagesPage } from "./pages/packages.js";
@@ -33,6 +34,8 @@ const ROUTES = [
   [/^\/queues\/(.+)$/, queuePage],
   [/^\/packages\/?$/, packagesPage],
   [/^\/failures$/, failuresPage],
+  [/^\/history\/?$/, historyQueuesPage],
+  [/^\/history\/(.+)$/, historyPage],
   [/^\/workers\/?$/, workersPage],
   [/^\/workers\/(.+)$/, workerPage],
   [/^\/schedules\/?$/, schedulesPage],

@@ -5,6 +5,7 @@ use wharf_base::types::{Ticks, Wall, limits};
 use crate::machine::{Machine, Meta};
 use crate::model::change::{AttributeChange, ChangeList, Publication};
 use crate::model::command::{Batch, Op, Outcome, Reply};
+use crate::model::details::Details;
 use crate::model::effect::Effect;
 use crate::model::entry::Step;
 use crate::model::reject::{Broken, Result};
@@ -19,6 +20,8 @@ pub struct Applied {
     pub effects: Vec<Effect>,
     /// What happened to packages, in the order of revisions. The same on every node.
     pub changes: ChangeList,
+    /// The payloads and the reports of runs that go with those changes.
+    pub details: Details,
     /// What happened to attributes, in the order of revisions. The same on every node.
     pub attributes: Vec<AttributeChange>,
     /// Published packages, if there are listeners.
@@ -87,6 +90,7 @@ impl Machine {
             outcomes,
             effects: std::mem::take(&mut pending.effects),
             changes: std::mem::take(&mut pending.changes),
+            details: std::mem::take(&mut pending.details),
             attributes: std::mem::take(&mut pending.attributes),
             publications: std::mem::take(&mut pending.publications),
         })
@@ -115,6 +119,7 @@ impl Machine {
             Step::Complete(speaker, completions) => self.on_complete(*speaker, completions),
             Step::Other(op) => self.run(meta, op),
         };
+        self.pending.run = None;
         while let Some(session) = self.pending.released_sessions.pop_first() {
             self.after_release(session);
         }

@@ -66,6 +66,7 @@ impl Machine {
         let Lease { queue, id, fence } = op.lease.clone().unwrap_or_default();
         let status = self.lease_status(None, &queue, &id.as_str().into(), fence, Settlement::Released)?;
         let LeaseStatus::Current(slot) = status else { return Ok(Reply::Done) };
+        self.note_report(slot, op.report.as_ref());
         let package = self.state.packages.at(slot);
         let (number, key) = (package.queue, package.body.group().cloned().unwrap_or_default());
         let current = self.state.queues.at(number).pauses.get(&key).copied().unwrap_or_default();

@@ -89,6 +89,7 @@ impl Machine {
             // It keeps its content hash, so that a repeat of its submit is still a duplicate.
             let corrected = Package { body: package.body.with_payload(payload), ..package.clone() };
             self.replace_package(slot, corrected);
+            self.note_new_payload(slot);
         }
         Ok(Reply::Package(Arc::new(self.package_view(slot))))
     }

@@ -37,6 +37,7 @@ impl Machine {
         else {
             return Ok(Reply::Done);
         };
+        self.note_report(slot, op.report.as_ref());
         let package = self.state.packages.at(slot);
         if package.is_rolling_back() {
             return Err(Reject::StepConflict { step: "continue_as".to_owned(), is_signal: false });
@@ -59,6 +60,7 @@ impl Machine {
         self.replace_package(slot, next);
         // As after a snooze it goes last, so that an endless loop cannot starve its queue.
         self.suspend(slot, Some(Suspension { is_snooze: true, ..Suspension::default() }), "");
+        self.note_new_payload(slot);
         Ok(Reply::Done)
     }
 

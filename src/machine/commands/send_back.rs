@@ -55,6 +55,7 @@ impl Machine {
         if !payload.is_empty() {
             let package = self.state.packages.at(copy);
             self.replace_package(copy, Package { body: package.body.with_payload(&payload), ..package.clone() });
+            self.note_new_payload(copy);
         }
         self.notify_of_return(letter, copy);
         Ok(())

@@ -72,6 +72,7 @@ impl Machine {
             LeaseStatus::Current(slot) => slot,
         };
         self.check_holder(slot, only)?;
+        self.note_run(slot, op.run_micros, op.log.as_ref());
         let package = self.state.packages.at(slot);
         let queue = package.queue;
         if package.is_rolling_back() {
@@ -254,6 +255,7 @@ impl Machine {
             LeaseStatus::Current(slot) => slot,
         };
         self.check_holder(slot, only)?;
+        self.note_report(slot, op.report.as_ref());
         let worker: Arc<str> = self.state.sessions.at(self.state.packages.at(slot).session).worker.clone();
         let session = self.detach_lease(slot);
         self.settle(slot, Settlement::Failed);

@@ -73,6 +73,7 @@ impl Machine {
         else {
             return Ok(Reply::Done);
         };
+        self.note_report(slot, op.report.as_ref());
         let package = self.state.packages.at(slot);
         if let Some(run) = package.run().filter(|_| package.is_rolling_back()) {
             let is_undo = |wait: &&Wait| wait.kind() == Kind::Run && run.step(&wait.name).is_some_and(|step| step.undo);

@@ -268,6 +268,9 @@ impl Machine {
         let slot = self.state.packages.vacant();
         self.index.add(slot, &package, id_hash);
         self.pending.changes.record((&package, &target.settings, now), None, None, None, false);
+        if target.settings.history_details {
+            self.pending.details.add_payload(&package, now.wall);
+        }
         self.state.packages.insert(package);
         target.submitted += 1;
         if self.may_share_job(self.state.packages.at(slot), id_hash) {

@@ -81,6 +81,7 @@ impl Machine {
             above_limit: self.is_above_limit(package.queue),
             suspect: package.suspect,
             max_result: settings.max_result as u32,
+            capture_log: settings.history_details,
         }
     }
 

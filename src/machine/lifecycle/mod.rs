@@ -7,6 +7,7 @@ pub mod capacity;
 pub mod cascade;
 pub mod children;
 pub mod derive;
+mod details;
 pub mod finish;
 pub mod firing;
 pub mod forward;

@@ -47,6 +47,11 @@ impl Machine {
         let settings = &self.state.queues.at(queue).settings;
         let is_purged = self.pending.purged == Some(slot);
         self.pending.changes.record((package, settings, now), Some(from), self.index.holder(holder), end, is_purged);
+        if from == Phase::Leased
+            && let Some((_, micros, log)) = self.pending.run.take_if(|(fence, ..)| *fence == package.fence)
+        {
+            self.pending.details.add_run(revision, micros, log);
+        }
     }
 
     /// Expires packages that were already overdue when they were stored. See [`Machine::insert`].

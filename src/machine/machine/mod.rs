@@ -6,12 +6,13 @@ pub mod preload;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharf_base::types::{PackageId, QueueName};
+use wharf_base::types::{Fence, PackageId, QueueName};
 
 use crate::index::Index;
 use crate::index::parking::Amounts;
 use crate::model::alert::Tallies;
 use crate::model::change::{AttributeChange, ChangeList, Publication};
+use crate::model::details::{Details, Log};
 use crate::model::effect::Effect;
 use crate::model::package::{Extra, Package};
 use crate::model::payload::FanOut;
@@ -46,6 +47,9 @@ pub struct Machine {
 pub(crate) struct Pending {
     pub effects: Vec<Effect>,
     pub changes: ChangeList,
+    pub details: Details,
+    /// The fence, duration and log of the run that the current command is about to end.
+    pub run: Option<(Fence, u64, Option<Box<Log>>)>,
     pub attributes: Vec<AttributeChange>,
     pub publications: Vec<Publication>,
     /// Packages added by the current command that have already expired.

@@ -14,6 +14,7 @@ use wharf_base::types::{Cause, Fence, PackageId, QueueName, Revision, State as P
 
 use crate::model::body::PackageBody;
 use crate::model::command::NewPackage;
+use crate::model::details::DETAILED;
 use crate::model::package::{Carried, Package};
 use crate::model::profile::Profile;
 use crate::model::settings::Settings;
@@ -30,7 +31,7 @@ pub struct Change<'a> {
     pub to: Phase,
     /// How a lease ended, if one did without a completion or a cancel.
     pub lease_end: Option<LeaseEnd>,
-    /// The queue's `history` setting.
+    /// The queue's `history` setting, or [`DETAILED`].
     pub history: u32,
     /// A purge, or the deletion of its queue, has cancelled a package that never ran.
     pub is_purged: bool,
@@ -194,7 +195,7 @@ impl ChangeList {
             from,
             to: package.phase,
             lease_end,
-            history: settings.history,
+            history: if settings.history_details { DETAILED } else { settings.history },
             is_purged,
             priority: body.priority().map_or(settings.default_priority, u32::from),
             max_attempts: body.max_attempts().unwrap_or(settings.max_attempts),

@@ -13,9 +13,9 @@ pub use wharf_base::proto::internal::{
     MemberSettings, NamedStep, Names, NewPackage, NoteBackup, OnBehalf, OpenSession, PackageRef, Park, PauseGroup,
     PauseQueue, Principal, Provider, Publish, Purge, QueueSettings, Quota, RaiseVersion, RateLimit, Reclaim,
     RecordSteps, Redrive, Release, ReleaseAndPause, Replace, Report, ReportProgress, RequestCancellation, ResolveDead,
-    Restore, RestoredResult, Retry, RetryJob, RewindClock, Route, Schedule, SealQueue, SendMessage, SetAttribute,
-    SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows, Suspend, Tick,
-    Unpark, UpdateGroup, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
+    Restore, RestoredResult, Retry, RetryJob, RewindClock, Route, RunReport, Schedule, SealQueue, SendMessage,
+    SetAttribute, SetCluster, SetCredit, SetMemberSettings, SetNodeMemory, Signal, Speaker, Submit, SubmitRows,
+    Suspend, Tick, Unpark, UpdateGroup, UpdateQueue, UpdateQuotaPolicy, UpdateRoutePolicy,
 };
 use wharf_base::types::{PackageId, Revision, State, State as Phase};
 

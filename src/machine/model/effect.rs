@@ -64,6 +64,8 @@ pub struct Delivery {
     pub depth: u32,
     pub suspect: bool,
     pub max_result: u32,
+    /// Its queue has `history_details`.
+    pub capture_log: bool,
 }
 
 impl Delivery {

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use wharf_base::types::PackageId;
 
-use crate::model::command::{Completion, NewPackage, Op, Speaker};
+use crate::model::command::{Completion, NewPackage, Op, RunReport, Speaker};
 use crate::tables::ids::HashedId;
 
 /// One command of an entry.
@@ -58,11 +58,13 @@ pub struct WrittenCompletion<'a> {
     pub id: PackageId,
     pub fence: u64,
     pub result: &'a [u8],
+    /// The duration in its report, or 0.
+    pub run_micros: u64,
     /// Its other fields, to which it dereferences.
     pub common: Rc<CompletionCommon<'a>>,
 }
 
-/// See [`PackageCommon`]. Never shared if it has children.
+/// See [`PackageCommon`]. Never shared if it has children or a log.
 #[derive(Clone, Debug)]
 pub struct CompletionCommon<'a> {
     pub queue: &'a str,
@@ -70,6 +72,8 @@ pub struct CompletionCommon<'a> {
     pub around: &'a Bytes,
     pub result_content_type: &'a str,
     pub children: Cow<'a, [NewPackage]>,
+    /// Its report, if that has a log.
+    pub log: Option<RunReport>,
 }
 
 impl<'a> Deref for WrittenPackage<'a> {
@@ -140,9 +144,10 @@ impl Deref for More<'_> {
 }
 
 impl<'a> From<&'a Completion> for WrittenCompletion<'a> {
-    fn from(Completion { queue, id, fence, result, result_content_type, children }: &'a Completion) -> Self {
-        let common =
-            Rc::new(CompletionCommon { queue, around: result, result_content_type, children: children.into() });
-        Self { id: id.as_str().into(), fence: *fence, result, common }
+    fn from(Completion { queue, id, fence, result, result_content_type, children, report }: &'a Completion) -> Self {
+        let (children, log) = (children.into(), report.clone().filter(|report| report.log.is_some()));
+        let common = Rc::new(CompletionCommon { queue, around: result, result_content_type, children, log });
+        let run_micros = report.as_ref().map_or(0, |report| report.duration_micros);
+        Self { id: id.as_str().into(), fence: *fence, result, run_micros, common }
     }
 }

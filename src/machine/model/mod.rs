@@ -5,6 +5,7 @@ pub mod body;
 pub mod change;
 pub mod claim;
 pub mod command;
+pub mod details;
 pub mod effect;
 pub mod entry;
 pub mod identity;

@@ -7,8 +7,9 @@
 //! ```
 //!
 //! The flags byte says which `?` fields are present. An absent field repeats the previous row, or is empty in the
-//! first. Children are never repeated. An id is a string, or the 16 bytes of a canonical UUID. Options are a
-//! `NewPackage` and children a `Completion` with nothing else set. Strings and messages are length-prefixed. Numbers
+//! first. Children and logs are never repeated. An id is a string, or the 16 bytes of a canonical UUID. Options are a
+//! `NewPackage`. Children, and a report that has a log, are a `Completion` with nothing else set.
+//! Strings and messages are length-prefixed. Numbers
 //! are varints, except for the hash: 8 bytes, little endian.
 //!
 //! Invariants: the encoding is persisted and never changes. A command behaves the same in rows as in its plain form.
@@ -22,7 +23,7 @@ use prost::{DecodeError, Message};
 use wharf_base::proto::{read, write};
 use wharf_base::types::PackageId;
 
-use crate::model::command::{Command, Complete, CompleteRows, Completion, NewPackage, Op, Speaker, Submit, SubmitRows};
+use crate::model::command::{Command, Complete, CompleteRows, Completion, NewPackage, Op, Submit, SubmitRows};
 use crate::model::entry::{CompletionCommon, More, PackageCommon, Step, WrittenCompletion, WrittenPackage, written};
 use crate::model::profile::LABEL_BYTES;
 use crate::model::reject::Broken;
@@ -35,7 +36,7 @@ const UUID: u8 = 2;
 const KIND: u8 = 4;
 const CONTENT_TYPE: u8 = 8;
 
-/// Options, or children.
+/// Options, or children and a log.
 const MORE: u8 = 16;
 /// Larger labels are repeated in each row, because an entry's size is what bounds its work.
 const SHARED_LABELS_BYTES: usize = 256;
@@ -66,7 +67,11 @@ pub fn frame(command: &Command, version: u32) -> Framed {
         }
         Some(Op::Complete(Complete { speaker, completions })) if version >= version::ROWS => {
             let rows = Writer::all(completions, Writer::completion);
-            return complete_rows(rows, speaker.clone(), completions.iter().map(|completion| &*completion.result));
+            let micros = completions.iter().map(|one| one.report.as_ref().map_or(0, |report| report.duration_micros));
+            let durations_micros = if micros.clone().all(|micros| micros == 0) { Vec::new() } else { micros.collect() };
+            let (count, speaker) = (completions.len() as u32, speaker.clone());
+            let op = CompleteRows { count, rows, speaker, results: Bytes::new(), durations_micros };
+            return with_bodies(COMPLETE_ROWS, &op, completions.iter().map(|completion| &*completion.result));
         }
         Some(Op::Submit(submit)) => submit.packages.len(),
         Some(Op::Complete(complete)) => complete.completions.len(),
@@ -84,14 +89,6 @@ fn submit_rows<'a>(rows: Bytes, atomic: bool, payloads: impl Bodies<'a>) -> Fram
         SUBMIT_ROWS,
         &SubmitRows { count: payloads.len() as u32, rows, atomic, payloads: Bytes::new() },
         payloads,
-    )
-}
-
-fn complete_rows<'a>(rows: Bytes, speaker: Option<Speaker>, results: impl Bodies<'a>) -> Framed {
-    with_bodies(
-        COMPLETE_ROWS,
-        &CompleteRows { count: results.len() as u32, rows, speaker, results: Bytes::new() },
-        results,
     )
 }
 
@@ -158,12 +155,13 @@ impl Writer {
     }
 
     fn completion(&mut self, completion: &Completion, before: &Completion) {
-        let Completion { queue, id, fence, result, result_content_type, children } = completion;
+        let Completion { queue, id, fence, result, result_content_type, children, report } = completion;
+        let log = report.as_ref().filter(|report| report.log.is_some());
         self.changed(QUEUE, queue, &before.queue);
         self.id(id);
         self.changed(CONTENT_TYPE, result_content_type, &before.result_content_type);
-        if !children.is_empty() {
-            self.more(&Completion { children: children.clone(), ..Completion::default() });
+        if !children.is_empty() || log.is_some() {
+            self.more(&Completion { children: children.clone(), report: log.cloned(), ..Completion::default() });
         }
         write::varint(*fence, &mut self.rows);
         self.length(result.len());
@@ -281,7 +279,8 @@ pub fn packages(op: &SubmitRows) -> Option<Vec<WrittenPackage<'_>>> {
 /// Like [`packages`], for completions.
 pub fn completions(op: &CompleteRows) -> Option<Vec<WrittenCompletion<'_>>> {
     let (around, children) = (&op.results, Cow::Borrowed(&[][..]));
-    let mut childless = Rc::new(CompletionCommon { queue: "", around, result_content_type: "", children });
+    let mut childless = Rc::new(CompletionCommon { queue: "", around, result_content_type: "", children, log: None });
+    let mut durations = op.durations_micros.iter().copied();
     Reader::all(op.count, &op.rows, &op.results, |row| {
         if row.has(QUEUE) {
             Rc::make_mut(&mut childless).queue = row.text();
@@ -292,10 +291,12 @@ pub fn completions(op: &CompleteRows) -> Option<Vec<WrittenCompletion<'_>>> {
         }
         let mut common = childless.clone();
         if row.has(MORE) {
-            let children = row.message(|bytes| Completion::decode(op.rows.slice_ref(bytes))).children;
-            Rc::make_mut(&mut common).children = children.into();
+            let more = row.message(|bytes| Completion::decode(op.rows.slice_ref(bytes)));
+            let own = Rc::make_mut(&mut common);
+            (own.children, own.log) = (more.children.into(), more.report);
         }
-        WrittenCompletion { id, fence: row.number(), result: row.body(), common }
+        let run_micros = durations.next().unwrap_or(0);
+        WrittenCompletion { id, fence: row.number(), result: row.body(), run_micros, common }
     })
 }
 
@@ -384,6 +385,7 @@ mod tests {
 
     use super::*;
     use crate::command::Batch;
+    use crate::model::command::{RunReport, Speaker};
 
     const ID: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
     const VARIANTS: usize = 16;
@@ -415,7 +417,9 @@ mod tests {
     fn completion(variant: usize) -> Completion {
         let NewPackage { queue, id, payload: result, content_type: result_content_type, .. } = package(variant);
         let children = (0..variant % 3).map(package).collect();
-        Completion { queue, id, fence: u64::MAX >> (4 * variant), result, result_content_type, children }
+        let log = (variant % 4 == 3).then(|| "a line".into());
+        let report = (variant % 2 == 1).then(|| RunReport { duration_micros: 1 << variant, log, dropped_log_bytes: 0 });
+        Completion { queue, id, fence: u64::MAX >> (4 * variant), result, result_content_type, children, report }
     }
 
     fn stored(op: &Op, version: u32) -> Op {
@@ -434,6 +438,8 @@ mod tests {
             result: one.around.slice_ref(one.result),
             result_content_type: one.result_content_type.to_owned(),
             children: one.children.to_vec(),
+            report: (one.run_micros > 0)
+                .then(|| RunReport { duration_micros: one.run_micros, ..one.log.clone().unwrap_or_default() }),
         };
         Some(match op {
             Op::SubmitRows(op) => {

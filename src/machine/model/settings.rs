@@ -60,6 +60,7 @@ pub struct Settings {
     pub park_backlog: bool,
     /// 0: for ever.
     pub keep_dead_ms: u64,
+    pub history_details: bool,
 }
 
 impl Default for Settings {
@@ -96,6 +97,7 @@ impl Default for Settings {
             groups: Arc::default(),
             park_backlog: false,
             keep_dead_ms: 0,
+            history_details: false,
         }
     }
 }
@@ -141,7 +143,8 @@ impl Settings {
             };
         }
         fields!(take);
-        take!(group_concurrency, dead_blocks_group, rate_limit, group_rate_limit, park_backlog, keep_dead_ms);
+        take!(group_concurrency, dead_blocks_group, rate_limit, group_rate_limit);
+        take!(park_backlog, keep_dead_ms, history_details);
         if let Some(schema) = &change.payload_schema {
             // A slice of a message would keep the whole message in memory.
             merged.payload_schema = Bytes::copy_from_slice(schema);
@@ -189,6 +192,7 @@ impl Settings {
                     groups: (!self.groups.is_empty()).then(|| LimitsByGroup { limits: (*self.groups).clone() }),
                     park_backlog: self.park_backlog.then_some(true),
                     keep_dead_ms: Some(self.keep_dead_ms).filter(|ms| *ms > 0),
+                    history_details: self.history_details.then_some(true),
                 }
             };
         }

@@ -127,6 +127,8 @@ pub(crate) const DEAD_JOBS: u32 = 9;
 /// From this version on, a child with undos is rolled back when its parent no longer wants it, a dead job can be rolled back, a
 /// rollback has no deadline, and undos have their own limit.
 pub const FAMILY_ROLLBACKS: u32 = 9;
+/// From this version on, queues have `history_details`, and workers' reports of their runs are passed on.
+pub(crate) const JOB_DETAILS: u32 = 9;
 
 /// Whether a command sets any queue's settings to some that `is_new` selects.
 fn has_settings(op: &Op, is_new: impl Fn(&QueueSettings) -> bool) -> bool {
@@ -147,9 +149,9 @@ pub fn uses_flow_control(op: &Op) -> bool {
         })
 }
 
-/// Whether a command switches on `park_backlog` or `keep_dead`, which need [`DECLARED_BACKLOGS`].
+/// Whether a command switches on `park_backlog`, `keep_dead` or `history_details`, which need [`DECLARED_BACKLOGS`].
 pub fn uses_new_settings(op: &Op) -> bool {
-    has_settings(op, |settings| settings.park_backlog() || settings.keep_dead_ms() > 0)
+    has_settings(op, |settings| settings.park_backlog() || settings.keep_dead_ms() > 0 || settings.history_details())
 }
 
 /// Whether a command uses a setting or a resource of [`SCHEDULING`]. An older member would ignore those fields, so the

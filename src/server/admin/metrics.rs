@@ -14,6 +14,7 @@ use wharf_machine::view::QueueView;
 
 use super::sample::{QueueDetails, Sample};
 use crate::raft::handle::{MICROS_BUCKETS, Metrics};
+use crate::raft::runs;
 use crate::telemetry::metric;
 
 /// Upper bounds of [`Metrics::group_sizes`]; the last bucket has none.
@@ -73,6 +74,7 @@ impl Encoder<'_> {
         let cluster = Some(sample.status.cluster_id.as_str()).filter(|id| !id.is_empty());
         self.gauges(metric::CLUSTER_INFO, "Id of this node's cluster", cluster.map(|id| ([("cluster_id", id)], 1)))?;
         self.queues(sample)?;
+        self.runs(&sample.runs)?;
         self.state(sample)?;
         self.proposer(&sample.status.metrics)?;
         self.memory(sample.resident_bytes, &sample.status.metrics)?;
@@ -144,6 +146,26 @@ impl Encoder<'_> {
         let refused = sample.status.metrics.refused.iter();
         let refused = refused.map(|one| ([("queue", one.queue.as_str()), ("rule", one.rule)], one.packages));
         self.counters(metric::SUBMIT_REFUSED, "Packages rejected by a validation rule of their queue", refused)
+    }
+
+    fn runs(&mut self, table: &runs::Table) -> fmt::Result {
+        let each =
+            table.iter().flat_map(|(queue, kinds)| kinds.iter().map(move |(kind, series)| (queue, kind, series)));
+        let each: Vec<_> = each.map(|(queue, kind, series)| (&**queue, &**kind, series)).collect();
+        let outcomes = each.iter().flat_map(|(queue, kind, series)| {
+            let labels = move |outcome| [("queue", *queue), ("kind", *kind), ("outcome", outcome)];
+            runs::OUTCOMES.map(labels).into_iter().zip(series.outcomes)
+        });
+        self.counters(metric::RUNS, "Runs of handlers that ended while this node led, by outcome", outcomes)?;
+        let help = "Duration of those runs, as workers report it";
+        let mut encoder = self.describe(metric::RUN_SECONDS, help, MetricType::Histogram)?;
+        for (queue, kind, series) in &each {
+            let (sum, count) = (series.micros as f64 / 1e6, series.durations.iter().sum());
+            let buckets = buckets(&runs::MICROS_BUCKETS, &series.durations, 1e6);
+            let labels = [("queue", *queue), ("kind", *kind)];
+            encoder.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
+        }
+        Ok(())
     }
 
     fn state(&mut self, sample: &Sample) -> fmt::Result {
@@ -290,6 +312,8 @@ impl Encoder<'_> {
         self.gauge(metric::HISTORY_DISK_BYTES, "Bytes of history on disk", history.disk_bytes)?;
         self.gauge(metric::HISTORY_COVERED_REVISION, "Last revision recorded in history", history.covered)?;
         self.counter(metric::HISTORY_DROPPED_REVISIONS, "Revisions that history missed", history.dropped)?;
+        let help = "Payloads and logs that history missed, although it has their packages";
+        self.counter(metric::HISTORY_DROPPED_DETAILS, help, history.dropped_details)?;
         self.counter(metric::HISTORY_SET_ASIDE, "Corrupt history databases that were moved aside", history.set_aside)
     }
 
@@ -507,6 +531,7 @@ mod tests {
             )]
             .into(),
             batch_count: 0,
+            runs: runs::Table::new(),
         }
     }
 
@@ -551,6 +576,21 @@ mod tests {
             "wharf_raft_standby_lag_seconds{peer=\"5\"} inf",
             "wharf_raft_priority 7",
             "# EOF",
+        ] {
+            assert!(lines.iter().any(|line| line == expected), "{expected} is missing in\n{}", lines.join("\n"));
+        }
+    }
+
+    #[test]
+    fn a_kind_stays_text_in_the_metrics_of_runs() {
+        let mut series = runs::Series { outcomes: [3, 1, 0, 0, 0], micros: 1_500_000, ..Default::default() };
+        series.durations[1] = 4;
+        let runs = [("jobs".into(), [("a\"}\\\n".into(), series)].into())].into();
+        let lines = lines(Sample { runs, ..sample(Vec::new()) });
+        for expected in [
+            r#"wharf_runs_total{queue="jobs",kind="a\"}\\\n",outcome="failed"} 1"#,
+            r#"wharf_run_seconds_sum{queue="jobs",kind="a\"}\\\n"} 1.5"#,
+            r#"wharf_run_seconds_count{queue="jobs",kind="a\"}\\\n"} 4"#,
         ] {
             assert!(lines.iter().any(|line| line == expected), "{expected} is missing in\n{}", lines.join("\n"));
         }

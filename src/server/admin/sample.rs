@@ -11,6 +11,7 @@ use wharf_machine::view::{AlertView, QueueView, QuotaView, ScheduleView, Summary
 use super::Sources;
 use crate::history;
 use crate::raft::handle::{MemberStatus, Status};
+use crate::raft::runs;
 
 pub struct Sample {
     pub status: Status,
@@ -33,6 +34,7 @@ pub struct Sample {
     /// By queue.
     pub details: std::collections::BTreeMap<String, QueueDetails>,
     pub batch_count: usize,
+    pub(crate) runs: runs::Table,
     /// Successful and failed webhook calls.
     pub notified: (u64, u64),
     /// Whether this node is the leader and serves requests.
@@ -110,6 +112,9 @@ impl Sample {
                 let names = queues.iter().map(|queue| queue.name.as_str());
                 names.map(|name| (name.to_owned(), QueueDetails::of(machine, name))).collect()
             }),
+            runs: handle
+                .run_counts()
+                .sample(|name| queues.binary_search_by_key(&name, |queue| queue.name.as_str()).is_ok()),
             summary,
             queues,
             alerts,
@@ -132,6 +137,7 @@ impl Sample {
     /// Removes the queues, schedules, quotas, alerts and rejection counters that are not `visible`.
     pub fn retain(&mut self, visible: impl Fn(&str) -> bool) {
         self.queues.retain(|queue| visible(queue.name.as_str()));
+        self.runs.retain(|queue, _| visible(queue));
         self.schedules.retain(|view| visible(&view.stored.name));
         self.quotas.retain(|view| visible(&view.quota.pattern));
         self.missed_copies.retain(|(route, _)| visible(route));

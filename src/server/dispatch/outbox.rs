@@ -378,6 +378,7 @@ pub(super) mod tests {
             redeliveries: 0,
             run: None,
             above_limit: false,
+            capture_log: false,
             max_result: 0,
             depth: 0,
             suspect: false,

@@ -1,12 +1,13 @@
 //! This node's history of finished packages and their attempts, for operators to query.
 //!
 //! `recorder` reads the changes that the node applies, and turns those that a queue's `history` setting selects into rows.
-//! `runner` writes the rows to the store (`wharf_storage::history`) and serves queries, on its own thread. History is local:
+//! `details` adds payloads, logs and durations. `runner` writes the rows to the store (`wharf_storage::history`) and serves queries, on its own thread. History is local:
 //! nodes do not reconcile theirs, and a node has none for the entries that it received in a snapshot.
 //!
 //! Invariants: `apply` never waits for history, and no decision depends on it. If recording falls behind, the missed revisions
 //! are counted and stored as a gap. No failure here stops the node: a corrupt store is set aside and replaced by an empty one.
 
+mod details;
 mod lease_starts;
 mod purges;
 mod recorder;
@@ -22,7 +23,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use wharf_base::env::Env;
 use wharf_base::types::{NodeId, limits};
-pub use wharf_storage::history::{Attempt, Cursor, Failure, Finished, Gap, Page, Query, Retention};
+pub use wharf_storage::history::{Attempt, Cursor, Failure, Filter, Finished, Gap, Page, Query, Retention};
+use wharf_storage::history::{Error, History};
 
 pub use crate::compat::history::*;
 use crate::raft;
@@ -66,6 +68,7 @@ pub struct Stats {
     disk_bytes: AtomicU64,
     covered: AtomicU64,
     dropped: AtomicU64,
+    dropped_details: AtomicU64,
     set_aside: AtomicU64,
 }
 
@@ -82,6 +85,8 @@ pub struct Snapshot {
     pub covered: u64,
     /// Revisions that are missing because recording fell behind or the store was corrupt.
     pub dropped: u64,
+    /// Payloads and logs that are missing because recording fell behind.
+    pub dropped_details: u64,
     /// The number of corrupt stores that were set aside.
     pub set_aside: u64,
 }
@@ -102,7 +107,8 @@ impl Handle {
         stats.enabled.store(true, Ordering::Relaxed);
         let (jobs, receiver) = job_channel();
         Runner::new(location, keep, env.clone(), stats.clone()).start(receiver);
-        tokio::spawn(recorder::run(raft.changes().clone(), jobs.clone(), stop));
+        let details = details::Source::new(raft, stats.clone());
+        tokio::spawn(recorder::run(raft.changes().clone(), details, jobs.clone(), stop));
         Self { node: raft.node(), jobs: Some(jobs), stats }
     }
 
@@ -112,7 +118,7 @@ impl Handle {
 
     /// Returns one page of results, or fails after `within`.
     pub async fn list(&self, query: Query, within: Duration) -> Result<Page, Refused> {
-        self.request(|reply| Job::List { query, reply }, within).await
+        self.read(move |history| history.list(&query), within).await
     }
 
     /// The recorded leases of the package that was created at this revision.
@@ -123,14 +129,19 @@ impl Handle {
         create_revision: u64,
         within: Duration,
     ) -> Result<Vec<Attempt>, Refused> {
-        self.request(|reply| Job::Attempts { queue, id, create_revision, reply }, within).await
+        self.read(move |history| history.attempts_of(&queue, &id, create_revision), within).await
     }
 
-    async fn request<T>(&self, job: impl FnOnce(oneshot::Sender<T>) -> Job, within: Duration) -> Result<T, Refused> {
+    /// Runs a query on the store's thread, or fails after `within`. Nothing is recorded meanwhile, so it must be short.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&History) -> Result<T, Error> + Send + 'static,
+        within: Duration,
+    ) -> Result<T, Refused> {
         let jobs = self.jobs.as_ref().ok_or(Refused::Disabled)?;
         let (reply, response) = oneshot::channel();
         let request = async {
-            jobs.send(job(reply)).await.map_err(|_| Refused::Unavailable)?;
+            jobs.send(Job::read(query, reply)).await.map_err(|_| Refused::Unavailable)?;
             response.await.map_err(|_| Refused::Unavailable)
         };
         tokio::time::timeout(within, request).await.unwrap_or(Err(Refused::Unavailable))
@@ -155,6 +166,7 @@ impl Handle {
             disk_bytes: load(&stats.disk_bytes),
             covered: load(&stats.covered),
             dropped: load(&stats.dropped),
+            dropped_details: load(&stats.dropped_details),
             set_aside: load(&stats.set_aside),
         }
     }

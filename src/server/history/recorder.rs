@@ -12,6 +12,7 @@ use wharf_machine::Change;
 use wharf_machine::view::FailureView;
 use wharf_storage::history::{Attempt, Failure, Finished, Row};
 
+use super::details::{Source, Taken};
 use super::lease_starts::LeaseStarts;
 use super::purges::Purges;
 use super::runner::Job;
@@ -20,15 +21,24 @@ use crate::raft::changes::{Changes, Compacted, Reader};
 const FLUSH_EVERY: Duration = Duration::from_millis(limits::HISTORY_FLUSH_MS);
 const COVER_EVERY: Duration = Duration::from_millis(limits::HISTORY_CHECKPOINT_MS);
 
+/// Once so many bytes of payloads and logs have been sent to the store, the recorder waits until they are written.
+const UNWRITTEN_BYTES: usize = 2 << 20;
+
 /// Values of a queue's `history` setting.
 const NONE: u32 = 1;
 const FAILURES: u32 = 2;
 
 /// Records until `stop`, and then flushes.
-pub async fn run(changes: Arc<Changes>, jobs: mpsc::Sender<Job>, stop: CancellationToken) {
-    let recorder = Recorder { jobs, lease_starts: LeaseStarts::default(), purges: Purges::default(), written: 0 };
+pub async fn run(changes: Arc<Changes>, details: Source, jobs: mpsc::Sender<Job>, stop: CancellationToken) {
+    let recorder = Recorder {
+        jobs,
+        lease_starts: LeaseStarts::default(),
+        purges: Purges::default(),
+        written: 0,
+        unwritten_bytes: 0,
+    };
     // An error means that recording cannot continue.
-    let _ = recorder.run(changes, stop).await;
+    let _ = recorder.run(changes, details, stop).await;
 }
 
 struct Stopped;
@@ -39,10 +49,11 @@ struct Recorder {
     purges: Purges,
     /// The last revision sent to the store.
     written: u64,
+    unwritten_bytes: usize,
 }
 
 impl Recorder {
-    async fn run(mut self, changes: Arc<Changes>, stop: CancellationToken) -> Result<(), Stopped> {
+    async fn run(mut self, changes: Arc<Changes>, source: Source, stop: CancellationToken) -> Result<(), Stopped> {
         let (reply, begin) = oneshot::channel();
         self.send_job(Job::Begin { reply }).await?;
         let begin = begin.await.map_err(|_| Stopped)?;
@@ -53,6 +64,7 @@ impl Recorder {
         };
         let (mut flush_at, mut cover_at) = (None, Instant::now() + COVER_EVERY);
         loop {
+            let first = reader.next();
             match reader.take() {
                 Err(Compacted { oldest }) => {
                     let (from, to) = (reader.next().0, oldest.0 - 1);
@@ -63,9 +75,11 @@ impl Recorder {
                     continue;
                 }
                 Ok(taken) => {
-                    let rows = self.rows(taken.batches());
+                    let mut details = source.take(first, taken.upto());
+                    let mut rows = self.rows(taken.batches(), &mut details);
                     let (covered, is_empty) = (taken.upto().0, taken.is_empty());
                     drop(taken);
+                    rows.extend(details.payloads().await);
                     if !rows.is_empty() {
                         self.write(rows, covered).await?;
                         flush_at.get_or_insert_with(|| Instant::now() + FLUSH_EVERY);
@@ -101,7 +115,16 @@ impl Recorder {
 
     async fn write(&mut self, rows: Vec<Row>, covered: u64) -> Result<(), Stopped> {
         self.written = covered;
-        self.send_job(Job::Write { rows, covered }).await
+        self.unwritten_bytes += rows.iter().map(detail_bytes).sum::<usize>();
+        self.send_job(Job::Write { rows, covered }).await?;
+        if self.unwritten_bytes >= UNWRITTEN_BYTES {
+            let (reply, written) = oneshot::channel();
+            self.send_job(Job::read(|_| Ok(()), reply)).await?;
+            // The reply is dropped if the store is closed.
+            let _ = written.await;
+            self.unwritten_bytes = 0;
+        }
+        Ok(())
     }
 
     async fn send_job(&self, job: Job) -> Result<(), Stopped> {
@@ -109,18 +132,29 @@ impl Recorder {
     }
 
     /// Converts the changes that are to be kept into rows.
-    fn rows<'a>(&mut self, batches: impl Iterator<Item = impl Iterator<Item = Change<'a>> + Clone>) -> Vec<Row> {
+    fn rows<'a>(
+        &mut self,
+        batches: impl Iterator<Item = impl Iterator<Item = Change<'a>> + Clone>,
+        details: &mut Taken<'_>,
+    ) -> Vec<Row> {
         let (mut rows, mut kept) = (Vec::new(), Vec::new());
         for mut batch in batches {
             // Most changes produce no row. `for_each` reads only the fields that decide this, while `for` would copy them all.
             batch.clone().for_each(|change| {
+                if change.from.is_none() && details.has_dropped(&change) {
+                    rows.push(details.dropped_payload(&change));
+                }
                 if let Some(selection) = self.select(&change) {
                     kept.push((change.revision, selection));
                 }
             });
             for (revision, selection) in kept.drain(..) {
                 let change = batch.find(|change| change.revision == revision).expect("it is in this batch");
-                rows.extend(selection.attempt.then(|| attempt(change, selection.begin_ms)));
+                if selection.attempt {
+                    let mut attempt = attempt(change, selection.begin_ms);
+                    rows.extend(details.add_run(&change, &mut attempt));
+                    rows.push(Row::Attempt(Box::new(attempt)));
+                }
                 rows.extend(selection.end.then(|| Row::Finished(Box::new(finished(change)))));
             }
         }
@@ -159,10 +193,10 @@ struct Selection {
     end: bool,
 }
 
-fn attempt(change: Change<'_>, begin_ms: Option<u64>) -> Row {
+fn attempt(change: Change<'_>, begin_ms: Option<u64>) -> Attempt {
     let end = change.lease_end;
     let charged = end.is_some_and(|end| end.charged);
-    Row::Attempt(Box::new(Attempt {
+    Attempt {
         queue: change.queue().as_str().to_owned(),
         id: change.id.to_string(),
         create_revision: change.create_revision.0,
@@ -175,7 +209,17 @@ fn attempt(change: Change<'_>, begin_ms: Option<u64>) -> Row {
         cause: end.map_or(0, |end| end.cause as u32),
         charged: charged || change.to == State::Completed,
         failure: change.failure().filter(|_| charged).map(failure),
-    }))
+        run_micros: None,
+        log_omission: None,
+    }
+}
+
+fn detail_bytes(row: &Row) -> usize {
+    match row {
+        Row::Payload(payload) => payload.bytes.as_ref().map_or(0, Vec::len),
+        Row::Log(log) => log.text.len(),
+        Row::Finished(_) | Row::Attempt(_) | Row::Gap(_) => 0,
+    }
 }
 
 fn finished(change: Change<'_>) -> Finished {

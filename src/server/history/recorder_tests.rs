@@ -56,11 +56,20 @@ fn change(history: u32, revision: u64, from: Option<State>, to: State) -> Change
 
 fn recorder() -> (Recorder, mpsc::Receiver<Job>) {
     let (jobs, receiver) = mpsc::channel(1);
-    (Recorder { jobs, lease_starts: LeaseStarts::default(), purges: Purges::default(), written: 0 }, receiver)
+    (
+        Recorder {
+            jobs,
+            lease_starts: LeaseStarts::default(),
+            purges: Purges::default(),
+            written: 0,
+            unwritten_bytes: 0,
+        },
+        receiver,
+    )
 }
 
 fn rows(recorder: &mut Recorder, change: &Change<'_>) -> Vec<Row> {
-    recorder.rows(std::iter::once(std::iter::once(*change)))
+    recorder.rows(std::iter::once(std::iter::once(*change)), &mut Source::default().take(Revision(0), Revision(0)))
 }
 
 fn failed() -> Option<&'static Arc<Carried>> {
@@ -75,10 +84,13 @@ fn a_large_purge_ends_in_one_row_that_counts_the_rest() {
     let (mut recorder, cancelled) = (recorder().0, change(FAILURES, 0, Some(State::Ready), State::Cancelled));
     let mut purge = |first: u64, count: u64, change: Change<'static>| -> Vec<(u64, String)> {
         let changes = (first..first + count).map(|revision| Change { revision: Revision(revision), ..change });
-        let rows = recorder.rows(std::iter::once(changes)).into_iter().map(|row| match row {
-            Row::Finished(row) => (row.revision, row.failure.map(|failure| failure.message).unwrap_or_default()),
-            other => panic!("{other:?}"),
-        });
+        let source = Source::default();
+        let rows = recorder.rows(std::iter::once(changes), &mut source.take(Revision(0), Revision(0))).into_iter().map(
+            |row| match row {
+                Row::Finished(row) => (row.revision, row.failure.map(|failure| failure.message).unwrap_or_default()),
+                other => panic!("{other:?}"),
+            },
+        );
         rows.collect()
     };
     let purged = Change { is_purged: true, ..cancelled };
@@ -157,7 +169,7 @@ async fn changes_dropped_from_the_ring_become_a_gap() {
     tokio::spawn(changes.clone().route());
     let (jobs, mut receiver) = mpsc::channel(1);
     let stop = CancellationToken::new();
-    let running = tokio::spawn(run(changes.clone(), jobs, stop.clone()));
+    let running = tokio::spawn(run(changes.clone(), Source::default(), jobs, stop.clone()));
     let Some(Job::Begin { reply }) = receiver.recv().await else { panic!("expected Begin") };
     for revision in 1..=30 {
         changes.append(
@@ -197,7 +209,7 @@ async fn a_stalled_store_fills_its_channel_and_dropped_changes_are_counted() {
     tokio::spawn(changes.clone().route());
     let (jobs, mut receiver) = job_channel();
     let stop = CancellationToken::new();
-    let running = tokio::spawn(run(changes.clone(), jobs, stop.clone()));
+    let running = tokio::spawn(run(changes.clone(), Source::default(), jobs, stop.clone()));
     let Some(Job::Begin { reply }) = receiver.recv().await else { panic!("expected Begin") };
     reply.send(1).unwrap();
     let finish = |revision: u64| {

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Duration, Instant};
 use wharf_base::env::Env;
 use wharf_base::types::{Wall, limits};
-use wharf_storage::history::{Error, Gap, History, Page, Query, Retention, Row};
+use wharf_storage::history::{Error, Gap, History, Query, Retention, Row};
 
 use super::{Location, Stats};
 
@@ -39,16 +39,19 @@ pub enum Job {
     Flush {
         reply: Option<oneshot::Sender<u64>>,
     },
-    List {
-        query: Query,
-        reply: oneshot::Sender<Page>,
-    },
-    Attempts {
-        queue: String,
-        id: String,
-        create_revision: u64,
-        reply: oneshot::Sender<Vec<super::Attempt>>,
-    },
+    Read(Read),
+}
+
+type Read = Box<dyn FnOnce(&History) -> Result<(), Error> + Send>;
+
+impl Job {
+    /// If the query fails, `reply` is dropped.
+    pub fn read<T: Send + 'static>(
+        query: impl FnOnce(&History) -> Result<T, Error> + Send + 'static,
+        reply: oneshot::Sender<T>,
+    ) -> Self {
+        Self::Read(Box::new(move |history| query(history).map(|found| drop(reply.send(found)))))
+    }
 }
 
 /// Owns the history store.
@@ -115,16 +118,7 @@ impl Runner {
                     let _ = reply.send(self.history.as_ref().map_or(0, History::covered));
                 }
             }
-            Job::List { query, reply } => {
-                if let Some(page) = self.guarded("read", |history| history.list(&query)) {
-                    let _ = reply.send(page);
-                }
-            }
-            Job::Attempts { queue, id, create_revision, reply } => {
-                if let Some(found) = self.guarded("read", |history| history.attempts_of(&queue, &id, create_revision)) {
-                    let _ = reply.send(found);
-                }
-            }
+            Job::Read(query) => drop(self.guarded("read", |history| query(history))),
         }
     }
 

@@ -50,7 +50,7 @@ fn row(revision: u64) -> Row {
     Row::Finished(Box::new(Finished { queue: "q".into(), id, state: 4, revision, ..Finished::default() }))
 }
 
-fn page(runner: &mut Runner) -> Page {
+fn page(runner: &mut Runner) -> wharf_storage::history::Page {
     let query = Query { queue: "q".into(), page_size: 100, ..Query::default() };
     runner.open();
     runner.guarded("read", |history| history.list(&query)).expect("the store is readable")

@@ -531,6 +531,7 @@ fn start_history(
     leaving: &CancellationToken,
 ) -> history::Handle {
     if !config.history.enabled {
+        raft.details().close();
         return history::Handle::disabled(config.node);
     }
     let location = match blocking {

@@ -65,6 +65,7 @@ pub use apply::state::died_applying;
 #[cfg(test)]
 pub(crate) use apply::state::with_current_entry as applying;
 pub use apply::{changes, ring};
+pub(crate) use apply::{details, runs};
 pub use cluster::membership::{self, bootstrap};
 pub use common::{Blocking, Fatal, SkipEntry, Tuning, types};
 pub use compat::*;

@@ -1,10 +1,12 @@
-//! History's rows and their keys. Rows are JSON. Fields are only ever added, so old rows stay readable.
+//! History's rows and their keys. Rows are JSON, apart from payloads and logs (`details`). Fields are only ever added, so old rows stay readable.
 //!
 //! ```text
 //! p queue\0 len(id) id create_revision fence   a finished package
 //! a queue\0 len(id) id create_revision fence   an attempt (an ended lease)
+//! l queue\0 fence                              the log of an attempt, which is deleted with it
+//! d queue\0 create_revision !revision          a payload; the latest comes first
 //! t queue\0 finish_time revision               index by finish time -> a `p` key
-//! g time number                                index by age, for trimming -> a `p`, `a` or `x` key
+//! g time number                                index by age, for trimming -> a `p`, `a`, `d` or `x` key
 //! x from_revision                              a gap
 //! m name                                       a counter
 //! ```
@@ -17,6 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use wharf_base::types::Wall;
 
+use super::details::{Log, Omission, Payload};
 use super::{Cursor, Error};
 
 /// A package as it was when it finished.
@@ -96,6 +99,12 @@ pub struct Attempt {
     pub charged: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
+    /// The handler's duration, if the worker reported it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run_micros: Option<u64>,
+    /// Why it has no log, although its queue had `history_details`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_omission: Option<Omission>,
 }
 
 /// An inclusive range of revisions that were not recorded.
@@ -112,6 +121,8 @@ pub struct Gap {
 pub enum Row {
     Finished(Box<Finished>),
     Attempt(Box<Attempt>),
+    Payload(Box<Payload>),
+    Log(Box<Log>),
     Gap(Gap),
 }
 
@@ -120,6 +131,8 @@ impl Row {
         match self {
             Row::Finished(row) => Key::row(b'p', &row.queue, &row.id, row.create_revision, row.fence),
             Row::Attempt(row) => Key::row(b'a', &row.queue, &row.id, row.create_revision, row.fence),
+            Row::Payload(row) => Key::payload(&row.queue, row.create_revision, row.revision),
+            Row::Log(row) => Key::log(row.queue.as_bytes(), row.fence.to_be_bytes()),
             Row::Gap(gap) => [&b"x"[..], &gap.from.to_be_bytes()].concat(),
         }
     }
@@ -129,6 +142,8 @@ impl Row {
         match self {
             Row::Finished(row) => vec![Key::by_time(row), Key::by_age(row.finish_ms, row.revision)],
             Row::Attempt(row) => vec![Key::by_age(row.end_ms, row.fence)],
+            Row::Payload(row) => vec![Key::by_age(row.time_ms, row.revision)],
+            Row::Log(_) => Vec::new(),
             Row::Gap(gap) => vec![Key::by_age(gap.time_ms, gap.from)],
         }
     }
@@ -137,6 +152,8 @@ impl Row {
         let bytes = match self {
             Row::Finished(row) => serde_json::to_vec(row),
             Row::Attempt(row) => serde_json::to_vec(row),
+            Row::Payload(row) => return row.to_bytes(),
+            Row::Log(row) => return row.to_bytes(),
             Row::Gap(row) => serde_json::to_vec(row),
         };
         bytes.expect("rows are plain data with text as keys")
@@ -172,8 +189,8 @@ impl Gap {
 pub struct Key;
 
 impl Key {
-    pub fn meta(name: &str) -> Vec<u8> {
-        [b"m", name.as_bytes()].concat()
+    pub fn meta(name: impl AsRef<[u8]>) -> Vec<u8> {
+        [b"m", name.as_ref()].concat()
     }
 
     fn row(kind: u8, queue: &str, id: &str, create_revision: u64, fence: u64) -> Vec<u8> {
@@ -186,6 +203,29 @@ impl Key {
     fn package(kind: u8, queue: &str, id: &str) -> Vec<u8> {
         // The length prefix keeps one id's keys from matching a longer id that starts with it.
         [&[kind][..], queue.as_bytes(), &[0], &(id.len() as u32).to_be_bytes(), id.as_bytes()].concat()
+    }
+
+    fn payload(queue: &str, create_revision: u64, revision: u64) -> Vec<u8> {
+        [b"d", queue.as_bytes(), &[0], &create_revision.to_be_bytes(), &(!revision).to_be_bytes()].concat()
+    }
+
+    pub fn log(queue: &[u8], fence: [u8; 8]) -> Vec<u8> {
+        [b"l", queue, &[0], &fence].concat()
+    }
+
+    /// The key of the log that belongs to a row, if that is an attempt.
+    pub fn log_of(row: &[u8]) -> Option<Vec<u8>> {
+        (row.first() == Some(&b'a')).then(|| Some(Self::log(Self::queue(row), *row.last_chunk()?)))?
+    }
+
+    fn queue(row: &[u8]) -> &[u8] {
+        row.get(1..).unwrap_or_default().split(|byte| *byte == 0).next().unwrap_or_default()
+    }
+
+    /// Parses the `create_revision` in the key of a finished package.
+    pub fn create_revision_of(row: &[u8]) -> Option<u64> {
+        let (rest, _fence) = row.split_last_chunk::<8>()?;
+        Some(u64::from_be_bytes(*rest.last_chunk()?))
     }
 
     /// The namespace of a row's queue. It is empty for the default namespace, and for a gap.
@@ -222,8 +262,7 @@ impl Key {
 
     /// Derives a row's `t` index key from its `g` index key and its own key.
     pub fn time_key_from_age_key(age: &[u8], row: &[u8]) -> Vec<u8> {
-        let queue = row.get(1..).unwrap_or_default().split(|byte| *byte == 0).next().unwrap_or_default();
-        [b"t", queue, &[0], age.get(1..).unwrap_or_default()].concat()
+        [b"t", Self::queue(row), &[0], age.get(1..).unwrap_or_default()].concat()
     }
 }
 
@@ -249,6 +288,20 @@ impl Bounds {
 
     pub fn by_age() -> Self {
         Self::prefix(b"g".to_vec())
+    }
+
+    /// The counters whose names start with this text.
+    pub fn counters(name: &str) -> Self {
+        Self::prefix(Key::meta(name))
+    }
+
+    pub fn everything() -> Self {
+        Self { from: Vec::new(), to: vec![u8::MAX] }
+    }
+
+    /// The payloads that a package had up to a revision, latest first.
+    pub fn payloads(queue: &str, create_revision: u64, revision: u64) -> Self {
+        Self { from: Key::payload(queue, create_revision, revision), to: Key::payload(queue, create_revision, 0) }
     }
 
     pub fn gaps() -> Self {

@@ -1,66 +1,111 @@
-//! Chooses the rows to delete when the history is too large: the oldest of the namespace that has the most. So one team's traffic
-//! cannot evict all of another's history.
+//! Chooses the rows to delete when the history is too large: the oldest of the namespace that has the most bytes. So one team's
+//! traffic cannot evict all of another's history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wharf_base::types::limits;
 
 use super::Error;
-use super::kv::Kv;
+use super::kv::{Kv, Writes};
 use super::rows::{Bounds, Key};
+
+/// The names of the counters that store the shares begin with this.
+const COUNTER: &str = "share/";
 
 /// An entry of the index by age, and the key of its row.
 pub type Entry = (Vec<u8>, Vec<u8>);
 
 #[derive(Default)]
 struct Share {
-    rows: usize,
+    bytes: u64,
     /// Where the last search for its oldest rows found the first one.
     start: Option<Vec<u8>>,
 }
 
-/// The rows of each namespace. They are counted when the history first reaches its size, and are not stored.
+/// The bytes of each namespace's rows and their index entries.
 #[derive(Default)]
-pub struct Shares(BTreeMap<Vec<u8>, Share>);
+pub struct Shares {
+    by_namespace: BTreeMap<Vec<u8>, Share>,
+    unsaved: BTreeSet<Vec<u8>>,
+}
+
+/// The next rows to delete, oldest first. They belong to one namespace.
+#[derive(Default)]
+pub struct Excess {
+    pub entries: Vec<Entry>,
+    /// After so many bytes, another namespace may be the largest.
+    pub bytes: u64,
+}
 
 impl Shares {
-    /// Records that the row with this key was added or deleted.
-    pub fn count(&mut self, key: &[u8], present: bool) {
-        if !self.0.is_empty() {
-            let share = self.0.entry(Key::namespace(key).to_vec()).or_default();
-            share.rows = share.rows.saturating_add_signed(if present { 1 } else { -1 });
-        }
-    }
-
-    /// The next rows to delete, oldest first.
-    pub fn excess(&mut self, kv: &dyn Kv) -> Result<Vec<Entry>, Error> {
-        let found = self.oldest_of_largest(kv)?;
-        if !found.is_empty() {
-            return Ok(found);
-        }
-        // Nothing has been counted yet, or rewritten rows or a clock that went back have made the counts wrong.
-        self.0.clear();
-        kv.scan(&Bounds::by_age(), false, &mut |_, key| {
-            self.0.entry(Key::namespace(key).to_vec()).or_default().rows += 1;
+    pub fn load(kv: &dyn Kv) -> Result<Self, Error> {
+        let mut shares = Self::default();
+        kv.scan(&Bounds::counters(COUNTER), false, &mut |key, value| {
+            let bytes = value.try_into().map_or(0, u64::from_be_bytes);
+            shares.by_namespace.insert(key[Key::meta(COUNTER).len()..].to_vec(), Share { bytes, start: None });
             true
         })?;
-        self.oldest_of_largest(kv)
+        Ok(shares)
     }
 
-    fn oldest_of_largest(&mut self, kv: &dyn Kv) -> Result<Vec<Entry>, Error> {
-        let mut found = Vec::new();
-        self.0.retain(|_, share| share.rows > 0);
-        let total: usize = self.0.values().map(|share| share.rows).sum();
-        let Some((namespace, share)) = self.0.iter_mut().max_by_key(|(_, share)| share.rows) else { return Ok(found) };
-        let mut bounds = Bounds::by_age();
-        bounds.from = share.start.take().unwrap_or(bounds.from);
-        // It keeps half of its rows, or as many as the others have. Then another may be the largest.
-        let wanted = (share.rows - (share.rows / 2).min(total - share.rows)).min(limits::HISTORY_TRIM_ROWS);
-        kv.scan(&bounds, false, &mut |index, key| {
-            found.extend((Key::namespace(key) == namespace).then(|| (index.to_vec(), key.to_vec())));
-            found.len() < wanted
-        })?;
-        share.start = found.first().map(|(index, _)| index.clone());
-        Ok(found)
+    /// Adds the changed shares to a batch.
+    pub fn save(&mut self, writes: &mut Writes) {
+        for namespace in std::mem::take(&mut self.unsaved) {
+            let bytes = self.by_namespace.get(&namespace).map_or(0, |share| share.bytes);
+            if bytes == 0 {
+                self.by_namespace.remove(&namespace);
+            }
+            let key = Key::meta([COUNTER.as_bytes(), &namespace].concat());
+            writes.insert(key, (bytes > 0).then(|| bytes.to_be_bytes().to_vec()));
+        }
+    }
+
+    /// Records that the row with this key has changed the store's size.
+    pub fn count(&mut self, key: &[u8], bytes: i64) {
+        let namespace = Key::namespace(key);
+        let share = self.by_namespace.entry(namespace.to_vec()).or_default();
+        share.bytes = share.bytes.saturating_add_signed(bytes);
+        if !self.unsaved.contains(namespace) {
+            self.unsaved.insert(namespace.to_vec());
+        }
+    }
+
+    pub fn total(&self) -> u64 {
+        self.by_namespace.values().map(|share| share.bytes).sum()
+    }
+
+    /// Counts all rows again. That is needed after an earlier release has written to the store.
+    pub fn recount(&mut self, kv: &dyn Kv) -> Result<(), Error> {
+        self.unsaved.extend(std::mem::take(&mut self.by_namespace).into_keys());
+        kv.scan(&Bounds::everything(), false, &mut |key, value| {
+            let bytes = (key.len() + value.len()) as i64;
+            match key.first() {
+                Some(b'm') => {}
+                Some(b'g' | b't') => self.count(value, bytes),
+                _ => self.count(key, bytes),
+            }
+            true
+        })
+    }
+
+    pub fn excess(&mut self, kv: &dyn Kv) -> Result<Excess, Error> {
+        let total = self.total();
+        let Some((namespace, share)) = self.by_namespace.iter_mut().max_by_key(|(_, share)| share.bytes) else {
+            return Ok(Excess::default());
+        };
+        let mut entries = Vec::new();
+        // A clock that went back can put rows before `start`.
+        for from in share.start.take().into_iter().chain([Bounds::by_age().from]) {
+            kv.scan(&Bounds { from, ..Bounds::by_age() }, false, &mut |index, key| {
+                entries.extend((Key::namespace(key) == namespace).then(|| (index.to_vec(), key.to_vec())));
+                entries.len() < limits::HISTORY_TRIM_ROWS
+            })?;
+            if !entries.is_empty() {
+                break;
+            }
+        }
+        share.start = entries.first().map(|(index, _)| index.clone());
+        // It keeps half of its bytes, or as many as the others have.
+        Ok(Excess { entries, bytes: share.bytes - (share.bytes / 2).min(total - share.bytes) })
     }
 }

@@ -322,3 +322,86 @@ fn a_busy_namespace_evicts_only_its_own_history() {
         }
     }
 }
+
+/// A job that was created at `revision`, ran once with a log, and finished.
+fn detailed(queue: &str, revision: u64, payload: Result<&str, Omission>) -> Vec<Row> {
+    let (queue, id, create_revision, fence) = (queue.to_owned(), revision.to_string(), revision, revision + 1);
+    let (time_ms, bytes) = (revision * 10, payload.map(Into::into));
+    let Row::Finished(ended) = finished(&queue, &id, revision + 2) else { unreachable!() };
+    let kind = (revision % 2).to_string();
+    vec![
+        Row::Payload(Box::new(Payload {
+            queue: queue.clone(),
+            create_revision,
+            revision,
+            time_ms,
+            content_type: "a/b".into(),
+            bytes,
+        })),
+        Row::Log(Box::new(Log { queue: queue.clone(), fence, text: id.clone().into(), dropped_bytes: 3 })),
+        Row::Attempt(Box::new(Attempt { queue, id, create_revision, fence, end_ms: time_ms, ..Attempt::default() })),
+        Row::Finished(Box::new(Finished { create_revision, kind, ..*ended })),
+    ]
+}
+
+#[test]
+fn a_search_proceeds_in_steps_and_counts_the_payloads_that_it_lacks() {
+    let mut history = History::in_memory(KEEP);
+    let revisions = || (1..=2_500).map(|number| number * 3);
+    for revision in revisions() {
+        let payload = if revision % 100 == 0 { Err(Omission::TooLarge) } else { Ok(&*format!("<{revision}>")) };
+        history.write(&detailed("q", revision, payload), revision + 2).unwrap();
+    }
+    let filter = Filter { contains: "7>".into(), kind: "1".into(), ..Filter::default() };
+    for (filter, lacking) in [(Filter { kind: String::new(), ..filter.clone() }, 25), (filter, 0)] {
+        let (mut query, mut found, mut steps, mut counts) = (query("q"), Vec::new(), 0, (0, 0));
+        while steps == 0 || query.after.is_some() {
+            let step = history.search(&query, &filter).unwrap();
+            found.extend(step.page.entries.iter().map(|(row, _)| row.create_revision));
+            (steps, query.after) = (steps + 1, step.page.next);
+            counts = (counts.0 + step.examined, counts.1 + step.without_payload);
+        }
+        assert_eq!(found, revisions().rev().filter(|revision| revision % 10 == 7).collect::<Vec<_>>());
+        assert_eq!((steps, counts), (3, (2_500, lacking)));
+    }
+    let oldest = |since| {
+        let query = Query { since: Some(Wall(since)), until: Some(Wall(1_000)), ..query("q") };
+        history.search(&query, &Filter::default()).unwrap().oldest
+    };
+    assert_eq!((oldest(1), oldest(555)), (Some(Wall(50)), Some(Wall(555))), "only as far as the history reaches");
+}
+
+#[test]
+fn payloads_and_logs_expire_with_their_rows() {
+    for (mut history, _dir) in both(KEEP) {
+        history.write(&detailed("team/q", 1, Ok("first")), 3).unwrap();
+        let attempt = history.attempts_of("team/q", "1", 1).unwrap().remove(0);
+        assert_eq!(history.log(&attempt).unwrap().map(|log| (log.text, log.dropped_bytes)), Ok(("1".into(), 3)));
+        assert_eq!(history.payload("team/q", 1).unwrap(), Some((Ok("first".into()), "a/b".into())));
+        while history.trim(Wall(2 * KEEP.age_ms)).unwrap() {}
+        assert_eq!(history.log(&attempt).unwrap(), Err(Omission::NotRecorded));
+        assert_eq!((history.payload("team/q", 1).unwrap(), history.sums()), (None, Totals::default()));
+        assert_eq!(history.shares.total(), 0);
+    }
+}
+
+#[test]
+fn namespaces_share_the_history_by_bytes_also_in_a_store_without_stored_shares() {
+    let keep = Retention { bytes: 200_000, ..KEEP };
+    for (mut history, _dir) in both(keep) {
+        for revision in (1..150).step_by(3) {
+            history.write(&detailed("many/q", revision, Ok("small")), revision + 2).unwrap();
+        }
+        let counted = history.shares.total();
+        assert_eq!(Shares::load(&*history.kv).unwrap().total(), counted);
+        history.shares = Shares::default();
+        for revision in (200..260).step_by(3) {
+            history.write(&detailed("large/q", revision, Ok(&"x".repeat(50_000))), revision + 2).unwrap();
+            while history.trim(Wall(0)).unwrap() {}
+            assert!(history.sums().bytes <= keep.bytes);
+        }
+        assert_eq!(history.list(&query("many/q")).unwrap().entries.len(), 50);
+        assert_eq!(history.payload("many/q", 1).unwrap().map(|(payload, _)| payload), Some(Ok("small".into())));
+        assert_eq!(Shares::load(&*history.kv).unwrap().total(), history.sums().bytes);
+    }
+}

@@ -2,6 +2,7 @@
 
 mod rust_programs;
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ struct Command {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Job {
+    log: u32,
+    snooze: bool,
     steps: bool,
     seconds: f64,
     gate: Option<PathBuf>,
@@ -108,6 +111,13 @@ async fn execute(client: Client, command: Command) -> Result<Value, Error> {
 async fn handle(delivery: Delivery, name: String) -> Result<Completion, Failure> {
     let job: Job = serde_json::from_slice(&delivery.payload).expect("a job");
     emit("started", &delivery.id);
+    for number in 0..job.log {
+        writeln!(delivery.log(), "INFO line {} {} {number}", delivery.id, delivery.redeliveries)?;
+        sleep(Duration::from_millis(2)).await;
+    }
+    if job.snooze && delivery.redeliveries == 0 {
+        return Err(Failure::snooze(Duration::from_millis(100)));
+    }
     if job.steps {
         let step = || async {
             emit("step", &delivery.id);

@@ -360,6 +360,7 @@ impl Runner {
                     result: result.clone(),
                     result_content_type: result_content_type.clone(),
                     children: children.clone(),
+                    report: None,
                 };
                 Op::Complete(Complete { speaker, completions: parts.map(completion).collect() })
             }
@@ -382,6 +383,7 @@ impl Runner {
                     permanent,
                     retry_delay_ms,
                     max_attempts,
+                    report: None,
                 };
                 Op::Fail(Fail { speaker, failed: parts.map(failed).collect() })
             }

@@ -31,7 +31,11 @@ impl Runner {
 
     pub(super) fn release_and_pause(&self, args: &mut Args) -> Result<Op> {
         let lease = Some(self.lease(&args.word("session")?, &args.word("package")?)?);
-        Ok(Op::ReleaseAndPause(ReleaseAndPause { lease, duration_ms: parse::millis(&args.word("duration")?)? }))
+        Ok(Op::ReleaseAndPause(ReleaseAndPause {
+            lease,
+            duration_ms: parse::millis(&args.word("duration")?)?,
+            report: None,
+        }))
     }
 
     pub(super) fn groups(&self, args: &mut Args) -> Result<String> {

@@ -77,6 +77,7 @@ impl Runner {
                     no_progress: args.flag("no_progress")?,
                     rollback_cause: None,
                     unrunnable: args.text("unrunnable").unwrap_or_default(),
+                    report: None,
                 })
             }
             "roll_back" => {
@@ -88,6 +89,7 @@ impl Runner {
                 payload: value(args)?,
                 content_type: String::new(),
                 read_signals: args.rest(),
+                report: None,
             }),
             _ => Op::ReportProgress(ReportProgress {
                 lease,

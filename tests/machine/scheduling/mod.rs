@@ -196,6 +196,7 @@ impl Run {
                 Op::ReleaseAndPause(ReleaseAndPause {
                     lease: Some(Lease { queue, id, fence }),
                     duration_ms: self.pick(&[0, 300, 2_000]),
+                    report: None,
                 })
             }
         })

@@ -83,6 +83,9 @@ pub fn describe(invariant: &str) -> Option<&'static str> {
         scheduling::DEPTH_FIRST => "No continuation is refused in a pipeline that fits only depth first.",
         scheduling::REPLACEMENT => "Of a package and its concurrent replacements, exactly one runs.",
         scheduling::PROGRESS => "A completed wait excuses earlier attempts, unless it is marked `no_progress`.",
+        scheduling::OWN_DETAILS => {
+            "A recorded payload is the job's, and a recorded log is that of its run. A missing log has a reason."
+        }
         scheduling::CEILING => {
             "A pipeline exceeds its quota's ceiling by at most one command. It ends, or raises the alarm and ends once the ceiling is raised."
         }

@@ -186,6 +186,9 @@ pub struct Bench {
     /// Typical jobs: JSON with a kind and three labels, and --single. The defaults become 1KiB and 256 consumers.
     #[arg(long, conflicts_with_all = ["unary", "calls", "fanout"])]
     typical: bool,
+    /// Record each package with its payload and a log of three lines. See `wharf_history_dropped_revisions_total` for gaps.
+    #[arg(long)]
+    history_details: bool,
     /// Number of nodes to start.
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=9))]
     nodes: u64,
@@ -301,6 +304,7 @@ impl Bench {
             waiting,
             single: single || typical,
             typical,
+            history_details: self.history_details,
             groups: self.groups,
         })
     }
@@ -569,7 +573,8 @@ async fn prepare(client: &Client, queues: &[String], plan: &Plan) -> anyhow::Res
     for queue in queues {
         let default = QueueSettings::default();
         let max_payload = Some(plan.payload_bytes as u64).filter(|bytes| *bytes > DEFAULT_MAX_PAYLOAD);
-        client.create_queue(queue, QueueSettings { max_payload, ..default }).await?;
+        let history_details = plan.history_details.then_some(true);
+        client.create_queue(queue, QueueSettings { max_payload, history_details, ..default }).await?;
         if plan.fanout {
             let pattern = Some(Pattern::Exact(subject(queues).to_owned()));
             let route = Route { name: queue.clone(), pattern, queue: queue.clone(), ..Route::default() };

@@ -50,6 +50,7 @@ pub struct Plan {
     pub single: bool,
     /// JSON payloads, with a kind and labels.
     pub typical: bool,
+    pub history_details: bool,
     /// Packages are assigned to this many groups, round-robin.
     pub groups: Option<u64>,
 }
@@ -206,6 +207,7 @@ mod tests {
             waiting: 0,
             single: false,
             typical: false,
+            history_details: false,
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::future::poll_fn;
+use std::io::Write;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -188,11 +189,14 @@ impl Workload {
             .batch(if plan.single { 1 } else { limits::MAX_SETTLEMENTS_PER_MESSAGE })
             .build();
         let completed = worker.completed();
-        let recording = (tally.clone(), recorder.clone());
+        let (recording, logs) = ((tally.clone(), recorder.clone()), plan.history_details);
         let mut work = pin!(worker.run_inline(move |delivery| {
             if let Some(stamp) = Stamp::of(&delivery) {
                 let offset = offsets.get(&delivery.queue).copied().unwrap_or(0);
                 recording.0.delivered(&recording.1, Stamp { number: stamp.number + offset, ..stamp });
+            }
+            for step in ["loading", "sending", "finished"].into_iter().filter(|_| logs) {
+                writeln!(delivery.log(), "2030-01-31T08:00:00.000Z INFO {step} {}", delivery.id)?;
             }
             Ok::<_, Failure>(Completion::default())
         }));

@@ -1,6 +1,7 @@
 //! `wharf demo --console`: a simulated shop with varying load, a growing backlog and recurring errors.
 #![expect(clippy::disallowed_methods, reason = "the demo never runs in the simulator")]
 
+use std::io::Write;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
@@ -78,6 +79,10 @@ async fn publish(client: &Client, tick: u64) {
 }
 
 async fn handle(delivery: Delivery, usual_ms: u64) -> Result<Completion, Failure> {
+    let customer =
+        serde_json::from_slice::<serde_json::Value>(&delivery.payload).ok().and_then(|job| job["customer"].as_u64());
+    let mut log = delivery.log();
+    writeln!(log, "INFO attempt {} of {}", delivery.attempt, delivery.id)?;
     tokio::time::sleep(Duration::from_millis(rand::random_range(usual_ms / 2..usual_ms * 3 / 2))).await;
     let error = |summary: String, function: &str| {
         format!(
@@ -98,8 +103,14 @@ async fn handle(delivery: Delivery, usual_ms: u64) -> Result<Completion, Failure
         "media/thumbnails" if chance < 0.005 => {
             Err(Failure::permanent(error(format!("OSError: truncated at byte {number}"), "resize")))
         }
-        _ => {
-            Ok(Completion::new(json!({"ok": true, "reference": number}).to_string())
+        queue => {
+            match customer {
+                Some(customer) if queue == "mail/receipts" && customer % 7 == 0 => {
+                    writeln!(log, "WARNING sending no receipt: customer {customer} has unsubscribed")?;
+                }
+                _ => writeln!(log, "INFO done, with the reference {number}")?,
+            }
+            Ok(Completion::new(json!({"ok": true, "reference": number, "customer": customer}).to_string())
                 .with_content_type("application/json"))
         }
     }

@@ -9,6 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Child;
 use tokio::time::timeout;
 use wharf_base::types::limits;
+use wharf_client::worker::RunLog;
 use wharf_client::{Completion, Delivery, Failure};
 
 use super::children::{self, Children};
@@ -62,7 +63,7 @@ impl Program {
         let mut tail = Vec::new();
         // Dropping the future kills the program.
         let finished = tokio::select! {
-            finished = finish(child, delivery.package.payload.clone(), &self.log_sink, &mut tail) => Some(finished?),
+            finished = finish(child, delivery.package.payload.clone(), &self.log_sink, &mut tail, delivery.log()) => Some(finished?),
             () = cancelled.cancelled() => return Err(Failure::new("the lease was lost")),
             () = tokio::time::sleep(limit), if self.run_timeout.is_some() => None,
             never = reports.follow_progress(&delivery) => never,
@@ -212,6 +213,7 @@ async fn finish(
     payload: bytes::Bytes,
     log_sink: &LogSink,
     tail: &mut Vec<u8>,
+    log: RunLog,
 ) -> Result<Finished, Failure> {
     // Dropping this kills the whole process group. Killing only sh would leave its children running.
     let group = Group::new(child.id());
@@ -226,7 +228,8 @@ async fn finish(
     let mut output = Vec::new();
     let problem = |error: std::io::Error| Failure::new(format!("cannot read from the command: {error}"));
     let status = {
-        let pipes = async { tokio::join!(read_all(stdout, &mut output), forward_stderr(stderr, log_sink, tail)).0 };
+        let pipes =
+            async { tokio::join!(read_all(stdout, &mut output), forward_stderr(stderr, log_sink, tail, log)).0 };
         let mut pipes = std::pin::pin!(futures::future::maybe_done(pipes));
         let status = tokio::select! {
             status = child.wait() => status.map_err(problem)?,
@@ -259,10 +262,12 @@ async fn read_all(from: Option<impl AsyncRead + Unpin>, output: &mut Vec<u8>) ->
 /// How much of standard error is searched for the line that names the error.
 const STDERR_TAIL_BYTES: usize = 32 << 10;
 
-/// Forwards standard error, and keeps its end for the failure message.
-async fn forward_stderr(from: Option<impl AsyncRead + Unpin>, log_sink: &LogSink, tail: &mut Vec<u8>) {
+/// Forwards standard error, and keeps its end for the failure message and the run's log.
+async fn forward_stderr(from: Option<impl AsyncRead + Unpin>, log_sink: &LogSink, tail: &mut Vec<u8>, mut log: RunLog) {
     let Some(from) = from else { return };
     let keep = |bytes: &[u8]| {
+        // Writing to it cannot fail.
+        let _ = std::io::Write::write_all(&mut log, bytes);
         tail.extend_from_slice(bytes);
         if tail.len() > limits::MAX_MESSAGE_BYTES {
             *tail = shorten_lines(tail);
@@ -382,7 +387,9 @@ mod tests {
             .process_group(0)
             .spawn()
             .unwrap();
-        finish(child, bytes::Bytes::from_static(payload), &LogSink::Inherit, &mut Vec::new()).await.unwrap()
+        finish(child, bytes::Bytes::from_static(payload), &LogSink::Inherit, &mut Vec::new(), RunLog::default())
+            .await
+            .unwrap()
     }
 
     #[tokio::test]

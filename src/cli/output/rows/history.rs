@@ -1,10 +1,11 @@
 //! The printed form of a history entry.
 
+use std::time::Duration;
+
 use serde::Serialize;
-use wharf_base::input;
 use wharf_client::{self as client, Cause};
 
-use super::{Failure, Package, SHOWN_CHARS, cause, state};
+use super::{Failure, Package, cause, error_line, state};
 use crate::output::{self, Row};
 
 /// A finished package with its attempts.
@@ -25,6 +26,11 @@ pub struct Attempt {
     begin_time: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     end_time: Option<String>,
+    /// How long the handler ran.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run_duration: Option<String>,
+    #[serde(skip)]
+    took: Option<Duration>,
     state: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<&'static str>,
@@ -55,6 +61,8 @@ impl From<client::Attempt> for Attempt {
             session: attempt.session,
             begin_time: attempt.begin_time.and_then(output::time),
             end_time: attempt.end_time.and_then(output::time),
+            run_duration: attempt.run_duration.map(|duration| duration.to_string()),
+            took: attempt.run_duration.and_then(|duration| duration.try_into().ok()),
             state,
             cause: because,
             charged: attempt.charged,
@@ -64,17 +72,46 @@ impl From<client::Attempt> for Attempt {
     }
 }
 
+impl Attempt {
+    /// One line with its start, worker, duration and outcome.
+    pub fn heading(&self) -> String {
+        let began = self.begin_time.as_deref().unwrap_or("an unknown time");
+        let took = self.took.map(|took| format!(", ran {}", run_time(took))).unwrap_or_default();
+        let outcome = match self.cause {
+            Some(cause) if self.charged && self.message.is_empty() => cause.to_owned(),
+            Some(cause) if self.charged => format!("{cause}: {}", error_line(&self.message)),
+            Some("RELEASED") if self.took.is_some() => "SUSPENDED".to_owned(),
+            Some(cause) => format!("{cause}, not counted as an attempt"),
+            None => self.state.to_owned(),
+        };
+        format!("worker {}, leased at {began}{took}: {outcome}", self.worker)
+    }
+
+    /// Its failure's message, if [`Self::heading`] has only a part of it.
+    pub fn long_message(&self) -> Option<&str> {
+        Some(self.message.trim()).filter(|message| error_line(message) != *message)
+    }
+}
+
+fn run_time(took: Duration) -> String {
+    match took.as_millis() {
+        0..10 => format!("{:.2}ms", took.as_secs_f64() * 1e3),
+        millis => output::duration_text(Duration::from_millis(millis as u64)),
+    }
+}
+
 impl Row for Ended {
-    const HEAD: &'static [&'static str] = &["FINISHED", "ID", "STATE", "ATTEMPTS", "WORKER", "LAST FAILURE"];
+    const HEAD: &'static [&'static str] = &["FINISHED", "ID", "STATE", "ATTEMPTS", "KIND", "WORKER", "LAST FAILURE"];
 
     fn cells(&self) -> Vec<String> {
         let package = &self.package;
         let failure = package.last_failure.as_ref();
         vec![
-            package.finish_time.clone().unwrap_or_default(),
+            package.finish_time.clone().unwrap_or_else(|| "-".into()),
             package.id.clone(),
             package.state.into(),
             package.attempts.to_string(),
+            package.kind.clone(),
             package.worker.clone(),
             failure.map(Failure::summary).unwrap_or_default(),
         ]
@@ -82,7 +119,8 @@ impl Row for Ended {
 }
 
 impl Row for Attempt {
-    const HEAD: &'static [&'static str] = &["BEGIN", "END", "FENCE", "WORKER", "NEXT STATE", "CAUSE", "MESSAGE"];
+    const HEAD: &'static [&'static str] =
+        &["BEGIN", "END", "FENCE", "WORKER", "NEXT STATE", "CAUSE", "DURATION", "MESSAGE"];
 
     fn cells(&self) -> Vec<String> {
         vec![
@@ -92,7 +130,8 @@ impl Row for Attempt {
             self.worker.clone(),
             self.state.into(),
             if self.state == "CANCELLED" { self.state } else { self.cause.unwrap_or("-") }.into(),
-            input::shorten(&input::escape(&self.message), SHOWN_CHARS).into_owned(),
+            self.took.map_or_else(|| "-".into(), run_time),
+            error_line(&self.message),
         ]
     }
 }

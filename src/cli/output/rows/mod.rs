@@ -11,7 +11,7 @@ use wharf_base::input;
 use wharf_base::proto::v1;
 use wharf_client::{self as client, Cause, NodeStatus, State, WorkerStatus};
 
-pub use self::history::Ended;
+pub use self::history::{Attempt, Ended};
 pub use self::queue::{Queue, rate};
 use crate::output::{self, Period, Row};
 
@@ -186,9 +186,9 @@ impl Failure {
         self.cause == cause(Cause::Released) && ["CANCELLED", "ROLLED_BACK"].contains(&&*self.code)
     }
 
-    /// For a table cell. A long message keeps its end, where a program's error output has the cause.
+    /// For a table cell.
     fn summary(&self) -> String {
-        self.text(&input::shorten(&input::escape(&self.message), SHOWN_CHARS))
+        self.text(&error_line(&self.message))
     }
 
     fn text(&self, message: &str) -> String {
@@ -197,6 +197,11 @@ impl Failure {
             if self.code.is_empty() || self.is_cancellation() { String::new() } else { format!(" ({})", self.code) };
         if message.is_empty() { format!("{cause}{code}") } else { format!("{cause}: {message}{code}") }
     }
+}
+
+/// The line of a failure's message that names the error, shortened for a table cell.
+fn error_line(message: &str) -> String {
+    input::shorten(&input::escape(&wharf_server::api::error_summary(message)), SHOWN_CHARS).into_owned()
 }
 
 impl From<client::Package> for Package {
@@ -280,7 +285,8 @@ impl Package {
 }
 
 impl Row for Package {
-    const HEAD: &'static [&'static str] = &["QUEUE", "ID", "STATE", "PRIORITY", "ATTEMPTS", "WORKER", "LAST FAILURE"];
+    const HEAD: &'static [&'static str] =
+        &["QUEUE", "ID", "STATE", "PRIORITY", "ATTEMPTS", "KIND", "WORKER", "LAST FAILURE"];
 
     fn cells(&self) -> Vec<String> {
         let is_consumed = self.state == state(State::Completed)
@@ -292,6 +298,7 @@ impl Row for Package {
             if is_consumed { "CONSUMED" } else { self.state }.into(),
             self.priority.to_string(),
             self.attempts_of_job().cloned().unwrap_or_else(|| self.attempts.to_string()),
+            self.kind.clone(),
             self.worker.clone(),
             self.last_failure.as_ref().map(Failure::summary).unwrap_or_default(),
         ]

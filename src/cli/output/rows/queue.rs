@@ -58,6 +58,7 @@ struct Settings {
     group_concurrency: u32,
     dead_blocks_group: bool,
     park_backlog: bool,
+    history_details: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     keep_dead: Option<Period>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -163,6 +164,7 @@ impl From<client::QueueSettings> for Settings {
         Self {
             group_concurrency: settings.group_concurrency.unwrap_or(1),
             park_backlog: settings.park_backlog.unwrap_or_default(),
+            history_details: settings.history_details.unwrap_or_default(),
             keep_dead: settings.keep_dead.map(Period::of),
             dead_blocks_group: settings.dead_blocks_group.unwrap_or_default(),
             rate_limit,
@@ -271,6 +273,7 @@ impl Row for Queue {
             ("keep finished", format!("{}, up to {kept_count} packages and {kept_size}", settings.keep_finished)),
             ("keep dead", limit(settings.keep_dead)),
             ("park backlog", limit(settings.park_backlog.then_some("yes"))),
+            ("history details", limit(settings.history_details.then_some("yes"))),
             ("kind concurrency", kinds.collect::<Vec<_>>().join(", ")),
             ("groups", count(stats.groups)),
             ("paused groups", count(stats.paused_groups)),

@@ -1,12 +1,13 @@
 //! The part of the event loop that runs a batch handler.
 
 use tokio::time::Instant;
+use wharf_base::proto::v1;
 
 use super::{Finished, Handle, Runner, START_WITHIN};
 use crate::worker::batch::{BatchResult, Member};
 use crate::worker::handler::run_handler;
 use crate::worker::steps::{Ended, Pause};
-use crate::worker::{Delivery, Event, Failure};
+use crate::worker::{Delivery, Event, Failure, RunLog};
 
 impl Runner {
     /// Gives the batcher as many leases as its free slots can run. That starts them for the cluster.
@@ -48,7 +49,8 @@ impl Runner {
             let deliveries = members.iter().map(|member| {
                 let signal = member.lost.child_token();
                 self.signals.insert(member.delivery.fence, signal.clone());
-                let delivery = Delivery::new(member.delivery.clone(), signal.into(), Some(self.context.clone()), None);
+                let uncaptured = v1::Delivery { capture_log: false, ..member.delivery.clone() };
+                let delivery = Delivery::new(uncaptured, signal.into(), Some(self.context.clone()), None);
                 if let Some(observer) = &self.options.on_event {
                     observer(&Event::Started { lease: delivery.lease_name() });
                 }
@@ -61,18 +63,25 @@ impl Runner {
                         member.lost.cancelled().await;
                     }
                 };
+                let began = Instant::now();
                 let result = run_handler(work, all_lost, grace).await;
-                Finished::Batch(members, result)
+                Finished::Batch(members, result, RunLog::default().report(began.elapsed()))
             });
         }
     }
 
-    pub(super) fn conclude_batch(&mut self, members: Vec<Member>, result: BatchResult, now: Instant) {
+    pub(super) fn conclude_batch(
+        &mut self,
+        members: Vec<Member>,
+        result: BatchResult,
+        report: &v1::RunReport,
+        now: Instant,
+    ) {
         let Handle::Batched(batcher) = &mut self.handle else { return };
         let fences: Vec<_> = members.iter().map(|member| member.delivery.fence).collect();
         let outcomes = batcher.finish(members, result);
         for (fence, result) in outcomes {
-            self.conclude(fence, Ended { pause: Pause::of(&result), result, reporter: None }, now);
+            self.conclude(fence, Ended { pause: Pause::of(&result), result, reporter: None }, report.clone(), now);
         }
         for fence in fences {
             self.signals.remove(&fence);

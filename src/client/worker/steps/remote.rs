@@ -14,8 +14,8 @@ use tonic::Code;
 use wharf_base::proto::durations::duration;
 use wharf_base::proto::v1::observation::Action;
 use wharf_base::proto::v1::{
-    ContinuePackageRequest, Held, RecordStepsRequest, ReleaseAndPauseRequest, StartRollbackRequest, StepRecord,
-    SuspendPackageRequest,
+    ContinuePackageRequest, Held, RecordStepsRequest, ReleaseAndPauseRequest, RunReport, StartRollbackRequest,
+    StepRecord, SuspendPackageRequest,
 };
 use wharf_base::types::limits;
 
@@ -128,7 +128,12 @@ async fn send_batches(client: Client, mut queued: mpsc::Receiver<Queued>) {
 }
 
 /// Returns the revision of a group's pause, and otherwise 0.
-pub(in crate::worker) async fn suspend(client: &Client, held: Held, pause: Pause) -> Result<u64, Error> {
+pub(in crate::worker) async fn suspend(
+    client: &Client,
+    held: Held,
+    pause: Pause,
+    report: Option<RunReport>,
+) -> Result<u64, Error> {
     let request = match pause {
         Pause::Snooze(delay) => SuspendPackageRequest {
             held: Some(held),
@@ -137,23 +142,28 @@ pub(in crate::worker) async fn suspend(client: &Client, held: Held, pause: Pause
             wake_on_any: true,
             no_progress: false,
             waits: Vec::new(),
+            report,
         },
-        Pause::Wait(waits) => {
-            SuspendPackageRequest { held: Some(held), wake_on_any: true, waits, ..SuspendPackageRequest::default() }
-        }
+        Pause::Wait(waits) => SuspendPackageRequest {
+            held: Some(held),
+            wake_on_any: true,
+            waits,
+            report,
+            ..SuspendPackageRequest::default()
+        },
         Pause::Group(length) => {
             let Held { queue, id, fence } = held;
-            let request = ReleaseAndPauseRequest { queue, id, fence, duration: Some(duration(length)) };
+            let request = ReleaseAndPauseRequest { queue, id, fence, duration: Some(duration(length)), report };
             let paused = retry(client, || client.call(Repeat::Safe, request.clone())).await;
             return paused.map(|response| response.revision).map_err(|error| error.needing("`pause_group`"));
         }
         Pause::RollBack(cause) => {
-            let request = StartRollbackRequest { held: Some(held), cause };
+            let request = StartRollbackRequest { held: Some(held), cause, report };
             let started = retry(client, || client.call(Repeat::Safe, request.clone())).await;
             return started.map(|_| 0).map_err(|error| error.needing("rollbacks"));
         }
         Pause::Continue(request) => {
-            let request = ContinuePackageRequest { held: Some(held), ..*request };
+            let request = ContinuePackageRequest { held: Some(held), report, ..*request };
             let continued = retry(client, || client.call(Repeat::Safe, request.clone())).await;
             return continued.map(|_| 0).map_err(|error| error.needing("`continue_as`").in_step("continue_as"));
         }

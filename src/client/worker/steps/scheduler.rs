@@ -206,6 +206,7 @@ impl Scheduler {
         let read_signals = self.journal.read_signals.iter().cloned().collect();
         self.pause(Pause::Continue(Box::new(ContinuePackageRequest {
             held: None,
+            report: None,
             payload,
             content_type,
             read_signals,

@@ -1,4 +1,4 @@
-// Actions on a package: retry, correct, run now, cancel, roll back and purge.
+// Actions on a package: retry, correct, run now, cancel, roll back, purge and submit again.
 
 import { call } from "../core/api.js";
 import { decodeBytes, decodeText, encodeText } from "../core/bytes.js";
@@ -10,6 +10,7 @@ import { UNFINISHED } from "../ui/package-list.js";
 import { isCall } from "../ui/steps.js";
 import { toast } from "../ui/toast.js";
 import { button } from "../ui/widgets.js";
+import { submitPackage } from "./queue.js";
 import { CASCADE, confirmAction, isPermitted, rollbackDeadline, rollbackFields } from "./selection.js";
 import { cancelGracefully, requestCancellation, sendButtons } from "./steps.js";
 
@@ -60,6 +61,38 @@ export function packageButtons(job, steps) {
           ],
     ],
   ];
+}
+
+/**
+ * Opens the submit form with a copy of a job. The copy of a dead letter goes to the queue in which its job died.
+ * @param {Package} item
+ * @param {string | undefined} payload Undefined if it is not available.
+ * @param {boolean} isLoading
+ */
+export function submitAgainButton(
+  { queue, kind, contentType, labels, priority, groupKey, uniqueKey },
+  payload,
+  isLoading,
+) {
+  const letter = "wharf.attempts" in labels ? labels : {};
+  const copy = {
+    queue: letter["wharf.first-origin-queue"] ?? letter["wharf.origin-queue"] ?? queue,
+    kind,
+    payload: payload ?? "",
+    contentType,
+    // The trace context also has this prefix.
+    labels: Object.fromEntries(Object.entries(labels).filter(([key]) => !key.startsWith("wharf."))),
+    priority,
+    groupKey: letter["wharf.group-key"] ?? groupKey,
+    uniqueKey: letter["wharf.unique-key"] ?? uniqueKey,
+    replyTo: "",
+    forwardTo: "",
+  };
+  const warning = payload === undefined ? "The job's payload is not available. Enter it below." : "";
+  return (
+    can("submit", copy.queue) &&
+    button("Submit again", () => submitPackage(copy.queue, copy, warning), { disabled: isLoading && Boolean(warning) })
+  );
 }
 
 /** @param {Package} item */

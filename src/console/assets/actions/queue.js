@@ -1,4 +1,4 @@
-// Actions on a queue: pause, resume, edit the settings, and submit a test package.
+// Actions on a queue: pause, resume, edit the settings, and submit a package.
 
 import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
@@ -7,13 +7,13 @@ import { KIND_LIMITS_HINT } from "../core/limits.js";
 import { packageHref } from "../core/router.js";
 import { can, showChange } from "../core/session.js";
 import { SETTING_GROUPS, changedSettings, settingText } from "../core/settings.js";
-import { RATE_HINT } from "../core/values.js";
+import { RATE_HINT, parseNumber } from "../core/values.js";
 import { field, fieldset, openDialog, runAction } from "../ui/dialog.js";
 import { enteredPackage, packageFields } from "../ui/package-form.js";
 import { toast } from "../ui/toast.js";
-import { button, inline, withCode } from "../ui/widgets.js";
+import { button, inline, notice, withCode } from "../ui/widgets.js";
 
-/** @import { Queue } from "../core/types.js" */
+/** @import { NewPackage, Queue } from "../core/types.js" */
 
 /** @type {Record<string, string[]>} The values of each type of setting that is chosen from a list. */
 const CHOICES = { history: ["NONE", "FAILURES", "ALL"], flag: ["NO", "YES"] };
@@ -70,6 +70,7 @@ export function editSettings({ name, settings, revision }) {
         group.some(({ type }) => type === "kinds") &&
           h("p.muted", null, withCode(`Kind concurrency is ${KIND_LIMITS_HINT}.`)),
         group.some(({ type }) => type === "rate") && h("p.muted", null, withCode(`A rate limit is ${RATE_HINT}.`)),
+        group.map(({ note }) => note && h("p.muted", null, note)),
       ),
     ),
     confirm: "Save",
@@ -83,16 +84,22 @@ export function editSettings({ name, settings, revision }) {
   });
 }
 
-/** @param {string} queue */
-export function submitPackage(queue) {
+/**
+ * @param {string} queue
+ * @param {NewPackage} [before] Fills in the form.
+ * @param {string} [warning]
+ */
+export function submitPackage(queue, before, warning) {
   // The same id on every try, so that a repeated submit after a lost response creates no second package.
-  const id = `test-${crypto.getRandomValues(new BigUint64Array(1))[0]?.toString(36)}`;
+  const id = `${before ? "again" : "test"}-${crypto.getRandomValues(new BigUint64Array(1))[0]?.toString(36)}`;
   openDialog(`Submit to ${queue}`, {
     isWide: true,
-    body: packageFields({ id }),
+    body: [warning && notice("warn", warning), packageFields({ id, before })],
     confirm: "Submit",
     async action(entered) {
-      const response = await call("PackageService/Submit", { packages: [{ queue, ...enteredPackage(entered) }] });
+      const priority = entered("priority").trim() ? parseNumber(entered("priority").trim(), "Priority") : undefined;
+      const item = { ...enteredPackage(entered, before), queue, priority };
+      const response = await call("PackageService/Submit", { packages: [item] });
       const [result] = response.results;
       if (!result || result.error) throw new Error(result?.error?.message);
       await showChange(response);

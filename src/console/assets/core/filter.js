@@ -4,9 +4,11 @@ import { ApiError } from "./api.js";
 import { dateTime, words } from "./format.js";
 import { param } from "./router.js";
 
+/** @import { Filter } from "./types.js" */
+
 /**
- * @import { Filter } from "./types.js"
- * @typedef {{ name: string, key: keyof Filter, label: string, isTime?: boolean, hint?: string }} FilterField
+ * @template {string} [Key=keyof Filter]
+ * @typedef {{ name: string, key: Key, label: string, isTime?: boolean, hint?: string }} FilterField
  */
 
 /** @type {FilterField[]} `name` is the query parameter. */
@@ -39,13 +41,19 @@ export const filterParams = () => Object.fromEntries(FILTER_FIELDS.map(({ name }
  * @returns {Filter}
  */
 export function pageFilter(scope) {
-  const given = FILTER_FIELDS.filter(({ name }) => param(name));
   /** @type {Filter} */
-  const filter = { ...Object.fromEntries(given.map((field) => [field.key, parse(field)])), ...scope };
+  const filter = { ...fieldValues(FILTER_FIELDS), ...scope };
   return { ...filter, allQueues: !filter.queue && !filter.originQueue };
 }
 
-/** @param {FilterField} field */
+/**
+ * The values that the URL gives to some fields, by their keys.
+ * @param {FilterField<string>[]} fields
+ */
+export const fieldValues = (fields) =>
+  Object.fromEntries(fields.filter(({ name }) => param(name)).map((field) => [field.key, parse(field)]));
+
+/** @param {FilterField<string>} field */
 function parse({ name, key, label, isTime }) {
   const text = param(name);
   /** @type {(advice: string) => ApiError} */

@@ -112,3 +112,15 @@ export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1
 
 /** @type {(text: string) => string} */
 export const firstLine = (text) => text.trimStart().split(/\r?\n/, 1)[0] ?? "";
+
+/**
+ * The exception that ends a Python traceback, or else the first line. This is for messages that come without the
+ * server's summary.
+ * @param {string} message
+ */
+export function errorLine(message) {
+  const lines = message.split(/\r?\n/);
+  const lastFrame = lines.findLastIndex((line) => line.startsWith('  File "'));
+  const exception = lastFrame >= 0 && lines.slice(lastFrame).find((line) => /^[\w.<>]+(:|$)/.test(line));
+  return exception || firstLine(message);
+}

@@ -48,8 +48,12 @@ export function setParams(changes) {
 /** @type {(queue: string, query?: Query) => string} */
 export const queueHref = (queue, query) => href(`/queues/${encodeURIComponent(queue)}`, query);
 
-/** @type {(queue: string, id: string) => string} */
-export const packageHref = (queue, id) => `${queueHref(queue)}/packages/${encodeURIComponent(id)}`;
+/** @type {(queue: string, id: string, query?: Query) => string} */
+export const packageHref = (queue, id, query) =>
+  href(`/queues/${encodeURIComponent(queue)}/packages/${encodeURIComponent(id)}`, query);
+
+/** @type {(queue: string, query?: Query) => string} */
+export const historyHref = (queue, query) => href(`/history/${encodeURIComponent(queue)}`, query);
 
 /** @type {(session: string) => string} */
 export const workerHref = (session) => href(`/workers/${encodeURIComponent(session)}`);

@@ -13,6 +13,7 @@ import { parseDuration, parseNumber, parseRate, parseSize } from "./values.js";
  * @property {"duration" | "size" | "number" | "text" | "names" | "schema" | "history" | "flag" | "rate" | "kinds"} type
  * @property {string} [unset] What an empty value means. A setting without this is required.
  * @property {boolean} [isZeroUnset] If true, the API writes the empty value as 0.
+ * @property {string} [note] Shown in the form, and beside a flag that is on.
  */
 
 /** @type {[string, number][]} Largest first, with the decimal units, so that `2MB` is shown as it was typed. */
@@ -56,6 +57,12 @@ export const SETTING_GROUPS = {
     { path: "keepDead", label: "Keep dead for", type: "duration", unset: "No limit" },
     { path: "dedupWindow", label: "Deduplication window", type: "duration" },
     { path: "history", label: "History", type: "history" },
+    {
+      path: "historyDetails",
+      label: "History details",
+      type: "flag",
+      note: "History details record every job with its payload and logs. They remain until the history expires, even after a purge.",
+    },
     { path: "expireAfterIdle", label: "Delete when idle for", type: "duration", unset: "Never" },
   ],
   Validation: [

@@ -49,7 +49,11 @@
  * @typedef {{ key: string, ready: string, scheduled: string, leased: string, dead: string, limits?: GroupLimits,
  *   paused: boolean, resumeTime?: string, throttled: boolean }} Group
  * @typedef {{ fence: string, worker: string, beginTime?: string, endTime?: string, state: string, cause: string,
- *   charged: boolean, failure?: Failure }} Attempt
+ *   charged: boolean, failure?: Failure, runDuration?: string }} Attempt
+ * @typedef {{ package: Package, attempts: Attempt[] }} HistoryEntry
+ * @typedef {{ fromRevision: string, toRevision: string, time: string }} Gap
+ * @typedef {{ attempt: Attempt, log?: string, droppedLogBytes?: string, logOmission?: string }} Run
+ * @typedef {{ package: Package, payloadOmission: string, runs: Run[], gaps: Gap[], hasEarlierRuns: boolean }} JobHistory
  * @typedef {{ worker: string, session: string, status: string, queues: string[], kinds: string[],
  *   labels: Record<string, string>, maxInFlight: number, concurrency: number, leased: number, leasedBytes: string,
  *   openTime?: string, otherQueues: boolean }} Worker
@@ -98,6 +102,9 @@
  *   "GroupService/PauseGroup": Changed,
  *   "GroupService/ResumeGroup": Changed,
  *   "GroupService/UpdateGroup": Changed,
+ *   "HistoryService/GetJobHistory": { jobs: JobHistory[], coveredRevision: string },
+ *   "HistoryService/SearchHistory": { entries: HistoryEntry[], nextPageToken: string, node: string, gaps: Gap[],
+ *     oldestTime?: string, examined: string, withoutPayload: string },
  *   "InspectService/FindPackages": { packages: Package[] },
  *   "InspectService/GetActivity": { samples: Sample[] },
  *   "InspectService/GetWorker": { worker: Worker, packages: Package[] },
@@ -109,7 +116,7 @@
  *   "PackageService/CancelPackage": Changed,
  *   "PackageService/ExplainPackage": { state: string, reasons: { code: string, why: string, remedy: string }[] },
  *   "PackageService/GetPackage": { package: Package },
- *   "PackageService/ListHistory": { entries: { package: Package, attempts: Attempt[] }[] },
+ *   "PackageService/ListHistory": { entries: HistoryEntry[], nextPageToken: string },
  *   "PackageService/RetryPackage": Changed,
  *   "PackageService/Submit": Changed & { results: { id: string, duplicate: boolean, error?: { message: string } }[] },
  *   "QueueService/DrainWorker": Changed,

@@ -1,14 +1,16 @@
-// Why is this job stuck? One package with its explanation, progress, attempts, steps, payload and result.
+// Why is this job stuck? One package with its explanation, progress, attempts, logs, steps, payload and result.
 
-import { packageButtons } from "../actions/package.js";
+import { packageButtons, submitAgainButton } from "../actions/package.js";
 import { stepButton } from "../actions/steps.js";
 import { ApiError, call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { capitalized, percent, withLocalTimes, words } from "../core/format.js";
+import { findEntry, isSameTime } from "../core/history.js";
 import { FAST, SLOW, poll } from "../core/resource.js";
-import { href, packageHref, param, queueHref } from "../core/router.js";
+import { historyHref, href, packageHref, param, queueHref } from "../core/router.js";
 import { can } from "../core/session.js";
 import { inputsCard } from "../ui/inputs.js";
+import { jobHistory } from "../ui/job-history.js";
 import { UNFINISHED } from "../ui/package-list.js";
 import { isConsumed } from "../ui/package-table.js";
 import { REDACTED, bytesCard } from "../ui/payload.js";
@@ -24,6 +26,7 @@ import * as ui from "../ui/widgets.js";
  */
 
 const EXPLAIN_TIMEOUT_SECONDS = 2;
+const NO_SUCH_JOB = "The job that this link names is neither in its queue nor in this node's history.";
 /** @type {Record<string, RegExp>} Finds the id of the blocking package in the text of an explanation's reason. */
 const BLOCKERS = {
   GROUP_BLOCKED: /its earlier package `(.+)` is \w+$/,
@@ -49,7 +52,9 @@ export function packagePage(queue, id) {
   const found = poll((signal) => findPackage(queue, id, signal), {
     // A completed package no longer changes, and its result can be large.
     every: (data) => (data?.item.state === "COMPLETED" ? SLOW : FAST),
+    key: () => `${param("created")} ${param("record")}`,
   });
+  const history = jobHistory(queue, () => found.data && { item: found.data.item, original: found.data.job?.original });
   const attempts = poll((signal) => call("InspectService/ListAttempts", { queue, id }, { signal }));
   const steps = pollSteps(queue, id);
   const explanation = poll(
@@ -97,14 +102,27 @@ export function packagePage(queue, id) {
     return h("ul.card-body.reasons", null, reasons);
   }
 
-  /** @param {Package} item */
-  function whyNoPayload(item) {
+  /**
+   * The payload from the queue or, once the queue has discarded it, from the history. Undefined if neither has it.
+   * @param {Found} data
+   */
+  function knownPayload({ item, job, isRemoved }) {
+    const isKept = UNFINISHED.includes(item.state) || (item.state === "DEAD" && !item.movedTo) || job?.stranded;
+    if (isRemoved || !isKept) return history.payload().payload;
+    return payload.data?.createRevision === item.createRevision ? payload.data.payload : undefined;
+  }
+
+  const isPayloadLoading = () => payload.isLoading || history.isLoading();
+
+  /** @param {Found} data */
+  function whyNoPayload(data) {
     if (!can("read-payload", queue)) return REDACTED;
-    if (payload.isLoading || payload.error) return payload.error?.message ?? "Loading…";
-    if (item.movedTo) return "The payload has moved to another queue with the package.";
-    return UNFINISHED.includes(item.state) || item.state === "DEAD" || found.data?.job?.stranded
-      ? "Empty."
+    if (knownPayload(data) === "") return "Empty.";
+    if (isPayloadLoading() || payload.error) return payload.error?.message ?? "Loading…";
+    const fate = data.item.movedTo
+      ? "The payload has moved to another queue with the package."
       : "Discarded when the package finished.";
+    return `${fate} ${history.payload().whyMissing}`;
   }
 
   /** @param {Package} item */
@@ -115,10 +133,12 @@ export function packagePage(queue, id) {
   }
 
   /** @param {Found} data */
-  function content({ item, job, recorded, isRemoved }) {
+  function content(data) {
+    const { item, job, recorded, isRemoved } = data;
     const noResult = item.redacted ? REDACTED : item.resultEvicted || isRemoved ? "No longer stored." : "Empty.";
-    const error = (!recorded && attempts.error) || (!isRemoved && steps.error);
-    const incomplete = error && h("p.card-body.muted", null, ui.withCode(error.message));
+    // The attempts and steps that are stored under a removed package's id belong to a later job.
+    const error = isRemoved ? undefined : (attempts.error ?? steps.error);
+    const ended = (isRemoved ? recorded : attempts.data?.attempts) ?? [];
     return [
       isRemoved
         ? ui.notice(
@@ -142,18 +162,18 @@ export function packagePage(queue, id) {
           ui.card("Timeline", [
             timeline(
               item,
-              recorded ?? attempts.data?.attempts ?? [],
-              steps.data ?? [],
-              (step) => !isRemoved && stepButton(item, step),
+              history.runs(ended.map((attempt) => ({ attempt }))),
+              (!isRemoved && steps.data) || [],
+              (step) => stepButton(item, step),
             ),
-            incomplete,
+            history.notes(error?.message),
           ]),
         ),
         h(
           "div.stack",
           null,
           item.createTime && ui.card("Details", h("div.card-body", null, details(item, job?.original))),
-          !isRemoved && payloadCard(payload.data?.payload ?? "", item.contentType, whyNoPayload(item)),
+          payloadCard(knownPayload(data) ?? "", item.contentType, whyNoPayload(data)),
           item.state === "COMPLETED" && resultCard(item.result, item.resultContentType, noResult),
           item.checkpoint && checkpointCard(item.checkpoint, "", ""),
         ),
@@ -168,7 +188,10 @@ export function packagePage(queue, id) {
         [queue, queueHref(queue)],
       ],
       badges: found.data && statusBadge(found.data),
-      actions: found.data?.job && packageButtons(found.data.job, steps.data ?? []),
+      actions: found.data && [
+        found.data.job && packageButtons(found.data.job, steps.data ?? []),
+        found.data.item.createTime && submitAgainButton(found.data.item, knownPayload(found.data), isPayloadLoading()),
+      ],
     }),
     ui.loaded(found, content),
   ];
@@ -177,7 +200,8 @@ export function packagePage(queue, id) {
 
 /**
  * Reads a package from its queue or, once it has been removed, from the node's history. If the job has moved, this
- * opens its current record, unless the parameter `record` is set.
+ * opens its current record, unless the parameter `record` is set. If several jobs have had the id, the parameter
+ * `created` selects one by its creation time. The default is the last.
  * @param {string} queue
  * @param {string} id
  * @param {AbortSignal} signal
@@ -185,24 +209,15 @@ export function packagePage(queue, id) {
  */
 async function findPackage(queue, id, signal) {
   const { hash } = location;
-  const stored = await call(
-    param("record") ? "PackageService/GetPackage" : "JobService/GetJob",
-    { queue, id, staleOk: true },
-    { signal },
-  ).catch((error) => {
-    if (error instanceof ApiError && error.reason === "PACKAGE_NOT_FOUND") return error;
-    throw error;
-  });
+  const created = param("created");
+  const stored = await readStored(queue, id, created, signal);
   const record = stored instanceof ApiError ? { queue, id } : { queue: stored.package.queue, id: stored.package.id };
   if (!(stored instanceof ApiError) && stored.package.createTime) {
     if ((record.queue !== queue || record.id !== id) && location.hash === hash)
-      location.replace(packageHref(record.queue, record.id));
+      location.replace(packageHref(record.queue, record.id, { created: created && stored.package.createTime }));
     return { item: stored.package, job: { retriable: false, stranded: false, ...stored }, isRemoved: false };
   }
-  const history = await call("PackageService/ListHistory", { ...record, pageSize: 1 }, { signal }).catch(
-    () => undefined,
-  );
-  const entry = history?.entries[0];
+  const entry = await findEntry({ ...record, createTime: created }, signal).catch(() => undefined);
   // The history can end with a death after which the job ran again.
   const known = stored instanceof ApiError ? entry?.package : stored.package;
   if (entry && entry.package.state === known?.state) {
@@ -211,6 +226,26 @@ async function findPackage(queue, id, signal) {
   }
   if (stored instanceof ApiError) throw stored;
   return { item: stored.package, isRemoved: true };
+}
+
+/**
+ * Returns an error if the queue does not store the job, which the history may then have.
+ * @type {(queue: string, id: string, created: string, signal: AbortSignal) => Promise<ApiError |
+ *   { package: Package, original?: Identity }>}
+ */
+async function readStored(queue, id, created, signal) {
+  const method = param("record") ? "PackageService/GetPackage" : "JobService/GetJob";
+  try {
+    /** @type {{ package: Package, original?: Identity }} */
+    const stored = await call(method, { queue, id, staleOk: true }, { signal });
+    const { package: item, original } = stored;
+    if (!created || (item.createTime && [item, original].some((each) => isSameTime(each?.createTime, created))))
+      return stored;
+    return new ApiError(404, "PACKAGE_NOT_FOUND", NO_SUCH_JOB);
+  } catch (error) {
+    if (error instanceof ApiError && ["PACKAGE_NOT_FOUND", "QUEUE_NOT_FOUND"].includes(error.reason)) return error;
+    throw error;
+  }
 }
 
 /** @param {Found} found */
@@ -287,8 +322,13 @@ function details(item, original) {
       "Earlier attempts",
       original?.queue &&
         original.id !== item.id &&
-        h("a", { href: `${packageHref(original.queue, original.id)}?record=1` }, "Open the original record"),
+        h(
+          "a",
+          { href: packageHref(original.queue, original.id, { record: 1, created: original.createTime }) },
+          "Open the original record",
+        ),
     ],
+    ["History", h("a", { href: historyHref(item.queue, { id: item.id }) }, "Finished jobs with this id")],
     ["Labels", ui.labelList(labels)],
   ]);
 }

@@ -5,7 +5,7 @@ import { call } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { bytes, plural, words } from "../core/format.js";
 import { SLOW, poll } from "../core/resource.js";
-import { href } from "../core/router.js";
+import { historyHref, href } from "../core/router.js";
 import { can } from "../core/session.js";
 import { SETTING_GROUPS, settingText } from "../core/settings.js";
 import { activityCharts, statTiles } from "../ui/activity.js";
@@ -21,6 +21,7 @@ import {
   codeBlock,
   empty,
   facts,
+  linkButton,
   loaded,
   muted,
   notice,
@@ -68,6 +69,7 @@ export function queuePage(name) {
           data.settings.deadLetterQueue && [" · dead letters go to ", queueLink(data.settings.deadLetterQueue)],
         ],
         actions: data && [
+          linkButton("Search history", historyHref(name)),
           pauseButton(data),
           canManage && button("Edit settings", () => editSettings(data)),
           can("submit", name) && button("Submit a package", () => submitPackage(name), { class: "primary" }),
@@ -133,6 +135,7 @@ function settingsList(settings) {
     const text = settingText(settings, setting);
     if (!text) return muted(setting.unset);
     if (setting.type === "schema") return h("details", null, h("summary", null, "Show"), codeBlock(text));
+    if (setting.note && text === "YES") return [words(text), h("p.muted", null, setting.note)];
     return setting.type === "history" || setting.type === "flag" ? words(text) : text;
   }
   const groups = Object.entries(SETTING_GROUPS).map(([title, group]) =>

@@ -47,7 +47,14 @@ async function search(text, signal) {
 /** @returns {import("../core/types.js").Page} */
 export function searchPage() {
   const result = poll((signal) => search(param("q"), signal), { every: Infinity, key: () => param("q") });
-  const hint = "A package id must match exactly. Finished packages are removed after their queue's retention time.";
+  const hint = () => [
+    "A package id must match exactly. Finished packages are removed after their queue's retention time. ",
+    "Search a queue's history for ",
+    h("a", { href: href("/history", { id: param("q").trim() }) }, "this id"),
+    ", or for ",
+    h("a", { href: href("/history", { contains: param("q").trim() }) }, "payloads that contain it"),
+    ".",
+  ];
   const view = () => [
     pageHeader("Search", { summary: param("q") && ["Results for ", h("code", null, param("q"))] }),
     loaded(result, ({ packages, queues, count }) => [
@@ -65,7 +72,8 @@ export function searchPage() {
           queueTable(queues),
           Number(count) > queues.length && h("a", { href: href("/queues", { q: param("q") }) }, "All matches"),
         ),
-      packages.length + queues.length === 0 && h("div.card", null, empty("Nothing found", hint, "wharf history QUEUE")),
+      packages.length + queues.length === 0 &&
+        h("div.card", null, empty("Nothing found", hint(), "wharf history QUEUE")),
     ]),
   ];
   return { title: "Search", view };

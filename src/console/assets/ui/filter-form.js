@@ -11,14 +11,18 @@ import { button } from "./widgets.js";
 const COMMON = ["q", "queue", "kind", "labels"];
 const TYPING_PAUSE_MS = 250;
 
-/** @param {import("../core/types.js").Filter} [scope] Conditions that the page itself sets, which get no field. */
-export function filterForm(scope = {}) {
-  const fields = FILTER_FIELDS.filter(({ key }) => !(key in scope));
+/**
+ * @param {import("../core/types.js").Filter} [scope] Conditions that the page itself sets, which get no field.
+ * @param {import("../core/filter.js").FilterField<string>[]} [allFields]
+ * @param {string[]} [common] The names of the fields that are shown without a value.
+ */
+export function filterForm(scope = {}, allFields = FILTER_FIELDS, common = COMMON) {
+  const fields = allFields.filter(({ key }) => !(key in scope));
   // A field that has had a value stays, so that it does not vanish while the user edits it.
-  const used = new Set(COMMON.slice(0, 1));
+  const used = new Set(common.slice(0, 1));
   let lastEdit = -Infinity;
 
-  /** @param {import("../core/filter.js").FilterField} filterField */
+  /** @param {import("../core/filter.js").FilterField<string>} filterField */
   function control({ name, label, isTime, hint }) {
     /** @param {{ target: HTMLInputElement }} event */
     function oninput({ target: { value } }) {
@@ -45,7 +49,7 @@ export function filterForm(scope = {}) {
     return h(
       "div.fields.filters",
       { role: "group", "aria-label": "Filter" },
-      fields.map((each) => (used.has(each.name) || COMMON.includes(each.name)) && control(each)),
+      fields.map((each) => (used.has(each.name) || common.includes(each.name)) && control(each)),
       h(
         "div.inline",
         null,

@@ -11,6 +11,7 @@ export const SECTIONS = [
   { label: "Queues", path: "/queues", key: "q", icon: "queue" },
   { label: "Packages", path: "/packages", key: "p", icon: "package" },
   { label: "Failures", path: "/failures", key: "f", icon: "warning" },
+  { label: "History", path: "/history", key: "h", icon: "history" },
   { label: "Workers", path: "/workers", key: "w", icon: "worker" },
   { label: "Schedules", path: "/schedules", key: "s", icon: "schedule" },
   { label: "Batches", path: "/batches", key: "b", icon: "batch" },

@@ -26,7 +26,7 @@ function fieldTexts({ payload, labels, kind, contentType, groupKey, uniqueKey })
   };
 }
 
-/** @param {{ id?: string, before?: NewPackage }} initial Without an id, the form has no field for one. */
+/** @param {{ id?: string, before?: NewPackage }} initial Without an id, the form has no id and no priority. */
 export function packageFields({ id, before }) {
   /** @type {Record<string, string>} */
   const texts = before ? fieldTexts(before) : { payload: "{}", contentType: "application/json" };
@@ -42,6 +42,7 @@ export function packageFields({ id, before }) {
     field("Content type", "input", props("contentType")),
     field("Group", "input", props("groupKey")),
     field("Unique key", "input", props("uniqueKey")),
+    id && field("Priority", "input", { name: "priority", value: before?.priority, placeholder: "The queue's default" }),
     field("Labels", "textarea", { ...props("labels"), rows: 2, placeholder: "key=value, one per line" }),
   );
 }

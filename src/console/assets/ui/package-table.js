@@ -2,7 +2,7 @@
 
 import { decodeBytes, decodeText } from "../core/bytes.js";
 import { h } from "../core/dom.js";
-import { bytes, firstLine, percent } from "../core/format.js";
+import { bytes, errorLine, percent } from "../core/format.js";
 import { table } from "./table.js";
 import { ago, badge, clipped, inline, muted, packageLink, queueLink, stateBadge } from "./widgets.js";
 
@@ -76,8 +76,8 @@ function payloadText({ preview, payloadBytes = "0" }) {
 }
 
 /** @type {(row: FoundPackage) => string} */
-const errorText = ({ error, package: item }) =>
-  error ?? firstLine(item.lastFailure?.message ?? item.labels["wharf.error"] ?? item.unrunnable ?? "");
+export const errorText = ({ error, package: item }) =>
+  error ?? errorLine(item.lastFailure?.message ?? item.labels["wharf.error"] ?? item.unrunnable ?? "");
 
 /** @type {(row: FoundPackage) => Child} A dead letter shows the attempts that it had in its origin queue. */
 const attemptsText = ({ package: item, originQueue }) =>

@@ -1,14 +1,15 @@
 // The life of a package, from its submission through each attempt, step and signal to its current state.
 
 import { h } from "../core/dom.js";
-import { dateTime, span, words } from "../core/format.js";
+import { dateTime, seconds, span, words } from "../core/format.js";
 import { workerHref } from "../core/router.js";
+import { runLog } from "./job-history.js";
 import { stepEntry } from "./steps.js";
 import { ago, errorMessage, muted } from "./widgets.js";
 
 /**
  * @import { Child } from "../core/dom.js"
- * @import { Attempt, Package, Step } from "../core/types.js"
+ * @import { Package, Run, Step } from "../core/types.js"
  * @import { Tone } from "./widgets.js"
  * @typedef {{ key: string, tone: Tone, title: Child, time: string | undefined, details: Child }} Entry
  */
@@ -24,34 +25,38 @@ const ENDINGS = {
 
 /**
  * @param {Package} item
- * @param {Attempt[]} attempts
+ * @param {Run[]} runs
  * @param {Step[]} steps
  * @param {(step: Step) => Child} actionOf
  */
-export function timeline(item, attempts, steps, actionOf) {
-  const endsWithAttempt = item.state === "COMPLETED" && attempts.at(-1)?.state === item.state;
+export function timeline(item, runs, steps, actionOf) {
+  const endsWithAttempt = item.state === "COMPLETED" && runs.at(-1)?.attempt.state === item.state;
   const arrival = "wharf.attempts" in item.labels ? "Arrived as a dead letter" : "Submitted";
   // The steps of a dead letter or a redriven package can be older than the package.
   const past = [
     ...(item.createTime ? [entry("submitted", "info", arrival, item.createTime)] : []),
     ...steps.map((step, index) => stepEntry(step, index, !item.finishTime, actionOf(step))),
-    ...attempts.map(attemptEntry),
+    ...runs.map(runEntry),
   ].sort((a, b) => Date.parse(a.time ?? "") - Date.parse(b.time ?? ""));
   return h("ol.timeline", null, past.map(entryView), !endsWithAttempt && entryView(currentEntry(item)));
 }
 
-/** @param {Attempt} attempt */
-function attemptEntry({ fence, worker, beginTime, endTime, state, cause, charged, failure }) {
+/** @param {Run} run */
+function runEntry(run) {
+  const { fence, worker, beginTime, endTime, state, cause, charged, failure, runDuration } = run.attempt;
   const hasCause = cause !== "CAUSE_UNSPECIFIED";
   const tone = state === "COMPLETED" ? "good" : hasCause && charged ? "bad" : "neutral";
-  const took = beginTime && endTime && ` after ${span((Date.parse(endTime) - Date.parse(beginTime)) / 1000)}`;
+  // A lease's age includes the time that the package was prefetched.
+  const leased = beginTime && endTime && ` after ${span((Date.parse(endTime) - Date.parse(beginTime)) / 1000)}`;
+  const took = runDuration ? `; ran for ${span(seconds(runDuration))}` : leased;
   return entry(
-    fence,
+    `${fence} ${endTime}`,
     tone,
     words(hasCause ? cause : state),
     endTime,
     h("p.muted", null, "On ", h("bdi", null, worker || "a worker"), took, !charged && "; not counted as an attempt"),
     errorMessage(failure?.message ?? ""),
+    runLog(run),
   );
 }
 

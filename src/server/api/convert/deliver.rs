@@ -66,8 +66,10 @@ fn is_alike(one: &Delivery, other: &Delivery) -> bool {
             suspect,
             depth,
             max_result,
+            capture_log,
         } = delivery;
-        (body.create(), *lease_ms, *attempt, *max_attempts, *priority, *above_limit, *suspect, *depth, *max_result)
+        let flags = [*above_limit, *suspect, *capture_log];
+        (body.create(), *lease_ms, *attempt, *max_attempts, *priority, flags, *depth, *max_result)
     };
     one.body.profile().is(other.body.profile()) && numbers(one) == numbers(other)
 }
@@ -107,6 +109,7 @@ impl Common {
         number(11, body.max_attempts().is_none().into(), to);
         number(12, delivery.depth.into(), to);
         prost::encoding::uint32::encode(14, &delivery.max_result, to);
+        number(15, delivery.capture_log.into(), to);
     }
 
     /// Appends a delivery that has these shared fields.
@@ -223,6 +226,7 @@ mod tests {
             redeliveries: set % 4 * 100,
             run: None,
             above_limit: is(9),
+            capture_log: is(8),
             max_result: u32::from(is(9)) << 20,
             suspect: is(10),
             depth: set % 201,
@@ -261,6 +265,7 @@ mod tests {
             Delivery { max_attempts: 9, ..usual.clone() },
             Delivery { priority: 9, ..usual.clone() },
             Delivery { above_limit: true, ..usual.clone() },
+            Delivery { capture_log: true, ..usual.clone() },
             Delivery { max_result: 7, ..usual.clone() },
             Delivery { depth: 9, ..usual.clone() },
             Delivery { suspect: true, ..usual.clone() },

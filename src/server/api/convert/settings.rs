@@ -42,8 +42,10 @@ pub fn settings(settings: &stored::QueueSettings) -> v1::QueueSettings {
         ref groups,
         park_backlog,
         keep_dead_ms,
+        history_details,
     } = *settings;
     v1::QueueSettings {
+        history_details: history_details.or(Some(false)),
         park_backlog: park_backlog.or(Some(false)),
         keep_dead: keep_dead_ms.filter(|ms| *ms > 0).map(duration),
         group_concurrency: group_concurrency.or(Some(1)),
@@ -137,6 +139,7 @@ pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problem
         ref groups,
         park_backlog,
         keep_dead,
+        history_details,
     } = *settings;
     let backoff = backoff.unwrap_or_default();
     if let Some(priority) = default_priority {
@@ -213,6 +216,7 @@ pub fn new_settings(settings: &v1::QueueSettings, at: At, problems: &mut Problem
         groups,
         park_backlog,
         keep_dead_ms,
+        history_details,
     }
 }
 
@@ -272,6 +276,7 @@ pub fn masked_settings(
             "kind_concurrency" => take!(kind_concurrency or stored::KindConcurrency::default()),
             "groups" => take!(groups or stored::LimitsByGroup::default()),
             "park_backlog" => take!(park_backlog or false),
+            "history_details" => take!(history_details or false),
             "keep_dead" => take!(keep_dead_ms or 0),
             _ => {
                 problems.bad(At::Top, "update_mask", format_args!("`{path}` is not a field of `settings`"));

@@ -7,7 +7,7 @@ use wharf_machine::Machine;
 use wharf_machine::command::{Op, PauseGroup, ReleaseAndPause, UpdateGroup};
 use wharf_machine::flow::GroupView;
 
-use super::worker::settle::held;
+use super::worker::settle::{self, held};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::convert;
 use crate::api::errors::Refusal;
@@ -115,14 +115,14 @@ impl Rpc for v1::ListGroupsRequest {
 
 impl Rpc for v1::ReleaseAndPauseRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let (Self { queue, id, fence, duration }, mut problems) = (self.clone(), Problems::default());
+        let (Self { queue, id, fence, duration, report }, mut problems) = (self.clone(), Problems::default());
         let lease = Some(held(v1::Held { queue, id, fence }, At::Top, &mut problems));
         if duration.is_none() {
             problems.bad(At::Top, "duration", "is required");
         }
         let duration_ms = pause_ms(&duration.unwrap_or_default(), &mut problems);
         problems.check()?;
-        let op = Op::ReleaseAndPause(ReleaseAndPause { lease, duration_ms });
+        let op = Op::ReleaseAndPause(ReleaseAndPause { lease, duration_ms, report: settle::report(report, core) });
         let (_, revision) = core.propose(Lane::Settle, op, call).await?;
         Ok(v1::ReleaseAndPauseResponse { revision: revision.0 })
     }

@@ -12,7 +12,7 @@ use wharf_base::proto::DESCRIPTOR_SET;
 use crate::raft::Handle;
 
 /// The node as a whole, and each service by name.
-const SERVICES: [&str; 27] = [
+const SERVICES: [&str; 28] = [
     "",
     "wharf.v1.PackageService",
     "wharf.v1.WorkerService",
@@ -38,6 +38,7 @@ const SERVICES: [&str; 27] = [
     "wharf.v1.CapacityService",
     "wharf.v1.WorkflowService",
     "wharf.v1.RollbackService",
+    "wharf.v1.HistoryService",
     "wharf.v1.ProviderService",
     "wharf.v1.SignInService",
 ];

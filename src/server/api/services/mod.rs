@@ -11,6 +11,7 @@ pub mod cluster;
 pub(super) mod failure;
 mod group;
 pub mod health;
+mod history;
 pub mod inspect;
 mod job;
 mod listening;
@@ -46,6 +47,7 @@ pub const PUBLIC: &[&[Method]] = &[
     cluster::METHODS,
     failure::METHODS,
     group::METHODS,
+    history::METHODS,
     inspect::METHODS,
     job::METHODS,
     package::METHODS,

@@ -5,7 +5,7 @@ use wharf_machine::command::{Op, Suspend};
 use wharf_machine::steps::ERROR_BYTES;
 use wharf_machine::version;
 
-use super::worker::settle::held;
+use super::worker::settle::{held, report};
 use crate::api::admission::validate::{At, Problems};
 use crate::api::errors::Refusal;
 use crate::api::request::{Call, Core, Method, Rpc};
@@ -21,7 +21,8 @@ impl Rpc for v1::StartRollbackRequest {
         problems.check()?;
         core.require_version(version::ROLLBACKS)?;
         let rollback_cause = Some(cut(self.cause.clone(), ERROR_BYTES));
-        let op = Op::Suspend(Suspend { lease: Some(lease), rollback_cause, ..Suspend::default() });
+        let report = report(self.report.clone(), core);
+        let op = Op::Suspend(Suspend { lease: Some(lease), rollback_cause, report, ..Suspend::default() });
         let (_, revision) = core.propose(Lane::Settle, op, call).await?;
         Ok(v1::StartRollbackResponse { revision: revision.0 })
     }

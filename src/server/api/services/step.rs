@@ -264,6 +264,7 @@ impl Rpc for v1::SuspendPackageRequest {
                     waits,
                     snooze_ms,
                     refusal,
+                    report: super::worker::settle::report(self.report.clone(), core),
                     wake_on_any,
                     no_progress: wake_on_any && self.no_progress,
                     rollback_cause: None,

@@ -63,7 +63,7 @@ impl Rpc for v1::SendMessageRequest {
 
 impl Rpc for v1::ContinuePackageRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
-        let (Self { held: lease, payload, content_type, read_signals }, mut problems) =
+        let (Self { held: lease, payload, content_type, read_signals, report }, mut problems) =
             (self.clone(), Problems::default());
         let lease = held(lease.unwrap_or_default(), At::In("held"), &mut problems);
         problems.at_most(At::Top, "payload", payload.len(), limits::MAX_PAYLOAD_CEILING_BYTES as usize);
@@ -91,7 +91,8 @@ impl Rpc for v1::ContinuePackageRequest {
             Fit::NotNow => return Err(ProposeError::DiskFull.into()),
             Fit::Park(item) => return Err(park(core, call, item).await),
         }
-        let op = Op::ContinueAs(ContinueAs { lease: Some(lease), payload, content_type, read_signals });
+        let report = super::worker::settle::report(report, core);
+        let op = Op::ContinueAs(ContinueAs { lease: Some(lease), payload, content_type, read_signals, report });
         let (_, revision) = core.propose(Lane::Settle, op, call).await?;
         Ok(v1::ContinuePackageResponse { revision: revision.0 })
     }

@@ -6,6 +6,7 @@ mod alerts;
 mod capacity;
 mod forwarding;
 mod history;
+mod history_details;
 mod input;
 mod inspect;
 mod isolation;

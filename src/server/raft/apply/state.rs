@@ -20,8 +20,10 @@ use wharf_machine::{Applied, AttributeChange, Broken, Effect, Machine, Meta, Pub
 
 use super::cache::Cache;
 use super::changes::{Bounds, Changes};
+use super::details::DetailsBuffer;
 use super::effects::Effects;
 use super::ring::Ring;
+use super::runs::RunCounts;
 use super::state_checks::StateChecks;
 use crate::raft::common::clock::AppliedTime;
 use crate::raft::common::{Blocking, Counters, Fatal, Feed, FingerprintResult, GroupReply, SkipEntry};
@@ -35,6 +37,8 @@ pub struct State {
     pub time: Arc<AppliedTime>,
     pub counters: Arc<Counters>,
     pub changes: Arc<Changes>,
+    pub(crate) details: Arc<DetailsBuffer>,
+    pub(crate) runs: RunCounts,
     pub attributes: Arc<Ring<AttributeChange>>,
     pub publications: Arc<Ring<Publication>>,
     /// Whether this node has subscribers.
@@ -79,6 +83,8 @@ impl State {
             time: Arc::default(),
             counters,
             changes: Changes::new(Bounds::default()),
+            details: Arc::default(),
+            runs: RunCounts::default(),
             attributes: Ring::new(
                 Bounds { count: limits::ATTRIBUTE_CHANGES_KEPT, bytes: limits::ATTRIBUTE_CHANGES_KEPT_BYTES },
                 limits::MAX_ATTRIBUTE_WATCHES,
@@ -132,8 +138,12 @@ impl State {
             Ok((applied, machine.revision()))
         })?;
         self.counters.applied(started.elapsed());
-        let Applied { outcomes, mut effects, changes, attributes, publications, backlog } = applied;
+        let Applied { outcomes, mut effects, changes, details, attributes, publications, backlog } = applied;
         self.last_changes.store(changes.len(), Ordering::Relaxed);
+        if meta.term == self.effects.term() {
+            self.runs.count(&changes, &details.runs);
+        }
+        self.details.append(details, revision);
         self.attributes.append(attributes);
         self.publications.append(publications);
         // Last, so that a reader that sees this revision finds the other rings up to date.

@@ -46,6 +46,7 @@ pub const QUEUE_KINDS: &str = "kinds apply per queue";
 pub const REPLACEMENT: &str = "a replacement is atomic";
 pub const PROGRESS: &str = "only progress earns attempts";
 pub const CEILING: &str = "pipelines follow the ceiling";
+pub const OWN_DETAILS: &str = "history has a job's own details";
 pub const DEPTH_FIRST: &str = "continuations stay below the ceiling";
 
 pub const INVARIANTS: &[&str] = &[
@@ -80,6 +81,7 @@ pub const INVARIANTS: &[&str] = &[
     PROGRESS,
     CEILING,
     DEPTH_FIRST,
+    OWN_DETAILS,
 ];
 
 /// Allows for rounding and for drift between the cluster's elapsed time and the recorder's.

@@ -2,11 +2,13 @@
 //!
 //! `mixed` combines a random subset of the features in one queue, and the checkers replay its changes. `scenarios`
 //! has short scripts with an exact expected outcome, for promises that such a replay cannot decide.
-//! `durable` and `workflows` run jobs with steps, and `pipeline` runs a pipeline against the ceiling of a quota.
+//! `durable` and `workflows` run jobs with steps, `pipeline` runs a pipeline against the ceiling of a quota, and `logged` reads jobs'
+//! payloads and logs from the history.
 
 mod advice;
 mod backups;
 mod durable;
+mod logged;
 mod mixed;
 mod pipeline;
 mod scenarios;
@@ -63,6 +65,7 @@ impl Scheduling {
         tasks.spawn(pipeline::run(self.clone(), Rng::new(seed ^ 0xce11)));
         tasks.spawn(trial::run(self.clone(), scenarios::CONTINUATIONS, Rng::new(seed ^ 0xdee9).ms(0, span_ms * 3 / 4)));
         tasks.spawn(workflows::run(self.clone(), Rng::new(seed ^ 0xf10e)));
+        tasks.spawn(logged::run(self.clone()));
         tasks.spawn(durable::run(self, rng));
         tasks
     }

@@ -56,7 +56,7 @@ impl From<Refused> for Refusal {
     }
 }
 
-fn query(request: &v1::ListHistoryRequest) -> Result<Query, Refusal> {
+pub(crate) fn query(request: &v1::ListHistoryRequest) -> Result<Query, Refusal> {
     let mut problems = Problems::default();
     let queue = problems.queue(At::Top, "queue", &request.queue);
     problems.id_or_none(At::Top, &request.id);
@@ -97,11 +97,11 @@ fn place(token: &str) -> Option<history::Cursor> {
     Some(history::Cursor { finish: Wall(number(finish)?), revision: number(revision)? })
 }
 
-fn time(ms: u64) -> Option<Timestamp> {
+pub(crate) fn time(ms: u64) -> Option<Timestamp> {
     Some(convert::timestamp(Wall(ms)))
 }
 
-fn entry((row, attempts): (Finished, Vec<Attempt>)) -> v1::HistoryEntry {
+pub(crate) fn entry((row, attempts): (Finished, Vec<Attempt>)) -> v1::HistoryEntry {
     let package = v1::Package {
         queue: row.queue,
         id: row.id,
@@ -140,6 +140,7 @@ pub fn attempt(row: Attempt) -> v1::Attempt {
         state: row.state as i32,
         cause: row.cause as i32,
         charged: row.charged,
+        run_duration: row.run_micros.and_then(|micros| std::time::Duration::from_micros(micros).try_into().ok()),
         failure: row.failure.map(failure),
     }
 }
@@ -154,7 +155,7 @@ fn failure(row: Failure) -> v1::Failure {
     }
 }
 
-fn gap(gap: &Gap) -> v1::HistoryGap {
+pub(crate) fn gap(gap: &Gap) -> v1::HistoryGap {
     v1::HistoryGap { from_revision: gap.from, to_revision: gap.to, time: time(gap.time_ms) }
 }
 

@@ -21,16 +21,16 @@ pub const METHODS: &[Method] = &[
 ];
 
 /// The time at which a call returns a partial page.
-fn page_end(call: &Call) -> Instant {
+pub(super) fn page_end(call: &Call) -> Instant {
     const PAGE_TIME: Duration = Duration::from_secs(2);
     Instant::now() + PAGE_TIME.min(call.left() / 2)
 }
 
 /// The content of a page token.
-fn pack(numbers: impl IntoIterator<Item = u64>) -> Vec<u8> {
+pub(super) fn pack(numbers: impl IntoIterator<Item = u64>) -> Vec<u8> {
     numbers.into_iter().flat_map(u64::to_le_bytes).collect()
 }
 
-fn unpack(bytes: Option<Vec<u8>>) -> Vec<u64> {
+pub(super) fn unpack(bytes: Option<Vec<u8>>) -> Vec<u64> {
     bytes.unwrap_or_default().as_chunks().0.iter().map(|number| u64::from_le_bytes(*number)).collect()
 }

@@ -188,7 +188,7 @@ impl<'a> Reader<'a> {
             if batch.denies(self.check.need(Action::Work, &item.queue)) {
                 continue;
             }
-            let item = settle::failed(item, At::Item("fail.failed", index), &mut batch.problems);
+            let item = settle::failed(item, At::Item("fail.failed", index), &mut batch.problems, self.core);
             batch.add(item);
         }
         let speaker = Some(self.live.stream.speaker());

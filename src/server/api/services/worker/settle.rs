@@ -4,7 +4,9 @@
 use wharf_base::proto::internal::park::Item;
 use wharf_base::proto::v1;
 use wharf_base::types::limits;
-use wharf_machine::command::{Complete, Completion, Extend, Extension, Fail, Failed, Lease, NewPackage, Op, Release};
+use wharf_machine::command::{
+    Complete, Completion, Extend, Extension, Fail, Failed, Lease, NewPackage, Op, Release, RunReport,
+};
 use wharf_machine::{Reject, Reply};
 
 use super::capacity::{self, Fit};
@@ -16,11 +18,27 @@ use crate::api::services::failure::pattern;
 use crate::api::text::cut;
 use crate::raft::handle::{Lane, ProposeError};
 
+/// A year. It keeps a wrong duration within the range of the API's type.
+const MAX_RUN_MICROS: u64 = 365 * 86_400_000_000;
+
 /// Validates the lease that a settlement names.
 fn lease(queue: String, id: String, fence: u64, at: At, problems: &mut Problems) -> Lease {
     let queue = problems.own_queue(at, "queue", queue);
     problems.id(at, &id);
     Lease { queue, id, fence }
+}
+
+/// A report is never refused. A long log loses its beginning, and nearly full disks keep their reserve for outcomes.
+#[inline]
+pub fn report(report: Option<v1::RunReport>, core: &Core) -> Option<RunReport> {
+    let v1::RunReport { duration_micros, log, dropped_log_bytes } = report?;
+    let log = log.filter(|_| !core.raft.is_disk_full());
+    let excess = log.as_ref().map_or(0, |log| log.len().saturating_sub(limits::RUN_LOG_BYTES));
+    Some(RunReport {
+        duration_micros: duration_micros.min(MAX_RUN_MICROS),
+        log: log.map(|log| log.slice(excess..)),
+        dropped_log_bytes: dropped_log_bytes.saturating_add(excess as u64),
+    })
 }
 
 /// Also returns the parking to propose instead, if the disks are at their ceiling.
@@ -41,8 +59,8 @@ pub fn completion(item: v1::Completion, at: At, problems: &mut Problems, core: &
             })
         }));
     }
-    let completion =
-        Completion { queue, id, fence, result: item.result, result_content_type: item.result_content_type, children };
+    let (result, result_content_type, report) = (item.result, item.result_content_type, report(item.report, core));
+    let completion = Completion { queue, id, fence, result, result_content_type, children, report };
     match capacity::fit(core, &completion) {
         Fit::Park(item) if problems.is_empty() => return (completion, Some(item)),
         Fit::Yes | Fit::Park(_) => {}
@@ -80,7 +98,7 @@ pub fn child_id(parent: &str, fence: u64, index: usize) -> String {
     stem + &tail
 }
 
-pub fn failed(item: v1::Failed, at: At, problems: &mut Problems) -> Failed {
+pub fn failed(item: v1::Failed, at: At, problems: &mut Problems, core: &Core) -> Failed {
     let delay = item.retry_delay.as_ref();
     let retry_delay_ms = delay.map(|delay| problems.duration_ms(at, "retry_delay", delay));
     let Lease { queue, id, fence } = lease(item.queue, item.id, item.fence, at, problems);
@@ -96,6 +114,7 @@ pub fn failed(item: v1::Failed, at: At, problems: &mut Problems) -> Failed {
         permanent: item.permanent,
         max_attempts: item.max_attempts,
         retry_delay_ms,
+        report: report(item.report, core),
     }
 }
 
@@ -129,7 +148,7 @@ impl Rpc for v1::CompletePackageRequest {
 impl Rpc for v1::FailPackageRequest {
     async fn run(&self, core: &Core, call: &Call) -> Result<Self::Response, Refusal> {
         let mut problems = Problems::default();
-        let failed = vec![failed(self.failed.clone().unwrap_or_default(), At::In("failed"), &mut problems)];
+        let failed = vec![failed(self.failed.clone().unwrap_or_default(), At::In("failed"), &mut problems, core)];
         problems.check()?;
         Ok(v1::FailPackageResponse { revision: settled(core, Op::Fail(Fail { speaker: None, failed }), call).await? })
     }

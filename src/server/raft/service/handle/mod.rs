@@ -248,6 +248,14 @@ impl Handle {
         &self.inner.state.changes
     }
 
+    pub(crate) fn details(&self) -> &Arc<crate::raft::apply::details::DetailsBuffer> {
+        &self.inner.state.details
+    }
+
+    pub(crate) fn run_counts(&self) -> &crate::raft::apply::runs::RunCounts {
+        &self.inner.state.runs
+    }
+
     pub fn attribute_changes(&self) -> &Arc<Ring<AttributeChange>> {
         &self.inner.state.attributes
     }

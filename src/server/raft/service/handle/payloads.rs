@@ -33,6 +33,7 @@ impl Handle {
                     permanent: error.is_lost,
                     retry_delay_ms: None,
                     max_attempts: 0,
+                    report: None,
                     fence: delivery.fence.0,
                     queue: error.queue,
                     id: error.id,

@@ -45,6 +45,7 @@ impl Trial {
             snooze: None,
             wake_on_any: true,
             no_progress,
+            report: None,
         };
         timeout(SECOND, StepServiceClient::new(self.client.channel().await?).suspend_package(request)).await??;
 

@@ -1,0 +1,37 @@
+//! Collects the [details](crate::model::details) of a log entry.
+//!
+//! A command passes on its worker's report once it has verified the lease. The report is kept only if the same command then ends
+//! that lease, so a rejected or repeated outcome adds nothing, and a log never reaches another run.
+
+use crate::machine::Machine;
+use crate::model::command::RunReport;
+use crate::model::details::Log;
+use crate::model::{Slot, version};
+
+impl Machine {
+    /// `slot` must be leased.
+    #[inline(always)]
+    pub(crate) fn note_run(&mut self, slot: Slot, micros: u64, report: Option<&RunReport>) {
+        if (micros == 0 && report.is_none()) || !self.state.has(version::JOB_DETAILS) {
+            self.pending.run = None;
+            return;
+        }
+        let package = self.state.packages.at(slot);
+        let log = report.filter(|_| self.state.queues.at(package.queue).settings.history_details).and_then(Log::of);
+        self.pending.run = Some((package.fence, micros, log));
+    }
+
+    pub(crate) fn note_report(&mut self, slot: Slot, report: Option<&RunReport>) {
+        self.note_run(slot, report.map_or(0, |report| report.duration_micros), report);
+    }
+
+    /// Call it after the change that goes with the new payload.
+    pub(crate) fn note_new_payload(&mut self, slot: Slot) {
+        let Some(package) = self.state.packages.get(slot).filter(|package| !package.phase.is_finished()) else {
+            return;
+        };
+        if self.state.queues.at(package.queue).settings.history_details {
+            self.pending.details.add_payload(package, self.state.wall);
+        }
+    }
+}

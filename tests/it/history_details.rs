@@ -1,0 +1,58 @@
+//! `wharf logs`, and searches and payloads in `wharf history`.
+
+use super::secured::{self, fails};
+
+/// The first attempt of each package fails, with a traceback and a terminal control.
+const WORK: &str = r#"wharf work mail --exec 'printf "to $(cat) \033[2J\n" >&2
+    [ $WHARF_ATTEMPT = 2 ] || { printf "Traceback (most recent call last):\n  File x\nOSError: no route\n" >&2; exit 1; }'"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_is_found_by_its_payload_and_shows_each_attempt() {
+    let ctx = secured::start(1).await;
+    let sh = async |script: &str| ctx.sh_as("admin", script).await;
+    sh("wharf queue create mail --keep-finished-count 0 --backoff-initial 5m; wharf submit mail before --id early")
+        .await
+        .ok();
+    let search = sh("wharf history mail --contains 4142").await;
+    assert!(search.err.contains("was not searched: 1") && search.err.contains("--history-details"), "{}", search.err);
+
+    sh("wharf queue update mail --history-details
+        wharf submit mail 'customer 4142' --id a --kind welcome --label team=x
+        wharf submit mail 'customer 7' --id b --kind welcome")
+    .await
+    .ok();
+    sh(&format!("{WORK} >/dev/null 2>&1 & until wharf logs mail b | grep -q 'run 1'; do :; done; kill $!; wait"))
+        .await
+        .ok();
+    let retrying = sh("wharf history mail --contains 4142; wharf list mail; wharf logs mail a").await;
+    for expected in ["SCHEDULED", "welcome", "FAILED: OSError: no route", r"  to customer 4142 \u{1b}[2J"] {
+        assert!(retrying.ok().contains(expected), "{expected} is missing in\n{}", retrying.out);
+    }
+    assert!(!retrying.out.contains("customer 7"));
+
+    sh(&format!("wharf retry mail --now --yes; wharf queue seal mail; {WORK}")).await.ok();
+    sh("until [ $(wharf history mail -o jsonl | wc -l) = 3 ]; do :; done").await.ok();
+    let ids = async |flags: &str| {
+        let found = sh(&format!("wharf history mail -o jsonl {flags}")).await;
+        assert!(found.err.contains("packages searched: 3, back to 2"), "{}", found.err);
+        let id = |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["id"].as_str().unwrap().to_owned();
+        found.ok().lines().map(id).collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>()
+    };
+    assert_eq!(ids("--contains 4142 --since 3d").await, ["a"]);
+    assert_eq!(ids("--kind welcome --state completed").await, ["a", "b"]);
+    assert_eq!(ids("--label team=x").await, ["a"]);
+    assert_eq!(ids("--state dead").await, [""; 0]);
+    let runs: Vec<serde_json::Value> = serde_json::from_str(sh("wharf logs mail a -o json").await.ok()).unwrap();
+    assert_eq!(runs.iter().map(|run| run["state"].as_str().unwrap()).collect::<Vec<_>>(), ["SCHEDULED", "COMPLETED"]);
+    assert_eq!(runs[1]["log"], "to customer 4142 \u{1b}[2J\n");
+    assert!(runs[1]["run_duration"].is_string());
+    assert_eq!(sh("wharf history mail --id a --payload").await.ok(), "customer 4142");
+    fails(sh("wharf history mail --id early --payload").await, 4, "not recorded");
+    fails(sh("wharf logs mail nothing").await, 4, "has no job mail/nothing");
+
+    ctx.token("reader", "read:mail").await;
+    ctx.sh_as("reader", "wharf history mail --kind welcome").await.ok();
+    for command in ["logs mail a", "history mail --contains 4142", "history mail --id a --payload"] {
+        fails(ctx.sh_as("reader", &format!("wharf {command}")).await, 77, "read-payload");
+    }
+}
