@@ -124,7 +124,7 @@ test("a token is offered actions only on the queues that its patterns match", as
     "Cancel package",
   ]);
   await tab.see("lacks the permission read-payload");
-  assert.deepEqual(await actionsOn("/queues/mail/packages/waiting"), []);
+  assert.deepEqual(await actionsOn("/queues/mail/packages/waiting"), ["Submit again"]);
   await tab.see("private text");
   await signOut();
 

@@ -2,9 +2,7 @@
 
 import assert from "node:assert/strict";
 import { createHash, randomUUID } from "node:crypto";
-import { once } from "node:events";
 import { mkdtempSync, readFileSync, readdirSync, rmSync, statSync, writeFileSync } from "node:fs";
-import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, afterEach, before, beforeEach, test } from "node:test";
@@ -13,6 +11,7 @@ import { launchChromium } from "./support/chromium.mjs";
 import { TestCluster, until } from "./support/cluster.mjs";
 import { TIMEOUT_MS } from "./support/console.mjs";
 import { ALL_SCOPES, REFUSAL, TestProvider } from "./support/provider.mjs";
+import { Tunnel } from "./support/tunnel.mjs";
 
 const MAPPINGS = ["sre=admin", "staff=viewer"];
 const [UNREACHABLE, DENIED] = [69, 77];
@@ -237,22 +236,37 @@ test("each cluster has its own login, and logout removes and revokes one", async
 });
 
 test("a tunnel that leads to another cluster does not receive the token", async (t) => {
-  let destination = production;
-  const tunnel = createServer((client) => {
-    const node = connect(destination.nodes.addr.split(":")[1], "127.0.0.1");
-    client.pipe(node).pipe(client);
-    for (const socket of [client, node]) socket.on("error", () => socket.destroy());
-  });
+  const tunnel = await Tunnel.start(production);
   t.after(() => tunnel.close());
-  await once(tunnel.listen(0, "127.0.0.1"), "listening");
-  const env = { WHARF_ADDR: `127.0.0.1:${tunnel.address().port}` };
+  const env = { WHARF_ADDR: tunnel.addr };
+  const tokensTo = (cluster) =>
+    tunnel.requests.filter((request) => request.cluster === cluster).map((request) => request.authorization);
   await ends(await logIn("bob", env));
   // Both clusters would accept the token.
-  destination = staging;
+  tunnel.leadTo(staging);
   await ends(start("queue list", env), DENIED, "requires authentication");
-  destination = production;
+  tunnel.leadTo(production);
   assert.equal(await whoami(env), "viewer");
   await ends(start("queue list"), DENIED, "requires authentication");
+  assert.ok(tokensTo(production).includes(`Bearer ${await run("auth token", env)}`));
+
+  // The tunnel is replaced while a command runs.
+  await production.change("QueueService/CreateQueue", { name: "tunnelled" });
+  const watch = start("watch tunnelled", env);
+  t.after(() => watch.kill());
+  const sees = (id) => async () => {
+    await production.change("PackageService/Submit", {
+      packages: [{ queue: "tunnelled", id: `${id}-${randomUUID()}` }],
+    });
+    return watch.out.includes(id) || assert.equal(watch.exitCode, null, watch.err);
+  };
+  await until(sees("earlier"));
+  const before = tokensTo(staging).length;
+  tunnel.leadTo(staging);
+  await until(() => tokensTo(staging).length >= before + 3);
+  tunnel.leadTo(production);
+  await until(sees("later"));
+  assert.deepEqual(tokensTo(staging).filter(Boolean), []);
 });
 
 test("a listener misses nothing while its token is refreshed, and ends with its mapping", async () => {

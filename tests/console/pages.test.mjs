@@ -147,7 +147,7 @@ test("the settings form saves only what changed, and reports errors", async () =
     "Keep dead for": "30d",
   };
   for (const [label, value] of Object.entries(entered)) await tab.dialog.getByLabel(label).fill(value);
-  await tab.dialog.getByLabel("History").selectOption("ALL");
+  await tab.dialog.getByLabel("History", { exact: true }).selectOption("ALL");
   await tab.dialog.getByLabel("Park backlog").selectOption("YES");
   await tab.confirm("Save");
   await tab.see("2MiB", tab.card("Settings"));
@@ -409,6 +409,7 @@ test("the keyboard reaches pages, rows, search and dialogs", async () => {
     w: "Workers",
     s: "Schedules",
     b: "Batches",
+    h: "History",
     l: "Flow",
     o: "Overview",
     q: "Queues",
