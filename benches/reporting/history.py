@@ -30,7 +30,7 @@ class Run:
 
 
 def metrics(port: int) -> dict[str, float]:
-    with urlopen(f"http://{HOST}:{port}/metrics") as response:  # noqa: S310
+    with urlopen(f"http://{HOST}:{port}/metrics") as response:
         found = re.findall(r"^wharf_history_(\w+) (\S+)$", response.read().decode(), re.MULTILINE)
     return {name: float(value) for name, value in found}
 

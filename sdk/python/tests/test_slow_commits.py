@@ -11,6 +11,7 @@ from proxies import Tunnel
 from support import SOON
 from wharf import proto
 from wharf._transport import call, status
+from wharf._transport.nodes import PROBE_AFTER
 
 
 @pytest.mark.parametrize("late", [True, False])
@@ -61,3 +62,25 @@ def test_a_slow_welcome_is_awaited(node, client, queue, stack):
     with worker.background():
         assert client.call(queue, timeout=SOON) == "ok"
     assert (len(hellos), len(tunnel.connections)) == (1, 1)
+
+
+@pytest.mark.parametrize("id", [None, "own"])
+def test_a_commit_that_outlasts_a_blocking_attempt_is_no_duplicate(stack, id):
+    seen = []
+
+    def submit(data, _):
+        (package,) = proto.SubmitRequest.FromString(data).packages
+        seen.append(package.id)
+        result = {"queue": "jobs", "id": package.id, "duplicate": len(seen) > 1}
+        if len(seen) == 1:
+            time.sleep(1.5 * PROBE_AFTER)
+        return proto.SubmitResponse(results=[result]).SerializeToString()
+
+    methods = {"Submit": grpc.unary_unary_rpc_method_handler(submit)}
+    service = grpc.method_handlers_generic_handler("wharf.v1.PackageService", methods)
+    server = grpc.server(ThreadPoolExecutor(4), [service])
+    client = stack.enter_context(wharf.Client(f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"))
+    server.start()
+    stack.callback(server.stop, None)
+    submitted = client.submit("jobs", id=id)
+    assert (submitted.duplicate, seen) == (False, [submitted.id] * (1 if id else 2))

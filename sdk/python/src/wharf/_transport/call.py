@@ -17,10 +17,10 @@ from .._clock import monotonic
 from .._convert import Duration, seconds
 from .._middleware import SubmitMiddleware
 from ..errors import DeadlineExceeded, Error, TlsError, UsageError
-from . import search, status
+from . import green, search, status
 from .backoff import Backoff
 from .node import BATCH_BYTES, MAX_MESSAGE_BYTES, SLOW_LINK_BYTES_PER_SECOND, Lane, Node
-from .nodes import Nodes, method_of
+from .nodes import PROBE_AFTER, Nodes, method_of
 from .operation import Operation, Signal, sleep
 
 ATTEMPT_SECONDS = 5.0
@@ -46,6 +46,8 @@ class Context:
     middleware: tuple[SubmitMiddleware, ...] = ()
     relay: Callable[[Message, Repeat, float], bytes] | None = None
     """Makes the calls of `invoke` in another process, and blocks."""
+    blocks: bool = False
+    """The operations run on their callers' threads, and not under asyncio."""
 
 
 class Repeat(enum.Enum):
@@ -120,16 +122,23 @@ def invoke(
     repeat: Repeat,
     timeout: Duration | None = None,
     rejection: Callable[[R], proto.Status] | None = None,
+    *,
+    may_block: bool = False,
 ) -> Operation[R]:
     """Makes a call that the server answers promptly. The default timeout is the client's.
 
     `rejection` selects a status inside the response. Unless it is OK, it is handled as the status of the call.
+
+    grpcio starts a thread for each call that does not block, which doubles its CPU time. With `may_block`, the first
+    attempt of a blocking client therefore blocks. Nothing can probe its node meanwhile, so that attempt ends when a
+    probe would start. Use it only if the caller cannot tell a repeated request from the first.
     """
     limit = context.timeout if timeout is None else seconds(timeout)
     if context.relay is not None:
         return response.FromString(context.relay(request, repeat, limit))
     per_attempt = math.inf if repeat is Repeat.NEVER else ATTEMPT_SECONDS
-    return (yield from _retry(context.nodes, request, response, repeat, limit, per_attempt, rejection))
+    blocks = may_block and context.blocks and limit >= ATTEMPT_SECONDS and not green.has_gevent()
+    return (yield from _retry(context.nodes, request, response, repeat, limit, per_attempt, rejection, blocks=blocks))
 
 
 def invoke_waiting(
@@ -162,11 +171,14 @@ def _retry(
     per_attempt: float,
     rejection: Callable[[R], proto.Status] | None = None,
     interrupts: bool = True,
+    blocks: bool = False,
 ) -> Operation[R]:
     method, data = method_of(request), serialize(request)
     lane = Lane.UPLOADS if len(data) > BATCH_BYTES else Lane.CALLS
     waits = per_attempt == WAIT_ATTEMPT_SECONDS
-    per_attempt += len(data) / SLOW_LINK_BYTES_PER_SECOND
+    upload_seconds = len(data) / SLOW_LINK_BYTES_PER_SECOND
+    per_attempt += upload_seconds
+    blocks &= lane is Lane.CALLS
     retries = Retries(nodes, timeout, repeat)
     while True:
         signal = Signal()
@@ -174,12 +186,17 @@ def _retry(
             node = yield from find_node(nodes, lane, signal, retries)
             node = nodes.for_long_call(node, signal) if waits else node
             started, allowed = monotonic(), max(min(per_attempt, retries.left()), 0.001) if interrupts else per_attempt
-            call = nodes.start(node, method, data, None if allowed == math.inf else allowed)
+            if blocks:
+                allowed = min(allowed, PROBE_AFTER + upload_seconds)
+                call = nodes.block(node, method, data, allowed)
+            else:
+                call = nodes.start(node, method, data, None if allowed == math.inf else allowed)
         except UsageError as closed:
             raise retries.final(closed) from None
         error = None
         try:
-            call.add_done_callback(signal.set)
+            if not blocks:
+                call.add_done_callback(signal.set)
             while not call.done():
                 yield signal, POLL_SECONDS
                 if not call.done() and repeat is not Repeat.NEVER and nodes.is_unresponsive(node, started, not waits):
@@ -208,6 +225,7 @@ def _retry(
             error.reason = "DEADLINE"
         else:
             error = nodes.failed(node, call)
-        if error.reason == "OUTCOME_UNKNOWN" and monotonic() - started >= SLOW_COMMIT_SHARE * allowed:
+        if error.reason == "OUTCOME_UNKNOWN" and monotonic() - started >= SLOW_COMMIT_SHARE * allowed and not blocks:
             per_attempt *= SLOW_COMMIT_FACTOR
+        blocks = False
         yield from retries.pause(error)
